@@ -38,6 +38,25 @@ section() {
 
 have() { command -v "$1" >/dev/null 2>&1; }
 
+install_packages() {
+    [ $# -gt 0 ] || return 0
+    have apt-get || die "missing: $*; install them with your package manager"
+    [ "$(id -u)" = 0 ] || die "missing: $*; run: sudo apt-get install $*"
+    DEBIAN_FRONTEND=noninteractive apt-get update -qq
+    DEBIAN_FRONTEND=noninteractive apt-get install -y -qq "$@"
+}
+
+# For the newest PostgreSQL, which nodes make databases with.
+install_extensions() {
+    local major module missing=()
+    major=$(printf '%s\n' /usr/lib/postgresql/*/bin/postgres | cut -d / -f 5 | sort -n | tail -n 1)
+    [ "$major" != '*' ] || die "there is no server in /usr/lib/postgresql; install postgresql"
+    for module in pgextwlist postgis-3; do
+        [ -e "/usr/lib/postgresql/$major/lib/$module.so" ] || missing+=("postgresql-$major-$module")
+    done
+    install_packages "${missing[@]}"
+}
+
 # The tools that the tests use as a user does, by the names of Debian's packages.
 install_tools() {
     local missing=()
@@ -71,12 +90,8 @@ install_tools() {
         have nft || missing+=(nftables)
         have iptables || missing+=(iptables)
     fi
-    if [ ${#missing[@]} -gt 0 ]; then
-        have apt-get || die "missing: ${missing[*]}; install them with your package manager"
-        [ "$(id -u)" = 0 ] || die "missing: ${missing[*]}; run: sudo apt-get install ${missing[*]}"
-        DEBIAN_FRONTEND=noninteractive apt-get update -qq
-        DEBIAN_FRONTEND=noninteractive apt-get install -y -qq "${missing[@]}"
-    fi
+    install_packages "${missing[@]}"
+    install_extensions
     have cargo || die "cargo is not installed; install Rust 1.91 or newer, for example with rustup"
     cargo fmt --version >/dev/null 2>&1 || die "rustfmt is missing: rustup component add rustfmt"
     cargo clippy --version >/dev/null 2>&1 || die "clippy is missing: rustup component add clippy"

@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io::{self, Seek};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 use tokio::time::timeout;
@@ -11,25 +12,37 @@ use crate::account::account;
 use crate::home::Home;
 use crate::install::{installed, version_of};
 use crate::process::{command, run};
-use crate::sql::{Admin, quoted};
+use crate::sql::Admin;
 use crate::{Problem, SUPERUSER};
 
 /// A primary that cannot have a word confirmed for so long is none.
 const CONFIRM: Duration = Duration::from_secs(10);
+
+/// Empties a database. Extensions that were created on the app's behalf are not its own.
+const EMPTY: &str = "DROP OWNED BY CURRENT_USER CASCADE;
+    DO $$ DECLARE one name; BEGIN
+        FOR one IN SELECT extname FROM pg_extension WHERE extname <> 'plpgsql' LOOP
+            EXECUTE format('DROP EXTENSION IF EXISTS %I CASCADE', one);
+        END LOOP;
+    END $$";
+/// What an app may have set for its sessions does not hold for a restore.
+const UNHINDERED: &str = "-c statement_timeout=0 -c lock_timeout=0 -c synchronous_commit=on \
+    -c default_transaction_read_only=off";
 
 /// Where the primary of a copy's database is reached from here.
 fn primary(home: &Home, leads: bool) -> PathBuf {
     if leads { home.run() } else { home.link() }
 }
 
-pub(crate) fn program(
-    home: &Home,
-    name: &str,
-    at: &Path,
-) -> Result<std::process::Command, Problem> {
+/// A program that connects as the superuser.
+pub(crate) fn program(home: &Home, name: &str, at: &Path) -> Result<Command, Problem> {
+    program_as(SUPERUSER, home, name, at)
+}
+
+fn program_as(user: &str, home: &Home, name: &str, at: &Path) -> Result<Command, Problem> {
     let program = version_of(home.major()?, &installed())?.program(name);
     let mut command = command(&program, account()?, home.path());
-    command.args(["-U", SUPERUSER, "-w", "-h"]).arg(at);
+    command.args(["-U", user, "-w", "-h"]).arg(at);
     Ok(command)
 }
 
@@ -65,19 +78,19 @@ pub async fn restore(
     let at = primary(home, true);
     let tool = version_of(home.major()?, &installed())?.program("pg_restore");
     let mut read = command(&tool, account()?, home.path());
-    read.args(["-f", "-", "--no-owner"]).arg(format!("--role={database}"));
+    read.args(["-f", "-", "--no-owner"]);
     read.stdin(backup).stdout(file(script.try_clone())?);
     run(read).await?;
     replace(home, &at, database, file(script.try_clone())?).await
 }
 
-/// Executes a script in the place of what a database holds, whole or not at all.
+/// Executes a script in the place of what a database holds, whole or not at all. It runs the
+/// app's functions, so the session is the app's: after `SET ROLE` they could be the superuser again.
 async fn replace(home: &Home, at: &Path, database: &str, mut script: File) -> Result<(), Problem> {
     script.rewind().map_err(|error| Problem::because("a file", error))?;
-    let mut write = program(home, "psql", at)?;
+    let mut write = program_as(database, home, "psql", at)?;
     write.args(["-X", "-q", "-1", "-v", "ON_ERROR_STOP=1", "-d", database]);
-    write.arg("-c").arg(format!("DROP OWNED BY {} CASCADE", quoted(database, '"')));
-    write.args(["-f", "-"]).stdin(script);
+    write.args(["-c", EMPTY, "-f", "-"]).env("PGOPTIONS", UNHINDERED).stdin(script);
     run(write).await
 }
 

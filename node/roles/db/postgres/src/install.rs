@@ -45,6 +45,11 @@ fn find(root: &Path) -> Vec<Installation> {
     found
 }
 
+/// Whether servers of a version can load a module.
+pub(crate) fn has_module(major: u32, name: &str) -> bool {
+    Path::new(ROOT).join(format!("{major}/lib/{name}.so")).is_file()
+}
+
 /// The version that new databases are made with.
 pub(crate) fn newest(versions: &[Installation]) -> Result<&Installation, Problem> {
     versions.last().ok_or_else(|| Problem::new("PostgreSQL is not installed on this machine"))

@@ -13,6 +13,7 @@ mod cluster;
 mod coordinator;
 mod copy;
 mod dump;
+mod extensions;
 mod former;
 mod gate;
 mod home;

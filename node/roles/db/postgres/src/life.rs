@@ -15,7 +15,7 @@ use crate::ledger::{Ledger, Place, Term};
 use crate::running::{Mode, Running};
 use crate::settings::{FOR_ANY, synchronous};
 use crate::sql::Admin;
-use crate::{Problem, rejoin};
+use crate::{Problem, extensions, rejoin};
 
 /// How often a copy looks how far it is.
 const LOOK: Duration = Duration::from_millis(500);
@@ -252,6 +252,7 @@ impl Life {
                 applied = Some(wanted.clone());
                 let position = timeout(HANGS, admin.position()).await;
                 let position = position.map_err(|_| Problem::new("its server hangs"))??;
+                extensions::follow_machine(&home, &admin).await;
                 let doing = Doing::Leads { term: number, voters: wanted };
                 say(&report, goes_on(&home, doing, position));
                 tokio::select! {
@@ -300,6 +301,7 @@ impl Life {
                         return Err(Problem::new("it cannot go on from what it has"));
                     }
                 }
+                extensions::follow_machine(&home, &admin).await;
                 let doing = match admin.is_streaming().await? {
                     true => Doing::Follows { term: number },
                     false => Doing::Changes,

@@ -66,12 +66,13 @@ pub fn settings(home: &Path, conninfo: &str, me: NodeId, synchronous: &str, memo
         ("log_min_error_statement", "panic".to_owned()),
         ("log_error_verbosity", "terse".to_owned()),
         ("log_checkpoints", "off".to_owned()),
+        ("include_if_exists", file(crate::extensions::SETTINGS)),
     ];
     lines.iter().map(|(name, value)| format!("{name} = {value}\n")).collect()
 }
 
 /// A value of the configuration file.
-fn quoted(text: &str) -> String {
+pub fn quoted(text: &str) -> String {
     format!("'{}'", text.replace('\\', r"\\").replace('\'', "''"))
 }
 

@@ -49,6 +49,8 @@ impl Admin {
         let mut config = tokio_postgres::Config::new();
         config.host_path(socket).port(5432).user(SUPERUSER).dbname("postgres");
         config.application_name(PROBE);
+        // The node gets in also when a module has left the machine.
+        config.options("-c session_preload_libraries=");
         let connected = timeout(PATIENCE, config.connect(NoTls)).await.map_err(|_| hangs())?;
         let (client, connection) = connected.map_err(|error| described(&error))?;
         let connection = tokio::spawn(async move {

@@ -1,7 +1,7 @@
 //! Databases of the embedded engine that go to PostgreSQL.
 
 use std::fs::File;
-use std::io::{BufWriter, Seek, Write};
+use std::io::{BufWriter, Seek};
 use std::time::{Duration, Instant};
 
 use rung_postgres::{Home, found};
@@ -39,7 +39,7 @@ pub async fn to_server(role: &DbRole, database: &str, to: &str) -> Result<MoveDo
             // Nobody was given the copy, or this database would be gone.
             executor.set_moved(false).map_err(|error| failed(FAILED, error))?;
         }
-        let (script, bytes) = written(executor, &names.0, script)?;
+        let (script, bytes) = written(executor, script)?;
         let loading = load(&home, leads, &names, script);
         runtime.block_on(loading)?;
         executor.set_moved(true).map_err(|error| failed(FAILED, error))?;
@@ -65,11 +65,8 @@ pub async fn to_server(role: &DbRole, database: &str, to: &str) -> Result<MoveDo
 }
 
 /// The database as a script that its owner executes, and how long that is.
-fn written(executor: &mut Executor, owner: &str, script: File) -> Result<(File, u64), Failure> {
+fn written(executor: &mut Executor, script: File) -> Result<(File, u64), Failure> {
     let mut out = BufWriter::with_capacity(1 << 20, script);
-    let role = owner.replace('"', "\"\"");
-    let begun = writeln!(out, "SET ROLE \"{role}\";");
-    begun.map_err(|error| failed(FAILED, error))?;
     executor.write_script(&mut out).map_err(|error| failed(FAILED, error))?;
     let mut script = out.into_inner().map_err(|error| failed(FAILED, error.error()))?;
     let bytes = script.stream_position().map_err(|error| failed(FAILED, error))?;
