@@ -19,6 +19,8 @@ use crate::workload::{self, Doors, Mix, Workload, make_tables, read_rows};
 const DATABASE: &str = "attacked";
 /// Faults of one kind that are printed.
 const SHOWN: usize = 5;
+/// The processes of a server have noticed by then that it was killed.
+const DYING: Duration = Duration::from_millis(50);
 
 /// A cluster, its database and its clients.
 #[derive(Debug)]
@@ -154,6 +156,18 @@ impl Attack {
         self.cluster.kill(&primary);
         self.outage("kill -9", since);
         self.cluster.restart(&primary);
+        self.settle();
+    }
+
+    /// kill -9 of the primary's server of PostgreSQL; its node lives.
+    #[track_caller]
+    pub fn kill_server(&mut self) {
+        let server = self.cluster.server_process(&self.primary());
+        signal(server, "KILL");
+        // Its sessions may still answer what they are asked in that moment.
+        let since = self.load.now() + DYING.as_nanos() as Nanos;
+        let until_acknowledged = DYING + self.load.next_acknowledged(since);
+        self.outages.push(Outage { what: "kill -9 of the server", until_acknowledged });
         self.settle();
     }
 

@@ -89,6 +89,18 @@ impl Cluster {
         })
     }
 
+    /// The only server of PostgreSQL that a node runs.
+    ///
+    /// # Panics
+    /// When it has none.
+    pub fn server_process(&self, node: &str) -> u32 {
+        let homes = std::fs::read_dir(self.data(node).join("pg")).expect("servers");
+        let files = homes.flatten().map(|home| home.path().join("data/postmaster.pid"));
+        let texts = files.flat_map(std::fs::read_to_string);
+        let mut numbers = texts.flat_map(|text| text.lines().next()?.parse().ok());
+        numbers.next().expect("a server")
+    }
+
     /// A node's doors to a database.
     ///
     /// # Panics

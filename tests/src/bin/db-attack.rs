@@ -23,6 +23,9 @@ struct Options {
     /// kill -9 of the primary
     #[arg(long, default_value_t = 20)]
     kills: u32,
+    /// kill -9 of the primary's server of PostgreSQL alone
+    #[arg(long, default_value_t = 0, requires = "postgres")]
+    crashes: u32,
     /// SIGSTOP of the primary
     #[arg(long, default_value_t = 5)]
     pauses: u32,
@@ -83,6 +86,7 @@ fn main() -> ExitCode {
     };
     repeat("promote", options.promotions, &mut |attack, _| attack.promote());
     repeat("kill", options.kills, &mut |attack, _| attack.kill_primary());
+    repeat("crash", options.crashes, &mut |attack, _| attack.kill_server());
     repeat("pause", options.pauses, &mut |attack, _| attack.pause_primary(lasting));
     repeat("cut", cuts, &mut |attack, turn| {
         let cut = [Cut::Out, Cut::In, Cut::Both][turn as usize % 3];

@@ -20,15 +20,6 @@ fn psql(url: &str, sql: &str) -> Run {
     run(std::process::Command::new("psql").args(["-X", "-At", "-c", sql, url]), PATIENCE)
 }
 
-/// The only server of PostgreSQL that a node runs.
-fn server_process(cluster: &Cluster, node: &str) -> u32 {
-    let homes = std::fs::read_dir(cluster.data(node).join("pg")).expect("servers");
-    let files = homes.flatten().map(|home| home.path().join("data/postmaster.pid"));
-    let texts = files.flat_map(std::fs::read_to_string);
-    let mut numbers = texts.flat_map(|text| text.lines().next()?.parse().ok());
-    numbers.next().expect("a server")
-}
-
 #[test]
 fn a_database_on_postgresql_has_what_apps_need_and_outlives_its_primary() {
     let mut cluster = Cluster::builder().nodes(3).start();
@@ -145,11 +136,14 @@ fn sessions_go_on_with_the_next_primary_unless_something_ties_them() {
     ask(&tied, "SELECT 1").expect_err("somebody who listens may have missed something");
 
     let backend = ask(&session, "SELECT pg_backend_pid()").expect("a process")[0][0].clone();
-    let [backend, server] = [backend.parse().expect("a number"), server_process(&cluster, &next)];
+    let [backend, server] = [backend.parse().expect("a number"), cluster.server_process(&next)];
     signal(server, "KILL");
     eventually("the session's process has ended", PATIENCE, || !is_running(backend));
     goes_on(3);
 
+    cluster.wait_serving(DATABASE, 2);
+    cluster.ctl(&["promote", &next, "--database", DATABASE]).expect(0);
+    cluster.wait_serving(DATABASE, 2);
     cluster.kill(&next);
     // Until its node hears of the new primary, nobody knows what becomes of a statement.
     psql(&cluster.url(&near, DATABASE), "SELECT 1").expect(0);

@@ -99,7 +99,9 @@ pub async fn coordinate(
             let is_done = recall_copies(group, &term).await;
             recall = (!is_done).then(|| Instant::now() + RECALL);
         }
-        let patience = match report {
+        let patience = match &report {
+            // It has promised not to go on in this term.
+            Some(report) if report.promise > Some(term.number) => Duration::ZERO,
             Some(_) => WORKS,
             None if is_gone => Duration::ZERO,
             None => SILENT,

@@ -30,6 +30,10 @@ const FALLS: u32 = 3;
 const HANGS: Duration = Duration::from_secs(2);
 /// A primary whose commits nobody confirms for so long says so.
 const ALONE: Duration = Duration::from_secs(2);
+/// A server whose sessions have ended by a crash has ended itself by then.
+const CRASHES: Duration = Duration::from_millis(500);
+/// A copy gives up the lead after a crash once in that time: a query may crash every server.
+const RESIGNS: Duration = Duration::from_secs(60);
 /// Before a primary ends in order, it writes its pages for so long at most.
 const CHECKPOINT: Duration = Duration::from_secs(5);
 /// How long nodes may take to hear that a primary ends, and their clients to end their
@@ -69,11 +73,21 @@ pub struct Life {
     /// How often its server has ended in a row before it had replayed what it has.
     falls: u32,
     most_falls: u32,
+    /// When it last gave up the lead because its server had crashed.
+    resigned: Option<Instant>,
 }
 
 impl Life {
     pub fn new(config: CopyConfig, report: watch::Sender<Report>) -> Self {
-        Self { config, report, running: None, gate: None, falls: 0, most_falls: FALLS }
+        Self {
+            config,
+            report,
+            running: None,
+            gate: None,
+            falls: 0,
+            most_falls: FALLS,
+            resigned: None,
+        }
     }
 
     pub fn report(&self) -> Report {
@@ -120,7 +134,10 @@ impl Life {
         let ended = match step {
             Step::Wait => std::future::pending().await,
             Step::Promote(term) => self.promote(&term, ledger).await,
-            Step::Lead(term) => self.lead(&term, ledger).await,
+            Step::Lead(term) => {
+                let ended = self.lead(&term, ledger).await;
+                self.resign_if_crashed(&term).await.and(ended)
+            }
             Step::Follow(term) => self.follow(&term, ledger).await,
             Step::Hold => self.hold(ledger).await,
         };
@@ -267,6 +284,19 @@ impl Life {
             ended = leads => ended,
             problem = running.ended() => Err(problem),
         }
+    }
+
+    /// Leaves the lead to another copy, which has less to replay than a server that has crashed.
+    async fn resign_if_crashed(&mut self, term: &Term) -> Result<(), Problem> {
+        let has_others =
+            matches!(self.report().doing, Doing::Leads { voters, .. } if voters.len() > 2);
+        let may = has_others && self.resigned.is_none_or(|at| at.elapsed() > RESIGNS);
+        let Some(running) = self.running.as_mut().filter(|_| may) else { return Ok(()) };
+        if timeout(CRASHES, running.ended()).await.is_ok() {
+            self.resigned = Some(Instant::now());
+            self.promise(term.number + 1)?;
+        }
+        Ok(())
     }
 
     /// Gets the primary's log, once nothing speaks against it.

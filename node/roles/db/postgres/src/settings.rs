@@ -58,6 +58,8 @@ pub fn settings(home: &Path, conninfo: &str, me: NodeId, synchronous: &str, memo
         ("primary_conninfo", quoted(&format!("{conninfo} application_name={}", name(me)))),
         ("synchronous_commit", "on".to_owned()),
         ("synchronous_standby_names", quoted(synchronous)),
+        // By itself it would show clients commits that no other copy has.
+        ("restart_after_crash", "off".to_owned()),
         ("timezone", "'UTC'".to_owned()),
         ("log_timezone", "'UTC'".to_owned()),
         ("default_text_search_config", "'pg_catalog.english'".to_owned()),

@@ -64,6 +64,20 @@ async fn copies_come_back_whatever_a_kill_left_of_their_files() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_crash_ends_the_term_of_a_primary() {
+    let (lab, load) = at_work(2, 10).await;
+    lab.crash(1).await;
+    // It is appointed again if it is quick and has the most.
+    let is_later = |doing: &Doing| {
+        matches!(doing, Doing::Follows { term: 2.. } | Doing::Leads { term: 2.., .. })
+    };
+    lab.until(1, is_later).await;
+    load.go_on_for(10).await;
+    let told = load.stop().await;
+    lab.check(&told).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_that_hangs_is_replaced_and_follows_when_it_goes_on() {
     let (lab, load) = at_work(2, 10).await;
     let hanging = lab.hang(1).await;

@@ -318,6 +318,13 @@ impl Lab {
         Busy(process)
     }
 
+    /// Kills one process of a node's server, as a lack of memory does.
+    pub async fn crash(&self, number: u64) {
+        let query = "SELECT pid, 0 FROM pg_stat_activity WHERE backend_type = 'background writer'";
+        let found = self.ask_server(number, query).await;
+        kill_process(Pid::from_raw(found[0].0).unwrap(), Signal::KILL).unwrap();
+    }
+
     /// Stops all processes of a node's server.
     pub async fn hang(&self, number: u64) -> Vec<Busy> {
         let found = self.ask_server(number, "SELECT pid, 0 FROM pg_stat_activity").await;
