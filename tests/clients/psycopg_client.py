@@ -86,8 +86,23 @@ def many(connection):
     assert some.fetchone() == (2,)
 
 
+def known_types(connection: psycopg.Connection) -> None:
+    """What drivers such as Npgsql learn at the start: they tell arrays by the function that reads them."""
+    found = connection.execute(
+        "SELECT one.typname, reader.proname = 'array_recv', part.typname FROM pg_type one"
+        " JOIN pg_namespace home ON home.oid = one.typnamespace"
+        " LEFT JOIN pg_proc reader ON reader.oid = one.typreceive"
+        " LEFT JOIN pg_range span ON span.rngtypid = one.oid"
+        " LEFT JOIN pg_type part ON part.oid = coalesce(span.rngsubtype, one.typelem)"
+        " WHERE home.nspname = 'pg_catalog' AND one.typtype = 'b'"
+    ).fetchall()
+    for name in ("bool", "int4", "int8", "numeric", "text", "bytea", "timestamptz", "uuid", "jsonb"):
+        assert (name, False, None) in found and (f"_{name}", True, name) in found, name
+    assert connection.execute("SELECT enumlabel FROM pg_enum ORDER BY enumsortorder").fetchall() == []
+
+
 with psycopg.connect(URL, autocommit=True) as connection:
-    for part in (types, transactions, many):
+    for part in (known_types, types, transactions, many):
         part(connection)
     for number in range(20):  # More than it takes to be prepared by name.
         assert connection.execute("SELECT %s::int + 1", (number,)).fetchone() == (number + 1,)
