@@ -227,7 +227,7 @@ def main() -> None:
     lost = []
     try:
         for pipeline in map(int, options.pipelines.split(",")):
-            for what in ["set", "get"]:
+            for what in ["set", "get", "mget"] if pipeline == 1 else ["set", "get"]:
                 found: dict[str, list[dict[str, float]]] = {kind: [] for kind in servers}
                 for turn in range(options.rounds):
                     for kind, server in servers.items():

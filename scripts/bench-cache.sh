@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Measures the cache beside redis-server and memcached, by turns on the same machine: setting and
-# getting small texts over 50 connections, one command at a time and in pipelines of 16. Prints
+# getting small texts over 50 connections, one command at a time, in pipelines of 16, and 16 by MGET. Prints
 # commands per second, CPU time of the server per command, the longest waits, and what loses.
 # Beside it stands the way through another node, which has all keys.
 #

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use rung_proto::api::DatabaseUrl;
+use rung_proto::api::{CacheUrl, DatabaseUrl};
 
 use crate::cluster::{Cluster, SOON};
 use crate::process::{Run, run};
@@ -52,6 +52,15 @@ impl Cluster {
         until("the node knows the database's URL", SOON, || {
             let asked = self.ctl_of(node, &["db", "url", database, "-o", "json"]);
             serde_json::from_str::<DatabaseUrl>(&asked.stdout).ok().map(|known| known.url)
+        })
+    }
+
+    /// Where programs of an app find its cache on a node.
+    #[track_caller]
+    pub fn cache_url(&self, node: &str, app: &str) -> String {
+        until("the node knows the URL of the cache", SOON, || {
+            let asked = self.ctl_of(node, &["cache", "url", app, "-o", "json"]);
+            serde_json::from_str::<CacheUrl>(&asked.stdout).ok().map(|known| known.url)
         })
     }
 

@@ -4,7 +4,7 @@
 
 use std::time::{Duration, Instant};
 
-use clap::Parser;
+use clap::{Parser, ValueEnum};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
@@ -13,13 +13,14 @@ type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>
 
 /// Keys that are set and asked for.
 const KEYS: u64 = 100_000;
+/// Keys in one MGET.
+const MANY: usize = 16;
 
 #[derive(Parser, Clone, Debug)]
 struct Options {
     /// `redis://USER:PASSWORD@HOST:PORT`, `redis://HOST:PORT` or `memcached://HOST:PORT`
     url: String,
-    /// `set` or `get`
-    what: String,
+    what: What,
     #[arg(long, default_value_t = 50)]
     connections: usize,
     /// Commands that are sent before their replies are read
@@ -31,36 +32,55 @@ struct Options {
     bytes: usize,
 }
 
+#[derive(ValueEnum, Clone, Copy, Debug)]
+enum What {
+    Set,
+    Get,
+    /// Sixteen keys in one command
+    Mget,
+}
+
 /// What is written for one command, and how its reply ends.
 struct Protocol {
     is_memcached: bool,
-    is_set: bool,
+    what: What,
     value: String,
 }
 
 impl Protocol {
-    fn write(&self, key: u64, out: &mut Vec<u8>) {
-        let (value, length) = (&self.value, self.value.len());
-        let text = match (self.is_memcached, self.is_set) {
-            (true, true) => format!("set key:{key:012} 0 0 {length}\r\n{value}\r\n"),
-            (true, false) => format!("get key:{key:012}\r\n"),
-            (false, true) => {
+    fn write(&self, mut next_key: impl FnMut() -> u64, out: &mut Vec<u8>) {
+        let (value, length, key) = (&self.value, self.value.len(), next_key());
+        let mut keys = |before: &str, after: &str| {
+            let one = |_| format!("{before}key:{:012}{after}", next_key());
+            (0..MANY).map(one).collect::<Vec<_>>().concat()
+        };
+        let text = match (self.is_memcached, self.what) {
+            (true, What::Set) => format!("set key:{key:012} 0 0 {length}\r\n{value}\r\n"),
+            (true, What::Get) => format!("get key:{key:012}\r\n"),
+            (true, What::Mget) => format!("get{}\r\n", keys(" ", "")),
+            (false, What::Set) => {
                 format!("*3\r\n$3\r\nSET\r\n$16\r\nkey:{key:012}\r\n${length}\r\n{value}\r\n")
             }
-            (false, false) => format!("*2\r\n$3\r\nGET\r\n$16\r\nkey:{key:012}\r\n"),
+            (false, What::Get) => format!("*2\r\n$3\r\nGET\r\n$16\r\nkey:{key:012}\r\n"),
+            (false, What::Mget) => {
+                format!("*{}\r\n$4\r\nMGET\r\n{}", MANY + 1, keys("$16\r\n", "\r\n"))
+            }
         };
         out.extend_from_slice(text.as_bytes());
     }
 
     /// Bytes of a reply: all are alike, since every key is there.
     fn reply(&self) -> usize {
-        let length = self.value.len();
-        let digits = length.to_string().len();
-        match (self.is_memcached, self.is_set) {
-            (true, true) => "STORED\r\n".len(),
-            (true, false) => "VALUE key:000000000000 0 \r\n\r\nEND\r\n".len() + digits + length,
-            (false, true) => "+OK\r\n".len(),
-            (false, false) => "$\r\n\r\n".len() + digits + length,
+        let around =
+            if self.is_memcached { "VALUE key:000000000000 0 \r\n\r\n" } else { "$\r\n\r\n" };
+        let value = around.len() + self.value.len().to_string().len() + self.value.len();
+        match (self.is_memcached, self.what) {
+            (true, What::Set) => "STORED\r\n".len(),
+            (true, What::Get) => value + "END\r\n".len(),
+            (true, What::Mget) => MANY * value + "END\r\n".len(),
+            (false, What::Set) => "+OK\r\n".len(),
+            (false, What::Get) => value,
+            (false, What::Mget) => format!("*{MANY}\r\n").len() + MANY * value,
         }
     }
 }
@@ -91,12 +111,14 @@ async fn client(
     let mut stream = connect(&options.url).await?;
     let (mut out, mut reply) = (Vec::new(), vec![0; protocol.reply() * options.pipeline]);
     let (mut waits, mut key) = (Vec::new(), first);
+    let mut next_key = move || {
+        key = key.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        (key >> 33) % KEYS
+    };
     while Instant::now() < until {
         out.clear();
         for _ in 0..options.pipeline {
-            key =
-                key.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            protocol.write((key >> 33) % KEYS, &mut out);
+            protocol.write(&mut next_key, &mut out);
         }
         let sent = Instant::now();
         stream.write_all(&out).await?;
@@ -109,12 +131,12 @@ async fn client(
 /// Sets every key once.
 async fn fill(options: &Options, value: &str) -> Result<()> {
     let is_memcached = options.url.starts_with("memcached");
-    let protocol = Protocol { is_memcached, is_set: true, value: value.to_owned() };
+    let protocol = Protocol { is_memcached, what: What::Set, value: value.to_owned() };
     let mut stream = connect(&options.url).await?;
     let mut reply = vec![0; protocol.reply() * 100];
     for batch in 0..KEYS / 100 {
         let mut out = Vec::new();
-        (0..100).for_each(|key| protocol.write(batch * 100 + key, &mut out));
+        (0..100).for_each(|key| protocol.write(|| batch * 100 + key, &mut out));
         stream.write_all(&out).await?;
         stream.read_exact(&mut reply).await?;
     }
@@ -135,7 +157,7 @@ async fn main() -> Result<()> {
         let options = options.clone();
         let protocol = Protocol {
             is_memcached: options.url.starts_with("memcached"),
-            is_set: options.what == "set",
+            what: options.what,
             value: value.clone(),
         };
         clients.spawn(async move { client(options, &protocol, number, until).await });

@@ -5,10 +5,10 @@ use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
 use rung_proto::Role;
-use rung_proto::api::{CacheNode, CacheOverview, CacheUrl};
+use rung_proto::api::{CacheNode, CacheOverview};
 use rung_tests::app::Hello;
 use rung_tests::cluster::SOON;
-use rung_tests::wait::{eventually, until};
+use rung_tests::wait::eventually;
 use rung_tests::{Cluster, clients};
 
 const APP: &str = "hello";
@@ -57,13 +57,6 @@ impl Drop for Pages {
     }
 }
 
-fn url(cluster: &Cluster, node: &str) -> String {
-    until("the node knows the URL of the cache", SOON, || {
-        let asked = cluster.ctl_of(node, &["cache", "url", APP, "-o", "json"]);
-        serde_json::from_str::<CacheUrl>(&asked.stdout).ok().map(|known| known.url)
-    })
-}
-
 fn overview(cluster: &Cluster, node: &str) -> CacheOverview {
     serde_json::from_str(&cluster.ctl_of(node, &["cache", "-o", "json"]).expect(0).stdout).unwrap()
 }
@@ -83,7 +76,7 @@ fn losing_a_node_loses_its_part_of_the_keys_and_no_service() {
     let asked = cluster.running().into_iter().find(|node| *node != killed).unwrap();
     eventually("three nodes share the slots", SOON, || overview(&cluster, &asked).nodes.len() == 3);
 
-    let mut pages = Pages::start(&url(&cluster, &asked));
+    let mut pages = Pages::start(&cluster.cache_url(&asked, APP));
     assert_eq!(pages.round().hits, 0);
     let full = pages.round();
     assert_eq!((full.hits, full.failed), (KEYS, 0));
@@ -135,7 +128,7 @@ fn losing_a_node_loses_its_part_of_the_keys_and_no_service() {
     cluster.ctl(&["cache", "limit", "--none"]).expect(0);
     eventually("nobody limits it", SOON, || limits(&cluster) == [16].into());
 
-    let url = url(&cluster, &asked);
+    let url = cluster.cache_url(&asked, APP);
     clients::run_on_cache(&url, "cache_client.py").saying("redis-py");
     clients::run_on_cache(&url, "cache_client.js").saying("node-redis");
 }
