@@ -238,12 +238,16 @@ async fn lead(
 /// of that node may be old; what others answer is from after the question.
 async fn ask_for_lease(
     led: Led,
-    ledger: watch::Receiver<Ledger>,
+    mut ledger: watch::Receiver<Ledger>,
     lease: Arc<Lease>,
     alone: Duration,
 ) {
     loop {
-        sleep(ASK).await;
+        // One that has just been appointed needs it at once.
+        tokio::select! {
+            Ok(()) = ledger.changed() => {}
+            () = sleep(ASK) => {}
+        }
         let term = ledger.borrow().current().filter(|it| it.node == led.host.id).cloned();
         let (Some(term), false) = (term, led.group.status().borrow().is_leader()) else { continue };
         let asked = Instant::now();
