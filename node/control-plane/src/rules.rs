@@ -57,7 +57,7 @@ const PUBLIC: RoleRules =
     RoleRules { first_want: 2, faces_clients: true, warn_below: 2, tells: true, ..PLAIN };
 
 /// Its clients wait for another node, and what is lost is only a copy.
-const CACHE: RoleRules = RoleRules { first_want: 1, grace_ms: 300, ..PLAIN };
+const CACHE: RoleRules = RoleRules { first_want: 1, grace_ms: 0, ..PLAIN };
 
 /// A copy takes long to make, and a node that starts again has most of it.
 const STORES: RoleRules = RoleRules { grace_ms: 15_000, tells: true, holds_copies: true, ..PLAIN };

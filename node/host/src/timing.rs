@@ -48,11 +48,6 @@ impl Timing {
         self.round_trip / 3
     }
 
-    /// A primary that said nothing for so long is asked for.
-    pub fn silence(self) -> Duration {
-        self.heartbeat() * 2
-    }
-
     /// Voters that know of a primary's end stand for election so long after each other, so
     /// that they do not take each other's votes.
     pub fn apart(self) -> Duration {
@@ -69,7 +64,7 @@ mod tests {
         let milliseconds = Duration::from_millis;
         let near = Timing::new(milliseconds(150));
         assert_eq!(near.election(), (milliseconds(250), milliseconds(350)));
-        assert_eq!((near.heartbeat(), near.silence()), (milliseconds(50), milliseconds(100)));
+        assert_eq!(near.heartbeat(), milliseconds(50));
         assert_eq!((near.answer(), near.apart()), (milliseconds(750) / 4, milliseconds(75)));
         assert_eq!(near.membership(), MembershipSettings::lan());
         let far = Timing::new(milliseconds(300));

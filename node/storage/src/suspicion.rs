@@ -1,4 +1,4 @@
-//! Notices soon that the process of a primary has ended.
+//! Notices soon that the process of a primary has ended, or that of the control group's leader.
 //!
 //! A primary that says nothing for a moment may be slow, paused, cut off or dead, and
 //! only time tells. But when its process has ended, the kernel of its machine says so:
@@ -53,14 +53,12 @@ pub async fn run(storage: Storage) -> TaskResult {
         suspected.retain(|_, (leader, _)| is_gone(leader));
         for Silent { group, leader, rank } in silent {
             // Whoever was heard of in the meantime lives.
-            let speaks =
-                group.silent_leader().is_none_or(|(_, silence)| silence < timing.silence());
-            if speaks || !is_gone(&leader) {
+            if silent_leader(&group).is_none() || !is_gone(&leader) {
                 continue;
             }
             let now = Instant::now();
             let (_, since) = *suspected.entry(group.id()).or_insert_with(|| {
-                tracing::warn!(group = %group.id(), %leader, "the process of the primary is gone");
+                tracing::warn!(group = %group.id(), %leader, "the process of the leader is gone");
                 // What it has not answered it will not answer.
                 storage.host.mesh.disconnect(leader);
                 (leader, now)
@@ -71,16 +69,21 @@ pub async fn run(storage: Storage) -> TaskResult {
     }
 }
 
-/// The groups of this node's copies that have not heard of their primary.
+/// The leader of a group, if it has said nothing for two heartbeats.
+fn silent_leader(group: &Group) -> Option<NodeId> {
+    let (leader, silence) = group.silent_leader()?;
+    (silence >= group.config().heartbeat * 2).then_some(leader)
+}
+
+/// The groups of this node that have not heard of their leader.
 fn silent_groups(storage: &Storage) -> Vec<Silent> {
     let copies = storage.copies().into_iter().map(|copy| (copy.record.group, Some(copy.record)));
     let others = storage.told_also().into_iter().map(|copy| (copy.group, None));
-    let silent = copies.chain(others).filter_map(|(group, record)| {
+    // Clients of a cache wait until it has given the slots of a dead node to others.
+    let control = storage.host.control.group().map(|group| (group.id(), None));
+    let silent = copies.chain(others).chain(control).filter_map(|(group, record)| {
         let group = storage.host.consensus.group(group)?;
-        let (leader, silence) = group.silent_leader()?;
-        if silence < storage.timing.silence() {
-            return None;
-        }
+        let leader = silent_leader(&group)?;
         let state = storage.host.control.watch_state().borrow().clone();
         let witness = record.and_then(|record| shard_of(&record, &state)?.witness);
         let voters = group.status().borrow().voters.clone();

@@ -171,3 +171,17 @@ fn the_first_node_leaves_the_control_group_and_votes_again() {
         told.len() == 1
     });
 }
+
+#[test]
+fn voters_notice_that_the_process_of_their_leader_has_ended() {
+    let mut cluster = Cluster::builder().nodes(3).alone().start();
+    let leader = cluster.leader();
+    let other = cluster.running().into_iter().find(|node| *node != leader).expect("a voter");
+    let last = cluster.running().into_iter().rfind(|node| *node != leader).expect("a voter");
+    // Alone it elects nobody, however long it takes to notice.
+    cluster.kill_all(&[leader, other]);
+    eventually("the last voter has asked the leader's machine", SOON, || {
+        let log = std::fs::read_to_string(cluster.log(&last)).unwrap_or_default();
+        log.contains("the process of the leader is gone")
+    });
+}

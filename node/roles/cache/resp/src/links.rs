@@ -69,25 +69,25 @@ impl Links {
         let protocol = session.reply.protocol;
         let header = Header { app: app.name.clone(), epoch: member.epoch, protocol };
         let header = encoding::encode(&header).into();
-        let stream = mesh.open_stream(member.node, self.shared.stream_kind, header, OPEN).await;
-        let mut stream = stream.map_err(io::Error::other)?;
         let mut input = BytesMut::new();
         let answers = async {
+            let stream = mesh.open_stream(member.node, self.shared.stream_kind, header, OPEN).await;
+            let mut stream = stream.map_err(io::Error::other)?;
             stream.write_all(PING).await?;
             while frames::end(&input, 0).is_none() {
                 if stream.read_buf(&mut input).await? == 0 {
                     return Err(gone("has ended the stream"));
                 }
             }
-            Ok(())
+            Ok(stream)
         };
         let mut directories = self.shared.directories.subscribe();
-        tokio::select! {
+        let stream = tokio::select! {
             answered = timeout(OPEN, answers) => answered??,
             _ = directories.wait_for(|all| !all.has(member)) => {
                 return Err(gone("has lost them"));
             }
-        }
+        };
         input.clear();
         self.all.insert(member, Link { stream, input });
         Ok(())
