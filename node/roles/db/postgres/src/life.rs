@@ -30,8 +30,6 @@ const FALLS: u32 = 3;
 const HANGS: Duration = Duration::from_secs(2);
 /// A primary whose commits nobody confirms for so long says so.
 const ALONE: Duration = Duration::from_secs(2);
-/// A server whose sessions have ended by a crash has ended itself by then.
-const CRASHES: Duration = Duration::from_millis(500);
 /// A copy gives up the lead after a crash once in that time: a query may crash every server.
 const RESIGNS: Duration = Duration::from_secs(60);
 /// Before a primary ends in order, it writes its pages for so long at most.
@@ -292,7 +290,7 @@ impl Life {
             matches!(self.report().doing, Doing::Leads { voters, .. } if voters.len() > 2);
         let may = has_others && self.resigned.is_none_or(|at| at.elapsed() > RESIGNS);
         let Some(running) = self.running.as_mut().filter(|_| may) else { return Ok(()) };
-        if timeout(CRASHES, running.ended()).await.is_ok() {
+        if running.has_crashed().await {
             self.resigned = Some(Instant::now());
             self.promise(term.number + 1)?;
         }

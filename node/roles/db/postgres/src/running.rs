@@ -23,6 +23,9 @@ const ASK_AGAIN: Duration = Duration::from_millis(20);
 /// everything to its files. After it the next start has more to do, and nothing is lost.
 const STOP: Duration = Duration::from_secs(5);
 
+/// A server that has crashed has ended by then, or its sessions have.
+const CRASHES: Duration = Duration::from_millis(200);
+
 /// What a server says each time that it is asked whether it is ready.
 const NOISE: [&str; 3] = [
     "the database system is starting up",
@@ -126,6 +129,12 @@ impl Running {
 
     pub async fn has_ended(&mut self) -> bool {
         timeout(Duration::ZERO, self.ended()).await.is_ok()
+    }
+
+    /// Whether a crash is why something has just failed. A large server takes a while to end.
+    pub async fn has_crashed(&mut self) -> bool {
+        timeout(CRASHES, self.ended()).await.is_ok()
+            || self.admin.as_ref().is_some_and(|admin| admin.is_closed())
     }
 
     /// A connection to it, once it takes some.

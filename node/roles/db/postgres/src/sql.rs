@@ -62,7 +62,11 @@ impl Admin {
 
     /// Whether the next question is answered at once.
     pub fn is_free(&self) -> bool {
-        self.open.load(Ordering::Relaxed) == 0 && !self.client.is_closed()
+        self.open.load(Ordering::Relaxed) == 0 && !self.is_closed()
+    }
+
+    pub fn is_closed(&self) -> bool {
+        self.client.is_closed()
     }
 
     /// The first value of the first row, if there is one.
