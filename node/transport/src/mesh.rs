@@ -198,7 +198,7 @@ impl Mesh {
     /// Ends the connections with a node whose process has ended, so that nobody waits
     /// for answers of it. It stays in the address book.
     pub fn disconnect(&self, node: NodeId) {
-        let links = self.inner.peer(node).map(|peer| peer.links());
+        let links = self.inner.peer(node).map(|peer| peer.all_links());
         for link in links.into_iter().flatten() {
             link.close(CloseCode::Done, "the process at the other end is gone");
         }

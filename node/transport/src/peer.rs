@@ -124,6 +124,10 @@ impl PeerState {
         }
     }
 
+    fn all_links(&self) -> Vec<Arc<Link>> {
+        self.main.links().chain(self.bulk.links()).cloned().collect()
+    }
+
     fn target(&self) -> Option<SocketAddr> {
         self.address.or(self.hint)
     }
@@ -479,13 +483,18 @@ impl Peer {
         let (links, main, bulk) = {
             let mut state = lock(&self.state);
             state.removed = true;
-            let links: Vec<_> = state.main.links().chain(state.bulk.links()).cloned().collect();
+            let links = state.all_links();
             let main = Abandoned::take(&mut state, LinkClass::Main);
             (links, main, Abandoned::take(&mut state, LinkClass::Bulk))
         };
         self.fail(main, &CallError::UnknownPeer);
         self.fail(bulk, &CallError::UnknownPeer);
         links
+    }
+
+    /// Every connection, also those that only the other side chose to use.
+    pub(crate) fn all_links(&self) -> Vec<Arc<Link>> {
+        lock(&self.state).all_links()
     }
 
     /// The connections in use, main first.

@@ -185,3 +185,22 @@ async fn the_number_of_open_streams_is_bounded() {
     while let Ok(Some(_)) = tokio::time::timeout(short, b.streams.recv()).await {}
     a.mesh.open_stream(b.id, KIND, Bytes::new(), LONG).await.unwrap();
 }
+
+#[tokio::test]
+async fn disconnecting_ends_every_stream_also_when_both_sides_connected_at_once() {
+    let cluster = Cluster::new();
+    let (mut a, b) = (cluster.node(1), cluster.node(2));
+    a.knows(&b);
+    b.knows(&a);
+    let (ours, theirs) = tokio::join!(
+        a.mesh.open_stream(b.id, KIND, Bytes::new(), LONG),
+        b.mesh.open_stream(a.id, KIND, Bytes::new(), LONG)
+    );
+    let _theirs = theirs.unwrap();
+    let streams = [ours.unwrap(), next_stream(&mut a).await];
+    a.mesh.disconnect(b.id);
+    for mut stream in streams {
+        let read = tokio::time::timeout(LONG, stream.read_u8()).await;
+        read.expect("the stream is still open").unwrap_err();
+    }
+}
