@@ -65,7 +65,7 @@ fn waits_for(placement: &Command, roles: &[Command]) -> bool {
 
 fn voter_changes(me: NodeId, state: &State, view: &View) -> Option<Action> {
     let wanted = placement::voters(state, view);
-    if wanted == view.voters {
+    if wanted == view.voters && !view.voters_changing {
         return None;
     }
     if !wanted.contains(&me) {

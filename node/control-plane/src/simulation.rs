@@ -290,6 +290,7 @@ impl World {
             soft: self.heard.soft.clone(),
             voters: self.voters.clone(),
             leader: self.leader,
+            voters_changing: false,
         }
     }
 

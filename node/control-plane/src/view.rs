@@ -28,6 +28,9 @@ pub struct View {
     /// The control group's voters and leader.
     pub voters: BTreeSet<NodeId>,
     pub leader: Option<NodeId>,
+    /// Whether a change of the voters was begun and not finished: `voters` are then the old and
+    /// the new together. Only the leader's loop sets it.
+    pub voters_changing: bool,
 }
 
 impl View {

@@ -80,7 +80,8 @@ impl Leader {
             return;
         }
         let membership = self.membership.view();
-        let view = observe::view(&state, &membership, &self.soft, &self.control.leadership());
+        let mut view = observe::view(&state, &membership, &self.soft, &self.control.leadership());
+        view.voters_changing = group.status().borrow().changing;
         // Whoever made it may have died before its log said so.
         let generation = self.control.generation();
         if generation > state.generation {

@@ -62,5 +62,6 @@ pub fn view(
             .collect(),
         voters: leadership.voters.iter().copied().collect(),
         leader: leadership.leader,
+        voters_changing: false,
     }
 }

@@ -151,3 +151,29 @@ async fn a_change_that_makes_no_sense_is_refused() {
     let too_large = group.propose(Bytes::from(vec![0; 4 << 20]), PATIENCE).await;
     assert!(matches!(too_large, Err(ProposeError::TooLarge { .. })));
 }
+
+/// On one thread, so that a change which is polled once takes only the first of its two steps.
+#[tokio::test]
+async fn an_interrupted_change_ends_by_asking_for_the_voters_that_are_shown() {
+    let cluster = Cluster::start(2);
+    let groups = cluster.create(&quick(1), &[1]).await;
+    propose(&groups, "before").await;
+    let (group, _) = leader(&groups).await;
+    let list = List::default();
+    let learner = cluster.node(2).consensus.open(quick(1), list.clone()).await.unwrap();
+    group.add_learner(NodeId(2), PATIENCE).await.unwrap();
+    group.wait_until_caught_up(NodeId(2), PATIENCE).await.unwrap();
+    let both = ids(&[1, 2]);
+    tokio::select! {
+        biased;
+        ended = group.change_voters(&both, PATIENCE) => panic!("not interrupted: {ended:?}"),
+        () = std::future::ready(()) => {}
+    }
+    let groups = [groups[0].clone(), (learner, list)];
+    propose(&groups, "between").await;
+    wait_for(group, "half changed", |status| status.changing && status.voters == both).await;
+
+    let both = &both;
+    retry_change(&groups, |group| async move { group.change_voters(both, PATIENCE).await }).await;
+    wait_for(group, "changed", |status| !status.changing && status.voters == *both).await;
+}

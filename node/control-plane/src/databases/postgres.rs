@@ -127,7 +127,12 @@ pub struct Group {
 pub fn next_step(wanted: &BTreeSet<NodeId>, group: &Group) -> Option<MemberStep> {
     let Group { voters, learners, .. } = group;
     let is_member = |node: &&NodeId| voters.contains(node) || learners.contains(node);
-    if group.changing || group.waited_for != *voters {
+    if group.changing {
+        // The old and the new voters differ by one, so together they are one of the two sets.
+        // This finishes an addition, and takes back a removal, which is then begun again.
+        return Some(MemberStep::ChangeVoters(voters.clone()));
+    }
+    if group.waited_for != *voters {
         return None;
     }
     if let Some(new) = wanted.iter().find(|node| !is_member(node) && group.open.contains(node)) {

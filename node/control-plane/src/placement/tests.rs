@@ -132,6 +132,14 @@ fn no_change_of_voters_is_asked_for_that_could_not_be_carried_out() {
 }
 
 #[test]
+fn a_change_of_voters_that_was_interrupted_is_finished() {
+    let (machine, mut seen) = joined(3);
+    seen.voters_changing = true;
+    let next = reconcile(NodeId(1), &machine.state, &seen);
+    assert_eq!(next, [Action::ChangeVoters(ids(&[1, 2, 3]))]);
+}
+
+#[test]
 fn a_leader_that_is_to_stop_voting_hands_over_before_it_goes() {
     let (mut machine, mut seen) = joined(5);
     pin(&mut machine, 3, Role::Control, Pin::Exclude);

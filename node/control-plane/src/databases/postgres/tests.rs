@@ -226,3 +226,20 @@ fn a_group_grows_and_shrinks_and_moves_by_one_copy_at_a_time() {
     assert_eq!(settle(&[1, 2, 3], &mut group), [3]);
     assert_eq!(settle(&[3], &mut group), [3, 2, 1]);
 }
+
+#[test]
+fn a_change_of_copies_that_was_interrupted_is_ended_before_any_other() {
+    let all = ids(&[1, 2, 3]);
+    let group = Group {
+        primary: Some(NodeId(1)),
+        voters: ids(&[1, 2]),
+        learners: ids(&[3]),
+        changing: true,
+        waited_for: ids(&[1, 2]),
+        open: all.clone(),
+        following: all.clone(),
+    };
+    for wanted in [all, ids(&[1])] {
+        assert_eq!(next_step(&wanted, &group), Some(MemberStep::ChangeVoters(ids(&[1, 2]))));
+    }
+}
