@@ -14,7 +14,7 @@ use crate::status::CopyState;
 
 /// The other copy may lack so many entries when writers begin to wait.
 const CLOSE: u64 = 64;
-/// Writers wait for so long at most before the attempt is given up.
+/// The attempt is given up after this, on top of the time that open transactions have to end.
 const PAUSE: Duration = Duration::from_secs(1);
 /// Between two looks at whether the writer rests.
 const LOOK: Duration = Duration::from_millis(1);
@@ -49,7 +49,7 @@ pub(crate) async fn hand_over(
     deadline: Duration,
 ) -> Result<(), HandOverError> {
     let until = Instant::now() + deadline;
-    check(core, group, to)?;
+    let epoch = check(core, group, to)?;
     if to == core.config.node {
         return Ok(());
     }
@@ -57,18 +57,19 @@ pub(crate) async fn hand_over(
     catch_up(group, to, CLOSE, until).await?;
     let pause = Pause::begin(core)?;
     let began = Instant::now();
-    let until = until.min(began + PAUSE);
+    let until = until.min(began + core.config.limits.hand_over_patience + PAUSE);
     rest(core, until, to).await?;
     let rested = began.elapsed();
     catch_up(group, to, 0, until).await?;
     let caught_up = began.elapsed();
     let left = until.saturating_duration_since(Instant::now());
     let transferred = group.transfer_leader(to, left).await;
-    drop(pause);
     if transferred.is_ok() {
+        wait_for_step_down(core, epoch).await;
         let (shard, took) = (&core.config.group.name, began.elapsed());
         tracing::info!(shard, %to, ?rested, ?caught_up, ?took, "handed over");
     }
+    drop(pause);
     transferred.map_err(|error| match error {
         ChangeError::NotLeader { leader } => HandOverError::NotPrimary { primary: leader },
         ChangeError::Invalid(_) => HandOverError::NotAVoter(to),
@@ -77,16 +78,25 @@ pub(crate) async fn hand_over(
     })
 }
 
-fn check(core: &Core, group: &Group, to: NodeId) -> Result<(), HandOverError> {
+/// The epoch in which this copy is the primary, if it can hand over to that node.
+fn check(core: &Core, group: &Group, to: NodeId) -> Result<u64, HandOverError> {
     let state = core.desk().state.clone();
-    match state {
-        CopyState::Primary { .. } => {}
+    let epoch = match state {
+        CopyState::Primary { epoch } => epoch,
         CopyState::Stopped(stop) => return Err(HandOverError::Stopped(stop.to_string())),
         CopyState::Follower { primary } => return Err(HandOverError::NotPrimary { primary }),
         CopyState::Taking { .. } => return Err(HandOverError::NotPrimary { primary: None }),
-    }
+    };
     let is_voter = group.status().borrow().voters.contains(&to);
-    if is_voter { Ok(()) } else { Err(HandOverError::NotAVoter(to)) }
+    if is_voter { Ok(epoch) } else { Err(HandOverError::NotAVoter(to)) }
+}
+
+/// The group knows its new leader a moment before the copy does. Writers that went on in
+/// that moment would begin transactions that can only be lost.
+async fn wait_for_step_down(core: &Core, epoch: u64) {
+    let mut state = core.state.subscribe();
+    // It cannot fail: `core` holds the sender.
+    let _ = state.wait_for(|state| *state != CopyState::Primary { epoch }).await;
 }
 
 /// Waits until the other copy lacks at most so many entries.

@@ -239,11 +239,13 @@ async fn a_snapshot_that_had_to_go_is_no_loss() {
     write(&shard, "CREATE TABLE t(id INTEGER PRIMARY KEY, x)").await.unwrap();
     let mut draft = begin(&shard).await;
     run(&mut draft, "INSERT INTO t(x) VALUES (1)").await.unwrap();
-    for _ in 0..40 {
+    // Only a write starts a checkpoint, and only a checkpoint makes the log shorter.
+    let mut longest = 0;
+    while shard.status().wal_bytes >= longest {
+        longest = shard.status().wal_bytes;
+        assert!(longest < 1 << 20, "no checkpoint is made beside the draft");
         write(&shard, "INSERT INTO t(x) VALUES (0)").await.unwrap();
     }
-    eventually("a checkpoint is made beside the draft", || shard.status().wal_bytes < 64 << 10)
-        .await;
     assert_eq!(run(&mut draft, "UPDATE t SET x = x + 1 WHERE x = 1").await, Ok(1));
     draft.commit(PATIENCE).await.unwrap();
     assert_eq!(read(&shard, ReadLevel::Linearizable, SUM).await, Ok(2));
@@ -288,31 +290,47 @@ async fn one_that_changes_much_takes_the_writer() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_hand_over_waits_for_drafts_that_end_soon_and_for_no_others() {
-    // Long for a draft to end, and short for a hand-over to wait.
-    let cluster = Cluster::start_with(3, |config| {
-        config.limits.hand_over_patience = Duration::from_millis(600);
-    });
-    let cluster = cluster.await;
-    let (node, shard) = cluster.primary().await;
-    write(&shard, "CREATE TABLE t(id INTEGER PRIMARY KEY, x)").await.unwrap();
-    let to = cluster.nodes.keys().copied().find(|other| *other != node).unwrap();
+async fn a_hand_over_waits_for_a_draft_to_end() {
+    let (cluster, node, shard) =
+        with_config(3, |config| config.limits.hand_over_patience = PATIENCE).await;
     let mut open = begin(&shard).await;
-    let mut forgotten = begin(&shard).await;
     run(&mut open, "INSERT INTO t(x) VALUES (1)").await.unwrap();
-    run(&mut forgotten, "INSERT INTO t(x) VALUES (2)").await.unwrap();
     let handed_over = {
         let shard = shard.clone();
-        tokio::spawn(async move { shard.hand_over(id(to), PATIENCE).await })
+        tokio::spawn(async move { shard.hand_over(id(node % 3 + 1), PATIENCE).await })
     };
-    // While it is being handed over.
+    eventually("no other draft may begin", || shard.draft().is_none()).await;
     run(&mut open, "INSERT INTO t(x) VALUES (3)").await.unwrap();
     open.commit(PATIENCE).await.unwrap();
     handed_over.await.unwrap().unwrap();
-    assert_eq!(run(&mut forgotten, "SELECT 1").await, Err(ShardError::Lost));
-    assert_eq!(forgotten.commit(PATIENCE).await, Err(ShardError::Lost));
     let (_, shard) = cluster.primary().await;
-    assert_eq!(read(&shard, ReadLevel::Linearizable, SUM).await, Ok(4));
+    assert_eq!(read(&shard, ReadLevel::Linearizable, SUM).await, Ok(34));
+    cluster.stop().await;
+}
+
+/// The old primary hears of the election only when it is over. That wakes the hand-over and
+/// the copy together, and either may run first, so there are several rounds.
+#[tokio::test]
+async fn a_draft_that_does_not_end_is_lost_as_soon_as_the_hand_over_returns() {
+    let (cluster, ..) = with_table(3).await;
+    for _ in 0..8 {
+        let (node, shard) = cluster.primary().await;
+        let to = node % 3 + 1;
+        cluster.hold_calls_to(Some(node));
+        let round = tokio::spawn(async move {
+            let mut forgotten = begin(&shard).await;
+            run(&mut forgotten, "INSERT INTO t(x) VALUES (2)").await.unwrap();
+            shard.hand_over(id(to), PATIENCE).await.unwrap();
+            assert_eq!(run(&mut forgotten, "SELECT 1").await, Err(ShardError::Lost));
+            assert_eq!(forgotten.commit(PATIENCE).await, Err(ShardError::Lost));
+        });
+        eventually("the other is the primary", || cluster.shard(to).state().borrow().is_primary())
+            .await;
+        cluster.hold_calls_to(None);
+        round.await.unwrap();
+    }
+    let (_, shard) = cluster.primary().await;
+    assert_eq!(read(&shard, ReadLevel::Linearizable, SUM).await, Ok(30));
     cluster.stop().await;
 }
 

@@ -33,6 +33,8 @@ struct Links {
     /// Streams that were opened, and whether their content is kept back.
     streams: Mutex<usize>,
     holds_streams: watch::Sender<bool>,
+    /// Calls to this node are kept back.
+    holds_calls_to: watch::Sender<Option<NodeId>>,
 }
 
 impl Links {
@@ -61,7 +63,11 @@ impl Network for Link {
             let Some(peer) = links.reach(from, to) else {
                 return Err(NetworkError::Unreachable(to, "it is cut off".to_owned()));
             };
-            let answer = tokio::time::timeout(deadline, peer.handle(from, body)).await;
+            let answer = async {
+                let _ = links.holds_calls_to.subscribe().wait_for(|held| *held != Some(to)).await;
+                peer.handle(from, body).await
+            };
+            let answer = tokio::time::timeout(deadline, answer).await;
             if links.reach(to, from).is_none() {
                 return Err(NetworkError::NoAnswer(to, "it was cut off".to_owned()));
             }
@@ -236,6 +242,11 @@ impl Cluster {
     /// Keeps back what is sent on streams, or no longer.
     pub fn hold_streams(&self, hold: bool) {
         self.links.holds_streams.send_replace(hold);
+    }
+
+    /// Keeps back the calls to a node, or to none. Its own calls are answered.
+    pub fn hold_calls_to(&self, node: Option<u64>) {
+        self.links.holds_calls_to.send_replace(node.map(id));
     }
 
     /// How many streams were opened.
