@@ -48,8 +48,8 @@ impl Server {
     /// # Errors
     /// Why there is no reply.
     pub async fn top(&self, app: &str, most: usize, lasts: Duration) -> Result<Top, String> {
-        let until = Instant::now() + lasts;
         self.ask_for(app, &[b"KEYS.COUNT", b"begin".as_slice()]).await?;
+        let until = Instant::now() + lasts;
         let largest = self.largest(app, most).await;
         sleep_until(until).await;
         let told = self.ask_for(app, &[b"KEYS.COUNT", b"end".as_slice()]).await?;

@@ -1,7 +1,7 @@
 //! Keys on three nodes, and a client that knows one of them.
 
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rung_proto::{ClusterId, Generation, Incarnation, NodeId};
 use rung_resp::{Directories, Directory, Member, Server, Tell, TopKey};
@@ -258,16 +258,14 @@ fn the_keys_that_stand_out_are_found_on_all_nodes() {
     client.ask("SELECT 2");
     client.ask(&format!("SET long {}", "x".repeat(5_000)));
     let server = nodes.servers[0].get().unwrap();
-    let top = nodes.runtime.block_on(async {
-        let looking = server.top("photos", 2, Duration::from_millis(300));
-        let asks = tokio::task::spawn_blocking(move || {
-            let is_counted = |client: &mut Client| client.ask("STRLEN long") == Reply::Int(5_000);
-            let until = Instant::now() + Duration::from_millis(250);
-            while Instant::now() < until {
-                assert!(is_counted(&mut client));
-            }
-        });
-        tokio::join!(looking, asks).0.unwrap()
+    let top = std::thread::scope(|scope| {
+        let lasts = Duration::from_secs(1);
+        let runtime = &nodes.runtime;
+        let looking = scope.spawn(move || runtime.block_on(server.top("photos", 2, lasts)));
+        while !looking.is_finished() {
+            assert_eq!(client.ask("STRLEN long"), Reply::Int(5_000));
+        }
+        looking.join().unwrap().unwrap()
     });
     let names = |keys: &[TopKey]| -> Vec<(Vec<u8>, u8)> {
         keys.iter().map(|key| (key.name.clone(), key.database)).collect()
