@@ -47,6 +47,7 @@ pub struct Cluster {
     pub runtime: Runtime,
     pub nodes: Vec<Node>,
     dir: tempfile::TempDir,
+    limits: rung_shard::Limits,
 }
 
 /// Of one iteration, so that thousands of clients of a test get in soon.
@@ -59,8 +60,23 @@ impl Cluster {
         Self::start(1, 1, |_| {})
     }
 
+    /// The same, but a transaction counts as short however busy the machine is.
+    pub fn unhurried() -> Self {
+        let limits = rung_shard::Limits { inline: PATIENCE, ..Default::default() };
+        Self::start_with(1, 1, limits, |_| {})
+    }
+
     /// Starts `nodes` nodes of which the first `copies` hold a copy.
     pub fn start(nodes: u64, copies: u64, change: impl Fn(&mut ServerConfig)) -> Self {
+        Self::start_with(nodes, copies, rung_shard::Limits::default(), change)
+    }
+
+    fn start_with(
+        nodes: u64,
+        copies: u64,
+        limits: rung_shard::Limits,
+        change: impl Fn(&mut ServerConfig),
+    ) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(2)
@@ -80,11 +96,11 @@ impl Cluster {
             }
             let voters: BTreeSet<NodeId> = (1..=copies).map(NodeId).collect();
             for node in all.iter_mut().take(copies as usize) {
-                node.open(dir.path(), First::Create { voters: voters.clone() }).await;
+                node.open(dir.path(), &limits, First::Create { voters: voters.clone() }).await;
             }
             all
         });
-        let cluster = Self { runtime, nodes, dir };
+        let cluster = Self { runtime, nodes, dir, limits };
         let primary = cluster.primary();
         cluster.announce(Some(primary));
         cluster
@@ -95,7 +111,7 @@ impl Cluster {
         let (dir, node) = (self.dir.path().to_owned(), &mut self.nodes[index]);
         self.runtime.block_on(async {
             node.shard.take().unwrap().close().await;
-            node.open(&dir, First::Open).await;
+            node.open(&dir, &self.limits, First::Open).await;
         });
     }
 
@@ -145,11 +161,12 @@ impl Cluster {
 }
 
 impl Node {
-    async fn open(&mut self, dir: &std::path::Path, first: First) {
+    async fn open(&mut self, dir: &std::path::Path, limits: &rung_shard::Limits, first: First) {
         let mut group = GroupConfig::new(GroupId(9), "db/app/0");
         group.heartbeat = Duration::from_millis(100);
         group.election = (Duration::from_millis(400), Duration::from_millis(800));
-        let config = ShardConfig::new(dir.join(format!("shard-{}", self.id.0)), group, self.id);
+        let mut config = ShardConfig::new(dir.join(format!("shard-{}", self.id.0)), group, self.id);
+        config.limits.clone_from(limits);
         self.shard = Some(Shard::open(config, &self.consensus, first).await.unwrap());
     }
 

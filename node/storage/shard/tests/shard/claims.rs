@@ -4,7 +4,8 @@
 use std::time::Duration;
 
 use rung_shard::{
-    Cancel, Length, Part, ReadLevel, Shard, ShardError, Turn, Verdict, WriteTransaction,
+    Cancel, Length, Part, ReadLevel, Shard, ShardConfig, ShardError, Turn, Verdict,
+    WriteTransaction,
 };
 use rung_sql::Executor;
 use tokio::task::JoinHandle;
@@ -19,8 +20,14 @@ const CHANGE_SECOND: &str = "UPDATE t SET x = x + 1 WHERE id = 2";
 /// For so long it is seen that somebody waits.
 const WHILE: Duration = Duration::from_millis(100);
 
+/// A draft stays one after a conflict, and counts as short however busy the machine is.
+fn keep_drafts(config: &mut ShardConfig) {
+    config.limits.contention = Duration::ZERO;
+    config.limits.inline = PATIENCE;
+}
+
 async fn with_table(copies: u64) -> (Cluster, u64, Shard) {
-    with_config(copies, |config| config.limits.contention = Duration::ZERO).await
+    with_config(copies, keep_drafts).await
 }
 
 /// Executes a statement as one of a transaction at READ COMMITTED.
@@ -135,7 +142,7 @@ async fn two_who_wait_for_each_other_do_not_wait_for_ever() {
 #[tokio::test(flavor = "multi_thread")]
 async fn nobody_is_waited_for_longer_than_a_transaction_may_be_idle() {
     let (cluster, _, shard) = with_config(1, |config| {
-        config.limits.contention = Duration::ZERO;
+        keep_drafts(config);
         config.limits.transaction_idle = Duration::from_secs(1);
     })
     .await;
@@ -296,6 +303,18 @@ async fn what_was_not_to_count_leaves_nothing_behind() {
     first.commit(PATIENCE).await.unwrap();
     // On a snapshot in which what it had read is not so.
     assert_eq!(run_part(&mut second, conditional, TAKE).await, Err(ShardError::Changed));
+    assert_eq!(read(&shard, ReadLevel::Linearizable, SUM).await, Ok(31));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_slow_draft_stays_on_its_snapshot_and_is_checked_when_it_commits() {
+    let (cluster, _, shard) = with_config(1, |config| config.limits.inline = Duration::ZERO).await;
+    let mut draft = begin(&shard).await;
+    assert_eq!(run(&mut draft, CHANGE_SECOND).await, Ok(1));
+    write(&shard, CHANGE_FIRST).await.unwrap();
+    assert_eq!(run(&mut draft, FIRST).await, Ok(10));
+    assert_eq!(draft.commit(PATIENCE).await, Err(ShardError::Changed));
     assert_eq!(read(&shard, ReadLevel::Linearizable, SUM).await, Ok(31));
     cluster.stop().await;
 }
