@@ -78,6 +78,26 @@ async fn a_crash_ends_the_term_of_a_primary() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nothing_is_lost_when_a_primary_dies_while_another_copy_waits_to_go_back() {
+    let (lab, load) = at_work(2, 10).await;
+    // So n1 cannot go back: that needs a checkpoint of the new primary.
+    let busy = [lab.keep_busy(2).await, lab.keep_busy(3).await];
+    lab.cut(1);
+    lab.until_other(1).await;
+    lab.write_alone(1).await;
+    load.go_on_for(10).await;
+    lab.mend(1);
+    let second = lab.primary().await;
+    lab.until_asked(second, "CHECKPOINT").await;
+    lab.stop_copy(second);
+    drop(busy);
+    lab.start_node(second).await;
+    load.go_on_for(20).await;
+    let told = load.stop().await;
+    lab.check(&told).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_that_hangs_is_replaced_and_follows_when_it_goes_on() {
     let (lab, load) = at_work(2, 10).await;
     let hanging = lab.hang(1).await;
@@ -192,6 +212,7 @@ async fn a_bad_day(lab: &Lab, load: &Load) {
     // The server alone dies: it is started again, or another one takes over.
     lab.kill_server(lab.primary().await);
     load.go_on_for(50).await;
+    lab.until_all_serve().await;
 
     // A node dies. Another one takes over, and it comes back as a copy of that.
     let first = lab.primary().await;
@@ -206,6 +227,7 @@ async fn a_bad_day(lab: &Lab, load: &Load) {
     lab.wish(first);
     lab.until(first, |doing| matches!(doing, Doing::Leads { .. })).await;
     load.go_on_for(50).await;
+    lab.until_all_serve().await;
 
     // Cut off it acknowledges nothing more, and comes back without what it had alone.
     lab.cut(first);

@@ -213,6 +213,18 @@ impl Lab {
         self.until(self.primary().await, counts).await;
     }
 
+    /// Waits until every copy serves in the newest term, so that any one may be lost.
+    pub async fn until_all_serve(&self) {
+        let newest = self.shared.ledger.borrow().current().expect("a term").number;
+        let serves = |doing: &Doing| match doing {
+            Doing::Follows { term } | Doing::Leads { term, .. } => *term >= newest,
+            _ => false,
+        };
+        for node in self.shared.voters() {
+            self.until(node.0, serves).await;
+        }
+    }
+
     /// Waits until a copy does something.
     pub async fn until(&self, number: u64, does: impl Fn(&Doing) -> bool) {
         let mut report = self.shared.copies.lock().unwrap()[&NodeId(number)].report();
