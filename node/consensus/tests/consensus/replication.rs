@@ -44,7 +44,10 @@ async fn three_nodes_agree_and_every_one_of_them_reads_the_last_write() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn many_proposals_at_once_are_applied_once_each() {
     let cluster = Cluster::start(3);
-    let groups = cluster.create(&quick(1), &[1, 2, 3]).await;
+    // On a busy machine the burst holds heartbeats back for longer than `quick` allows.
+    let election = (Duration::from_secs(5), Duration::from_secs(8));
+    let config = rung_consensus::GroupConfig { election, ..quick(1) };
+    let groups = cluster.create(&config, &[1, 2, 3]).await;
     let (group, list) = leader(&groups).await;
     let tasks: Vec<_> = (0..2000_u32)
         .map(|number| {

@@ -57,16 +57,18 @@ fn every_confirmed_job_is_done_while_leaders_are_promoted_replaced_and_killed() 
         }
         seen
     });
-    until("jobs are published", || cluster.queue("jobs").is_some_and(|jobs| jobs.finished > 50));
+    // Each leader counts from zero.
+    let has_done_jobs = || cluster.queue("jobs").is_some_and(|jobs| jobs.finished > 50);
+    until("jobs are published", has_done_jobs);
     let first = cluster.leader();
     cluster.promote((first + 1) % 3);
     cluster.announce();
-    std::thread::sleep(Duration::from_millis(300));
+    until("jobs go on after the promotion", has_done_jobs);
     cluster.replace_broker();
-    std::thread::sleep(Duration::from_millis(300));
+    until("jobs go on with the new broker", has_done_jobs);
     cluster.kill(cluster.leader());
     cluster.announce();
-    until("jobs go on", || cluster.queue("jobs").is_some_and(|jobs| jobs.finished > 50));
+    until("jobs go on after the kill", has_done_jobs);
     ends.send_replace(true);
     let count = cluster.run(publisher).unwrap();
     cluster.run(async {
