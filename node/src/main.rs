@@ -61,8 +61,9 @@ async fn roles(host: &Arc<Host>, storage: &Storage) -> Result<Vec<Arc<dyn NodeRo
 /// What stopping in order may take before the process ends anyway.
 const STOP: Duration = Duration::from_secs(25);
 /// The libraries below say much about nothing, and strangers can make the DNS
-/// library warn.
-const DEFAULT_LOG: &str = "info,openraft=warn,hickory_proto=error,rung_trace=off";
+/// library warn. Raft warns of every heartbeat to a node that is down.
+const DEFAULT_LOG: &str =
+    "info,openraft=warn,openraft::core::heartbeat=error,hickory_proto=error,rung_trace=off";
 
 fn main() -> ExitCode {
     // Apps are started through a second run of this very program.
