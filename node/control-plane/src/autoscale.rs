@@ -21,6 +21,7 @@ mod groups;
 mod jobs;
 mod meter;
 mod requests;
+mod spread;
 mod words;
 
 pub use groups::Autoscaler;

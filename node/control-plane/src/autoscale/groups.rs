@@ -2,14 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use rung_bundle::Instances;
+use rung_bundle::{Balance, Instances};
 use rung_proto::api::Scaling;
 use rung_proto::soft::{InstanceState, QueueStatus};
-use rung_proto::{Incarnation, NodeId};
+use rung_proto::{Incarnation, NodeId, Role};
 
 use super::{Balancer, Decision, Jobs, Load, Memory, Requests, Seen, WINDOW_MS, decide};
 use crate::command::Command;
 use crate::instances::is_sick;
+use crate::placement::may_host;
 use crate::state::{AppRecord, Scale, State};
 use crate::view::View;
 
@@ -135,7 +136,7 @@ impl Autoscaler {
         view: &View,
     ) -> Seen {
         let load = match process {
-            None => Load::Requests(self.requests(&app.name, view)),
+            None => Load::Requests(self.requests(app, state, view)),
             Some(name) => Load::Jobs(self.jobs(app, name, view)),
         };
         let Processes { starting, serving, failing, start_up_ms } =
@@ -177,12 +178,27 @@ impl Autoscaler {
     }
 
     /// What all load balancers that are up tell of an app.
-    fn requests(&self, app: &str, view: &View) -> Option<Requests> {
+    fn requests(&self, app: &AppRecord, state: &State, view: &View) -> Option<Requests> {
+        let routing = app.manifest().and_then(|manifest| manifest.web.routing.as_ref());
+        // A client's own instance may be anywhere: all data centers are as one then.
+        let stays_near = routing.and_then(|it| it.balance) != Some(Balance::Client);
+        let dc = |node: NodeId| {
+            let record = state.nodes.get(&node).filter(|_| stays_near);
+            record.map(|it| it.dc.clone()).unwrap_or_default()
+        };
+        let hosts = state.nodes.keys().filter(|node| may_host(**node, Role::Web, state, view));
+        let mut serving: BTreeMap<String, u32> = hosts.map(|node| (dc(*node), 0)).collect();
+        for record in state.processes_of(&app.name, None) {
+            if !record.drain && view.is_healthy(record.node, record.id) {
+                *serving.entry(dc(record.node)).or_default() += 1;
+            }
+        }
         let mut balancers = Vec::new();
         for (node, soft) in view.soft.iter().filter(|(node, _)| view.is_up(**node)) {
-            balancers.extend(soft.loads.iter().filter(|told| told.app == app).map(|told| {
+            balancers.extend(soft.loads.iter().filter(|told| told.app == app.name).map(|told| {
                 Balancer {
                     node: *node,
+                    dc: dc(*node),
                     since_ms: told.since_ms,
                     in_flight: told.in_flight,
                     finished: told.finished,
@@ -191,7 +207,7 @@ impl Autoscaler {
             }));
         }
         let at_ms = balancers.iter().map(|told| self.heard_ms(told.node)).max()?;
-        Some(Requests { at_ms, balancers })
+        Some(Requests { at_ms, balancers, serving })
     }
 }
 

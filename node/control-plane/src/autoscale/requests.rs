@@ -7,11 +7,14 @@
 //! the app faster, the number of instances is not what it lacks, and how long requests
 //! take is what they take.
 
+use std::collections::BTreeMap;
+
 use rung_proto::NodeId;
 
 use super::meter::{Meter, Source, kept};
+use super::spread::Spread;
 use super::words::{count, duration, rate};
-use super::{Need, Seen};
+use super::{DEAD_BAND, Need, Seen};
 
 /// How long all instances serve before their number is judged.
 pub const SETTLE_MS: u64 = 6_000;
@@ -28,6 +31,8 @@ pub struct Requests {
     /// When the latest of these figures was heard, on the observer's clock.
     pub at_ms: u64,
     pub balancers: Vec<Balancer>,
+    /// The data centers in which instances may run, and how many serve in each.
+    pub serving: BTreeMap<String, u32>,
 }
 
 impl Requests {
@@ -37,9 +42,11 @@ impl Requests {
 }
 
 /// What one load balancer tells of an app.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Balancer {
     pub node: NodeId,
+    /// The data center whose instances it prefers.
+    pub dc: String,
     /// Since when it counts.
     pub since_ms: u64,
     pub in_flight: u64,
@@ -58,6 +65,9 @@ pub struct Pace {
     took_ms: f64,
     watched_s: f64,
     in_flight: f64,
+    spread: Spread,
+    /// How many instances the requests reach; see [`Spread::used`].
+    used: f64,
     /// How long a request takes when an instance is not crowded, as far as it is known.
     alone_ms: Option<f64>,
     /// With how many requests at once an instance copes.
@@ -68,6 +78,7 @@ pub struct Pace {
 /// How it was before there were more instances.
 #[derive(Clone, Copy, Debug)]
 struct Trial {
+    /// Those that requests reached.
     instances: f64,
     a_second: f64,
     latency_ms: f64,
@@ -78,7 +89,8 @@ impl Pace {
         let passed_s = self.learn(requests);
         let now = requests.in_flight();
         let idle = now == 0 && self.finished < 0.01;
-        let each = self.in_flight / f64::from(seen.serving.max(1));
+        self.used = self.spread.used(&requests.serving);
+        let each = self.in_flight / self.used;
         let latency_ms = self.latency(each);
         let mut aim = "would answer".to_owned();
         let mut under_way = self.in_flight;
@@ -96,7 +108,7 @@ impl Pace {
             _ if idle => 0.0,
             // A request waits, and there is nobody to answer it.
             _ if seen.wanted == 0 => 1.0,
-            processes => processes,
+            processes => self.spread.needed(processes, &requests.serving),
         };
         let sees = self.describe(seen, now, latency_ms);
         // Streams last for as long as clients like, however many instances there are.
@@ -130,6 +142,7 @@ impl Pace {
             return 0.0;
         };
         let passed = (requests.at_ms - before) as f64 / 1_000.0;
+        self.spread.learn(requests, passed);
         let keep = kept(passed, AVERAGE_S);
         self.finished = self.finished * keep + finished as f64;
         self.took_ms = self.took_ms * keep + took_ms as f64;
@@ -169,7 +182,7 @@ impl Pace {
             && settled
         {
             self.trial = None;
-            if !self.helped(seen, &trial, latency_ms) {
+            if self.was_in_vain(&trial, latency_ms) {
                 self.alone_ms = Some(latency_ms);
                 self.copes = self.in_flight / trial.instances;
                 return false;
@@ -178,20 +191,19 @@ impl Pace {
         true
     }
 
-    /// Whether more instances answer more requests, or the same ones sooner.
-    fn helped(&self, seen: &Seen, trial: &Trial, latency_ms: f64) -> bool {
+    /// Whether requests reach more instances, which answer neither more of them nor sooner.
+    fn was_in_vain(&self, trial: &Trial, latency_ms: f64) -> bool {
         let sooner = (trial.latency_ms / latency_ms).max(1.0);
         let gain = self.a_second() / trial.a_second * sooner;
-        let more = f64::from(seen.serving) / trial.instances - 1.0;
-        gain >= 1.0 + more / 4.0
+        let more = self.used / trial.instances - 1.0;
+        more >= DEAD_BAND && gain < 1.0 + more / 4.0
     }
 
     /// There will be more instances: remembers how it was without them.
     pub(super) fn try_more(&mut self, seen: &Seen) {
-        let instances = f64::from(seen.serving);
-        let latency_ms = self.latency(self.in_flight / instances);
+        let latency_ms = self.latency(self.in_flight / self.used);
         self.trial = latency_ms.filter(|_| seen.serving > 0).map(|latency_ms| Trial {
-            instances,
+            instances: self.used,
             a_second: self.a_second(),
             latency_ms,
         });
@@ -214,7 +226,11 @@ impl Pace {
         }
         text.push_str(&format!(". {} {serves}", seen.count(seen.serving)));
         if latency_ms.is_some() && seen.serving > 0 {
-            let each = self.a_second() / f64::from(seen.serving);
+            let used = self.used.round() as u32;
+            if used < seen.serving {
+                text.push_str(&format!(", but most requests come to {used} of them"));
+            }
+            let each = self.a_second() / self.used;
             text.push_str(&format!("; one answers {}", rate(each)));
         }
         text.push('.');

@@ -207,6 +207,55 @@ fn clients_that_are_there_from_the_first_moment_are_served_as_well() {
     assert_eq!(app.group.wanted, 8, "{:?}", app.group.changes);
 }
 
+/// Two data centers, of which the first gets the first instance.
+fn spread_app(bounds: &str, nature: Nature, entrances: &[&'static str]) -> App {
+    let mut app = App::new(Group::new(bounds, None, 1_000), nature, 100);
+    (app.dcs, app.entrances) = (vec!["east", "west"], entrances.to_vec());
+    app
+}
+
+#[test]
+fn clients_get_enough_instances_in_the_data_center_that_they_come_to() {
+    for entrances in [&["east"][..], &["west"], &["east", "west"]] {
+        for clients in [3, 4, 6, 12] {
+            let mut app = spread_app("1..16", Nature::Calculates, entrances);
+            app.run(MINUTE, 1);
+            app.run(MINUTE, clients);
+            app.slowest_ms = 0;
+            app.run(12 * MINUTE, clients);
+            let story = format!("{clients} at {entrances:?}: {:?}", app.group.changes);
+            assert!(app.slowest_ms <= 250, "an answer took {} ms; {story}", app.slowest_ms);
+            app.run(12 * MINUTE, 1);
+            assert_eq!((app.group.wanted, app.group.turns()), (1, 1), "{story}");
+        }
+    }
+}
+
+#[test]
+fn an_instance_that_no_request_reaches_is_no_sign_that_more_would_not_help() {
+    for (bounds, most) in [("1..2", 2), ("3..4", 4)] {
+        let mut app = spread_app(bounds, Nature::Calculates, &["east"]);
+        app.run(MINUTE, 1);
+        app.run(10 * MINUTE, 16);
+        assert_eq!((app.group.wanted, app.group.turns()), (most, 0), "{:?}", app.group.changes);
+        assert!(app.group.why().contains("the most that there may be"), "{}", app.group.why());
+        let sees = &app.group.last.unwrap().sees;
+        assert!(sees.contains(&format!("most requests come to {} of them", most / 2)), "{sees}");
+    }
+}
+
+#[test]
+fn more_instances_are_tried_once_in_several_data_centers_too() {
+    for nature in [Nature::Waits, Nature::SharesDatabase] {
+        for entrances in [&["east"][..], &["west"], &["east", "west"]] {
+            let mut app = spread_app("1..8", nature, entrances);
+            app.run(20 * MINUTE, 40);
+            let story = format!("{entrances:?}: {:?}", app.group.changes);
+            assert!(app.group.wanted == 1 && app.group.turns() <= 1, "{story}");
+        }
+    }
+}
+
 #[test]
 fn more_instances_are_tried_once_where_they_do_not_help() {
     for nature in [Nature::Waits, Nature::SharesDatabase] {
@@ -305,9 +354,11 @@ proptest! {
             now_ms = now_ms.saturating_add(pause % 400_000);
             let load = if web {
                 let told = Balancer {
-                    node: NodeId(a % 3), since_ms: b % 2, in_flight: c, finished: d, took_ms: e,
+                    node: NodeId(a % 3), dc: (f % 3).to_string(), since_ms: b % 2, in_flight: c,
+                    finished: d, took_ms: e,
                 };
-                Load::Requests(Some(Requests { at_ms: now_ms, balancers: vec![told, told] }))
+                let serving = [("0".to_owned(), serving), ((g % 2).to_string(), consumers)].into();
+                Load::Requests(Some(Requests { at_ms: now_ms, balancers: vec![told; 2], serving }))
             } else {
                 Load::Jobs(Some(Jobs {
                     at_ms: now_ms, node: NodeId(a % 2), since_ms: 1, arrived: b, finished: c,

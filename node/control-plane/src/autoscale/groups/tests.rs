@@ -105,12 +105,14 @@ fn every_balancer_tells_its_share() {
     let (machine, mut view) = photos();
     let load = |in_flight| AppLoad { app: "photos".to_owned(), in_flight, ..AppLoad::default() };
     let autoscaler = Autoscaler::default();
-    assert_eq!(autoscaler.requests("photos", &view), None);
+    let app = &machine.state.apps["photos"];
+    assert_eq!(autoscaler.requests(app, &machine.state, &view), None);
     say(&mut view, 1, |told| told.loads = vec![load(3)]);
-    say(&mut view, 2, |told| told.loads = vec![load(4)]);
-    let told = autoscaler.requests("photos", &view).unwrap();
-    assert_eq!(told.balancers.iter().map(|told| told.in_flight).sum::<u64>(), 7);
-    assert!(machine.state.apps["photos"].scale(None).is_some());
+    say(&mut view, 3, |told| told.loads = vec![load(4)]);
+    let told = autoscaler.requests(app, &machine.state, &view).unwrap();
+    let shares: Vec<_> = told.balancers.iter().map(|told| (&*told.dc, told.in_flight)).collect();
+    assert_eq!(shares, [("east", 3), ("west", 4)]);
+    assert!(app.scale(None).is_some());
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! An app and its clients, of which each sends a request, waits for the answer, and sends
 //! the next after a pause.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use rung_proto::NodeId;
 
@@ -28,6 +28,10 @@ pub struct App {
     pub pause_ms: u64,
     /// Answers that go on for ever, as streams of events do.
     pub streams: u64,
+    /// Instances are placed in these data centers by turns.
+    pub dcs: Vec<&'static str>,
+    /// Clients come to the balancers of these by turns.
+    pub entrances: Vec<&'static str>,
     /// When each client that pauses goes on.
     pauses: VecDeque<u64>,
     instances: VecDeque<Process<Vec<Request>>>,
@@ -37,6 +41,7 @@ pub struct App {
 }
 
 struct Request {
+    entrance: &'static str,
     came_ms: u64,
     left_ms: f64,
 }
@@ -50,6 +55,8 @@ impl App {
             clients: 0,
             pause_ms: 0,
             streams: 0,
+            dcs: vec!["east"],
+            entrances: vec!["east"],
             pauses: VecDeque::new(),
             instances: VecDeque::new(),
             counted: [0; 2],
@@ -59,6 +66,19 @@ impl App {
 
     fn under_way(&self) -> usize {
         self.instances.iter().map(|instance| instance.work.len()).sum()
+    }
+
+    fn under_way_at(&self, entrance: &str) -> u64 {
+        let all = self.instances.iter().flat_map(|instance| &instance.work);
+        all.filter(|request| request.entrance == entrance).count() as u64
+    }
+
+    /// The places of the instances that serve, each with its data center.
+    fn serving(&self, now_ms: u64) -> Vec<(usize, &'static str)> {
+        let stay = self.instances.iter().enumerate().filter(|(_, instance)| !instance.drains);
+        let placed = stay.zip(self.dcs.iter().cycle());
+        let serving = placed.filter(|((_, instance), _)| instance.serves_ms <= now_ms);
+        serving.map(|((place, _), dc)| (place, *dc)).collect()
     }
 
     /// Lets time pass with so many clients.
@@ -80,25 +100,35 @@ impl App {
         self.answer(now_ms);
         self.pauses.retain(|until_ms| *until_ms > now_ms);
         let busy = self.under_way() + self.pauses.len();
+        let serving = self.serving(now_ms);
         for _ in busy..self.clients {
-            let free = self
-                .instances
-                .iter_mut()
-                .filter(|instance| !instance.drains && instance.serves_ms <= now_ms)
-                .min_by_key(|instance| instance.work.len());
-            let Some(instance) = free else { break };
-            instance.work.push(Request { came_ms: now_ms, left_ms: self.takes_ms });
+            let entrance = *self.entrances.iter().min_by_key(|it| self.under_way_at(it)).unwrap();
+            let cost =
+                |(place, dc): &&(usize, &str)| (*dc != entrance, self.instances[*place].work.len());
+            let Some((place, _)) = serving.iter().min_by_key(cost) else { break };
+            let request = Request { entrance, came_ms: now_ms, left_ms: self.takes_ms };
+            self.instances[*place].work.push(request);
         }
-        let stay = || self.instances.iter().filter(|instance| !instance.drains);
-        let serving = stay().filter(|instance| instance.serves_ms <= now_ms).count() as u32;
-        let processes =
-            Processes { serving, starting: stay().count() as u32 - serving, failing: 0 };
-        let in_flight = self.under_way() as u64 + self.streams;
-        let [finished, took_ms] = self.counted;
-        self.group.step(processes, |at_ms| {
-            let balancer = Balancer { node: NodeId(1), since_ms: 1, in_flight, finished, took_ms };
-            Load::Requests(Some(Requests { at_ms, balancers: vec![balancer] }))
-        });
+        let stay = self.instances.iter().filter(|instance| !instance.drains).count();
+        let starting = (stay - serving.len()) as u32;
+        let processes = Processes { serving: serving.len() as u32, starting, failing: 0 };
+        let count = |dc: &str| serving.iter().filter(|(_, there)| *there == dc).count() as u32;
+        let serving: BTreeMap<_, _> =
+            self.dcs.iter().map(|dc| ((*dc).to_owned(), count(dc))).collect();
+        let balancers = self.balancers();
+        self.group
+            .step(processes, |at_ms| Load::Requests(Some(Requests { at_ms, balancers, serving })));
+    }
+
+    /// The first one has the streams, and counts what has ended at all of them.
+    fn balancers(&self) -> Vec<Balancer> {
+        let told = |(number, dc): (u64, &&str)| {
+            let [finished, took_ms] = if number == 1 { self.counted } else { [0; 2] };
+            let in_flight = self.under_way_at(dc) + if number == 1 { self.streams } else { 0 };
+            let (node, dc) = (NodeId(number), (*dc).to_owned());
+            Balancer { node, dc, since_ms: 1, in_flight, finished, took_ms }
+        };
+        (1..).zip(&self.entrances).map(told).collect()
     }
 
     /// Works for one step of the clock.

@@ -1,0 +1,93 @@
+//! How the requests to an app fall on its instances.
+//!
+//! Instances are placed in all data centers by turns, and a balancer sends to those of its own
+//! while there is one. So where most requests come to one data center, its instances are crowded
+//! while others are idle, and only some of those that are added help.
+
+use std::collections::BTreeMap;
+
+use super::meter::kept;
+use super::requests::Requests;
+use super::whole;
+
+/// Where requests come changes slowly; how many are under way at a moment is chance.
+const AVERAGE_S: f64 = 10.0;
+
+/// Requests under way at the balancers of each data center, as sums that forget.
+#[derive(Clone, Debug, Default)]
+pub struct Spread(BTreeMap<String, f64>);
+
+impl Spread {
+    pub fn learn(&mut self, requests: &Requests, passed_s: f64) {
+        let keep = kept(passed_s, AVERAGE_S);
+        self.0.values_mut().for_each(|load| *load *= keep);
+        self.0.retain(|_, load| *load > 1e-3);
+        for told in requests.balancers.iter().filter(|told| told.in_flight > 0) {
+            *self.0.entry(told.dc.clone()).or_default() += told.in_flight as f64 * passed_s;
+        }
+    }
+
+    /// How many instances would do the work of those that serve, were each as busy as the busiest.
+    pub fn used(&self, serving: &BTreeMap<String, u32>) -> f64 {
+        1.0 / self.largest_share(|dc| serving.get(dc).copied().unwrap_or(0), serving)
+    }
+
+    /// How many instances to have, so that they do the work of so many that are equally busy.
+    pub fn needed(&self, equally_busy: f64, serving: &BTreeMap<String, u32>) -> f64 {
+        // An only instance gets the requests of all data centers.
+        if serving.len() < 2 || whole(equally_busy) < 2 {
+            return equally_busy;
+        }
+        let busiest = self.largest_share(|dc| serving.contains_key(dc).into(), serving);
+        f64::from(whole(equally_busy * busiest)) * serving.len() as f64
+    }
+
+    /// The share of all requests that the busiest instance gets, with so many in each data center.
+    fn largest_share(&self, count: impl Fn(&str) -> u32, dcs: &BTreeMap<String, u32>) -> f64 {
+        let instances = dcs.keys().map(|dc| f64::from(count(dc))).sum::<f64>().max(1.0);
+        let all: f64 = self.0.values().sum();
+        if all == 0.0 {
+            return 1.0 / instances;
+        }
+        let (mut near, mut far) = (0.0_f64, 0.0);
+        for (dc, load) in &self.0 {
+            match count(dc) {
+                0 => far += load / instances,
+                count => near = near.max(load / f64::from(count)),
+            }
+        }
+        (near + far) / all
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn named<T: Copy>(all: &[(&str, T)]) -> BTreeMap<String, T> {
+        all.iter().map(|(dc, it)| ((*dc).to_owned(), *it)).collect()
+    }
+
+    #[test]
+    fn instances_count_as_far_as_requests_reach_them() {
+        let east = Spread(named(&[("east", 8.0)]));
+        let both = Spread(named(&[("east", 4.0), ("west", 4.0)]));
+        assert_eq!(east.used(&named(&[("east", 2), ("west", 2)])), 2.0);
+        assert_eq!(east.used(&named(&[("east", 0), ("west", 2)])), 2.0);
+        assert_eq!(both.used(&named(&[("east", 2), ("west", 2)])), 4.0);
+        assert_eq!(both.used(&named(&[("east", 2), ("west", 1)])), 2.0);
+        assert_eq!(both.used(&named(&[("east", 1), ("west", 0)])), 1.0);
+        assert_eq!(Spread::default().used(&named(&[("east", 2), ("west", 2)])), 4.0);
+    }
+
+    #[test]
+    fn every_data_center_gets_what_the_busiest_needs() {
+        let dcs = named(&[("east", 1), ("west", 0)]);
+        let east = Spread(named(&[("east", 8.0)]));
+        assert_eq!([0.4, 1.0, 2.5].map(|it| east.needed(it, &dcs)), [0.4, 1.0, 6.0]);
+        assert_eq!(east.needed(2.5, &named(&[("east", 1)])), 2.5);
+        assert_eq!(Spread(named(&[("east", 4.0), ("west", 4.0)])).needed(3.5, &dcs), 4.0);
+        // No instance can run where these requests come.
+        assert_eq!(Spread(named(&[("north", 8.0)])).needed(3.5, &dcs), 4.0);
+    }
+}
