@@ -7,7 +7,7 @@ use std::time::Instant;
 use http::Method;
 use rung_proto::api::{CanLose, Change, ChaosDone, Fault, FaultRequest, Node, NodeState, Status};
 use rung_proto::prefix::PrefixError;
-use rung_proto::{Code, Failure, Prefix};
+use rung_proto::{Code, Failure, Prefix, Role};
 use serde::Serialize;
 use tokio::time::sleep;
 
@@ -90,6 +90,8 @@ struct DataCenter {
     primaries: Vec<String>,
     /// Healthy web processes.
     web: usize,
+    /// Nodes that have keys of caches.
+    caches: usize,
     /// What would not go on without it.
     breaks: Vec<String>,
 }
@@ -130,12 +132,14 @@ fn describe(name: &str, status: &Status, breaks: Vec<String>) -> DataCenter {
         },
         primaries: shards.map(|shard| format!("{}/{}", shard.database, shard.shard)).collect(),
         web: healthy.filter(|instance| is_here(&instance.node)).count(),
+        caches: nodes.iter().filter(|node| node.roles.contains(&Role::Cache)).count(),
         breaks,
     }
 }
 
 fn table(all: &[DataCenter]) -> Table {
-    let mut table = Table::new(&["DC", "NODES", "SHARE", "WEB", "PRIMARIES", "CAN BE LOST"]);
+    let mut table =
+        Table::new(&["DC", "NODES", "SHARE", "WEB", "CACHES", "PRIMARIES", "CAN BE LOST"]);
     for dc in all {
         let name = if dc.draining { format!("{} (drained)", dc.name) } else { dc.name.clone() };
         let tone = if dc.up == dc.nodes { Tone::Good } else { Tone::Bad };
@@ -151,6 +155,7 @@ fn table(all: &[DataCenter]) -> Table {
             Cell::toned(format!("{}/{}", dc.up, dc.nodes), tone),
             dc.share.map_or("near".to_owned(), |share| share.to_string()).into(),
             dc.web.to_string().into(),
+            dc.caches.to_string().into(),
             dc.primaries.len().to_string().into(),
             loss,
         ]);
@@ -175,11 +180,9 @@ pub async fn can_lose(
 
 fn answer(loss: &CanLose) -> String {
     let nodes = clean(&loss.nodes.join(" "));
-    if loss.breaks.is_empty() {
-        return format!("yes: everything goes on without {nodes}\n");
-    }
-    let breaks = loss.breaks.iter().map(|why| format!("  {}\n", clean(why)));
-    format!("no: without {nodes}\n{}", breaks.collect::<String>())
+    let verdict = if loss.breaks.is_empty() { "yes: everything goes on" } else { "no:" };
+    let lines = loss.breaks.iter().chain(&loss.costs).map(|line| format!("  {}\n", clean(line)));
+    format!("{verdict} without {nodes}\n{}", lines.collect::<String>())
 }
 
 /// Gives a data center up, whether it lives or not.

@@ -3,7 +3,7 @@
 //! It counts what is there at this moment. What would be placed elsewhere takes seconds in
 //! which clients see errors, so it is no reason for a yes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rung_proto::soft::{CopyKind, CopyState};
 use rung_proto::{Code, Failure, NodeId, Role};
@@ -46,6 +46,21 @@ pub fn think_through(wanted: &[String], state: &State, view: &View) -> Result<Lo
         nodes.extend(meant);
     }
     Ok(Loss { breaks: breaks(&nodes, state, view), nodes })
+}
+
+/// What goes on without these nodes but is worse for a while, a sentence each.
+pub fn costs(lost: &BTreeSet<NodeId>, view: &View) -> Vec<String> {
+    let mut keys: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
+    for (node, soft) in view.soft.iter().filter(|(node, _)| view.is_up(**node)) {
+        for cache in &soft.caches {
+            let (gone, all) = keys.entry(&cache.app).or_default();
+            *all = all.saturating_add(cache.keys);
+            *gone = gone.saturating_add(if lost.contains(node) { cache.keys } else { 0 });
+        }
+    }
+    let losing = keys.into_iter().filter(|(_, (gone, _))| *gone > 0);
+    let cost = |(app, (gone, all))| format!("the cache of {app} would lose {gone} of {all} keys");
+    losing.map(cost).collect()
 }
 
 fn unknown(name: &str, state: &State) -> Failure {
@@ -184,7 +199,26 @@ impl After<'_> {
 
 #[cfg(test)]
 mod tests {
+    use rung_proto::soft::CacheStatus;
+
     use super::*;
+    use crate::samples;
+
+    #[test]
+    fn caches_lose_the_keys_of_nodes_that_are_lost() {
+        let mut view = samples::view(&samples::cluster(&["east", "east", "west"]).state);
+        let cache =
+            |app: &str, keys| CacheStatus { app: app.to_owned(), keys, ..Default::default() };
+        for (node, keys) in [(1, 10), (2, 20), (3, 40)] {
+            let told = view.soft.get_mut(&NodeId(node)).unwrap();
+            told.caches = vec![cache("photos", keys), cache("shop", u64::from(node == 3))];
+        }
+        let lost = [NodeId(1)].into();
+        assert_eq!(costs(&lost, &view), ["the cache of photos would lose 10 of 70 keys"]);
+        samples::kill(&mut view, 3);
+        assert_eq!(costs(&lost, &view), ["the cache of photos would lose 10 of 30 keys"]);
+        assert_eq!(costs(&[NodeId(3)].into(), &view), [""; 0]);
+    }
 
     #[test]
     fn every_choice_is_made_once() {

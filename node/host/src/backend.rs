@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use rung_admin::{Answer, Backend, LogQuery, RoleRequest};
-use rung_control_plane::losses::{Loss, think_through};
+use rung_control_plane::losses::{Loss, costs, think_through};
 use rung_proto::api::{
     AuditEntry, BundleStored, CanLose, ChangeAnswer, ChangeRequest, ChaosDone, ClusterRecovered,
     EnvName, Event, FaultRequest, Finding, LogLine, NodeTop, Operation, RecoverRequest, Status,
@@ -160,8 +160,9 @@ impl Backend for NodeBackend {
         Box::pin(async move {
             let (state, view) = (self.node.host.control.state(), self.node.host.view());
             let Loss { nodes, breaks } = think_through(&wanted, &state, &view)?;
+            let costs = costs(&nodes, &view);
             let nodes = nodes.into_iter().map(|node| state.node_name(node)).collect();
-            Ok(CanLose { nodes, breaks })
+            Ok(CanLose { nodes, breaks, costs })
         })
     }
 

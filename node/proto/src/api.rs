@@ -299,6 +299,9 @@ pub struct CanLose {
     pub nodes: Vec<String>,
     /// What would not go on, a sentence each. With none of them, the nodes can be lost.
     pub breaks: Vec<String>,
+    /// What would go on but be worse for a while, such as a cache that loses keys.
+    #[serde(default)]
+    pub costs: Vec<String>,
 }
 
 /// Makes the control group anew from the log of the node that is asked, after a

@@ -94,6 +94,10 @@ fn losing_a_node_loses_its_part_of_the_keys_and_no_service() {
         assert_eq!((moved.hits, moved.failed), (KEYS, 0), "with {count} nodes");
     }
 
+    eventually("who asks is told what the node's loss costs", SOON, || {
+        let answer = cluster.ctl_of(&asked, &["can-lose", &killed]);
+        answer.says("the cache of hello would lose") && answer.says(&format!("of {KEYS} keys"))
+    });
     cluster.kill(&killed);
     let after = pages.round();
     assert_eq!(after.failed, 0, "a command failed on its second connection as well");

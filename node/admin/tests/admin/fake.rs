@@ -367,7 +367,9 @@ impl Backend for Fake {
     }
 
     fn can_lose(&self, wanted: Vec<String>) -> Answer<'_, CanLose> {
-        Box::pin(async move { Ok(CanLose { nodes: wanted, breaks: Vec::new() }) })
+        Box::pin(
+            async move { Ok(CanLose { nodes: wanted, breaks: Vec::new(), costs: Vec::new() }) },
+        )
     }
 
     fn make_fault(&self, request: FaultRequest) -> Answer<'_, ChaosDone> {
