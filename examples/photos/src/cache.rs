@@ -2,7 +2,7 @@
 //!
 //! The site works without one: whatever goes wrong with it, the database is asked.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use redis::aio::MultiplexedConnection;
@@ -15,6 +15,9 @@ pub struct Cache {
     client: Client,
     /// One for all visitors, while it works.
     connection: RefCell<Option<MultiplexedConnection>>,
+    /// How often this process has asked for something, and how often it was there.
+    pub asked: Cell<u64>,
+    pub found: Cell<u64>,
 }
 
 impl Cache {
@@ -22,7 +25,12 @@ impl Cache {
     /// The URL is none.
     pub fn new(url: &str) -> Result<Self, String> {
         let client = Client::open(url).map_err(|error| format!("CACHE_URL: {error}"))?;
-        Ok(Self { client, connection: RefCell::default() })
+        Ok(Self {
+            client,
+            connection: RefCell::default(),
+            asked: Cell::new(0),
+            found: Cell::new(0),
+        })
     }
 
     /// Does something by the connection. A connection that was lost is made once more.
@@ -50,7 +58,10 @@ impl Cache {
     }
 
     pub async fn get(&self, key: &str) -> Option<Vec<u8>> {
-        self.with(async |mut it| it.get::<_, Option<Vec<u8>>>(key).await).await.flatten()
+        let value = self.with(async |mut it| it.get(key).await).await.flatten();
+        self.asked.update(|count| count + 1);
+        self.found.update(|count| count + u64::from(value.is_some()));
+        value
     }
 
     pub async fn set(&self, key: &str, value: &[u8], kept: Duration) {

@@ -35,7 +35,8 @@ fn page(title: &str, body: &str) -> String {
         "<!doctype html>\n<html lang=\"en\"><meta charset=\"utf-8\">\
          <meta name=\"viewport\" content=\"width=device-width\"><title>{title}</title>\
          <style>{STYLE}</style>\n<h1><a href=\"/\">Photos</a></h1>\n{body}\n\
-         <footer>answered by process {process}{where_}</footer></html>\n"
+         <footer>answered by process {process}{where_} · <a href=\"/cache\">cache</a></footer>\
+         </html>\n"
     )
 }
 
@@ -110,6 +111,20 @@ pub fn people(people: &[Person]) -> String {
     }
     body.push_str("</table>");
     page("People", &body)
+}
+
+/// How much of what this process has asked the cache for was there, if it has a cache.
+pub fn hit_ratio(counts: Option<(u64, u64)>) -> String {
+    let text = match counts {
+        None => "This site has no cache.".to_owned(),
+        Some((_, 0)) => "This process has not asked the cache for anything yet.".to_owned(),
+        Some((found, asked)) => format!(
+            "Hit ratio {}%: the cache had {found} of the {asked} pages and thumbnails that this \
+             process asked for.",
+            found * 100 / asked
+        ),
+    };
+    message("Cache", &text)
 }
 
 pub fn message(title: &str, text: &str) -> String {

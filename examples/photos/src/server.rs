@@ -118,6 +118,10 @@ async fn route(site: &Site, request: Request<Incoming>) -> Result<Reply, Error> 
     match (request.method(), parts.as_slice()) {
         (&Method::GET | &Method::HEAD, ["up"]) => Ok(text(StatusCode::OK, "up\n")),
         (&Method::GET | &Method::HEAD, [""]) => home(database, request.headers(), None).await,
+        (&Method::GET | &Method::HEAD, ["cache"]) => {
+            let counts = site.cache.as_ref().map(|it| (it.found.get(), it.asked.get()));
+            Ok(html(StatusCode::OK, pages::hit_ratio(counts)))
+        }
         (&Method::POST, ["signup"]) => enter(database, request, true).await,
         (&Method::POST, ["login"]) => enter(database, request, false).await,
         (&Method::POST, ["logout"]) => {

@@ -170,6 +170,11 @@ fn a_document_put_through_one_node_is_read_through_another() {
     let mut elsewhere = visitor.at(cluster.http(other));
     let read = until("the document is there", SOON, || john_at(&mut elsewhere));
     assert_eq!(read, john());
+    eventually("the list of people comes from the cache", SOON, || {
+        assert!(visitor.get("/people").is_ok_and(|page| page.text().contains("Smith")));
+        let page = visitor.get("/cache").expect("a page").text();
+        page.contains("Hit ratio") && !page.contains("had 0 of")
+    });
     let url = cluster.url(other, "photos");
     let query = "SELECT * FROM phone_numbers ORDER BY place";
     let text = run(Command::new("psql").args(["-X", &url, "-Atc", query]), SOON);
