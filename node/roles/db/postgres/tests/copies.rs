@@ -5,7 +5,7 @@ mod lab;
 
 use std::time::Duration;
 
-use lab::{Lab, Load};
+use lab::{Lab, Load, Step};
 use rung_postgres::{Doing, Mistake, installed};
 
 /// RUNG_ROUNDS says how often everything happens; once if it does not.
@@ -206,6 +206,98 @@ async fn commits_wait_for_others_from_the_first_one_on_however_busy_the_server_i
     lab.until(2, |doing| matches!(doing, Doing::Leads { .. })).await;
     lab.cut(2);
     assert!(lab.waits_for_others(2).await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn any_copy_may_die_or_be_cut_off_at_any_step_of_a_promotion() {
+    let (lab, load) = at_work(2, 10).await;
+    let steps = [Step::Seal, Step::Appoint, Step::Begin];
+    let cases = steps.into_iter().flat_map(|step| [0, 1, 2].map(|victim| (step, victim)));
+    // Two rounds have both faults in every case.
+    let turns = (0..rounds()).flat_map(|_| cases.clone()).zip([true, false].into_iter().cycle());
+    for ((step, victim), dies) in turns {
+        let old = lab.primary().await;
+        let [heir, victim] = [1, victim].map(|after| (old - 1 + after) % 3 + 1);
+        println!("from n{old} to n{heir}; n{victim} is lost before {step:?}, for good: {dies}");
+        lab.promote_until(heir, step).await;
+        if dies {
+            lab.stop_copy(victim);
+        } else {
+            lab.cut(victim);
+        }
+        lab.go_on();
+        lab.until_other(victim).await;
+        load.go_on_for(10).await;
+        if dies {
+            lab.start_node(victim).await;
+        } else {
+            lab.mend(victim);
+        }
+        lab.until_all_serve().await;
+    }
+    let told = load.stop().await;
+    lab.check(&told).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_copy_that_dies_while_it_goes_back_is_made_anew() {
+    let (lab, load) = at_work(2, 10).await;
+    lab.cut(1);
+    lab.until_other(1).await;
+    lab.write_alone(1).await;
+    load.go_on_for(10).await;
+    // More than the list of files, and less than one file of the log.
+    lab.mend_for(1, 4 << 20).await;
+    let joining = lab.data(1).with_file_name("joining");
+    assert_eq!(std::fs::read_to_string(joining).unwrap(), "", "it is half way");
+    lab.stop_copy(1);
+    lab.go_on();
+    lab.start_node(1).await;
+    lab.until_all_serve().await;
+    let told = load.stop().await;
+    lab.check(&told).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_a_copy_had_not_replayed_when_it_died_counts_for_the_next_primary() {
+    let (lab, load) = at_work(2, 10).await;
+    lab.cut(3);
+    lab.ask_server(2, "SELECT 0, 0 FROM pg_wal_replay_pause()").await;
+    load.go_on_for(200).await;
+    let told = load.stop().await;
+    let (rows, _) = lab.ask_server(2, "SELECT count(*)::int, 0 FROM t").await[0];
+    assert!((rows as usize) < told.done.len(), "n2 has replayed all {rows}");
+    lab.stop_copy(1);
+    lab.stop_copy(2);
+    lab.mend(3);
+    lab.start_node(2).await;
+    assert_eq!(lab.primary().await, 2);
+    lab.start_node(1).await;
+    lab.check(&told).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_copy_that_lacks_more_than_the_others_keep_makes_a_majority_all_the_same() {
+    let (lab, load) = at_work(1, 10).await;
+    lab.stop_copy(3);
+    // As if a gigabyte were written meanwhile.
+    lab.ask_server(2, "ALTER SYSTEM SET wal_keep_size = 0").await;
+    lab.ask_server(2, "SELECT 0, 0 FROM pg_reload_conf()").await;
+    let oldest = "SELECT ('x' || right(min(name), 8))::bit(32)::int, 0 FROM pg_ls_waldir()";
+    let (last, _) = lab.ask_server(1, &oldest.replace("min", "max")).await[0];
+    while lab.ask_server(2, oldest).await[0].0 <= last {
+        lab.ask_server(1, "SELECT 0, 0 FROM pg_switch_wal()").await;
+        lab.ask_server(1, "CHECKPOINT").await;
+        load.go_on_for(5).await;
+        lab.ask_server(2, "CHECKPOINT").await;
+    }
+    lab.stop_copy(1);
+    lab.start_node(3).await;
+    assert_eq!(lab.primary().await, 2);
+    load.go_on_for(10).await;
+    lab.start_node(1).await;
+    let told = load.stop().await;
+    lab.check(&told).await;
 }
 
 async fn a_bad_day(lab: &Lab, load: &Load) {

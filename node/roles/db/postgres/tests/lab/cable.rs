@@ -30,7 +30,18 @@ impl AsyncRead for Cable {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         self.check()?;
-        Pin::new(&mut self.0).poll_read(cx, buffer)
+        let Self(stream, shared, [_, reader]) = &mut *self;
+        let mut ration = shared.ration.lock().unwrap();
+        let Some(left) = ration.get_mut(reader) else {
+            return Pin::new(stream).poll_read(cx, buffer);
+        };
+        if *left == 0 {
+            return Poll::Pending;
+        }
+        let before = buffer.filled().len();
+        let read = Pin::new(stream).poll_read(cx, buffer);
+        *left = left.saturating_sub(buffer.filled().len() - before);
+        read
     }
 }
 

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -20,6 +19,14 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
+mod cable;
+mod halts;
+mod load;
+
+use cable::Cable;
+pub use halts::Step;
+pub use load::{Load, Told};
+
 const PATIENCE: Duration = Duration::from_secs(60);
 const DATABASE: &str = "my-app";
 
@@ -32,6 +39,9 @@ pub struct Shared {
     copies: Mutex<BTreeMap<NodeId, Arc<Copy>>>,
     /// Nodes that nobody reaches, and that reach nobody.
     cut: watch::Sender<BTreeSet<NodeId>>,
+    halt: watch::Sender<halts::Halt>,
+    /// So many more bytes reach a node before its connections say nothing.
+    ration: Mutex<BTreeMap<NodeId, usize>>,
 }
 
 impl Shared {
@@ -64,23 +74,32 @@ impl Cluster for Others {
     }
 }
 
-mod cable;
-use cable::Cable;
-
 impl Group for Shared {
     fn voters(&self) -> BTreeSet<NodeId> {
         self.voters.borrow().clone()
     }
 
     fn propose(&self, entry: Entry) -> BoxFuture<'_, Result<bool, String>> {
-        let mut was_in_time = false;
-        self.ledger.send_modify(|ledger| was_in_time = ledger.apply(&entry));
-        self.entries.lock().unwrap().push(entry);
-        Box::pin(std::future::ready(Ok(was_in_time)))
+        Box::pin(async move {
+            match entry {
+                Entry::Appoint { .. } => self.pass(Step::Appoint).await,
+                Entry::Began { .. } => self.pass(Step::Begin).await,
+                Entry::Keep { .. } | Entry::Resume { .. } => {}
+            }
+            let mut was_in_time = false;
+            self.ledger.send_modify(|ledger| was_in_time = ledger.apply(&entry));
+            self.entries.lock().unwrap().push(entry);
+            Ok(was_in_time)
+        })
     }
 
     fn ask(&self, node: NodeId, question: Question) -> BoxFuture<'_, Result<Answer, String>> {
-        Box::pin(async move { self.copy(node)?.answer(question).await })
+        Box::pin(async move {
+            if matches!(question, Question::Seal { .. }) {
+                self.pass(Step::Seal).await;
+            }
+            self.copy(node)?.answer(question).await
+        })
     }
 
     fn is_gone(&self, node: NodeId) -> BoxFuture<'_, bool> {
@@ -117,6 +136,8 @@ impl Lab {
             voters: watch::Sender::new([NodeId(1)].into()),
             copies: Mutex::default(),
             cut: watch::Sender::default(),
+            halt: watch::Sender::default(),
+            ration: Mutex::default(),
         });
         let entry = Entry::Appoint { number: 1, node: NodeId(1), from: Place::default() };
         shared.propose(entry).await.unwrap();
@@ -247,14 +268,12 @@ impl Lab {
     }
 
     pub fn kill_server(&self, number: u64) {
-        kill(self.server(number));
+        kill_process(self.server(number).expect("a server"), Signal::KILL).unwrap();
     }
 
-    fn server(&self, number: u64) -> Pid {
-        let home = self.shared.home(NodeId(number));
-        let file = std::fs::read_to_string(home.data().join("postmaster.pid")).unwrap();
-        let pid = file.lines().next().unwrap().parse().unwrap();
-        Pid::from_raw(pid).unwrap()
+    fn server(&self, number: u64) -> Option<Pid> {
+        let file = std::fs::read_to_string(self.data(number).join("postmaster.pid")).ok()?;
+        Pid::from_raw(file.lines().next()?.parse().ok()?)
     }
 
     /// The node is gone with its server, at once; gives how long there was no primary.
@@ -269,7 +288,8 @@ impl Lab {
     pub fn stop_copy(&self, number: u64) {
         let server = self.server(number);
         drop(self.shared.copies.lock().unwrap().remove(&NodeId(number)));
-        kill(server);
+        // It may have none just now, or one that is ending.
+        let _ = server.map(|server| kill_process(server, Signal::KILL));
     }
 
     /// Has a copy write a row that it tells nobody, and make a mistake when another one leads.
@@ -340,13 +360,14 @@ impl Lab {
     /// Stops all processes of a node's server.
     pub async fn hang(&self, number: u64) -> Vec<Busy> {
         let found = self.ask_server(number, "SELECT pid, 0 FROM pg_stat_activity").await;
-        let mut all = vec![self.server(number)];
+        let mut all = vec![self.server(number).expect("a server")];
         all.extend(found.into_iter().map(|(process, _)| Pid::from_raw(process).unwrap()));
         let stop = |process: &Pid| kill_process(*process, Signal::STOP).is_ok();
         all.into_iter().filter(stop).map(Busy).collect()
     }
 
-    async fn ask_server(&self, number: u64, query: &str) -> Vec<(i32, i32)> {
+    /// Asks a node's server as its superuser.
+    pub async fn ask_server(&self, number: u64, query: &str) -> Vec<(i32, i32)> {
         let session = session_of(&self.shared.home(NodeId(number)), "rung_node").await.unwrap();
         ask(&session, query).await.unwrap()
     }
@@ -448,10 +469,6 @@ impl Drop for Busy {
     }
 }
 
-fn kill(server: Pid) {
-    kill_process(server, Signal::KILL).unwrap();
-}
-
 async fn leader(shared: &Shared) -> (u64, Home) {
     let until = Instant::now() + PATIENCE;
     loop {
@@ -487,81 +504,4 @@ async fn session_of(home: &Home, user: &str) -> Result<tokio_postgres::Client, S
 async fn ask(client: &tokio_postgres::Client, query: &str) -> Result<Vec<(i32, i32)>, String> {
     let rows = client.query(query, &[]).await.map_err(|error| error.to_string())?;
     Ok(rows.iter().map(|row| (row.get(0), row.get(1))).collect())
-}
-
-/// What clients were told of the rows that they wrote.
-#[derive(Default)]
-pub struct Told {
-    pub done: BTreeSet<(i32, i32)>,
-    pub unknown: BTreeSet<(i32, i32)>,
-}
-
-/// Clients that write.
-pub struct Load {
-    done: Arc<AtomicU64>,
-    is_over: Arc<AtomicBool>,
-    clients: Vec<JoinHandle<Told>>,
-}
-
-impl Load {
-    pub fn start(lab: &Lab, clients: i32) -> Self {
-        let (done, is_over) = (Arc::<AtomicU64>::default(), Arc::<AtomicBool>::default());
-        let client = |client| {
-            let (shared, done, is_over) =
-                (Arc::clone(&lab.shared), Arc::clone(&done), Arc::clone(&is_over));
-            tokio::spawn(async move { write(&shared, client, &done, &is_over).await })
-        };
-        let clients = (0..clients).map(client).collect();
-        Self { done, is_over, clients }
-    }
-
-    /// Waits for so many acknowledged rows.
-    pub async fn go_on_for(&self, rows: u64) {
-        let (begun, until) = (self.done.load(Ordering::Relaxed), Instant::now() + PATIENCE);
-        while self.done.load(Ordering::Relaxed) < begun + rows {
-            assert!(Instant::now() < until, "nothing is acknowledged");
-            sleep(Duration::from_millis(2)).await;
-        }
-    }
-
-    pub async fn stop(self) -> Told {
-        self.is_over.store(true, Ordering::Relaxed);
-        let mut all = Told::default();
-        for client in self.clients {
-            let told = client.await.unwrap();
-            all.done.extend(told.done);
-            all.unknown.extend(told.unknown);
-        }
-        all
-    }
-}
-
-async fn write(shared: &Shared, client: i32, done: &AtomicU64, is_over: &AtomicBool) -> Told {
-    let (mut told, mut connection) = (Told::default(), None);
-    for n in 0.. {
-        if is_over.load(Ordering::Relaxed) {
-            break;
-        }
-        let session = match connection.take() {
-            Some(session) => session,
-            None => match connect(shared).await {
-                Ok(session) => session,
-                Err(_) => {
-                    sleep(Duration::from_millis(5)).await;
-                    continue;
-                }
-            },
-        };
-        let statement = format!("INSERT INTO t VALUES ({client}, {n})");
-        let written = timeout(Duration::from_secs(5), session.batch_execute(&statement)).await;
-        if let Ok(Ok(())) = written {
-            told.done.insert((client, n));
-            done.fetch_add(1, Ordering::Relaxed);
-            connection = Some(session);
-        } else {
-            // Whatever it is, the next row is another one.
-            told.unknown.insert((client, n));
-        }
-    }
-    told
 }
