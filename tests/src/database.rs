@@ -101,6 +101,19 @@ impl Cluster {
         numbers.next().expect("a server")
     }
 
+    /// What that server says to its superuser, who does not come through the node.
+    ///
+    /// # Panics
+    /// When the node has none, or the query fails.
+    #[track_caller]
+    pub fn ask_server(&self, node: &str, query: &str) -> String {
+        let mut homes = std::fs::read_dir(self.data(node).join("pg")).expect("servers").flatten();
+        let sockets = homes.next().expect("a server").path().join("run");
+        let mut psql = std::process::Command::new("psql");
+        psql.arg("-h").arg(sockets).args(["-XAt", "-U", "rung_node", "-c", query, "postgres"]);
+        crate::run(&mut psql, SOON).expect(0).stdout.trim().to_owned()
+    }
+
     /// A node's doors to a database.
     ///
     /// # Panics

@@ -14,6 +14,8 @@ use rung_tests::{Cluster, Run, eventually, run};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 const DATABASE: &str = "shop";
+/// Sessions of the app whose commits wait for other copies.
+const WAITS: &str = "wait_event = 'SyncRep' AND usename = 'shop'";
 const MIX: Mix = Mix { writers: 2, is_rung: false, ..Mix::WRITERS };
 
 fn psql(url: &str, sql: &str) -> Run {
@@ -150,6 +152,42 @@ fn sessions_go_on_with_the_next_primary_unless_something_ties_them() {
     goes_on(4);
     let rows = ask(&session, "SELECT string_agg(n::text, ' ' ORDER BY n) FROM item");
     assert_eq!(rows.expect("the rows"), [["1 2 3 4"]]);
+}
+
+#[test]
+fn a_commit_that_no_majority_confirms_ends_with_an_unknown_outcome_and_cannot_be_canceled() {
+    let mut cluster = Cluster::builder().nodes(3).start();
+    let (home, _) = cluster.database_on_with_others("postgres", DATABASE);
+    let others: Vec<String> = cluster.running().into_iter().filter(|it| *it != home).collect();
+    psql(&cluster.url(&home, DATABASE), "CREATE TABLE item (n int)").expect(0);
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let door = cluster.doors(&home, DATABASE).write;
+    let sessions = ["asks", "is_hit"].map(|name| {
+        let session = runtime.block_on(door.connect()).expect("a session");
+        let begin = format!("BEGIN; SET application_name = {name}; INSERT INTO item VALUES (1)");
+        runtime.block_on(session.client.batch_execute(&begin)).expect("a row");
+        session
+    });
+    let token = sessions[0].client.cancel_token();
+    cluster.kill_all(&others);
+    let commits = sessions
+        .map(|session| runtime.spawn(async move { session.client.batch_execute("COMMIT").await }));
+    let waiting = |what: &str| format!("SELECT {what} FROM pg_stat_activity WHERE {WAITS}");
+    eventually("both wait", PATIENCE, || cluster.ask_server(&home, &waiting("count(*)")) == "2");
+
+    runtime.block_on(token.cancel_query(tokio_postgres::NoTls)).expect("it is told");
+    let hit = format!("{} AND application_name = 'is_hit'", waiting("pg_cancel_backend(pid)"));
+    cluster.ask_server(&home, &hit);
+    for commit in commits {
+        let ended = runtime.block_on(async { tokio::time::timeout(PATIENCE, commit).await });
+        let error = ended.expect("an answer").unwrap().expect_err("no majority has it");
+        assert_eq!(error.code().map(|code| code.code()), Some("08007"), "{error}");
+    }
+    // So nobody sees its row yet.
+    assert_eq!(cluster.ask_server(&home, &waiting("application_name")), "asks");
+    cluster.restart(&others[0]);
+    let url = cluster.url(&home, DATABASE);
+    eventually("it goes on", PATIENCE, || psql(&url, "INSERT INTO item VALUES (2)").code == 0);
 }
 
 #[test]

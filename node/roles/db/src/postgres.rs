@@ -2,6 +2,7 @@
 //! then they speak with the server, wherever that is.
 
 use std::collections::HashMap;
+use std::future::pending;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -354,16 +355,10 @@ async fn relay(
         Some(_) => Some(&held),
         None => None,
     };
-    // Once another one leads, a majority of the copies takes nothing more from this one.
-    let mut primaries = shared.config.postgres.clone();
-    let is_over = Box::pin(async move {
-        let leads = |it: &PostgresPlace| it.node.is_some_and(|leads| leads != node);
-        let other = primaries.wait_for(|all| !at_copy && all.get(database).is_some_and(leads));
-        if other.await.is_err() {
-            std::future::pending::<()>().await;
-        }
-        sleep(LAST_WORDS).await;
-    });
+    let is_over: BoxFuture<'_, ()> = match at_copy {
+        true => Box::pin(pending()),
+        false => Box::pin(confirms_no_more(shared, database, node, lease.as_deref())),
+    };
     let server = Outlived { server, is_over };
     let relayed = relay.run(client, said, server, ends, leaves, turn);
     tokio::pin!(relayed);
@@ -379,6 +374,25 @@ async fn relay(
                 }
             }
         }
+    }
+}
+
+/// Returns when there is no use in waiting for the primary on that node. It has a `lease` if it
+/// is here; another node looks at its own.
+async fn confirms_no_more(shared: &Shared, database: &str, node: NodeId, lease: Option<&Lease>) {
+    let mut places = shared.config.postgres.clone();
+    // Once another one leads, a majority of the copies takes nothing more from this one.
+    let is_replaced = async {
+        let leads = |it: &PostgresPlace| it.node.is_some_and(|leads| leads != node);
+        if places.wait_for(|all| all.get(database).is_some_and(leads)).await.is_err() {
+            pending::<()>().await;
+        }
+        sleep(LAST_WORDS).await;
+    };
+    let Some(lease) = lease else { return is_replaced.await };
+    tokio::select! {
+        () = is_replaced => {}
+        () = lease.lost_for(shared.config.limits.primary_wait) => {}
     }
 }
 
@@ -469,7 +483,8 @@ pub(crate) async fn serve_stream(shared: Arc<Shared>, header: Bytes, mut stream:
 }
 
 /// Passes on what a client and the primary say until the primary ends it. What the client says
-/// while the lease is over waits for a while: it was for another primary, or this one goes on.
+/// while the lease is over waits: it was for another primary, or this one goes on. A lease that
+/// stays over ends the session, also in a commit that the server would let wait for ever.
 async fn pass_on(
     client: impl AsyncRead + AsyncWrite,
     server: impl AsyncRead + AsyncWrite,
@@ -481,14 +496,12 @@ async fn pass_on(
     let asks = async {
         let mut said = BytesMut::with_capacity(PIECE);
         while from_client.read_buf(&mut said).await? > 0 {
-            if !lease.holds() {
-                timeout(patience, lease.held()).await?;
-            }
+            lease.held().await;
             to_server.write_all_buf(&mut said).await?;
             said.reserve(PIECE);
         }
         to_server.shutdown().await?;
-        std::future::pending().await
+        pending().await
     };
     let answers = async {
         copy(&mut from_server, &mut to_client).await?;
@@ -497,6 +510,7 @@ async fn pass_on(
     tokio::select! {
         ended = answers => ended,
         failed = asks => failed,
+        () = lease.lost_for(patience) => Err(std::io::ErrorKind::TimedOut.into()),
     }
 }
 
@@ -528,11 +542,14 @@ mod tests {
         let (passed, ()) = tokio::join!(pass_on(near, far, &lease, patience), story);
         passed.unwrap();
 
-        let (mut client, near) = tokio::io::duplex(64);
-        client.write_all(b"a question").await.unwrap();
-        let (far, _server) = tokio::io::duplex(64);
-        let passed = pass_on(near, far, &Lease::default(), Duration::from_millis(1)).await;
-        assert!(passed.is_err(), "nobody waits for ever for a majority");
+        // Who says nothing may have said COMMIT before.
+        for said in [&b"a question"[..], b""] {
+            let (mut client, near) = tokio::io::duplex(64);
+            client.write_all(said).await.unwrap();
+            let (far, _server) = tokio::io::duplex(64);
+            let passed = pass_on(near, far, &Lease::default(), Duration::from_millis(1)).await;
+            assert!(passed.is_err(), "nobody waits for ever for a majority");
+        }
     }
 
     #[test]

@@ -3,8 +3,12 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use tokio::time::sleep;
+
 /// How soon somebody who waits looks again.
 const LOOK: Duration = Duration::from_millis(5);
+/// How often somebody looks who only has to know when it is over for long.
+const WATCH: Duration = Duration::from_millis(500);
 
 /// A time up to which no other primary is expected. It runs out by itself, so a process that
 /// was stopped finds it over when it wakes, before it has done anything.
@@ -44,7 +48,18 @@ impl Lease {
     /// Returns as soon as it holds.
     pub async fn held(&self) {
         while !self.holds() {
-            tokio::time::sleep(LOOK).await;
+            sleep(LOOK).await;
+        }
+    }
+
+    /// Returns when it has been seen to be over for so long. The time for which this process
+    /// was stopped does not count: the others may well be there.
+    pub async fn lost_for(&self, patience: Duration) {
+        let mut over = Duration::ZERO;
+        while over < patience {
+            let pause = WATCH.min(patience);
+            sleep(pause).await;
+            over = if self.holds() { Duration::ZERO } else { over + pause };
         }
     }
 }
