@@ -74,7 +74,10 @@ fn instances_follow_a_step_of_load_up_and_down_and_no_request_fails() {
     eventually("there are more instances", SOON, || cluster.healthy("counter").len() == 4);
     crowd.go_on_for(500);
     let explained = cluster.ctl(&["explain", "counter/web"]).expect(0).stdout;
+    // Where its lines break depends on the figures.
+    let explained = explained.replace('\n', " ");
     assert!(explained.contains("4 is the most that there may be"), "{explained}");
+    assert!(explained.contains("most requests come to 2 of them"), "{explained}");
     crowd.stop().expect_no_failure("a step up");
 
     eventually("one instance is left", SOON, || {
