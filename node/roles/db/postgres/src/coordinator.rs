@@ -32,6 +32,10 @@ const RECALL: Duration = Duration::from_secs(1);
 const QUIET: Duration = Duration::from_millis(75);
 /// How long the others are waited for once a majority has promised.
 const STRAGGLERS: Duration = Duration::from_millis(100);
+/// And the one that is to take over: without it clients would have waited for nothing.
+const HEIR: Duration = Duration::from_secs(1);
+/// Clients are served for so long before a hand-over is tried again that ended with another copy.
+const RESPITE: Duration = Duration::from_secs(3);
 
 /// The group of a database, in the eyes of the node that leads it.
 pub trait Group: Send + Sync + 'static {
@@ -57,7 +61,8 @@ pub async fn coordinate(
     primary: &watch::Sender<Report>,
 ) {
     let mut well = Instant::now();
-    let mut refused = None;
+    // The last hand-over, if it did not end with the copy that it was for.
+    let mut missed: Option<(NodeId, Instant)> = None;
     // Whoever led the group before may have asked for promises and appointed nobody.
     let mut recall = Some(Instant::now() + RECALL);
     loop {
@@ -80,16 +85,20 @@ pub async fn coordinate(
                 }
             }
             Some(Doing::Leads { term: number, .. }) if *number == term.number => {
-                well = Instant::now();
-                let wished = wish.borrow().filter(|node| *node != term.node);
+                let rests =
+                    |node| missed.is_some_and(|(it, at)| it == node && at.elapsed() < RESPITE);
+                let wished = wish.borrow().filter(|node| *node != term.node && !rests(*node));
                 let is_full = report.as_ref().is_some_and(|report| report.is_full);
                 let spare = if is_full { with_room(group, &term).await } else { None };
-                if spare.is_some() {
-                    let _ = hand_over(group, &now, &term, spare, is_full).await;
-                } else if wished.is_some() && wished != refused {
-                    let done = hand_over(group, &now, &term, wished, is_full).await;
-                    refused = done.err().and(wished);
+                if let Some(to) = spare.or(wished)
+                    && ask_report(group, to).await.is_some_and(|it| can_lead(&it, &term, is_full))
+                {
+                    let next = hand_over(group, &now, &term, to).await;
+                    well = Instant::now();
+                    missed = (next != to).then_some((to, well));
+                    continue;
                 }
+                well = Instant::now();
             }
             // Another one would have to wait for the same copies.
             Some(Doing::Waits { term: number }) if *number == term.number => well = Instant::now(),
@@ -179,25 +188,15 @@ fn can_lead(report: &Report, term: &Term, is_full: bool) -> bool {
 }
 
 /// Another copy takes the lead while all is well: the old primary ends first, so that nobody
-/// lacks anything.
-async fn hand_over(
-    group: &dyn Group,
-    ledger: &Ledger,
-    term: &Term,
-    to: Option<NodeId>,
-    is_full: bool,
-) -> Result<(), ()> {
-    let Some(to) = to else { return Err(()) };
-    if ask_report(group, to).await.is_none_or(|report| !can_lead(&report, term, is_full)) {
-        return Err(());
-    }
+/// lacks anything. Gives the copy that is appointed, which is another one if that fails meanwhile.
+async fn hand_over(group: &dyn Group, ledger: &Ledger, term: &Term, to: NodeId) -> NodeId {
     let step_down = Question::StepDown { term: term.number + 1 };
     let _ = timeout(LONG_ANSWER, group.ask(term.node, step_down)).await;
     loop {
         // All that are reached have the same, so the others need not be waited for.
         let sealed = seal(group, &group.voters(), term.number + 1, Some(to)).await;
-        if appoint(group, &sealed, ledger, term, Some(to)).await {
-            return Ok(());
+        if let Some(next) = appoint(group, &sealed, ledger, term, Some(to)).await {
+            return next;
         }
         sleep(LOOK).await;
     }
@@ -217,21 +216,23 @@ async fn replace(
         asked.remove(&term.node);
     }
     let sealed = seal(group, &asked, term.number + 1, None).await;
-    appoint(group, &sealed, ledger, term, wish).await
+    appoint(group, &sealed, ledger, term, wish).await.is_some()
 }
 
+/// Gives the copy that is to lead the next term, if one was appointed.
 async fn appoint(
     group: &dyn Group,
     sealed: &[(NodeId, Sealed)],
     ledger: &Ledger,
     term: &Term,
     wish: Option<NodeId>,
-) -> bool {
+) -> Option<NodeId> {
     tracing::debug!(role = "db", ?sealed, "copies that take nothing from the old primary");
     let voters = group.voters().len();
-    let Some(entry) = choose(sealed, voters, ledger, term, wish) else { return false };
+    let entry = choose(sealed, voters, ledger, term, wish)?;
+    let next = if let Entry::Appoint { node, .. } = entry { node } else { term.node };
     tracing::info!(role = "db", ?entry, ?sealed, "a copy is appointed");
-    group.propose(entry).await.is_ok()
+    group.propose(entry).await.ok().map(|_| next)
 }
 
 /// Asks these copies to take nothing any more from primaries before that term. Once a majority
@@ -251,7 +252,11 @@ async fn seal(
         if is_majority && sealed.iter().any(|(node, _)| Some(*node) == heir) {
             return sealed;
         }
-        let patience = if is_majority { STRAGGLERS } else { LONG_ANSWER };
+        let patience = match heir {
+            _ if !is_majority => LONG_ANSWER,
+            Some(_) => HEIR,
+            None => STRAGGLERS,
+        };
         match timeout(patience, asked.next()).await {
             Ok(Some((node, Ok(Answer::Sealed(it))))) => sealed.push((node, it)),
             Ok(Some((node, Err(why)))) => {

@@ -240,6 +240,22 @@ async fn any_copy_may_die_or_be_cut_off_at_any_step_of_a_promotion() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_copy_that_is_wished_for_leads_as_soon_as_it_can() {
+    let (lab, load) = at_work(2, 10).await;
+    // It is away when it is to take over, and does not follow at once when it is back.
+    lab.promote_until(2, Step::Seal).await;
+    lab.stop_copy(2);
+    lab.wish(2);
+    lab.go_on();
+    lab.until_other(2).await;
+    load.go_on_for(200).await;
+    lab.start_node(2).await;
+    lab.until(2, |doing| matches!(doing, Doing::Leads { .. })).await;
+    let told = load.stop().await;
+    lab.check(&told).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_copy_that_dies_while_it_goes_back_is_made_anew() {
     let (lab, load) = at_work(2, 10).await;
     lab.cut(1);
