@@ -484,6 +484,10 @@ impl Life {
         if let Ok(admin) = self.admin_in(Mode::Primary).await {
             // The more is on the disk, the sooner it ends.
             let _ = timeout(CHECKPOINT, admin.checkpoint()).await;
+            // While clients wait, copies get the last segment twice more from its start.
+            if self.config.home.has_room() {
+                let _ = timeout(LOOK, admin.begin_segment(term)).await;
+            }
         }
         self.promise(term)?;
         self.say(Doing::Changes);

@@ -198,6 +198,12 @@ impl Admin {
         self.ask_long(&message).await.map(drop)
     }
 
+    /// Goes on in a new file of the log, and returns when a majority of the copies has it.
+    pub async fn begin_segment(&self, term: u64) -> Result<(), Problem> {
+        self.ask_long("SELECT pg_switch_wal()").await?;
+        self.settle(term).await
+    }
+
     pub async fn checkpoint(&self) -> Result<(), Problem> {
         self.ask_long("CHECKPOINT").await.map(drop)
     }
