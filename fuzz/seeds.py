@@ -14,6 +14,7 @@ import struct
 import subprocess
 import tarfile
 import tempfile
+from collections.abc import Iterator
 
 HERE = os.path.dirname(os.path.abspath(__file__))
 
@@ -504,11 +505,33 @@ def cdn_messages():
             yield bytes([later]) + "\0".join([requests[0], response, request]).encode()
 
 
+def cache_commands() -> Iterator[bytes]:
+    """The commands of the comparison with Redis, a few at a time, on keys that exist."""
+    with open(os.path.join(HERE, "../node/roles/cache/resp/tests/resp/templates.rs")) as file:
+        templates = file.read().split('r#"')[1].split('"#')[0].strip().splitlines()
+    words = {"$v": "10", "$m": "a", "$n": "1", "$e": "9", "$f": "1.5", "$b": "(0", "$x": "[a"}
+    keys = b"SET s 1\r\nHSET h a 1\r\nRPUSH l a b\r\nSADD t a b\r\nZADD z 1 a 2 b\r\n"
+    for first in range(0, len(templates), 8):
+        commands = keys
+        for template in templates[first:first + 8]:
+            parts = [words.get(part, part.removeprefix("$")).encode() for part in template.split(" ")]
+            commands += b"*%d\r\n" % len(parts) + b"".join(b"$%d\r\n%s\r\n" % (len(it), it) for it in parts)
+        yield commands
+    yield b"HELLO 3\r\nCLIENT TRACKING ON\r\nGET s\r\nSET s 2\r\nSUBSCRIBE a\r\nPSUBSCRIBE a*\r\nPUBLISH a b\r\nRESET\r\n"
+    yield b"INFO\r\nCOMMAND INFO get\r\nCLUSTER SLOTS\r\nCONFIG SET timeout 0\r\nSCAN 0 TYPE set\r\nBLPOP l 0.1\r\n"
+
+
 def main():
     seed("http_request_head", *(text.encode("latin-1") for text in request_heads()))
     seed("http_response_head", *response_heads())
     seed("http_body", *bodies())
     seed("cdn_cache", *cdn_messages())
+    seed("resp_wire", *cache_commands())
+    seed("memcached_wire",
+         "set a 1 60 2\r\n10\r\nget a b\r\ngets a\r\nincr a 5\r\ndecr a 99 noreply\r\ndelete a\r\n",
+         "add a 0 0 1\r\nx\r\nreplace a 0 -1 1\r\ny\r\nappend a 0 0 1\r\nz\r\ncas a 0 0 1 7\r\nw\r\n",
+         "touch a 9\r\ngat 9 a\r\ngats 0 a\r\nflush_all 0\r\nversion\r\nstats\r\nverbosity 1\r\nquit\r\n",
+         "ms a 2 T60 F1 MS c\r\n10\r\nmg a v t f c k s O1 q\r\nma a D2 N9 J1 MD v\r\nmd YQ== b C1\r\nmn\r\n")
     seed("dns_question", *dns_queries())
     seed("dns_respond", *(bytes([n % 8, n]) + query for n, query in enumerate(dns_queries() * 2)))
     seed("mesh_frames", *frames())
