@@ -429,6 +429,7 @@ fn any_moment_of_an_archive_comes_back_also_from_before_another_primary() {
         cluster.ctl_of(&second, &words)
     };
     restore("2020-01-01T00:00:00Z").expect(1).saying("no base that is old enough");
+    restore("2999-01-01T00:00:00Z").expect(1).saying("nothing from that moment");
     for (at, rows) in [(&one, "1\n"), (&three, "1\n2\n3\n")] {
         restore(at).expect(0);
         assert_eq!(psql(&url, "SELECT n FROM item ORDER BY n").expect(0).stdout, rows, "{at}");

@@ -94,7 +94,9 @@ pub async fn archive(
     said: &watch::Sender<Archived>,
 ) -> Result<(), Problem> {
     let account = account()?;
-    let system: String = Admin::connect(home).await?.system().await?;
+    let keeper = Admin::connect(home).await?;
+    keeper.keep_log().await?;
+    let system = keeper.system().await?;
     at(options, move |options| claim(&options.dir.join("system"), &system)).await?;
     let mut log = at(options, move |options| open(options, account, false)).await?;
     loop {
@@ -106,6 +108,7 @@ pub async fn archive(
         let mut child = Ends(child.map_err(|error| Problem::because("pg_receivewal", error))?);
         tokio::select! {
             failed = look_after(home, options, &path, said) => failed?,
+            failed = keeper.free_archived_log() => failed?,
             _ = &mut child.0.exited => {}
         }
         if !tail.text().contains(GONE) {
@@ -242,6 +245,25 @@ impl Admin {
     /// A number that no other database has.
     async fn system(&self) -> Result<String, Problem> {
         self.value("SELECT system_identifier FROM pg_control_system()").await
+    }
+
+    /// Has the server keep its log from now on, within its bound, until this session ends.
+    async fn keep_log(&self) -> Result<(), Problem> {
+        let slot = "SELECT pg_create_physical_replication_slot('rung_archive_' || pg_backend_pid(), \
+                    immediately_reserve => true, temporary => true)";
+        self.ask(slot).await.map(drop)
+    }
+
+    /// Lets go of what this session keeps as the archive gets it, until that fails.
+    async fn free_archived_log(&self) -> Result<(), Problem> {
+        let advance = "SELECT pg_replication_slot_advance(slot_name, flush_lsn) \
+                       FROM pg_replication_slots, pg_stat_replication \
+                       WHERE active_pid = pg_backend_pid() AND flush_lsn > restart_lsn \
+                       AND application_name = 'pg_receivewal'";
+        loop {
+            sleep(LOOK).await;
+            self.ask(advance).await?;
+        }
     }
 
     /// The segment that the server writes now.

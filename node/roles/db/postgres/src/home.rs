@@ -13,7 +13,7 @@ use rung_proto::NodeId;
 use tokio::net::UnixListener;
 
 use crate::account::{Account, account, closed_above, give};
-use crate::settings::{conninfo, settings};
+use crate::settings::{Room, conninfo, settings};
 use crate::{Problem, SUPERUSER};
 
 /// The longest path of a socket, in bytes.
@@ -135,7 +135,8 @@ impl Home {
     pub(crate) fn configure(&self, me: NodeId, synchronous: &str) -> Result<(), Problem> {
         let system = rustix::system::sysinfo();
         let memory = system.totalram.saturating_mul(system.mem_unit.into());
-        let text = settings(&self.0, &self.conninfo(), me, synchronous, memory);
+        let room = Room { memory, free_disk: self.free_disk() };
+        let text = settings(&self.0, &self.conninfo(), me, synchronous, room);
         self.write("postgresql.conf", text)
     }
 
@@ -215,8 +216,12 @@ impl Home {
     /// Whether there is room for a server to go on. One that ends without any may do so only
     /// for that.
     pub(crate) fn has_room(&self) -> bool {
+        self.free_disk() > ROOM
+    }
+
+    fn free_disk(&self) -> u64 {
         let disk = rustix::fs::statvfs(self.path());
-        disk.is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) > ROOM)
+        disk.map_or(0, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
     }
 
     /// Whether there is a whole database.

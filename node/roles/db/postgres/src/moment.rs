@@ -68,6 +68,11 @@ fn of_log(log: &Dated) -> io::Result<Option<Moments>> {
     Ok(Some(moments))
 }
 
+/// Whether nothing was written to a log after that time, as far as its files say.
+fn ends_before(log: &Dated, at_ms: u64) -> bool {
+    of_log(log).is_ok_and(|moments| moments.is_some_and(|it| it.to_ms < at_ms))
+}
+
 /// The base to begin with, and the log that it is of.
 fn base_for(dir: &Path, at_ms: Option<u64>) -> io::Result<Option<(Dated, Dated)>> {
     let mut found = None;
@@ -126,6 +131,10 @@ pub async fn restore_moment(
     let replayed = replay(scratch, database, from, &files[0]).await;
     let directory = scratch.clone();
     let removed = spawn_blocking(move || directory.remove()).await;
+    if replayed.is_err() && at_ms.is_some_and(|at_ms| ends_before(&log, at_ms)) {
+        let why = "the archive has nothing from that moment: it ends before, or has a gap there";
+        return Err(Problem::new(why));
+    }
     replayed?;
     removed.map_err(|error| Problem::new(error.to_string()))?.map_err(unreadable)?;
     let [mut backup, script] = files;

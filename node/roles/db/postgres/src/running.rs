@@ -27,10 +27,12 @@ const STOP: Duration = Duration::from_secs(5);
 const CRASHES: Duration = Duration::from_millis(200);
 
 /// What a server says each time that it is asked whether it is ready.
-const NOISE: [&str; 3] = [
+const NOISE: [&str; 5] = [
     "the database system is starting up",
     "the database system is not yet accepting connections",
     "the database system is shutting down",
+    "the database system is not accepting connections",
+    "Hot standby mode is disabled",
 ];
 
 /// What a server is.

@@ -32,9 +32,22 @@ fn shared_buffers(memory: u64) -> u64 {
     ((memory >> 20) / 64).clamp(128, 1024)
 }
 
+/// Megabytes of its log that a server keeps at most for those who are connected and slow, with
+/// so many bytes free on its disk.
+fn kept_log(free: u64) -> u64 {
+    ((free >> 20) / 4).clamp(1 << 10, 64 << 10)
+}
+
+/// Bytes that a machine has.
+#[derive(Clone, Copy, Debug)]
+pub struct Room {
+    pub memory: u64,
+    pub free_disk: u64,
+}
+
 /// All that is set, the same on all copies but for who they are. What clients may see of
 /// others' data stays out of the log.
-pub fn settings(home: &Path, conninfo: &str, me: NodeId, synchronous: &str, memory: u64) -> String {
+pub fn settings(home: &Path, conninfo: &str, me: NodeId, synchronous: &str, room: Room) -> String {
     let file = |name: &str| quoted(&home.join(name).to_string_lossy());
     let lines = [
         ("listen_addresses", "''".to_owned()),
@@ -44,12 +57,17 @@ pub fn settings(home: &Path, conninfo: &str, me: NodeId, synchronous: &str, memo
         ("hba_file", file("hba.conf")),
         ("ident_file", file("ident.conf")),
         ("max_connections", "200".to_owned()),
-        ("shared_buffers", format!("{}MB", shared_buffers(memory))),
+        ("shared_buffers", format!("{}MB", shared_buffers(room.memory))),
         ("max_wal_size", "2GB".to_owned()),
         ("max_wal_senders", "10".to_owned()),
+        ("max_replication_slots", "20".to_owned()),
         ("wal_level", "replica".to_owned()),
         // For copies that were away for a moment; others are cloned.
         ("wal_keep_size", "1GB".to_owned()),
+        // One statement can write more than that before a commit waits for anybody. These slots
+        // end with their connections, so a copy that is gone fills no disk.
+        ("wal_receiver_create_temp_slot", "on".to_owned()),
+        ("max_slot_wal_keep_size", format!("{}MB", kept_log(room.free_disk))),
         ("hot_standby", "on".to_owned()),
         ("hot_standby_feedback", "on".to_owned()),
         // Nobody who reads from a copy keeps it from following for longer.
@@ -91,13 +109,16 @@ mod tests {
     #[test]
     fn paths_are_written_as_postgresql_reads_them() {
         let home = Path::new("/srv/it's");
-        let text = settings(home, &conninfo(&home.join("link")), NodeId(7), "", 24 << 30);
+        let room = Room { memory: 24 << 30, free_disk: 40 << 30 };
+        let text = settings(home, &conninfo(&home.join("link")), NodeId(7), "", room);
         assert!(text.contains("hba_file = '/srv/it''s/hba.conf'\n"), "{text}");
         let primary = r"primary_conninfo = 'host=''/srv/it\\''s/link'' application_name=rung_7'";
         assert!(text.contains(primary), "{text}");
         assert!(text.contains("synchronous_standby_names = ''\n"));
         assert!(text.contains("shared_buffers = 384MB\n"));
         assert_eq!((shared_buffers(1 << 30), shared_buffers(1 << 40)), (128, 1024));
+        assert!(text.contains("max_slot_wal_keep_size = 10240MB\n"));
+        assert_eq!((kept_log(0), kept_log(1 << 40)), (1024, 65_536));
     }
 
     #[test]

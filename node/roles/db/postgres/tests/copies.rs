@@ -6,7 +6,11 @@ mod lab;
 use std::time::Duration;
 
 use lab::{Lab, Load, Step};
-use rung_postgres::{Doing, Mistake, installed};
+use rung_postgres::{ArchiveOptions, Archived, Doing, Mistake, archive, installed};
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+const HOUR_MS: u64 = 3_600_000;
 
 /// RUNG_ROUNDS says how often everything happens; once if it does not.
 fn rounds() -> u32 {
@@ -314,6 +318,48 @@ async fn a_copy_that_lacks_more_than_the_others_keep_makes_a_majority_all_the_sa
     lab.start_node(1).await;
     let told = load.stop().await;
     lab.check(&told).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn copies_that_are_slower_than_one_large_statement_catch_up() {
+    let (lab, load) = at_work(1, 10).await;
+    let marks = [2, 3].map(|number| lab.data(number).join("not-made-anew"));
+    marks.iter().for_each(|mark| std::fs::write(mark, "").unwrap());
+    let slow = lab.slow_down("rung%").await;
+    assert_eq!(slow.len(), 2);
+    lab.write_in_bulk().await;
+    drop(slow);
+    load.go_on_for(10).await;
+    let told = load.stop().await;
+    lab.check(&told).await;
+    assert!(marks.iter().all(|mark| mark.exists()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_archive_that_is_slower_than_one_large_statement_gets_no_gap() {
+    let lab = Lab::found().await;
+    let (home, said) = (lab.home(1), watch::Sender::new(Archived::default()));
+    let options =
+        ArchiveOptions { dir: home.path().to_owned(), keep_ms: HOUR_MS, base_ms: HOUR_MS };
+    let story = async {
+        let mut told = said.subscribe();
+        let before = told.wait_for(|it| it.complete_ms > 0).await.unwrap().position;
+        let slow = lab.slow_down("pg_receivewal").await;
+        assert_eq!(slow.len(), 1);
+        lab.write_in_bulk().await;
+        drop(slow);
+        let after = *told.wait_for(|it| it.position > before + (48 << 20)).await.unwrap();
+        assert_eq!(after.gaps, 0);
+        // What it has is kept no longer.
+        let kept = "SELECT (pg_current_wal_lsn() - restart_lsn)::int, 0 FROM pg_replication_slots";
+        while lab.ask_server(1, kept).await[0].0 > 1 << 20 {
+            told.changed().await.unwrap();
+        }
+    };
+    tokio::select! {
+        ended = archive(&home, &options, &said) => panic!("{ended:?}"),
+        ended = timeout(Duration::from_secs(120), story) => ended.expect("it catches up"),
+    }
 }
 
 async fn a_bad_day(lab: &Lab, load: &Load) {

@@ -350,6 +350,30 @@ impl Lab {
         Busy(process)
     }
 
+    /// Stops the processes by which the primary sends its log to whoever has such a name.
+    pub async fn slow_down(&self, name: &str) -> Vec<Busy> {
+        let query =
+            format!("SELECT pid, 0 FROM pg_stat_replication WHERE application_name LIKE '{name}'");
+        let found = self.ask_server(self.primary().await, &query).await;
+        let all = found.into_iter().map(|(process, _)| Pid::from_raw(process).unwrap());
+        all.inspect(|process| kill_process(*process, Signal::STOP).unwrap()).map(Busy).collect()
+    }
+
+    /// As if the primary wrote gigabytes in one statement, without a commit that waits.
+    pub async fn write_in_bulk(&self) {
+        let primary = self.primary().await;
+        self.ask_server(primary, "ALTER SYSTEM SET wal_keep_size = 0").await;
+        self.ask_server(primary, "SELECT 0, 0 FROM pg_reload_conf()").await;
+        for _ in 0..4 {
+            self.ask_server(primary, "SELECT 0, 0 FROM pg_switch_wal()").await;
+            self.ask_server(primary, "CHECKPOINT").await;
+        }
+    }
+
+    pub fn home(&self, number: u64) -> Home {
+        self.shared.home(NodeId(number))
+    }
+
     /// Kills one process of a node's server, as a lack of memory does.
     pub async fn crash(&self, number: u64) {
         let query = "SELECT pid, 0 FROM pg_stat_activity WHERE backend_type = 'background writer'";
