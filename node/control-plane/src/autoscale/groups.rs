@@ -10,7 +10,7 @@ use rung_proto::{Incarnation, NodeId, Role};
 use super::{Balancer, Decision, Jobs, Load, Memory, Requests, Seen, WINDOW_MS, decide};
 use crate::command::Command;
 use crate::instances::is_sick;
-use crate::placement::may_host;
+use crate::placement::candidates;
 use crate::state::{AppRecord, Scale, State};
 use crate::view::View;
 
@@ -186,8 +186,8 @@ impl Autoscaler {
             let record = state.nodes.get(&node).filter(|_| stays_near);
             record.map(|it| it.dc.clone()).unwrap_or_default()
         };
-        let hosts = state.nodes.keys().filter(|node| may_host(**node, Role::Web, state, view));
-        let mut serving: BTreeMap<String, u32> = hosts.map(|node| (dc(*node), 0)).collect();
+        let hosts = candidates(Role::Web, state, view).into_iter();
+        let mut serving: BTreeMap<String, u32> = hosts.map(|node| (dc(node.id), 0)).collect();
         for record in state.processes_of(&app.name, None) {
             if !record.drain && view.is_healthy(record.node, record.id) {
                 *serving.entry(dc(record.node)).or_default() += 1;

@@ -112,6 +112,8 @@ fn every_balancer_tells_its_share() {
     let told = autoscaler.requests(app, &machine.state, &view).unwrap();
     let shares: Vec<_> = told.balancers.iter().map(|told| (&*told.dc, told.in_flight)).collect();
     assert_eq!(shares, [("east", 3), ("west", 4)]);
+    // Instances may run in both, though no node has the role yet.
+    assert_eq!(told.serving, [("east".to_owned(), 0), ("west".to_owned(), 0)].into());
     assert!(app.scale(None).is_some());
 }
 
