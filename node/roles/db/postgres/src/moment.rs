@@ -131,11 +131,10 @@ pub async fn restore_moment(
     let replayed = replay(scratch, database, from, &files[0]).await;
     let directory = scratch.clone();
     let removed = spawn_blocking(move || directory.remove()).await;
-    if replayed.is_err() && at_ms.is_some_and(|at_ms| ends_before(&log, at_ms)) {
-        let why = "the archive has nothing from that moment: it ends before, or has a gap there";
-        return Err(Problem::new(why));
-    }
-    replayed?;
+    replayed.map_err(|problem| match at_ms.is_some_and(|at_ms| ends_before(&log, at_ms)) {
+        true => Problem::because("the archive has nothing from that moment", problem),
+        false => problem,
+    })?;
     removed.map_err(|error| Problem::new(error.to_string()))?.map_err(unreadable)?;
     let [mut backup, script] = files;
     io::Seek::rewind(&mut backup).map_err(unreadable)?;

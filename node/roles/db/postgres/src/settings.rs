@@ -45,8 +45,8 @@ pub struct Room {
     pub free_disk: u64,
 }
 
-/// All that is set, the same on all copies but for who they are. What clients may see of
-/// others' data stays out of the log.
+/// All that is set, the same on all copies but for who they are and the room that they have.
+/// What clients may see of others' data stays out of the log.
 pub fn settings(home: &Path, conninfo: &str, me: NodeId, synchronous: &str, room: Room) -> String {
     let file = |name: &str| quoted(&home.join(name).to_string_lossy());
     let lines = [
