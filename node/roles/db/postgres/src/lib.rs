@@ -35,6 +35,7 @@ mod session;
 mod settings;
 mod spared;
 mod sql;
+mod step;
 mod timelines;
 mod told;
 mod traces;

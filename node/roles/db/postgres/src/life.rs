@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rung_proto::NodeId;
 use rustix::process::Signal;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -15,6 +14,7 @@ use crate::ledger::{Ledger, Place, Term};
 use crate::running::{Mode, Running};
 use crate::settings::{FOR_ANY, synchronous};
 use crate::sql::Admin;
+use crate::step::{Step, step};
 use crate::{Problem, extensions, rejoin};
 
 /// How often a copy looks how far it is.
@@ -38,30 +38,6 @@ const CHECKPOINT: Duration = Duration::from_secs(5);
 /// transactions.
 const TOLD: Duration = Duration::from_millis(200);
 const LAST_CHANCE: Duration = Duration::from_secs(1);
-
-/// What a copy has to do.
-#[derive(Clone, PartialEq, Eq, Debug)]
-enum Step {
-    /// Nobody has begun anything.
-    Wait,
-    Promote(Term),
-    Lead(Term),
-    Follow(Term),
-    Hold,
-}
-
-fn step(me: NodeId, ledger: &Ledger, promise: u64) -> Step {
-    match ledger.current() {
-        None => Step::Wait,
-        Some(term) if promise > term.number => Step::Hold,
-        Some(term) => match (term.node == me, term.fork) {
-            (true, None) => Step::Promote(term.clone()),
-            (true, Some(_)) => Step::Lead(term.clone()),
-            (false, None) => Step::Hold,
-            (false, Some(_)) => Step::Follow(term.clone()),
-        },
-    }
-}
 
 pub struct Life {
     config: CopyConfig,
@@ -310,7 +286,20 @@ impl Life {
             }
             self.gate().await?.open(number, term.node);
         }
-        let report = self.report.clone();
+        let lacks_log = self.run(Mode::Standby).await?.lacks_log();
+        tokio::select! {
+            ended = self.replay(number) => ended,
+            // Its server would ask for ever, and after a rewind take no connections meanwhile.
+            () = lacks_log => {
+                home.begin_rewind()?;
+                Err(Problem::new("its primary no longer has the log that it lacks"))
+            }
+        }
+    }
+
+    /// Says how far a standby is whose gate is open, for as long as it gets further.
+    async fn replay(&mut self, term: u64) -> Result<Problem, Problem> {
+        let (home, report) = (self.config.home.clone(), self.report.clone());
         let running = self.run(Mode::Standby).await?;
         let admin = running.admin(&home).await?;
         // It takes connections: from here on it is a database by itself.
@@ -331,7 +320,7 @@ impl Life {
                 }
                 extensions::follow_machine(&home, &admin).await;
                 let doing = match admin.is_streaming().await? {
-                    true => Doing::Follows { term: number },
+                    true => Doing::Follows { term },
                     false => Doing::Changes,
                 };
                 let pause = if doing == Doing::Changes { LOOK / 10 } else { LOOK };
@@ -560,32 +549,4 @@ async fn settle(admin: &Admin, term: u64, report: &watch::Sender<Report>) -> Res
     let problem = Some("no majority of its copies confirms what it writes".to_owned());
     say(report, Report { doing: Doing::Waits { term }, position, problem, ..Report::default() });
     settled.await
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::ledger::Entry;
-
-    const ME: NodeId = NodeId(1);
-    const OTHER: NodeId = NodeId(2);
-
-    #[test]
-    fn a_promise_is_kept_until_the_term_that_it_was_given_for() {
-        let mut ledger = Ledger::default();
-        assert_eq!(step(ME, &ledger, 1), Step::Wait);
-        ledger.apply(&Entry::Appoint { number: 1, node: OTHER, from: Place::default() });
-        assert!(matches!(step(ME, &ledger, 1), Step::Follow(_)));
-        assert!(matches!(step(OTHER, &ledger, 0), Step::Lead(_)));
-        for node in [ME, OTHER] {
-            assert_eq!(step(node, &ledger, 2), Step::Hold);
-        }
-        let from = Place { timeline: 1, position: 9 };
-        ledger.apply(&Entry::Appoint { number: 2, node: ME, from });
-        assert!(matches!(step(ME, &ledger, 2), Step::Promote(_)));
-        assert_eq!(step(OTHER, &ledger, 2), Step::Hold);
-        ledger.apply(&Entry::Began { number: 2, fork: 9 });
-        assert!(matches!(step(OTHER, &ledger, 2), Step::Follow(_)));
-        assert_eq!(step(OTHER, &ledger, 3), Step::Hold);
-    }
 }

@@ -157,6 +157,10 @@ fn read(lines: impl Read, mut log: impl FnMut(&str)) {
             Ok(0) | Err(_) => return,
             Ok(_) => log(String::from_utf8_lossy(&line).trim_end()),
         }
+        // A client can choose the rest of a long line, which must not pass for the server's own.
+        if !line.ends_with(b"\n") && lines.skip_until(b'\n').is_err() {
+            return;
+        }
     }
 }
 
@@ -175,6 +179,14 @@ mod tests {
         assert_eq!(run(shell("exit 0")).await, Ok(()));
         let why = run(shell("echo a >&2; echo full >&2; exit 3")).await.unwrap_err().0;
         assert!(why.starts_with("/bin/sh failed") && why.ends_with("a; full"), "{why}");
+    }
+
+    #[test]
+    fn the_rest_of_a_long_line_is_no_line() {
+        let long = "x".repeat(usize::try_from(MAX_LINE).unwrap());
+        let mut heard = Vec::new();
+        read(format!("{long}FATAL\nnext\nlast").as_bytes(), |line| heard.push(line.to_owned()));
+        assert_eq!(heard, [&long, "next", "last"]);
     }
 
     #[test]

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use rustix::process::Signal;
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use crate::Problem;
@@ -35,6 +36,13 @@ const NOISE: [&str; 5] = [
     "Hot standby mode is disabled",
 ];
 
+/// How a standby says that its primary has removed what it asks for. No query tells that, and
+/// the standby may take none.
+const REMOVED: &str =
+    "FATAL:  could not receive data from WAL stream: ERROR:  requested WAL segment ";
+/// It says so at each try. The first may be about a former primary, and heard late.
+const TRIES: u64 = 3;
+
 /// What a server is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Mode {
@@ -51,6 +59,8 @@ pub struct Running {
     last: Tail,
     ended: Option<Problem>,
     waits: Waits,
+    /// How often it has asked for log that was removed.
+    refusals: watch::Receiver<u64>,
     /// The connection that was made last.
     admin: Option<Arc<Admin>>,
 }
@@ -93,7 +103,11 @@ impl Running {
         let waits = Waits(Arc::new(home.commits_wait().into()));
         let last = Tail::default();
         let (heard, database) = (last.clone(), database.to_owned());
+        let (refused, refusals) = watch::channel(0);
         let log = move |line: &str| {
+            if line.starts_with(REMOVED) {
+                refused.send_modify(|count| *count += 1);
+            }
             if !NOISE.iter().any(|noise| line.contains(noise)) {
                 tracing::info!(role = "db", database, line, "PostgreSQL");
                 heard.push(line);
@@ -101,7 +115,7 @@ impl Running {
         };
         let child = process::spawn(command, log)
             .map_err(|error: io::Error| Problem::because("PostgreSQL cannot be started", error))?;
-        Ok(Self { child, mode, last, ended: None, waits, admin: None })
+        Ok(Self { child, mode, last, ended: None, waits, refusals, admin: None })
     }
 
     pub fn mode(&self) -> Mode {
@@ -110,6 +124,17 @@ impl Running {
 
     pub fn waits(&self) -> Waits {
         self.waits.clone()
+    }
+
+    /// Returns when, from now on, a standby keeps asking for log that its primary has removed.
+    pub fn lacks_log(&self) -> impl Future<Output = ()> + use<> {
+        let mut refusals = self.refusals.clone();
+        let enough = *refusals.borrow() + TRIES;
+        async move {
+            if refusals.wait_for(|count| *count >= enough).await.is_err() {
+                std::future::pending().await
+            }
+        }
     }
 
     /// The server has become the primary.

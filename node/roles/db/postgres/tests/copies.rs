@@ -300,22 +300,25 @@ async fn what_a_copy_had_not_replayed_when_it_died_counts_for_the_next_primary()
 async fn a_copy_that_lacks_more_than_the_others_keep_makes_a_majority_all_the_same() {
     let (lab, load) = at_work(1, 10).await;
     lab.stop_copy(3);
-    // As if a gigabyte were written meanwhile.
-    lab.ask_server(2, "ALTER SYSTEM SET wal_keep_size = 0").await;
-    lab.ask_server(2, "SELECT 0, 0 FROM pg_reload_conf()").await;
-    let oldest = "SELECT ('x' || right(min(name), 8))::bit(32)::int, 0 FROM pg_ls_waldir()";
-    let (last, _) = lab.ask_server(1, &oldest.replace("min", "max")).await[0];
-    while lab.ask_server(2, oldest).await[0].0 <= last {
-        lab.ask_server(1, "SELECT 0, 0 FROM pg_switch_wal()").await;
-        lab.ask_server(1, "CHECKPOINT").await;
-        load.go_on_for(5).await;
-        lab.ask_server(2, "CHECKPOINT").await;
-    }
+    lab.lose_log(2, &load).await;
     lab.stop_copy(1);
     lab.start_node(3).await;
     assert_eq!(lab.primary().await, 2);
     load.go_on_for(10).await;
     lab.start_node(1).await;
+    let told = load.stop().await;
+    lab.check(&told).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_copy_that_has_gone_back_further_than_the_log_is_kept_is_made_anew() {
+    let (lab, load) = at_work(1, 10).await;
+    lab.cut(1);
+    lab.until_other(1).await;
+    lab.write_alone(1).await;
+    lab.lose_log(lab.primary().await, &load).await;
+    // Its server takes no connections before it has that log.
+    lab.mend(1);
     let told = load.stop().await;
     lab.check(&told).await;
 }

@@ -370,6 +370,23 @@ impl Lab {
         }
     }
 
+    /// As if a gigabyte were written: a copy keeps nothing of the log that there is now.
+    pub async fn lose_log(&self, number: u64, load: &Load) {
+        let primary = self.primary().await;
+        self.ask_server(number, "ALTER SYSTEM SET wal_keep_size = 0").await;
+        self.ask_server(number, "SELECT 0, 0 FROM pg_reload_conf()").await;
+        let newest = "SELECT div(pg_current_wal_lsn() - '0/0', 16 << 20)::int, 0";
+        let oldest = "SELECT ('x' || min(right(name, 8)))::bit(32)::int, 0 FROM pg_ls_waldir() \
+                      WHERE length(name) = 24";
+        let (last, _) = self.ask_server(primary, newest).await[0];
+        while self.ask_server(number, oldest).await[0].0 <= last {
+            self.ask_server(primary, "SELECT 0, 0 FROM pg_switch_wal()").await;
+            self.ask_server(primary, "CHECKPOINT").await;
+            load.go_on_for(5).await;
+            self.ask_server(number, "CHECKPOINT").await;
+        }
+    }
+
     pub fn home(&self, number: u64) -> Home {
         self.shared.home(NodeId(number))
     }
