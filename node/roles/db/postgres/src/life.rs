@@ -11,7 +11,7 @@ use crate::copy::{CopyConfig, Doing, Report, Sealed};
 use crate::gate::Gate;
 use crate::home::Home;
 use crate::ledger::{Ledger, Place, Term};
-use crate::running::{Mode, Running};
+use crate::running::{Mode, Running, wake};
 use crate::settings::{FOR_ANY, synchronous};
 use crate::sql::Admin;
 use crate::step::{Step, step};
@@ -323,9 +323,9 @@ impl Life {
                     true => Doing::Follows { term },
                     false => Doing::Changes,
                 };
-                let pause = if doing == Doing::Changes { LOOK / 10 } else { LOOK };
+                let waits = doing == Doing::Changes;
                 say(&report, goes_on(&home, doing, position));
-                sleep(pause).await;
+                if waits { wake_soon(&home).await } else { sleep(LOOK).await }
             }
         };
         tokio::select! {
@@ -433,6 +433,7 @@ impl Life {
         };
         tokio::select! {
             () = gate.asked() => {}
+            () = async { loop { wake_soon(&home).await } } => {}
             problem = running.ended() => {
                 self.running = None;
                 return Err(problem);
@@ -511,6 +512,12 @@ async fn wait_for_clients(admin: &Admin) {
         }
         sleep(LOOK / 100).await;
     }
+}
+
+/// Gives a standby a moment to ask for log by itself, and then wakes it.
+async fn wake_soon(home: &Home) {
+    sleep(LOOK / 10).await;
+    wake(home).await;
 }
 
 /// Whether the primary answers, and has more.

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use rustix::process::Signal;
+use tokio::net::UnixStream;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -194,6 +195,15 @@ impl Running {
             tracing::warn!(role = "db", ?signal, "a server of PostgreSQL did not end in time");
         }
     }
+}
+
+/// Wakes a standby that should be asking for log.
+///
+/// PostgreSQL 15 can miss the end of the process that received its log, and then starts the next
+/// one 15 s later. Any connection makes it look again.
+pub async fn wake(home: &Home) {
+    // One that takes none is starting or ending.
+    let _ = UnixStream::connect(home.socket()).await;
 }
 
 /// What starts the server. Blocks.

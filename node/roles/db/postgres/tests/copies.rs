@@ -11,6 +11,8 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 const HOUR_MS: u64 = 3_600_000;
+/// Less than the 15 s after which a standby notices by itself that nothing receives its log.
+const BEFORE_IT_WAKES: Duration = Duration::from_secs(12);
 
 /// RUNG_ROUNDS says how often everything happens; once if it does not.
 fn rounds() -> u32 {
@@ -321,6 +323,26 @@ async fn a_copy_that_has_gone_back_further_than_the_log_is_kept_is_made_anew() {
     lab.mend(1);
     let told = load.stop().await;
     lab.check(&told).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_standby_that_sleeps_is_woken_to_follow() {
+    let (lab, _load) = at_work(1, 10).await;
+    lab.stop_receiving(2).await;
+    lab.allow_processes(2);
+    let follows = lab.until(2, |doing| matches!(doing, Doing::Follows { .. }));
+    timeout(BEFORE_IT_WAKES, follows).await.expect("it is woken");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_standby_that_sleeps_does_not_hold_up_the_next_primary() {
+    let (lab, load) = at_work(1, 10).await;
+    lab.stop_receiving(2).await;
+    lab.stop_copy(1);
+    lab.until_sealed(2, 1).await;
+    lab.allow_processes(2);
+    timeout(BEFORE_IT_WAKES, lab.until_other(1)).await.expect("it is woken");
+    load.go_on_for(10).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
