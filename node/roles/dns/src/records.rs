@@ -133,7 +133,8 @@ fn to_record(name: String, ttl: u32, data: &RData) -> Result<DnsRecord, String> 
     let kind = data.record_type();
     let text = write_data(data);
     // What does not come back as it was would be served as something else.
-    if RData::try_from_str(kind, &text).ok().as_ref() != Some(data) {
+    let comes_back = |text: &str| RData::try_from_str(kind, text).is_ok_and(|read| read == *data);
+    if !comes_back(&text) || !comes_back(&one_line_each(&text)) {
         return Err(format!("records of the type {kind} cannot be kept"));
     }
     if data.to_bytes().is_err() {
@@ -147,9 +148,19 @@ fn to_record(name: String, ttl: u32, data: &RData) -> Result<DnsRecord, String> 
 
 /// What follows the type in a zone file.
 fn write_data(data: &RData) -> String {
-    let RData::TXT(text) = data else { return data.to_string() };
-    let parts: Vec<String> = text.txt_data.iter().map(|part| quoted(part)).collect();
+    let parts: Vec<String> = match data {
+        RData::TXT(text) => text.txt_data.iter().map(|part| quoted(part)).collect(),
+        RData::HINFO(host) if !is_word(&host.cpu) || !is_word(&host.os) => {
+            vec![quoted(&host.cpu), quoted(&host.os)]
+        }
+        _ => return data.to_string(),
+    };
     parts.join(" ")
+}
+
+/// Whether a string needs no quotes in a zone file.
+fn is_word(text: &[u8]) -> bool {
+    !text.is_empty() && !text.iter().any(|byte| b" \t\"\\;()".contains(byte))
 }
 
 /// As strings of a zone file, none longer than it may be.

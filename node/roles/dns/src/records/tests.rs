@@ -93,6 +93,20 @@ fn single_records_are_completed_and_checked() {
 }
 
 #[test]
+fn what_would_be_syntax_in_a_zone_file_is_written_in_quotes() {
+    for (data, written) in [
+        (r#""amd64" "Linux""#, "amd64 Linux"),
+        (r#""x86(64)" "a;b""#, r#""x86(64)" "a;b""#),
+        (r#""Intel Xeon" Linux"#, r#""Intel Xeon" "Linux""#),
+    ] {
+        let record = read_record("photos.test", "@", "HINFO", 60, data).unwrap();
+        assert_eq!(record.data, written);
+        let file = write_zone_file("photos.test", &[], 1, std::slice::from_ref(&record));
+        assert_eq!(read_zone_file(&file, None).unwrap().records, [record]);
+    }
+}
+
+#[test]
 fn files_of_the_machine_are_not_read() {
     for text in ["$INCLUDE /etc/passwd\n", "$include /etc/passwd\n@ A 192.0.2.1\n"] {
         assert!(read_zone_file(text, Some("photos.test")).unwrap_err().contains("INCLUDE"));
