@@ -6,20 +6,21 @@
 //! and says `RS001` to whoever comes by an old map.
 
 mod asking;
+mod copy;
 mod gathering;
 mod keeper;
 mod keys;
 mod operator;
+mod routing;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rung_proto::NodeId;
 use rung_shard::{Directory, Token, Writes};
 use rung_sql::advisory::LockLife;
-use rung_sql::sharding::{Given, Route, key_named, route};
-use rung_sql::{Catalog, Context, Kind, SqlError, SqlState};
+use rung_sql::{Catalog, Context, SqlError, SqlState};
 use tokio::sync::watch;
 
 pub(crate) use asking::Catalogs;
@@ -27,8 +28,7 @@ use asking::internal;
 pub use keeper::{Kept, ShardKeeper};
 pub use operator::Operator;
 
-use crate::backend::{Answer, Backend, Call, Cancellation, Level, Open, Operation};
-use crate::heat::ONE_IN;
+use crate::backend::{Answer, Backend, Cancellation, Operation};
 use crate::server::Shared;
 use crate::users::{User, later};
 
@@ -304,153 +304,6 @@ impl Hands {
         let catalog = Arc::new(asking::schema(&mut self.first, &context).await?.1);
         self.shared.catalogs.keep(&self.database, &catalog);
         Ok(catalog)
-    }
-
-    async fn copy_in(
-        &mut self,
-        call: &Arc<Call>,
-        operation: Operation,
-        limit: Option<Duration>,
-    ) -> Result<Answer, SqlError> {
-        if self.route(call).await? != Route::First {
-            return Err(SqlError::not_supported(
-                "COPY into a table that is spread over shards",
-                "Use INSERT, with rows of one shard key each.",
-            ));
-        }
-        self.open_here(0, operation, limit).await
-    }
-
-    async fn route(&mut self, call: &Call) -> Result<Route, SqlError> {
-        let catalog = self.catalog().await?;
-        let (parameters, context) = (&call.parameters, &call.context);
-        route(&call.statement, &Given { types: &call.types, parameters, context }, &catalog)
-    }
-
-    /// Remembers how long a statement with a key took.
-    async fn feel(&mut self, call: &Call, took: Duration) {
-        let Ok(catalog) = self.catalog().await else { return };
-        let (parameters, context) = (&call.parameters, &call.context);
-        let given = Given { types: &call.types, parameters, context };
-        if let Some((table, key)) = key_named(&call.statement, &given, &catalog) {
-            self.shared.heat.add(&self.database, table, key, took);
-        }
-    }
-
-    /// Executes a statement where its rows are. While they are on their way it waits.
-    async fn routed(
-        &mut self,
-        call: &Arc<Call>,
-        operation: Operation,
-        limit: Option<Duration>,
-    ) -> Result<Answer, SqlError> {
-        let until = Instant::now() + limit.unwrap_or(PATIENCE).min(PATIENCE);
-        let mut has_followed = false;
-        loop {
-            let had_transaction = self.open_at.is_some();
-            let done = match self.route(call).await? {
-                Route::Everywhere => self.gather(call, until).await,
-                Route::Anywhere => {
-                    self.open_here(self.open_at.unwrap_or(0), operation.clone(), limit).await
-                }
-                Route::First => self.open_here(0, operation.clone(), limit).await,
-                Route::Slot(slot) => match self.owner(slot) {
-                    Some(shard) => {
-                        if !had_transaction {
-                            self.open_slot = Some(slot);
-                        }
-                        let has_moved = self.open_at.is_some_and(|at| at != shard);
-                        if has_moved && self.open_slot == Some(slot) {
-                            return Err(moved_away());
-                        }
-                        let begun = Instant::now();
-                        let done = self.open_here(shard, operation.clone(), limit).await;
-                        if rand::random::<u8>().is_multiple_of(ONE_IN) {
-                            self.feel(call, begun.elapsed()).await;
-                        }
-                        done
-                    }
-                    None => Err(elsewhere()),
-                },
-            };
-            let Err(error) = &done else {
-                if matches!(call.statement.kind(), Kind::Schema) {
-                    match self.open_at {
-                        Some(_) => self.changed_schema = true,
-                        None => self.follow(limit).await?,
-                    }
-                }
-                return done;
-            };
-            // It may be younger than what the shard knows of the schema.
-            let is_unknown =
-                [SqlState::UNDEFINED_TABLE, SqlState::UNDEFINED_COLUMN].contains(&error.state);
-            if is_unknown && self.last != 0 && !has_followed && self.open_at.is_none() {
-                has_followed = true;
-                self.follow(limit).await?;
-                continue;
-            }
-            if error.state != SqlState::ROWS_ELSEWHERE {
-                return done;
-            }
-            if had_transaction || Instant::now() >= until {
-                return Err(moved_away());
-            }
-            if let Some(shard) = self.open_at.take() {
-                let _ = self.shard(shard).perform(Operation::Rollback, limit).await;
-            }
-            self.shared.catalogs.forget(&self.database);
-            let _ = tokio::time::timeout(LOOK, self.directory.changed()).await;
-        }
-    }
-
-    /// Has a shard do it, as part of the transaction if one is open there.
-    async fn open_here(
-        &mut self,
-        shard: u16,
-        operation: Operation,
-        limit: Option<Duration>,
-    ) -> Result<Answer, SqlError> {
-        let mut operation = operation;
-        if shard != 0
-            && let Operation::Read { level: Level::Session(given), .. } = &mut operation
-        {
-            // What came with the statement is a position of shard 0.
-            *given = self.given.iter().find(|token| token.shard == shard).copied();
-        }
-        let operation = match (operation, self.open_at) {
-            (Operation::Run { call, .. }, open) if open.is_some_and(|at| at != shard) => {
-                let reads = matches!(call.statement.kind(), Kind::Read);
-                if !reads || self.is_repeatable {
-                    return Err(SqlError::not_supported(
-                        "a transaction on several shards",
-                        "Write rows of one shard key in a transaction, and nothing that is not \
-                         spread.",
-                    ));
-                }
-                // Each statement of it sees what is committed then.
-                Operation::Read { call, level: Level::Primary }
-            }
-            // Only gathered reads came before it.
-            (Operation::Run { call, open: Open::Nothing }, None) => {
-                Operation::Read { call, level: Level::Primary }
-            }
-            (operation, _) => operation,
-        };
-        match &operation {
-            Operation::Run { open: Open::Writer { repeatable, .. }, .. } => {
-                self.is_repeatable = *repeatable;
-            }
-            Operation::Run { open: Open::Snapshot(_), .. } => self.is_repeatable = true,
-            _ => {}
-        }
-        let done = self.shard(shard).perform(operation, limit).await;
-        if self.shard(shard).has_transaction() {
-            self.open_at = Some(shard);
-        } else if self.open_at == Some(shard) {
-            self.open_at = None;
-        }
-        done
     }
 }
 
