@@ -12,9 +12,10 @@
 //! | 5 | 0.2 | certificates that the cluster keeps, shards |
 //! | 6 | 0.2 | answers of queries that nodes keep, keys of caches that move, databases that move to PostgreSQL |
 //! | 7 | 0.2 | caches that all data centers share, limits of caches, clients that are near to a data center, metrics of apps |
+//! | 8 | 0.2 | locales and settings of PostgreSQL databases, queue lists of workers, composite shard keys, cache and queue handover messages |
 
 /// The newest format that this program understands.
-pub const FORMAT: u32 = 7;
+pub const FORMAT: u32 = 8;
 
 /// That of whoever says nothing of it.
 pub fn first_format() -> u32 {
