@@ -41,7 +41,7 @@ pub enum ShardCommand {
         database: String,
         /// The table
         table: String,
-        /// The column: an integer, a text or a UUID that is never null
+        /// The column, or several separated by commas: integers, strings or UUIDs that are NOT NULL
         column: String,
     },
     /// Have every shard follow a small table
@@ -83,7 +83,7 @@ pub enum ShardCommand {
         database: String,
         /// A table that is spread by the key
         table: String,
-        /// The value of the key
+        /// The value of the key; for several columns, their values separated by commas
         key: String,
         #[command(flatten)]
         options: ChangeOptions,
@@ -95,7 +95,7 @@ pub enum ShardCommand {
         database: String,
         /// A table that is spread by the key
         table: String,
-        /// The value of the key
+        /// The value of the key; for several columns, their values separated by commas
         key: String,
     },
 }

@@ -22,6 +22,7 @@ mod partial;
 mod pushed;
 mod route;
 mod scratch;
+mod shard_key;
 mod share;
 mod slots;
 
@@ -32,15 +33,16 @@ pub use drawn::Drawn;
 pub use gather::{Gather, Gathering, gathering};
 pub use join::{JoinError, join_shards};
 pub(crate) use keys::declare;
-pub use keys::{Spread, comment_with, slot_of_key, spread_of};
+pub use keys::{Spread, comment_with, declares_composite_key, key_of, slot_of_key, spread_of};
 pub use one_row::OneRow;
 pub use parcel::PARCEL_HEAD;
 pub use route::{Given, Route, key_named, route};
 pub use scratch::Scratch;
+pub use shard_key::ShardKey;
 pub use share::{Share, ShareReport};
 pub(crate) use share::{log_change, shard_number};
-pub(crate) use slots::slot_of;
 pub use slots::{SLOTS, SlotSet};
+pub(crate) use slots::{combined_slot, slot_of};
 
 #[cfg(test)]
 mod tests;

@@ -17,7 +17,7 @@ use rung_proto::api::{
 use rung_proto::soft::ShardStatus;
 use rung_proto::{Code, Failure};
 use rung_runtime::TaskResult;
-use rung_sql::sharding::{Advice, Fate, Seen, SlotSet, Spread};
+use rung_sql::sharding::{Advice, Fate, Seen, ShardKey, SlotSet, Spread};
 use rung_sql::{SqlError, SqlState};
 use tokio::time::sleep;
 
@@ -152,7 +152,7 @@ fn operator(role: &DbRole, database: &str) -> Result<Operator, Failure> {
 
 fn told((table, spread): (String, Option<Spread>)) -> TableSpreadRequest {
     let spread = match spread {
-        Some(Spread::Key(column)) => TableSpread::Key(column),
+        Some(Spread::Key(key)) => TableSpread::Key(key.to_string()),
         Some(Spread::Reference) => TableSpread::Reference,
         None => TableSpread::First,
     };
@@ -249,7 +249,7 @@ pub async fn spread(
     request: TableSpreadRequest,
 ) -> Result<Shards, Failure> {
     let spread = match request.spread {
-        TableSpread::Key(column) => Some(Spread::Key(column)),
+        TableSpread::Key(columns) => Some(Spread::Key(ShardKey::from_list(&columns))),
         TableSpread::Reference => Some(Spread::Reference),
         TableSpread::First => None,
     };

@@ -134,6 +134,7 @@ impl Backend {
         operation: Operation,
         limit: Option<Duration>,
     ) -> Result<Answer, SqlError> {
+        operation.check_key_format(&self.shared.format)?;
         let bounds = Bounds {
             deadline: Instant::now() + limit.unwrap_or(self.shared.config.limits.statement),
             cancel: Cancel::new(),

@@ -2,14 +2,34 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Instant;
 
-use rung_sql::sharding::{Drawn, Given, OneRow};
+use rung_sql::sharding::{Drawn, Given, OneRow, declares_composite_key};
 use rung_sql::{SqlError, parse};
 
 use super::asking::{fields, internal, value};
 use super::{Hands, PATIENCE};
 use crate::backend::{Backend, Call, Open, Operation};
+
+/// The first format in which every node computes slots of composite keys.
+const COMPOSITE_KEYS_SINCE: u32 = 8;
+
+impl Operation {
+    /// Refuses to declare a composite shard key while a node may read only its first column.
+    pub(crate) fn check_key_format(&self, format: &AtomicU32) -> Result<(), SqlError> {
+        match self {
+            Operation::Write(call) | Operation::Run { call, .. }
+                if format.load(Ordering::Relaxed) < COMPOSITE_KEYS_SINCE
+                    && declares_composite_key(&call.statement) =>
+            {
+                let hint = "Upgrade the nodes that run an older version.";
+                Err(SqlError::not_supported("a shard key of several columns in this cluster", hint))
+            }
+            _ => Ok(()),
+        }
+    }
+}
 
 impl Hands {
     /// Has a statement name the shard key of its row, where that can be found out. With one

@@ -38,7 +38,7 @@ pub struct Node {
     pub server: Arc<OnceLock<Server>>,
     pub shard: Option<Shard>,
     pub directory: watch::Sender<Arc<Directory>>,
-    consensus: Consensus,
+    pub consensus: Consensus,
     wal: Wal,
 }
 
@@ -47,7 +47,7 @@ pub struct Cluster {
     pub runtime: Runtime,
     pub nodes: Vec<Node>,
     dir: tempfile::TempDir,
-    limits: rung_shard::Limits,
+    pub limits: rung_shard::Limits,
 }
 
 /// Of one iteration, so that thousands of clients of a test get in soon.

@@ -10,6 +10,8 @@ mod limits;
 mod links;
 mod locks;
 mod session;
+mod shard_keys;
+mod sharded;
 mod startup;
 mod tls;
 mod tools;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use super::keys::{check_foreign_keys, declare};
 use super::mentions::mentions;
 use super::route::{Given, Route, route};
-use super::{OneRow, Spread, comment_with, spread_of};
+use super::{OneRow, ShardKey, Spread, comment_with, spread_of};
 use crate::statement::Kind;
 use crate::{
     Catalog, ConstraintKind, Context, Formats, Parameters, Relation, RelationKind, Statement, parse,
@@ -135,7 +135,7 @@ fn with(relation: &Relation, spread: Option<&Spread>) -> Relation {
 }
 
 fn is_key(relation: &Relation, column: &str) -> bool {
-    declare(&with(relation, Some(&Spread::Key(column.to_owned())))).is_ok()
+    declare(&with(relation, Some(&Spread::Key(ShardKey::single(column))))).is_ok()
 }
 
 /// The tables when that column is a key, with all that belongs to it.
@@ -159,7 +159,9 @@ fn layout(
         keys.extend(next);
     }
     let mut layout: BTreeMap<String, Option<Spread>> = tables(catalog)
-        .map(|relation| (relation.name.clone(), keys.get(&relation.name).cloned().map(Spread::Key)))
+        .map(|relation| {
+            (relation.name.clone(), keys.get(&relation.name).map(ShardKey::single).map(Spread::Key))
+        })
         .collect();
     let is_written = |table: &str| {
         known.iter().any(|known| {
@@ -289,7 +291,7 @@ mod tests {
     }
 
     fn key(column: &str) -> Option<Spread> {
-        Some(Spread::Key(column.to_owned()))
+        Some(Spread::Key(ShardKey::single(column)))
     }
 
     #[test]

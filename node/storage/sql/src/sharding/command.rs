@@ -7,7 +7,7 @@ use super::keys::{check_foreign_keys, keyed_tables};
 use super::parcel::{Item, Parcel, Unpack};
 use super::share::{self, Share};
 use super::slots::SlotSet;
-use super::{Spread, spread_of};
+use super::{ShardKey, Spread, spread_of};
 use crate::analyze::quoted;
 use crate::catalog_store::store_error;
 use crate::executor::Executor;
@@ -241,7 +241,7 @@ impl Executor {
     fn pack(
         &self,
         relation: &Relation,
-        slots: Option<(&str, u16, u16)>,
+        slots: Option<(&ShardKey, u16, u16)>,
         parcel: &mut Parcel,
     ) -> Result<(), SqlError> {
         let columns = relation.columns.iter().filter(|column| !column.generated);
@@ -411,8 +411,8 @@ impl Executor {
     }
 }
 
-fn in_slots((key, first, last): (&str, u16, u16)) -> String {
-    format!(" WHERE rung_slot({}) BETWEEN {first} AND {last}", quoted(key))
+fn in_slots((key, first, last): (&ShardKey, u16, u16)) -> String {
+    format!(" WHERE {} BETWEEN {first} AND {last}", key.slot_sql())
 }
 
 fn bad(what: &str) -> SqlError {

@@ -4,7 +4,6 @@
 use sqlparser::ast::{self, Ident, ObjectName, SetExpr, TableObject};
 
 use super::route::{folded, relation_of};
-use super::{Spread, spread_of};
 use crate::Catalog;
 use crate::parse::{parse_expression, parse_whole};
 use crate::statement::{Body, Statement};
@@ -31,7 +30,7 @@ impl Drawn {
         let ast::Statement::Insert(known) = &**ast else { return None };
         let TableObject::TableName(name) = &known.table else { return None };
         let relation = relation_of(name, catalog)?;
-        let Spread::Key(key) = spread_of(relation)? else { return None };
+        let key = super::route::single_key(relation)?;
         let named = |column: &ObjectName| {
             column.0.last().and_then(|part| part.as_ident()).is_some_and(|it| folded(it) == key)
         };

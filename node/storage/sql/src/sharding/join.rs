@@ -93,8 +93,8 @@ fn set_foreign_keys(whole: &Executor, on: bool) -> Result<(), SqlError> {
 }
 
 /// The condition for rows whose keys are in these slots.
-fn in_slots(key: &str, slots: &SlotSet) -> String {
-    let slot = format!("rung_slot({})", quoted(key));
+fn in_slots(key: &super::ShardKey, slots: &SlotSet) -> String {
+    let slot = key.slot_sql();
     let ranges = slots.ranges().iter();
     let ranges: Vec<String> =
         ranges.map(|(first, last)| format!("{slot} BETWEEN {first} AND {last}")).collect();

@@ -1,7 +1,10 @@
-//! Which column a table is spread by, as its comment says.
+//! Which columns a table is sharded by, as its comment declares.
 
-use super::slots::slot_of;
-use crate::values::decode_text;
+use rusqlite::types::ValueRef;
+use sqlparser::ast::{self, CommentObject};
+
+use super::shard_key::{ShardKey, slot_of_values};
+use crate::statement::{Body, Statement};
 use crate::{
     Catalog, Column, Constraint, ConstraintKind, Context, Index, PgType, Relation, SqlError,
     SqlState,
@@ -10,23 +13,56 @@ use crate::{
 /// How the rows of a table are spread.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Spread {
-    /// By this column.
-    Key(String),
+    /// By these columns.
+    Key(ShardKey),
     /// Every shard has all of them.
     Reference,
 }
 
-/// What the comment of a table says of its rows.
+/// How the rows of a table are distributed.
 pub fn spread_of(relation: &Relation) -> Option<Spread> {
-    let comment = relation.comment.as_deref()?;
+    let spread = declared_in(relation.comment.as_deref()?)?;
+    if let Spread::Key(key) = &spread
+        && key.is_composite()
+    {
+        // Before format 8 only the first column of a list counted. The index shows which
+        // key the rows were placed by.
+        let first = ShardKey::single(&key.columns()[0]);
+        let expression = [first.index_expression()];
+        if relation.indexes.iter().any(|index| index.keys == expression) {
+            return Some(Spread::Key(first));
+        }
+    }
+    Some(spread)
+}
+
+/// The shard key of a table, if it has one.
+pub fn key_of(relation: &Relation) -> Option<ShardKey> {
+    match spread_of(relation)? {
+        Spread::Key(key) => Some(key),
+        Spread::Reference => None,
+    }
+}
+
+/// The distribution that a comment declares.
+pub(crate) fn declared_in(comment: &str) -> Option<Spread> {
     let lower = comment.to_ascii_lowercase();
     if lower.contains("shard: reference") {
         return Some(Spread::Reference);
     }
     let after = &comment[lower.find("shard key")? + "shard key".len()..];
-    let after = after.trim_start_matches([':', ' ', '(', '"']);
-    let end = after.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(after.len());
-    (end > 0).then(|| Spread::Key(after[..end].to_owned()))
+    ShardKey::from_comment(after).map(Spread::Key)
+}
+
+/// Whether a statement declares a shard key of several columns.
+pub fn declares_composite_key(statement: &Statement) -> bool {
+    let Body::Statement(ast) = statement.body() else { return false };
+    let ast::Statement::Comment { object_type: CommentObject::Table, comment: Some(text), .. } =
+        &**ast
+    else {
+        return false;
+    };
+    matches!(declared_in(text), Some(Spread::Key(key)) if key.is_composite())
 }
 
 /// The comment of a table, with another word on how it is spread.
@@ -37,7 +73,7 @@ pub fn comment_with(relation: &Relation, spread: Option<&Spread>) -> String {
     let kept = comment[..begins.unwrap_or(comment.len())].trim_end();
     let new = match spread {
         None => return kept.to_owned(),
-        Some(Spread::Key(column)) => format!("shard key: {column}"),
+        Some(Spread::Key(key)) => format!("shard key: {key}"),
         Some(Spread::Reference) => "shard: reference".to_owned(),
     };
     if kept.is_empty() { new } else { format!("{kept} {new}") }
@@ -56,44 +92,41 @@ pub fn slot_of_key(
     let relation = catalog.relation(table).ok_or_else(|| {
         SqlError::new(SqlState::UNDEFINED_TABLE, format!("relation \"{table}\" does not exist"))
     })?;
-    let column = match spread_of(relation) {
-        Some(Spread::Key(column)) => relation.column(&column),
-        _ => None,
-    };
-    let column = column.ok_or_else(|| {
+    let columns = key_of(relation).ok_or_else(|| {
         let what = format!("\"{table}\" is not spread by a key");
         SqlError::new(SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE, what)
     })?;
-    let value = decode_text(key.as_bytes(), &column.data_type, context)?;
-    slot_of((&value).into())
+    let values = columns.parse_values(relation, key, context)?;
+    slot_of_values(values.iter().map(ValueRef::from))
         .ok_or_else(|| SqlError::new(SqlState::INVALID_PARAMETER_VALUE, "that is no key"))
-}
-
-/// The expression whose index finds the rows of a slot.
-fn expression(column: &str) -> String {
-    format!("rung_slot({})", crate::schema::names::quote_if_needed(column))
 }
 
 /// Makes a table ready for what its comment says, or refuses that. Gives the index that is
 /// needed, without a name and a number.
 pub(crate) fn declare(relation: &Relation) -> Result<Option<Index>, SqlError> {
-    let Some(Spread::Key(key)) = spread_of(relation) else { return Ok(None) };
+    let declared = relation.comment.as_deref().and_then(declared_in);
+    let Some(Spread::Key(key)) = declared else { return Ok(None) };
     let refuse = |why: String, hint: &str| {
         let what = format!("\"{}\" cannot be spread by \"{key}\": {why}", relation.name);
         Err(SqlError::new(SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE, what).hint(hint))
     };
-    let Some(column) = relation.column(&key) else {
-        return refuse("there is no such column".to_owned(), "Name a column of the table.");
-    };
-    if !may_be_key(&column.data_type.base) {
-        return refuse("it has another type".to_owned(), "Keys are integers, texts and UUIDs.");
-    }
-    let is_primary = relation.primary_key().is_some_and(|primary| primary.columns.contains(&key));
-    if !column.not_null && !is_primary {
-        return refuse(
-            "it may be null".to_owned(),
-            "ALTER TABLE ... ALTER COLUMN ... SET NOT NULL",
-        );
+    for (position, name) in key.columns().iter().enumerate() {
+        let subject = if key.is_composite() { format!("\"{name}\"") } else { "it".to_owned() };
+        let Some(column) = relation.column(name) else {
+            return refuse("there is no such column".to_owned(), "Name a column of the table.");
+        };
+        if key.columns()[..position].contains(name) {
+            return refuse(format!("{subject} is listed twice"), "List each column once.");
+        }
+        if !may_be_key(&column.data_type.base) {
+            let hint = "Keys are integers, texts and UUIDs.";
+            return refuse(format!("{subject} has another type"), hint);
+        }
+        let is_primary = relation.primary_key().is_some_and(|it| it.columns.contains(name));
+        if !column.not_null && !is_primary {
+            let hint = "ALTER TABLE ... ALTER COLUMN ... SET NOT NULL";
+            return refuse(format!("{subject} may be null"), hint);
+        }
     }
     if relation.primary_key().is_none() {
         return refuse("the table has no primary key".to_owned(), "Give it one.");
@@ -105,7 +138,7 @@ pub(crate) fn declare(relation: &Relation) -> Result<Option<Index>, SqlError> {
              are UUIDs.",
         );
     }
-    let keys = vec![expression(&key)];
+    let keys = vec![key.index_expression()];
     Ok(Some(Index { oid: 0, name: String::new(), unique: false, keys, predicate: None }))
 }
 
@@ -117,23 +150,23 @@ fn may_be_key(data_type: &PgType) -> bool {
 }
 
 /// Whether rows of different shards cannot clash.
-fn is_unique_by_itself(constraint: &Constraint, key: &str, relation: &Relation) -> bool {
+fn is_unique_by_itself(constraint: &Constraint, key: &ShardKey, relation: &Relation) -> bool {
     let is_drawn =
         |column: &Column| column.sequence.is_some() || column.data_type.base == PgType::Uuid;
     let columns = constraint.columns.iter();
     let mut columns = columns.filter_map(|name| relation.column(name));
-    columns.any(|column| column.name == key || is_drawn(column))
+    key.columns().iter().all(|name| constraint.columns.contains(name)) || columns.any(is_drawn)
 }
 
 /// The tables that are spread by a key, those that others refer to first.
-pub(crate) fn keyed_tables(catalog: &Catalog) -> Result<Vec<(&Relation, String)>, SqlError> {
-    let mut left: Vec<(&Relation, String)> = Vec::new();
+pub(crate) fn keyed_tables(catalog: &Catalog) -> Result<Vec<(&Relation, ShardKey)>, SqlError> {
+    let mut left: Vec<(&Relation, ShardKey)> = Vec::new();
     for relation in catalog.relations.values() {
         if let Some(Spread::Key(key)) = spread_of(relation) {
             left.push((relation, key));
         }
     }
-    let mut ordered: Vec<(&Relation, String)> = Vec::new();
+    let mut ordered: Vec<(&Relation, ShardKey)> = Vec::new();
     while !left.is_empty() {
         let names: Vec<&str> = left.iter().map(|(relation, _)| relation.name.as_str()).collect();
         let waits = |relation: &Relation| {
@@ -167,8 +200,10 @@ pub(crate) fn check_foreign_keys(catalog: &Catalog) -> Result<(), SqlError> {
             let is_near = match (spread_of(relation), spread_of(other)) {
                 (_, Some(Spread::Reference)) | (None, None) => true,
                 (Some(Spread::Key(own)), Some(Spread::Key(theirs))) => {
-                    let pairs = constraint.columns.iter().zip(columns);
-                    pairs.into_iter().any(|(one, other)| *one == own && *other == theirs)
+                    let is_joined =
+                        |pair| constraint.columns.iter().zip(columns).any(|it| it == pair);
+                    own.columns().len() == theirs.columns().len()
+                        && own.columns().iter().zip(theirs.columns()).all(is_joined)
                 }
                 _ => false,
             };

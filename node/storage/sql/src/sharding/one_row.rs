@@ -6,8 +6,8 @@ use sqlparser::ast::{
     self, AssignmentTarget, BinaryOperator, Expr, FromTable, ObjectName, SetExpr, TableFactor,
 };
 
+use super::Given;
 use super::route::{constant, folded, relation_of};
-use super::{Given, Spread, spread_of};
 use crate::parse::{parse_expression, parse_whole};
 use crate::statement::{Body, Statement};
 use crate::values::encode_text;
@@ -32,7 +32,7 @@ impl OneRow {
         let Body::Statement(known) = statement.body() else { return None };
         let (table, condition) = parts(known)?;
         let relation = relation_of(table, catalog)?;
-        let Spread::Key(key) = spread_of(relation)? else { return None };
+        let key = super::route::single_key(relation)?;
         let key = relation.column(&key)?;
         if !equal(condition, &key.name).is_empty() {
             return None;

@@ -16,7 +16,7 @@ use super::mentions::mentioned;
 use super::{Spread, slot_of, spread_of};
 use crate::parse::place;
 use crate::statement::{Body, CopySource, Kind, Statement};
-use crate::values::{decode_binary, decode_text, encode_text};
+use crate::values::{decode_binary, decode_text};
 use crate::{Catalog, Column, Context, Parameters, PgType, Relation, SqlError, TypeUse};
 
 /// What a client gives with a statement.
@@ -62,9 +62,8 @@ pub fn key_named(
     else {
         return None;
     };
-    let mut text = Vec::new();
-    encode_text(&mut text, (&value).into(), &column.data_type, given.context).ok()?;
-    Some((relation.name.clone(), String::from_utf8(text).ok()?))
+    let key = super::ShardKey::single(&column.name);
+    Some((relation.name.clone(), key.format_values(relation, &[value], given.context)?))
 }
 
 /// A value that the key of a table has in a statement.
@@ -117,6 +116,11 @@ fn find<'c>(
              spread in another way.",
         )),
     }
+}
+
+/// The column of a key that has only one.
+pub(super) fn single_key(relation: &Relation) -> Option<String> {
+    super::key_of(relation).filter(|key| !key.is_composite()).map(|key| key.to_string())
 }
 
 pub(super) fn folded(ident: &Ident) -> String {
@@ -232,7 +236,7 @@ impl<'a> Finder<'a> {
     fn insert(&mut self, insert: &'a ast::Insert) -> Result<(), SqlError> {
         let TableObject::TableName(name) = &insert.table else { return Ok(()) };
         let Some(relation) = relation_of(name, self.catalog) else { return Ok(()) };
-        let Some(Spread::Key(key)) = spread_of(relation) else { return Ok(()) };
+        let Some(key) = single_key(relation) else { return Ok(()) };
         let alias = relation.name.clone();
         self.places.push(Place {
             alias,
@@ -322,10 +326,7 @@ impl<'a> Finder<'a> {
         match factor {
             TableFactor::Table { name, alias, args: None, .. } => {
                 let Some(relation) = relation_of(name, self.catalog) else { return };
-                let key = match spread_of(relation) {
-                    Some(Spread::Key(key)) => Some(key),
-                    _ => None,
-                };
+                let key = single_key(relation);
                 let alias = alias.as_ref().map_or(relation.name.clone(), |it| folded(&it.name));
                 let class = self.places.len();
                 self.places.push(Place { alias, relation, key, class, slot: None, key_is: None });

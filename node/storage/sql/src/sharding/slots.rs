@@ -20,6 +20,17 @@ pub(crate) fn slot_of(value: ValueRef<'_>) -> Option<u16> {
     Some((hash % u32::from(SLOTS)) as u16)
 }
 
+/// The slot of a composite key, from the slot of its leading columns and the next column's value.
+pub(crate) fn combined_slot(leading: u16, value: ValueRef<'_>) -> Option<u16> {
+    let mut bytes = leading.to_be_bytes().to_vec();
+    match value {
+        ValueRef::Integer(number) => bytes.extend(number.to_be_bytes()),
+        ValueRef::Text(text) => bytes.extend(text),
+        ValueRef::Null | ValueRef::Real(_) | ValueRef::Blob(_) => return None,
+    }
+    slot_of(ValueRef::Text(&bytes))
+}
+
 /// A set of slots. As text: `0-4095 8192`.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct SlotSet(Vec<(u16, u16)>);

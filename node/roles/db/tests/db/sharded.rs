@@ -1,0 +1,120 @@
+//! One node whose database `app` can be split into shards.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+
+use rung_consensus::GroupConfig;
+use rung_db::{Copy, Database, Directory, Operator, ShardKeeper, ShardPlace};
+use rung_proto::GroupId;
+use rung_shard::{CopyState, First, Shard, ShardConfig};
+use rung_sql::sharding::{SLOTS, SlotSet};
+
+use crate::client::Client;
+use crate::cluster::{Cluster, eventually};
+
+/// No keeper runs in the background: rows move only in [`Sharded::split`] and
+/// [`Sharded::run_keepers`].
+pub struct Sharded {
+    pub cluster: Cluster,
+    /// Shard 1 and the following ones.
+    added: Vec<Shard>,
+    dir: tempfile::TempDir,
+}
+
+impl Sharded {
+    /// Runs `setup` on one shard, then splits the database into three.
+    pub fn with_three_shards(setup: &str) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let mut sharded = Self { cluster: Cluster::unhurried(), added: Vec::new(), dir };
+        sharded.client().run(setup);
+        sharded.split(3);
+        sharded
+    }
+
+    pub fn client(&self) -> Client {
+        self.cluster.client()
+    }
+
+    /// Adds shards until there are `count`, and gives each an equal range of slots.
+    pub fn split(&mut self, count: usize) {
+        while self.added.len() + 1 < count {
+            self.add_shard();
+        }
+        self.run_keepers();
+    }
+
+    /// The shard that has the rows of a key.
+    pub fn shard_of(&self, table: &str, key: &str) -> u16 {
+        let mut operator = Operator::new(self.cluster.nodes[0].server(), "app").unwrap();
+        self.cluster.runtime.block_on(operator.locate(table, key)).unwrap().1
+    }
+
+    /// Steps the keeper of every shard until no slot is misplaced.
+    pub fn run_keepers(&self) {
+        let count = u16::try_from(self.added.len() + 1).unwrap();
+        let range = |shard: u16| {
+            let bound = |n: u16| (u32::from(SLOTS) * u32::from(n) / u32::from(count)) as u16;
+            let mut slots = SlotSet::default();
+            slots.insert(bound(shard), bound(shard + 1) - 1);
+            (shard, slots)
+        };
+        let wanted: BTreeMap<u16, SlotSet> = (0..count).map(range).collect();
+        self.announce(&wanted);
+        let server = self.cluster.nodes[0].server();
+        let mut keepers: Vec<ShardKeeper> =
+            (0..count).map(|shard| ShardKeeper::new(server, "app", shard)).collect();
+        let mut problems = Vec::new();
+        for _ in 0..200 {
+            let steps = keepers.iter_mut().zip(wanted.values()).map(|(keeper, slots)| {
+                match self.cluster.runtime.block_on(keeper.step(&wanted)) {
+                    Ok(kept) => kept.slots == *slots,
+                    Err(error) => {
+                        problems.push(error);
+                        false
+                    }
+                }
+            });
+            if steps.filter(|is_done| *is_done).count() == wanted.len() {
+                return;
+            }
+        }
+        panic!("the slots did not reach their shards: {:?}", problems.last());
+    }
+
+    fn add_shard(&mut self) {
+        let (node, number) = (&self.cluster.nodes[0], self.added.len() as u64 + 1);
+        let group = GroupConfig::new(GroupId(100 + number), format!("db/app/{number}"));
+        let mut config = ShardConfig::new(self.dir.path().join(number.to_string()), group, node.id);
+        config.limits.clone_from(&self.cluster.limits);
+        let first = First::Create { voters: BTreeSet::from([node.id]) };
+        let opening = Shard::open(config, &node.consensus, first);
+        let shard = self.cluster.runtime.block_on(opening).unwrap();
+        eventually("the new shard has a primary", || {
+            matches!(*shard.state().borrow(), CopyState::Primary { .. })
+        });
+        self.added.push(shard);
+    }
+
+    fn announce(&self, slots: &BTreeMap<u16, SlotSet>) {
+        let node = &self.cluster.nodes[0];
+        let mut databases = HashMap::new();
+        for (number, shard) in node.shard.iter().chain(&self.added).enumerate() {
+            let copies = vec![Copy { node: node.id, dc: "dc".to_owned(), serves: true }];
+            let place = ShardPlace { primary: Some(node.id), copies, local: Some(shard.clone()) };
+            let (name, slots) = match number {
+                0 => ("app".to_owned(), slots.clone()),
+                _ => (format!("app/{number}"), BTreeMap::new()),
+            };
+            databases.insert(name, Database { shards: BTreeMap::from([(0, place)]), slots });
+        }
+        node.directory.send_replace(Arc::new(Directory { databases, nodes: vec![node.id] }));
+    }
+}
+
+impl Drop for Sharded {
+    fn drop(&mut self) {
+        for shard in &self.added {
+            self.cluster.runtime.block_on(shard.close());
+        }
+    }
+}
