@@ -30,6 +30,7 @@ mod with;
 use std::sync::Arc;
 
 use sqlparser::ast::{Expr, Query};
+use sqlparser::tokenizer::Location;
 
 use crate::context::Context;
 use crate::parse::Arbiter;
@@ -41,6 +42,7 @@ pub(crate) use expression::{quoted, quoted_string};
 pub(crate) use plan::{LiftedValue, Plan, Tag, plan};
 use query::NamedQuery;
 use scope::{Place, Relations, Scope, ScopeRelation};
+pub(crate) use translate::unnested;
 pub(crate) use types::type_use;
 
 /// Queries and expressions within each other; the parser has its own bound.
@@ -69,6 +71,18 @@ pub(crate) struct Analyzer<'a> {
     arbiter: Option<&'a Arbiter>,
     /// What UPDATE gives to columns, so far.
     assigned_values: Vec<(String, String)>,
+    /// Collected only for [`query_references`].
+    references: Option<QueryReferences>,
+}
+
+/// The user relations that a query reads, and the columns that it returns.
+#[derive(Debug, Default)]
+pub(crate) struct QueryReferences {
+    /// Oids of tables, views and sequences.
+    pub relations: Vec<u32>,
+    /// Where the query names one of them without its schema.
+    pub unqualified: Vec<Location>,
+    pub columns: Vec<String>,
 }
 
 /// A query in SQLite's language.
@@ -136,6 +150,19 @@ pub(crate) fn translate_query(
     Ok(TranslatedQuery { columns: plan::result_columns(&text.columns), text: text.sql })
 }
 
+/// Resolves the names in a query without parameters.
+pub(crate) fn query_references(
+    query: &Query,
+    catalog: &Catalog,
+    context: &Context,
+) -> Result<QueryReferences, SqlError> {
+    let mut analyzer = Analyzer::new(catalog, context, &[]);
+    analyzer.references = Some(QueryReferences::default());
+    let columns = analyzer.query(query, None)?.columns;
+    let columns = columns.into_iter().map(|column| column.name).collect();
+    Ok(QueryReferences { columns, ..analyzer.references.unwrap_or_default() })
+}
+
 /// The columns of a relation by their names alone, as SQLite's constraints have them.
 fn own_columns(relation: &Relation) -> Relations {
     Relations::one(ScopeRelation {
@@ -144,6 +171,7 @@ fn own_columns(relation: &Relation) -> Relations {
         key: Vec::new(),
         out_of_reach: None,
         is_function: false,
+        system_columns: Vec::new(),
     })
 }
 
@@ -168,6 +196,7 @@ impl<'a> Analyzer<'a> {
             arbiter: None,
             tells_updates: false,
             assigned_values: Vec::new(),
+            references: None,
         }
     }
 

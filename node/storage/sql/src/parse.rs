@@ -13,6 +13,7 @@ mod kind;
 mod limits;
 mod literals;
 mod memo;
+mod references;
 mod rewrite;
 mod schema;
 mod session;
@@ -30,6 +31,7 @@ use crate::{SqlError, SqlState};
 pub(crate) use extras::{Arbiter, Extras};
 pub use hints::kept_for;
 pub(crate) use literals::place;
+pub(crate) use references::{offset_of, relation_literals};
 use tokens::{Positions, Tokens};
 
 /// Bytes of one text that is parsed.

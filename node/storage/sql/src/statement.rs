@@ -258,6 +258,8 @@ pub enum SessionCommand {
     Unlisten,
     LockTable {
         tables: Vec<String>,
+        /// The weakest mode, which `pg_dump` requests.
+        is_access_share: bool,
         nowait: bool,
     },
 }

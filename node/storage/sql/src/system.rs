@@ -3,9 +3,12 @@
 
 mod contents;
 mod definitions;
+mod dependencies;
 mod functions;
 mod information_schema;
 mod objects;
+mod privileges;
+mod qualified;
 mod relations;
 mod rows;
 mod sequences;
@@ -35,6 +38,8 @@ const PUBLIC: u32 = 2200;
 const INFORMATION_SCHEMA: u32 = 13_207;
 const DATABASE: u32 = 5;
 const OWNER: u32 = 10;
+/// The role `pg_database_owner`, which owns the schema `public`.
+const DATABASE_OWNER: u32 = 6171;
 const HEAP: u32 = 2;
 const BTREE: u32 = 403;
 

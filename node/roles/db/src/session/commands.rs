@@ -220,9 +220,25 @@ impl Session {
         if !matches!(self.transaction.phase, Phase::Block | Phase::Implicit) {
             return Err(super::control::not_in_block("LOCK TABLE"));
         }
+        if let Kind::Session(command) = statement.kind()
+            && let SessionCommand::LockTable { tables, is_access_share: true, .. } = &**command
+            && self.transaction.read_only
+        {
+            return self.check_tables(tables).await;
+        }
         self.refuse_if_read_only("LOCK TABLE")?;
         let answer = self.write(self.call(statement, Arguments::default())).await?;
         self.finished(answer)
+    }
+
+    /// `ACCESS SHARE` in a read-only transaction locks nothing: a snapshot includes the schema.
+    async fn check_tables(&mut self, tables: &[String]) -> Result<Outcome, SqlError> {
+        for table in tables {
+            let name = table.replace('"', "\"\"").replace('\'', "''");
+            let query = rung_sql::parse(&format!("SELECT 'public.\"{name}\"'::regclass"))?;
+            self.read(self.call(&query[0], Arguments::default())).await?;
+        }
+        Ok(Outcome::Done { tag: "LOCK TABLE".to_owned() })
     }
 
     /// Has constraints checked now, or at the end of the transaction.

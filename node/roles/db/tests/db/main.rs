@@ -9,6 +9,7 @@ mod kept;
 mod limits;
 mod links;
 mod locks;
+mod pg_dump;
 mod session;
 mod shard_keys;
 mod sharded;

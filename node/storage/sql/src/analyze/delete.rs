@@ -35,6 +35,7 @@ impl Analyzer<'_> {
             key: Vec::new(),
             out_of_reach: None,
             is_function: false,
+            system_columns: Vec::new(),
         });
         let using = match &delete.using {
             None => None,

@@ -11,7 +11,10 @@ use super::scope::{
     Place, Relations, Scope, ScopeColumn, ScopeRelation, VisibleColumn, folded, name_parts,
     schema_and_name,
 };
-use crate::{ConstraintKind, PgType, Relation, SqlError, SqlState, TypeUse};
+use crate::{ConstraintKind, PgType, Relation, RelationKind, SqlError, SqlState, TypeUse};
+
+/// Lower oids belong to the system.
+const FIRST_USER_OID: u32 = 16_384;
 
 /// A part of FROM: SQLite's text and what it provides.
 pub(crate) struct FromText {
@@ -241,15 +244,36 @@ impl Analyzer<'_> {
             });
         }
         if let Some(sequence) = self.sequence_named(schema.as_deref(), &table) {
+            self.note_reference(name, sequence);
             return self.sequence(sequence, table, alias);
         }
         let found = self.relation(schema.as_deref(), &table)?;
         let own = self.next_alias();
-        let relation = named(table, table_columns(&found, &own), alias, key_of(&found))?;
+        let mut relation = named(table, table_columns(&found, &own), alias, key_of(&found))?;
+        if found.oid >= FIRST_USER_OID {
+            self.note_reference(name, found.oid);
+        } else if found.kind == RelationKind::Table {
+            relation.system_columns.push(ScopeColumn {
+                name: "tableoid".to_owned(),
+                // Null where an outer join found no row.
+                sql: format!("iif({own}.rowid IS NULL, NULL, {})", found.oid),
+                data_type: TypeUse { base: PgType::Oid, modifier: -1 },
+                origin: None,
+                not_null: false,
+            });
+        }
         Ok(FromText {
             sql: format!("{} AS {own}", quoted(&found.name)),
             relations: Relations::one(relation),
         })
+    }
+
+    fn note_reference(&mut self, name: &ObjectName, oid: u32) {
+        let Some(references) = &mut self.references else { return };
+        references.relations.push(oid);
+        if let [only] = &name.0[..] {
+            references.unqualified.extend(only.as_ident().map(|ident| ident.span.start));
+        }
     }
 
     fn sequence_named(&self, schema: Option<&str>, name: &str) -> Option<u32> {
@@ -429,7 +453,14 @@ pub(super) fn named(
     key: Vec<String>,
 ) -> Result<ScopeRelation, SqlError> {
     let Some(alias) = alias else {
-        return Ok(ScopeRelation { name, columns, key, out_of_reach: None, is_function: false });
+        return Ok(ScopeRelation {
+            name,
+            columns,
+            key,
+            out_of_reach: None,
+            is_function: false,
+            system_columns: Vec::new(),
+        });
     };
     let name = folded(&alias.name);
     if alias.columns.len() > columns.len() {
@@ -452,5 +483,12 @@ pub(super) fn named(
         column.name = folded(&renamed.name);
     }
     let key = if alias.columns.is_empty() { key } else { Vec::new() };
-    Ok(ScopeRelation { name, columns, key, out_of_reach: None, is_function: false })
+    Ok(ScopeRelation {
+        name,
+        columns,
+        key,
+        out_of_reach: None,
+        is_function: false,
+        system_columns: Vec::new(),
+    })
 }

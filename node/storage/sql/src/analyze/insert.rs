@@ -275,6 +275,7 @@ impl Analyzer<'_> {
             key: Vec::new(),
             out_of_reach: None,
             is_function: false,
+            system_columns: Vec::new(),
         });
         relations.append(Relations::one(ScopeRelation {
             name: "excluded".to_owned(),
@@ -282,6 +283,7 @@ impl Analyzer<'_> {
             key: Vec::new(),
             out_of_reach: None,
             is_function: false,
+            system_columns: Vec::new(),
         }))?;
         let scope = Scope::new(&relations, Place::Assignment, None);
         let mut sql = self.assignments(&update.assignments, relation, scope)?.join(", ");

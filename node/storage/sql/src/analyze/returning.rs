@@ -34,6 +34,7 @@ impl Analyzer<'_> {
             key: Vec::new(),
             out_of_reach: None,
             is_function: false,
+            system_columns: Vec::new(),
         });
         if self.tells_updates {
             let of = quoted(&relation.name);

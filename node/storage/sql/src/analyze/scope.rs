@@ -28,6 +28,8 @@ pub(crate) struct ScopeRelation {
     pub out_of_reach: Option<&'static str>,
     /// It is a function's, which gives single values.
     pub is_function: bool,
+    /// Columns that `*` omits: `tableoid` of the system catalogs.
+    pub system_columns: Vec<ScopeColumn>,
 }
 
 /// A column that is found by its name alone, and by `*`.
@@ -118,6 +120,16 @@ impl Scope<'_> {
                 }
                 return found(here, first.relation, &first.column, level).map(Some);
             }
+            let mut matches =
+                here.from.relations.iter().enumerate().filter_map(|(at, relation)| {
+                    Some((at, relation.system_columns.iter().find(|column| column.name == name)?))
+                });
+            if let Some((relation, column)) = matches.next() {
+                if matches.next().is_some() {
+                    return Err(ambiguous(name));
+                }
+                return found(here, relation, column, level).map(Some);
+            }
             scope = here.parent;
             level += 1;
         }
@@ -130,7 +142,8 @@ impl Scope<'_> {
         let mut level = 0;
         while let Some(here) = scope {
             if let Some(index) = here.from.named(relation) {
-                let columns = here.from.relations[index].columns.iter();
+                let ScopeRelation { columns, system_columns, .. } = &here.from.relations[index];
+                let columns = columns.iter().chain(system_columns);
                 let mut matches = columns.filter(|column| column.name == name);
                 let Some(column) = matches.next() else {
                     return Err(SqlError::new(

@@ -478,6 +478,12 @@ impl Analyzer<'_> {
             let index = self.expression(index, scope)?;
             return self.operator("->", vec![value, index]);
         }
+        if let (PgType::Name, [Subscript::Index { index }]) = (value.base(), subscripts) {
+            // A name is an array of characters that counts from 0.
+            let (name, place) = (self.sql_of(value)?, self.place(index, 1, scope)?);
+            let sql = format!("iif({place} BETWEEN 1 AND 64, substr({name}, {place}, 1), NULL)");
+            return Ok(Expression::sql(sql, PgType::InternalChar));
+        }
         let shift = 1 - value.data_type.first_subscript();
         let PgType::Array(element) = value.base().clone() else {
             return Err(SqlError::new(

@@ -42,6 +42,7 @@ impl Analyzer<'_> {
             key: Vec::new(),
             out_of_reach: None,
             is_function: false,
+            system_columns: Vec::new(),
         });
         let others = from.as_ref().map(|from| from.relations.clone()).unwrap_or_default();
         relations.append(others.clone())?;

@@ -75,6 +75,7 @@ impl CopyIn {
                 return Ok(None);
             }
             let fields = match self.command.format {
+                _ if self.names.is_empty() && line.is_empty() => Vec::new(),
                 CopyFormat::Csv => csv_fields(line, &self.command, &self.names)?,
                 _ => text_fields(line, &self.command),
             };
@@ -239,12 +240,12 @@ impl Executor {
         let list: Vec<String> = names.iter().map(|name| quoted(name)).collect();
         let places: Vec<String> = (1..=names.len()).map(|number| format!("${number}")).collect();
         // Identity columns take the values of COPY, as in PostgreSQL.
-        let text = format!(
-            "INSERT INTO {schema}{} ({}) OVERRIDING SYSTEM VALUE VALUES ({})",
-            quoted(table),
-            list.join(", "),
-            places.join(", ")
-        );
+        let (list, places) = (list.join(", "), places.join(", "));
+        let values = match list.is_empty() {
+            true => "DEFAULT VALUES".to_owned(),
+            false => format!("({list}) OVERRIDING SYSTEM VALUE VALUES ({places})"),
+        };
+        let text = format!("INSERT INTO {schema}{} {values}", quoted(table));
         let statement = crate::parse(&text)?.remove(0);
         let known: Vec<_> = types.iter().map(|one| Some(one.base.clone())).collect();
         let plan = self.plan(&statement, &known, context)?;

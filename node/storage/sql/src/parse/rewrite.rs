@@ -11,6 +11,32 @@ pub(super) fn prepare(tokens: &mut Vec<TokenWithSpan>) {
     source_of_insert(tokens);
     weaker_locks(tokens);
     drop_concurrently(tokens);
+    from_only(tokens);
+    qualified_equals_any(tokens);
+}
+
+/// No table inherits from another, so `FROM ONLY t` is `FROM t`.
+fn from_only(tokens: &mut Vec<TokenWithSpan>) {
+    tokens.dedup_by(|next, first| {
+        is_keyword(&first.token, "from") && is_keyword(&next.token, "only")
+    });
+}
+
+/// sqlparser accepts only plain operators before ANY, not `OPERATOR(pg_catalog.=)`.
+fn qualified_equals_any(tokens: &mut Vec<TokenWithSpan>) {
+    let is_match = |tokens: &[TokenWithSpan]| {
+        is_keyword(&tokens[0].token, "operator")
+            && tokens[1].token == Token::LParen
+            && is_keyword(&tokens[2].token, "pg_catalog")
+            && tokens[3].token == Token::Period
+            && tokens[4].token == Token::Eq
+            && tokens[5].token == Token::RParen
+            && is_keyword(&tokens[6].token, "any")
+    };
+    while let Some(at) = tokens.windows(7).position(is_match) {
+        tokens.remove(at + 5);
+        tokens.drain(at..at + 4);
+    }
 }
 
 /// Who locks a row keeps others from writing, so `FOR NO KEY UPDATE` is `FOR UPDATE`, and

@@ -312,9 +312,10 @@ fn lock(tokens: &mut Tokens<'_>) -> Result<SessionCommand, SqlError> {
             break;
         }
     }
-    if tokens.word("in") {
+    let is_access_share = tokens.words(&["in", "access", "share", "mode"]);
+    if !is_access_share && tokens.word("in") {
         while tokens.one_of(&["access", "row", "share", "update", "exclusive"]).is_some() {}
         tokens.expect_word("mode")?;
     }
-    Ok(SessionCommand::LockTable { tables, nowait: tokens.word("nowait") })
+    Ok(SessionCommand::LockTable { tables, is_access_share, nowait: tokens.word("nowait") })
 }

@@ -171,9 +171,18 @@ pub(super) fn set_default(
     change.default_value(default, &column.data_type)?;
     column.default = match is_null(default) {
         true => None,
-        false => Some(default_text(default, &column.data_type)),
+        false => Some(without_schema(default_text(default, &column.data_type))),
     };
     Ok(())
+}
+
+/// Stores `nextval('public.s'::regclass)`, as dumps have it, like the default of a serial column,
+/// so that it follows a rename of the sequence.
+fn without_schema(default: String) -> String {
+    match default.strip_prefix("nextval('public.") {
+        Some(rest) => format!("nextval('{rest}"),
+        None => default,
+    }
 }
 
 fn is_null(expression: &Expr) -> bool {
@@ -184,7 +193,7 @@ fn is_null(expression: &Expr) -> bool {
 pub(super) fn default_text(default: &Expr, data_type: &TypeUse) -> String {
     match default {
         Expr::Value(value) if matches!(value.value, Value::SingleQuotedString(_)) => {
-            format!("{default}::{}", data_type.base.name())
+            format!("{default}::{}", crate::system::type_text(&data_type.base, -1))
         }
         Expr::Value(value) if matches!(value.value, Value::Boolean(_)) => {
             default.to_string().to_ascii_lowercase()

@@ -4,7 +4,7 @@ use sqlparser::ast::{CommentObject, ObjectName};
 
 use super::change::{Change, missing_relation};
 use super::{alter_table, names};
-use crate::{Index, Relation, SqlError, SqlState, sharding};
+use crate::{Constraint, ConstraintKind, Index, Relation, SqlError, SqlState, sharding};
 
 pub(super) fn comment(
     change: &mut Change<'_>,
@@ -48,9 +48,29 @@ pub(super) fn comment(
     }
 }
 
+/// The table as it will be once a dump is loaded. A dump has the comment before the primary key,
+/// and turns `check_function_bodies` off to announce such forward references.
+fn as_loaded(change: &Change<'_>, relation: &Relation) -> Relation {
+    let mut loaded = relation.clone();
+    let is_dump =
+        change.context.settings.get("check_function_bodies").is_some_and(|it| it == "off");
+    if is_dump && change.before.shard.is_none() && relation.primary_key().is_none() {
+        let columns = relation.columns.iter().filter(|column| column.not_null);
+        loaded.constraints.push(Constraint {
+            oid: 0,
+            name: String::new(),
+            kind: ConstraintKind::PrimaryKey,
+            columns: columns.map(|column| column.name.clone()).collect(),
+            index_oid: None,
+            not_valid: false,
+        });
+    }
+    loaded
+}
+
 /// A comment may say that the table is spread over shards, for which it needs an index.
 fn spread(change: &mut Change<'_>, relation: &mut Relation) -> Result<(), SqlError> {
-    let wanted = sharding::declare(relation)?;
+    let wanted = sharding::declare(&as_loaded(change, relation))?;
     let is_ours = |index: &Index| index.keys.iter().any(|key| key.starts_with("rung_slot("));
     let is_there = |wanted: &Index| relation.indexes.iter().any(|index| index.keys == wanted.keys);
     match wanted {

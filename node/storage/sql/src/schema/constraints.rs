@@ -209,7 +209,7 @@ fn add_check(
         .collect();
     let second = if let [only] = columns.as_slice() { only } else { "" };
     let name = constraint_name(table, check.name.as_ref(), second, "check")?;
-    let expression = check.expr.to_string();
+    let expression = crate::analyze::unnested(&check.expr).to_string();
     let kind = ConstraintKind::Check { expression };
     table.constraints.push(Constraint {
         oid: change.oid()?,

@@ -41,7 +41,7 @@ pub(super) fn create(change: &mut Change<'_>, statement: &CreateIndex) -> Result
         name,
         unique: statement.unique,
         keys,
-        predicate: predicate.map(ToString::to_string),
+        predicate: predicate.map(|it| crate::analyze::unnested(it).to_string()),
     });
     change.put(table);
     Ok(())

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use rusqlite::types::Value;
 
 use super::rows::Rows;
-use super::{System, information_schema, objects, server, types, views};
+use super::{System, dependencies, information_schema, objects, server, types, views};
 use crate::{Catalog, Context, Relation, Sequence};
 
 /// The rows of one relation.
@@ -74,7 +74,7 @@ fn fill(name: &str, rows: &mut Rows<'_>, source: &Source<'_>) {
         "pg_constraint" => objects::constraints(rows, source),
         "pg_sequence" => objects::sequences(rows, source),
         "pg_description" => objects::descriptions(rows, source),
-        "pg_depend" => objects::dependencies(rows, source),
+        "pg_depend" => dependencies::fill(rows, source),
         "pg_rewrite" => objects::rules(rows, source),
         "pg_type" => types::types(rows, source),
         "pg_am" => types::access_methods(rows),

@@ -6,7 +6,7 @@ use crate::{Constraint, ConstraintKind, Relation};
 
 /// A constraint as it stands in ALTER TABLE, without the name.
 pub(crate) fn constraint_text(it: &Constraint) -> String {
-    constraint(it, false)
+    constraint(it, false, "")
 }
 
 /// What makes the indexes of a table that no constraint owns.
@@ -36,8 +36,8 @@ fn in_parentheses(expression: &str) -> String {
     if is_name { expression.to_owned() } else { format!("({expression})") }
 }
 
-/// As it stands in CREATE TABLE, without the name.
-pub(super) fn constraint(constraint: &Constraint, pretty: bool) -> String {
+/// As it stands in CREATE TABLE, without the name. `schema` precedes a referenced table.
+pub(super) fn constraint(constraint: &Constraint, pretty: bool, schema: &str) -> String {
     let names = |columns: &[String]| -> String {
         columns.iter().map(|name| quote_if_needed(name)).collect::<Vec<_>>().join(", ")
     };
@@ -58,7 +58,7 @@ pub(super) fn constraint(constraint: &Constraint, pretty: bool) -> String {
             initially_deferred,
         } => {
             let mut text = format!(
-                "FOREIGN KEY ({}) REFERENCES {}({})",
+                "FOREIGN KEY ({}) REFERENCES {schema}{}({})",
                 names(&constraint.columns),
                 quote_if_needed(table),
                 names(columns)

@@ -5,7 +5,7 @@ use rusqlite::functions::{Context as Call, FunctionFlags};
 use rusqlite::types::{Value, ValueRef};
 
 use super::objects::indexes_of;
-use super::{System, definitions, relations, types};
+use super::{System, definitions, privileges, qualified, relations, types};
 use crate::functions::raise;
 use crate::schema::names::quote_if_needed;
 use crate::schema::sqlite_text::split_key;
@@ -19,8 +19,8 @@ pub(crate) const FUNCTIONS: Lines = &[
     ("currval(regclass) -> int8", "rung_currval({0})"),
     ("lastval() -> int8", "rung_lastval()"),
     ("format_type(oid, int4) -> text", "rung_format_type({0}, {1})"),
-    ("pg_get_expr(text, oid) -> text", "{0}"),
-    ("pg_get_expr(text, oid, bool) -> text", "{0}"),
+    ("pg_get_expr(text, oid) -> text", "rung_expression_definition({0})"),
+    ("pg_get_expr(text, oid, bool) -> text", "rung_expression_definition({0})"),
     ("pg_get_indexdef(oid) -> text", "rung_index_definition({0}, 0, 0)"),
     ("pg_get_indexdef(oid, int4, bool) -> text", "rung_index_definition({0}, {1}, {2})"),
     ("pg_get_constraintdef(oid) -> text", "rung_constraint_definition({0}, 0)"),
@@ -98,17 +98,21 @@ pub(crate) const FUNCTIONS: Lines = &[
     ("has_database_privilege(oid, text) -> bool", "(lower({1}) NOT LIKE '%create%')"),
     ("has_function_privilege(oid, text) -> bool", "1"),
     ("has_type_privilege(oid, text) -> bool", "1"),
-    ("pg_has_role(oid, text) -> bool", "({0} = 10)"),
+    ("pg_has_role(oid, text) -> bool", "({0} IN (10, 6171))"),
     ("pg_has_role(name, text) -> bool", "1"),
-    ("pg_has_role(name, oid, text) -> bool", "({1} = 10)"),
+    ("pg_has_role(name, oid, text) -> bool", "({1} IN (10, 6171))"),
+    ("acldefault(text, oid) -> _text", "rung_default_privileges({0}, {1})"),
     ("row_security_active(oid) -> bool", "0"),
 ];
 
-/// Functions that give rows. No table is a partition.
+/// Functions that give rows. No table is a partition, and no object has options.
 pub(crate) const TABLE_FUNCTIONS: Lines = &[
     ("pg_partition_ancestors(regclass) -> regclass", "rung_unnest('[]')"),
     ("pg_partition_tree(regclass) -> regclass", "rung_unnest('[]')"),
-    ("pg_options_to_table(_text) -> text", "rung_unnest('[]')"),
+    (
+        "pg_options_to_table(_text) -> record(option_name text, option_value text)",
+        "(SELECT NULL AS option_name, NULL AS option_value WHERE 0)",
+    ),
 ];
 
 type Outcome = Result<Value, SqlError>;
@@ -118,13 +122,20 @@ const CALLS: &[Function] = &[
     ("rung_format_type", 2, |call, _| Ok(format_type(integer(call, 0), integer(call, 1)))),
     ("rung_index_definition", 3, index_definition),
     ("rung_constraint_definition", 2, constraint_definition),
+    ("rung_expression_definition", 1, expression_definition),
+    ("rung_default_privileges", 2, |call, system| {
+        let owner = role_name(integer(call, 1), system);
+        text(call, 0)
+            .zip(owner)
+            .map_or(Ok(Value::Null), |(kind, owner)| privileges::default(kind, &owner))
+    }),
     ("rung_view_definition", 1, view_definition),
     ("rung_function_arguments", 1, |call, _| {
         Ok(super::types::function_text(integer(call, 0), true))
     }),
     ("rung_function_result", 1, |call, _| Ok(super::types::function_text(integer(call, 0), false))),
     ("rung_serial_sequence", 2, serial_sequence),
-    ("rung_user_name", 1, user_name),
+    ("rung_user_name", 1, |call, system| Ok(role_name(integer(call, 0), system).into())),
     ("rung_is_visible", 1, is_visible),
     ("rung_description", 3, description),
     ("rung_to_regclass", 2, to_regclass),
@@ -190,11 +201,14 @@ fn pretty_size(bytes: i64) -> String {
 fn format_type(oid: Option<i64>, modifier: Option<i64>) -> Value {
     let Some(oid) = oid else { return Value::Null };
     let found = u32::try_from(oid).ok().and_then(PgType::from_oid);
-    let modifier = modifier.and_then(|modifier| i32::try_from(modifier).ok()).unwrap_or(-1);
+    let modifier = modifier.map(|modifier| i32::try_from(modifier).unwrap_or(-1));
     Value::Text(match found {
         None if oid == 0 => "-".to_owned(),
         None => "???".to_owned(),
-        Some(data_type) => type_text(&data_type, modifier),
+        Some(data_type) => match modifier {
+            Some(modifier) => type_text(&data_type, modifier),
+            None => data_type.name().to_string(),
+        },
     })
 }
 
@@ -203,6 +217,10 @@ pub(crate) fn type_text(data_type: &PgType, modifier: i32) -> String {
     let name = data_type.name();
     let suffix = modifier_text(data_type, modifier).unwrap_or_default();
     match name.find([' ', '[']) {
+        // `character` without a length would mean `character(1)`.
+        _ if suffix.is_empty() && name.trim_end_matches("[]") == "character" => {
+            name.replace("character", "bpchar")
+        }
         Some(place) if !suffix.is_empty() && !name.starts_with("character varying") => {
             format!("{}{suffix}{}", &name[..place], &name[place..])
         }
@@ -235,14 +253,37 @@ fn constraint_definition(call: &Call<'_>, system: &System) -> Outcome {
     let (oid, pretty) = (integer(call, 0), integer(call, 1) == Some(1));
     let mut all = catalog.relations.values().flat_map(|relation| &relation.constraints);
     let found = all.find(|constraint| Some(i64::from(constraint.oid)) == oid);
-    Ok(found.map_or(Value::Null, |found| Value::Text(definitions::constraint(found, pretty))))
+    let Some(found) = found else { return Ok(Value::Null) };
+    Ok(Value::Text(match needs_schema(system) {
+        true => {
+            qualified::expression(&definitions::constraint(found, pretty, "public."), &catalog)?
+        }
+        false => definitions::constraint(found, pretty, ""),
+    }))
+}
+
+/// Whether the session finds the database's objects only by qualified names.
+fn needs_schema(system: &System) -> bool {
+    !system.session.lock().searches("public")
+}
+
+fn expression_definition(call: &Call<'_>, system: &System) -> Outcome {
+    let Some(text) = text(call, 0) else { return Ok(Value::Null) };
+    Ok(Value::Text(match needs_schema(system) {
+        true => qualified::operand(text, &system.catalog())?,
+        false => text.to_owned(),
+    }))
 }
 
 fn view_definition(call: &Call<'_>, system: &System) -> Outcome {
     let (catalog, oid) = (system.catalog(), integer(call, 0));
     let mut views = catalog.relations.values().filter(|r| r.kind == RelationKind::View);
     let found = views.find(|view| Some(i64::from(view.oid)) == oid);
-    Ok(found.map_or(Value::Null, |view| Value::Text(definitions::view(view))))
+    let Some(view) = found else { return Ok(Value::Null) };
+    Ok(Value::Text(match needs_schema(system) {
+        true => format!(" {};", qualified::view(view, &catalog)?),
+        false => definitions::view(view),
+    }))
 }
 
 /// The table is named as in a statement, the column as it is.
@@ -269,13 +310,11 @@ fn serial_sequence(call: &Call<'_>, system: &System) -> Outcome {
     }))
 }
 
-fn user_name(call: &Call<'_>, system: &System) -> Outcome {
-    Ok(match integer(call, 0) {
-        None => Value::Null,
-        Some(oid) if oid == i64::from(super::OWNER) => {
-            Value::Text(system.session.lock().user.to_string())
-        }
-        Some(oid) => Value::Text(format!("unknown (OID={oid})")),
+fn role_name(oid: Option<i64>, system: &System) -> Option<String> {
+    Some(match oid? {
+        oid if oid == i64::from(super::OWNER) => system.session.lock().user.to_string(),
+        oid if oid == i64::from(super::DATABASE_OWNER) => "pg_database_owner".to_owned(),
+        oid => format!("unknown (OID={oid})"),
     })
 }
 

@@ -1,5 +1,7 @@
 //! The catalog's relations, columns, indexes, constraints and sequences.
 
+use std::collections::BTreeSet;
+
 use sqlparser::ast::Expr;
 
 use super::contents::Source;
@@ -12,9 +14,7 @@ use crate::schema::sqlite_text::split_key;
 use crate::{Column, ConstraintKind, Identity, Index, PgType, Relation, RelationKind, TypeUse};
 
 /// `pg_class.oid` of the catalogs that descriptions and dependencies refer to.
-const CLASS_CATALOG: u32 = 1259;
-const ATTRDEF_CATALOG: u32 = 2604;
-const REWRITE_CATALOG: u32 = 2618;
+pub(super) const CLASS_CATALOG: u32 = 1259;
 
 /// Rows that PostgreSQL would have for an index.
 pub(super) struct IndexView<'a> {
@@ -26,7 +26,8 @@ pub(super) struct IndexView<'a> {
     pub predicate: Option<&'a str>,
 }
 
-/// All indexes of a table, those of constraints first.
+/// All indexes of a table, those of constraints first. The index that finds the rows of a slot
+/// is internal: it follows from the table's comment, and PostgreSQL could not create it.
 pub(super) fn indexes_of(table: &Relation) -> Vec<IndexView<'_>> {
     let keys = table.keys().map(|key| IndexView {
         oid: key.index_oid.unwrap_or(0),
@@ -40,7 +41,8 @@ pub(super) fn indexes_of(table: &Relation) -> Vec<IndexView<'_>> {
             .collect(),
         predicate: None,
     });
-    let own = table.indexes.iter().map(|index: &Index| IndexView {
+    let is_internal = |index: &Index| index.keys.iter().any(|key| key.starts_with("rung_slot"));
+    let own = table.indexes.iter().filter(|index| !is_internal(index)).map(|index| IndexView {
         oid: index.oid,
         name: &index.name,
         unique: index.unique,
@@ -120,7 +122,7 @@ fn class(rows: &mut Rows<'_>, relation: &Relation, name: &str, schema: u32, sour
         reltype: if schema == PUBLIC { types::row_type(relation.oid) } else { 0 },
         reltuples: -1.0, relhasindex: has_index, relpersistence: 'p',
         relkind: if is_table { 'r' } else { 'v' },
-        relnatts: relation.columns.len() as i32, relchecks: checks as i32,
+        relnatts: last_number(relation), relchecks: checks as i32,
         relhasrules: !is_table, relhastriggers: has_foreign_key || referred,
         relispopulated: true, relreplident: if is_table { 'd' } else { 'n' },
     );
@@ -131,6 +133,7 @@ pub(super) fn attributes(rows: &mut Rows<'_>, source: &Source<'_>) {
         for column in &relation.columns {
             attribute(rows, relation.oid, column, column.number);
         }
+        dropped_attributes(rows, relation);
         for index in indexes_of(relation) {
             for (number, key) in (1i16..).zip(&index.keys) {
                 if let Some(column) = key_attribute(relation, key, source) {
@@ -143,6 +146,24 @@ pub(super) fn attributes(rows: &mut Rows<'_>, source: &Source<'_>) {
         for column in &system.relation.columns {
             attribute(rows, system.relation.oid, column, column.number);
         }
+    }
+}
+
+/// The highest column number that the relation has had.
+fn last_number(relation: &Relation) -> i16 {
+    let numbers = relation.columns.iter().map(|column| column.number);
+    numbers.max().unwrap_or(0).max(relation.next_column - 1)
+}
+
+/// As in PostgreSQL, a dropped column keeps its row, so that column numbers have no gaps.
+fn dropped_attributes(rows: &mut Rows<'_>, relation: &Relation) {
+    let numbers: BTreeSet<i16> = relation.columns.iter().map(|column| column.number).collect();
+    for number in (1..=last_number(relation)).filter(|number| !numbers.contains(number)) {
+        row!(rows,
+            attrelid: relation.oid, attname: format!("........pg.dropped.{number}........"),
+            attnum: number, attlen: 4, attcacheoff: -1, atttypmod: -1, attalign: 'i',
+            attstorage: 'p', attisdropped: true, attislocal: true,
+        );
     }
 }
 
@@ -167,7 +188,7 @@ fn attribute(rows: &mut Rows<'_>, relation: u32, column: &Column, number: i16) {
 
 /// A default has no oid of its own in the catalog; this one cannot be another's,
 /// since a table has at most 1600 columns and oids of users begin at 16384.
-fn default_oid(relation: &Relation, column: &Column) -> u32 {
+pub(super) fn default_oid(relation: &Relation, column: &Column) -> u32 {
     relation.oid.wrapping_mul(2048).wrapping_add(u32::from(column.number.unsigned_abs()))
 }
 
@@ -323,39 +344,7 @@ pub(super) fn descriptions(rows: &mut Rows<'_>, source: &Source<'_>) {
     row!(rows, objoid: PUBLIC, classoid: 2615, description: "standard public schema");
 }
 
-/// Sequences that belong to columns, and defaults.
-pub(super) fn dependencies(rows: &mut Rows<'_>, source: &Source<'_>) {
-    for sequence in source.sequences() {
-        let owner = sequence.owned_by.as_ref().and_then(|(table, column)| {
-            let relation = source.catalog.relations.get(table)?;
-            Some((relation.oid, relation.column(column)?))
-        });
-        if let Some((table, column)) = owner {
-            row!(rows,
-                classid: CLASS_CATALOG, objid: sequence.oid, refclassid: CLASS_CATALOG,
-                refobjid: table, refobjsubid: i32::from(column.number),
-                deptype: if column.identity.is_some() { 'i' } else { 'a' },
-            );
-        }
-    }
-    for relation in source.relations() {
-        for column in relation.columns.iter().filter(|column| column.default.is_some()) {
-            row!(rows,
-                classid: ATTRDEF_CATALOG, objid: default_oid(relation, column),
-                refclassid: CLASS_CATALOG, refobjid: relation.oid,
-                refobjsubid: i32::from(column.number), deptype: 'a',
-            );
-        }
-        if relation.kind == RelationKind::View {
-            row!(rows,
-                classid: REWRITE_CATALOG, objid: rule_oid(relation), refclassid: CLASS_CATALOG,
-                refobjid: relation.oid, deptype: 'i',
-            );
-        }
-    }
-}
-
-fn rule_oid(view: &Relation) -> u32 {
+pub(super) fn rule_oid(view: &Relation) -> u32 {
     view.oid.wrapping_mul(2048)
 }
 

@@ -2,17 +2,17 @@
 
 use super::contents::Source;
 use super::rows::{Rows, row};
-use super::{DATABASE, INFORMATION_SCHEMA, OWNER, PG_CATALOG, PUBLIC};
+use super::{DATABASE, DATABASE_OWNER, INFORMATION_SCHEMA, OWNER, PG_CATALOG, PUBLIC};
 
 /// PostgreSQL's number of the encoding.
 const UTF8: i32 = 6;
 
+/// `public` has the owner and privileges of a new PostgreSQL database, so dumps omit them.
 pub(super) fn namespaces(rows: &mut Rows<'_>) {
-    for (oid, name) in
-        [(PG_CATALOG, "pg_catalog"), (PUBLIC, "public"), (INFORMATION_SCHEMA, "information_schema")]
-    {
-        row!(rows, oid: oid, nspname: name, nspowner: OWNER);
-    }
+    let privileges = vec!["pg_database_owner=UC/pg_database_owner", "=U/pg_database_owner"];
+    row!(rows, oid: PG_CATALOG, nspname: "pg_catalog", nspowner: OWNER);
+    row!(rows, oid: PUBLIC, nspname: "public", nspowner: DATABASE_OWNER, nspacl: privileges);
+    row!(rows, oid: INFORMATION_SCHEMA, nspname: "information_schema", nspowner: OWNER);
 }
 
 pub(super) fn databases(rows: &mut Rows<'_>, source: &Source<'_>) {
@@ -28,6 +28,10 @@ pub(super) fn roles(rows: &mut Rows<'_>, source: &Source<'_>) {
         rolname: &*source.context.user, rolsuper: false, rolinherit: true,
         rolcreaterole: false, rolcreatedb: false, rolcanlogin: true, rolreplication: false,
         rolconnlimit: -1, rolpassword: "********", rolbypassrls: false, oid: OWNER,
+    );
+    row!(rows,
+        rolname: "pg_database_owner", rolinherit: true, rolconnlimit: -1,
+        rolpassword: "********", oid: DATABASE_OWNER,
     );
 }
 
