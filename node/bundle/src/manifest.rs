@@ -105,6 +105,7 @@ impl Manifest {
             self.cache.is_some() || on_postgres || self.cdn.is_some() || self.files.is_some();
         let is_new_cache = |cache: Cache| cache.scope == CacheScope::Cluster || cache.headroom > 0;
         match (is_newest, is_new) {
+            _ if self.workers.values().any(|worker| !worker.queues.is_empty()) => 8,
             _ if self.cache.is_some_and(is_new_cache) || !self.metrics.is_empty() => 7,
             _ if web.https_only || web.routing.is_some() || !self.aliases.is_empty() => 5,
             (true, _) => 4,

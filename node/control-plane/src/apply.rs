@@ -189,6 +189,10 @@ impl Attempt<'_> {
             | Command::SetScale { .. }
             | Command::SetWant { .. }
             | Command::SetEnv { .. }
+            | Command::SaveEnv { .. }
+            | Command::RestoreEnv { .. }
+            | Command::DiscardSavedEnv { .. }
+            | Command::SetDiscoveredQueues { .. }
             | Command::SetCache { .. }
             | Command::StartRemoval { .. }
             | Command::RemoveApp { .. } => self.app_command(command)?,
@@ -196,14 +200,8 @@ impl Attempt<'_> {
             Command::PlaceInstance { app, release, env_version, node, process } => {
                 self.place(app, process.as_ref(), (*release, *env_version), *node)?;
             }
-            Command::DrainInstance { id } => {
-                let Some(mut record) = self.machine.state.instances.get(id).cloned() else {
-                    return Ok(Answer::Done);
-                };
-                record.drain = true;
-                record.changed = self.index;
-                self.put(Update::Instance(*id, Some(Box::new(record))));
-            }
+            Command::DrainInstance { id } => self.drain_instance(*id, false),
+            Command::RetireInstance { id } => self.drain_instance(*id, true),
             Command::RemoveInstance { id } => {
                 if self.machine.state.instances.contains_key(id) {
                     self.put(Update::Instance(*id, None));

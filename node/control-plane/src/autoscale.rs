@@ -17,9 +17,11 @@ use std::collections::VecDeque;
 
 use rung_bundle::Instances;
 
+mod discovery;
 mod groups;
 mod jobs;
 mod meter;
+mod queues;
 mod requests;
 mod spread;
 mod words;

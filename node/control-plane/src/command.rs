@@ -15,7 +15,9 @@ use serde::{Deserialize, Serialize};
 use crate::operation::{NewOperation, StepUpdate};
 use crate::sealed::Sealed;
 use crate::secrets::Hash;
-use crate::state::{ClusterRecord, NodeRecord, Pin, Scale, SlotRanges, StoreKind, Trouble};
+use crate::state::{
+    ClusterRecord, DiscoveredQueues, NodeRecord, Pin, Scale, SlotRanges, StoreKind, Trouble,
+};
 
 /// One entry of the control log.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -160,6 +162,23 @@ pub enum Command {
         sealed: Sealed,
         names: Vec<String>,
     },
+    /// Saves the app's variables so that a change of them can be rolled back.
+    SaveEnv {
+        app: String,
+    },
+    /// Restores the saved variables with their version, so that the instances that still have
+    /// them keep running.
+    RestoreEnv {
+        app: String,
+    },
+    DiscardSavedEnv {
+        app: String,
+    },
+    SetDiscoveredQueues {
+        app: String,
+        worker: String,
+        queues: DiscoveredQueues,
+    },
     /// What the password of the app's cache is checked against, as that of a database.
     SetCache {
         app: String,
@@ -182,6 +201,11 @@ pub enum Command {
         process: Option<String>,
     },
     DrainInstance {
+        id: InstanceId,
+    },
+    /// Drains a worker that the autoscaler no longer needs, with up to a day to exit. A later
+    /// [`Command::DrainInstance`] shortens that to its `drain_timeout`.
+    RetireInstance {
         id: InstanceId,
     },
     RemoveInstance {

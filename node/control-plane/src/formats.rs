@@ -122,6 +122,11 @@ impl Command {
             } => 5,
             Command::Database { change: DatabaseCommand::Replace { .. }, .. } => 6,
             Command::SetScale { .. } | Command::SetWant { .. } => 2,
+            Command::SaveEnv { .. }
+            | Command::RestoreEnv { .. }
+            | Command::DiscardSavedEnv { .. }
+            | Command::SetDiscoveredQueues { .. }
+            | Command::RetireInstance { .. } => 8,
             Command::SetShares { .. } => 3,
             Command::SetNear { .. } | Command::LimitCaches { .. } => 7,
             Command::SetCache { .. } => Role::Cache.format(),

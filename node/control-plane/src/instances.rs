@@ -14,7 +14,7 @@ use crate::operation::Work;
 use crate::placement::{self, Distribution};
 use crate::reconcile::app_subject;
 use crate::rules::NODE_GRACE_MS;
-use crate::state::{AppRecord, InstanceRecord, State};
+use crate::state::{AppRecord, InstanceRecord, Pin, State};
 use crate::view::View;
 
 /// How long an instance that has failed stays before it is tried elsewhere.
@@ -54,6 +54,16 @@ pub fn has_failed(record: &InstanceRecord, state: &State, view: &View) -> bool {
     }) && !is_judged(record, state)
 }
 
+/// Whether a worker that is no longer wanted may take up to a day to exit: the autoscaler chose
+/// the number, and no deploy, change of variables, removal or node drain replaces the worker.
+pub fn may_retire(record: &InstanceRecord, app: &AppRecord, state: &State) -> bool {
+    let worker = record.process.as_ref().and_then(|name| app.workers.get(name));
+    // Not `may_host`: a scale-in also takes the role from the nodes that it empties.
+    let may_stay = state.nodes.get(&record.node).is_some_and(|node| !node.draining)
+        && state.pin(record.node, record.role()) != Some(Pin::Exclude);
+    worker.is_some_and(|worker| worker.autoscaled) && may_stay && is_on_target(record, app, state)
+}
+
 /// Whether it started and did not hold.
 pub fn is_sick(status: &InstanceStatus) -> bool {
     match status.state {
@@ -70,6 +80,14 @@ struct Seen<'a> {
     fresh: bool,
     failed: bool,
     healthy: bool,
+    may_retire: bool,
+}
+
+impl Seen<'_> {
+    fn stop(&self) -> Command {
+        let id = self.record.id;
+        if self.may_retire { Command::RetireInstance { id } } else { Command::DrainInstance { id } }
+    }
 }
 
 /// How a data center stands.
@@ -116,6 +134,9 @@ fn changes_of(app: &AppRecord, process: Option<&str>, state: &State, view: &View
         if is_over(record, state, view) {
             commands.push(Command::RemoveInstance { id: record.id });
             continue;
+        }
+        if record.retiring && !seen.may_retire {
+            commands.push(seen.stop());
         }
         if record.drain || (seen.failed && is_remembered(record, state, view)) {
             continue;
@@ -187,13 +208,13 @@ fn drains(
             to_cover -= 1;
             continue;
         }
-        commands.push(Command::DrainInstance { id: seen.record.id });
+        commands.push(seen.stop());
     }
     for seen in surplus.iter().filter(|seen| !seen.healthy) {
         let record = seen.record;
         // What its node has not spoken of yet may well take requests.
         if view.is_up(record.node) && view.applied(record.node) >= record.changed {
-            commands.push(Command::DrainInstance { id: record.id });
+            commands.push(seen.stop());
         }
     }
     commands
@@ -217,6 +238,7 @@ fn look_at<'a>(
                 fresh,
                 failed: fresh && has_failed(record, state, view),
                 healthy: !record.drain && view.is_healthy(record.node, record.id),
+                may_retire: may_retire(record, app, state),
             }
         })
         .collect();

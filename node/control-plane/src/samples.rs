@@ -104,6 +104,8 @@ pub fn with_workers(mut release: ReleaseRecord, instances: Instances) -> Release
     let worker = Worker {
         command: "./resize".to_owned(),
         queue: "resize".to_owned(),
+        queues: Vec::new(),
+        has_queue_key: true,
         instances,
         target_wait_ms: 5_000,
         drain_timeout_ms: 600_000,

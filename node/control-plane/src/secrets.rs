@@ -34,6 +34,14 @@ pub struct EnvRecord {
     pub sealed: Sealed,
 }
 
+/// An app's variables as they were before a change that is still being rolled out.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct SavedEnv {
+    /// `None` if the app never had variables.
+    pub record: Option<EnvRecord>,
+    pub names: BTreeMap<String, u64>,
+}
+
 /// What only voters hold.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Secrets {
@@ -41,6 +49,8 @@ pub struct Secrets {
     pub ca_key: Option<Sealed>,
     pub tokens: BTreeMap<Hash, TokenRecord>,
     pub env: BTreeMap<String, EnvRecord>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub saved_env: BTreeMap<String, SavedEnv>,
     /// The public key that each node was admitted with: only who holds it may
     /// renew that node's certificate.
     pub node_keys: BTreeMap<NodeId, Hash>,

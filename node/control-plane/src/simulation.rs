@@ -27,8 +27,10 @@ mod faults;
 mod losses;
 mod nodes;
 mod operations;
+mod retiring;
 mod stores;
 mod upgrade;
+mod variables;
 
 const TICK_MS: u64 = 100;
 
@@ -44,6 +46,8 @@ struct Node {
     behind: VecDeque<Delta>,
     processes: BTreeMap<InstanceId, Process>,
     broken: BTreeSet<Role>,
+    /// Processes with these variables crash.
+    bad_env_version: Option<u64>,
     /// The newest format that its program understands.
     format: u32,
 }
@@ -154,6 +158,7 @@ impl World {
             behind: VecDeque::new(),
             processes: BTreeMap::new(),
             broken: BTreeSet::new(),
+            bad_env_version: None,
             format: self.format,
         };
         self.nodes.insert(NodeId(number), node);

@@ -24,7 +24,9 @@ mod caches;
 mod certificates;
 mod stores;
 
-pub use apps::{AppRecord, InstanceRecord, ReleaseRecord, Scale, WorkerRecord, role_of};
+pub use apps::{
+    AppRecord, DiscoveredQueues, InstanceRecord, ReleaseRecord, Scale, WorkerRecord, role_of,
+};
 pub use caches::CacheLimits;
 pub use certificates::{
     CertificateRecord, MAX_CERTIFICATES, MAX_CHAIN_BYTES, MAX_PROOFS, ProofRecord, Trouble,

@@ -300,6 +300,15 @@ pub struct QueueStatus {
     pub finished: u64,
     /// When it took over, milliseconds since 1970.
     pub since_ms: u64,
+    /// The part of `unacked` that consumers hold until a later due time.
+    pub scheduled: u64,
+    /// Whether the first waiting job has a due time in the future.
+    pub next_is_scheduled: bool,
+    /// Exclusive or auto-delete: the queue does not outlive its consumers.
+    pub temporary: bool,
+    /// Workers that consume from it: one instance for each worker, release and set of variables.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub consumed_by: Vec<InstanceId>,
 }
 
 /// What an app has in the cache of a node.

@@ -111,6 +111,7 @@ fn workers_are_as_many_as_somebody_says_from_none_and_back() {
 const CHORES: &str = r#"
 [worker.chores]
 command = "exec ./queue-worker"
+queue = "chores"
 instances = "0..4"
 target_wait = "1s"
 "#;

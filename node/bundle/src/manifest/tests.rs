@@ -133,6 +133,8 @@ fn workers_are_read_with_their_defaults() {
     let worker = |command: &str, queue: &str, instances, target_wait_ms, drain_timeout_ms| Worker {
         command: command.to_owned(),
         queue: queue.to_owned(),
+        queues: Vec::new(),
+        has_queue_key: queue == "thumbnails",
         instances,
         target_wait_ms,
         drain_timeout_ms,

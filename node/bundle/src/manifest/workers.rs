@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use toml::Spanned;
 
+use super::routing::Texts;
 use super::{
     Instances, MAX_REPLICAS, ManifestError, RawInstances, check_command, check_name, instances_of,
     line_of, parse_duration,
@@ -13,6 +14,10 @@ use super::{
 
 /// Most kinds of worker processes of one app.
 pub const MAX_WORKERS: usize = 64;
+/// Maximum number of names and patterns in a worker's `queue`.
+const MAX_QUEUES: usize = 64;
+/// AMQP's limit for a queue name.
+const MAX_QUEUE_BYTES: usize = 255;
 const DEFAULT_REPLICAS: u32 = 2;
 const DEFAULT_TARGET_WAIT: Duration = Duration::from_secs(5);
 const DEFAULT_DRAIN: Duration = Duration::from_secs(600);
@@ -35,13 +40,31 @@ impl Default for Queue {
 pub struct Worker {
     /// A shell command that takes jobs from `$QUEUE_URL`, run in the app's folder.
     pub command: String,
-    /// The queue by whose depth their number is chosen.
+    /// The first configured queue, or else the worker's name. Before format 8, autoscaling
+    /// watches only this one.
     pub queue: String,
+    /// The configured names and patterns. Empty unless the setting needs format 8.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub queues: Vec<String>,
+    /// Whether the manifest has the key `queue`. Older nodes neither store nor use this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_queue_key: bool,
     pub instances: Instances,
     /// How long a job may wait before there should be more of them.
     pub target_wait_ms: u64,
     /// How long a job in progress may take once a process drains.
     pub drain_timeout_ms: u64,
+}
+
+impl Worker {
+    /// The configured queue names and patterns of the worker called `name`, or `None` if its
+    /// queues are to be discovered.
+    pub fn configured_queues(&self, name: &str) -> Option<&[String]> {
+        if !self.queues.is_empty() {
+            return Some(&self.queues);
+        }
+        (self.has_queue_key || self.queue != name).then(|| std::slice::from_ref(&self.queue))
+    }
 }
 
 #[derive(Deserialize)]
@@ -54,7 +77,7 @@ pub(super) struct RawQueue {
 #[serde(deny_unknown_fields)]
 pub(super) struct RawWorker {
     command: Spanned<String>,
-    queue: Option<Spanned<String>>,
+    queue: Option<Spanned<Texts>>,
     instances: Option<Spanned<RawInstances>>,
     target_wait: Option<Spanned<String>>,
     drain_timeout: Option<Spanned<String>>,
@@ -92,9 +115,9 @@ impl Text<'_> {
 
     fn worker(&self, name: &str, raw: RawWorker) -> Result<Worker, ManifestError> {
         self.read(&raw.command, |command| check_command(command))?;
-        let queue = match &raw.queue {
-            Some(queue) => self.read(queue, |queue| check_name(queue).map(|()| queue.clone()))?,
-            None => name.to_owned(),
+        let (queue, queues) = match &raw.queue {
+            Some(queue) => self.read(queue, queue_setting)?,
+            None => (name.to_owned(), Vec::new()),
         };
         let instances = match &raw.instances {
             Some(instances) => self.read(instances, instances_of)?,
@@ -106,12 +129,37 @@ impl Text<'_> {
         }
         Ok(Worker {
             queue,
+            queues,
+            has_queue_key: raw.queue.is_some(),
             instances,
             target_wait_ms,
             drain_timeout_ms: self.duration(raw.drain_timeout.as_ref(), DEFAULT_DRAIN)?,
             command: raw.command.into_inner(),
         })
     }
+}
+
+/// Returns [`Worker::queue`] and [`Worker::queues`].
+fn queue_setting(setting: &Texts) -> Result<(String, Vec<String>), String> {
+    let entries = match setting {
+        Texts::One(name) if check_name(name).is_ok() => return Ok((name.clone(), Vec::new())),
+        Texts::One(entry) => std::slice::from_ref(entry),
+        Texts::Several(entries) => entries,
+    };
+    let Some(first) = entries.first().filter(|_| entries.len() <= MAX_QUEUES) else {
+        return Err(format!("queue takes 1 to {MAX_QUEUES} names or patterns"));
+    };
+    let allowed = |c: char| c.is_alphanumeric() || "-_.:@=+*?".contains(c);
+    for entry in entries {
+        if !(1..=MAX_QUEUE_BYTES).contains(&entry.len()) || !entry.chars().all(allowed) {
+            return Err(format!(
+                "a queue name has 1 to {MAX_QUEUE_BYTES} bytes of letters, digits, -_.:@=+ and the \
+                 wildcards * and ?, and several names form a list such as [\"a\", \"b\"]; got {:?}",
+                entry.chars().take(80).collect::<String>()
+            ));
+        }
+    }
+    Ok((first.clone(), entries.to_vec()))
 }
 
 pub(super) fn queue(text: &str, raw: RawQueue) -> Result<Queue, ManifestError> {
@@ -143,4 +191,42 @@ pub(super) fn workers(
         workers.insert(name, worker);
     }
     Ok(workers)
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{Manifest, ManifestError, parse_manifest};
+
+    fn with(line: &str) -> Result<Manifest, ManifestError> {
+        let head = "name = \"a\"\ndomain = \"a.test\"\n[web]\ncommand = \"a\"\n";
+        parse_manifest(&format!("{head}[worker.mail]\ncommand = \"a\"\n{line}\n"))
+    }
+
+    #[test]
+    fn only_lists_patterns_and_new_characters_need_format_8() {
+        let cases: [(&str, Option<&[&str]>, u32); 7] = [
+            ("", None, 2),
+            (r#"queue = "mail""#, Some(&["mail"]), 2),
+            (r#"queue = "outbox""#, Some(&["outbox"]), 2),
+            (r#"queue = ["mail"]"#, Some(&["mail"]), 8),
+            (r#"queue = "default.DQ""#, Some(&["default.DQ"]), 8),
+            (r#"queue = "tenant_*""#, Some(&["tenant_*"]), 8),
+            (r#"queue = ["a", "b-?"]"#, Some(&["a", "b-?"]), 8),
+        ];
+        for (line, expected, format) in cases {
+            let manifest = with(line).unwrap();
+            let queues = manifest.workers["mail"].configured_queues("mail");
+            let queues: Option<Vec<&str>> = queues.map(|all| all.iter().map(|it| &**it).collect());
+            assert_eq!((queues.as_deref(), manifest.format()), (expected, format), "{line}");
+        }
+    }
+
+    #[test]
+    fn an_invalid_queue_setting_is_refused_with_its_line() {
+        let (too_many, too_long) = (format!("{:?}", ["a"; 65]), format!("{:?}", "a".repeat(256)));
+        for value in ["[]", r#""""#, r#""a,b""#, r#"["a", "b c"]"#, "[1]", &too_many, &too_long] {
+            let error = with(&format!("queue = {value}")).unwrap_err();
+            assert_eq!(error.line, Some(7), "{value}: {error}");
+        }
+    }
 }

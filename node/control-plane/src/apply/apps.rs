@@ -4,7 +4,7 @@ use rung_proto::{Code, Failure, InstanceId, NodeId};
 
 use super::{Attempt, processes, refuse};
 use crate::command::Command;
-use crate::secrets::EnvRecord;
+use crate::secrets::{EnvRecord, SavedEnv};
 use crate::state::{
     AppRecord, InstanceRecord, MAX_APPS, MAX_INSTANCES, MAX_RELEASES, ReleaseRecord, Update,
 };
@@ -84,6 +84,20 @@ impl Attempt<'_> {
                 self.put_app(record);
                 Ok(())
             }
+            Command::SaveEnv { app } => {
+                let names = self.app(app)?.env_names;
+                let record = self.machine.secrets.env.get(app).cloned();
+                self.machine.secrets.saved_env.insert(app.clone(), SavedEnv { record, names });
+                Ok(())
+            }
+            Command::RestoreEnv { app } => self.restore_env(app),
+            Command::DiscardSavedEnv { app } => {
+                self.machine.secrets.saved_env.remove(app);
+                Ok(())
+            }
+            Command::SetDiscoveredQueues { app, worker, queues } => {
+                self.update_worker(app, worker, |record| record.discovered = Some(queues.clone()))
+            }
             Command::SetCache { app, verifier } => {
                 let mut app = self.app(app)?;
                 app.cache_verifier = Some(verifier.clone());
@@ -102,12 +116,38 @@ impl Attempt<'_> {
                     return refuse(Code::Precondition, format!("{app} still has instances"));
                 }
                 self.machine.secrets.env.remove(app);
+                self.machine.secrets.saved_env.remove(app);
                 self.put(Update::App(app.clone(), None));
                 self.event("app-removed", format!("{app} is gone"), None, Some(app.clone()));
                 Ok(())
             }
             _ => refuse(Code::Internal, "not a command of an app"),
         }
+    }
+
+    fn restore_env(&mut self, name: &str) -> Result<(), Failure> {
+        let mut app = self.app(name)?;
+        let secrets = &mut self.machine.secrets;
+        let Some(SavedEnv { record, names }) = secrets.saved_env.remove(name) else {
+            return refuse(Code::Precondition, format!("{name} has no saved variables"));
+        };
+        app.env_version = record.as_ref().map_or(0, |record| record.version);
+        app.env_names = names;
+        match record {
+            Some(record) => secrets.env.insert(name.to_owned(), record),
+            None => secrets.env.remove(name),
+        };
+        self.put_app(app);
+        Ok(())
+    }
+
+    /// Marks an instance to stop. Retiring never extends a drain that has already begun.
+    pub(super) fn drain_instance(&mut self, id: InstanceId, retire: bool) {
+        let Some(mut record) = self.machine.state.instances.get(&id).cloned() else { return };
+        record.retiring = retire && (record.retiring || !record.drain);
+        record.drain = true;
+        record.changed = self.index;
+        self.put(Update::Instance(id, Some(Box::new(record))));
     }
 
     pub(super) fn put_release(
@@ -198,7 +238,8 @@ impl Attempt<'_> {
         // Twice as many as wanted may exist while one release replaces another.
         let limit = (MAX_INSTANCES as usize) * 2;
         let kind = process.map(String::as_str);
-        if self.machine.state.processes_of(app, kind).count() >= limit {
+        let counted = self.machine.state.processes_of(app, kind).filter(|it| !it.retiring);
+        if counted.count() >= limit {
             return refuse(Code::Precondition, format!("{app} has {limit} instances already"));
         }
         let id = InstanceId(self.next_id());
@@ -210,6 +251,7 @@ impl Attempt<'_> {
             node,
             process: process.cloned(),
             drain: false,
+            retiring: false,
             placed_ms: self.proposal.at_ms,
             changed: self.index,
         };

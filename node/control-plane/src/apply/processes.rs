@@ -24,7 +24,8 @@ pub(super) fn web_scale(manifest: &Manifest, format: u32) -> Option<Scale> {
 /// What a manifest says of a worker.
 pub(super) fn wanted(worker: &Worker) -> WorkerRecord {
     let Worker { instances, target_wait_ms, .. } = worker;
-    WorkerRecord { want: instances.min, scale: range(*instances, *target_wait_ms) }
+    let scale = range(*instances, *target_wait_ms);
+    WorkerRecord { want: instances.min, scale, ..WorkerRecord::default() }
 }
 
 /// Takes over what the manifest of the new current release says otherwise than the one
@@ -62,10 +63,14 @@ impl Attempt<'_> {
         if scale.min > scale.max || scale.max > MAX_INSTANCES {
             return refuse(Code::Usage, format!("at most {MAX_INSTANCES} instances, min first"));
         }
-        let mut record = self.app(app)?;
-        let want = record.want(process).clamp(scale.min, scale.max);
+        let want = self.app(app)?.want(process).clamp(scale.min, scale.max);
         let chooses = (scale.min != scale.max).then_some(scale);
-        self.set_processes(&mut record, process, want, chooses)
+        // Here rather than in a reconcile pass, which the autoscaler's next change could precede.
+        let retiring = self.machine.state.processes_of(app, process).filter(|it| it.retiring);
+        for id in retiring.map(|it| it.id).collect::<Vec<_>>() {
+            self.drain_instance(id, false);
+        }
+        self.set_processes(app, process, want, chooses, false)
     }
 
     pub(super) fn set_want(
@@ -74,32 +79,47 @@ impl Attempt<'_> {
         process: Option<&str>,
         want: u32,
     ) -> Result<(), Failure> {
-        let mut record = self.app(app)?;
-        let scale = record.scale(process);
+        let scale = self.app(app)?.scale(process);
         // Somebody may have changed the bounds since this was worked out.
         if scale.is_none_or(|scale| !(scale.min..=scale.max).contains(&want)) {
             return refuse(Code::IndexChanged, format!("{want} is not within the bounds of {app}"));
         }
-        self.set_processes(&mut record, process, want, scale)
+        // Older voters do not have the flag, and all voters must reach the same state.
+        let autoscaled = self.machine.state.format >= 8;
+        self.set_processes(app, process, want, scale, autoscaled)
     }
 
     fn set_processes(
         &mut self,
-        app: &mut AppRecord,
+        app: &str,
         process: Option<&str>,
         want: u32,
         scale: Option<Scale>,
+        autoscaled: bool,
     ) -> Result<(), Failure> {
-        match process {
-            None => (app.web, app.web_scale) = (want, scale),
-            Some(name) => match app.workers.get_mut(name) {
-                Some(worker) => *worker = WorkerRecord { want, scale },
-                None => {
-                    return refuse(Code::NotFound, format!("{} has no worker {name}", app.name));
-                }
-            },
+        if let Some(name) = process {
+            return self.update_worker(app, name, |worker| {
+                (worker.want, worker.scale, worker.autoscaled) = (want, scale, autoscaled);
+            });
         }
-        self.put_app(app.clone());
+        let mut app = self.app(app)?;
+        (app.web, app.web_scale) = (want, scale);
+        self.put_app(app);
+        Ok(())
+    }
+
+    pub(super) fn update_worker(
+        &mut self,
+        app: &str,
+        name: &str,
+        update: impl FnOnce(&mut WorkerRecord),
+    ) -> Result<(), Failure> {
+        let mut app = self.app(app)?;
+        let Some(worker) = app.workers.get_mut(name) else {
+            return refuse(Code::NotFound, format!("{} has no worker {name}", app.name));
+        };
+        update(worker);
+        self.put_app(app);
         Ok(())
     }
 }

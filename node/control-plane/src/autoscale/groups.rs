@@ -4,9 +4,12 @@ use std::collections::BTreeMap;
 
 use rung_bundle::{Balance, Instances};
 use rung_proto::api::Scaling;
-use rung_proto::soft::{InstanceState, QueueStatus};
+use rung_proto::soft::InstanceState;
 use rung_proto::{Incarnation, NodeId, Role};
 
+use super::discovery::{Discovery, MAX_DISCOVERED_QUEUES, discover};
+use super::queues::Report;
+use super::words::count;
 use super::{Balancer, Decision, Jobs, Load, Memory, Requests, Seen, WINDOW_MS, decide};
 use crate::command::Command;
 use crate::instances::is_sick;
@@ -16,6 +19,8 @@ use crate::view::View;
 
 /// Who took longer to start did not start all the time.
 const LONGEST_START_MS: u64 = 600_000;
+/// Scale-in pauses while twice the maximum number of workers is retiring, but at least this many.
+const MIN_RETIRING_LIMIT: usize = 8;
 
 /// An app, and which of its workers; the web processes have no name.
 type Group = (String, Option<String>);
@@ -53,14 +58,22 @@ impl Autoscaler {
             let mut memory =
                 self.groups.remove(&group).map(|(memory, _)| memory).unwrap_or_default();
             let seen = self.see(now_ms, (app, process, scale), state, view);
-            let mut decision = decide(&seen, &mut memory);
-            if seen.load == Load::Jobs(None) {
-                let queue = queue_of(app, process).unwrap_or_default();
-                decision.sees = format!(
-                    "There are no figures of a queue called {queue}; `ctl queue ls` lists those \
-                     that there are."
-                );
-            }
+            let decision = match process {
+                None => decide(&seen, &mut memory),
+                Some(worker) => {
+                    let discovery = discover(app, worker, self.window_ms, state, view);
+                    if let Discovery::Found(queues) = &discovery {
+                        commands.push(Command::SetDiscoveredQueues {
+                            app: app.name.clone(),
+                            worker: worker.to_owned(),
+                            queues: queues.clone(),
+                        });
+                    }
+                    let retiring = state.processes_of(&app.name, process).filter(|it| it.retiring);
+                    let (retiring, seen) = (retiring.count(), seen.clone());
+                    decide_for_worker((app, worker), &discovery, retiring, seen, &mut memory)
+                }
+            };
             if decision.wanted != seen.wanted {
                 commands.push(change(&group, &seen, &decision));
             }
@@ -155,26 +168,10 @@ impl Autoscaler {
         }
     }
 
-    /// The queue of a worker as its leader tells it: the one that took over last.
+    /// The combined load of a worker's queues.
     fn jobs(&self, app: &AppRecord, worker: &str, view: &View) -> Option<Jobs> {
-        let queue = queue_of(app, Some(worker))?;
-        let is_it = |told: &&QueueStatus| told.app == app.name && told.name == queue;
-        let up = view.soft.iter().filter(|(node, _)| view.is_up(**node));
-        let told = up.filter_map(|(node, soft)| Some((*node, soft.queues.iter().find(is_it)?)));
-        let (node, told) = told.max_by_key(|(_, told)| told.since_ms)?;
-        Some(Jobs {
-            at_ms: self.heard_ms(node),
-            node,
-            since_ms: told.since_ms,
-            arrived: told.published,
-            finished: told.finished,
-            // Nobody counts the jobs that workers give back.
-            returned: 0,
-            ready: told.ready,
-            held: told.unacked,
-            oldest_ms: told.oldest_ms,
-            consumers: told.consumers,
-        })
+        let report = Report::of(&app.name, view)?;
+        report.load(app, worker, self.heard_ms(report.node))
     }
 
     /// What all load balancers that are up tell of an app.
@@ -211,9 +208,49 @@ impl Autoscaler {
     }
 }
 
-/// The queue from which a worker takes its jobs.
-fn queue_of<'a>(app: &'a AppRecord, worker: Option<&str>) -> Option<&'a str> {
-    Some(&app.manifest()?.workers.get(worker?)?.queue)
+/// Decides for a worker, taking queue discovery and unfinished scale-ins into account.
+fn decide_for_worker(
+    (app, worker): (&AppRecord, &str),
+    discovery: &Discovery,
+    retiring: usize,
+    mut seen: Seen,
+    memory: &mut Memory,
+) -> Decision {
+    let min = seen.bounds.min;
+    let reason_for_one = match discovery {
+        Discovery::Waiting => Some("One worker runs to discover its queues.".to_owned()),
+        Discovery::Full => Some(format!(
+            "One worker stays, because it consumes {MAX_DISCOVERED_QUEUES} queues or more. Set \
+             `queue` to a pattern in rung.toml."
+        )),
+        Discovery::Idle | Discovery::Found(_) => None,
+    };
+    seen.bounds.min = min.max(u32::from(reason_for_one.is_some()));
+    let mut decision = decide(&seen, memory);
+    if let Some(why) = reason_for_one.filter(|_| min == 0 && decision.wanted == 1) {
+        decision.why = why;
+    }
+    if seen.load == Load::Jobs(None) {
+        decision.sees = format!(
+            "There are no figures of a queue called {}; `ctl queue ls` lists those that there are.",
+            app.watched_queues(worker).join(" or ")
+        );
+        let found_none = matches!(discovery, Discovery::Found(queues) if queues.names.is_empty());
+        if found_none && min == 0 && seen.wanted == 1 {
+            (decision.wanted, decision.why) = (0, "The worker consumed no queue.".to_owned());
+        }
+    }
+    // Workers that ignore SIGTERM would otherwise pile up for a day.
+    let max_retiring = (seen.bounds.max as usize * 2).max(MIN_RETIRING_LIMIT);
+    if decision.wanted < seen.wanted && retiring >= max_retiring {
+        decision.wanted = seen.wanted;
+        decision.why = "Scale-in is paused until one of those exits.".to_owned();
+    }
+    if retiring > 0 {
+        let workers = count(retiring as u64, "worker");
+        decision.sees.push_str(&format!(" Still running after a scale-in: {workers}."));
+    }
+    decision
 }
 
 /// The groups whose number the cluster chooses.
@@ -272,3 +309,5 @@ impl Processes {
 
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod worker_tests;

@@ -3,6 +3,8 @@
 //! What a worker gets done is measured, in jobs for the time that it is at work, so it
 //! does not matter whether a job takes a millisecond or an hour. Jobs in hand count as
 //! those that wait do, so the answer is the same before workers took them and after.
+//!
+//! Jobs that a worker only holds until they are due are not load. They need one worker.
 
 use rung_proto::NodeId;
 
@@ -26,7 +28,7 @@ const SCOUTS: u32 = 4;
 const HOARD: u64 = 100;
 
 /// A queue, as the node that leads it tells.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Jobs {
     /// When these figures were heard, on the observer's clock.
     pub at_ms: u64,
@@ -42,6 +44,10 @@ pub struct Jobs {
     pub held: u64,
     pub oldest_ms: u64,
     pub consumers: u32,
+    /// Jobs that are known to be due later. They are in neither `ready` nor `held`.
+    pub scheduled: u64,
+    /// Whether the first waiting job is due later, so that a worker would only hold it.
+    pub next_is_scheduled: bool,
 }
 
 /// What was learnt of a queue and its workers. All sums forget.
@@ -65,6 +71,10 @@ pub struct Work {
     /// usually do.
     comes: bool,
     lump: f64,
+    /// Whether a job has finished since the workers began to hold more than one job each.
+    prefetched_jobs_finish: bool,
+    /// For how long a scheduled job has been first in a queue that has consumers.
+    scheduled_first_s: f64,
 }
 
 /// Jobs that were finished in so many seconds of a worker's time.
@@ -116,10 +126,26 @@ impl Work {
         } else {
             None
         };
-        let idle = there == 0.0 && !self.comes;
+        let processes = match self.may_all_be_scheduled(seen, jobs) {
+            true => processes.min(f64::from(seen.wanted.max(1))),
+            false => processes,
+        };
+        let processes = if jobs.scheduled > 0 { processes.max(1.0) } else { processes };
+        let idle = there == 0.0 && !self.comes && jobs.scheduled == 0;
         let sees = describe(seen, jobs, speed.filter(|_| active > 0.0));
         let late = jobs.oldest_ms > target_ms(seen);
         Need { processes: if idle { 0.0 } else { processes }, idle, late, useless, aim, sees }
+    }
+
+    /// Whether nothing shows that more workers would have work: the workers hold a stock of
+    /// jobs and finish none, or the waiting jobs begin with one that they would only hold.
+    fn may_all_be_scheduled(&self, seen: &Seen, jobs: &Jobs) -> bool {
+        match jobs.ready {
+            0 => jobs.held > u64::from(seen.serving) && !self.prefetched_jobs_finish,
+            _ => {
+                jobs.next_is_scheduled && self.scheduled_first_s * 1_000.0 < target_ms(seen) as f64
+            }
+        }
     }
 
     fn learn(&mut self, seen: &Seen, jobs: &Jobs, active: f64) {
@@ -134,7 +160,14 @@ impl Work {
         let passed_s = (jobs.at_ms - before.at_ms) as f64 / 1_000.0;
         let [arrived, finished, returned] = added.map(|count| count as f64);
         self.comes = arrived > 0.0;
-        self.lump = arrived - self.arrived / self.watched_s.max(ARRIVALS_S) * passed_s;
+        self.prefetched_jobs_finish = before.held.min(jobs.held) > u64::from(seen.serving)
+            && (self.prefetched_jobs_finish || finished > 0.0);
+        let is_blocked = |jobs: &Jobs| jobs.next_is_scheduled && jobs.consumers > 0;
+        let stays_blocked = is_blocked(&before) && is_blocked(jobs);
+        self.scheduled_first_s =
+            if stays_blocked { self.scheduled_first_s + passed_s } else { 0.0 };
+        let scheduled = jobs.scheduled.saturating_sub(before.scheduled) as f64;
+        self.lump = arrived - scheduled - self.arrived / self.watched_s.max(ARRIVALS_S) * passed_s;
         let keep = kept(passed_s, averaged_s(seen));
         self.arrived = self.arrived * keep + arrived;
         self.watched_s = self.watched_s * keep + passed_s;
@@ -234,6 +267,9 @@ fn describe(seen: &Seen, jobs: &Jobs, speed: Option<f64>) -> String {
     match speed {
         Some(speed) => text.push_str(&format!("; one finishes {}.", rate(speed))),
         None => text.push('.'),
+    }
+    if jobs.scheduled > 0 {
+        text.push_str(&format!(" Scheduled for later: {}.", count(jobs.scheduled, "job")));
     }
     if jobs.ready == 0 && jobs.held > HOARD.saturating_mul(u64::from(seen.serving.max(1))) {
         let all = count(jobs.held, "job");

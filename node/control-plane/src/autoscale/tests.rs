@@ -309,7 +309,7 @@ fn jobs(ready: u64, held: u64) -> Jobs {
         ready,
         held,
         oldest_ms: if ready > 0 { 40 } else { 0 },
-        consumers: 0,
+        ..Jobs::default()
     }
 }
 
@@ -363,6 +363,7 @@ proptest! {
                 Load::Jobs(Some(Jobs {
                     at_ms: now_ms, node: NodeId(a % 2), since_ms: 1, arrived: b, finished: c,
                     returned: d, ready: e, held: f, oldest_ms: g, consumers,
+                    scheduled: a, next_is_scheduled: b % 2 == 0,
                 }))
             };
             let seen = Seen {

@@ -237,6 +237,10 @@ fn converged(app: &AppRecord, dc: &str, undoing: bool, state: &State, view: &Vie
     }
     let (mut healthy, mut starting, mut old) = (0, 0, 0);
     for instance in state.instances_of(&app.name).filter(here) {
+        if instance.retiring && instances::may_retire(instance, app, state) {
+            // The autoscaler's scale-in, which no rollout waits for.
+            continue;
+        }
         if !fresh(instance) {
             old += 1;
         } else if view.is_healthy(instance.node, instance.id) {

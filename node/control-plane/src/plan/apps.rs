@@ -239,14 +239,26 @@ pub(super) fn set_env(
     let app = find_app(name, state)?;
     let Some((sealed, names)) = prepared.env else { return Ok(None) };
     refuse_without_nodes(Role::Web, state, view)?;
-    Ok(Some(NewOperation {
+    let mut operation = NewOperation {
         kind: "env".to_owned(),
         summary: format!("change the variables of {name}"),
         subjects: vec![app_subject(name)],
         initial: vec![Command::SetEnv { app: name.to_owned(), sealed, names }],
         steps: roll_out(name, None, ("", Order::Forth), drain_ms(app), state),
         compensation: Vec::new(),
-    }))
+    };
+    let save = Command::SaveEnv { app: name.to_owned() };
+    // During an upgrade, variables can still be changed, but without a rollback.
+    if state.format >= save.format() {
+        let step = |what: &str, command| StepRecord::new(what, Work::Apply(vec![command]), STEP_MS);
+        let discard = Command::DiscardSavedEnv { app: name.to_owned() };
+        let restore = Command::RestoreEnv { app: name.to_owned() };
+        operation.initial.insert(0, save);
+        operation.steps.push(step("discard the previous variables", discard));
+        operation.compensation = roll_out(name, None, ("", Order::Back), drain_ms(app), state);
+        operation.compensation.insert(0, step("restore the previous variables", restore));
+    }
+    Ok(Some(operation))
 }
 
 pub(super) fn removal_steps(app: &str, drain_ms: u64) -> Vec<StepRecord> {

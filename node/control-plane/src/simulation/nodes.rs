@@ -76,9 +76,12 @@ impl Node {
                         ..InstanceStatus::new(record.id, &record.app, record.release, starting)
                     };
                     let next_ms = now + random.between(200, 2_000);
-                    let bad = bad.contains(&release.digest);
+                    let bad = bad.contains(&release.digest)
+                        || self.bad_env_version == Some(record.env_version);
                     self.processes.insert(record.id, Process { status, next_ms, bad });
                 }
+                // A retiring worker is in a job that never ends.
+                Some(_) if record.retiring => {}
                 Some(process) if record.drain => match process.status.state {
                     InstanceState::Healthy => {
                         process.status.state = InstanceState::Draining;

@@ -1,6 +1,6 @@
 //! Apps: their releases, how many processes they should have, and where those are.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rung_bundle::Manifest;
 use rung_proto::{Digest, InstanceId, NodeId, Role};
@@ -17,13 +17,28 @@ pub struct Scale {
 }
 
 /// The worker processes of one name.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct WorkerRecord {
     /// How many are wanted now.
     pub want: u32,
     /// Who chooses that: the cluster within these bounds, or nobody but people.
     #[serde(default)]
     pub scale: Option<Scale>,
+    /// Whether the autoscaler made the last change of `want`. Surplus workers are then retired
+    /// rather than drained.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub autoscaled: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub discovered: Option<DiscoveredQueues>,
+}
+
+/// The queues that a worker without a `queue` setting was seen to consume.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct DiscoveredQueues {
+    /// The release and the variables that it ran with. Either can change its queues.
+    pub release: u32,
+    pub env_version: u64,
+    pub names: BTreeSet<String>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -89,6 +104,24 @@ impl AppRecord {
             None => self.web_scale,
             Some(name) => self.workers.get(name).and_then(|worker| worker.scale),
         }
+    }
+
+    /// The queues that autoscaling watches for a worker: the configured names and patterns, or
+    /// else the discovered names, or else the worker's name.
+    pub fn watched_queues<'a>(&'a self, worker: &'a str) -> Vec<&'a str> {
+        if let Some(configured) = self.configured_queues(worker) {
+            return configured.iter().map(String::as_str).collect();
+        }
+        let discovered = self.workers.get(worker).and_then(|record| record.discovered.as_ref());
+        match discovered.filter(|discovered| !discovered.names.is_empty()) {
+            Some(discovered) => discovered.names.iter().map(String::as_str).collect(),
+            None => vec![worker],
+        }
+    }
+
+    /// A worker's `queue` setting in the current release, if it has one.
+    pub fn configured_queues(&self, worker: &str) -> Option<&[String]> {
+        self.manifest()?.workers.get(worker)?.configured_queues(worker)
     }
 
     /// Whether a release has processes of a kind.
@@ -161,6 +194,10 @@ pub struct InstanceRecord {
     /// Set once it should finish what it has and end.
     #[serde(default)]
     pub drain: bool,
+    /// Set with `drain` when the autoscaler scales a worker in: it has up to a day to exit,
+    /// instead of its `drain_timeout`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub retiring: bool,
     pub placed_ms: u64,
     /// The index of the entry that last changed this record.
     #[serde(default)]

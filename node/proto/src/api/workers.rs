@@ -18,8 +18,11 @@ pub struct Range {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Workers {
     pub name: String,
-    /// The queue by whose depth their number is chosen.
+    /// The first of `queues`.
     pub queue: String,
+    /// The queue names and patterns that autoscaling watches, configured or discovered.
+    #[serde(default)]
+    pub queues: Vec<String>,
     pub want: u32,
     pub healthy: u32,
     /// Absent when people choose the number.

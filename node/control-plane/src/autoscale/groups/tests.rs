@@ -1,4 +1,4 @@
-use rung_proto::soft::{AppLoad, InstanceStatus};
+use rung_proto::soft::{AppLoad, InstanceStatus, QueueStatus};
 
 use super::*;
 use crate::Machine;

@@ -149,6 +149,7 @@ impl Queue {
                 held,
                 oldest_ms: ready.front().map_or(0, |came_ms| at_ms - came_ms),
                 consumers,
+                ..Jobs::default()
             }))
         });
     }

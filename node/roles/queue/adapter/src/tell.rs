@@ -47,6 +47,7 @@ fn statuses(app: &str, status: &BrokerStatus) -> impl Iterator<Item = QueueStatu
         published: queue.published,
         finished: queue.finished,
         since_ms,
+        ..QueueStatus::default()
     })
 }
 

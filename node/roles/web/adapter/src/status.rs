@@ -11,10 +11,11 @@ pub fn app(name: &str, state: &State, view: &View) -> Option<App> {
     let manifest = record.manifest();
     let workers = record.workers.keys().map(|worker| {
         let (instances, healthy) = instances(name, Some(worker), state, view);
-        let said = manifest.and_then(|manifest| manifest.workers.get(worker));
+        let queues: Vec<_> = record.watched_queues(worker).into_iter().map(str::to_owned).collect();
         Workers {
             name: worker.clone(),
-            queue: said.map_or_else(|| worker.clone(), |said| said.queue.clone()),
+            queue: queues.first().cloned().unwrap_or_default(),
+            queues,
             want: record.want(Some(worker)),
             healthy,
             range: record.scale(Some(worker)).map(range),

@@ -1,0 +1,44 @@
+//! A change of variables that makes the app crash is rolled back.
+
+use rung_proto::api::OperationState;
+
+use super::operations::{deploy, set_env};
+use super::*;
+
+fn run(world: &mut World, (change, prepared): (Change, Prepared), crashes: bool) -> OperationId {
+    let id = world.begin(&change, prepared).unwrap();
+    let version = world.state().apps["notes"].env_version;
+    for node in world.nodes.values_mut() {
+        node.bad_env_version = crashes.then_some(version);
+    }
+    world.settle();
+    id
+}
+
+#[test]
+fn bad_variables_are_rolled_back_and_the_old_processes_keep_running() {
+    for seed in 0..seeds(4) {
+        let mut world = World::five(seed);
+        run(&mut world, deploy("notes", 1, 4), false);
+        world.floors.insert("notes".to_owned(), 4);
+        if seed % 2 == 0 {
+            run(&mut world, set_env("notes"), false);
+            assert!(world.machine.secrets.saved_env.is_empty());
+        }
+        let before = world.machine.clone();
+        let id = run(&mut world, set_env("notes"), true);
+        let operation = world.operation(id);
+        assert_eq!(operation.state, OperationState::RolledBack, "{operation:#?}");
+        assert_eq!(world.machine.secrets, before.secrets);
+        assert_eq!(world.state().apps, before.state.apps);
+        assert_eq!(world.state().instances, before.state.instances);
+    }
+}
+
+#[test]
+fn variables_can_be_changed_before_every_node_is_upgraded() {
+    let mut world = World::launch_in(7, 1, &["east", "east", "east"]);
+    run(&mut world, deploy("notes", 1, 2), false);
+    let id = run(&mut world, set_env("notes"), false);
+    assert_eq!(world.operation(id).state, OperationState::Done);
+}
