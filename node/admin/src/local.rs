@@ -116,7 +116,7 @@ fn allowed(path: &[&str]) -> Option<&'static str> {
         ["status" | "events" | "top" | "logs" | "audit" | "doctor" | "databases"] => "GET",
         ["operations", _]
         | ["apps", _, "env"]
-        | ["databases", _, "url" | "tails" | "shards" | "metrics"] => "GET",
+        | ["databases", _, "url" | "tails" | "shards" | "metrics" | "settings"] => "GET",
         ["databases", _, "backup" | "restore" | "restore-archive" | "move" | "scrub"]
         | ["databases", _, "tails", "replay"]
         | ["databases", _, "shards", "tables" | "locate"]

@@ -5,7 +5,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-use rung_proto::api::Engine;
+use rung_proto::api::{Engine, Locale};
 use rung_proto::{Code, Failure};
 use serde::{Deserialize, Deserializer, Serialize};
 use toml::Spanned;
@@ -105,6 +105,7 @@ impl Manifest {
             self.cache.is_some() || on_postgres || self.cdn.is_some() || self.files.is_some();
         let is_new_cache = |cache: Cache| cache.scope == CacheScope::Cluster || cache.headroom > 0;
         match (is_newest, is_new) {
+            _ if self.db.is_some_and(|db| db.locale.is_some()) => 8,
             _ if self.workers.values().any(|worker| !worker.queues.is_empty()) => 8,
             _ if self.cache.is_some_and(is_new_cache) || !self.metrics.is_empty() => 7,
             _ if web.https_only || web.routing.is_some() || !self.aliases.is_empty() => 5,
@@ -127,6 +128,9 @@ pub struct Db {
     /// What executes its statements, if the app says so.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub engine: Option<Engine>,
+    /// The locale that it is created with, on PostgreSQL.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub locale: Option<Locale>,
 }
 
 /// The web processes of an app.
@@ -306,6 +310,7 @@ struct RawCdn {}
 struct RawDb {
     replicas: Option<Spanned<u32>>,
     engine: Option<Spanned<String>>,
+    locale: Option<Spanned<String>>,
 }
 
 #[derive(Deserialize)]
@@ -464,7 +469,14 @@ fn db_of(raw: &RawDb) -> Result<Db, (usize, String)> {
         Some(count) => *count.get_ref(),
         None => DEFAULT_REPLICAS,
     };
-    Ok(Db { replicas, engine })
+    let locale = raw.locale.as_ref().map(|locale| {
+        let parsed = match engine {
+            Some(Engine::Postgres) => locale.get_ref().parse::<Locale>().map_err(|e| e.to_string()),
+            _ => Err("a locale needs engine = \"postgres\"".to_owned()),
+        };
+        parsed.map_err(|message| (locale.span().start, message))
+    });
+    Ok(Db { replicas, engine, locale: locale.transpose()? })
 }
 
 fn milliseconds(duration: Duration) -> u64 {

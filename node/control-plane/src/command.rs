@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use rung_bundle::Manifest;
-use rung_proto::api::{ArchiveSetting, CertificateAuthority, DnsChange, IssuedCertificate, Purge};
+use rung_proto::api::{
+    ArchiveSetting, CertificateAuthority, DnsChange, IssuedCertificate, Locale, Purge,
+};
 use rung_proto::format::{first_format, is_first_format};
 use rung_proto::soft::SealedCopy;
 use rung_proto::{
@@ -271,6 +273,10 @@ pub enum DatabaseCommand {
     Recovered { shard: u32, generation: u64 },
     /// Where it is archived, if anywhere.
     SetArchive { archive: Option<ArchiveSetting> },
+    /// Sets the locale of a database on PostgreSQL before its server is initialized.
+    SetLocale { locale: Locale },
+    /// Replaces the server settings of a database on PostgreSQL.
+    Configure { settings: BTreeMap<String, String> },
     /// Brings a shard into being, without rows.
     AddShard { shard: u32 },
     /// Deletes a shard, whose rows are elsewhere.

@@ -121,6 +121,10 @@ impl Command {
                 ..
             } => 5,
             Command::Database { change: DatabaseCommand::Replace { .. }, .. } => 6,
+            Command::Database {
+                change: DatabaseCommand::SetLocale { .. } | DatabaseCommand::Configure { .. },
+                ..
+            } => 8,
             Command::SetScale { .. } | Command::SetWant { .. } => 2,
             Command::SaveEnv { .. }
             | Command::RestoreEnv { .. }
@@ -174,6 +178,7 @@ impl StepRecord {
             Work::InstanceCount { process, .. } => role_of(process.as_deref()).format(),
             Work::DatabaseGone { .. } => 3,
             Work::Purged => 4,
+            Work::DatabaseConfigured { .. } => 8,
             Work::Certified { .. } | Work::SlotsPlaced { .. } => 5,
             Work::Converged { .. }
             | Work::NodeEmpty { .. }

@@ -57,6 +57,8 @@ pub enum Work {
     Recovered { database: String, shard: u32, generation: u64 },
     /// The archive of every shard of the database has everything.
     DatabaseArchived { database: String },
+    /// The database's PostgreSQL servers run with its current settings.
+    DatabaseConfigured { database: String, restarts: bool },
     /// No node that is up has a copy of the database, which was removed.
     DatabaseGone { database: String },
     /// Every edge has forgotten what was to be purged.

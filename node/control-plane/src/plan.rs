@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use rung_proto::api::Change;
+use rung_proto::api::{Change, Engine};
 use rung_proto::{Code, Failure, Role};
 
 use crate::formats;
@@ -13,6 +13,7 @@ use crate::view::View;
 mod apps;
 mod certificates;
 mod data_centers;
+mod database_settings;
 mod databases;
 mod edges;
 mod nodes;
@@ -105,10 +106,17 @@ pub fn plan(
             recovery::recover(database, *shard, from.as_deref(), *consent, state, view)
         }
         Change::CreateDatabase { name } => {
-            databases::create(name, None, prepared.verifiers.database, state, view)
+            databases::create(name, None, None, prepared.verifiers.database, state, view)
         }
         Change::CreateDatabaseOn { name, engine } => {
-            databases::create(name, Some(*engine), prepared.verifiers.database, state, view)
+            databases::create(name, Some(*engine), None, prepared.verifiers.database, state, view)
+        }
+        Change::CreatePostgresDatabase { name, locale } => {
+            let verifier = prepared.verifiers.database;
+            databases::create(name, Some(Engine::Postgres), Some(*locale), verifier, state, view)
+        }
+        Change::ConfigureDatabase { database, set, reset } => {
+            database_settings::configure(database, set, reset, state, view)
         }
         Change::RemoveAppAndData { app, backup } => {
             apps::remove_app_and_data(app, backup.as_deref(), state)

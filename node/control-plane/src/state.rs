@@ -32,8 +32,8 @@ pub use certificates::{
     CertificateRecord, MAX_CERTIFICATES, MAX_CHAIN_BYTES, MAX_PROOFS, ProofRecord, Trouble,
 };
 pub use stores::{
-    DatabaseRecord, MAX_RETIRED, MAX_SHARDS, RecoveryRecord, RetiredGroup, SLOTS, ShardRecord,
-    SlotRanges, StoreKind, ranges,
+    DatabaseRecord, MAX_RETIRED, MAX_SHARDS, PostgresRecord, RecoveryRecord, RetiredGroup, SLOTS,
+    ShardRecord, SlotRanges, StoreKind, ranges,
 };
 
 /// Events and audit entries that are kept.

@@ -216,7 +216,9 @@ impl LeaderRequests {
                 let env = Some((sealed, new.into_keys().collect()));
                 Ok(Prepared { env, ..Prepared::default() })
             }
-            Change::CreateDatabase { name } | Change::CreateDatabaseOn { name, .. } => {
+            Change::CreateDatabase { name }
+            | Change::CreateDatabaseOn { name, .. }
+            | Change::CreatePostgresDatabase { name, .. } => {
                 rung_bundle::check_name(name).map_err(|why| Failure::new(Code::Usage, why))?;
                 let database = Some(self.verifier(name)?);
                 let verifiers = Verifiers { database, ..Verifiers::default() };

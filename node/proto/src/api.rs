@@ -14,8 +14,9 @@
 //! | `GET /api/v1/doctor` | a list of [`Finding`] |
 //! | `GET /api/v1/apps/A/env` | a list of [`EnvName`] |
 //! | `GET /api/v1/databases/D/url` | a [`DatabaseUrl`] |
+//! | `GET /api/v1/databases/D/settings` | a list of [`DatabaseSetting`] |
 //! | `POST /api/v1/databases/D/backup` with a [`BackupRequest`] | [`BackupDone`] |
-//! | `POST /api/v1/databases/D/restore` with a [`BackupRequest`] | [`RestoreDone`] |
+//! | `POST /api/v1/databases/D/restore` with a [`BackupRequest`] | [`RestoreReport`] |
 //! | `POST /api/v1/databases/D/move` with a [`MoveRequest`] | [`MoveDone`] |
 //! | `POST /api/v1/databases/D/restore-archive` with an [`ArchiveRestore`] | [`RestoreDone`] |
 //! | `POST /api/v1/databases/D/scrub` with a [`ScrubRequested`] | [`ScrubStarted`] |
@@ -61,6 +62,7 @@ mod chaos;
 mod databases;
 mod dns;
 mod metrics;
+mod postgres;
 mod queues;
 mod scaling;
 mod shards;
@@ -92,6 +94,7 @@ pub use databases::{
 };
 pub use dns::{DnsChange, DnsRead, DnsRecord, DnsServerName, DnsText, DnsZone};
 pub use metrics::{AppMetric, MetricValue};
+pub use postgres::{DatabaseSetting, Locale, PostgresStatement, RestoreReport, UnsupportedLocale};
 pub use queues::{
     Death, JobsRemoved, JobsReplayed, Queue, QueueDeletion, QueueDetail, QueueList, QueueUrl,
     ReplayRequest, WaitingJob, WaitingJobs,

@@ -234,6 +234,40 @@ pub struct CopyStatus {
     pub scrub: Option<ScrubStatus>,
 }
 
+/// The PostgreSQL server of one database on a node.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct PostgresServer {
+    pub group: GroupId,
+    /// The major version of its data directory.
+    pub major: u32,
+    /// Absent while the server is not serving.
+    #[serde(default)]
+    pub settings: Option<LoadedSettings>,
+}
+
+/// How far a PostgreSQL server has applied the settings of `ctl db set`.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct LoadedSettings {
+    /// The revision that the other fields refer to.
+    pub revision: u64,
+    pub restart: Restart,
+    /// Why the server did not start with this revision. It runs with its previous settings.
+    #[serde(default)]
+    pub error: Option<String>,
+}
+
+/// Whether a PostgreSQL server must restart for its settings to take effect.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Restart {
+    #[default]
+    NotNeeded,
+    /// It restarts when it is its turn.
+    Ready,
+    /// A replica that can lower a limit only after its primary has done so.
+    AfterPrimary,
+}
+
 /// How far an archive is, as its writer sees it.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ArchiveStatus {
@@ -401,6 +435,9 @@ pub struct NodeSoftState {
     /// The major versions of PostgreSQL that the machine has, the oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub postgres: Vec<u32>,
+    /// The PostgreSQL servers here that have a data directory.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub postgres_servers: Vec<PostgresServer>,
     /// What apps have in the cache here.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub caches: Vec<CacheStatus>,
@@ -438,6 +475,7 @@ impl NodeSoftState {
             queues: Vec::new(),
             loads: Vec::new(),
             postgres: Vec::new(),
+            postgres_servers: Vec::new(),
             caches: Vec::new(),
             purged: 0,
             proves: 0,
@@ -461,6 +499,7 @@ impl NodeSoftState {
         }
         if format < 4 {
             self.postgres.clear();
+            self.postgres_servers.clear();
             self.caches.clear();
             self.purged = 0;
         }

@@ -540,6 +540,7 @@ fn database_top() -> DatabaseTop {
         statements: vec![statement],
         slow: Vec::new(),
         hot: Vec::new(),
+        postgres: Vec::new(),
     }
 }
 

@@ -193,13 +193,23 @@ fn data_centers_share_a_cache_only_if_the_app_says_so() {
 }
 
 #[test]
+fn a_locale_needs_postgresql_and_format_8() {
+    let with = |lines: &str| format!("{HELLO}[db]\n{lines}\n");
+    let manifest = parse_manifest(&with("engine = \"postgres\"\nlocale = \"C\"")).unwrap();
+    assert_eq!((manifest.db.unwrap().locale, manifest.format()), (Some(Locale::C), 8));
+    assert!(error_of(&with("locale = \"C\"")).message.contains("needs engine"));
+    let system = with("engine = \"postgres\"\nlocale = \"en_US.UTF-8\"");
+    assert!(error_of(&system).message.contains("en-US"));
+}
+
+#[test]
 fn an_engine_is_named_or_left_to_the_database() {
     let with = |lines: &str| format!("{HELLO}[db]\n{lines}\n");
     let db = |lines| parse_manifest(&with(lines)).unwrap();
-    assert_eq!(db("").db, Some(Db { replicas: 2, engine: None }));
+    assert_eq!(db("").db, Some(Db { replicas: 2, engine: None, locale: None }));
     assert_eq!(db("").format(), 1);
     let postgres = db("engine = \"postgres\"");
-    assert_eq!(postgres.db, Some(Db { replicas: 2, engine: Some(Engine::Postgres) }));
+    assert_eq!(postgres.db, Some(Db { replicas: 2, engine: Some(Engine::Postgres), locale: None }));
     assert_eq!(postgres.format(), 4);
     let line = HELLO.matches('\n').count() + 2;
     assert_eq!(error_of(&with("engine = \"mysql\"")).line, Some(line));

@@ -4,7 +4,7 @@ use rung_proto::{Code, Failure, GroupId};
 
 use super::{Attempt, refuse};
 use crate::command::DatabaseCommand;
-use crate::state::{DatabaseRecord, ShardRecord, StoreKind, Update};
+use crate::state::{DatabaseRecord, PostgresRecord, ShardRecord, StoreKind, Update};
 
 impl Attempt<'_> {
     pub(super) fn database(&mut self, name: &str, change: &DatabaseCommand) -> Result<(), Failure> {
@@ -72,6 +72,16 @@ impl Attempt<'_> {
                 }
             }
             DatabaseCommand::SetArchive { archive } => record.archive.clone_from(archive),
+            DatabaseCommand::SetLocale { locale } => {
+                if record.shards.values().any(|shard| shard.founder.is_some()) {
+                    return refuse(Code::Precondition, format!("{name} is initialized already"));
+                }
+                record.postgres.locale = Some(*locale);
+            }
+            DatabaseCommand::Configure { settings } => {
+                record.postgres.settings.clone_from(settings);
+                record.postgres.revision += 1;
+            }
             DatabaseCommand::Prefer { shard, node } => find(&mut record, *shard)?.preferred = *node,
             DatabaseCommand::BeginRecovery { .. }
             | DatabaseCommand::ChooseSurvivor { .. }
@@ -119,6 +129,7 @@ impl Attempt<'_> {
             shards: [(0, shard)].into(),
             archive: None,
             next_shard: 0,
+            postgres: PostgresRecord::default(),
         };
         self.put(Update::Database(name.to_owned(), Some(Box::new(record))));
         self.event("database-created", format!("the database {name} was created"), None, None);

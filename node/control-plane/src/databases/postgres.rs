@@ -4,10 +4,13 @@
 //! group, so the group changes by one copy at a time, and only when the primary waits for
 //! those that vote by then: the majorities of before and after have a copy in common.
 
+pub mod rollout;
+pub mod settings;
+
 use std::collections::BTreeSet;
 
-use rung_proto::soft::CopyKind;
-use rung_proto::{Code, Failure, NodeId, Role};
+use rung_proto::soft::{CopyKind, PostgresServer};
+use rung_proto::{Code, Failure, GroupId, NodeId, Role};
 
 use super::{MAX_VOTERS, MemberStep};
 use crate::command::DatabaseCommand;
@@ -22,8 +25,47 @@ pub const INSTALL: &str = "mkdir -p /etc/postgresql-common/createcluster.d && \
     echo 'create_main_cluster = false' > /etc/postgresql-common/createcluster.d/rung.conf && \
     apt-get install -y --no-install-recommends postgresql";
 
+/// The major versions that a node has installed.
+fn versions(node: NodeId, view: &View) -> &[u32] {
+    view.soft.get(&node).map_or(&[], |soft| &soft.postgres)
+}
+
 fn has_postgres(node: NodeId, view: &View) -> bool {
-    view.soft.get(&node).is_some_and(|soft| !soft.postgres.is_empty())
+    !versions(node, view).is_empty()
+}
+
+fn server(node: NodeId, group: GroupId, view: &View) -> Option<&PostgresServer> {
+    view.soft.get(&node)?.postgres_servers.iter().find(|server| server.group == group)
+}
+
+/// The major version of a database, if a node with its data reports it.
+pub fn major(group: GroupId, view: &View) -> Option<u32> {
+    let primary = view.primary(group).map(|(node, _)| node);
+    let mut nodes = primary.into_iter().chain(view.soft.keys().copied());
+    nodes.find_map(|node| server(node, group, view)).map(|server| server.major)
+}
+
+/// Whether a node can run a replica: physical replication needs the same major version.
+pub fn can_run(node: NodeId, shard: &ShardRecord, view: &View) -> bool {
+    let installed = versions(node, view);
+    if let Some(major) = major(shard.group, view) {
+        return installed.contains(&major);
+    }
+    // An older node does not report the version of its data, which is one of those it has.
+    let source = view.primary(shard.group).map(|(primary, _)| primary).or(shard.founder);
+    match source.map_or(&[][..], |source| versions(source, view)) {
+        [] => !installed.is_empty(),
+        possible => possible.iter().any(|major| installed.contains(major)),
+    }
+}
+
+/// The major version that a node initializes a new database with, and the number of nodes that
+/// could have a replica of it: the most widely installed of its versions, the newest of equals.
+pub fn best_major(node: NodeId, state: &State, view: &View) -> Option<(usize, u32)> {
+    let able = able(state, view);
+    let count =
+        |major: u32| able.iter().filter(|it| versions(it.id, view).contains(&major)).count();
+    versions(node, view).iter().map(|major| (count(*major), *major)).max()
 }
 
 /// The nodes that could make a database, the owners of the role `db` first.
@@ -66,11 +108,13 @@ pub(super) fn founding(
             return None;
         }
     }
-    let first = able(state, view).first()?.id;
+    let nodes = able(state, view).into_iter().map(|node| node.id);
+    let replicas = |node: &NodeId| best_major(*node, state, view).map(|(count, _)| count);
+    let first = nodes.min_by_key(|node| std::cmp::Reverse(replicas(node)))?;
     Some(DatabaseCommand::Found { shard: number, node: first })
 }
 
-/// The nodes that should have a copy: the owners of the role that have PostgreSQL. While there
+/// The nodes that should have a copy: the owners of the role with its major version. While there
 /// are fewer than are asked for, those that vote already stay, whatever became of them. With one
 /// of two lost everything would stop, so another node has a third copy then. Otherwise a copy
 /// that would make the number even is not made.
@@ -78,7 +122,7 @@ pub fn copies(shard: &ShardRecord, state: &State, view: &View) -> BTreeSet<NodeI
     let told = view.primary(shard.group).map(|(_, primary)| primary.voters.as_slice());
     let voters = told.unwrap_or_default();
     let role = state.role(Role::Db);
-    let is_owner = |node: &NodeId| role.owners.contains_key(node) && has_postgres(*node, view);
+    let is_owner = |node: &NodeId| role.owners.contains_key(node) && can_run(*node, shard, view);
     let is_unwanted =
         |node: &NodeRecord| node.draining || node.pins.get(&Role::Db) == Some(&Pin::Exclude);
     let stays = |node: &NodeRecord| voters.contains(&node.id) && !is_unwanted(node);
@@ -93,7 +137,7 @@ pub fn copies(shard: &ShardRecord, state: &State, view: &View) -> BTreeSet<NodeI
     }
     if nodes.len() == 2 {
         let others = state.nodes.values().filter(|node| !nodes.contains(&node.id));
-        let could = others.filter(|node| has_postgres(node.id, view) && !is_unwanted(node));
+        let could = others.filter(|node| can_run(node.id, shard, view) && !is_unwanted(node));
         let third = could.map(|node| node.id).min_by_key(|node| {
             (view.is_gone(*node, rules(Role::Db).grace_ms), !voters.contains(node), *node)
         });
@@ -164,22 +208,23 @@ pub(crate) fn refuse_to_leave(
     state: &State,
     view: &View,
 ) -> Result<(), Failure> {
-    let is_here = |store: &&DatabaseRecord| {
-        store.shards.values().any(|shard| view.copy(node.id, shard.group).is_some())
+    let able = able(state, view);
+    let is_stranded = |shard: &ShardRecord| {
+        view.copy(node.id, shard.group).is_some()
+            && !able.iter().any(|other| other.id != node.id && can_run(other.id, shard, view))
     };
     let here: Vec<&str> = state
         .stores(StoreKind::Postgres)
-        .filter(is_here)
+        .filter(|store| store.shards.values().any(is_stranded))
         .map(|store| store.name.as_str())
         .collect();
-    let has_other = able(state, view).iter().any(|other| other.id != node.id);
     // One that is down may be gone for good.
-    if here.is_empty() || has_other || !view.is_up(node.id) {
+    if here.is_empty() || !view.is_up(node.id) {
         return Ok(());
     }
     let (name, here) = (&node.name, here.join(", "));
     Err(Failure::new(Code::Precondition, format!("no other node than {name} can have {here}"))
-        .because("no other node that takes databases has PostgreSQL")
+        .because("no other node that takes databases has PostgreSQL of the same major version")
         .next(format!("as root on another node: {INSTALL}")))
 }
 

@@ -66,6 +66,9 @@ pub(super) fn progress(work: &Work, undoing: bool, state: &State, view: &View) -
             primary_on(database, *shard, *node, state, view)
         }
         Work::DatabaseArchived { database } => database_archived(database, state, view),
+        Work::DatabaseConfigured { database, restarts } => {
+            databases::postgres::rollout::progress(database, *restarts, state, view)
+        }
         Work::DatabaseGone { database } => database_gone(database, state, view),
         Work::Purged => purged(state, view),
         Work::SlotsPlaced { database } => databases::slots_placed(database, state, view),

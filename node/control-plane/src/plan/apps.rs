@@ -152,6 +152,8 @@ pub(super) fn deploy(
         initial.extend(make);
         steps.extend(wait);
     }
+    let locale = release.manifest.db.and_then(|db| db.locale);
+    initial.extend(databases::with_locale(&name, locale, state)?);
     let wants_cache = release.manifest.cache.is_some();
     initial.push(Command::PutRelease {
         app: name.clone(),

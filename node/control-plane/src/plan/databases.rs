@@ -1,6 +1,6 @@
 //! Plans for databases: create one, make another copy the primary.
 
-use rung_proto::api::{ArchiveSetting, Consent, Engine};
+use rung_proto::api::{ArchiveSetting, Consent, Engine, Locale};
 use rung_proto::{Code, Failure, Role};
 
 use super::{Planned, STEP_MS, find_node, recovery};
@@ -102,9 +102,31 @@ pub(super) fn creation(
     Ok((commands, Some(wait)))
 }
 
+/// The command that gives a new database its locale. An existing one must have it already.
+pub(super) fn with_locale(
+    name: &str,
+    locale: Option<Locale>,
+    state: &State,
+) -> Result<Option<Command>, Failure> {
+    let Some(locale) = locale else { return Ok(None) };
+    let Some(existing) = state.databases.get(name) else {
+        let change = DatabaseCommand::SetLocale { locale };
+        return Ok(Some(Command::Database { database: name.to_owned(), change }));
+    };
+    let current = match existing.postgres.locale {
+        Some(current) if current == locale => return Ok(None),
+        Some(current) => format!("the locale {current}"),
+        None => "the default locale".to_owned(),
+    };
+    Err(Failure::new(Code::Precondition, format!("the database {name} exists with {current}"))
+        .because("a locale is fixed when the database is created")
+        .next("omit the locale, or back up the database, remove it, and restore into a new one"))
+}
+
 pub(super) fn create(
     name: &str,
     engine: Option<Engine>,
+    locale: Option<Locale>,
     verifier: Option<String>,
     state: &State,
     view: &View,
@@ -113,7 +135,8 @@ pub(super) fn create(
         return Err(super::no_candidate(Role::Db, state, view));
     }
     let kind = kind_of_database(name, engine, state, view)?;
-    let (initial, wait) = creation(name, kind, DEFAULT_COPIES, verifier, state)?;
+    let (mut initial, wait) = creation(name, kind, DEFAULT_COPIES, verifier, state)?;
+    initial.extend(with_locale(name, locale, state)?);
     let Some(wait) = wait else { return Ok(None) };
     Ok(Some(NewOperation {
         kind: "db-create".to_owned(),

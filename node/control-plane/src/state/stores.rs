@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rung_proto::api::{ArchiveSetting, Engine};
+use rung_proto::api::{ArchiveSetting, Engine, Locale};
 use rung_proto::soft::{SealedCopy, first_generation};
 use rung_proto::{GroupId, NodeId, Role};
 use serde::{Deserialize, Serialize};
@@ -104,6 +104,25 @@ pub struct DatabaseRecord {
     /// The number of the next new shard; none is used twice.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub next_shard: u32,
+    #[serde(default, skip_serializing_if = "PostgresRecord::is_default")]
+    pub postgres: PostgresRecord,
+}
+
+/// The configuration of a database on PostgreSQL.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PostgresRecord {
+    pub locale: Option<Locale>,
+    /// Server settings that override the defaults.
+    pub settings: BTreeMap<String, String>,
+    /// Counts the changes of `settings`.
+    pub revision: u64,
+}
+
+impl PostgresRecord {
+    fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 #[allow(clippy::trivially_copy_pass_by_ref)] // as serde wants it

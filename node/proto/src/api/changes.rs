@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ArchiveSetting, CertificateChange, DnsChange, Engine, Operation, Purge, ShardChange};
+use super::{
+    ArchiveSetting, CertificateChange, DnsChange, Engine, Locale, Operation, Purge, ShardChange,
+};
 use crate::{Digest, Prefix, Role};
 
 /// A change that somebody asks for.
@@ -134,6 +136,20 @@ pub enum Change {
     CreateDatabaseOn {
         name: String,
         engine: Engine,
+    },
+    /// Creates an empty database on PostgreSQL with a locale. It is a separate change so that an
+    /// older leader refuses it instead of ignoring the locale.
+    CreatePostgresDatabase {
+        name: String,
+        locale: Locale,
+    },
+    /// Sets and resets server settings of a database on PostgreSQL.
+    ConfigureDatabase {
+        database: String,
+        #[serde(default)]
+        set: BTreeMap<String, String>,
+        #[serde(default)]
+        reset: Vec<String>,
     },
     /// Removes an app as `remove-app` does, and deletes its database and its jobs.
     RemoveAppAndData {

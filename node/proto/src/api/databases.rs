@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use super::DatabaseArchive;
+use super::{DatabaseArchive, PostgresStatement};
 use crate::soft::ScrubStatus;
 
 /// What executes the statements of a database.
@@ -102,6 +102,9 @@ pub struct DatabaseTop {
     /// Of each node and database with several shards.
     #[serde(default)]
     pub hot: Vec<HotKeys>,
+    /// Statements of databases on PostgreSQL, by total time, highest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub postgres: Vec<PostgresStatement>,
 }
 
 /// The shard keys of a database that take most time on one node.

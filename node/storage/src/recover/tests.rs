@@ -45,6 +45,7 @@ fn state(edit: impl FnOnce(&mut ShardRecord)) -> State {
     let record = DatabaseRecord {
         archive: None,
         next_shard: 0,
+        postgres: Default::default(),
         name: "photos".to_owned(),
         kind: Default::default(),
         created_ms: 0,

@@ -1,11 +1,11 @@
-use rung_proto::api::{Change, Engine};
-use rung_proto::soft::{CopyState, CopyStatus};
+use rung_proto::api::{Change, Engine, Locale};
+use rung_proto::soft::{CopyState, CopyStatus, LoadedSettings, Restart};
 use rung_proto::{Code, Role};
 
 use super::*;
 use crate::Machine;
 use crate::command::Command;
-use crate::operation::NewOperation;
+use crate::operation::{NewOperation, Progress};
 use crate::plan::{Planned, Prepared, Verifiers, plan};
 use crate::samples::{Applies, cluster, ids, kill, view};
 
@@ -242,4 +242,109 @@ fn a_change_of_copies_that_was_interrupted_is_ended_before_any_other() {
     for wanted in [all, ids(&[1])] {
         assert_eq!(next_step(&wanted, &group), Some(MemberStep::ChangeVoters(ids(&[1, 2]))));
     }
+}
+
+/// Three nodes that serve the database with version 15; the second one has the primary.
+fn with_replicas() -> (Machine, View) {
+    let (mut machine, mut view) = with_shop();
+    machine.state.operations.clear();
+    for node in ids(&[1, 2, 3]) {
+        machine.done(Command::AssignRole { role: Role::Db, node });
+        let kind = if node == N2 { CopyKind::Primary } else { CopyKind::Replica };
+        let voters = ids(&[1, 2, 3]).into_iter().collect();
+        let copy = CopyStatus { voters, ..copy(&machine, kind) };
+        let settings = Some(LoadedSettings::default());
+        let soft = view.soft.get_mut(&node).unwrap();
+        soft.postgres = vec![15];
+        soft.postgres_servers = vec![PostgresServer { group: copy.group, major: 15, settings }];
+        soft.databases = vec![copy];
+        soft.host.memory_total = 4 << 30;
+    }
+    (machine, view)
+}
+
+fn set(name: &str, value: &str) -> Change {
+    let set = [(name.to_owned(), value.to_owned())].into();
+    Change::ConfigureDatabase { database: "shop".to_owned(), set, reset: Vec::new() }
+}
+
+#[test]
+fn replicas_are_placed_only_on_nodes_with_the_same_major_version() {
+    let (mut machine, mut view) = with_shop();
+    let primary = copy(&machine, CopyKind::Primary);
+    let server = PostgresServer { group: primary.group, major: 15, settings: None };
+    let soft = view.soft.get_mut(&N2).unwrap();
+    (soft.databases, soft.postgres_servers) = (vec![primary], vec![server]);
+    for node in ids(&[1, 2, 3]) {
+        machine.done(Command::AssignRole { role: Role::Db, node });
+        view.soft.get_mut(&node).unwrap().postgres.push(16);
+    }
+    let shard = &machine.state.databases["shop"].shards[&0];
+    assert_eq!(copies(shard, &machine.state, &view), ids(&[2]));
+    let drain = Change::Drain { node: "n2".to_owned() };
+    assert!(planned(&drain, &machine, &view).unwrap_err().to_string().contains("shop"));
+    assert_eq!(best_major(N2, &machine.state, &view), Some((3, 16)));
+    for node in ids(&[1, 3]) {
+        view.soft.get_mut(&node).unwrap().postgres = vec![15];
+    }
+    assert_eq!(copies(shard, &machine.state, &view), ids(&[1, 2, 3]));
+    assert_eq!(best_major(N2, &machine.state, &view), Some((3, 15)));
+}
+
+#[test]
+fn a_locale_is_set_at_creation_and_never_changes() {
+    let (mut machine, view) = with_replicas();
+    let create = |name: &str, locale| Change::CreatePostgresDatabase { name: name.into(), locale };
+    let new = planned(&create("chat", Locale::C), &machine, &view).unwrap().unwrap();
+    assert_eq!(new.format(), 8);
+    run(new, &mut machine);
+    assert_eq!(machine.state.databases["chat"].postgres.locale, Some(Locale::C));
+    assert_eq!(planned(&create("chat", Locale::C), &machine, &view), Ok(None));
+    for change in [create("chat", Locale::CUtf8), create("shop", Locale::C)] {
+        assert_eq!(planned(&change, &machine, &view).unwrap_err().code, Code::Precondition);
+    }
+}
+
+#[test]
+fn settings_are_validated_before_anything_changes() {
+    let (mut machine, mut view) = with_replicas();
+    let last_step = |change: &Change, machine: &Machine, view: &View| {
+        let new = planned(change, machine, view).map_err(|failure| failure.what)?;
+        Ok::<_, String>(new.unwrap().steps.pop().unwrap().name)
+    };
+    let (reload, restart) = (set("work_mem", "64MB"), set("shared_buffers", "1GB"));
+    assert!(last_step(&reload, &machine, &view).unwrap().starts_with("reload"));
+    assert!(last_step(&restart, &machine, &view).unwrap().starts_with("restart"));
+    assert!(
+        last_step(&set("shared_buffers", "3GB"), &machine, &view).unwrap_err().contains("memory")
+    );
+    assert!(last_step(&set("fsync", "off"), &machine, &view).unwrap_err().contains("cannot be"));
+    kill(&mut view, 3);
+    assert!(last_step(&restart, &machine, &view).unwrap_err().contains("majority"));
+    assert!(last_step(&reload, &machine, &view).is_ok());
+    machine.state.format = 7;
+    assert!(last_step(&reload, &machine, &view).unwrap_err().contains("newer Rung"));
+}
+
+#[test]
+fn servers_restart_one_at_a_time_and_the_primary_after_the_replicas_that_can() {
+    use Restart::{AfterPrimary, NotNeeded, Ready};
+
+    let (machine, mut view) = with_replicas();
+    let mut turns = |restarts: [Option<Restart>; 3]| {
+        for (node, restart) in ids(&[1, 2, 3]).into_iter().zip(restarts) {
+            view.soft.get_mut(&node).unwrap().postgres_servers[0].settings =
+                restart.map(|restart| LoadedSettings { restart, ..LoadedSettings::default() });
+        }
+        let database = &machine.state.databases["shop"];
+        let has_turn = |node: &u64| rollout::may_restart(NodeId(*node), database, &view);
+        let is_done = rollout::progress("shop", true, &machine.state, &view) == Progress::Reached;
+        ((1..=3).filter(has_turn).collect::<Vec<_>>(), is_done)
+    };
+    assert_eq!(turns([Ready, Ready, Ready].map(Some)), (vec![1], false));
+    assert_eq!(turns([None, Some(Ready), Some(Ready)]), (vec![], false));
+    assert_eq!(turns([NotNeeded, Ready, Ready].map(Some)), (vec![3], false));
+    assert_eq!(turns([AfterPrimary, Ready, AfterPrimary].map(Some)), (vec![2], false));
+    assert_eq!(turns([AfterPrimary, NotNeeded, NotNeeded].map(Some)), (vec![], false));
+    assert_eq!(turns([NotNeeded; 3].map(Some)), (vec![], true));
 }

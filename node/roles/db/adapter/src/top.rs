@@ -76,6 +76,7 @@ pub fn here(role: &DbRole, most: usize) -> DatabaseTop {
             })
             .collect(),
         hot: state.databases.values().filter_map(|database| hot(&server, database)).collect(),
+        postgres: Vec::new(),
     }
 }
 
