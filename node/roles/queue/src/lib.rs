@@ -9,6 +9,7 @@
 pub mod arguments;
 mod broker;
 mod dead_letter;
+mod demand;
 mod exchange;
 mod job;
 mod leader;

@@ -8,6 +8,7 @@ use std::time::Instant;
 use amq_protocol::types::FieldTable;
 
 use crate::arguments::QueueOptions;
+use crate::demand::Demand;
 use crate::job::{Job, places};
 use crate::session::SessionId;
 use crate::store::{Counts, QueueRecord};
@@ -37,6 +38,7 @@ pub(crate) struct Queue {
     taken_bytes: usize,
     /// How many are in hands.
     pub unacked: u64,
+    pub demand: Demand,
     pub consumers: usize,
     /// One of them has the queue for itself.
     pub is_consumed_alone: bool,
@@ -101,6 +103,7 @@ impl Queue {
             taken: HashMap::new(),
             taken_bytes: 0,
             unacked: 0,
+            demand: Demand::default(),
             consumers: 0,
             is_consumed_alone: false,
             line: VecDeque::new(),
@@ -153,6 +156,7 @@ impl Queue {
 
     /// It is ready again, or gone.
     pub fn release(&mut self, place: i64) {
+        self.demand.released(place);
         self.taken_bytes -= self.taken.remove(&place).unwrap_or(0);
     }
 

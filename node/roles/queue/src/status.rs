@@ -1,9 +1,10 @@
 //! How the queues are, for those who place workers and for people.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rung_proto::InstanceId;
 
+use crate::demand::due_ms;
 use crate::leader::{Leader, now};
 use crate::queue::Queue;
 
@@ -40,6 +41,14 @@ pub struct QueueFigures {
     /// Jobs that came, and that were finished, since this leader began.
     pub published: u64,
     pub finished: u64,
+    /// The part of `unacked` that is not due yet.
+    pub scheduled: u64,
+    /// Whether the first waiting job is not due yet.
+    pub next_is_scheduled: bool,
+    /// Whether it is exclusive or auto-delete.
+    pub temporary: bool,
+    /// The app's instances that consume it or have polled it.
+    pub consumed_by: BTreeSet<InstanceId>,
 }
 
 impl QueueFigures {
@@ -52,7 +61,7 @@ impl QueueFigures {
 impl Leader {
     /// How the queues are now.
     pub fn status(&self) -> BrokerStatus {
-        let mut queues: Vec<_> = self.queues.values().map(figures).collect();
+        let mut queues: Vec<_> = self.queues.values().map(|queue| figures(queue, self)).collect();
         queues.sort_unstable_by(|one, other| one.name.cmp(&other.name));
         let mut holders = BTreeMap::new();
         for session in self.sessions.values() {
@@ -65,7 +74,10 @@ impl Leader {
     }
 }
 
-fn figures(queue: &Queue) -> QueueFigures {
+fn figures(queue: &Queue, leader: &Leader) -> QueueFigures {
+    let now = now();
+    let next_due = queue.window.first().and_then(|(_, job)| due_ms(&job.message.properties));
+    let consumers = queue.line.iter().filter_map(|(id, _)| leader.sessions.get(id)?.instance);
     QueueFigures {
         name: queue.name.clone(),
         durable: queue.durable,
@@ -76,5 +88,9 @@ fn figures(queue: &Queue) -> QueueFigures {
         oldest: queue.window.first().map(|(_, job)| job.at),
         published: queue.published,
         finished: queue.finished,
+        scheduled: queue.demand.scheduled(now).min(queue.unacked),
+        next_is_scheduled: next_due.is_some_and(|due| due > now),
+        temporary: queue.auto_delete || queue.owner.is_some(),
+        consumed_by: consumers.chain(queue.demand.pollers.iter().copied()).collect(),
     }
 }

@@ -1,6 +1,10 @@
 //! What this node says of its queues to the others: who leads them, how long they are, and
 //! which processes have jobs in hand.
 
+use std::collections::BTreeSet;
+
+use rung_control_plane::State;
+use rung_proto::InstanceId;
 use rung_proto::soft::QueueStatus;
 use rung_queue::{BrokerStatus, QueueFigures};
 
@@ -16,7 +20,9 @@ impl Told {
     /// Says how the queues are: what somebody waits for at once, figures when it is time.
     pub fn tell(&mut self, role: &QueueRole, is_time: bool) {
         let led = role.brokers.led();
-        let queues: Vec<_> = led.iter().flat_map(|(app, status)| statuses(app, status)).collect();
+        let state = role.host.control.state();
+        let queues: Vec<_> =
+            led.iter().flat_map(|(app, status)| statuses(app, status, &state)).collect();
         if (is_time && queues != self.queues) || is_urgent(&queues, &self.queues) {
             role.host.soft.update(|mine| mine.queues.clone_from(&queues));
             self.queues = queues;
@@ -35,7 +41,7 @@ impl Told {
     }
 }
 
-fn statuses(app: &str, status: &BrokerStatus) -> impl Iterator<Item = QueueStatus> {
+fn statuses(app: &str, status: &BrokerStatus, state: &State) -> impl Iterator<Item = QueueStatus> {
     let since_ms = u64::try_from(status.since).unwrap_or(0);
     status.queues.iter().map(move |queue: &QueueFigures| QueueStatus {
         app: app.to_owned(),
@@ -47,8 +53,21 @@ fn statuses(app: &str, status: &BrokerStatus) -> impl Iterator<Item = QueueStatu
         published: queue.published,
         finished: queue.finished,
         since_ms,
-        ..QueueStatus::default()
+        scheduled: queue.scheduled,
+        next_is_scheduled: queue.next_is_scheduled,
+        temporary: queue.temporary,
+        consumed_by: distinct_workers(queue, state),
     })
+}
+
+/// Picks one consumer for each worker, release and set of variables. Queue discovery needs no
+/// more, and every node receives this.
+fn distinct_workers(queue: &QueueFigures, state: &State) -> Vec<InstanceId> {
+    let mut seen = BTreeSet::new();
+    let records = queue.consumed_by.iter().filter_map(|id| state.instances.get(id));
+    let workers = records.filter(|it| it.process.is_some() && !queue.temporary);
+    let distinct = workers.filter(|it| seen.insert((&it.process, it.release, it.env_version)));
+    distinct.map(|it| it.id).collect()
 }
 
 /// Whether there are other queues, another leader, or the first job after none: a worker may

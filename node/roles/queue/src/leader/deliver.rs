@@ -181,6 +181,7 @@ impl Leader {
             self.end(number, place, &job);
         } else {
             queue.unacked += 1;
+            queue.demand.delivered(place, &job);
             let kept = (!queue.durable).then(|| Arc::clone(&job));
             let size = job.key.is_none().then(|| job.size());
             let hand = Hand { queue: number, consumer, returns: job.returns, size, job: kept };

@@ -64,6 +64,7 @@ impl Leader {
                 let number = self.own_queue(id, &queue)?;
                 if let Some(queue) = self.queues.get_mut(&number) {
                     queue.used = Instant::now();
+                    queue.demand.polled_by(self.sessions.get(&id).and_then(|it| it.instance));
                     queue.gets.push_back(Get { session: id, call, no_ack });
                     self.awake.insert(number);
                 }

@@ -3,6 +3,7 @@
 
 mod client;
 mod crashes;
+mod demand;
 mod jobs;
 mod node;
 mod topology;
