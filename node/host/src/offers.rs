@@ -3,8 +3,6 @@
 use std::net::SocketAddr;
 use std::sync::{OnceLock, PoisonError, RwLock};
 
-use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
 use rung_proto::InstanceId;
 
 use crate::protocol::EnvAnswer;
@@ -24,15 +22,15 @@ pub struct Process<'a> {
 /// Adds the variables by which a process reaches a tier, such as `DATABASE_URL`.
 type Variables = Box<dyn Fn(&Process<'_>) -> Vec<(String, String)> + Send + Sync>;
 
-/// Ends when a process has finished the jobs that it holds.
-type FinishWork = Box<dyn Fn(InstanceId) -> BoxFuture<'static, ()> + Send + Sync>;
+/// Stops deliveries of jobs to a process.
+type StopDeliveries = Box<dyn Fn(InstanceId) + Send + Sync>;
 
 /// The meeting place of roles on one node.
 #[derive(Default)]
 pub struct Offers {
     doors: OnceLock<Doors>,
     variables: RwLock<Vec<Variables>>,
-    finish_work: OnceLock<FinishWork>,
+    stop_deliveries: OnceLock<StopDeliveries>,
 }
 
 impl Offers {
@@ -64,51 +62,16 @@ impl Offers {
         all.iter().flat_map(|variables| variables(process)).collect()
     }
 
-    /// Who gives jobs to processes says how one finishes those that it holds; the first one
-    /// who does is asked. From the moment that it is asked the process gets no new job, for
-    /// as long as it is among the instances of this node's soft state.
-    pub fn say_how_work_finishes(
-        &self,
-        finish: impl Fn(InstanceId) -> BoxFuture<'static, ()> + Send + Sync + 'static,
-    ) {
-        let _ = self.finish_work.set(Box::new(finish));
+    /// Registers how deliveries of jobs to a process are stopped. Only the first call counts.
+    pub fn on_stop_deliveries(&self, stop: impl Fn(InstanceId) + Send + Sync + 'static) {
+        let _ = self.stop_deliveries.set(Box::new(stop));
     }
 
-    /// Lets a process on this node finish the jobs that it holds, and gives it no new one.
-    /// Where nobody gives jobs it is done at once. It takes as long as the jobs do: whoever
-    /// waits sets a limit.
-    pub fn finish_work(&self, id: InstanceId) -> BoxFuture<'static, ()> {
-        match self.finish_work.get() {
-            Some(finish) => finish(id),
-            None => std::future::ready(()).boxed(),
+    /// Delivers no new jobs to a process on this node, for as long as it is among the instances
+    /// of this node's soft state. It keeps the jobs that it holds.
+    pub fn stop_deliveries(&self, id: InstanceId) {
+        if let Some(stop) = self.stop_deliveries.get() {
+            stop(id);
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use tokio::sync::watch;
-
-    use super::*;
-
-    #[test]
-    fn work_is_finished_when_whoever_gives_it_says_so() {
-        let offers = Offers::default();
-        let process = InstanceId(7);
-        assert_eq!(offers.finish_work(process).now_or_never(), Some(()));
-        let held = watch::Sender::new(2);
-        let jobs = held.clone();
-        offers.say_how_work_finishes(move |id| {
-            let mut jobs = jobs.subscribe();
-            let is_asked = id == process;
-            async move {
-                let _ = jobs.wait_for(|jobs| is_asked && *jobs == 0).await;
-            }
-            .boxed()
-        });
-        let mut finishing = offers.finish_work(process);
-        assert_eq!((&mut finishing).now_or_never(), None);
-        held.send_replace(0);
-        assert_eq!(finishing.now_or_never(), Some(()));
     }
 }

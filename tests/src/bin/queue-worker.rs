@@ -1,5 +1,5 @@
-//! A worker for the tests: it does one job at a time, and tells in another queue whether it
-//! could finish it. A job that comes again may have been on its way to somebody who was ended.
+//! A worker for the tests: it does one job at a time, and reports in other queues when it has
+//! begun one and when it has finished it. After SIGTERM it finishes its job and exits.
 
 use std::time::Duration;
 
@@ -13,6 +13,10 @@ use lapin::{BasicProperties, Connection, ConnectionProperties};
 use tokio::signal::unix::{SignalKind, signal};
 
 const TAKES: Duration = Duration::from_millis(300);
+/// The body of a job that is acknowledged before it runs, as Celery does, and outlasts SIGTERM by
+/// more than the shortest drain.
+const LONG_JOB: &[u8] = b"long";
+const LONG_JOB_AFTER_SIGTERM: Duration = Duration::from_secs(11);
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -20,7 +24,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let channel =
         Connection::connect(&url, ConnectionProperties::default()).await?.create_channel().await?;
     channel.confirm_select(ConfirmSelectOptions::default()).await?;
-    for queue in ["chores", "done", "cut-short"] {
+    for queue in ["chores", "begun", "signalled", "done"] {
         let options = QueueDeclareOptions::durable();
         channel.queue_declare(queue.into(), options, FieldTable::default()).await?;
     }
@@ -29,24 +33,31 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut jobs =
         channel.basic_consume("chores".into(), "".into(), options, FieldTable::default()).await?;
     let mut asked_to_end = signal(SignalKind::terminate())?;
-    loop {
-        let job = tokio::select! {
-            job = jobs.next() => job,
-            _ = asked_to_end.recv() => None,
-        };
-        let Some(job) = job.transpose()? else { return Ok(()) };
-        let told = tokio::select! {
-            () = tokio::time::sleep(TAKES) => "done",
-            _ = asked_to_end.recv() => "cut-short",
-        };
+    let report = async |queue: &str| {
         let options = BasicPublishOptions::default();
         let properties = BasicProperties::default().with_delivery_mode(2);
-        let sent = channel.basic_publish("".into(), told.into(), options, &job.data, properties);
-        let confirmed = sent.await?;
-        if told == "cut-short" {
-            confirmed.await?;
-            return Ok(());
+        channel.basic_publish("".into(), queue.into(), options, b"", properties).await?.await
+    };
+    loop {
+        let job = tokio::select! {
+            biased;
+            _ = asked_to_end.recv() => None,
+            job = jobs.next() => job,
+        };
+        let Some(job) = job.transpose()? else { break };
+        report("begun").await?;
+        if job.data == LONG_JOB {
+            job.ack(BasicAckOptions::default()).await?;
+            asked_to_end.recv().await;
+            report("signalled").await?;
+            tokio::time::sleep(LONG_JOB_AFTER_SIGTERM).await;
+            report("done").await?;
+            break;
         }
+        tokio::time::sleep(TAKES).await;
+        report("done").await?;
         job.ack(BasicAckOptions::default()).await?;
     }
+    // Sends the last acknowledgement.
+    Ok(channel.close(200, "".into()).await?)
 }

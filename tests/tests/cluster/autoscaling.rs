@@ -117,7 +117,7 @@ target_wait = "1s"
 "#;
 
 /// Puts so many jobs into the queue.
-fn publish(url: &str, jobs: usize) {
+fn publish(url: &str, jobs: usize, body: &[u8]) {
     let work = async {
         let connection = Connection::connect(url, ConnectionProperties::default()).await?;
         let channel = connection.create_channel().await?;
@@ -127,7 +127,7 @@ fn publish(url: &str, jobs: usize) {
         for _ in 0..jobs {
             let options = BasicPublishOptions::default();
             let properties = BasicProperties::default().with_delivery_mode(2);
-            let sent = channel.basic_publish("".into(), "chores".into(), options, b"", properties);
+            let sent = channel.basic_publish("".into(), "chores".into(), options, body, properties);
             sent.await?.await?;
         }
         Ok::<(), lapin::Error>(())
@@ -150,16 +150,38 @@ fn workers_follow_their_queue_from_none_and_back_and_finish_their_jobs() {
     let url = cluster.queue_url("n1", "counter");
     let workers = |cluster: &Cluster| cluster.app("counter").workers.remove(0);
     assert_eq!(workers(&cluster).want, 0);
-    publish(&url, 200);
+    publish(&url, 200, b"");
     eventually("there are as many as there may be", SOON, || workers(&cluster).healthy == 4);
     // Each has a job in hand.
     cluster.ctl(&["scale", "workers", "0..2"]).expect(0);
     eventually("two are left", SOON, || workers(&cluster).instances.len() == 2);
     cluster.ctl(&["scale", "workers", "0..4"]).expect(0);
     eventually("every job is done", SOON, || waiting(&cluster, "done") == 200);
-    assert_eq!(waiting(&cluster, "cut-short"), 0, "no worker was ended with a job");
+    assert_eq!(waiting(&cluster, "begun"), 200, "no worker was ended with a job");
 
     eventually("no worker is left", SOON, || workers(&cluster).instances.is_empty());
-    publish(&url, 1);
+    publish(&url, 1, b"");
     eventually("one comes for one job", SOON, || waiting(&cluster, "done") == 201);
+}
+
+/// Its name is not that of its queue.
+const HELPER: &str = r#"
+[worker.helper]
+command = "exec ./queue-worker"
+instances = "0..1"
+drain_timeout = "1s"
+"#;
+
+#[test]
+fn scale_in_lets_a_busy_worker_finish_while_its_discovered_queue_wakes_another() {
+    let mut cluster = Cluster::builder().nodes(1).argument("--scale-down-after=1").start();
+    deploy(&mut cluster, HELPER);
+    let url = cluster.queue_url("n1", "counter");
+    let helper = || cluster.app("counter").workers.remove(0);
+    eventually("its queue is discovered", SOON, || helper().queues == ["chores"]);
+    publish(&url, 1, b"long");
+    eventually("the busy worker is scaled in", SOON, || waiting(&cluster, "signalled") == 1);
+    assert_eq!(helper().want, 0);
+    publish(&url, 1, b"");
+    eventually("both jobs are done", SOON, || waiting(&cluster, "done") == 2);
 }

@@ -80,3 +80,36 @@ fn variables_reach_every_process_one_by_one_and_secrets_stay_secret() {
     cluster.ctl(&["env", "set", "hello", "PORT=1"]).expect(2).saying("PORT");
     cluster.ctl(&["env", "set", "nothing", "A=1"]).expect(5);
 }
+
+const PICKY: &str = r#"
+name = "picky"
+domain = "picky.test"
+
+[web]
+command = """test "$MODE" = good || { echo "unknown mode '$MODE'"; exit 1; }; \
+             exec /usr/bin/python3 -m http.server --bind "$HOST" "$PORT" """
+
+[env]
+MODE = "good"
+"#;
+
+#[test]
+fn variables_that_crash_the_app_are_rolled_back() {
+    let mut cluster = Cluster::builder().nodes(1).start();
+    let folder = cluster.new_folder();
+    fs::create_dir(&folder).unwrap();
+    fs::write(folder.join("rung.toml"), PICKY).unwrap();
+    cluster.ctl(&["deploy", folder.to_str().unwrap()]).expect(0);
+    cluster.ctl(&["env", "set", "picky", "COLOR=blue"]).expect(0);
+    let pid = cluster.healthy("picky")[0].pid.unwrap();
+
+    let failed = cluster.ctl(&["env", "set", "picky", "MODE=bad", "COLOR=red"]);
+    failed.expect(1).saying("unknown mode 'bad'");
+    assert!(!cluster.ctl(&["env", "ls", "picky"]).expect(0).says("MODE"));
+    assert_eq!(cluster.healthy("picky")[0].pid, Some(pid), "the old process keeps running");
+    // A new process gets the old variables.
+    cluster.ctl(&["scale", "web", "2"]).expect(0);
+    for instance in cluster.healthy("picky") {
+        assert_eq!(variable_of(instance.pid.unwrap(), "COLOR").as_deref(), Some("blue"));
+    }
+}

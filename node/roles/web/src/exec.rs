@@ -17,6 +17,7 @@ use rustix::process::{Resource, Rlimit, Signal};
 use rustix::thread::{Gid, Uid};
 use serde::{Deserialize, Serialize};
 
+use crate::hostname::Hostname;
 use crate::view::{self, View};
 use crate::{cgroups, descriptors};
 
@@ -44,6 +45,9 @@ pub(crate) struct ExecSpec {
     /// What it sees of the machine's files; what this process does, if absent.
     #[serde(default)]
     pub view: Option<View>,
+    /// A host name of its own; only with a view.
+    #[serde(default)]
+    pub hostname: Option<Hostname>,
     /// The control group to move into.
     #[serde(default)]
     pub group: Option<PathBuf>,
@@ -105,6 +109,10 @@ fn prepare(spec: &ExecSpec) -> Result<(), String> {
     descriptors::close_on_exec_from(3).map_err(|e| format!("cannot close descriptors: {e}"))?;
     if let Some(view) = &spec.view {
         view::enter(view, spec.user.unwrap_or((0, 0)))?;
+        // Most workers run well without it.
+        if let Some(Err(error)) = spec.hostname.as_ref().map(Hostname::apply) {
+            eprintln!("rung: this worker keeps the machine's host name: {error}");
+        }
     }
     // Before the change of user, who may lack the right to walk to it.
     rustix::process::chdir(&spec.dir).map_err(failed("enter the app's folder"))?;

@@ -44,9 +44,28 @@ pub struct InstanceSpec {
     pub env: BTreeMap<String, String>,
     /// Whether it is to take nothing new, finish, and stop.
     pub drain: bool,
+    /// With `drain`: a worker has [`Policy::retire_timeout`](crate::Policy::retire_timeout) to
+    /// exit, for as long as this stays set.
+    pub retiring: bool,
+}
+
+/// What the cluster wants of an instance, in the order of urgency. It never goes back.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Goal {
+    Run,
+    Retire,
+    Drain,
 }
 
 impl InstanceSpec {
+    pub(crate) fn goal(&self) -> Goal {
+        match (self.drain, self.retiring) {
+            (false, _) => Goal::Run,
+            (true, true) => Goal::Retire,
+            (true, false) => Goal::Drain,
+        }
+    }
+
     /// What the manifest says of it, if it is a worker.
     pub(crate) fn worker(&self) -> Option<&Worker> {
         self.manifest.workers.get(self.process.as_deref()?)
@@ -99,12 +118,12 @@ pub(crate) struct Instance {
     reported: Option<(InstanceState, u64)>,
 }
 
-/// Runs an instance until it has stopped. `drain` turns true once.
+/// Runs an instance until it has stopped.
 pub(crate) async fn run(
     shared: Arc<Shared>,
     spec: Arc<InstanceSpec>,
     gate: Arc<Gate>,
-    mut drain: watch::Receiver<bool>,
+    mut goal: watch::Receiver<Goal>,
 ) -> io::Result<()> {
     let log = shared.logs.open(&spec.app)?;
     let mut policy = shared.config.policy.clone();
@@ -117,7 +136,7 @@ pub(crate) async fn run(
         }
     }
     let (mut lifecycle, mut actions) = Lifecycle::new(policy, spec.id.0 ^ shared.config.node.0);
-    if *drain.borrow() {
+    if *goal.borrow() != Goal::Run {
         // Nothing of it runs here after a restart of the node; nothing starts.
         actions = lifecycle.on(Event::Drain, 0);
     }
@@ -141,15 +160,15 @@ pub(crate) async fn run(
     };
     instance.act(actions);
     instance.report();
-    let mut draining = false;
+    let mut handled = Goal::Run;
     while instance.lifecycle.state() != InstanceState::Stopped {
         let event = tokio::select! {
             outcome = next(&mut instance.exit) => instance.take(outcome),
             outcome = next(&mut instance.work) => instance.take(outcome),
             outcome = next(&mut instance.check) => instance.take(outcome),
-            _ = drain.wait_for(|drain| *drain), if !draining => {
-                draining = true;
-                Event::Drain
+            next = next_goal(&mut goal, handled), if handled != Goal::Drain => {
+                handled = next;
+                if next == Goal::Retire { Event::Retire } else { Event::Drain }
             }
             () = due(instance.lifecycle.deadline(), instance.started) => Event::Tick,
         };
@@ -158,6 +177,10 @@ pub(crate) async fn run(
     instance.clean_up();
     instance.shared.tidy(instance.spec.id).await;
     Ok(())
+}
+
+async fn next_goal(goal: &mut watch::Receiver<Goal>, handled: Goal) -> Goal {
+    goal.wait_for(|goal| *goal > handled).await.map_or(Goal::Drain, |goal| *goal)
 }
 
 async fn next(operation: &mut Option<Operation>) -> Outcome {
@@ -268,6 +291,12 @@ impl Instance {
         {
             self.note(format!("ending it: {problem}"));
         }
+        if self.spec.process.is_some()
+            && self.lifecycle.state() == InstanceState::Draining
+            && actions.contains(&Action::Terminate)
+        {
+            self.note("stopping the worker with SIGTERM".to_owned());
+        }
         self.set_door();
         self.act(actions);
         if before != self.lifecycle.state() {
@@ -311,13 +340,6 @@ impl Instance {
                     }));
                 }
                 Action::AwaitRequests => self.work = Some(self.await_requests()),
-                Action::FinishWork => {
-                    let finished = (self.shared.drained)(&self.spec);
-                    self.work = Some(Box::pin(async move {
-                        finished.await;
-                        Outcome::Event(Event::Finished)
-                    }));
-                }
                 Action::Terminate => self.signal(Signal::TERM),
                 Action::Kill => self.signal(Signal::KILL),
             }

@@ -18,6 +18,7 @@ use crate::cause::LastWords;
 use crate::exec::ExecSpec;
 use crate::family::{self, Family};
 use crate::folders;
+use crate::hostname::Hostname;
 use crate::instance::InstanceSpec;
 use crate::logs::{self, AppLog, Source};
 use crate::procfs;
@@ -108,11 +109,15 @@ impl Launch {
         let (view, dir, home) = self.view(&private, &user_name);
         let env = environment(shared, spec, port, &home, &user_name);
         let group = shared.cgroups.make();
+        let worker = spec.process.as_deref().filter(|_| view.is_some());
+        let hostname =
+            worker.map(|worker| Hostname::new(&spec.app, worker, spec.id, shared.config.host));
         let exec = ExecSpec {
             parent: std::process::id(),
             user,
             dir,
             view,
+            hostname,
             group: group.clone(),
             command: command.to_owned(),
             env,

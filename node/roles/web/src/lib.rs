@@ -20,6 +20,7 @@ mod family;
 mod folders;
 mod gate;
 pub mod health;
+mod hostname;
 mod instance;
 mod launch;
 pub mod lifecycle;
@@ -53,8 +54,8 @@ pub use users::UserPolicy;
 pub type Fetch = Arc<dyn Fn(Digest) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
 
 /// Resolves when nothing new comes to an instance that drains: every balancer acknowledged
-/// that it is removed, or the silent ones were waited for long enough. For a worker, when it
-/// has finished the jobs that it holds and gets no new one.
+/// that it is removed, or the silent ones were waited for long enough. For a worker, when no
+/// queue delivers new jobs to it.
 pub type Drained = Arc<dyn Fn(&InstanceSpec) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// Ports that instances get unless the configuration says otherwise: below those

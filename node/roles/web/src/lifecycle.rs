@@ -43,9 +43,10 @@ pub struct Policy {
     pub drain_timeout: Duration,
     /// Between SIGTERM and SIGKILL.
     pub term_grace: Duration,
-    /// A worker takes jobs and no requests. From a drain on it has so long for those that it
-    /// holds.
+    /// Set for a worker: the time from a drain until SIGKILL, but at least `term_grace`.
     pub work_timeout: Option<Duration>,
+    /// The same for a worker that the autoscaler retires.
+    pub retire_timeout: Duration,
 }
 
 impl Default for Policy {
@@ -65,6 +66,7 @@ impl Default for Policy {
             drain_timeout: Duration::from_secs(30),
             term_grace: Duration::from_secs(10),
             work_timeout: None,
+            retire_timeout: Duration::from_secs(24 * 3600),
         }
     }
 }
@@ -84,9 +86,11 @@ pub enum Event {
     Checked(Result<(), String>),
     /// The instance is not wanted any longer.
     Drain,
-    /// No balancer sends new requests.
+    /// Like `Drain`, but a worker has [`Policy::retire_timeout`] to exit. A `Drain` may follow.
+    Retire,
+    /// No balancer sends new requests, and no queue delivers new jobs.
     LetGo,
-    /// No request is in progress, and no job is in hand.
+    /// No request is in progress.
     Finished,
     /// A deadline passed; see [`Lifecycle::deadline`].
     Tick,
@@ -102,12 +106,11 @@ pub enum Action {
     Launch,
     /// Check its health; answer [`Event::Checked`].
     Check,
-    /// Answer [`Event::LetGo`] when the balancers have acknowledged.
+    /// Answer [`Event::LetGo`] when the balancers have acknowledged or, for a worker, when
+    /// deliveries have stopped.
     AskBalancers,
     /// Answer [`Event::Finished`] when no request is in progress.
     AwaitRequests,
-    /// Give it no new jobs; answer [`Event::Finished`] when it holds none.
-    FinishWork,
     /// Ask every process of the session to end.
     Terminate,
     /// End every process of the session.
@@ -154,6 +157,8 @@ pub struct Lifecycle {
     /// What the last check of a start saw. The crash of the start before it explains more,
     /// so it does not replace `problem`.
     seen: Option<String>,
+    /// When a stopping worker gets SIGKILL.
+    exit_by: Option<Millis>,
     random: u64,
 }
 
@@ -174,6 +179,7 @@ impl Lifecycle {
             problem: None,
             too_slow: false,
             seen: None,
+            exit_by: None,
             random,
         };
         (fresh, vec![Action::Prepare])
@@ -228,7 +234,10 @@ impl Lifecycle {
             Event::Exited(how) => self.on_exited(how, now),
             Event::Gone => self.on_gone(now),
             Event::Checked(result) => self.on_checked(result, now),
-            Event::Drain => self.on_drain(now),
+            Event::Drain => self.on_drain(self.policy.work_timeout, now),
+            Event::Retire => {
+                self.on_drain(self.policy.work_timeout.and(Some(self.policy.retire_timeout)), now)
+            }
             Event::LetGo => self.on_let_go(now),
             Event::Finished => self.on_finished(now),
             Event::Tick => self.on_tick(now),
@@ -347,7 +356,11 @@ impl Lifecycle {
         Vec::new()
     }
 
-    fn on_drain(&mut self, now: Millis) -> Vec<Action> {
+    fn on_drain(&mut self, work_timeout: Option<Duration>, now: Millis) -> Vec<Action> {
+        if let Some(timeout) = work_timeout {
+            let at = now + millis(timeout.max(self.policy.term_grace));
+            self.exit_by = Some(self.exit_by.map_or(at, |earlier| earlier.min(at)));
+        }
         match self.phase {
             Phase::Preparing | Phase::Waiting { .. } | Phase::Failed => {
                 self.phase = Phase::Stopped;
@@ -357,20 +370,14 @@ impl Lifecycle {
                 self.phase = Phase::Launching { stop: true };
                 Vec::new()
             }
-            // It may have a job from its first moment on.
-            Phase::Checking { .. } | Phase::Serving { .. }
-                if let Some(limit) = self.policy.work_timeout =>
-            {
-                self.phase = Phase::Finishing { until: now + millis(limit) };
-                vec![Action::FinishWork]
-            }
-            // It takes no requests, so there is nobody to ask.
-            Phase::Checking { .. } => self.terminate(Then::Stop, now),
-            Phase::Serving { .. } => {
+            // It takes no requests yet. A worker may have a job from its first moment on.
+            Phase::Checking { .. } if work_timeout.is_none() => self.terminate(Then::Stop, now),
+            Phase::Checking { .. } | Phase::Serving { .. } => {
                 self.phase = Phase::LettingGo { until: now + millis(self.policy.let_go_timeout) };
                 vec![Action::AskBalancers]
             }
             Phase::Terminating { kill_at, .. } => {
+                let kill_at = kill_at.min(self.exit_by.unwrap_or(kill_at));
                 self.phase = Phase::Terminating { then: Then::Stop, kill_at };
                 Vec::new()
             }
@@ -382,23 +389,21 @@ impl Lifecycle {
         if !matches!(self.phase, Phase::LettingGo { .. }) {
             return Vec::new();
         }
+        // Only the worker knows what it is doing: it may have acknowledged a job that still
+        // runs, or hold jobs that are due in an hour.
+        if let Some(kill_at) = self.exit_by {
+            self.phase = Phase::Terminating { then: Then::Stop, kill_at };
+            return vec![Action::Terminate];
+        }
         self.phase = Phase::Finishing { until: now + millis(self.policy.drain_timeout) };
         vec![Action::AwaitRequests]
     }
 
     fn on_finished(&mut self, now: Millis) -> Vec<Action> {
-        let Phase::Finishing { until } = self.phase else {
+        if !matches!(self.phase, Phase::Finishing { .. }) {
             return Vec::new();
-        };
-        let actions = self.terminate(Then::Stop, now);
-        // A worker may be at something that it has already said to be done, or that came
-        // from elsewhere. It has the rest of its time for that.
-        if let Phase::Terminating { kill_at, .. } = &mut self.phase
-            && self.policy.work_timeout.is_some()
-        {
-            *kill_at = until.max(*kill_at);
         }
-        actions
+        self.terminate(Then::Stop, now)
     }
 
     fn on_tick(&mut self, now: Millis) -> Vec<Action> {

@@ -21,6 +21,17 @@ pub(crate) fn leave_shared_view() -> io::Result<()> {
     mount(None, Path::new("/"), None, libc::MS_REC | libc::MS_SLAVE, "")
 }
 
+/// Gives the calling thread a host name that no other process sees.
+///
+/// # Errors
+/// The system calls'; `EPERM` without the capability.
+pub(crate) fn set_private_hostname(name: &str) -> io::Result<()> {
+    // SAFETY: NEWUTS separates only the host name and the domain name. No descriptor and no
+    // memory changes hands.
+    unsafe { rustix::thread::unshare_unsafe(UnshareFlags::NEWUTS) }?;
+    Ok(rustix::system::sethostname(name.as_bytes())?)
+}
+
 /// Shows the file or directory `from` at `to` as well.
 ///
 /// # Errors

@@ -23,7 +23,7 @@ use tracing::{error, warn};
 
 use crate::cgroups::Cgroups;
 use crate::gate::{Door, Gate};
-use crate::instance::{self, InstanceSpec};
+use crate::instance::{self, Goal, InstanceSpec};
 use crate::logs::{AppLog, Logs, now_ms};
 use crate::ports::{self, Ports};
 use crate::process::{self, SessionFile, Spawner};
@@ -108,7 +108,7 @@ struct Held {
     app: String,
     digest: Digest,
     gate: Arc<Gate>,
-    drain: watch::Sender<bool>,
+    goal: watch::Sender<Goal>,
     /// Whether it was in the last list of wanted ones.
     listed: bool,
     /// Whether its task has ended.
@@ -313,7 +313,7 @@ impl WebRole {
         for id in absent {
             let over = held.get_mut(&id).is_some_and(|instance| {
                 instance.listed = false;
-                instance.drain.send_replace(true);
+                instance.goal.send_replace(Goal::Drain);
                 instance.ended
             });
             if over {
@@ -325,9 +325,7 @@ impl WebRole {
             match held.get_mut(&spec.id) {
                 Some(instance) => {
                     instance.listed = true;
-                    if spec.drain {
-                        instance.drain.send_replace(true);
-                    }
+                    instance.goal.send_modify(|goal| *goal = spec.goal().max(*goal));
                 }
                 None => {
                     held.insert(spec.id, self.begin(spec));
@@ -338,11 +336,11 @@ impl WebRole {
 
     fn begin(&self, spec: InstanceSpec) -> Held {
         let gate = Arc::new(Gate::new());
-        let (drain, draining) = watch::channel(spec.drain);
+        let (goal, goals) = watch::channel(spec.goal());
         let (app, digest) = (spec.app.clone(), spec.digest);
         let (shared, spec, door) = (Arc::clone(&self.shared), Arc::new(spec), Arc::clone(&gate));
         let task = self.runtime.spawn(async move {
-            let running = instance::run(Arc::clone(&shared), Arc::clone(&spec), door, draining);
+            let running = instance::run(Arc::clone(&shared), Arc::clone(&spec), door, goals);
             let problem = match AssertUnwindSafe(running).catch_unwind().await {
                 Ok(Ok(())) => None,
                 Ok(Err(error)) => Some(format!("its log cannot be opened: {error}")),
@@ -351,7 +349,7 @@ impl WebRole {
             // Removes directories, which blocks.
             let _ = tokio::task::spawn_blocking(move || shared.ended(&spec, problem)).await;
         });
-        Held { app, digest, gate, drain, listed: true, ended: false, task: task.abort_handle() }
+        Held { app, digest, gate, goal, listed: true, ended: false, task: task.abort_handle() }
     }
 
     /// What every instance does, by id.

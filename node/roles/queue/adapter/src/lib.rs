@@ -13,7 +13,6 @@ mod url;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::FutureExt;
 use rung_admin::{Answer, RoleRequest};
 use rung_amqp::Server;
 use rung_control_plane::state::StoreKind;
@@ -67,19 +66,10 @@ impl QueueRole {
             url.map(|url| ("QUEUE_URL".to_owned(), url)).into_iter().collect()
         });
         let here = Arc::downgrade(&role);
-        host.offers.say_how_work_finishes(move |process| {
-            let server = here.upgrade().and_then(|role| role.port.server());
-            let held = server.map(|server| {
+        host.offers.on_stop_deliveries(move |process| {
+            if let Some(server) = here.upgrade().and_then(|role| role.port.server()) {
                 server.hold(process);
-                server.held(process)
-            });
-            async move {
-                if let Some(mut held) = held {
-                    // When the server has ended, so have the connections of its clients.
-                    let _ = held.wait_for(|jobs| *jobs == 0).await;
-                }
             }
-            .boxed()
         });
         Ok(role)
     }

@@ -142,7 +142,7 @@ impl WebRole {
             let is_worker = spec.process.is_some();
             Box::pin(async move {
                 match here.upgrade() {
-                    Some(host) if is_worker => host.offers.finish_work(instance).await,
+                    Some(host) if is_worker => host.offers.stop_deliveries(instance),
                     Some(host) => drained(&host, instance).await,
                     None => {}
                 }
@@ -203,7 +203,13 @@ impl WebRole {
         for record in state.instances.values().filter(|record| record.node == self.host.id) {
             let Some(app) = state.apps.get(&record.app) else { continue };
             let Some(release) = app.releases.get(&record.release) else { continue };
-            let wants_env = !record.drain && record.env_version == app.env_version;
+            // A spec never changes, and a rollback makes an older version current again. So an
+            // instance starts with its own version of the variables or not at all, and the leader
+            // replaces it.
+            let is_new = !record.drain && !running.contains(&record.id);
+            if is_new && record.env_version != app.env_version {
+                continue;
+            }
             if !secrets.contains_key(&record.app) {
                 let has =
                     |kind: StoreKind| state.databases.contains_key(&kind.name_for(&record.app));
@@ -218,7 +224,7 @@ impl WebRole {
             let env = match secrets.get(&record.app).and_then(Option::as_ref) {
                 Some(secrets) => self.variables(record, secrets),
                 // One that runs has its variables already.
-                None if running.contains(&record.id) || !wants_env => Environment::new(),
+                None if !is_new => Environment::new(),
                 None => {
                     complete = false;
                     continue;
@@ -233,6 +239,7 @@ impl WebRole {
                 process: record.process.clone(),
                 env,
                 drain: record.drain,
+                retiring: record.retiring,
             });
         }
         self.web.reconcile(specs);

@@ -192,31 +192,44 @@ fn worker() -> Policy {
     Policy { work_timeout: Some(Duration::from_secs(20)), ..Policy::default() }
 }
 
-#[test]
-fn a_worker_finishes_its_jobs_before_it_is_asked_to_end() {
-    let mut life = Lifecycle { policy: worker(), ..serving(0) };
-    assert_eq!(life.on(Event::Drain, 100), [Action::FinishWork]);
+const DAY: Millis = 24 * 3_600_000;
+
+/// Stops a worker at time 100, and checks that it gets SIGTERM as soon as deliveries stop.
+fn stopped_worker(life: Lifecycle, policy: Policy, event: Event) -> Lifecycle {
+    let mut life = Lifecycle { policy, ..life };
+    assert_eq!(life.on(event, 100), [Action::AskBalancers]);
     assert_eq!(life.state(), InstanceState::Draining);
-    assert_eq!(life.on(Event::Tick, 20_099), []);
-    assert_eq!(life.on(Event::Finished, 5_000), [Action::Terminate]);
-    // What nobody counts has the rest of the time.
-    assert_eq!(life.on(Event::Tick, 20_099), []);
-    assert_eq!(life.on(Event::Tick, 20_100), [Action::Kill]);
+    assert_eq!(life.on(Event::LetGo, 101), [Action::Terminate]);
+    life
+}
+
+fn assert_killed_at(mut life: Lifecycle, at: Millis) {
+    assert_eq!(life.on(Event::Tick, at - 1), []);
+    assert_eq!(life.on(Event::Tick, at), [Action::Kill]);
 }
 
 #[test]
-fn a_worker_whose_job_takes_too_long_still_has_the_grace() {
-    let mut life = Lifecycle { policy: worker(), ..serving(0) };
-    life.on(Event::Drain, 100);
-    assert_eq!(life.on(Event::Tick, 20_100), [Action::Terminate]);
-    assert_eq!(life.on(Event::Tick, 30_099), []);
-    assert_eq!(life.on(Event::Tick, 30_100), [Action::Kill]);
+fn a_worker_gets_sigterm_first_and_sigkill_after_its_drain_timeout() {
+    for life in [checking(0), serving(0)] {
+        assert_killed_at(stopped_worker(life, worker(), Event::Drain), 20_100);
+    }
 }
 
 #[test]
-fn a_worker_that_has_only_just_started_may_have_a_job() {
-    let mut life = Lifecycle { policy: worker(), ..checking(0) };
-    assert_eq!(life.on(Event::Drain, 100), [Action::FinishWork]);
+fn a_worker_with_a_short_drain_timeout_still_has_the_grace() {
+    let policy = Policy { work_timeout: Some(Duration::ZERO), ..Policy::default() };
+    assert_killed_at(stopped_worker(serving(0), policy, Event::Drain), 10_100);
+}
+
+#[test]
+fn a_retired_worker_has_a_day_unless_it_is_drained_meanwhile() {
+    let retired = stopped_worker(serving(0), worker(), Event::Retire);
+    assert_killed_at(retired.clone(), DAY + 100);
+    for (drained_at, killed_at) in [(60_000, 80_000), (DAY, DAY + 100)] {
+        let mut life = retired.clone();
+        assert_eq!(life.on(Event::Drain, drained_at), [], "a second SIGTERM aborts jobs");
+        assert_killed_at(life, killed_at);
+    }
 }
 
 #[test]
@@ -283,7 +296,7 @@ impl World {
                 }
                 Action::Check => self.checking = true,
                 Action::AskBalancers => self.asking = true,
-                Action::AwaitRequests | Action::FinishWork => self.awaiting = true,
+                Action::AwaitRequests => self.awaiting = true,
                 Action::Terminate => {
                     assert!(self.running);
                 }
@@ -343,6 +356,7 @@ proptest! {
         steps in proptest::collection::vec((0u8..9, any::<bool>(), 0u64..3000), 1..120),
         seed in any::<u64>(),
         works in any::<bool>(),
+        retires in any::<bool>(),
     ) {
         let policy = if works { worker() } else { Policy::default() };
         let (mut life, actions) = Lifecycle::new(policy, seed);
@@ -356,7 +370,7 @@ proptest! {
                 7 => Some(Event::Tick),
                 8 if drained_at.is_none() && pause > 2500 => {
                     drained_at = Some(now);
-                    Some(Event::Drain)
+                    Some(if retires { Event::Retire } else { Event::Drain })
                 }
                 _ => world.event(choice, good),
             };
@@ -365,7 +379,7 @@ proptest! {
             world.take(&actions);
             check(&life, &world, drained_at.is_some())?;
         }
-        if drained_at.is_none() {
+        if drained_at.is_none() || retires {
             let actions = life.on(Event::Drain, now);
             world.take(&actions);
             drained_at = Some(now);

@@ -108,6 +108,7 @@ impl Bench {
             process: None,
             env: BTreeMap::from([("SECRET".into(), "s3cret".into())]),
             drain: false,
+            retiring: false,
         }
     }
 

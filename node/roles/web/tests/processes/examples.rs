@@ -21,6 +21,7 @@ fn deploy(bench: &Bench, id: u64, folder: &Path) -> InstanceSpec {
         process: None,
         env: Default::default(),
         drain: false,
+        retiring: false,
     }
 }
 

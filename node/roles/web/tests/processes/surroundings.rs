@@ -10,7 +10,7 @@ use rung_web::{UserPolicy, procfs};
 use crate::bench;
 
 /// Whether this process may give apps a view of their own.
-fn may_mount() -> bool {
+pub fn may_mount() -> bool {
     let tried = Command::new("unshare").args(["--mount", "true"]).output();
     tried.is_ok_and(|output| output.status.success())
 }

@@ -5,9 +5,10 @@ use std::time::Duration;
 use bench::{Bench, eventually, policy, session};
 use rung_proto::InstanceId;
 use rung_proto::soft::{InstanceState, InstanceStatus};
-use rung_web::InstanceSpec;
+use rung_web::{InstanceSpec, Policy, UserPolicy};
 
 use crate::bench;
+use crate::surroundings::may_mount;
 
 fn worker(bench: &Bench, command: &str) -> InstanceSpec {
     let section = format!("[worker.pool]\ncommand = {command:?}");
@@ -30,7 +31,7 @@ fn printed(bench: &Bench) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn a_worker_has_no_port_and_ends_only_when_it_holds_no_job() {
+async fn a_worker_has_no_port_and_gets_sigterm_once_deliveries_have_stopped() {
     let bench = Bench::start(policy()).await;
     bench.reconcile(&[&worker(&bench, "python3 worker.py")]);
     let status = ready(&bench).await;
@@ -39,11 +40,11 @@ async fn a_worker_has_no_port_and_ends_only_when_it_holds_no_job() {
     assert!(printed(&bench).contains(&"port None".to_owned()), "{:?}", printed(&bench));
     assert_eq!(bench.role.metrics().instances_healthy, 1);
 
-    let job = bench.let_go.clone().acquire_owned().await.unwrap();
+    let deliveries = bench.let_go.clone().acquire_owned().await.unwrap();
     bench.reconcile(&[]);
     bench.until("draining", |all| all[0].state == InstanceState::Draining).await;
     assert_eq!(session(status.pid.unwrap()), 2);
-    drop(job);
+    drop(deliveries);
     bench.until("forgotten", Vec::is_empty).await;
     assert_eq!(session(status.pid.unwrap()), 0);
 }
@@ -60,4 +61,49 @@ async fn a_worker_ends_its_own_processes_when_they_are_done() {
             assert!(printed.contains(&line.to_owned()), "{command}: {printed:?}");
         }
     }
+}
+
+#[tokio::test]
+async fn a_retiring_worker_outlives_its_drain_timeout_until_it_is_drained() {
+    const TIMEOUT: Duration = Duration::from_millis(100);
+    let bench = Bench::start(Policy { term_grace: TIMEOUT, ..policy() }).await;
+    // It ticks for as long as it survives SIGTERM.
+    let command = "python3 -uc 'import signal, time; \
+                   signal.pthread_sigmask(signal.SIG_BLOCK, [15]); print(\"ready\"); \
+                   signal.sigwait([15]); [(time.sleep(0.1), print(n)) for n in range(9000)]'";
+    let mut spec = worker(&bench, command);
+    spec.manifest.workers.get_mut("pool").unwrap().drain_timeout_ms = 100;
+    bench.reconcile(&[&spec]);
+    let status = ready(&bench).await;
+    bench.reconcile(&[&InstanceSpec { drain: true, retiring: true, ..spec.clone() }]);
+    eventually("ten timeouts have passed", || printed(&bench).contains(&"10".to_owned())).await;
+    bench.reconcile(&[&InstanceSpec { drain: true, ..spec }]);
+    bench.until("stopped", |all| all[0].state == InstanceState::Stopped).await;
+    assert_eq!(session(status.pid.unwrap()), 0);
+}
+
+#[tokio::test]
+async fn each_worker_has_a_host_name_that_resolves_where_the_node_may_mount() {
+    let machine = || rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let before = machine();
+    let bench = Bench::start(policy()).await;
+    let is_private = bench.user != UserPolicy::Same && may_mount();
+    let resolve = if is_private { "socket.gethostbyname(name); " } else { "" };
+    let command = format!(
+        "python3 -uc 'import socket, time; name = socket.gethostname(); {resolve}\
+         print(\"host\", name); time.sleep(900)'"
+    );
+    let one = worker(&bench, &command);
+    bench.reconcile(&[&one, &InstanceSpec { id: InstanceId(2), ..one.clone() }]);
+    bench.until("started", |all| all.len() == 2).await;
+    let names = || -> Vec<String> {
+        let lines = printed(&bench);
+        lines.iter().filter_map(|line| Some(line.strip_prefix("host ")?.to_owned())).collect()
+    };
+    eventually("both have printed their names", || names().len() == 2).await;
+    let mut names = names();
+    names.sort();
+    assert_eq!(names, if is_private { ["app-pool-1", "app-pool-2"] } else { [&*before; 2] });
+    assert_eq!(machine(), before);
+    bench.role.stop(Duration::from_secs(30)).await;
 }
