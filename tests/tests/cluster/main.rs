@@ -12,6 +12,7 @@ mod db_attack;
 mod db_bad_days;
 mod db_checks;
 mod db_extensions;
+mod db_isolation;
 mod db_operations;
 mod db_postgres;
 mod db_recover;

@@ -3,14 +3,16 @@
 
 use std::collections::HashMap;
 use std::future::pending;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
-use rung_postgres::{Begun, CancelKey, Connection, End, Lease, Relay, Startup, Tie, Turn};
+use rung_postgres::{
+    Begun, CancelKey, Connection, End, Lease, Relay, Startup, Turn, connect_as_app,
+};
 use rung_proto::{GroupId, NodeId};
 use rung_sql::{SqlError, SqlState};
 use rung_transport::MeshStream;
@@ -24,10 +26,12 @@ use crate::backend::outcome_unknown;
 use crate::server::{Place, Shared};
 use crate::wire::{WireStream, fatal};
 
+mod cancel;
 mod outlived;
 mod progress;
 mod shelf;
 
+use cancel::cancel;
 use outlived::Outlived;
 use progress::{Progress, Way};
 use shelf::AppShelf;
@@ -36,8 +40,6 @@ use shelf::AppShelf;
 const OPEN: Duration = Duration::from_secs(3);
 /// How soon a server that cannot be reached is tried again.
 const AGAIN: Duration = Duration::from_millis(50);
-/// A cancel request is told to the server, or lost, within that time.
-const CANCEL: Duration = Duration::from_secs(3);
 /// A client that is told why its session ends takes it within that time, or not at all.
 const FAREWELL: Duration = Duration::from_secs(5);
 /// What a server that was replaced has said before arrives within that time.
@@ -50,6 +52,8 @@ const CODE_NOT_HERE: u32 = 1;
 /// In the place of a term: it is a client who comes, or one who only reads, and takes a copy.
 const CLIENT: u64 = 0;
 const READER: u64 = u64::MAX;
+/// In the place of a term: a node's own query at the primary. Nodes before format 8 refuse it.
+const MONITOR: u64 = u64::MAX - 1;
 
 /// How far the servers of databases are, by the names of these.
 pub(crate) type ProgressOfAll = Mutex<HashMap<String, Arc<Progress>>>;
@@ -114,18 +118,13 @@ pub(crate) enum Refused {
 /// Begins a session on the server, and gives what the client is told then. A server that is
 /// starting, or that nobody has found yet, is waited for.
 pub(crate) async fn begin(
-    shared: &Shared,
+    shared: &Arc<Shared>,
     startup: Startup,
     place: &Place,
 ) -> Result<(ServerSession, BytesMut), Refused> {
     // The rest is for what came before.
     let patience = shared.config.limits.startup / 2;
-    let shelf = AppShelf {
-        answers: Arc::clone(&shared.spared),
-        statistics: Arc::clone(&shared.statistics),
-        startup: startup.clone(),
-        places: shared.config.postgres.clone(),
-    };
+    let shelf = AppShelf { shared: Arc::clone(shared), startup: startup.clone() };
     let writes = Arc::clone(&progress_of(shared, &startup.database).writes);
     let relay = Relay::new(writes, Arc::new(shelf));
     let reads = only_reads(&startup);
@@ -173,27 +172,25 @@ async fn begin_with(
             let begun = rung_postgres::log_in(&mut server, &startup, shown).await;
             let begun = begun.map_err(failed)?;
             if let Begun::Ready { greeting, .. } = &begun {
-                let went_well = rung_postgres::go_on(&mut server, greeting, &relay).await;
-                if !went_well.map_err(failed)? {
-                    return Ok((server, node, None));
+                let tie = rung_postgres::go_on(&mut server, greeting, &relay).await;
+                if let Some(tie) = tie.map_err(failed)? {
+                    return Ok((server, node, Err(tie)));
                 }
             }
-            Ok::<_, String>((server, node, Some(begun)))
+            Ok::<_, String>((server, node, Ok(begun)))
         };
         let left = until.saturating_duration_since(Instant::now());
         let why = match timeout(left, begun).await {
-            Ok(Ok((server, node, Some(Begun::Ready { greeting, key })))) => {
+            Ok(Ok((server, node, Ok(Begun::Ready { greeting, key })))) => {
                 let is_behind = false;
                 let session = ServerSession { server, node, reads, is_behind, key, startup, relay };
                 return Ok((session, greeting));
             }
-            Ok(Ok((_, _, Some(Begun::Refused(message))))) => {
+            Ok(Ok((_, _, Ok(Begun::Refused(message))))) => {
                 return Err(Refused::ByServer(message));
             }
-            Ok(Ok((_, _, None))) => {
-                return Err(Refused::ByNode(moved(Tie::Statement.text())));
-            }
-            Ok(Ok((_, _, Some(Begun::NotYet)))) => "it is starting".to_owned(),
+            Ok(Ok((_, _, Err(tie)))) => return Err(Refused::ByNode(moved(tie.text()))),
+            Ok(Ok((_, _, Ok(Begun::NotYet)))) => "it is starting".to_owned(),
             Ok(Err(why)) => why,
             Err(_) => "it does not answer".to_owned(),
         };
@@ -249,7 +246,7 @@ async fn reach(
 ) -> Way {
     let me = shared.config.node;
     if let Some(socket) = socket {
-        let connected = UnixStream::connect(socket).await;
+        let connected = connect_here(socket, who).await;
         return connected.map(|it| (Box::new(it) as _, me)).map_err(|error| error.to_string());
     }
     let elsewhere = node.filter(|node| *node != me);
@@ -259,6 +256,14 @@ async fn reach(
     let header = server_header(place.group, who);
     let opened = mesh.open_stream(node, shared.config.postgres_streams, header, OPEN).await;
     opened.map(|it| (Box::new(it) as _, node)).map_err(|error| error.to_string())
+}
+
+/// Connects to a server on this node. Only the node's own connections can become the superuser.
+async fn connect_here(socket: &Path, who: u64) -> std::io::Result<UnixStream> {
+    match who {
+        CLIENT | READER => connect_as_app(socket).await,
+        _ => UnixStream::connect(socket).await,
+    }
 }
 
 /// Passes on what client and server say, until one of them ends it or this node does. When the
@@ -418,30 +423,6 @@ fn moved(why: &str) -> SqlError {
         .hint("connect again")
 }
 
-/// Cancels what a session does, at a copy or at the primary.
-async fn cancel(shared: Arc<Shared>, database: String, at_copy: bool, key: CancelKey) {
-    let connect = || async {
-        match at_copy {
-            true => connect_to_copy(&shared, &database).await,
-            false => connect(&shared, &database).await,
-        }
-    };
-    let startup =
-        Startup { user: database.clone(), database: database.clone(), settings: Vec::new() };
-    let told = async {
-        let (asked, _) = connect().await?;
-        let may = rung_postgres::may_cancel(asked, &startup, key).await;
-        if !may.map_err(|problem| problem.to_string())? {
-            return Ok(());
-        }
-        let (mut server, _) = connect().await?;
-        rung_postgres::cancel(&mut server, key).await.map_err(|error| error.to_string())
-    };
-    if let Ok(Err(why)) = timeout(CANCEL, told).await {
-        tracing::debug!(role = "db", database, why, "a cancel request was not passed on");
-    }
-}
-
 /// What a stream to the primary of a database begins with: for a client, or for the copy of
 /// another node, which takes the log of one term only.
 pub fn server_header(group: GroupId, term: u64) -> Bytes {
@@ -461,13 +442,14 @@ pub(crate) async fn serve_stream(shared: Arc<Shared>, header: Bytes, mut stream:
         let place = places.values().find(|place| place.group == group)?;
         let primary = place.socket.as_ref();
         match term {
-            CLIENT => Some((primary.filter(|_| place.serves)?, place.lease.as_ref())),
-            READER => Some((place.copy.as_ref()?, None)),
-            _ => Some((primary.filter(|_| place.term == term)?, None)),
+            CLIENT => Some((primary.filter(|_| place.serves)?, place.lease.as_ref(), term)),
+            READER => Some((place.copy.as_ref()?, None, term)),
+            MONITOR => Some((primary?, None, term)),
+            _ => Some((primary.filter(|_| place.term == term)?, None, term)),
         }
     });
-    let Some((socket, lease)) = way else { return stream.abort(CODE_NOT_HERE) };
-    let Ok(mut server) = UnixStream::connect(socket).await else {
+    let Some((socket, lease, who)) = way else { return stream.abort(CODE_NOT_HERE) };
+    let Ok(mut server) = connect_here(socket, who).await else {
         return stream.abort(CODE_NOT_HERE);
     };
     let passed = match lease {

@@ -127,8 +127,8 @@ impl Home {
         for path in [self.run(), self.link()] {
             make_for(&path, account).map_err(&failed)?;
         }
-        self.write("hba.conf", "local all all trust\nlocal replication all trust\n")?;
-        self.write("ident.conf", "")
+        self.write("hba.conf", crate::access::hba())?;
+        self.write("ident.conf", crate::access::ident())
     }
 
     /// Writes what the server is told: who it is, and whom its commits wait for.

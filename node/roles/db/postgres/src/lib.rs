@@ -3,10 +3,12 @@
 //! Which versions the machine has ([`installed`]), the files of one server ([`Home`]), its
 //! life from `initdb` to its end ([`Server`]), and the sessions of clients on it
 //! ([`log_in`], [`Relay`]). A server listens on a socket that only its own user and root
-//! reach, and trusts whoever comes there: the node has asked for the password before.
+//! reach. The node has checked an app's password before, and relays its session over a
+//! connection that cannot log in as the superuser ([`connect_as_app`]).
 //!
 //! This crate knows neither the cluster nor who may connect.
 
+mod access;
 mod account;
 mod archive;
 mod cluster;
@@ -41,6 +43,7 @@ mod told;
 mod traces;
 mod wire;
 
+pub use access::connect_as_app;
 pub use archive::{ArchiveOptions, Archived, archive};
 pub use cluster::{Cluster, Connection};
 pub use coordinator::{Group, coordinate};
@@ -59,7 +62,7 @@ pub use sealed::Acceptance;
 pub use session::{Begun, cancel, go_on, log_in, may_cancel};
 pub use spared::{Found, Keep, Shelf};
 pub use traces::Tie;
-pub use wire::{CancelKey, Startup, parse_any};
+pub use wire::{CancelKey, ReservedSetting, Startup, parse_any};
 
 /// The superuser of each server. No database of the cluster can have its name, which is also
 /// that of its user.

@@ -11,17 +11,22 @@ use bytes::{BufMut, Bytes, BytesMut};
 use crate::relay::End;
 use crate::sql::quoted;
 use crate::told::Told;
-use crate::traces::{REPORTED, Tie, Trace, is_about_rows, traces};
+use crate::traces::{REPORTED, Tie, Trace, traces};
 use crate::wire::{HEADER, Malformed, header};
 
 /// So much of a request is read, in bytes. Of a longer one, only that it is one.
 const MAX_READ: usize = 64 * 1024;
+/// The same for the text of a statement. The state of a session that runs a longer one is unknown.
+const MAX_TEXT: usize = 1024 * 1024;
 /// What is remembered of a session, in bytes and in number of settings.
 const MAX_KEPT: usize = 1024 * 1024;
 const MAX_SETTINGS: usize = 100;
 /// So many requests can wait for their answers, and be parts of one. Of more, only the number
 /// is known.
 const MAX_ASKED: usize = 1_000;
+
+/// Stands for the statement of that name among the settings of an open transaction.
+const RESET_ALL: &[u8] = b"RESET ALL";
 
 /// The name of a setting, and the statement that changes it.
 type Setting = (Box<[u8]>, Box<[u8]>);
@@ -63,6 +68,9 @@ pub struct Memory {
     settings: Vec<Setting>,
     /// Settings of the transaction that is open.
     unsettled: Vec<Setting>,
+    /// The open transaction has settings that end with it.
+    has_local_settings: bool,
+    has_executed: bool,
     /// What the server tells of settings.
     reported: BTreeMap<Box<[u8]>, Box<[u8]>>,
     ties: BTreeSet<Tie>,
@@ -96,6 +104,8 @@ impl Default for Memory {
             marked: BTreeMap::new(),
             settings: Vec::new(),
             unsettled: Vec::new(),
+            has_local_settings: false,
+            has_executed: false,
             reported: BTreeMap::new(),
             ties: BTreeSet::new(),
             status: b'I',
@@ -138,6 +148,19 @@ impl Memory {
         self.owes_nothing()
             && !self.is_over
             && (self.status == b'I' || self.status == b'T' && !self.writes)
+            && self.is_state_known()
+    }
+
+    /// Whether [`Self::add_settings`] describes all state that a query's result may depend on.
+    fn is_state_known(&self) -> bool {
+        let affects_results =
+            |tie| matches!(tie, &(Tie::Temporary | Tie::Setting | Tie::Statement));
+        !self.has_local_settings && !self.ties.iter().any(affects_results)
+    }
+
+    /// Whether a server has completed a request of this session.
+    pub fn has_executed(&self) -> bool {
+        self.has_executed
     }
 
     /// The status of the transaction, as a ReadyForQuery says it.
@@ -223,7 +246,11 @@ impl Memory {
             }
             let rest = &input[length..];
             let Some((kind, body)) = header(rest)? else { return Ok(length) };
-            let read = if b"QPBC".contains(&kind) { body.min(MAX_READ) } else { 0 };
+            let read = body.min(match kind {
+                b'Q' | b'P' => MAX_TEXT,
+                b'B' | b'C' => MAX_READ,
+                _ => 0,
+            });
             let Some(message) = rest.get(..HEADER + read) else { return Ok(length) };
             self.request(kind, message, read == body);
             self.missing = HEADER + body;
@@ -247,8 +274,9 @@ impl Memory {
             b'P' => {
                 let (name, text) = split(body);
                 let (text, _) = split(text);
-                self.mark(name, read(text, is_whole || name.is_empty()));
-                let message = if is_whole { Bytes::copy_from_slice(message) } else { Bytes::new() };
+                self.mark(name, read(text, is_whole));
+                let is_kept = is_whole && body.len() <= MAX_READ;
+                let message = if is_kept { Bytes::copy_from_slice(message) } else { Bytes::new() };
                 request.size += message.len();
                 request.steps.push((name.into(), Some(message)));
             }
@@ -341,33 +369,51 @@ impl Memory {
                 None => self.forget(&name),
             }
         }
+        self.has_executed = true;
+        // It is not known where a failed request stopped: before a transaction ended, or after.
+        let ends = |trace: &Trace| matches!(trace, Trace::Commit | Trace::Rollback);
+        let sets = |trace: &Trace| matches!(trace, Trace::Set { .. } | Trace::ResetAll);
+        let has_settings = !self.unsettled.is_empty() || request.traces.iter().any(sets);
+        if request.has_failed && has_settings && request.traces.iter().any(ends) {
+            self.ties.insert(Tie::Setting);
+        }
         for trace in request.traces {
-            self.leave(trace, request.has_failed);
+            self.leave(trace, request.has_failed, status);
         }
         if status == b'I' {
-            let unsettled = std::mem::take(&mut self.unsettled);
-            // What a failed transaction has set is undone, also by COMMIT.
-            if self.status != b'E' && !request.has_failed {
-                unsettled.into_iter().for_each(|setting| self.set(setting));
-            }
+            self.end_transaction(!request.has_failed);
+            self.has_local_settings = false;
         }
     }
 
-    fn leave(&mut self, trace: Trace, has_failed: bool) {
+    fn end_transaction(&mut self, commits: bool) {
+        let unsettled = std::mem::take(&mut self.unsettled);
+        // What a failed transaction has set is undone, also by COMMIT.
+        if commits && self.status != b'E' {
+            unsettled.into_iter().for_each(|setting| self.set(setting));
+        }
+        self.status = b'I';
+    }
+
+    /// `status` is that of the transaction after the whole request.
+    fn leave(&mut self, trace: Trace, has_failed: bool, status: u8) {
         match trace {
             // Some of it may have been done.
             Trace::Bind(tie) => drop(self.ties.insert(tie)),
+            Trace::SetLocal => self.has_local_settings = true,
             Trace::RollbackTo if !self.unsettled.is_empty() => {
                 self.ties.insert(Tie::Setting);
             }
-            Trace::Rollback => self.unsettled.clear(),
-            _ if has_failed => {}
-            Trace::Set { name, statement } => self.unsettled.push((name, statement)),
-            Trace::ResetAll => {
-                self.unsettled.clear();
-                self.settings.clear();
-                self.ties.remove(&Tie::Setting);
+            // A savepoint may bring back what ran before the failure.
+            Trace::Set { .. } | Trace::ResetAll if has_failed && status != b'I' => {
+                self.ties.insert(Tie::Setting);
             }
+            _ if has_failed => {}
+            Trace::Commit => self.end_transaction(true),
+            Trace::Rollback => self.end_transaction(false),
+            Trace::RollbackTo => self.status = b'T',
+            Trace::Set { name, statement } => self.unsettled.push((name, statement)),
+            Trace::ResetAll => self.unsettled.push((RESET_ALL.into(), RESET_ALL.into())),
             Trace::Free(tie) => drop(self.ties.remove(&tie)),
             Trace::Forget(name) => self.forget(&name),
             Trace::ForgetAll => self.forget_all(),
@@ -376,11 +422,16 @@ impl Memory {
                 self.settings.clear();
                 self.ties.clear();
             }
-            Trace::RollbackTo | Trace::Lasts => {}
+            Trace::Lasts => {}
         }
     }
 
     fn set(&mut self, (name, statement): Setting) {
+        if &*name == RESET_ALL {
+            // RESET ALL keeps the role. It lifts no tie, since `set_config` can change that too.
+            let is_role = |name: &[u8]| name == b"role" || name == b"authorization";
+            return self.settings.retain(|(known, _)| is_role(known));
+        }
         self.settings.retain(|(known, _)| *known != name);
         if self.settings.len() < MAX_SETTINGS && statement.len() < MAX_READ / 16 {
             self.settings.push((name, statement));
@@ -446,7 +497,7 @@ impl Memory {
     }
 }
 
-fn put(message: &mut BytesMut, kind: u8, body: &[u8]) {
+pub fn put(message: &mut BytesMut, kind: u8, body: &[u8]) {
     message.put_u8(kind);
     message.put_u32(body.len() as u32 + 4);
     message.extend_from_slice(body);
@@ -489,9 +540,9 @@ fn only_reads(tag: &[u8]) -> bool {
 }
 
 fn read(text: &[u8], is_whole: bool) -> Vec<Trace> {
-    match is_whole || is_about_rows(text) {
+    match is_whole {
         true => traces(text),
-        false => vec![Trace::Bind(Tie::Statement)],
+        false => vec![Trace::Lasts, Trace::Bind(Tie::Statement)],
     }
 }
 

@@ -17,6 +17,22 @@ const PATIENCE: Duration = Duration::from_secs(2);
 const POSITION: &str = "SELECT CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() \
                         ELSE pg_current_wal_flush_lsn() END - '0/0'";
 
+/// Returns 1 if a function of the app may change the state of its session, which the text of
+/// the calling statement does not show. Callers may be triggers or other functions, so any such
+/// function counts. Functions of extensions are left out.
+pub(crate) const STATEFUL_FUNCTIONS: &str = r"SELECT (EXISTS (
+    SELECT FROM pg_catalog.pg_proc p
+    WHERE p.oid >= 16384
+      AND CASE WHEN EXISTS (SELECT FROM pg_catalog.pg_depend d
+                            WHERE d.classid = p.tableoid AND d.objid = p.oid AND d.deptype = 'e')
+          THEN false
+          ELSE COALESCE(pg_catalog.pg_get_function_sqlbody(p.oid), p.prosrc) ~* ($re$(?x)
+              \mset_config\M | \mpg_settings\M | \mpg_(try_)?advisory_lock | \mpg_temp\M
+            | \mtemp(orary)?\s+(table|view|sequence)\M
+            | ((^|;|\m(begin|then|else|loop)\M|--[^\n]*\n|\*/)\s*|['$])
+              (set|reset|listen)\s+(?!\s|constraints\M|transaction\M)$re$)
+          END))::int";
+
 /// A session of the node's own.
 #[derive(Debug)]
 pub struct Probe {
@@ -54,13 +70,25 @@ impl Probe {
     /// # Errors
     /// When the server does not say.
     pub async fn position(&self) -> Result<u64, Problem> {
-        let asked = timeout(PATIENCE, self.client.simple_query(POSITION)).await;
+        self.number(POSITION).await
+    }
+
+    /// Whether a function of the app may change the state of the session that calls it.
+    ///
+    /// # Errors
+    /// When the server does not respond.
+    pub async fn has_stateful_functions(&self) -> Result<bool, Problem> {
+        Ok(self.number(STATEFUL_FUNCTIONS).await? != 0)
+    }
+
+    async fn number(&self, query: &str) -> Result<u64, Problem> {
+        let asked = timeout(PATIENCE, self.client.simple_query(query)).await;
         let asked = asked.map_err(|_| Problem::new("it does not answer"))?;
         let said = asked.map_err(|error| Problem::new(error.to_string()))?;
         let row = said.iter().find_map(|message| match message {
             SimpleQueryMessage::Row(row) => row.get(0)?.parse().ok(),
             _ => None,
         });
-        row.ok_or_else(|| Problem::new("it does not know how far it is"))
+        row.ok_or_else(|| Problem::new("it returned no number"))
     }
 }

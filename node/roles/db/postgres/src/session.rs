@@ -6,10 +6,12 @@ use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio_postgres::{NoTls, SimpleQueryMessage};
 
-use crate::Problem;
-use crate::memory::Memory;
+use crate::memory::{Memory, put};
+use crate::probe::{PROBE, STATEFUL_FUNCTIONS};
 use crate::relay::Relay;
+use crate::traces::Tie;
 use crate::wire::{Answers, CancelKey, HEADER, Startup, error_code, header};
+use crate::{Problem, SUPERUSER};
 
 /// What a server says before a session begins is shorter, in bytes.
 const MAX_GREETING: usize = 1024 * 1024;
@@ -61,30 +63,52 @@ where
     }
 }
 
-/// Makes a session that has just begun what another one was.
+/// Makes a session that has just begun what another one was. Returns why that is impossible,
+/// if it is.
 ///
 /// # Errors
-/// When the server goes away. One that refuses what is said says so.
-pub async fn go_on<S>(server: &mut S, greeting: &[u8], former: &Relay) -> io::Result<bool>
+/// When the server goes away.
+pub async fn go_on<S>(server: &mut S, greeting: &[u8], former: &Relay) -> io::Result<Option<Tie>>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     let mut new = Memory::default();
     Answers::default().take(greeting, &mut new).map_err(|_| strange())?;
-    let (mut input, mut went_well) = (BytesMut::new(), true);
-    let parts = former.memory().to_say(&new);
-    for (said, must) in parts {
-        server.write_all(&said).await?;
-        server.flush().await?;
-        loop {
-            match message(server, &mut input).await?[0] {
-                b'E' if must => went_well = false,
-                b'Z' => break,
-                _ => {}
-            }
+    let has_executed = former.memory().has_executed();
+    if has_executed {
+        // The new server has the former one's catalog.
+        let mut query = BytesMut::new();
+        put(&mut query, b'Q', &[STATEFUL_FUNCTIONS.as_bytes(), b"\0"].concat());
+        let response = exchange(server, &query).await?;
+        if !response.iter().any(|message| message[0] == b'D' && message.ends_with(b"0")) {
+            return Ok(Some(Tie::Function));
         }
     }
-    Ok(went_well)
+    let parts = former.memory().to_say(&new);
+    for (said, must) in parts {
+        if exchange(server, &said).await?.iter().any(|message| message[0] == b'E') && must {
+            return Ok(Some(Tie::Statement));
+        }
+    }
+    Ok(None)
+}
+
+/// Sends a request and returns the rows and errors of its response.
+async fn exchange<S>(server: &mut S, request: &[u8]) -> io::Result<Vec<BytesMut>>
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+{
+    server.write_all(request).await?;
+    server.flush().await?;
+    let (mut input, mut response) = (BytesMut::new(), Vec::new());
+    loop {
+        let message = message(server, &mut input).await?;
+        match message[0] {
+            b'Z' => return Ok(response),
+            b'D' | b'E' => response.push(message),
+            _ => {}
+        }
+    }
 }
 
 fn strange() -> io::Error {
@@ -128,14 +152,18 @@ where
 /// Whether a session may be canceled: one whose commit only waits for other copies is done at
 /// the primary, and would show to others what may yet be lost.
 ///
+/// The check logs in as the superuser, who has reserved connections, unless `app` names the
+/// database whose role it must use.
+///
 /// # Errors
 /// When the server does not say.
-pub async fn may_cancel<S>(server: S, startup: &Startup, key: CancelKey) -> Result<bool, Problem>
+pub async fn may_cancel<S>(server: S, app: Option<&str>, key: CancelKey) -> Result<bool, Problem>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let mut config = tokio_postgres::Config::new();
-    config.user(&startup.user).dbname(&startup.database);
+    config.user(app.unwrap_or(SUPERUSER)).dbname(app.unwrap_or("postgres"));
+    config.application_name(PROBE);
     let failed = |error: tokio_postgres::Error| Problem::new(error.to_string());
     let (client, connection) = config.connect_raw(server, NoTls).await.map_err(failed)?;
     let query = format!(
@@ -193,7 +221,9 @@ mod tests {
     async fn a_session_goes_on_with_what_another_one_had() {
         let former = Relay::default();
         former.memory().note(b'S', b"TimeZone\0UTC\0");
-        for (answer, expected) in [(&b"C\0\0\0\x04"[..], true), (b"E\0\0\0\x05\0", false)] {
+        for (answer, expected) in
+            [(&b"C\0\0\0\x04"[..], None), (b"E\0\0\0\x05\0", Some(Tie::Statement))]
+        {
             let (mut node, mut server) = duplex(1024);
             let answers = async {
                 let expected = b"SELECT set_config('TimeZone', 'UTC', false);\n\0";

@@ -12,6 +12,7 @@ use rung_proto::trace::TraceId;
 use tokio::sync::Notify;
 
 use crate::memory::{Memory, split};
+use crate::traces::traces;
 use crate::wire::{HEADER, header};
 
 /// The longest answer that is kept, in bytes.
@@ -25,6 +26,8 @@ pub type Keep = Box<dyn FnOnce(Bytes) + Send>;
 pub enum Found {
     Answer(Bytes),
     Nothing(Keep),
+    /// The response must not be cached.
+    Bypass,
 }
 
 /// Where answers are kept.
@@ -81,7 +84,8 @@ impl Spared {
             let memory = memory();
             let request = memory.may_be_told().then(|| request(said, &memory)).flatten();
             request.and_then(|(length, statement)| {
-                let time = shelf.time(statement)?;
+                // A cached response would skip what the statement does to its session.
+                let time = shelf.time(statement).filter(|_| traces(statement).is_empty())?;
                 let mut all = said[..length].to_vec();
                 // Of a prepared one, the request has the name alone.
                 all.extend_from_slice(statement);
@@ -103,6 +107,7 @@ impl Spared {
                 *self.heard() = Some(Heard { bytes: BytesMut::new(), read: 0, keep });
                 false
             }
+            Found::Bypass => false,
         }
     }
 

@@ -1,7 +1,7 @@
 //! What a statement leaves behind in its session, as far as its text tells.
 //!
 //! A session can go on with another server if that server can be given the same. What
-//! functions do inside is not seen.
+//! functions do inside is not seen here; [`crate::probe`] looks for those in the catalog.
 
 /// What keeps a session on its server.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -13,6 +13,7 @@ pub enum Tie {
     Setting,
     Statement,
     Transaction,
+    Function,
 }
 
 impl Tie {
@@ -26,6 +27,7 @@ impl Tie {
             Self::Setting => "settings that cannot be made again",
             Self::Statement => "prepared statements that cannot be made again",
             Self::Transaction => "an open transaction",
+            Self::Function => "state that a function of the database may have changed",
         }
     }
 }
@@ -38,12 +40,15 @@ pub enum Trace {
         name: Box<[u8]>,
         statement: Box<[u8]>,
     },
+    /// It changes a setting until the transaction ends.
+    SetLocal,
     ResetAll,
     Bind(Tie),
     Free(Tie),
     /// A prepared statement is no more.
     Forget(Box<[u8]>),
     ForgetAll,
+    Commit,
     Rollback,
     RollbackTo,
     DiscardAll,
@@ -52,13 +57,12 @@ pub enum Trace {
 }
 
 /// Settings of which a server tells whenever they change, and that can be made again by that.
-pub const REPORTED: [&str; 8] = [
+pub const REPORTED: [&str; 7] = [
     "application_name",
     "client_encoding",
     "DateStyle",
     "default_transaction_read_only",
     "IntervalStyle",
-    "search_path",
     "standard_conforming_strings",
     "TimeZone",
 ];
@@ -70,12 +74,6 @@ pub fn traces(text: &[u8]) -> Vec<Trace> {
         statement(&mut words, &mut found);
     }
     found
-}
-
-/// Whether the beginning of a text says that the rest of it leaves nothing behind but rows.
-pub fn is_about_rows(text: &[u8]) -> bool {
-    let first = Words::new(text).next().unwrap_or_default();
-    ["select", "insert", "update", "delete", "copy", "merge"].iter().any(|it| is(first, it))
 }
 
 fn is(word: &[u8], expected: &str) -> bool {
@@ -137,7 +135,6 @@ fn statement(words: &mut Words<'_>, found: &mut Vec<Trace>) {
     if !WHOLE.iter().any(|it| is(first, it)) {
         found.push(Trace::Lasts);
     }
-    let number = found.len();
     match first.to_ascii_lowercase().as_slice() {
         b"discard" => found.extend(discard(words)),
         b"listen" => found.push(Trace::Bind(Tie::Listens)),
@@ -148,39 +145,49 @@ fn statement(words: &mut Words<'_>, found: &mut Vec<Trace>) {
             let is_whole = !words.any(|word| is(word, "to"));
             found.push(if is_whole { Trace::Rollback } else { Trace::RollbackTo });
         }
-        b"prepare" if !words.follows("transaction") => found.push(Trace::Bind(Tie::Statement)),
-        b"load" => found.push(Trace::Bind(Tie::Setting)),
+        b"commit" | b"end" => found.push(Trace::Commit),
+        b"prepare" if !words.follows("transaction") => {
+            // Every EXECUTE repeats what it calls.
+            found.push(Trace::Bind(Tie::Statement));
+        }
+        b"execute" => found.push(Trace::Bind(Tie::Statement)),
+        b"load" | b"do" => found.push(Trace::Bind(Tie::Setting)),
+        b"update" if words.clone().take(4).any(|word| is(unquoted(word), "pg_settings")) => {
+            found.push(Trace::Bind(Tie::Setting));
+        }
         b"declare" => {
             let mut before: &[u8] = b"";
-            for word in words.by_ref() {
+            for word in words.clone() {
                 if is(word, "hold") && is(before, "with") {
                     found.push(Trace::Bind(Tie::Cursor));
                 }
                 before = word;
             }
         }
-        b"create" if words.find(|word| !is_before_kind(word)).is_some_and(is_temporary) => {
+        b"create" if words.clone().find(|word| !is_before_kind(word)).is_some_and(is_temporary) => {
             found.push(Trace::Bind(Tie::Temporary));
         }
         _ => {}
     }
-    if found.len() == number {
-        calls(words, found);
-    }
-    words.for_each(drop);
+    calls(words, found);
+}
+
+fn unquoted(word: &[u8]) -> &[u8] {
+    let inner = word.strip_prefix(b"\"").and_then(|word| word.strip_suffix(b"\""));
+    inner.filter(|inner| !inner.is_empty()).unwrap_or(word)
 }
 
 /// What the rest of a statement calls.
 fn calls(words: &mut Words<'_>, found: &mut Vec<Trace>) {
     while let Some(word) = words.next() {
+        let word = unquoted(word);
         // Most words are not looked at twice.
         match (word.len(), word[0] | 0x20) {
             (4, b'i') if is(word, "into") && words.clone().next().is_some_and(is_temporary) => {
                 found.push(Trace::Bind(Tie::Temporary));
             }
-            (10, b's') if is(word, "set_config") && !can_be_made_again(words) => {
-                found.push(Trace::Bind(Tie::Setting));
-            }
+            (7, b'p') if is(word, "pg_temp") => found.push(Trace::Bind(Tie::Temporary)),
+            (10, b's') if is(word, "set_config") => found.extend(set_config(words.clone())),
             (16.., b'p') => found.extend(lock(word)),
             _ => {}
         }
@@ -196,17 +203,19 @@ fn lock(word: &[u8]) -> Option<Trace> {
     locks.iter().chain(&tries).any(|it| is(word, it)).then_some(Trace::Bind(Tie::Lock))
 }
 
-/// Reads the arguments of `set_config`: whether they name a setting of which the server tells,
-/// or one that ends with its transaction.
-fn can_be_made_again(words: &mut Words<'_>) -> bool {
+/// Reads the arguments of `set_config`. A setting that the server reports leaves no trace.
+fn set_config(mut words: Words<'_>) -> Option<Trace> {
     if !words.follows("(") {
         // It is a name of something else.
-        return true;
+        return None;
     }
     let name = words.next().unwrap_or_default();
     let name = name.strip_prefix(b"'").and_then(|name| name.strip_suffix(b"'"));
     let is_reported = name.is_some_and(|name| REPORTED.iter().any(|it| is(name, it)));
-    let (mut depth, mut last): (usize, &[u8]) = (1, b"");
+    if is_reported && words.follows(",") {
+        return None;
+    }
+    let (mut depth, mut last): (usize, [&[u8]; 2]) = (1, [b"", b""]);
     for word in words {
         match word {
             b"(" => depth += 1,
@@ -214,9 +223,10 @@ fn can_be_made_again(words: &mut Words<'_>) -> bool {
             b")" => depth -= 1,
             _ => {}
         }
-        last = word;
+        last = [last[1], word];
     }
-    is_reported || is(last, "true")
+    let is_local = last[0] == b"," && is(last[1], "true");
+    Some(if is_local { Trace::SetLocal } else { Trace::Bind(Tie::Setting) })
 }
 
 fn setting(words: &mut Words<'_>, begin: usize, resets: bool) -> Option<Trace> {
@@ -229,18 +239,23 @@ fn setting(words: &mut Words<'_>, begin: usize, resets: bool) -> Option<Trace> {
         words.next()?;
     }
     let name = &words.text[name_begin..words.at];
-    let mut end = words.at;
-    while words.next().is_some() {
-        end = words.at;
+    let (mut end, mut last) = (words.at, name);
+    while let Some(word) = words.next() {
+        (end, last) = (words.at, word);
     }
-    let of_transaction = ["local", "transaction", "constraints"];
+    let statement = &words.text[begin..end];
     match resets {
         true if is(name, "all") => Some(Trace::ResetAll),
-        false if of_transaction.iter().any(|it| is(name, it)) => None,
-        _ => Some(Trace::Set {
-            name: name.to_ascii_lowercase().into(),
-            statement: words.text[begin..end].into(),
-        }),
+        false if is(name, "local") => Some(Trace::SetLocal),
+        false if is(name, "transaction") || is(name, "constraints") => None,
+        // FROM CURRENT takes a value that only this server knows.
+        false if is(last, "current") => Some(Trace::Bind(Tie::Setting)),
+        _ => {
+            // These statements add up instead of replacing each other.
+            let name = if is(name, "characteristics") { statement } else { name };
+            let name = unquoted(name).to_ascii_lowercase().into();
+            Some(Trace::Set { name, statement: statement.into() })
+        }
     }
 }
 
@@ -303,12 +318,28 @@ impl<'a> Words<'a> {
         self.at = found.map_or(self.text.len(), |found| self.at + from + found + end.len());
     }
 
+    /// Block comments nest.
+    fn skip_comment(&mut self) {
+        let mut depth = 0_usize;
+        loop {
+            match self.rest() {
+                [] => return,
+                [b'/', b'*', ..] => (depth, self.at) = (depth + 1, self.at + 2),
+                [b'*', b'/', ..] => (depth, self.at) = (depth - 1, self.at + 2),
+                _ => self.at += 1,
+            }
+            if depth == 0 {
+                return;
+            }
+        }
+    }
+
     fn skip_space(&mut self) {
         loop {
             let rest = self.rest();
             match rest {
                 [b'-', b'-', ..] => self.skip_to(2, b"\n"),
-                [b'/', b'*', ..] => self.skip_to(2, b"*/"),
+                [b'/', b'*', ..] => self.skip_comment(),
                 [byte, ..] if byte.is_ascii_whitespace() => self.at += 1,
                 _ => return,
             }
@@ -347,7 +378,10 @@ impl<'a> Iterator for Words<'a> {
                 while let [byte, ..] = self.rest() {
                     self.at += if *byte == b'\\' { 2 } else { 1 };
                     if *byte == b'\'' {
-                        break;
+                        if self.rest().first() != Some(&b'\'') {
+                            break;
+                        }
+                        self.at += 1;
                     }
                 }
                 self.at = self.at.min(self.text.len());
@@ -361,7 +395,8 @@ impl<'a> Iterator for Words<'a> {
                 }
             }
             [byte, ..] if is_name(byte) => {
-                self.at += rest.iter().position(|byte| !is_name(byte)).unwrap_or(rest.len());
+                let end = rest.iter().position(|byte| !is_name(byte) && *byte != b'$');
+                self.at += end.unwrap_or(rest.len());
             }
             _ => self.at += 1,
         }
@@ -387,8 +422,8 @@ mod tests {
             "SELECT temp, hold FROM set_config WHERE a = 'x; SET y = 1' -- ; SET z = 1",
             "INSERT INTO t VALUES ($1, $q$; LISTEN x$q$, E'\\'; LISTEN x', \"; LISTEN x\")",
             "/* SET a = 1; */ UPDATE t SET a = pg_advisory_xact_lock(1)",
-            "BEGIN; SET LOCAL a = 1; SET TRANSACTION READ ONLY; SET CONSTRAINTS ALL DEFERRED; COMMIT",
-            "SELECT set_config('app.user', lower($1), true), set_config('timezone', 'UTC', false)",
+            "BEGIN; SET TRANSACTION READ ONLY; SET CONSTRAINTS ALL DEFERRED",
+            "SELECT set_config('timezone', 'UTC', false), * FROM pg_settings",
             "PREPARE TRANSACTION 'x'",
             "DECLARE c CURSOR WITHOUT HOLD FOR SELECT 1",
         ] {
@@ -419,6 +454,15 @@ mod tests {
             ("DECLARE c CURSOR WITH HOLD FOR SELECT 1", Tie::Cursor),
             ("SELECT set_config('app.user', 'true', false)", Tie::Setting),
             ("SELECT set_config($1, $2, $3)", Tie::Setting),
+            ("SELECT set_config('search_path', 'a', false)", Tie::Setting),
+            ("SELECT pg_catalog.\"set_config\"('a.b', 'c', NOT true)", Tie::Setting),
+            ("SELECT set_config('timezone', set_config('a.b', 'UTC', false), true)", Tie::Setting),
+            ("/* /* */ ' */ SELECT a$b$, E''''\\'', set_config('a.b', 'c', false)", Tie::Setting),
+            ("DECLARE c CURSOR FOR SELECT set_config('a.b', 'c', false)", Tie::Setting),
+            ("UPDATE pg_catalog.pg_settings SET setting = 'a' WHERE name = $1", Tie::Setting),
+            ("SET search_path FROM CURRENT", Tie::Setting),
+            ("INSERT INTO pg_temp.t VALUES (1)", Tie::Temporary),
+            ("EXECUTE a", Tie::Statement),
             ("PREPARE a AS SELECT 1", Tie::Statement),
         ] {
             assert_eq!(traces(text.as_bytes()), [Trace::Bind(tie)], "{text}");
@@ -433,10 +477,17 @@ mod tests {
 
     #[test]
     fn what_may_commit_on_its_way_lasts() {
-        for text in
-            ["CALL p()", "do $$ BEGIN COMMIT; END $$", "VACUUM", "CREATE TABLE t (temp int)"]
-        {
+        for text in ["CALL p()", "VACUUM", "CREATE TABLE t (temp int)"] {
             assert_eq!(traces(text.as_bytes()), [Trace::Lasts], "{text}");
+        }
+        let block = traces(b"do $$ BEGIN COMMIT; END $$");
+        assert_eq!(block, [Trace::Lasts, Trace::Bind(Tie::Setting)]);
+    }
+
+    #[test]
+    fn local_settings_are_noticed() {
+        for text in ["SET LOCAL a = 1", "SELECT set_config('app.user', lower($1), true)"] {
+            assert_eq!(traces(text.as_bytes()), [Trace::SetLocal], "{text}");
         }
     }
 

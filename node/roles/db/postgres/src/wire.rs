@@ -19,7 +19,32 @@ pub struct Startup {
     pub settings: Vec<(String, String)>,
 }
 
+/// A setting whose name the server would read as a key of the protocol.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("unrecognized configuration parameter \"{0}\"")]
+pub struct ReservedSetting(String);
+
 impl Startup {
+    /// The startup message has one list for the login and the settings, and the last value of a
+    /// key wins.
+    ///
+    /// # Errors
+    /// When a setting could change the login or end that list.
+    pub fn new(
+        user: String,
+        database: String,
+        settings: Vec<(String, String)>,
+    ) -> Result<Self, ReservedSetting> {
+        for (name, _) in &settings {
+            let lower = name.to_ascii_lowercase();
+            let is_key = ["", "user", "database", "replication", "options"].contains(&&*lower);
+            if is_key || lower.starts_with("_pq_.") {
+                return Err(ReservedSetting(name.clone()));
+            }
+        }
+        Ok(Self { user, database, settings })
+    }
+
     pub fn encode(&self) -> BytesMut {
         let mut message = BytesMut::new();
         message.put_i32(0);
@@ -271,6 +296,18 @@ mod tests {
         assert_eq!(CancelKey::decode(&message), None);
         assert_eq!(error_code(b"SFATAL\0C57P03\0MCall\0\0"), Some(&b"57P03"[..]));
         assert_eq!(error_code(b"SFATAL\0\0"), None);
+    }
+
+    #[test]
+    fn no_setting_passes_for_a_key_of_the_protocol() {
+        let with =
+            |name: &str| Startup::new("u".into(), "d".into(), vec![(name.into(), "x".into())]);
+        for name in ["user", "USER", "Database", "replication", "oPtions", "_pq_.a", "_PQ_.a", ""] {
+            assert_eq!(with(name), Err(ReservedSetting(name.into())));
+        }
+        for name in ["app.user", "search_path", "users"] {
+            assert!(with(name).is_ok(), "{name}");
+        }
     }
 
     proptest! {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use rung_postgres::{Connection, Probe, Problem};
 use rung_proto::NodeId;
 use tokio::sync::Mutex;
@@ -17,6 +18,8 @@ const PATIENCE: Duration = Duration::from_secs(1);
 const ASK_AGAIN: Duration = Duration::from_millis(1);
 /// How soon a server is tried again that did not answer.
 const AGAIN: Duration = Duration::from_millis(50);
+/// How long a database that has stateful functions is not searched again.
+const STATEFUL: Duration = Duration::from_secs(10);
 
 /// What this node knows of the servers of a database.
 #[derive(Default)]
@@ -25,6 +28,10 @@ pub struct Progress {
     pub writes: Arc<AtomicU64>,
     primary: Mutex<Known>,
     copy: Mutex<Known>,
+    /// When the last search for stateful functions began, and whether it found one.
+    stateful: Mutex<Option<(Instant, bool)>>,
+    /// Held by a cancel request, so that those take at most one reserved connection.
+    pub cancel: Mutex<()>,
 }
 
 /// How far a server is.
@@ -40,29 +47,59 @@ struct Known {
 pub type Way = Result<(Connection, NodeId), String>;
 
 impl Known {
-    /// Asks the server on that node, through a session that is kept.
-    async fn ask<F: Future<Output = Way>>(
+    /// Queries the server on that node, through a session that is kept.
+    async fn ask<T, F: Future<Output = Way>>(
         &mut self,
         database: &str,
         node: Option<NodeId>,
         connect: impl Fn() -> F,
-    ) -> Result<u64, Problem> {
+        query: fn(&Probe) -> BoxFuture<'_, Result<T, Problem>>,
+    ) -> Result<T, Problem> {
         if let Some((at, probe)) = &self.server
             && Some(*at) == node
-            && let Ok(position) = probe.position().await
+            && let Ok(result) = query(probe).await
         {
-            return Ok(position);
+            return Ok(result);
         }
         self.server = None;
         let (server, at) = connect().await.map_err(Problem)?;
         let probe = Probe::begin(server, database).await?;
-        let position = probe.position().await?;
+        let result = query(&probe).await?;
         self.server = Some((at, probe));
-        Ok(position)
+        Ok(result)
     }
 }
 
+fn wal_position(probe: &Probe) -> BoxFuture<'_, Result<u64, Problem>> {
+    Box::pin(probe.position())
+}
+
 impl Progress {
+    /// Whether functions of the database may change a session's state unnoticed. True also when
+    /// the primary does not respond. Concurrent callers share one query.
+    pub async fn has_stateful_functions<P: Future<Output = Way>>(
+        &self,
+        database: &str,
+        (leads, primary): (Option<NodeId>, impl Fn() -> P),
+    ) -> bool {
+        let called = Instant::now();
+        let search = async {
+            let mut last = self.stateful.lock().await;
+            match *last {
+                Some((began, true)) if began.elapsed() < STATEFUL => return true,
+                Some((began, found)) if began > called => return found,
+                _ => {}
+            }
+            let (began, mut known) = (Instant::now(), self.primary.lock().await);
+            let found = known
+                .ask(database, leads, primary, |it| Box::pin(it.has_stateful_functions()))
+                .await;
+            *last = found.as_ref().ok().map(|found| (began, *found));
+            found.unwrap_or(true)
+        };
+        timeout_at(called + PATIENCE, search).await.unwrap_or(true)
+    }
+
     /// A copy that has started again may have to replay once more what it had.
     pub async fn begins(&self) {
         self.copy.lock().await.position = 0;
@@ -84,7 +121,7 @@ impl Progress {
                 break known.position;
             }
             let writes = self.writes.load(Ordering::Acquire);
-            match timeout_at(until, known.ask(database, leads, &primary)).await {
+            match timeout_at(until, known.ask(database, leads, &primary, wal_position)).await {
                 Ok(Ok(position)) => {
                     (known.position, known.writes) = (position, writes);
                     break position;
@@ -100,7 +137,8 @@ impl Progress {
             if position == 0 || is_there && known.position >= position {
                 return true;
             }
-            let pause = match timeout_at(until, known.ask(database, Some(follows), &copy)).await {
+            let asked = known.ask(database, Some(follows), &copy, wal_position);
+            let pause = match timeout_at(until, asked).await {
                 Ok(Ok(replayed)) if replayed >= position => {
                     known.position = replayed;
                     return true;

@@ -7,22 +7,20 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use rung_postgres::{Found, Keep, Shelf, Startup};
 use rung_proto::trace::TraceId;
-use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::{PostgresPlaces, only_reads};
-use crate::kept::{Answers, Key};
-use crate::statistics::{self, Served, Statistics};
+use super::{connect, only_reads, place_of, progress_of};
+use crate::kept::Key;
+use crate::server::Shared;
+use crate::statistics::{self, Served};
 
 /// How long a request waits for another that is the same.
 const TURN: Duration = Duration::from_secs(10);
 
 /// What is kept for the sessions that begin alike.
 pub struct AppShelf {
-    pub answers: Arc<Answers<Bytes>>,
-    pub statistics: Arc<Statistics>,
+    pub shared: Arc<Shared>,
     pub startup: Startup,
-    pub places: watch::Receiver<Arc<PostgresPlaces>>,
 }
 
 impl AppShelf {
@@ -34,11 +32,18 @@ impl AppShelf {
         }
         Key::of_parts(&parts)
     }
+
+    async fn has_stateful_functions(&self) -> bool {
+        let (shared, database) = (&*self.shared, &self.startup.database);
+        let leads = place_of(shared, database).ok().and_then(|place| place.node);
+        let primary = (leads, || connect(shared, database));
+        progress_of(shared, database).has_stateful_functions(database, primary).await
+    }
 }
 
 impl Shelf for AppShelf {
     fn tell(&self, trace: TraceId, text: &str, since: Instant) {
-        let places = self.places.borrow().clone();
+        let places = self.shared.config.postgres.borrow().clone();
         let place = places.get(&self.startup.database);
         let copy = place.and_then(|place| place.reads_at).filter(|_| only_reads(&self.startup));
         if let Some(node) = copy.or(place.and_then(|place| place.node)) {
@@ -54,18 +59,22 @@ impl Shelf for AppShelf {
         let key = self.key(&request);
         Box::pin(async move {
             let kept = || {
-                let answer = self.answers.get(&key, time)?;
-                self.statistics.served(Served::ReadKept);
+                let answer = self.shared.spared.get(&key, time)?;
+                self.shared.statistics.served(Served::ReadKept);
                 Some(Found::Answer((*answer).clone()))
             };
             if let Some(found) = kept() {
                 return found;
             }
-            let turn = timeout(TURN, self.answers.turn(key).lock_owned()).await.ok();
+            // Nothing is stored for such a database, so a hit needs no check.
+            if self.has_stateful_functions().await {
+                return Found::Bypass;
+            }
+            let turn = timeout(TURN, self.shared.spared.turn(key).lock_owned()).await.ok();
             if let Some(found) = kept() {
                 return found;
             }
-            let (answers, since) = (Arc::clone(&self.answers), Instant::now());
+            let (answers, since) = (Arc::clone(&self.shared.spared), Instant::now());
             let keep: Keep = Box::new(move |answer: Bytes| {
                 let size = answer.len();
                 answers.put(key, answer, since, size);

@@ -308,7 +308,7 @@ async fn wait_for_place(shared: &Shared, database: &str) {
 
 /// Begins a session on the server of a database on PostgreSQL, which greets the client.
 async fn admit_to_server(
-    shared: &Shared,
+    shared: &Arc<Shared>,
     entrance: &mut Entrance,
     wishes: Wishes,
     place: Place,
@@ -318,7 +318,14 @@ async fn admit_to_server(
         // Also where it is the primary that answers.
         settings.push(("default_transaction_read_only".to_owned(), "on".to_owned()));
     }
-    let startup = Startup { user: wishes.user, database: wishes.database, settings };
+    let startup = match Startup::new(wishes.user, wishes.database, settings) {
+        Ok(startup) => startup,
+        Err(reserved) => {
+            let error = SqlError::new(SqlState::UNDEFINED_OBJECT, reserved.to_string())
+                .hint("the user and the database belong in the URL, not among the options");
+            return Ok(Err(error.into()));
+        }
+    };
     match postgres::begin(shared, startup, &place).await {
         Ok((session, greeting)) => {
             entrance.wire.output.extend_from_slice(&greeting);

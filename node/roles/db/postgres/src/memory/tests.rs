@@ -69,6 +69,41 @@ fn settings_are_made_again_unless_their_transaction_was_undone() {
 }
 
 #[test]
+fn settings_follow_every_transaction_of_a_request() {
+    let mut story = Story::default();
+    story.query("BEGIN; SET a = 1; COMMIT; BEGIN; RESET ALL", "T");
+    story.query("ROLLBACK", "I");
+    story.query("BEGIN", "T");
+    story.tell(&[(b'Q', "SELECT 1/0\0")], &[(b'E', "C22000\0"), (b'Z', "E")]);
+    story.query("ROLLBACK; SET ROLE b", "I");
+    assert_eq!(story.again(), ["Q\0\0\0\x1cSET a = 1;\nSET ROLE b;\n\0"]);
+    story.query("RESET ALL", "I");
+    assert_eq!(story.again(), ["Q\0\0\0\x11SET ROLE b;\n\0"]);
+    story.tell(&[(b'Q', "SET c = 1; COMMIT; SELECT 1/0\0")], &[(b'E', "C22000\0"), (b'Z', "I")]);
+    assert_eq!(story.0.tie(), Some(Tie::Setting));
+}
+
+#[test]
+fn the_cache_is_bypassed_while_the_state_of_the_session_is_unknown() {
+    for local in ["SET LOCAL search_path = a", "SELECT set_config('app.tenant', $1, true)"] {
+        let mut story = Story::default();
+        story.query("BEGIN", "T");
+        story.tell(&[(b'Q', &format!("{local}\0"))], &[(b'C', "SET\0"), (b'Z', "T")]);
+        assert!(!story.0.may_be_told(), "{local}");
+        story.query("COMMIT", "I");
+        assert!(story.0.may_be_told() && story.0.may_move(), "{local}");
+    }
+    let long = format!("SELECT '{}'; SET a = 1", "x".repeat(MAX_TEXT));
+    for text in ["SELECT set_config('search_path', 'a', false)", "CREATE TEMP TABLE t ()", &long] {
+        let mut story = Story::default();
+        story.query(text, "I");
+        assert!(!story.0.may_be_told() && !story.0.may_move());
+        story.query("DISCARD ALL", "I");
+        assert!(story.0.may_be_told() && story.0.may_move());
+    }
+}
+
+#[test]
 fn prepared_statements_are_made_again_as_long_as_they_are_there() {
     let mut story = Story::default();
     let parse = |name: &str, text: &str| format!("{name}\0{text}\0\0\0");

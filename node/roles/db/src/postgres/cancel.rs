@@ -1,0 +1,51 @@
+//! Forwards cancel requests to a PostgreSQL server.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use rung_postgres::{CancelKey, Problem, may_cancel};
+use tokio::time::timeout;
+
+use super::{MONITOR, connect, connect_to_copy, place_of, progress_of, reach};
+use crate::server::Shared;
+
+/// A cancel request reaches the server within this time, or is dropped.
+const TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Cancels the statement of a session on a replica or on the primary.
+pub(super) async fn cancel(
+    shared: Arc<Shared>,
+    database: String,
+    on_replica: bool,
+    key: CancelKey,
+) {
+    let forward = async {
+        let server = if on_replica {
+            connect_to_copy(&shared, &database).await
+        } else if is_cancelable(&shared, &database, key).await? {
+            connect(&shared, &database).await
+        } else {
+            return Ok(());
+        };
+        let (mut server, _) = server.map_err(Problem)?;
+        rung_postgres::cancel(&mut server, key).await.map_err(|error| Problem(error.to_string()))
+    };
+    if let Ok(Err(why)) = timeout(TIMEOUT, forward).await {
+        tracing::debug!(role = "db", database, %why, "a cancel request was not forwarded");
+    }
+}
+
+/// Uses a connection that is reserved for the superuser, since the app may hold all others.
+async fn is_cancelable(shared: &Shared, database: &str, key: CancelKey) -> Result<bool, Problem> {
+    let progress = progress_of(shared, database);
+    let _only_one = progress.cancel.lock().await;
+    let place = place_of(shared, database).map_err(Problem)?;
+    if let Ok((server, _)) = reach(shared, &place, place.socket.as_ref(), place.node, MONITOR).await
+        && let Ok(may) = may_cancel(server, None, key).await
+    {
+        return Ok(may);
+    }
+    // The primary's node may run an older version.
+    let (server, _) = connect(shared, database).await.map_err(Problem)?;
+    may_cancel(server, Some(database), key).await
+}
