@@ -51,8 +51,8 @@ pub enum CertCommand {
     Add {
         /// The certificate with its chain
         certificate: PathBuf,
-        /// Its key
-        key: PathBuf,
+        /// Its private key [default: the key in the certificate's file]
+        key: Option<PathBuf>,
         #[command(flatten)]
         options: ChangeOptions,
     },

@@ -42,7 +42,9 @@ pub async fn run(screen: &Screen, client: &Client, command: CertCommand) -> Resu
             (CertificateChange::Automatic { authority, external }, options)
         }
         CertCommand::Add { certificate, key, options } => {
-            let files = CertificateFiles { chain: read_text(&certificate)?, key: read_text(&key)? };
+            let chain = read_text(&certificate)?;
+            let key = key.map_or_else(|| Ok(chain.clone()), |key| read_text(&key))?;
+            let files = CertificateFiles { chain, key };
             let path = format!("{CERTIFICATES}/read");
             let certificate: IssuedCertificate = client.change(Method::POST, &path, &files).await?;
             if certificate.chain.matches("-----BEGIN CERTIFICATE").count() == 1 {

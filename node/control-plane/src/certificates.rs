@@ -1,11 +1,14 @@
 //! Which domains should have a certificate, and when it is asked for. Pure: the node that
 //! leads does the asking.
 
+mod chain;
+
 use std::collections::BTreeSet;
 
 use rung_proto::api::IssuedCertificate;
 
 use crate::state::{CertificateRecord, State, Trouble};
+pub use chain::{has_private_key, only_certificates};
 
 const MINUTE_MS: u64 = 60_000;
 /// How long to wait after one failure, two of them and so on. Authorities take five failures
@@ -145,6 +148,46 @@ mod tests {
             key: ClusterKey::generate().seal("x", b"x"),
             given,
         }));
+    }
+
+    const CERTIFICATE: &str = "-----BEGIN CERTIFICATE-----\npublic\n-----END CERTIFICATE-----\n";
+
+    fn with_key() -> IssuedCertificate {
+        let chain = format!("{CERTIFICATE}-----BEGIN PRIVATE KEY-----\nsecret\n");
+        IssuedCertificate {
+            names: vec!["photos.test".to_owned()],
+            chain,
+            from_ms: 0,
+            until_ms: DAY,
+        }
+    }
+
+    #[test]
+    fn a_key_in_a_chain_is_never_proposed() {
+        let mut machine = cluster(&["east"]);
+        begin(&mut machine, CertificateChange::Add { certificate: with_key(), key: String::new() });
+        let record = &machine.state.certificates["photos.test"];
+        assert_eq!(record.issued.as_ref().unwrap().chain, CERTIFICATE);
+        assert!(!record.key_was_exposed);
+    }
+
+    #[test]
+    fn a_key_that_is_stored_in_a_chain_is_removed_with_format_8() {
+        let mut machine = cluster(&["east"]);
+        machine.state.format = 7;
+        machine.done(Command::Certificates(CertificateCommand::Put {
+            domain: "photos.test".to_owned(),
+            certificate: with_key(),
+            key: ClusterKey::generate().seal("x", b"x"),
+            given: true,
+        }));
+        let before = machine.state.certificates["photos.test"].version;
+        machine.done(Command::SetFormat { format: 8 });
+        let record = &machine.state.certificates["photos.test"];
+        assert_eq!(record.issued.as_ref().unwrap().chain, CERTIFICATE);
+        assert!(record.key_was_exposed && record.version > before);
+        put(&mut machine, &["photos.test"], true);
+        assert!(!machine.state.certificates["photos.test"].key_was_exposed);
     }
 
     #[test]

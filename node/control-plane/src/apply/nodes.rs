@@ -24,6 +24,9 @@ impl Attempt<'_> {
     pub(super) fn speak(&mut self, format: u32) {
         let before = self.machine.state.format;
         self.put(Update::Format(format));
+        if before < 8 && format >= 8 {
+            self.remove_keys_from_chains();
+        }
         for (role, record) in formats::new_roles(before, format) {
             self.put(Update::Role(role, record));
         }

@@ -1,10 +1,10 @@
 //! Plans for certificates.
 
-use rung_proto::api::CertificateChange;
+use rung_proto::api::{CertificateChange, IssuedCertificate};
 use rung_proto::{Code, Failure};
 
 use super::{Planned, Prepared};
-use crate::certificates::hosts;
+use crate::certificates::{hosts, only_certificates};
 use crate::command::{CertificateCommand, Command};
 use crate::operation::{NewOperation, StepRecord, Work};
 use crate::state::State;
@@ -53,7 +53,10 @@ pub(super) fn change(
         ),
         CertificateChange::Add { certificate, .. } => {
             let domain = certificate.names.first().cloned().unwrap_or_default();
-            let (certificate, key) = (certificate.clone(), secret()?);
+            // An older node may have read the files, and left the key in the chain.
+            let chain = only_certificates(&certificate.chain);
+            let (certificate, key) =
+                (IssuedCertificate { chain, ..certificate.clone() }, secret()?);
             operation(
                 format!("show a certificate for {}", certificate.names.join(", ")),
                 subject(&domain),

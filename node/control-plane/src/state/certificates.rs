@@ -27,6 +27,9 @@ pub struct CertificateRecord {
     /// Why the last attempt to get one failed.
     #[serde(default)]
     pub trouble: Option<Trouble>,
+    /// Before format 8 its private key was stored unencrypted, as part of the chain.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub key_was_exposed: bool,
 }
 
 /// An attempt that failed.

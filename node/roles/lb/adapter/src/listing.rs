@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use rung_admin::{RoleRequest, Verb};
 use rung_control_plane::State;
-use rung_control_plane::certificates::{hosts, shown};
+use rung_control_plane::certificates::{hosts, only_certificates, shown};
 use rung_host::Host;
 use rung_host::clock::now_ms;
 use rung_host::role::{json, unknown_request};
@@ -43,7 +43,7 @@ pub async fn answer(host: &Host, request: RoleRequest) -> Result<Bytes, Failure>
             }
             json(&IssuedCertificate {
                 names: facts.names,
-                chain: files.chain.trim_start_matches('\u{feff}').to_owned(),
+                chain: only_certificates(&files.chain),
                 from_ms: facts.from_ms,
                 until_ms: facts.until_ms,
             })
@@ -99,5 +99,15 @@ pub fn findings(state: &State) -> Vec<Finding> {
         let (severity, check) = (Severity::Warning, "certificates".to_owned());
         Some(Finding { severity, check, message, next })
     };
-    domains(state).into_iter().filter_map(finding).collect()
+    let exposed = state.certificates.iter().filter(|(_, record)| record.key_was_exposed);
+    let exposed = exposed.map(|(domain, _)| Finding {
+        severity: Severity::Warning,
+        check: "certificates".to_owned(),
+        message: format!(
+            "an older version stored the private key of {domain} unencrypted; the control log \
+             and backups of data directories may still contain it"
+        ),
+        next: "`ctl cert add` a certificate with a new key, and revoke the old one".to_owned(),
+    });
+    domains(state).into_iter().filter_map(finding).chain(exposed).collect()
 }
