@@ -85,10 +85,10 @@ pub struct Options {
     /// [listen], and under [db] `slow_statement`, `scrub_every` and `scrub_rate`); the command line wins
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Join the cluster of the node whose mesh is here
-    #[arg(long, value_name = "HOST:PORT", requires = "token_file")]
+    /// Join the cluster of the node whose mesh is here; a member finds its cluster there again
+    #[arg(long, value_name = "HOST:PORT")]
     pub join: Option<String>,
-    /// A file with a token from `ctl token create`
+    /// A file with a token from `ctl token create`, which a new node needs to join
     #[arg(long, value_name = "FILE")]
     pub token_file: Option<PathBuf>,
     /// `auto`, or exactly these of control, dns, lb, web
@@ -201,7 +201,9 @@ impl Options {
             .or(file.bind)
             .or(remembered.map(|known| known.bind))
             .unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
-        let public = self.public.or(file.public).or(remembered.map(|known| known.public));
+        // A public address that equals the private one moves with it.
+        let separate = remembered.filter(|known| known.public != known.bind);
+        let public = self.public.or(file.public).or(separate.map(|known| known.public));
         let settings = Settings {
             name: name.or(remembered.map(|known| known.name.clone())).unwrap_or_else(host_name),
             dc: dc.or(remembered.map(|known| known.dc.clone())).unwrap_or_else(|| "dc1".to_owned()),
@@ -409,6 +411,10 @@ mod tests {
         assert_eq!(again, settings);
         let moved = options(&["--bind", "127.0.0.12"]).settings(Some((&settings, true))).unwrap();
         assert_eq!(moved.bind.to_string(), "127.0.0.12");
+        assert_eq!(moved.public, moved.bind);
+        let separate = options(&["--public", "192.0.2.1"]).settings(Some((&moved, true))).unwrap();
+        let moved = options(&["--bind", "127.0.0.13"]).settings(Some((&separate, true))).unwrap();
+        assert_eq!(moved.public, separate.public);
         let renamed = options(&["--name", "n2"]).settings(Some((&settings, true))).unwrap_err();
         assert_eq!(renamed.code, Code::Config);
         // Nobody knows it by that name yet.

@@ -272,7 +272,7 @@ fn read_token(start: &Start) -> Result<JoinToken, Failure> {
     let path = start
         .token_file
         .as_ref()
-        .ok_or_else(|| Failure::new(Code::Config, "--join needs --token-file"))?;
+        .ok_or_else(|| Failure::new(Code::Usage, "a new node needs --token-file with --join"))?;
     let bytes = fs::read(path).map_err(|error| {
         Failure::new(Code::Config, "the token file cannot be read")
             .because(format!("{}: {error}", path.display()))

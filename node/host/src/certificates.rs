@@ -129,8 +129,8 @@ async fn renew_expired(
     let told = stored_contacts(&node.data).into_iter().map(|contact| (contact.node, contact.mesh));
     let others = members.chain(recorded).chain(told).filter(|(id, _)| *id != node.id);
     let addresses: BTreeSet<SocketAddr> = others.map(|(_, address)| address).collect();
-    for address in addresses {
-        match bootstrap::send(&address.to_string(), identity.ca_hash(), &request).await {
+    for address in node.seed.iter().cloned().chain(addresses.iter().map(SocketAddr::to_string)) {
+        match bootstrap::send(&address, identity.ca_hash(), &request).await {
             Ok(welcome) => return Ok(welcome),
             Err((failure, _)) if failure.code == Code::IdentityRefused => return Err(failure),
             Err((failure, _)) => last = failure,

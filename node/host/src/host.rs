@@ -56,6 +56,8 @@ pub struct Host {
     pub settings: Settings,
     pub incarnation: Incarnation,
     pub addresses: Addresses,
+    /// The address given by `--join`.
+    pub(crate) seed: Option<String>,
     pub data: Arc<DataDir>,
     pub mesh: Mesh,
     pub membership: Membership,
@@ -281,6 +283,7 @@ impl Host {
             settings: beginning.settings.clone(),
             incarnation,
             addresses,
+            seed: start.join.clone(),
             mesh,
             services: parts.services,
             streams: parts.streams,

@@ -39,6 +39,7 @@ mod request_actors;
 pub mod role;
 pub mod role_log;
 mod scaling;
+mod seed;
 mod services;
 pub mod settings;
 pub mod soft_state;

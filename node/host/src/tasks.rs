@@ -8,13 +8,13 @@ use rung_consensus::{GroupRole, GroupStatus};
 use rung_membership::MemberState;
 use rung_proto::format::FORMAT;
 use rung_proto::{Failure, NodeId, Role, encoding};
-use rung_runtime::{AddError, ChildSpec, Shutdown, TaskResult};
+use rung_runtime::{AddError, ChildSpec, Restart, RestartPolicy, Shutdown, TaskResult};
 use tokio::time::timeout;
 
 use crate::host::{CONTACTS_FILE, Host, OUTDATED, stored_contacts};
 use crate::leader::Leader;
 use crate::protocol::{Contact, LeaderRequest};
-use crate::{certificates, control_recovery, follow, kept_logs, request_actors};
+use crate::{certificates, control_recovery, follow, kept_logs, request_actors, seed};
 
 /// How often the machine is measured.
 const MEASURE: Duration = Duration::from_secs(5);
@@ -59,6 +59,11 @@ pub async fn start(node: &Arc<Host>) -> Result<(), AddError> {
     add(node, "kept-logs", kept_logs::run).await?;
     add(node, "announce", announce).await?;
     add(node, "certificate", certificates::run).await?;
+    if node.seed.is_some() {
+        let here = Arc::clone(node);
+        let once = RestartPolicy { restart: Restart::OnFailure, ..RestartPolicy::default() };
+        supervisor.add(endless("seed", move || seed::run(Arc::clone(&here))).policy(once)).await?;
+    }
     add(node, "releases", |node| async move {
         let control = node.control.clone();
         node.bundles.clone().keep_releases(control).await;

@@ -163,6 +163,13 @@ impl Membership {
         self.shared.poked.notify_one();
     }
 
+    /// Contacts a node at an address that was learned from outside the protocol.
+    pub fn introduce(&self, seed: Seed) {
+        let now = self.shared.clock.now();
+        self.shared.swim().introduce(now, seed);
+        self.shared.poked.notify_one();
+    }
+
     /// Spreads that a node was removed from the cluster.
     pub fn remove(&self, node: NodeId) {
         let now = self.shared.clock.now();

@@ -8,10 +8,12 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::{BufMut, Bytes, BytesMut};
-use rung_proto::{Code, Failure, encoding};
+use rung_proto::{Code, Failure, NodeId, encoding};
+use rustls_pki_types::CertificateDer;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::error::JoinError;
+use crate::identity::PeerIdentity;
 use crate::link::{CloseCode, close};
 use crate::mesh::{Inner, MeshLimits};
 use crate::sync::lock;
@@ -185,6 +187,28 @@ pub async fn join_request(
     // So that the close is sent before the socket goes.
     let _ = tokio::time::timeout(Duration::from_millis(200), endpoint.wait_idle()).await;
     answer
+}
+
+/// Finds out which node of the cluster listens at an address, by its certificate.
+///
+/// # Errors
+/// See [`JoinError`].
+pub async fn identify_seed(
+    seed: SocketAddr,
+    ca_hash: [u8; 32],
+    deadline: Duration,
+) -> Result<NodeId, JoinError> {
+    let verifier = PinVerifier::new(ca_hash);
+    let endpoint = client_endpoint(seed, verifier.clone()).map_err(JoinError::Unreachable)?;
+    let connection =
+        tokio::time::timeout(deadline, connect(&endpoint, seed, &verifier))
+            .await
+            .map_err(|_| JoinError::Unreachable(format!("no answer within {deadline:?}")))??;
+    let chain = connection.peer_identity().and_then(|it| it.downcast::<Vec<CertificateDer>>().ok());
+    close(&connection, CloseCode::Done, "the exchange is over");
+    let identity = chain.and_then(|chain| PeerIdentity::from_certificate(chain.first()?).ok());
+    let identity = identity.ok_or_else(|| JoinError::NoAnswer("it has no node's identity".into()));
+    identity.map(|identity| identity.node)
 }
 
 fn client_endpoint(

@@ -38,7 +38,7 @@ pub use frame::{
 pub use identity::{
     KeyPair, NodeIdentity, PeerIdentity, certificate_hash, check_dc, csr_public_key,
 };
-pub use join::{MAX_JOIN_ANSWER, MAX_JOIN_REQUEST, join_request, parse_join_answer};
+pub use join::{MAX_JOIN_ANSWER, MAX_JOIN_REQUEST, identify_seed, join_request, parse_join_answer};
 pub use lane::Lane;
 pub use mesh::{
     Authorise, CallHandler, Datagram, Handlers, IncomingCall, JoinHandler, MAX_DATAGRAM, Mesh,

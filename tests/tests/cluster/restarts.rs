@@ -54,6 +54,37 @@ fn a_node_of_several_comes_back_as_itself_and_takes_part_again() {
 }
 
 #[test]
+fn nodes_come_back_at_other_addresses_alone_and_all_at_once() {
+    let mut cluster = Cluster::builder().nodes(3).start();
+    let start_at = |cluster: &mut Cluster, node: &str, last: u8, more: &[&str]| {
+        let [a, b, c, _] = cluster.ip(node).octets();
+        let address = format!("{a}.{b}.{c}.{last}");
+        cluster.spawn(node, &[&["--bind", &address], more].concat());
+        format!("{address}:7400")
+    };
+    let wait_at = |cluster: &Cluster, node: &str, address: &str| {
+        eventually("it is alive at its new address", SOON, || {
+            let nodes = cluster.status_of("n1").map(|status| status.nodes).unwrap_or_default();
+            let found = nodes.iter().find(|it| it.name == node);
+            found.is_some_and(|it| it.state == NodeState::Alive && it.address == address)
+        });
+    };
+    cluster.stop("n3");
+    let address = start_at(&mut cluster, "n3", 103, &[]);
+    wait_at(&cluster, "n3", &address);
+
+    cluster.kill_all(&cluster.running());
+    let seed = start_at(&mut cluster, "n1", 201, &[]);
+    let addresses = [("n2", 202), ("n3", 203)]
+        .map(|(node, last)| (node, start_at(&mut cluster, node, last, &["--join", &seed])));
+    for (node, address) in addresses {
+        wait_at(&cluster, node, &address);
+    }
+    cluster.wait_settled();
+    cluster.ctl(&["db", "create", "after"]).expect(0);
+}
+
+#[test]
 fn a_node_that_lost_its_disk_is_another_node() {
     let mut cluster = Cluster::builder().nodes(3).start();
     let old = cluster.node("n3");

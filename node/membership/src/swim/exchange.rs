@@ -43,6 +43,19 @@ impl Swim {
         }
     }
 
+    /// Contacts a node at an address that was learned from outside the protocol.
+    pub fn introduce(&mut self, now: Duration, seed: Seed) {
+        if self.left || seed.node == self.node() {
+            return;
+        }
+        self.seeds.retain(|known| known.node != seed.node);
+        self.seeds.push(seed);
+        // An exchange with its former address may still be waiting.
+        self.exchanges.remove(&seed.node);
+        self.start_exchange(now, seed.node, seed.address);
+        self.announce(now, seed);
+    }
+
     fn announce(&mut self, now: Duration, seed: Seed) {
         // A member accepts an announce for any life of itself.
         let anybody = Identity {
