@@ -13,12 +13,14 @@ use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use rung_proto::api::BundleStored;
+use rung_proto::format::{FORMAT, FORMAT_HEADER};
 use rung_proto::{Code, Failure};
 use rustix::fs::{Mode, OFlags};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
 
+use crate::lenient;
 use crate::wire::Payload;
 
 const SOCKET: &str = "admin.sock";
@@ -146,7 +148,7 @@ impl Client {
                 return Err(refusal(kind, response).await);
             }
             let bytes = whole_body(kind, response).await?;
-            serde_json::from_slice(&bytes).map_err(|error| {
+            lenient::parse(&bytes).map_err(|error| {
                 Failure::new(Code::Internal, "the node's answer is not understood")
                     .because(error)
                     .next("use the ctl that came with the node's version")
@@ -196,7 +198,7 @@ impl<T: DeserializeOwned> Lines<T> {
     pub async fn next(&mut self) -> Result<Option<T>, Failure> {
         loop {
             if let Some(line) = self.take_line() {
-                return serde_json::from_slice(&line).map(Some).map_err(|error| {
+                return lenient::parse(&line).map(Some).map_err(|error| {
                     Failure::new(Code::Internal, "a line of the node is not understood")
                         .because(error)
                         .next("use the ctl that came with the node's version")
@@ -240,6 +242,7 @@ fn request(method: Method, path: &str, body: Payload) -> Request<Payload> {
         .method(method)
         .uri(path)
         .header(http::header::HOST, "node")
+        .header(FORMAT_HEADER, FORMAT)
         .body(body)
         .expect("paths are encoded by their makers")
 }
@@ -316,7 +319,7 @@ async fn whole_body(kind: Kind, response: Response<Incoming>) -> Result<Vec<u8>,
 async fn refusal(kind: Kind, response: Response<Incoming>) -> Failure {
     let status = response.status();
     match whole_body(kind, response).await {
-        Ok(bytes) => serde_json::from_slice(&bytes).unwrap_or_else(|_| {
+        Ok(bytes) => lenient::parse(&bytes).unwrap_or_else(|_| {
             Failure::new(Code::Internal, "the node refused without a reason")
                 .because(format!("it answered {status}"))
         }),

@@ -19,6 +19,7 @@ mod client;
 mod codes;
 mod commands;
 mod files;
+mod lenient;
 mod mutation;
 mod output;
 mod progress;

@@ -16,6 +16,7 @@
 //! [`host`] reads the state of the machine from `/proc`.
 
 pub mod backend;
+mod client_format;
 mod dashboard;
 mod follow;
 pub mod host;

@@ -13,6 +13,7 @@ use rung_proto::{Code, Failure, Role};
 use serde::de::DeserializeOwned;
 
 use crate::backend::{Backend, LogQuery, RoleRequest, Verb};
+use crate::client_format::ClientFormat;
 use crate::query::{Query, decode};
 use crate::respond::{self, Reply};
 use crate::server::{Shared, browser_address, within};
@@ -24,7 +25,12 @@ const LOG_LINES: usize = 100;
 const MAX_LOG_LINES: usize = 10_000;
 
 /// Answers one request of the user that the socket proves.
-pub async fn handle(shared: &Arc<Shared>, user: &str, request: Request<Incoming>) -> Reply {
+pub async fn handle(
+    shared: &Arc<Shared>,
+    user: &str,
+    format: ClientFormat,
+    request: Request<Incoming>,
+) -> Reply {
     let method = request.method().clone();
     let uri = request.uri().clone();
     let (path, query) = (uri.path(), uri.query().unwrap_or(""));
@@ -32,7 +38,8 @@ pub async fn handle(shared: &Arc<Shared>, user: &str, request: Request<Incoming>
     let reply = match path.strip_prefix("/api/v1/") {
         Some(rest) => {
             let segments: Vec<&str> = rest.split('/').collect();
-            let known = read::answer(shared, read::Asker::Operator, &method, &segments, query);
+            let known =
+                read::answer(shared, read::Asker::Operator(format), &method, &segments, query);
             let answered = match known.await {
                 Some(answered) => answered,
                 None => route(shared, user, &method, &segments, query, request.into_body()).await,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use http::Method;
 use rung_proto::{Failure, OperationId};
 
+use crate::client_format::ClientFormat;
 use crate::follow;
 use crate::query::Query;
 use crate::respond::{self, Reply};
@@ -13,14 +14,14 @@ use crate::server::{Shared, within};
 /// Where a question comes from: only operators may follow.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Asker {
-    Operator,
+    Operator(ClientFormat),
     Dashboard,
 }
 
 impl Asker {
     fn parameters<'a>(self, all: &'a [&'a str]) -> &'a [&'a str] {
         match self {
-            Asker::Operator => all,
+            Asker::Operator(_) => all,
             // `follow` is the last one wherever there is one.
             Asker::Dashboard => &all[..all.len() - 1],
         }
@@ -40,8 +41,8 @@ pub async fn answer(
         return None;
     }
     Some(match path {
-        ["status"] => status(shared, query).await,
-        ["top"] => top(shared, query).await,
+        ["status"] => status(shared, asker, query).await,
+        ["top"] => top(shared, asker, query).await,
         ["operations"] => operations(shared, query).await,
         ["operations", id] => operation(shared, asker, id, query).await,
         ["events"] => events(shared, asker, query).await,
@@ -49,15 +50,21 @@ pub async fn answer(
     })
 }
 
-async fn status(shared: &Shared, query: &str) -> Result<Reply, Failure> {
+async fn status(shared: &Shared, asker: Asker, query: &str) -> Result<Reply, Failure> {
     Query::parse(query, &[])?;
-    let status = within(shared.config.limits.read, shared.backend.status()).await?;
+    let mut status = within(shared.config.limits.read, shared.backend.status()).await?;
+    if let Asker::Operator(client) = asker {
+        client.restrict_status(&mut status).await;
+    }
     Ok(respond::json(&status))
 }
 
-async fn top(shared: &Shared, query: &str) -> Result<Reply, Failure> {
+async fn top(shared: &Shared, asker: Asker, query: &str) -> Result<Reply, Failure> {
     Query::parse(query, &[])?;
-    let top = within(shared.config.limits.read, shared.backend.top()).await?;
+    let mut top = within(shared.config.limits.read, shared.backend.top()).await?;
+    if let Asker::Operator(client) = asker {
+        client.restrict_top(&mut top).await;
+    }
     Ok(respond::json(&top))
 }
 

@@ -22,6 +22,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::{JoinHandle, JoinSet};
 
 use crate::backend::Backend;
+use crate::client_format::ClientFormat;
 use crate::follow::Streams;
 use crate::respond::Reply;
 use crate::session::Sessions;
@@ -283,15 +284,17 @@ async fn serve_unix(listener: UnixListener, shared: Arc<Shared>, stop: watch::Re
     let accept = || async {
         let (stream, _) = listener.accept().await?;
         let user = peer::user_of(&stream);
-        Ok((stream, user))
+        let process = stream.peer_cred().ok().and_then(|credentials| credentials.pid());
+        Ok((stream, (user, process)))
     };
     // Operators' streams last as long as they look.
     let limits = Limits { lifetime: Duration::MAX, ..shared.config.limits.clone() };
-    let handle = move |user: String, request| {
+    let handle = move |(user, process): (String, Option<i32>), request: Request<Incoming>| {
         let shared = Arc::clone(&shared);
         async move {
             shared.local_requests.fetch_add(1, Ordering::Relaxed);
-            local::handle(&shared, &user, request).await
+            let format = ClientFormat::of(request.headers(), process);
+            local::handle(&shared, &user, format, request).await
         }
     };
     accept_loop(accept, handle, &limits, stop).await;

@@ -17,6 +17,9 @@
 /// The newest format that this program understands.
 pub const FORMAT: u32 = 8;
 
+/// The HTTP header in which `ctl` announces the newest format that it understands.
+pub const FORMAT_HEADER: &str = "rung-format";
+
 /// That of whoever says nothing of it.
 pub fn first_format() -> u32 {
     1

@@ -113,6 +113,15 @@ fn old_nodes_are_replaced_one_by_one_under_load_and_none_comes_back() {
         let roles = cluster.status().cluster.roles;
         roles.contains_key(&Role::Queue) && roles.contains_key(&Role::Worker)
     });
+    let [old_status, new_status] = [&old, &binaries()].map(|programs| {
+        let mut ctl = Command::new(programs.join("ctl"));
+        ctl.arg("--data").arg(cluster.data("n1")).args(["status", "-o", "json"]);
+        run(&mut ctl, SOON).expect(0).json()["cluster"]["roles"].clone()
+    });
+    assert!(old_status.get("db").is_some() && old_status.get("queue").is_none(), "{old_status}");
+    assert!(new_status.get("queue").is_some(), "{new_status}");
+    run(Command::new(old.join("ctl")).arg("--data").arg(cluster.data("n1")).arg("top"), SOON)
+        .expect(0);
     let records = writers.stop();
     for doors in &doors {
         let there = read_rows(&doors.write).expect("the rows");
