@@ -4,6 +4,7 @@
 #
 #   scripts/test.sh              everything
 #   scripts/test.sh clusters     only the multi-process tests
+#   RUNG_ORACLE_SCALE=20         multiplies the size of the comparisons with other systems
 #   RUNG_TEST_LOGS=DIR           keeps the logs of nodes whose test failed
 set -euo pipefail
 exec </dev/null
@@ -72,6 +73,11 @@ install_tools() {
     pgbench --version >/dev/null 2>&1 || missing+=(postgresql)
     # Its replies are compared with those of the cache.
     have redis-server || missing+=(redis-server)
+    # Its responses are compared with those of the queues.
+    [ -x /usr/lib/rabbitmq/bin/rabbitmq-server ] || missing+=(rabbitmq-server)
+    # For the script that opens the data of a release.
+    have jq || missing+=(jq)
+    have zstd || missing+=(zstd)
     have node || missing+=(nodejs)
     have npm || missing+=(npm)
     have javac || missing+=(default-jdk-headless)
@@ -91,6 +97,10 @@ install_tools() {
         have iptables || missing+=(iptables)
     fi
     install_packages "${missing[@]}"
+    # The service that the package has just started would hold port 5672 on every address.
+    if [[ " ${missing[*]} " = *" rabbitmq-server "* && -d /run/systemd/system ]]; then
+        systemctl disable --now rabbitmq-server
+    fi
     install_extensions
     have cargo || die "cargo is not installed; install Rust 1.91 or newer, for example with rustup"
     cargo fmt --version >/dev/null 2>&1 || die "rustfmt is missing: rustup component add rustfmt"
@@ -134,6 +144,21 @@ cluster_tests() {
     grep -a -A 12 ' panicked at ' "$said" | cut -c 1-300 | head -n 100
     return 1
 }
+# Tests spend much of their time waiting, so clippy runs beside them on idle CPU time only. It has
+# its own directory, because cargo locks the one that it builds in.
+start_lints() {
+    chrt --idle 0 cargo clippy --workspace --all-targets --quiet --target-dir target/lints \
+        -- -D warnings >target/lints.log 2>&1 &
+    lints=$!
+    trap 'kill "$lints" 2>/dev/null || true' EXIT
+}
+finish_lints() {
+    local status=0
+    wait "$lints" || status=$?
+    trap - EXIT
+    cat target/lints.log
+    return "$status"
+}
 journey() { RUNG_BIN=target/debug scripts/journey.sh --short --page target/journey.html; }
 python_tests() {
     (cd examples/notes-python && "../../$clients_dir/python/bin/python" -m unittest -q test_app.py)
@@ -148,12 +173,13 @@ if [ "$only" = clusters ]; then
 else
     [ -z "$only" ] || die "there is no part $only; see the head of this script"
     section "formatting" cargo fmt --all --check
-    section "lints" cargo clippy --workspace --all-targets --quiet -- -D warnings
     section "build" build
+    start_lints
     section "unit, property and simulation tests" unit_tests
     section "the Python example" python_tests
     section "clusters of real processes" cluster_tests
     section "the journey" journey
+    section "lints" finish_lints
 fi
 
 printf '\nAll passed in %s s:\n' "$(($(date +%s) - started))"
