@@ -20,12 +20,15 @@ use rung_tests::{Cluster, Load, eventually, run};
 const DATABASE: &str = "orders";
 const MIX: Mix = Mix { writers: 1, pause: Duration::from_millis(50), ..Mix::WRITERS };
 const AROUND: u64 = 200;
+const FIRST: &str = "84f727e";
 
-/// Where the released version is: its binaries, data that it left, and a script that checks
+/// Where a released version is: its binaries, data that it left, and a script that checks
 /// them. Without it nothing can be tried.
-fn released() -> Option<PathBuf> {
+fn released(commit: &str) -> Option<PathBuf> {
     let beside = || Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared/released/84f727e");
-    let place = std::env::var_os("RUNG_RELEASED").map_or_else(beside, PathBuf::from);
+    // The variable names the first release; the later ones are beside it.
+    let first = std::env::var_os("RUNG_RELEASED").map_or_else(beside, PathBuf::from);
+    let place = if commit == FIRST { first } else { first.with_file_name(commit) };
     if place.join("rungd.xz").exists() {
         return Some(place);
     }
@@ -46,8 +49,13 @@ fn programs(released: &Path, to: &Path) {
 }
 
 #[test]
-fn data_of_the_released_version_opens() {
-    let Some(released) = released() else { return };
+fn data_of_the_released_versions_opens() {
+    // One after the other, since both use the same addresses.
+    [FIRST, "a995d0c"].into_iter().for_each(open_data_of);
+}
+
+fn open_data_of(commit: &str) {
+    let Some(released) = released(commit) else { return };
     // The data says where its nodes are.
     if TcpListener::bind("127.0.0.11:7401").is_err() {
         println!("skipped: another cluster runs on 127.0.0.11");
@@ -56,7 +64,7 @@ fn data_of_the_released_version_opens() {
     let _turn = Turn::take(Company::Others);
     let mut open = Command::new("bash");
     open.arg(released.join("open.sh")).arg(binaries());
-    run(&mut open, 2 * SOON).expect(0).saying("all data of 84f727e opens");
+    run(&mut open, 4 * SOON).expect(0).saying(&format!("all data of {commit} opens"));
 }
 
 /// Stops a node, and starts it with the new programs.
@@ -71,7 +79,7 @@ fn upgrade(cluster: &mut Cluster, node: &str) {
 
 #[test]
 fn old_nodes_are_replaced_one_by_one_under_load_and_none_comes_back() {
-    let Some(released) = released() else { return };
+    let Some(released) = released(FIRST) else { return };
     let mut cluster = Cluster::empty(Cluster::builder().nodes(3).alone());
     let old = cluster.new_folder();
     fs::create_dir(&old).unwrap();
