@@ -12,6 +12,7 @@ mod keeper;
 mod keys;
 mod operator;
 mod routing;
+mod snapshots;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -67,6 +68,7 @@ pub struct Hands {
     is_repeatable: bool,
     /// It has changed the schema of shard 0.
     changed_schema: bool,
+    snapshots: snapshots::Snapshots,
     /// Who did the last operation.
     last: u16,
     /// Positions of other shards than the first that the client was told elsewhere.
@@ -94,6 +96,7 @@ impl Hands {
             open_slot: None,
             is_repeatable: false,
             changed_schema: false,
+            snapshots: snapshots::Snapshots::default(),
             last: 0,
             given: Vec::new(),
         }
@@ -123,7 +126,9 @@ impl Hands {
 
     /// Whether a transaction is open at the database.
     pub fn has_transaction(&self) -> bool {
-        self.first.has_transaction() || self.others.values().any(Backend::has_transaction)
+        self.first.has_transaction()
+            || self.others.values().any(Backend::has_transaction)
+            || !self.snapshots.held.is_empty()
     }
 
     /// How long the advisory locks live that the session has.
@@ -152,6 +157,7 @@ impl Hands {
 
     /// The session ends: what is open is rolled back.
     pub async fn close(&mut self) {
+        self.snapshots.held.clear();
         self.first.close().await;
         for other in self.others.values_mut() {
             other.close().await;
@@ -172,7 +178,12 @@ impl Hands {
         operation: Operation,
         limit: Option<Duration>,
     ) -> Result<Answer, SqlError> {
-        if self.open_at.is_none() && !self.is_spread() {
+        self.note_isolation(&operation);
+        let has_snapshots = !self.snapshots.held.is_empty();
+        if has_snapshots && matches!(operation, Operation::Commit | Operation::Rollback) {
+            return Box::pin(self.end_snapshots(operation, limit)).await;
+        }
+        if self.open_at.is_none() && !has_snapshots && !self.is_spread() {
             let had_transaction = self.first.has_transaction();
             let done = self.first.perform(operation.clone(), limit).await;
             match &done {
@@ -225,15 +236,12 @@ impl Hands {
         if self.open_at.is_none() && self.first.has_transaction() {
             self.open_at = Some(0);
         }
-        let (operation, moves) = Box::pin(self.with_key(operation)).await?;
+        let (operation, sequel) = Box::pin(self.with_key(operation)).await?;
         match &operation {
             Operation::Read { call, .. } | Operation::Write(call) | Operation::Run { call, .. } => {
                 let call = Arc::clone(call);
                 let done = self.routed(&call, operation, limit).await?;
-                match moves.filter(|_| done.complete.rows == 0) {
-                    Some(moves) => self.refuse_move(&call, &moves).await.map(|()| done),
-                    None => Ok(done),
-                }
+                self.follow_up(&call, sequel, done).await
             }
             Operation::CopyIn { call, .. } => {
                 let call = Arc::clone(call);

@@ -136,6 +136,13 @@ impl Executor {
         Ok(self.catalog.clone())
     }
 
+    /// Has the system relations show another schema, until this connection's own changes.
+    pub(crate) fn set_system_catalog(&mut self, catalog: Arc<Catalog>) -> Result<(), SqlError> {
+        self.catalog()?;
+        self.system.set_catalog(catalog);
+        Ok(())
+    }
+
     /// Says which parameters a statement takes and which columns it gives. Types that
     /// are not given are inferred.
     pub fn describe(
@@ -190,6 +197,9 @@ impl Executor {
         let told = self.check_share(statement, parameter_types, parameters, context)?;
         let mut complete =
             self.execute_here(statement, parameter_types, parameters, formats, context, rows)?;
+        if told.is_some() && matches!(statement.kind(), Kind::Read) {
+            complete.notices.push(format!("{}{}", sharding::SCHEMA_NOTICE, self.catalog.version));
+        }
         complete.notices.extend(told);
         Ok(complete)
     }

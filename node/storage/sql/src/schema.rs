@@ -38,7 +38,7 @@ pub(crate) use sequences::Options as SequenceOptions;
 
 use crate::catalog_store::{self, store_error};
 use crate::parse::Extras;
-use crate::{Catalog, Complete, Context, Relation, SqlError, SqlState};
+use crate::{Catalog, Complete, Context, SqlError, SqlState};
 use change::Change;
 use create_table::Rows;
 
@@ -94,12 +94,6 @@ pub(crate) fn take_over(
         change.after = after;
         finish(&change)
     })
-}
-
-/// Whether a catalog has all relations that a view reads.
-pub(crate) fn is_complete(view: &Relation, catalog: &Catalog) -> bool {
-    let mentions = translate::mentions_of_view(view);
-    mentions.is_ok_and(|it| it.relations.iter().all(|name| catalog.relations.contains_key(name)))
 }
 
 fn complete(tag: &str) -> Complete {

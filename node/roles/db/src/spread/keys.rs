@@ -1,16 +1,16 @@
 //! The shard keys of rows that a statement writes and names in another way.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::Instant;
 
-use rung_sql::sharding::{Drawn, Given, OneRow, declares_composite_key};
-use rung_sql::{SqlError, parse};
+use futures_util::FutureExt;
+use rung_sql::SqlError;
+use rung_sql::sharding::{Drawn, Given, OneRow, declares_composite_key, key_change_refused};
 
-use super::asking::{fields, internal, value};
-use super::{Hands, PATIENCE};
-use crate::backend::{Backend, Call, Open, Operation};
+use super::Hands;
+use super::asking::{fields, value};
+use super::gathering::internal_call;
+use crate::backend::{Answer, Call, Operation};
 
 /// The first format in which every node computes slots of composite keys.
 const COMPOSITE_KEYS_SINCE: u32 = 8;
@@ -31,94 +31,99 @@ impl Operation {
     }
 }
 
+/// The values of a row's key columns.
+type Key = Vec<String>;
+
+/// What remains to be done after a statement that was given its shard key.
+pub(super) enum Sequel {
+    /// The statement assigns the key. This query finds its row if it has another one.
+    CheckKey(String),
+    /// The key was taken from this sequence, as `currval` must report.
+    Drew(String, i64),
+}
+
 impl Hands {
-    /// Has a statement name the shard key of its row, where that can be found out. With one
-    /// that writes a key back comes the question for rows that have another one.
+    /// Has a statement name the shard key of its row, where that can be found out.
     pub(super) async fn with_key(
         &mut self,
         operation: Operation,
-    ) -> Result<(Operation, Option<String>), SqlError> {
+    ) -> Result<(Operation, Option<Sequel>), SqlError> {
         let (Operation::Write(call) | Operation::Run { call, .. }) = &operation else {
             return Ok((operation, None));
         };
         let call = Arc::clone(call);
-        let catalog = self.catalog().await?;
         let (parameters, context) = (&call.parameters, &call.context);
+        let catalog = self.routing_catalog(context).await?;
         let given = Given { types: &call.types, parameters, context };
         if let Some(row) = OneRow::of(&call.statement, &given, &catalog) {
-            return match row.written_back.clone() {
-                Some(key) => {
-                    let others = row.others(&key);
-                    Ok((operation.with(row.with(Some(&key))), Some(others)))
-                }
-                None => {
-                    let keys = self.keys_of(&call, &row.question(), row.is_single).await?;
-                    let statement = match &keys[..] {
-                        [] => row.with(None),
-                        [key] => row.with(Some(key)),
-                        // They are not for one shard.
-                        _ => None,
-                    };
-                    Ok((operation.with(statement), None))
-                }
+            if let Some(key) = row.written_back.clone() {
+                let sequel = Sequel::CheckKey(row.others(&key));
+                return Ok((operation.with(row.with(Some(&key))), Some(sequel)));
+            }
+            let statement = match &self.keys_of(&call, &row.question(), row.is_single).await?[..] {
+                [] => row.with(None),
+                [key] => row.with(Some(key)),
+                // They are not for one shard.
+                _ => None,
             };
+            return Ok((operation.with(statement), None));
         }
-        let statement = match Drawn::of(&call.statement, &catalog) {
-            Some(drawn) => self.with_drawn_key(&call, drawn).await?,
-            None => None,
+        let Some(drawn) = Drawn::of(&call.statement, &catalog) else {
+            return Ok((operation, None));
         };
-        Ok((operation.with(statement), None))
+        // It is no part of a transaction, as with any sequence.
+        let name = drawn.sequence.replace('"', "\"\"").replace('\'', "''");
+        let next =
+            value(&mut self.connect(0), context, &format!("SELECT nextval('\"{name}\"')")).await?;
+        let Ok(key) = String::from_utf8_lossy(&next).parse() else { return Ok((operation, None)) };
+        let sequel = Sequel::Drew(drawn.sequence.clone(), key);
+        Ok((operation.with(drawn.with(key)), Some(sequel)))
     }
 
-    /// Fails if a row was not written because it has another key.
-    pub(super) async fn refuse_move(&mut self, call: &Call, others: &str) -> Result<(), SqlError> {
-        if self.keys_of(call, others, true).await?.is_empty() {
-            return Ok(());
+    /// Completes the result of a statement that [`Hands::with_key`] has rewritten.
+    pub(super) async fn follow_up(
+        &mut self,
+        call: &Call,
+        sequel: Option<Sequel>,
+        mut answer: Answer,
+    ) -> Result<Answer, SqlError> {
+        match sequel {
+            Some(Sequel::CheckKey(others)) if answer.complete.rows == 0 => {
+                if !self.keys_of(call, &others, true).boxed().await?.is_empty() {
+                    return Err(key_change_refused());
+                }
+            }
+            Some(Sequel::Drew(sequence, key)) => {
+                answer.complete.effects.sequence_values.insert(0, (sequence, key));
+            }
+            Some(Sequel::CheckKey(_)) | None => {}
         }
-        Err(SqlError::not_supported(
-            "changing the shard key of a row",
-            "Insert the row with its new key and delete the old one.",
-        ))
+        Ok(answer)
     }
 
-    /// The shard keys of some rows, or of a single one, as constants.
+    /// The shard keys of some rows, or of a single one.
     async fn keys_of(
         &mut self,
         call: &Call,
         question: &str,
         is_single: bool,
-    ) -> Result<Vec<String>, SqlError> {
-        let statement = parse(question)?.remove(0);
-        let (types, parameters, formats) = Default::default();
-        let context = call.context.clone();
-        let call = Arc::new(Call { statement, types, parameters, formats, context });
-        let mut found = BTreeSet::new();
-        if let Some(shard) = self.open_at {
-            // The transaction may have made them.
-            let read = Operation::Run { call: internal(&call), open: Open::Nothing };
-            found.extend(fields(&self.shard(shard).perform(read, None).await?.rows)?);
+    ) -> Result<Vec<Key>, SqlError> {
+        let call = internal_call(question, &call.context)?;
+        // A row that is found without a snapshot of all shards needs none: the statement itself
+        // reads it again. That a row is missing must hold for the whole transaction.
+        let found = match self.open_at {
+            Some(shard) if is_single => keys(&self.read_one(shard, &call, None).boxed().await?)?,
+            None if self.is_repeatable => keys(&self.gather(&call, None).boxed().await?)?,
+            _ => Vec::new(),
+        };
+        match found.is_empty() {
+            true => keys(&self.gather_isolated(&call, None).boxed().await?),
+            false => Ok(found),
         }
-        if found.is_empty() || !is_single {
-            let answer = self.gather(&call, Instant::now() + PATIENCE).await?;
-            found.extend(fields(&answer.rows)?);
-        }
-        let keys = found.iter().filter_map(|row| std::str::from_utf8(row.first()?).ok());
-        Ok(keys.map(OneRow::constant).collect())
     }
+}
 
-    /// Draws the key of a row for whose table a sequence gives it: it says where the row goes.
-    async fn with_drawn_key(
-        &mut self,
-        call: &Call,
-        drawn: Drawn,
-    ) -> Result<Option<rung_sql::Statement>, SqlError> {
-        // It is no part of a transaction, as with any sequence.
-        let (shared, mark) = (self.shared.clone(), self.user.mark(&self.database));
-        let mut first = Backend::new(shared, &self.database, mark, self.cancellation.clone());
-        let name = drawn.sequence.replace('"', "\"\"").replace('\'', "''");
-        let text = format!("SELECT nextval('\"{name}\"')");
-        let value = value(&mut first, &call.context, &text).await?;
-        let key = std::str::from_utf8(&value).ok().and_then(|value| value.parse().ok());
-        Ok(key.and_then(|key| drawn.with(key)))
-    }
+fn keys(answer: &Answer) -> Result<Vec<Key>, SqlError> {
+    let text = |field: &bytes::Bytes| String::from_utf8_lossy(field).into_owned();
+    Ok(fields(&answer.rows)?.iter().map(|row| row.iter().map(text).collect()).collect())
 }

@@ -1,20 +1,30 @@
 //! Runs a statement on the shard that has its rows.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use rung_sql::sharding::{Given, Route, key_named, route};
-use rung_sql::{Kind, SqlError, SqlState};
+use futures_util::FutureExt;
+use rung_sql::sharding::{Given, Route, Spread, key_named, relations_used, route, spread_of};
+use rung_sql::{CopyDirection, Kind, SqlError, SqlState};
 
 use super::{Hands, LOOK, PATIENCE, elsewhere, moved_away};
 use crate::backend::{Answer, Call, Level, Open, Operation};
 use crate::heat::ONE_IN;
 
+/// The first format in which every shard accepts all that this router sends to it.
+const SAME_ROUTER_SINCE: u32 = 8;
+
 impl Hands {
     pub(super) async fn route(&mut self, call: &Call) -> Result<Route, SqlError> {
-        let catalog = self.catalog().await?;
         let (parameters, context) = (&call.parameters, &call.context);
-        route(&call.statement, &Given { types: &call.types, parameters, context }, &catalog)
+        let given = Given { types: &call.types, parameters, context };
+        let catalog = self.routing_catalog(context).await?;
+        match route(&call.statement, &given, &catalog) {
+            Ok(route) => Ok(route),
+            // A shard checks a route, but nothing checks a refusal that an old schema caused.
+            Err(_) => route(&call.statement, &given, &*self.fresh_catalog(context).boxed().await?),
+        }
     }
 
     /// Remembers how long a statement with a key took.
@@ -37,36 +47,14 @@ impl Hands {
         let until = Instant::now() + limit.unwrap_or(PATIENCE).min(PATIENCE);
         let mut has_followed = false;
         loop {
-            let had_transaction = self.open_at.is_some();
-            let done = match self.route(call).await? {
-                Route::Everywhere => self.gather(call, until).await,
-                Route::Anywhere => {
-                    self.open_here(self.open_at.unwrap_or(0), operation.clone(), limit).await
-                }
-                Route::First => self.open_here(0, operation.clone(), limit).await,
-                Route::Slot(slot) => match self.owner(slot) {
-                    Some(shard) => {
-                        if !had_transaction {
-                            self.open_slot = Some(slot);
-                        }
-                        let has_moved = self.open_at.is_some_and(|at| at != shard);
-                        if has_moved && self.open_slot == Some(slot) {
-                            return Err(moved_away());
-                        }
-                        let begun = Instant::now();
-                        let done = self.open_here(shard, operation.clone(), limit).await;
-                        if rand::random::<u8>().is_multiple_of(ONE_IN) {
-                            self.feel(call, begun.elapsed()).await;
-                        }
-                        done
-                    }
-                    None => Err(elsewhere()),
-                },
-            };
+            let had_transaction = self.has_transaction();
+            let route = self.route(call).await?;
+            let done = self.run_on(route, call, operation.clone(), limit).await;
+            self.forget_lost_transaction();
             let Err(error) = &done else {
                 if matches!(call.statement.kind(), Kind::Schema) {
                     match self.open_at {
-                        Some(_) => self.changed_schema = true,
+                        Some(_) => self.note_schema_change(call, &done),
                         None => self.follow(limit).await?,
                     }
                 }
@@ -75,7 +63,7 @@ impl Hands {
             // It may be younger than what the shard knows of the schema.
             let is_unknown =
                 [SqlState::UNDEFINED_TABLE, SqlState::UNDEFINED_COLUMN].contains(&error.state);
-            if is_unknown && self.last != 0 && !has_followed && self.open_at.is_none() {
+            if is_unknown && self.last != 0 && !has_followed && !self.has_transaction() {
                 has_followed = true;
                 self.follow(limit).await?;
                 continue;
@@ -94,52 +82,164 @@ impl Hands {
         }
     }
 
+    async fn run_on(
+        &mut self,
+        route: Route,
+        call: &Arc<Call>,
+        operation: Operation,
+        limit: Option<Duration>,
+    ) -> Result<Answer, SqlError> {
+        // A read-only transaction, such as a dump, is likely to need every shard later.
+        if matches!(operation, Operation::Run { open: Open::Snapshot(level), .. } if level != Level::Primary)
+            && !matches!(route, Route::Slot(_))
+        {
+            self.snapshot_all(&call.context).boxed().await?;
+        }
+        if self.open_at.is_none() {
+            self.open_slot = if let Route::Slot(slot) = route { Some(slot) } else { None };
+        }
+        let slot = match route {
+            Route::Everywhere => return self.gather_isolated(call, limit).boxed().await,
+            Route::Anywhere => {
+                return self.open_here(self.open_at.unwrap_or(0), operation, limit).await;
+            }
+            Route::First => return self.open_here(0, operation, limit).await,
+            Route::Slot(slot) => slot,
+        };
+        let shard = self.owner(slot).ok_or_else(elsewhere)?;
+        if self.open_at.is_some_and(|at| at != shard) && self.open_slot == Some(slot) {
+            return Err(moved_away());
+        }
+        if is_read(call) && self.needs_first_shard(shard, call).await? {
+            return self.gather_isolated(call, limit).boxed().await;
+        }
+        let begun = Instant::now();
+        let done = self.open_here(shard, operation, limit).await;
+        if rand::random::<u8>().is_multiple_of(ONE_IN) {
+            self.feel(call, begun.elapsed()).await;
+        }
+        // An older node cannot prove as much, and rejects what it would have gathered.
+        let is_rejected = done.as_ref().is_err_and(|error| error.state == SqlState::ROWS_ELSEWHERE);
+        let has_older_nodes = self.shared.format.load(Ordering::Relaxed) < SAME_ROUTER_SINCE;
+        if is_rejected && has_older_nodes && is_read(call) {
+            return self.gather_isolated(call, limit).boxed().await;
+        }
+        done
+    }
+
+    /// Whether a read on a shard would miss what the transaction has written on shard 0: rows of
+    /// a reference table, or the schema.
+    async fn needs_first_shard(&mut self, shard: u16, call: &Call) -> Result<bool, SqlError> {
+        if self.open_at != Some(0) || self.shard(shard).has_transaction() {
+            return Ok(false);
+        }
+        let catalog = self.catalog().await?;
+        let mut used = relations_used(&call.statement, &catalog).into_iter();
+        Ok(self.changed_schema || used.any(|table| spread_of(table) == Some(Spread::Reference)))
+    }
+
+    /// Gathers a read at the session's isolation level.
+    pub(super) async fn gather_isolated(
+        &mut self,
+        call: &Arc<Call>,
+        limit: Option<Duration>,
+    ) -> Result<Answer, SqlError> {
+        let default = call.context.settings.get("default_transaction_isolation");
+        let is_own_transaction = !self.is_repeatable
+            && !self.has_transaction()
+            && default.is_some_and(|level| level == "repeatable read" || level == "serializable");
+        if self.is_repeatable || is_own_transaction {
+            self.snapshot_all(&call.context).await?;
+        }
+        let done = self.gather(call, limit).await;
+        if is_own_transaction {
+            self.snapshots.held.clear();
+        }
+        done
+    }
+
+    fn note_schema_change(&mut self, call: &Call, done: &Result<Answer, SqlError>) {
+        self.changed_schema = true;
+        let tag = done.as_ref().map_or("", |answer| &answer.complete.tag);
+        // These change neither rows nor columns of an existing table.
+        if !["CREATE", "COMMENT"].iter().any(|word| tag.starts_with(word)) {
+            self.snapshots.schema_changes.push(call.statement.text().to_lowercase());
+        }
+    }
+
+    /// A transaction that its shard has aborted is over on the other shards too.
+    fn forget_lost_transaction(&mut self) {
+        let Some(shard) = self.open_at else { return };
+        let backend = if shard == 0 { Some(&self.first) } else { self.others.get(&shard) };
+        if !backend.is_some_and(|backend| backend.has_transaction()) {
+            self.open_at = None;
+            self.snapshots.held.clear();
+        }
+    }
+
     /// Has a shard do it, as part of the transaction if one is open there.
     pub(super) async fn open_here(
         &mut self,
         shard: u16,
-        operation: Operation,
+        mut operation: Operation,
         limit: Option<Duration>,
     ) -> Result<Answer, SqlError> {
-        let mut operation = operation;
-        if shard != 0
-            && let Operation::Read { level: Level::Session(given), .. } = &mut operation
-        {
-            // What came with the statement is a position of shard 0.
-            *given = self.given.iter().find(|token| token.shard == shard).copied();
-        }
-        let operation = match (operation, self.open_at) {
-            (Operation::Run { call, .. }, open) if open.is_some_and(|at| at != shard) => {
-                let reads = matches!(call.statement.kind(), Kind::Read);
-                if !reads || self.is_repeatable {
-                    return Err(SqlError::not_supported(
-                        "a transaction on several shards",
-                        "Write rows of one shard key in a transaction, and nothing that is not \
-                         spread.",
-                    ));
-                }
-                // Each statement of it sees what is committed then.
-                Operation::Read { call, level: Level::Primary }
+        let is_elsewhere = self.open_at.is_some_and(|at| at != shard);
+        let opens = self.open_at.is_none();
+        let done = match &mut operation {
+            Operation::Run { call, open }
+                if is_read(call)
+                    && (is_elsewhere
+                        || opens
+                            && (*open == Open::Nothing || !self.snapshots.held.is_empty())) =>
+            {
+                return self.read_beside(shard, call, limit).boxed().await;
             }
-            // Only gathered reads came before it.
-            (Operation::Run { call, open: Open::Nothing }, None) => {
-                Operation::Read { call, level: Level::Primary }
+            Operation::Run { .. } | Operation::CopyIn { .. } if is_elsewhere => {
+                return Err(SqlError::not_supported(
+                    "a transaction on several shards",
+                    "Write rows of one shard key in a transaction, and nothing that is not spread.",
+                ));
             }
-            (operation, _) => operation,
+            Operation::Run { .. } | Operation::CopyIn { .. } if opens && self.is_repeatable => {
+                self.open_repeatable(shard, operation, limit).boxed().await
+            }
+            Operation::Read { level: Level::Session(given), .. } if shard != 0 => {
+                // What came with the statement is a position of shard 0.
+                *given = self.given.iter().find(|token| token.shard == shard).copied();
+                self.shard(shard).perform(operation, limit).await
+            }
+            _ => self.shard(shard).perform(operation, limit).await,
         };
-        match &operation {
-            Operation::Run { open: Open::Writer { repeatable, .. }, .. } => {
-                self.is_repeatable = *repeatable;
-            }
-            Operation::Run { open: Open::Snapshot(_), .. } => self.is_repeatable = true,
-            _ => {}
-        }
-        let done = self.shard(shard).perform(operation, limit).await;
         if self.shard(shard).has_transaction() {
             self.open_at = Some(shard);
-        } else if self.open_at == Some(shard) {
-            self.open_at = None;
         }
+        self.forget_lost_transaction();
         done
+    }
+
+    /// A transaction's read on a shard that it does not write on.
+    async fn read_beside(
+        &mut self,
+        shard: u16,
+        call: &Arc<Call>,
+        limit: Option<Duration>,
+    ) -> Result<Answer, SqlError> {
+        if self.is_repeatable {
+            self.snapshot_all(&call.context).await?;
+            let catalog = self.catalog().await?;
+            for table in relations_used(&call.statement, &catalog) {
+                self.note_read(shard, &table.name)?;
+            }
+        }
+        self.read_one(shard, call, limit).await
+    }
+}
+
+fn is_read(call: &Call) -> bool {
+    match call.statement.kind() {
+        Kind::Read => true,
+        Kind::Copy(copy) => copy.direction == CopyDirection::Out,
+        _ => false,
     }
 }

@@ -12,6 +12,8 @@ mod locks;
 mod pg_dump;
 mod session;
 mod shard_keys;
+mod shard_oracle;
+mod shard_reads;
 mod sharded;
 mod startup;
 mod tls;

@@ -1,58 +1,72 @@
-//! Inserts that leave their shard key to a sequence, as mappers write them for tables that are
-//! spread by their own `id`: the value is needed before it is known which shard gets the row.
+//! Inserts that leave their shard key to a sequence, as ORMs write them for tables that are
+//! sharded by their own `id`: the value is needed before it is known which shard gets the row.
 
 use sqlparser::ast::{self, Ident, ObjectName, SetExpr, TableObject};
 
+use super::key_of;
+use super::rewrite::{printable, reparsed, tree_of};
 use super::route::{folded, relation_of};
-use crate::Catalog;
-use crate::parse::{parse_expression, parse_whole};
-use crate::statement::{Body, Statement};
+use crate::parse::parse_expression;
+use crate::statement::Statement;
+use crate::{Catalog, Column, Identity};
 
 /// See the [module](self).
 pub struct Drawn {
     /// What gives the key.
     pub sequence: String,
-    key: String,
+    column: String,
+    /// Whether the column accepts a value only with OVERRIDING SYSTEM VALUE.
+    overrides: bool,
     insert: ast::Insert,
 }
 
 impl Drawn {
-    /// Nothing if it is another statement. Rows of several keys are not for one shard anyway.
+    /// `None` unless the statement inserts one row and omits exactly one key column.
     pub fn of(statement: &Statement, catalog: &Catalog) -> Option<Self> {
-        let insert = |statement: &Statement| match statement.body() {
-            Body::Statement(ast) => match &**ast {
-                ast::Statement::Insert(insert) => Some(insert.clone()),
-                _ => None,
-            },
-            _ => None,
-        };
-        let Body::Statement(ast) = statement.body() else { return None };
-        let ast::Statement::Insert(known) = &**ast else { return None };
-        let TableObject::TableName(name) = &known.table else { return None };
+        let ast::Statement::Insert(insert) = tree_of(statement)? else { return None };
+        let TableObject::TableName(name) = &insert.table else { return None };
         let relation = relation_of(name, catalog)?;
-        let key = super::route::single_key(relation)?;
-        let named = |column: &ObjectName| {
-            column.0.last().and_then(|part| part.as_ident()).is_some_and(|it| folded(it) == key)
+        let is_listed = |column: &Column| {
+            let mut names = insert.columns.iter().filter_map(|name| name.0.last()?.as_ident());
+            names.any(|name| folded(name) == column.name)
         };
+        let mut omitted = key_of(relation)?.columns_of(relation)?;
+        omitted.retain(|column| !is_listed(column));
+        let [column] = omitted[..] else { return None };
+        let SetExpr::Values(values) = &*insert.source.as_ref()?.body else { return None };
+        let sequence = column.sequence.clone()?;
+        let is_always = |column: &Column| column.identity == Some(Identity::Always);
+        let uses_sequence = column.identity.is_some()
+            || column.default.as_ref().is_some_and(|it| it.starts_with("nextval("));
         let extras = statement.extras();
-        if known.columns.is_empty()
-            || known.columns.iter().any(named)
-            || extras.overriding
-            || extras.arbiter.is_some()
-        {
+        let is_plain = !insert.columns.is_empty()
+            && values.rows.len() == 1
+            && uses_sequence
+            && !extras.overriding
+            && extras.arbiter.is_none()
+            && !(is_always(column)
+                && relation.columns.iter().any(|it| is_always(it) && is_listed(it)));
+        if !is_plain {
             return None;
         }
-        let sequence = relation.column(&key)?.sequence.clone()?;
-        let insert = insert(&statement.with_literals().ok()?)?;
-        Some(Self { sequence, key, insert })
+        let printable = printable(statement)?;
+        let ast::Statement::Insert(insert) = tree_of(&printable)? else { return None };
+        let (overrides, column) = (is_always(column), column.name.clone());
+        Some(Self { sequence, column, overrides, insert: insert.clone() })
     }
 
     /// The statement with that key.
     pub fn with(mut self, key: i64) -> Option<Statement> {
-        let SetExpr::Values(values) = &mut *self.insert.source.as_mut()?.body else { return None };
-        let [row] = &mut values.rows[..] else { return None };
-        row.content.push(parse_expression(&key.to_string()).ok()?);
-        self.insert.columns.push(ObjectName::from(vec![Ident::with_quote('"', self.key)]));
-        parse_whole(&ast::Statement::Insert(self.insert).to_string()).ok()
+        let source = self.insert.source.as_mut()?;
+        let SetExpr::Values(values) = &mut *source.body else { return None };
+        values.rows.first_mut()?.content.push(parse_expression(&key.to_string()).ok()?);
+        let source = source.to_string();
+        self.insert.columns.push(ObjectName::from(vec![Ident::with_quote('"', self.column)]));
+        let tree = ast::Statement::Insert(self.insert);
+        let mut text = tree.to_string();
+        if self.overrides {
+            text.insert_str(text.find(&source)?, "OVERRIDING SYSTEM VALUE ");
+        }
+        reparsed(&tree, &text)
     }
 }

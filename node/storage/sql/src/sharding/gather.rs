@@ -1,17 +1,24 @@
-//! What a read of several shards needs of each: the rows that are read there, so that the
-//! statement itself can be executed in one place.
+//! Plans a read of several shards: which rows and columns each table contributes, so that the
+//! statement can be executed in one place.
 
-use std::ops::ControlFlow;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use sqlparser::ast::{self, Expr};
+use sqlparser::ast;
 
-use super::route::{Given, folded, relation_of};
-use super::{Spread, spread_of};
+use super::constants::Constants;
+use super::key_of;
+use super::mentions::relations_used;
+use super::pushed::{Scan, filters};
+use super::rewrite::{printable, reparsed, tree_of};
+use super::route::Given;
+use crate::analyze::{plan, quoted, translate_query};
 use crate::parse::parse_query;
-use crate::statement::{Body, CopySource, Kind, Statement};
-use crate::walk::{self, Met};
-use crate::{Catalog, Column, Relation, RelationKind, SqlError};
+use crate::statement::{CopySource, Kind, Statement};
+use crate::{Catalog, Column, ConstraintKind, PgType, Relation, RelationKind, SqlError};
+
+/// Begins the notice in which a shard reports its catalog version to an internal read.
+pub const SCHEMA_NOTICE: &str = "schema ";
 
 /// What is read of a table so that a statement can be executed elsewhere.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -28,129 +35,166 @@ pub struct Gather {
 pub struct Gathering {
     /// What is read of the shards.
     pub tables: Vec<Gather>,
-    /// The tables as they are where that comes together.
+    /// The tables and views of the in-memory database.
     pub catalog: Arc<Catalog>,
     pub statement: Statement,
-    /// Whether it still has parameters, if there were any.
-    pub has_parameters: bool,
+    /// The types of the client's parameters. The statement and the queries for the shards all
+    /// take all of them.
+    pub types: Vec<Option<PgType>>,
 }
 
 /// Plans a read of several shards.
 ///
 /// # Errors
-/// When the statement cannot be parsed with its literals.
+/// Those of analyzing the statement, and 0A000 if it reads storage statistics.
 pub fn gathering(
     statement: &Statement,
     given: &Given<'_>,
-    catalog: &Arc<Catalog>,
-) -> Result<Gathering, SqlError> {
-    if let Some(grouped) = super::partial::grouped(statement, given, catalog) {
-        return Ok(grouped);
-    }
-    let tables = gathers(statement, given, catalog)?;
-    Ok(Gathering {
-        tables,
-        catalog: Arc::clone(catalog),
-        statement: statement.clone(),
-        has_parameters: true,
-    })
-}
-
-/// What a read needs of each table that it mentions, views taken apart.
-fn gathers(
-    statement: &Statement,
-    given: &Given<'_>,
     catalog: &Catalog,
-) -> Result<Vec<Gather>, SqlError> {
-    let whole = match (statement.kind(), statement.body()) {
-        (Kind::Copy(copy), _) => match &copy.source {
-            CopySource::Query(query) => query.with_literals()?,
-            CopySource::Table { table, .. } => {
-                let relation = catalog.relation(table);
-                return Ok(relation
-                    .map(|it| gather(it, None, String::new()))
-                    .into_iter()
-                    .collect());
-            }
+) -> Result<Gathering, SqlError> {
+    let used = relations_used(statement, catalog);
+    let query = match statement.kind() {
+        Kind::Copy(copy) => match &copy.source {
+            CopySource::Query(query) => query,
+            CopySource::Table { .. } => return Ok(copied_table(statement, &used)),
         },
-        _ => statement.with_literals()?,
+        _ => statement,
     };
-    let Body::Statement(ast) = whole.body() else { return Ok(Vec::new()) };
-    let mut tables: Vec<(&Relation, bool)> = Vec::new();
-    collect(&**ast, catalog, false, &mut tables);
-    let names = names(ast);
-    let alone = match &tables[..] {
-        [(relation, false)] => Some(*relation),
+    let whole = query.with_literals()?;
+    let Some(tree @ ast::Statement::Query(query)) = tree_of(&whole) else {
+        return Err(SqlError::not_supported("this statement on several shards", "Use a query."));
+    };
+    let plan = plan(tree, whole.extras(), given.types, catalog, given.context)?;
+    let mut needs = Needs { sql: plan.sql };
+    for definition in used.iter().filter_map(|view| view.definition.as_deref()) {
+        let view = translate_query(&parse_query(definition)?, catalog, given.context)?;
+        needs.sql.push_str(&view.text);
+    }
+    needs.refuse_storage()?;
+    let types: Vec<Option<PgType>> = plan.parameters.into_iter().map(Some).collect();
+    let given = Given { types: &types, ..*given };
+    let constants = Constants::new(&whole, &given, catalog);
+
+    // Clauses of a scan are sent as text, so its text must survive printing.
+    let printed = printable(&whole).filter(|it| tree_of(it).is_some_and(survives_printing));
+    let scan = match printed.as_ref().and_then(tree_of) {
+        Some(ast::Statement::Query(query)) => Scan::of(query, catalog),
         _ => None,
     };
-    let mut gathers: Vec<Gather> = Vec::new();
-    for (relation, in_view) in tables {
-        if gathers.iter().any(|known| known.table == relation.name) {
-            continue;
+    if let Some(scan) = scan.as_ref().filter(|_| matches!(statement.kind(), Kind::Read))
+        && let Some(grouped) = super::partial::grouped(scan, &plan.columns, &types)
+    {
+        return Ok(grouped);
+    }
+    let filters = filters(query, &constants, catalog);
+    let source = |table: &Relation| match (&scan, filters.get(&table.name)) {
+        (Some(scan), _) => scan.source() + &scan.limit(&constants).unwrap_or_default(),
+        (None, Some(filter)) => format!("{} WHERE {filter}", qualified(table)),
+        (None, None) => qualified(table),
+    };
+    let tables = used.iter().filter(|it| it.kind == RelationKind::Table);
+    let tables = tables.map(|table| gather(table, needs.columns(table), &source(table))).collect();
+    // A `regclass` literal may name any relation, whose rows are not needed.
+    let text = whole.text().to_lowercase();
+    let names_others = ["regclass", "pg_", "currval", "lastval", "_description"]
+        .iter()
+        .any(|word| text.contains(word));
+    let others = catalog.relations.values().map(|it| &**it).filter(|_| names_others);
+    let relations = others.chain(used.iter().copied());
+    let mut scratch = catalog_of(relations.map(|it| without_rules(it, needs.primary_keys())));
+    if names_others {
+        scratch.sequences.clone_from(&catalog.sequences);
+    }
+    Ok(Gathering { tables, catalog: Arc::new(scratch), statement: statement.clone(), types })
+}
+
+fn survives_printing(tree: &ast::Statement) -> bool {
+    reparsed(tree, &tree.to_string()).is_some()
+}
+
+fn copied_table(statement: &Statement, used: &[&Relation]) -> Gathering {
+    let whole =
+        |table: &&Relation| gather(table, table.columns.iter().collect(), &qualified(table));
+    Gathering {
+        tables: used.iter().map(whole).collect(),
+        catalog: Arc::new(catalog_of(used.iter().map(|table| without_rules(table, false)))),
+        statement: statement.clone(),
+        types: Vec::new(),
+    }
+}
+
+/// What the in-memory database must provide.
+struct Needs {
+    /// The translations of the query and its views. The analyzer has expanded `*`, USING, aliases
+    /// and whole-row references, so each column that is read appears here in quotes.
+    sql: String,
+}
+
+impl Needs {
+    /// These would report on the in-memory database.
+    fn refuse_storage(&self) -> Result<(), SqlError> {
+        let readers = [
+            "FROM _rung_sequences",
+            "\"pg_sequences\"",
+            "rung_relation_size(",
+            "rung_database_size(",
+        ];
+        match readers.iter().any(|reader| self.sql.contains(reader)) {
+            false => Ok(()),
+            true => Err(SqlError::not_supported(
+                "the size of a relation or the state of a sequence in a query of several shards",
+                "Use a separate query for it.",
+            )),
         }
-        let rest = match alone {
-            Some(_) => super::pushed::rest(ast, relation, given),
-            None => String::new(),
+    }
+
+    /// Grouping by a primary key makes the other columns of its table usable.
+    fn primary_keys(&self) -> bool {
+        self.sql.contains("GROUP BY")
+    }
+
+    fn columns<'r>(&self, table: &'r Relation) -> Vec<&'r Column> {
+        let primary = table.primary_key().filter(|_| self.primary_keys());
+        let is_needed = |column: &&Column| {
+            self.sql.contains(&quoted(&column.name))
+                || primary.is_some_and(|key| key.columns.contains(&column.name))
         };
-        let names = names.as_ref().filter(|_| !in_view);
-        gathers.push(gather(relation, names, rest));
+        let needed: Vec<&Column> = table.columns.iter().filter(is_needed).collect();
+        if needed.is_empty() { table.columns.iter().take(1).collect() } else { needed }
     }
-    // One that is named in a view too is read whole.
-    Ok(gathers)
 }
 
-fn collect<'c>(
-    ast: &impl ast::Visit,
-    catalog: &'c Catalog,
-    in_view: bool,
-    tables: &mut Vec<(&'c Relation, bool)>,
-) {
-    walk::relations(ast, |name| {
-        let Some(relation) = relation_of(name, catalog) else { return };
-        match (relation.kind, &relation.definition) {
-            (RelationKind::View, Some(definition)) => {
-                if let Ok(query) = parse_query(definition) {
-                    collect(&query, catalog, true, tables);
-                }
-            }
-            _ => tables.push((relation, in_view)),
-        }
-    });
+fn qualified(table: &Relation) -> String {
+    format!("public.{}", quoted(&table.name))
 }
 
-/// The names that a statement mentions; none where a `*` stands for all.
-fn names(ast: &ast::Statement) -> Option<Vec<String>> {
-    let mut names = Vec::new();
-    let found = walk::walk(ast, |met| {
-        let Met::Expression(expression) = met else { return ControlFlow::Continue(()) };
-        match expression {
-            Expr::Identifier(name) => names.push(folded(name)),
-            Expr::CompoundIdentifier(parts) => names.extend(parts.iter().map(folded)),
-            Expr::Wildcard(_) | Expr::QualifiedWildcard(..) => return ControlFlow::Break(()),
-            _ => {}
-        }
-        ControlFlow::Continue(())
-    });
-    let text = ast.to_string();
-    // A wildcard of a select list is no expression; count(*) is harmless.
-    let stars = text.matches('*').count() - text.matches("(*)").count();
-    let joins = text.contains("NATURAL") || text.contains("USING");
-    (found.is_continue() && stars == 0 && !joins).then_some(names)
-}
-
-fn gather(relation: &Relation, names: Option<&Vec<String>>, rest: String) -> Gather {
-    let wanted = |column: &&Column| names.is_none_or(|names| names.contains(&column.name));
-    let mut columns: Vec<String> =
-        relation.columns.iter().filter(wanted).map(|column| column.name.clone()).collect();
-    if columns.is_empty() {
-        columns.extend(relation.columns.first().map(|column| column.name.clone()));
-    }
-    let list: Vec<String> = columns.iter().map(|name| crate::analyze::quoted(name)).collect();
-    let table = crate::analyze::quoted(&relation.name);
+fn gather(table: &Relation, columns: Vec<&Column>, source: &str) -> Gather {
+    let list: Vec<String> = columns.iter().map(|column| quoted(&column.name)).collect();
     Gather {
-        text: format!("SELECT {} FROM {table}{rest}", list.join(", ")),
-        table: relation.name.clone(),
-        columns,
-        is_keyed: matches!(spread_of(relation), Some(Spread::Key(_))),
+        text: format!("SELECT {} FROM {source}", list.join(", ")),
+        table: table.name.clone(),
+        columns: columns.into_iter().map(|column| column.name.clone()).collect(),
+        is_keyed: key_of(table).is_some(),
     }
+}
+
+pub(super) fn catalog_of(relations: impl IntoIterator<Item = Relation>) -> Catalog {
+    let relations: BTreeMap<_, _> =
+        relations.into_iter().map(|it| (it.name.clone(), Arc::new(it))).collect();
+    Catalog { relations, ..Catalog::default() }
+}
+
+/// A table without constraints, indexes and defaults: its rows have passed them, and columns that
+/// are not gathered stay NULL.
+pub(super) fn without_rules(relation: &Relation, keeps_primary_key: bool) -> Relation {
+    let mut plain = relation.clone();
+    if plain.kind == RelationKind::Table {
+        plain.indexes.clear();
+        plain.constraints.retain(|it| keeps_primary_key && it.kind == ConstraintKind::PrimaryKey);
+        for column in &mut plain.columns {
+            (column.not_null, column.generated) = (false, false);
+            (column.default, column.identity, column.sequence) = (None, None, None);
+        }
+    }
+    plain
 }

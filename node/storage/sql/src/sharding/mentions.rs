@@ -1,14 +1,13 @@
-//! The tables that a statement names, and how they are spread.
+//! The tables and views that a statement reads or writes.
 
 use std::collections::BTreeSet;
 
 use sqlparser::ast;
 
 use super::route::relation_of;
-use super::{Spread, spread_of};
 use crate::parse::parse_query;
-use crate::statement::{Body, Statement};
-use crate::{Catalog, RelationKind, walk};
+use crate::statement::{Body, CopySource, Kind, Statement};
+use crate::{Catalog, Relation, walk};
 
 /// The tables that a statement names.
 pub(super) fn mentions(statement: &Statement, catalog: &Catalog) -> BTreeSet<String> {
@@ -21,28 +20,37 @@ pub(super) fn mentions(statement: &Statement, catalog: &Catalog) -> BTreeSet<Str
     names
 }
 
-/// Mentions of tables, by how they are spread.
-#[derive(Clone, Copy, Default)]
-pub(super) struct Mentioned {
-    pub keyed: usize,
-    pub first: usize,
+/// The tables and views that a query, DML or COPY may use, also through views.
+pub fn relations_used<'c>(statement: &Statement, catalog: &'c Catalog) -> Vec<&'c Relation> {
+    match (statement.kind(), statement.body()) {
+        (Kind::Copy(copy), _) => match &copy.source {
+            CopySource::Query(query) => relations_used(query, catalog),
+            CopySource::Table { table, .. } => {
+                catalog.relation(table).map(|table| &**table).into_iter().collect()
+            }
+        },
+        (_, Body::Statement(ast)) => reached(&**ast, catalog),
+        _ => Vec::new(),
+    }
 }
 
-pub(super) fn mentioned(ast: &impl ast::Visit, catalog: &Catalog) -> Mentioned {
-    let mut mentioned = Mentioned::default();
-    walk::relations(ast, |name| {
-        let Some(relation) = relation_of(name, catalog) else { return };
-        match (relation.kind, spread_of(relation)) {
-            (RelationKind::View, _) => {
-                let query = relation.definition.as_deref().and_then(|text| parse_query(text).ok());
-                let below = query.map(|query| self::mentioned(&query, catalog)).unwrap_or_default();
-                mentioned.keyed += below.keyed;
-                mentioned.first += below.first;
-            }
-            (_, Some(Spread::Key(_))) => mentioned.keyed += 1,
-            (_, Some(Spread::Reference)) => {}
-            (_, None) => mentioned.first += 1,
+/// Each relation that a tree names, directly or through views, once. It includes one whose name
+/// is hidden by a common table expression.
+pub(super) fn reached<'c>(tree: &impl ast::Visit, catalog: &'c Catalog) -> Vec<&'c Relation> {
+    fn add<'c>(tree: &impl ast::Visit, catalog: &'c Catalog, found: &mut Vec<&'c Relation>) {
+        walk::relations(tree, |name| {
+            let relation = relation_of(name, catalog);
+            let new = relation.filter(|new| found.iter().all(|known| known.name != new.name));
+            found.extend(new);
+        });
+    }
+    let (mut found, mut expanded) = (Vec::new(), 0);
+    add(tree, catalog, &mut found);
+    while let Some(relation) = found.get(expanded) {
+        if let Some(Ok(query)) = relation.definition.as_deref().map(parse_query) {
+            add(&query, catalog, &mut found);
         }
-    });
-    mentioned
+        expanded += 1;
+    }
+    found
 }

@@ -1,100 +1,112 @@
 //! Statements that write one row and name it by its primary key, as mappers do. Where the row
 //! is, only its shard key says: it is written back with the others, or has to be asked for.
 
-use rusqlite::types::Value;
 use sqlparser::ast::{
     self, AssignmentTarget, BinaryOperator, Expr, FromTable, ObjectName, SetExpr, TableFactor,
 };
 
-use super::Given;
-use super::route::{constant, folded, relation_of};
-use crate::parse::{parse_expression, parse_whole};
-use crate::statement::{Body, Statement};
-use crate::values::encode_text;
+use super::constants::Constants;
+use super::rewrite::{printable, reparsed, tree_of};
+use super::route::{folded, relation_of};
+use super::{Given, key_of};
+use crate::analyze::{quoted, quoted_string};
+use crate::parse::parse_expression;
+use crate::statement::Statement;
 use crate::{Catalog, Column, PgType};
 
 /// See the [module](self).
 pub struct OneRow {
     ast: ast::Statement,
     table: String,
-    key: Column,
+    key: Vec<Column>,
     /// What its primary key is, as a condition.
     row: String,
     /// Whether it can be one row only.
     pub is_single: bool,
-    /// The key that the row has afterwards, as text, if the statement says so.
-    pub written_back: Option<String>,
+    /// The values of the key columns afterwards, if the statement specifies them all.
+    pub written_back: Option<Vec<String>>,
 }
 
 impl OneRow {
     /// Nothing if it is another statement, or names the shard key by itself.
     pub fn of(statement: &Statement, given: &Given<'_>, catalog: &Catalog) -> Option<Self> {
-        let Body::Statement(known) = statement.body() else { return None };
-        let (table, condition) = parts(known)?;
+        let tree = tree_of(statement)?;
+        let (table, condition) = parts(tree)?;
         let relation = relation_of(table, catalog)?;
-        let key = super::route::single_key(relation)?;
-        let key = relation.column(&key)?;
-        if !equal(condition, &key.name).is_empty() {
+        let key = key_of(relation)?.columns_of(relation)?;
+        if key.iter().all(|column| !equal(condition, &column.name).is_empty()) {
             return None;
         }
-        let whole = statement.with_literals().ok()?;
-        let Body::Statement(ast) = whole.body() else { return None };
-        let (_, condition) = parts(ast)?;
-        let text = |value: &Expr, column: &Column| {
-            as_text(&constant(value, column, &whole, given)?, column, given)
-        };
+        let constants = Constants::new(statement, given, catalog);
         let (mut row, mut is_single) = (Vec::new(), true);
         for name in &relation.primary_key()?.columns {
-            let (column, values) = (relation.column(name)?, equal(condition, name));
-            let values: Vec<String> =
-                values.iter().map(|value| text(value, column)).collect::<Option<_>>()?;
+            let base = &relation.column(name)?.data_type.base;
+            let values = equal(condition, name).iter().map(|value| {
+                let text = constants.text(&constants.compared(value, base)?, base)?;
+                Some(quoted_string(&text))
+            });
+            let values: Vec<String> = values.collect::<Option<_>>()?;
             is_single &= values.len() == 1;
             if values.is_empty() {
                 return None;
             }
             row.push(format!("{} IN ({})", quoted(name), values.join(", ")));
         }
-        let written_back = match assigned(ast, &key.name) {
-            // Of several rows some may have another key.
-            Some(_) if !is_single => return None,
-            Some(value) => Some(text(value, key)?),
-            None => None,
-        };
-        let (table, row) = (quoted(&relation.name), row.join(" AND "));
-        let (ast, key) = (ast.as_ref().clone(), key.clone());
-        Some(Self { ast, table, key, row, is_single, written_back })
+        let mut written_back = Vec::new();
+        for column in &key {
+            let value = match (assigned(tree, &column.name), equal(condition, &column.name)) {
+                // Of several rows some may have another key.
+                (Some(_), _) if !is_single => return None,
+                (Some(value), _) => Some(constants.assigned(value, &column.data_type)?),
+                (None, [value]) => constants.compared(value, &column.data_type.base),
+                (None, _) => None,
+            };
+            written_back.push(value.and_then(|it| constants.text(&it, &column.data_type.base)));
+        }
+        Some(Self {
+            ast: tree_of(&printable(statement)?)?.clone(),
+            table: format!("public.{}", quoted(&relation.name)),
+            key: key.into_iter().cloned().collect(),
+            row: row.join(" AND "),
+            is_single,
+            written_back: written_back.into_iter().collect(),
+        })
     }
 
     /// Asks for the shard keys of the rows.
     pub fn question(&self) -> String {
-        format!("SELECT DISTINCT {} FROM {} WHERE {}", quoted(&self.key.name), self.table, self.row)
+        let columns: Vec<String> = self.key.iter().map(|column| quoted(&column.name)).collect();
+        format!("SELECT DISTINCT {} FROM {} WHERE {}", columns.join(", "), self.table, self.row)
     }
 
     /// Finds rows that have another key than this one.
-    pub fn others(&self, key: &str) -> String {
-        format!("{} AND {} <> {key}", self.question(), quoted(&self.key.name))
+    pub fn others(&self, key: &[String]) -> String {
+        format!("{} AND NOT ({})", self.question(), self.has_key(key))
     }
 
-    /// A shard key as the text of a constant.
-    pub fn constant(value: &str) -> String {
-        format!("'{}'", value.replace('\'', "''"))
-    }
-
-    /// The statement about rows with that key: one of those of this table if nothing is known.
-    pub fn with(mut self, key: Option<&str>) -> Option<Statement> {
-        let any = match self.key.data_type.base {
-            PgType::Uuid => "'00000000-0000-0000-0000-000000000000'",
-            PgType::Int2 | PgType::Int4 | PgType::Int8 => "'0'",
-            _ => "''",
-        };
-        let condition = format!("{} = {}", quoted(&self.key.name), key.unwrap_or(any));
+    /// The statement restricted to rows with that key, or with an arbitrary one if no row exists.
+    pub fn with(mut self, key: Option<&[String]>) -> Option<Statement> {
+        let arbitrary = self.key.iter().map(|column| match column.data_type.base {
+            PgType::Uuid => "00000000-0000-0000-0000-000000000000".to_owned(),
+            _ => "0".to_owned(),
+        });
+        let key = key.map(<[String]>::to_vec);
+        let condition = self.has_key(&key.unwrap_or_else(|| arbitrary.collect()));
         let selection = selection(&mut self.ast)?;
         *selection = Some(Expr::BinaryOp {
             left: Box::new(Expr::Nested(Box::new(selection.take()?))),
             op: BinaryOperator::And,
-            right: Box::new(parse_expression(&condition).ok()?),
+            right: Box::new(Expr::Nested(Box::new(parse_expression(&condition).ok()?))),
         });
-        parse_whole(&self.ast.to_string()).ok()
+        reparsed(&self.ast, &self.ast.to_string())
+    }
+
+    fn has_key(&self, key: &[String]) -> String {
+        let equalities = self.key.iter().zip(key).map(|(column, value)| {
+            let literal = ast::Value::EscapedStringLiteral(value.clone());
+            format!("{} = {literal}", quoted(&column.name))
+        });
+        equalities.collect::<Vec<_>>().join(" AND ")
     }
 }
 
@@ -108,15 +120,21 @@ fn parts(ast: &ast::Statement) -> Option<(&ObjectName, &Expr)> {
             let (FromTable::WithFromKeyword(from) | FromTable::WithoutKeyword(from)) = &delete.from;
             (&from[..], &delete.selection)
         }
-        ast::Statement::Query(query) if !query.locks.is_empty() => match &*query.body {
-            SetExpr::Select(select) => (&select.from[..], &select.selection),
-            _ => return None,
-        },
+        ast::Statement::Query(query) if !query.locks.is_empty() && query.with.is_none() => {
+            match &*query.body {
+                SetExpr::Select(select) => (&select.from[..], &select.selection),
+                _ => return None,
+            }
+        }
         _ => return None,
     };
     match tables {
         [table] if table.joins.is_empty() => match &table.relation {
-            TableFactor::Table { name, .. } => Some((name, condition.as_ref()?)),
+            TableFactor::Table { name, alias, args: None, .. }
+                if alias.as_ref().is_none_or(|alias| alias.columns.is_empty()) =>
+            {
+                Some((name, condition.as_ref()?))
+            }
             _ => None,
         },
         _ => None,
@@ -169,14 +187,4 @@ fn equal<'a>(condition: &'a Expr, column: &str) -> &'a [Expr] {
         Expr::InList { expr, list, negated: false } if is_column(expr) => list,
         _ => &[],
     }
-}
-
-fn as_text(value: &Value, column: &Column, given: &Given<'_>) -> Option<String> {
-    let mut text = Vec::new();
-    encode_text(&mut text, value.into(), &column.data_type, given.context).ok()?;
-    Some(OneRow::constant(&String::from_utf8(text).ok()?))
-}
-
-fn quoted(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
 }

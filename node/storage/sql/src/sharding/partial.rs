@@ -8,80 +8,71 @@ use std::sync::Arc;
 
 use sqlparser::ast::{
     self, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr, Ident, SelectItem,
-    SetExpr, TableFactor,
+    SetExpr,
 };
 
-use super::gather::{Gather, Gathering};
-use super::pushed::{column, conditions, has_subquery};
-use super::route::{Given, relation_of};
-use super::{Spread, spread_of};
+use super::gather::{Gather, Gathering, catalog_of, without_rules};
+use super::pushed::Scan;
+use super::rewrite::reparsed;
+use super::route::folded;
 use crate::analyze::quoted;
-use crate::parse::{parse_expression, parse_whole};
-use crate::statement::{Body, Statement};
-use crate::{Catalog, Column, PgType, Relation, TypeUse, walk};
+use crate::parse::parse_expression;
+use crate::{Column, PgType, Relation, ResultColumn, TypeUse};
 
-/// How such a statement is executed; nothing if it is another one.
+/// Begins the names of the columns that hold partial results.
+const PART: &str = "_part";
+
+/// The plan of an aggregating scan whose result has these columns; `None` for any other scan.
 pub(super) fn grouped(
-    statement: &Statement,
-    given: &Given<'_>,
-    catalog: &Catalog,
+    scan: &Scan<'_, '_>,
+    outputs: &[ResultColumn],
+    types: &[Option<PgType>],
 ) -> Option<Gathering> {
-    let whole = statement.with_literals().ok()?;
-    let Body::Statement(ast) = whole.body() else { return None };
-    let ast::Statement::Query(query) = &**ast else { return None };
-    if query.with.is_some() || has_subquery(ast) {
+    let names =
+        scan.table.columns.iter().map(|it| &it.name).chain(outputs.iter().map(|it| &it.name));
+    if names.into_iter().any(|name| name.starts_with(PART)) || !scan.select.named_window.is_empty()
+    {
         return None;
     }
-    let mut query = query.clone();
+    let mut parts = Parts::of(scan)?;
+    let mut query = Box::new(scan.query.clone());
     let SetExpr::Select(select) = &mut *query.body else { return None };
-    let relation = match &select.from[..] {
-        [table] if table.joins.is_empty() => match &table.relation {
-            TableFactor::Table { name, args: None, .. } => relation_of(name, catalog)?,
-            _ => return None,
-        },
-        _ => return None,
-    };
-    let (condition, is_whole) = conditions(select, relation, given);
-    let is_plain = select.distinct.is_none() && select.into.is_none();
-    if !is_whole || !is_plain || !matches!(spread_of(relation), Some(Spread::Key(_))) {
-        return None;
-    }
-    let mut parts = Parts::of(select, relation)?;
-    for item in &mut select.projection {
-        parts.item(item)?;
+    select.selection = None;
+    for (item, output) in select.projection.iter_mut().zip(outputs) {
+        let (SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. }) = item else {
+            return None;
+        };
+        parts.rewrite(expr)?;
+        let alias = Ident::with_quote('"', &output.name);
+        *item = SelectItem::ExprWithAlias { expr: expr.clone(), alias };
     }
     if let Some(having) = &mut select.having {
         parts.rewrite(having)?;
     }
-    if let Some(by) = &mut query.order_by {
-        let ast::OrderByKind::Expressions(by) = &mut by.kind else { return None };
-        by.iter_mut().try_for_each(|by| parts.rewrite(&mut by.expr))?;
+    if let Some(order) = &mut query.order_by {
+        let ast::OrderByKind::Expressions(items) = &mut order.kind else { return None };
+        for item in items {
+            let is_output = matches!(&item.expr, Expr::Identifier(name)
+                if outputs.iter().any(|output| output.name == folded(name)));
+            if !is_output {
+                parts.rewrite(&mut item.expr)?;
+            }
+        }
     }
-    if parts.texts.is_empty() {
+    if parts.texts.is_empty() && parts.groups.is_empty() {
         return None;
     }
-    // Its parameters have been put into the text for the shards.
-    select.selection = None;
-    let statement = ast::Statement::Query(query);
-    if has_parameters(&statement) {
-        return None;
-    }
-    parts.gathering(&statement.to_string(), &condition)
-}
-
-fn has_parameters(ast: &ast::Statement) -> bool {
-    walk::has_expression(
-        ast,
-        |expression| matches!(expression, Expr::Value(value) if matches!(value.value, ast::Value::Placeholder(_))),
-    )
+    let tree = ast::Statement::Query(query);
+    let statement = reparsed(&tree, &tree.to_string())?;
+    let (gather, table) = parts.gather();
+    let catalog = Arc::new(catalog_of([table]));
+    Some(Gathering { tables: vec![gather], catalog, statement, types: types.to_vec() })
 }
 
 /// What the shards are asked for.
 struct Parts<'r> {
-    relation: &'r Relation,
+    scan: &'r Scan<'r, 'r>,
     groups: Vec<&'r Column>,
-    /// Names that the select list gives.
-    aliases: Vec<String>,
     /// Aggregates, and the columns that have what they give.
     texts: Vec<String>,
     columns: Vec<Column>,
@@ -89,53 +80,14 @@ struct Parts<'r> {
 
 impl<'r> Parts<'r> {
     /// Nothing if it groups by more than columns.
-    fn of(select: &ast::Select, relation: &'r Relation) -> Option<Self> {
-        let GroupByExpr::Expressions(by, modifiers) = &select.group_by else { return None };
+    fn of(scan: &'r Scan<'r, 'r>) -> Option<Self> {
+        let GroupByExpr::Expressions(by, modifiers) = &scan.select.group_by else { return None };
         if !modifiers.is_empty() {
             return None;
         }
-        let group = |by: &Expr| match by {
-            Expr::Value(value) => {
-                let ast::Value::Number(digits, _) = &value.value else { return None };
-                let place = digits.parse::<usize>().ok()?.checked_sub(1)?;
-                match select.projection.get(place)? {
-                    SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } => {
-                        column(expr, relation)
-                    }
-                    _ => None,
-                }
-            }
-            by => column(by, relation),
-        };
-        let groups = by.iter().map(group).collect::<Option<_>>()?;
-        let aliases = select.projection.iter().filter_map(|item| match item {
-            SelectItem::ExprWithAlias { alias, .. } => Some(alias.value.clone()),
-            _ => None,
-        });
-        let aliases = aliases.collect();
-        Some(Self { relation, groups, aliases, texts: Vec::new(), columns: Vec::new() })
-    }
-
-    fn item(&mut self, item: &mut SelectItem) -> Option<()> {
-        match item {
-            SelectItem::ExprWithAlias { expr, .. } => self.rewrite(expr),
-            SelectItem::UnnamedExpr(expr) => {
-                // It keeps the name that it has without one.
-                let alias = match expr {
-                    Expr::Function(function) => {
-                        Some(Ident::with_quote('"', function.name.to_string().to_lowercase()))
-                    }
-                    Expr::Identifier(_) | Expr::CompoundIdentifier(_) => None,
-                    _ => return None,
-                };
-                self.rewrite(expr)?;
-                if let Some(alias) = alias {
-                    *item = SelectItem::ExprWithAlias { expr: expr.clone(), alias };
-                }
-                Some(())
-            }
-            _ => None,
-        }
+        let groups = by.iter().map(|by| scan.column(by).or_else(|| scan.numbered(by)));
+        let groups = groups.collect::<Option<_>>()?;
+        Some(Self { scan, groups, texts: Vec::new(), columns: Vec::new() })
     }
 
     /// Puts what the shards give in the place of aggregates. Nothing if other columns are
@@ -148,16 +100,31 @@ impl<'r> Parts<'r> {
                 self.rewrite(left)?;
                 self.rewrite(right)
             }
-            Expr::Function(function) => {
-                *expression = self.aggregate(function)?;
-                Some(())
-            }
-            Expr::Identifier(name) if self.aliases.contains(&name.value) => Some(()),
+            Expr::Function(function) => match self.aggregate(function) {
+                Some(combined) => {
+                    *expression = combined;
+                    Some(())
+                }
+                None => self.rewrite_arguments(function),
+            },
             other => {
-                let column = column(other, self.relation)?;
+                let column = self.scan.column(other)?;
                 self.groups.iter().any(|group| group.name == column.name).then_some(())
             }
         }
+    }
+
+    /// Scalar functions that commonly wrap an aggregate.
+    fn rewrite_arguments(&mut self, function: &mut ast::Function) -> Option<()> {
+        let name = function.name.to_string().to_lowercase();
+        let ("coalesce" | "round", FunctionArguments::List(list)) = (&*name, &mut function.args)
+        else {
+            return None;
+        };
+        list.args.iter_mut().try_for_each(|argument| match argument {
+            FunctionArg::Unnamed(FunctionArgExpr::Expr(argument)) => self.rewrite(argument),
+            _ => None,
+        })
     }
 
     fn aggregate(&mut self, function: &ast::Function) -> Option<Expr> {
@@ -170,7 +137,7 @@ impl<'r> Parts<'r> {
         let [FunctionArg::Unnamed(argument)] = &list.args[..] else { return None };
         let of = match argument {
             FunctionArgExpr::Wildcard => None,
-            FunctionArgExpr::Expr(expression) => Some(column(expression, self.relation)?),
+            FunctionArgExpr::Expr(expression) => Some(self.scan.column(expression)?),
             _ => return None,
         };
         let name = function.name.to_string().to_lowercase();
@@ -220,7 +187,7 @@ impl<'r> Parts<'r> {
         let known = self.texts.iter().position(|known| *known == text);
         let place = known.unwrap_or_else(|| {
             self.columns.push(Column::plain(
-                format!("_part{}", self.texts.len()),
+                format!("{PART}{}", self.texts.len()),
                 i16::MAX - self.texts.len() as i16,
                 TypeUse { base, modifier: -1 },
             ));
@@ -230,9 +197,8 @@ impl<'r> Parts<'r> {
         quoted(&self.columns[place].name)
     }
 
-    /// The statement about the table that the groups make.
-    fn gathering(self, text: &str, condition: &str) -> Option<Gathering> {
-        let statement = parse_whole(text).ok()?;
+    /// The query for the shards, and the table that its rows make.
+    fn gather(self) -> (Gather, Relation) {
         let mut columns: Vec<Column> = Vec::new();
         for group in self.groups {
             if !columns.iter().any(|column| column.name == group.name) {
@@ -245,23 +211,13 @@ impl<'r> Parts<'r> {
             false => format!(" GROUP BY {}", names.join(", ")),
         };
         let list = [names, self.texts].concat().join(", ");
-        let table = &self.relation.name;
         columns.extend(self.columns);
         let gather = Gather {
-            table: table.clone(),
+            table: self.scan.table.name.clone(),
             columns: columns.iter().map(|column| column.name.clone()).collect(),
-            text: format!("SELECT {list} FROM {}{condition}{by}", quoted(table)),
+            text: format!("SELECT {list} FROM {}{by}", self.scan.source()),
             is_keyed: true,
         };
-        // Nothing else could be made beside it: views may need its other columns.
-        let relation = Relation { columns, ..self.relation.clone() };
-        let relations = [(table.clone(), Arc::new(relation))].into();
-        let catalog = Catalog { relations, ..Catalog::default() };
-        Some(Gathering {
-            tables: vec![gather],
-            catalog: Arc::new(catalog),
-            statement,
-            has_parameters: false,
-        })
+        (gather, without_rules(&Relation { columns, ..self.scan.table.clone() }, false))
     }
 }

@@ -1,162 +1,187 @@
-//! What of a statement about one table its shards can do by themselves: leave out rows that
-//! do not matter. Everything is done once more where the rows come together, so leaving
-//! out too few is no mistake.
+//! The clauses of a gathered read that shards evaluate, so that they return fewer rows. The node
+//! that gathers the rows evaluates the whole statement again.
 
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+
+use rusqlite::types::Value;
 use sqlparser::ast::{
-    self, BinaryOperator, Distinct, Expr, GroupByExpr, LimitClause, OrderByKind, SelectItem,
-    SetExpr,
+    self, Distinct, Expr, GroupByExpr, LimitClause, OrderByKind, Query, Select, SelectItem,
+    SetExpr, TableFactor,
 };
 
-use super::route::Given;
+use super::constants::Constants;
+use super::key_of;
+use super::route::{Reference, folded, relation_of, visit_references};
 use crate::analyze::{quoted, quoted_string};
-use crate::values::{decode_binary, decode_text, encode_text};
-use crate::{Relation, TypeUse, walk};
+use crate::walk::{self, Met};
+use crate::{Catalog, Column, PgType, Relation};
 
-/// WHERE, ORDER BY and LIMIT for the part of a shard.
-pub(super) fn rest(ast: &ast::Statement, relation: &Relation, given: &Given<'_>) -> String {
-    let ast::Statement::Query(query) = ast else { return String::new() };
-    let SetExpr::Select(select) = &*query.body else { return String::new() };
-    if query.with.is_some() || has_subquery(ast) {
-        return String::new();
+/// Functions that return the same on every shard, and again where the rows are gathered.
+const STABLE_FUNCTIONS: &[&str] = &[
+    "abs",
+    "coalesce",
+    "current_date",
+    "current_timestamp",
+    "date_trunc",
+    "length",
+    "lower",
+    "now",
+    "nullif",
+    "upper",
+];
+
+/// Conditions of one table, and table references with their own conditions, that are sent to
+/// shards. SQLite limits the depth of an expression.
+const MAX_CONDITIONS: usize = 32;
+
+/// A query that reads one sharded table and nothing else, with a WHERE clause that shards can
+/// evaluate completely.
+pub(super) struct Scan<'q, 'c> {
+    pub query: &'q Query,
+    pub select: &'q Select,
+    pub table: &'c Relation,
+}
+
+impl<'q, 'c> Scan<'q, 'c> {
+    pub fn of(query: &'q Query, catalog: &'c Catalog) -> Option<Self> {
+        let SetExpr::Select(select) = &*query.body else { return None };
+        let [from] = &select.from[..] else { return None };
+        let TableFactor::Table { name, alias, args: None, .. } = &from.relation else {
+            return None;
+        };
+        let table = relation_of(name, catalog).filter(|table| key_of(table).is_some())?;
+        let mut queries = 0;
+        let _ = walk::walk(query, |met| {
+            queries += usize::from(matches!(met, Met::Query));
+            ControlFlow::Continue(())
+        });
+        let is_unstable = |expression: &Expr| {
+            matches!(expression, Expr::Function(function)
+                if !STABLE_FUNCTIONS.contains(&&*function.name.to_string().to_lowercase()))
+        };
+        let is_scan = queries == 1
+            && from.joins.is_empty()
+            && alias.as_ref().is_none_or(|alias| alias.columns.is_empty())
+            && select.distinct.as_ref().is_none_or(|it| matches!(it, Distinct::All))
+            && !walk::has_expression(&select.selection, is_unstable);
+        is_scan.then_some(Self { query, select, table })
     }
-    let (mut rest, is_whole) = conditions(select, relation, given);
-    let is_plain = select.distinct.as_ref().is_none_or(|it| matches!(it, Distinct::All))
-        && matches!(&select.group_by, GroupByExpr::Expressions(by, _) if by.is_empty())
-        && select.having.is_none()
-        && select.projection.iter().all(is_column);
-    if is_whole
-        && is_plain
-        && let Some(limit) = limit(query, relation)
-    {
-        rest.push_str(&limit);
+
+    /// The FROM and WHERE clauses, without the word FROM.
+    pub fn source(&self) -> String {
+        let condition = self.select.selection.as_ref().map(|it| format!(" WHERE {it}"));
+        format!("{}{}", self.select.from[0], condition.unwrap_or_default())
     }
-    rest
-}
 
-/// WHERE with what a shard can decide, and whether that is all of it.
-pub(super) fn conditions(
-    select: &ast::Select,
-    relation: &Relation,
-    given: &Given<'_>,
-) -> (String, bool) {
-    let mut conditions = Vec::new();
-    let is_whole = select
-        .selection
-        .as_ref()
-        .is_none_or(|condition| push(condition, relation, given, &mut conditions));
-    let text = match conditions.is_empty() {
-        true => String::new(),
-        false => format!(" WHERE {}", conditions.join(" AND ")),
-    };
-    (text, is_whole)
-}
-
-pub(super) fn has_subquery(ast: &ast::Statement) -> bool {
-    walk::has_expression(ast, |expression| {
-        matches!(expression, Expr::Subquery(_) | Expr::Exists { .. } | Expr::InSubquery { .. })
-    })
-}
-
-/// Neither an aggregate nor a window function.
-fn is_column(item: &SelectItem) -> bool {
-    match item {
-        SelectItem::Wildcard(_) | SelectItem::QualifiedWildcard(..) => true,
-        SelectItem::UnnamedExpr(expression)
-        | SelectItem::ExprWithAlias { expr: expression, .. } => {
-            matches!(expression, Expr::Identifier(_) | Expr::CompoundIdentifier(_))
+    /// ORDER BY and LIMIT for each shard: the first rows of all are among the first rows of each.
+    pub fn limit(&self, constants: &Constants<'_>) -> Option<String> {
+        let Some(LimitClause::LimitOffset { limit: Some(limit), offset, .. }) =
+            &self.query.limit_clause
+        else {
+            return None;
+        };
+        let is_plain = matches!(&self.select.group_by, GroupByExpr::Expressions(by, _) if by.is_empty())
+            && self.select.having.is_none()
+            && self.select.projection.iter().all(|item| {
+                matches!(item, SelectItem::Wildcard(_) | SelectItem::QualifiedWildcard(..))
+                    || self.column_of(item).is_some()
+            });
+        if !is_plain {
+            return None;
         }
-        _ => false,
-    }
-}
-
-pub(super) fn column<'r>(expression: &Expr, relation: &'r Relation) -> Option<&'r crate::Column> {
-    let name = match expression {
-        Expr::Identifier(name) => name,
-        Expr::CompoundIdentifier(parts) => parts.last()?,
-        Expr::Nested(inner) => return column(inner, relation),
-        _ => return None,
-    };
-    let folded =
-        if name.quote_style.is_some() { name.value.clone() } else { name.value.to_lowercase() };
-    relation.column(&folded)
-}
-
-/// Adds the comparisons of columns with constants that all rows fulfil. Whether that was
-/// all of the condition.
-fn push(
-    condition: &Expr,
-    relation: &Relation,
-    given: &Given<'_>,
-    conditions: &mut Vec<String>,
-) -> bool {
-    use BinaryOperator as O;
-    match condition {
-        Expr::Nested(inner) => push(inner, relation, given, conditions),
-        Expr::BinaryOp { left, op: O::And, right } => {
-            let left = push(left, relation, given, conditions);
-            push(right, relation, given, conditions) && left
-        }
-        Expr::BinaryOp { left, op: op @ (O::Eq | O::Lt | O::Gt | O::LtEq | O::GtEq), right } => {
-            let Some(column) = column(left, relation) else { return false };
-            let Some(value) = text_of(right, &column.data_type, given) else { return false };
-            conditions.push(format!("{} {op} {}", quoted(&column.name), quoted_string(&value)));
-            true
-        }
-        _ => false,
-    }
-}
-
-/// A constant as text that is read as a value of that type.
-fn text_of(expression: &Expr, data_type: &TypeUse, given: &Given<'_>) -> Option<String> {
-    let Expr::Value(value) = expression else { return None };
-    let text = match &value.value {
-        ast::Value::Number(text, _) | ast::Value::SingleQuotedString(text) => text.clone(),
-        ast::Value::Placeholder(name) => {
-            let index = name.strip_prefix('$')?.parse::<usize>().ok()?.checked_sub(1)?;
-            let bytes = given.parameters.values.get(index)?.as_ref()?;
-            match given.parameters.formats.of(index) {
-                0 => String::from_utf8(bytes.to_vec()).ok()?,
-                _ => {
-                    let base = given.types.get(index).cloned().flatten();
-                    let base = base.unwrap_or_else(|| data_type.base.clone());
-                    let sent = TypeUse { base, modifier: -1 };
-                    let (value, mut text) = (decode_binary(bytes, &sent).ok()?, Vec::new());
-                    encode_text(&mut text, (&value).into(), &sent, given.context).ok()?;
-                    String::from_utf8(text).ok()?
-                }
-            }
-        }
-        _ => return None,
-    };
-    decode_text(text.as_bytes(), data_type, given.context).ok().map(|_| text)
-}
-
-/// The rows that can be among the first ones of all shards are among those of each.
-fn limit(query: &ast::Query, relation: &Relation) -> Option<String> {
-    let Some(LimitClause::LimitOffset { limit: Some(limit), offset, .. }) = &query.limit_clause
-    else {
-        return None;
-    };
-    let number = |expression: &Expr| match expression {
-        Expr::Value(value) => match &value.value {
-            ast::Value::Number(digits, _) => digits.parse::<u64>().ok(),
+        let count = |expression: &Expr| match constants.compared(expression, &PgType::Int8)? {
+            Value::Integer(count) if count >= 0 => Some(count),
             _ => None,
-        },
-        _ => None,
-    };
-    let skipped = offset.as_ref().map_or(Some(0), |offset| number(&offset.value))?;
-    let most = number(limit)?.checked_add(skipped)?;
-    let mut order = Vec::new();
-    if let Some(by) = &query.order_by {
-        let OrderByKind::Expressions(by) = &by.kind else { return None };
-        for one in by {
-            let column = column(&one.expr, relation)?;
-            order.push(format!("{}{}", quoted(&column.name), one.options));
+        };
+        let skipped = offset.as_ref().map_or(Some(0), |offset| count(&offset.value))?;
+        let limit = count(limit)?.checked_add(skipped)?;
+        let Some(order) = &self.query.order_by else { return Some(format!(" LIMIT {limit}")) };
+        let OrderByKind::Expressions(items) = &order.kind else { return None };
+        let items = items.iter().map(|item| {
+            Some(format!("{}{}", quoted(&self.sort_column(&item.expr)?.name), item.options))
+        });
+        Some(format!(" ORDER BY {} LIMIT {limit}", items.collect::<Option<Vec<_>>>()?.join(", ")))
+    }
+
+    /// The column that an item of ORDER BY means. Output names take precedence over the table's.
+    fn sort_column(&self, item: &Expr) -> Option<&'c Column> {
+        let output = |name: &ast::Ident| {
+            self.select.projection.iter().find(|item| {
+                matches!(item, SelectItem::ExprWithAlias { alias, .. } if folded(alias) == folded(name))
+            })
+        };
+        match item {
+            Expr::Identifier(name) => match output(name) {
+                Some(item) => self.column_of(item),
+                None => self.column(item),
+            },
+            Expr::CompoundIdentifier(_) => self.column(item),
+            _ => self.numbered(item),
         }
     }
-    let order = match order.is_empty() {
-        true => String::new(),
-        false => format!(" ORDER BY {}", order.join(", ")),
-    };
-    Some(format!("{order} LIMIT {most}"))
+
+    /// The column that a position in the select list means.
+    pub fn numbered(&self, position: &Expr) -> Option<&'c Column> {
+        let Expr::Value(value) = position else { return None };
+        let ast::Value::Number(digits, _) = &value.value else { return None };
+        let items = self.select.projection.get(..digits.parse().ok()?)?;
+        let is_countable = items.iter().all(|item| {
+            matches!(item, SelectItem::UnnamedExpr(_) | SelectItem::ExprWithAlias { .. })
+        });
+        self.column_of(items.last().filter(|_| is_countable)?)
+    }
+
+    fn column_of(&self, item: &SelectItem) -> Option<&'c Column> {
+        match item {
+            SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } => {
+                self.column(expr)
+            }
+            _ => None,
+        }
+    }
+
+    /// The column of the table that an expression is.
+    pub fn column(&self, expression: &Expr) -> Option<&'c Column> {
+        match expression {
+            Expr::Identifier(name) => self.table.column(&folded(name)),
+            Expr::CompoundIdentifier(parts) => self.table.column(&folded(parts.last()?)),
+            Expr::Nested(inner) => self.column(inner),
+            _ => None,
+        }
+    }
+}
+
+/// By table name, a condition that every row satisfies which can affect the query. A table
+/// without an entry is needed whole.
+pub(super) fn filters(
+    query: &Query,
+    constants: &Constants<'_>,
+    catalog: &Catalog,
+) -> BTreeMap<String, String> {
+    let mut references: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    visit_references(query, constants, catalog, |reference| {
+        let filter = filter(&reference, constants);
+        references.entry(&reference.relation.name).or_default().push(filter);
+    });
+    references.retain(|_, all| all.len() <= MAX_CONDITIONS && !all.iter().any(String::is_empty));
+    references.into_iter().map(|(table, all)| (table.to_owned(), all.join(" OR "))).collect()
+}
+
+/// Empty if nothing restricts the reference.
+fn filter(reference: &Reference<'_, '_>, constants: &Constants<'_>) -> String {
+    let table = reference.relation;
+    let key = key_of(table).and_then(|key| key.columns_of(table)).unwrap_or_default();
+    let keys = key.into_iter().filter_map(|column| {
+        // The value comes from a column of any width, or fits none.
+        let base = match column.data_type.base {
+            PgType::Int2 | PgType::Int4 => &PgType::Int8,
+            ref other => other,
+        };
+        let [value] = &*reference.values(&column.name)? else { return None };
+        let literal = quoted_string(&constants.text(value, base)?);
+        Some(format!("{} = CAST({literal} AS {})", quoted(&column.name), base.sql_name()))
+    });
+    let comparisons = reference.comparisons().map(|(name, it)| format!("{} {it}", quoted(name)));
+    keys.chain(comparisons).take(MAX_CONDITIONS).collect::<Vec<_>>().join(" AND ")
 }

@@ -1,4 +1,5 @@
 use super::*;
+use crate::sharding::slot_of;
 use crate::sharding::tests::{execute, file, rows_of};
 use crate::sharding::{Drawn, OneRow, Scratch, gathering};
 use crate::{Formats, parse};
@@ -28,6 +29,10 @@ fn route_of(text: &str, values: &[&str]) -> Result<Route, String> {
     let [one, other] = [statement, whole].map(|it| route(&it, &given, &catalog));
     assert_eq!(one, other, "{text}");
     one.map_err(|error| error.state.0.to_owned())
+}
+
+fn key(value: &str) -> Vec<String> {
+    vec![value.to_owned()]
 }
 
 fn slot(key: i64) -> Route {
@@ -100,18 +105,18 @@ fn a_row_that_its_primary_key_names_is_found_by_its_shard_key() {
         ("SELECT * FROM orders o WHERE o.id = $2 LIMIT 21 FOR UPDATE", false),
     ] {
         let row = of(text).unwrap();
-        assert_eq!(row.written_back.as_deref(), written_back.then_some("'42'"), "{text}");
-        assert_eq!((count(&row.question()), count(&row.others("'42'"))), (1, 0), "{text}");
-        let statement = row.with(Some("'42'")).unwrap();
+        assert_eq!(row.written_back, written_back.then(|| key("42")), "{text}");
+        assert_eq!((count(&row.question()), count(&row.others(&key("42")))), (1, 0), "{text}");
+        let statement = row.with(Some(&key("42"))).unwrap();
         assert_eq!(route(&statement, &given, &catalog), Ok(slot(42)), "{text}");
     }
     let row =
         of("UPDATE orders SET customer_id = 42, total = 5 WHERE id = 8 RETURNING id").unwrap();
-    assert_eq!(count(&row.others("'42'")), 1, "it has another key");
-    assert_eq!(count(row.with(Some("'42'")).unwrap().text()), 0);
+    assert_eq!(count(&row.others(&key("42"))), 1, "it has another key");
+    assert_eq!(count(row.with(Some(&key("42"))).unwrap().text()), 0);
     let row = of("DELETE FROM orders WHERE id IN (8, 9, 10) RETURNING id").unwrap();
     assert_eq!(count(&row.question()), 1, "they have one key");
-    assert_eq!(count(row.with(Some("'43'")).unwrap().text()), 2);
+    assert_eq!(count(row.with(Some(&key("43"))).unwrap().text()), 2);
     assert_eq!(count(of("DELETE FROM orders WHERE id = 1").unwrap().with(None).unwrap().text()), 0);
     for text in [
         "UPDATE orders SET customer_id = 42 WHERE total = 7",
@@ -150,6 +155,19 @@ fn a_statement_about_one_key_belongs_to_its_slot() {
         "DELETE FROM orders WHERE customer_id = 42",
         "SELECT * FROM orders WHERE customer_id = 42 FOR UPDATE",
         "COPY (SELECT * FROM orders WHERE customer_id = 42) TO STDOUT",
+        "SELECT * FROM large WHERE customer_id = 42",
+        "SELECT * FROM customers c RIGHT JOIN orders o ON o.customer_id = c.id WHERE c.id = 42",
+        "SELECT * FROM (SELECT customer_id k, count(*) FROM orders GROUP BY 1) t WHERE k = 42",
+        "SELECT (SELECT max(n) FROM items WHERE customer_id = c.id) FROM customers c WHERE id = 42",
+        "WITH o AS (SELECT * FROM orders WHERE customer_id = 42)
+         SELECT * FROM o JOIN items USING (customer_id)",
+        "SELECT * FROM orders WHERE customer_id = '042'::text::int",
+        "INSERT INTO orders (customer_id) SELECT id FROM customers WHERE id = 42",
+        "DELETE FROM orders WHERE customer_id = 42 AND customer_id NOT IN (SELECT id FROM customers)",
+        "DELETE FROM customers WHERE id IN (SELECT customer_id FROM orders WHERE customer_id = 42 LIMIT 1)",
+        "DELETE FROM customers c WHERE EXISTS
+         (SELECT 1 FROM orders o WHERE o.customer_id = c.id AND o.customer_id = 42 LIMIT 1)",
+        "UPDATE orders SET total = 1 FROM customers c WHERE c.id = customer_id AND c.id = 42",
     ] {
         assert_eq!(route_of(text, &[]), Ok(slot(42)), "{text}");
     }
@@ -177,10 +195,28 @@ fn other_reads_need_all_shards_and_other_writes_are_refused() {
     for text in [
         "SELECT count(*) FROM orders",
         "SELECT * FROM orders WHERE customer_id = 42 OR total = 1",
-        "SELECT * FROM orders WHERE customer_id = 1 AND customer_id = 2",
+        "SELECT * FROM orders WHERE customer_id IN (1, 2)",
         "SELECT * FROM customers c, orders o WHERE c.id = 42",
         "SELECT * FROM customers c LEFT JOIN orders o ON c.id = 42 AND o.customer_id = c.id",
-        "SELECT * FROM customers c RIGHT JOIN orders o ON o.customer_id = c.id WHERE c.id = 42",
+        "SELECT * FROM customers c RIGHT JOIN orders o ON o.customer_id = c.id AND c.id = 42",
+        "SELECT * FROM customers c FULL JOIN orders o ON o.customer_id = 42 AND c.id = 42",
+        "SELECT * FROM orders WHERE customer_id NOT IN (SELECT id FROM customers WHERE id = 42)",
+        "SELECT 1 FROM customers c WHERE NOT EXISTS
+         (SELECT 1 FROM orders o WHERE o.customer_id = c.id AND o.customer_id = 42)",
+        "SELECT 1 FROM customers c WHERE EXISTS
+         (SELECT count(*) FROM orders o WHERE o.customer_id = c.id AND o.customer_id = 42)",
+        "SELECT 1 FROM customers WHERE id = 42 AND id NOT IN
+         (SELECT o.customer_id FROM countries LEFT JOIN orders o ON o.total = 1)",
+        "SELECT 1 FROM customers WHERE id = 42 AND id IN (SELECT customer_id FROM orders LIMIT 1)",
+        "SELECT * FROM (SELECT *, rank() OVER (ORDER BY id) FROM orders) t WHERE customer_id = 42",
+        "SELECT * FROM (SELECT DISTINCT ON (total) * FROM orders) t WHERE customer_id = 42",
+        "SELECT * FROM (SELECT total AS customer_id FROM orders) t WHERE customer_id = 42",
+        "SELECT * FROM orders o (customer_id, id) WHERE customer_id = 42",
+        "SELECT 1 FROM orders WHERE EXISTS
+         (SELECT 1 FROM unnest(ARRAY[42]) customer_id WHERE customer_id = 42)",
+        "SELECT * FROM orders WHERE customer_id = 42.4::int",
+        "SELECT * FROM orders WHERE customer_id = '421'::varchar(2)::int",
+        "SELECT * FROM orders WHERE customer_id = 16777217::real",
         "SELECT * FROM orders, settings WHERE customer_id = 42",
         "SELECT (SELECT count(*) FROM items) FROM orders WHERE customer_id = 42",
         "SELECT * FROM large",
@@ -194,12 +230,67 @@ fn other_reads_need_all_shards_and_other_writes_are_refused() {
         "UPDATE orders SET customer_id = 1 WHERE customer_id = 42",
         "INSERT INTO orders (total) VALUES (1)",
         "INSERT INTO orders (customer_id) VALUES (1), (2)",
-        "INSERT INTO orders (customer_id) SELECT id FROM customers WHERE id = 42",
+        "INSERT INTO orders (customer_id) SELECT id + 1 FROM customers WHERE id = 42",
+        "INSERT INTO orders (customer_id) SELECT 42 FROM customers",
+        "INSERT INTO orders (customer_id, total) VALUES (42, (SELECT count(*) FROM items))",
+        "UPDATE orders SET total = 0 WHERE customer_id NOT IN (SELECT id FROM customers WHERE id = 42)",
+        "UPDATE countries SET code = 'x' FROM orders WHERE customer_id = 42",
+        "DELETE FROM orders USING large WHERE orders.customer_id = 42",
         "INSERT INTO customers VALUES (42) ON CONFLICT (id) DO UPDATE SET id = 43",
         "SELECT * FROM orders FOR UPDATE",
         "WITH gone AS (DELETE FROM orders RETURNING id) SELECT * FROM gone",
     ] {
         assert_eq!(route_of(text, &[]), Err("0A000".to_owned()), "{text}");
+    }
+}
+
+#[test]
+fn a_string_key_gets_the_value_of_its_expression_and_not_its_spelling() {
+    let schema = "CREATE TABLE tags (name text PRIMARY KEY, n int);
+        COMMENT ON TABLE tags IS 'shard key: name'";
+    let catalog = file(schema).catalog().unwrap();
+    let values = vec![Some(b"007".to_vec().into())];
+    let (parameters, context) =
+        (Parameters { values, ..Parameters::default() }, Context::new("", ""));
+    for (text, declared, expected) in [
+        ("INSERT INTO tags VALUES ($1)", None, "007"),
+        ("INSERT INTO tags VALUES ($1)", Some(PgType::Int4), "7"),
+        ("INSERT INTO tags (n, name) VALUES ($1, $1)", None, "7"),
+        ("INSERT INTO tags VALUES (007, $1)", None, "7"),
+        ("DELETE FROM tags WHERE name = $1::int::text", None, "7"),
+    ] {
+        let given = Given { types: &[declared], parameters: &parameters, context: &context };
+        let named = key_named(&parse(text).unwrap().remove(0), &given, &catalog);
+        assert_eq!(named.unwrap().1, expected, "{text}");
+    }
+}
+
+#[test]
+fn shards_return_only_the_rows_and_columns_that_can_matter() {
+    let catalog = file(SCHEMA).catalog().unwrap();
+    let (parameters, context) = (Parameters::default(), Context::new("", ""));
+    let given = Given { types: &[], parameters: &parameters, context: &context };
+    let plan = |text: &str| gathering(&parse(text).unwrap().remove(0), &given, &catalog);
+    for (text, expected) in [
+        (
+            "SELECT o.id FROM orders o JOIN countries ON 5 < total",
+            r#"SELECT "id", "total" FROM public."orders" WHERE "total" > 5"#,
+        ),
+        (
+            "SELECT o.id FROM orders o LEFT JOIN countries ON 5 < total",
+            r#"SELECT "id", "total" FROM public."orders""#,
+        ),
+        (
+            "SELECT id AS total FROM orders ORDER BY total DESC LIMIT 2 OFFSET 1",
+            r#"SELECT "id" FROM orders ORDER BY "id" DESC LIMIT 3"#,
+        ),
+    ] {
+        assert_eq!(plan(text).unwrap().tables[0].text, expected);
+    }
+    for text in
+        ["SELECT pg_table_size('orders') FROM orders", "SELECT 1 FROM orders, orders_id_seq"]
+    {
+        assert_eq!(plan(text).err().map(|error| error.state.0), Some("0A000"), "{text}");
     }
 }
 
@@ -223,6 +314,8 @@ fn what_is_gathered_gives_the_same_as_one_file() {
         "SELECT count(*), sum(total), avg(total) FROM orders",
         "SELECT count(*), sum(total), avg(total), min(id), count(total) FROM orders WHERE total > 5000",
         "SELECT customer_id, max(id) FROM orders WHERE total > 50 GROUP BY 1 ORDER BY 1",
+        "SELECT count(*) FROM orders WHERE total + 1 > 50",
+        "SELECT max(total) - min(total), coalesce(sum(total), 0) FROM orders",
         "SELECT COUNT(*) AS \"__count\" FROM \"orders\"",
         "SELECT customer_id AS who, count(*) AS many, avg(id) AS a FROM orders o GROUP BY o.customer_id
          HAVING count(*) > 42 AND sum(total) > 10 ORDER BY many DESC, sum(id) + 1, who LIMIT 4",
@@ -231,9 +324,7 @@ fn what_is_gathered_gives_the_same_as_one_file() {
     for text in grouped.into_iter().chain([
         "SELECT customer_id % 2, count(*) FROM orders GROUP BY 1 ORDER BY 1",
         "SELECT count(DISTINCT customer_id), count(*) FILTER (WHERE total > 3) FROM orders",
-        "SELECT count(*) FROM orders WHERE total + 1 > 50",
         "SELECT count(*) OVER () FROM orders LIMIT 2",
-        "SELECT max(total) - min(total) FROM orders",
         "SELECT id FROM orders WHERE total >= 20 AND total < 80 ORDER BY total DESC, id LIMIT 7 OFFSET 3",
         "SELECT * FROM orders ORDER BY id LIMIT 5",
         "SELECT DISTINCT customer_id FROM orders ORDER BY customer_id LIMIT 3",
@@ -245,7 +336,7 @@ fn what_is_gathered_gives_the_same_as_one_file() {
         let parameters = Parameters::default();
         let given = Given { types: &[], parameters: &parameters, context: &context };
         let plan = gathering(&statement, &given, &catalog).unwrap();
-        let mut scratch = Scratch::new(&plan.catalog, &plan.tables, &context).unwrap();
+        let mut scratch = Scratch::new(&plan.catalog, &context).unwrap();
         let is_grouped = plan.statement.text() != text;
         assert_eq!(is_grouped, grouped.contains(&text), "{text}");
         for table in &plan.tables {

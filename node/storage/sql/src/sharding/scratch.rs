@@ -1,6 +1,5 @@
 //! A database in memory, where rows of several shards come together for one statement.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rusqlite::Connection;
@@ -12,42 +11,34 @@ use crate::analyze::quoted;
 use crate::catalog_store::store_error;
 use crate::executor::Executor;
 use crate::values::decode_text;
-use crate::{Catalog, Column, Context, Relation, RelationKind, SqlError, SqlState, schema};
+use crate::{Catalog, Column, Context, SqlError, SqlState, schema};
 
 /// See the [module](self).
 pub struct Scratch(Executor);
 
 impl Scratch {
-    /// Makes the tables that are to be gathered, and all views.
+    /// Creates the tables and views of a [`Gathering`](super::Gathering).
     ///
     /// # Errors
     /// When SQLite has something against them.
-    pub fn new(catalog: &Catalog, tables: &[Gather], context: &Context) -> Result<Self, SqlError> {
+    pub fn new(catalog: &Catalog, context: &Context) -> Result<Self, SqlError> {
         let connection = Connection::open_in_memory().map_err(store_error)?;
         let mut executor = Executor::new(connection)?;
         executor.install()?;
         let off = DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
         executor.connection().set_db_config(off, false).map_err(store_error)?;
-        let is_wanted = |relation: &Relation| {
-            relation.kind == RelationKind::View
-                || tables.iter().any(|gather| gather.table == relation.name)
-        };
-        let relations = catalog.relations.iter().filter(|(_, relation)| is_wanted(relation));
-        let relations: BTreeMap<String, Arc<Relation>> =
-            relations.map(|(name, relation)| (name.clone(), Arc::new(plain(relation)))).collect();
-        let mut wanted = Catalog { relations, ..Catalog::default() };
-        // Views over other tables are of no use here.
-        let views: Vec<String> = wanted
-            .relations
-            .values()
-            .filter(|view| view.kind == RelationKind::View && !schema::is_complete(view, &wanted))
-            .map(|view| view.name.clone())
-            .collect();
-        views.iter().for_each(|view| drop(wanted.relations.remove(view)));
         let before = executor.catalog()?;
-        schema::take_over(executor.connection(), &before, wanted, context)?;
+        schema::take_over(executor.connection(), &before, catalog.clone(), context)?;
         executor.schema_changed();
         Ok(Self(executor))
+    }
+
+    /// Makes system catalogs and functions describe the real database instead of this one.
+    ///
+    /// # Errors
+    /// When this one's own catalog cannot be read.
+    pub fn describe(&mut self, catalog: Arc<Catalog>) -> Result<(), SqlError> {
+        self.0.set_system_catalog(catalog)
     }
 
     /// Adds rows as they came from a shard: `DataRow` messages with texts.
@@ -92,19 +83,6 @@ impl Scratch {
     pub fn executor(&mut self) -> &mut Executor {
         &mut self.0
     }
-}
-
-/// A table without rules: its rows have passed them.
-fn plain(relation: &Relation) -> Relation {
-    let mut plain = relation.clone();
-    if plain.kind == RelationKind::Table {
-        (plain.constraints, plain.indexes) = (Vec::new(), Vec::new());
-        for column in &mut plain.columns {
-            (column.not_null, column.generated) = (false, false);
-            (column.default, column.identity, column.sequence) = (None, None, None);
-        }
-    }
-    plain
 }
 
 /// The fields of the first message, and what follows it.

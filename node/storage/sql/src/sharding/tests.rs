@@ -169,7 +169,8 @@ fn rows_move_with_their_slots_and_are_found_where_they_are() {
     let text = "SELECT id FROM orders";
     assert_eq!(rows_of(second, text).unwrap_err().state.0, "RS001");
     let (complete, rows) = run(second, text, None, true).unwrap();
-    assert_eq!((complete.notices, rows.1), (vec![half.to_string()], 2 * there));
+    let version = format!("schema {}", second.catalog().unwrap().version);
+    assert_eq!((complete.notices, rows.1), (vec![version, half.to_string()], 2 * there));
     for text in ["CREATE TABLE new AS SELECT * FROM orders", "SELECT * INTO new FROM orders"] {
         assert_eq!(execute(first, text).unwrap_err().state.0, "0A000");
     }
