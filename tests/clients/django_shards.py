@@ -1,7 +1,6 @@
 """A shop on Django 5 whose rows are spread over shards: the models say by what, in their comments."""
 
 import os
-import time
 import urllib.parse
 
 import django
@@ -17,7 +16,7 @@ settings.configure(
 )
 django.setup()
 
-from django.db import IntegrityError, NotSupportedError, connection, models, transaction
+from django.db import NotSupportedError, connection, models, transaction
 from django.db.models import Count, F, Sum
 
 
@@ -51,25 +50,13 @@ class Order(models.Model):
         db_table_comment = "shard key: customer_id"
 
 
-def soon(make):
-    """Other shards have a new country a moment later."""
-    end = time.monotonic() + 30
-    while True:
-        try:
-            return make()
-        except IntegrityError:
-            if time.monotonic() > end:
-                raise
-            time.sleep(0.1)
-
-
 with connection.schema_editor() as editor:
     for model in (Country, Customer, Order):
         editor.create_model(model)
 
 Country.objects.bulk_create([Country(code="de", name="Germany"), Country(code="fr", name="France")])
 for number in range(12):
-    customer = soon(lambda name=f"customer {number}": Customer.objects.create(name=name, country_id="de"))
+    customer = Customer.objects.create(name=f"customer {number}", country_id="de")
     for total in range(number % 4):
         Order.objects.create(customer=customer, total=total)
 assert Customer.objects.count() == 12

@@ -238,7 +238,7 @@ impl Session {
 }
 
 /// Microseconds since 2000-01-01 UTC.
-fn micros_since_2000() -> i64 {
+pub(crate) fn micros_since_2000() -> i64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     since.as_micros() as i64 - EPOCH_2000 * 1_000_000
 }

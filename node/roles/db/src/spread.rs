@@ -6,6 +6,7 @@
 //! and says `RS001` to whoever comes by an old map.
 
 mod asking;
+mod broadcast;
 mod copy;
 mod gathering;
 mod keeper;
@@ -13,6 +14,8 @@ mod keys;
 mod operator;
 mod routing;
 mod snapshots;
+mod unique;
+mod writing;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -73,6 +76,7 @@ pub struct Hands {
     last: u16,
     /// Positions of other shards than the first that the client was told elsewhere.
     given: Vec<Token>,
+    coordinator: writing::Coordinator,
 }
 
 impl Hands {
@@ -99,6 +103,7 @@ impl Hands {
             snapshots: snapshots::Snapshots::default(),
             last: 0,
             given: Vec::new(),
+            coordinator: writing::Coordinator::default(),
         }
     }
 
@@ -162,6 +167,7 @@ impl Hands {
         for other in self.others.values_mut() {
             other.close().await;
         }
+        self.coordinator = writing::Coordinator::default();
     }
 
     fn is_spread(&self) -> bool {
@@ -188,7 +194,9 @@ impl Hands {
             let done = self.first.perform(operation.clone(), limit).await;
             match &done {
                 // It was split, and this node has not heard of it yet.
-                Err(error) if error.state == SqlState::ROWS_ELSEWHERE => {}
+                Err(error)
+                    if [SqlState::ROWS_ELSEWHERE, SqlState::NEEDS_COORDINATION]
+                        .contains(&error.state) => {}
                 _ => return done,
             }
             if had_transaction {
@@ -197,7 +205,9 @@ impl Hands {
             self.first.close_transaction().await;
         }
         // Most databases are not, and their sessions need not have room for it.
-        Box::pin(self.spread(operation, limit)).await
+        let done = Box::pin(self.spread(operation, limit)).await;
+        Box::pin(self.release_others()).await;
+        done
     }
 
     fn shard(&mut self, shard: u16) -> &mut Backend {
@@ -240,12 +250,22 @@ impl Hands {
         match &operation {
             Operation::Read { call, .. } | Operation::Write(call) | Operation::Run { call, .. } => {
                 let call = Arc::clone(call);
-                let done = self.routed(&call, operation, limit).await?;
+                let done = self.route_and_coordinate(&call, operation, limit).await?;
                 self.follow_up(&call, sequel, done).await
             }
             Operation::CopyIn { call, .. } => {
                 let call = Arc::clone(call);
+                self.coordinator.copy = Some(Arc::clone(&call));
                 self.copy_in(&call, operation, limit).await
+            }
+            Operation::CopyDone => {
+                let done = self.shard(self.open_at.unwrap_or(0)).perform(operation, limit).await?;
+                Box::pin(self.after_copy(limit)).await.map(|()| done)
+            }
+            Operation::RollbackTo(_) if self.coordinator.broadcast.is_some() => {
+                let done = self.shard(0).perform(operation, limit).await?;
+                Box::pin(self.rewind_broadcast(limit)).await.map_err(writing::for_client)?;
+                Ok(done)
             }
             Operation::Alone(call) => {
                 let call = internal(call);
@@ -272,14 +292,15 @@ impl Hands {
         limit: Option<Duration>,
     ) -> Result<Answer, SqlError> {
         let commits = matches!(operation, Operation::Commit);
-        let changed = std::mem::take(&mut self.changed_schema);
+        let changed =
+            std::mem::take(&mut self.changed_schema) && self.coordinator.broadcast.is_none();
         // One that has only read has nothing open anywhere.
         let Some(shard) = self.open_at.take() else { return Ok(Answer::empty(&self.shared.spool)) };
-        let ended = self.shard(shard).perform(operation, limit).await;
-        let ended = ended.map_err(|error| match error.state {
-            SqlState::ROWS_ELSEWHERE => moved_away(),
-            _ => error,
-        })?;
+        let ended = Box::pin(self.end_everywhere(shard, operation, limit)).await;
+        // Preparing the commit has noted the transaction again.
+        self.open_at = None;
+        Box::pin(self.release_others()).await;
+        let ended = ended.map_err(writing::for_client)?;
         if commits && changed {
             self.follow(limit).await?;
         }
@@ -294,6 +315,11 @@ impl Hands {
         for shard in self.shards().into_iter().filter(|shard| *shard != 0) {
             self.shard(shard);
             let Some(other) = self.others.get_mut(&shard) else { continue };
+            if self.shared.coordinates_shards() {
+                // The shard's keeper tries again, and reports a failure.
+                let _ = keeper::catch_up(&mut self.first, other, &context, limit).await;
+                continue;
+            }
             let followed = keeper::follow_schema(&mut self.first, other, &context, limit).await;
             match followed {
                 // It was merged a moment ago.

@@ -169,6 +169,10 @@ pub(crate) fn save(
         )?;
     }
     save_sequences(connection, before, after)?;
+    if before.shard.is_some() {
+        // Before a new serial column is filled.
+        crate::sharding::keep_sequences_apart(connection, after)?;
+    }
     run(connection, "UPDATE _rung_meta SET value = value + 1 WHERE key = 'version'", params![])
 }
 

@@ -7,6 +7,7 @@ use rusqlite::types::Value;
 
 use crate::TimeZone;
 use crate::advisory::SessionLocks;
+use crate::sharding::coordination::Coordination;
 use crate::tape::Recorder;
 
 /// The session, the moment and the place that a statement runs in. Cheap to clone.
@@ -44,6 +45,8 @@ pub struct Context {
     pub is_internal: bool,
     /// Whoever asks keeps the answer, and wants to know which tables it is made of.
     pub tells_tables: bool,
+    /// Set when the session coordinates the statement with the other shards.
+    pub coordination: Option<Arc<Coordination>>,
 }
 
 /// What a statement changed in its session, to be kept by the session.
@@ -81,6 +84,7 @@ impl Context {
             locks: None,
             is_internal: false,
             tells_tables: false,
+            coordination: None,
         }
     }
 

@@ -22,14 +22,17 @@ use rusqlite::config::DbConfig;
 pub use copy_in::CopyIn;
 pub use touched::Written;
 
-use crate::analyze::Plan;
+use crate::analyze::{Plan, Tag};
 use crate::context::{Context, SharedContext};
 use crate::result::{Complete, Description, Formats, Parameters, ResultColumn, RowSink};
+use crate::sharding::coordination::WriteState;
 use crate::sharding::{self, Given, Route, SLOTS, Share, route};
 use crate::statement::{Body, CopyDirection, Kind, SessionCommand, Statement};
 use crate::system::{SequenceValues, System};
 use crate::tape::Tape;
-use crate::{Catalog, PgType, SqlError, SqlState, TypeUse, catalog_store, functions, schema};
+use crate::{
+    Catalog, PgType, Relation, SqlError, SqlState, TypeUse, catalog_store, functions, schema,
+};
 use catalog_state::CatalogState;
 use guards::Noted;
 use lifted::Filled;
@@ -51,6 +54,7 @@ pub struct Executor {
     noted: Noted,
     /// The share that was read last.
     pub(crate) known_share: Option<Arc<Share>>,
+    pub(crate) write_state: WriteState,
     written: Written,
     /// Where rows are written before they are given to the sink.
     buffer: Vec<u8>,
@@ -76,6 +80,8 @@ impl Executor {
             CatalogState::of(&mut connection).map_err(|error| errors::plain(&error))?;
         let system = System::register(&connection, &context, given)
             .map_err(|error| errors::plain(&error))?;
+        let write_state =
+            WriteState::register(&connection).map_err(|error| errors::plain(&error))?;
         Ok(Self {
             connection,
             system,
@@ -85,6 +91,7 @@ impl Executor {
             plans: Plans::new(),
             noted,
             known_share: None,
+            write_state,
             written: Written::default(),
             buffer: Vec::new(),
         })
@@ -229,6 +236,7 @@ impl Executor {
         }
         let given = Given { types, parameters, context };
         let is_here = is_whole
+            || context.coordination.as_ref().is_some_and(|it| it.is_redirected)
             || match route(statement, &given, &catalog)? {
                 Route::Anywhere => true,
                 Route::First => share.shard == 0,
@@ -256,17 +264,23 @@ impl Executor {
             (Kind::Empty, _) => Ok(Complete::default()),
             (_, Body::Shard(command)) => {
                 self.writes_anything();
+                self.context.set(context);
                 let command = command.clone();
                 self.shard_command(&command, parameters, context, rows)
             }
-            (Kind::Schema | Kind::Vacuum, _) => self.change_schema(statement, context),
+            (Kind::Schema | Kind::Vacuum, _) => self.change_schema_on_shard(statement, context),
             (Kind::Read | Kind::Write, Body::Statement(_)) => {
                 let (plan, values) = self.bound(statement, parameter_types, parameters, context)?;
                 self.context.set(context);
                 if matches!(statement.kind(), Kind::Write) {
                     self.writes(&plan);
                 }
-                let mut complete = self.run(&plan, &values, formats, context, rows)?;
+                let mut run =
+                    |it: &mut Self, plan: &Plan| it.run(plan, &values, formats, context, rows);
+                let mut complete = match plan.target.is_some() && self.catalog.shard.is_some() {
+                    true => self.write_on_shard(statement, &plan, context, &mut run)?,
+                    false => run(self, &plan)?,
+                };
                 if context.tells_tables {
                     complete.tables = self.tables_of(&plan);
                 }
@@ -288,6 +302,29 @@ impl Executor {
             },
             _ => Err(for_the_session()),
         }
+    }
+
+    /// Translates the error of a row that another shard has inserted, updated or deleted.
+    pub(crate) fn row_error(
+        &self,
+        error: &rusqlite::Error,
+        table: &Arc<Relation>,
+        tag: Tag,
+    ) -> SqlError {
+        let plan = Plan {
+            sql: String::new(),
+            parameters: Vec::new(),
+            lifted: Vec::new(),
+            columns: Vec::new(),
+            tag,
+            target: Some(Arc::clone(table)),
+            keys: Default::default(),
+            notes_rows: false,
+            cacheable: false,
+            is_brief: Default::default(),
+            tables: Default::default(),
+        };
+        self.explained(error, &plan, &[])
     }
 
     /// Whoever writes keeps all others from it, so there is nothing to do but to write.

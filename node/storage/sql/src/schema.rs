@@ -103,7 +103,9 @@ fn complete(tag: &str) -> Complete {
 /// Sequences are saved before rows are filled, which may take their values.
 fn finish(change: &Change<'_>) -> Result<(), SqlError> {
     let same = change.before.relations == change.after.relations
-        && change.before.sequences == change.after.sequences;
+        && change.before.sequences == change.after.sequences
+        // ALTER COLUMN ... TYPE ... USING may keep the type.
+        && change.values.is_empty();
     if same {
         return Ok(());
     }

@@ -12,6 +12,7 @@ mod advise;
 mod catalogs;
 mod command;
 mod constants;
+pub mod coordination;
 mod drawn;
 mod gather;
 mod join;
@@ -29,6 +30,7 @@ mod share;
 mod slots;
 
 pub use advise::{Advice, Fate, Seen, advise};
+pub(crate) use catalogs::keep_sequences_apart;
 pub use catalogs::read_catalog;
 pub(crate) use command::ShardCommand;
 pub use drawn::Drawn;

@@ -76,7 +76,7 @@ async fn step(role: &DbRole, server: &Server, keepers: &mut Keepers) -> Vec<Shar
             state.databases.get(name).and_then(|it| it.shards.get(number)).map(|it| it.group);
         let bytes =
             group.and_then(|group| role.storage.directory_of(group)).map_or(0, |it| size(&it));
-        status(name, *number, bytes, kept)
+        ShardStatus { slots: keeper.slots().to_string(), ..status(name, *number, bytes, kept) }
     });
     join_all(steps).await
 }
@@ -95,7 +95,6 @@ fn status(name: &str, shard: u32, bytes: u64, kept: Result<Kept, SqlError>) -> S
     let of = ShardStatus { database: name.to_owned(), shard, bytes, ..ShardStatus::default() };
     match kept {
         Ok(kept) => ShardStatus {
-            slots: kept.slots.to_string(),
             misplaced: u32::try_from(kept.misplaced).unwrap_or(u32::MAX),
             ..of
         },

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use rung_sql::sharding::coordination::Coordination;
 use rung_sql::{Context, Formats, Parameters, PgType, Statement, TimeZone};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
@@ -101,6 +102,7 @@ impl CallForms {
         let mut context = Context::new(&told.user, database_of(database));
         context.is_internal = form.is_internal;
         context.tells_tables = form.tells_tables;
+        context.coordination = form.coordination.clone().map(Arc::new);
         context.application_name = told.application_name.as_str().into();
         context.node = told.node.as_str().into();
         context.settings = Arc::new(told.settings.clone());
@@ -144,6 +146,8 @@ pub struct CallForm {
     /// Whoever asks keeps the answer.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     tells_tables: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    coordination: Option<Coordination>,
 }
 
 impl CallForm {
@@ -161,6 +165,7 @@ impl CallForm {
             transaction_id: call.context.transaction_id,
             is_internal: call.context.is_internal,
             tells_tables: call.context.tells_tables,
+            coordination: call.context.coordination.as_deref().cloned(),
         }
     }
 

@@ -5,10 +5,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use rung_sql::sharding::coordination::{Request, from_json, to_json};
 use rung_sql::sharding::read_catalog;
 use rung_sql::{Catalog, Context, Formats, Kind, Parameters, SqlError, SqlState, parse};
+use serde::de::DeserializeOwned;
 
-use crate::backend::{Answer, Backend, Call, Level, Operation};
+use crate::backend::{Answer, Backend, Call, Level, Open, Operation};
 use crate::rows::Rows;
 
 /// Bytes that are read of one answer.
@@ -40,6 +42,44 @@ pub(crate) fn internal(call: &Call) -> Arc<Call> {
     Arc::new(call)
 }
 
+/// An internal statement, with binary data for its first parameter.
+pub(super) fn statement_call(
+    context: &Context,
+    text: &str,
+    data: Option<Bytes>,
+) -> Result<Arc<Call>, SqlError> {
+    let values = data.map(Some).into_iter().collect();
+    Ok(Arc::new(Call {
+        statement: parse(text)?.remove(0),
+        types: Arc::default(),
+        parameters: Parameters { values, formats: Formats(vec![1]) },
+        formats: Formats::default(),
+        context: Context { is_internal: true, ..context.clone() },
+    }))
+}
+
+pub(super) fn request_call(context: &Context, request: &Request) -> Result<Arc<Call>, SqlError> {
+    statement_call(context, request.statement(), Some(to_json(request)?.into()))
+}
+
+/// Executes a call at the primary, as a transaction of its own.
+pub(super) fn alone(call: Arc<Call>) -> Operation {
+    match call.statement.kind() {
+        Kind::Read => Operation::Read { call, level: Level::Primary },
+        _ => Operation::Write(call),
+    }
+}
+
+/// Executes a call in the open transaction, or in a new one.
+pub(super) fn held(call: Arc<Call>) -> Operation {
+    Operation::Run { call, open: Open::Writer { savepoints: 0, repeatable: false } }
+}
+
+/// Executes a call in the open transaction, and fails if that was lost.
+pub(super) fn within(call: Arc<Call>) -> Operation {
+    Operation::Run { call, open: Open::Nothing }
+}
+
 /// Has a shard execute one statement of Rung's own.
 pub(crate) async fn ask(
     shard: &mut Backend,
@@ -48,21 +88,36 @@ pub(crate) async fn ask(
     data: Option<Bytes>,
     limit: Option<Duration>,
 ) -> Result<Answer, SqlError> {
-    let statement = parse(text)?.remove(0);
-    let reads = matches!(statement.kind(), Kind::Read);
-    let values = data.map(Some).into_iter().collect();
-    let call = Arc::new(Call {
-        statement,
-        types: Arc::default(),
-        parameters: Parameters { values, formats: Formats(vec![1]) },
-        formats: Formats::default(),
-        context: Context { is_internal: true, ..context.clone() },
-    });
-    let operation = match reads {
-        true => Operation::Read { call, level: Level::Primary },
-        false => Operation::Write(call),
+    shard.perform(alone(statement_call(context, text, data)?), limit).await
+}
+
+/// Sends a request to a shard, outside any transaction.
+pub(super) async fn request<T: DeserializeOwned>(
+    shard: &mut Backend,
+    context: &Context,
+    request: &Request,
+    limit: Option<Duration>,
+) -> Result<T, SqlError> {
+    response(&shard.perform(alone(request_call(context, request)?), limit).await?)
+}
+
+/// Parses the JSON in the only field of a result.
+pub(super) fn response<T: DeserializeOwned>(answer: &Answer) -> Result<T, SqlError> {
+    from_json(&only_field(answer)?)
+}
+
+pub(super) fn only_field(answer: &Answer) -> Result<Bytes, SqlError> {
+    let value = fields(&answer.rows)?.pop().and_then(|mut row| row.pop());
+    value.ok_or_else(|| SqlError::new(SqlState::INTERNAL, "a shard gave no answer"))
+}
+
+/// Parses the result of `RUNG SHARD CHANGES`.
+pub(super) fn log_entries(answer: &Answer) -> Result<Vec<(i64, String)>, SqlError> {
+    let entry = |row: Vec<Bytes>| match &row[..] {
+        [number, text] => Ok((from_json(number)?, String::from_utf8_lossy(text).into_owned())),
+        _ => Err(SqlError::new(SqlState::DATA_CORRUPTED, "a log entry of shard 0 is damaged")),
     };
-    shard.perform(operation, limit).await
+    fields(&answer.rows)?.into_iter().map(entry).collect()
 }
 
 /// All messages of a result.
@@ -118,9 +173,7 @@ pub(crate) async fn value(
     context: &Context,
     text: &str,
 ) -> Result<Bytes, SqlError> {
-    let answer = ask(shard, context, text, None, None).await?;
-    let value = fields(&answer.rows)?.pop().and_then(|mut row| row.pop());
-    value.ok_or_else(|| SqlError::new(SqlState::INTERNAL, "a shard gave no answer"))
+    only_field(&ask(shard, context, text, None, None).await?)
 }
 
 /// The schema of a shard: its text, and what is in it.

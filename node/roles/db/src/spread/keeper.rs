@@ -5,23 +5,33 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use rung_sql::sharding::coordination::{RangeWanted, Request};
 use rung_sql::sharding::{PARCEL_HEAD, ShareReport, SlotSet, Spread, spread_of};
 use rung_sql::{Context, SqlError, SqlState};
 
-use super::asking::{ask, fields, schema, value};
+use super::asking::{
+    ask, held, log_entries, request, request_call, response, schema, statement_call, value, within,
+};
 use super::shard_name;
-use crate::backend::{Backend, Cancellation};
+use super::unique::{ValueLocks, covers_all};
+use crate::backend::{Backend, Cancellation, Operation};
 use crate::server::{Server, Shared};
+use crate::session::micros_since_2000;
 use crate::users::Mark;
 
 /// Bytes that move at once: writers of their rows wait for that long.
 const PARCEL: std::ops::Range<usize> = 256 << 10..1 << 20;
 const MOST_SLOTS: u16 = 2048;
 const LIMIT: Option<Duration> = Some(Duration::from_secs(60));
-/// How often reference tables are compared.
+/// How often reference tables are compared before format 8, and ranges are reserved during a move.
 const COMPARE: Duration = Duration::from_secs(1);
+/// How long writers of unique values may have to wait behind a reservation.
+const RESERVE_WAIT: Duration = Duration::from_millis(200);
 
 /// Where a shard is after a step.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -41,19 +51,35 @@ pub struct ShardKeeper {
     /// Slots that are moved at once.
     at_once: u16,
     compared: Option<Instant>,
+    reserved: Option<Instant>,
+    /// Whether the shard was found free of the damage that older versions could do.
+    is_audited: bool,
+    slots: SlotSet,
 }
 
 impl ShardKeeper {
     pub fn new(server: &Server, database: &str, shard: u16) -> Self {
+        Self::of(server.shared(), database, shard)
+    }
+
+    pub(super) fn of(shared: Arc<Shared>, database: &str, shard: u16) -> Self {
         Self {
-            shared: server.shared(),
+            shared,
             database: database.to_owned(),
             shard,
             context: Context { is_internal: true, ..Context::new(database, database) },
             shards: BTreeMap::new(),
             at_once: 1,
             compared: None,
+            reserved: None,
+            is_audited: false,
+            slots: SlotSet::default(),
         }
+    }
+
+    /// The slots that the shard had in the last step. It serves them even if that step failed.
+    pub fn slots(&self) -> &SlotSet {
+        &self.slots
     }
 
     fn shard(&mut self, shard: u16) -> &mut Backend {
@@ -69,11 +95,24 @@ impl ShardKeeper {
         ask(self.shard(shard), &context, text, None, LIMIT).await.map(drop)
     }
 
+    async fn request<T: serde::de::DeserializeOwned>(
+        &mut self,
+        shard: u16,
+        message: &Request,
+    ) -> Result<T, SqlError> {
+        let context = self.context.clone();
+        request(self.shard(shard), &context, message, LIMIT).await
+    }
+
     async fn report(&mut self, shard: u16) -> Result<ShareReport, SqlError> {
         let context = self.context.clone();
-        let text = value(self.shard(shard), &context, "RUNG SHARD SHARE").await?;
-        serde_json::from_slice(&text)
-            .map_err(|error| SqlError::new(SqlState::INTERNAL, error.to_string()))
+        report(self.shard(shard), &context).await
+    }
+
+    async fn own_report(&mut self) -> Result<ShareReport, SqlError> {
+        let own = self.report(self.shard).await?;
+        self.slots = own.slots.parse().unwrap_or_default();
+        Ok(own)
     }
 
     /// Does what is to be done next. `wanted` says which slots each shard should have.
@@ -89,38 +128,64 @@ impl ShardKeeper {
     }
 
     async fn take_step(&mut self, wanted: &BTreeMap<u16, SlotSet>) -> Result<Kept, SqlError> {
-        let mut own = self.report(self.shard).await?;
+        // For the defaults of new columns.
+        let now = micros_since_2000();
+        (self.context.statement_time, self.context.transaction_time) = (now, now);
+        self.slots = SlotSet::default();
+        let mut own = self.own_report().await?;
         if !own.has_begun {
             self.begin().await?;
-            own = self.report(self.shard).await?;
+            own = self.own_report().await?;
         }
-        if self.shard != 0 {
-            self.follow(&own).await?;
+        let is_coordinated = self.shared.coordinates_shards();
+        if is_coordinated && !own.is_upgraded {
+            self.request::<()>(self.shard, &Request::Upgrade).await?;
         }
         for (first, last, to) in &own.parcels {
             self.deliver(*first, *last, *to).await?;
+            self.own_report().await?;
         }
-        let mut slots: SlotSet = own.slots.parse().unwrap_or_default();
+        if self.shard != 0 && self.report(0).await?.changes > own.changes {
+            self.follow(self.shard).await?;
+        }
+        if is_coordinated {
+            self.audit().await?;
+        } else if self.shard != 0 && self.compared.is_none_or(|at| at.elapsed() >= COMPARE) {
+            self.compared = Some(Instant::now());
+            self.compare_reference_tables(None).await?;
+        }
         let mut misplaced = 0;
         let mut next = None;
         for (shard, theirs) in wanted.iter().filter(|(shard, _)| **shard != self.shard) {
-            let common = slots.common(theirs);
+            let common = self.slots.common(theirs);
             misplaced += common.len();
             next = next.or(common.ranges().first().map(|range| (*shard, *range)));
         }
         if let Some((to, (first, last))) = next {
             let last = last.min(first.saturating_add(self.at_once - 1));
+            // Rows that have left are unavailable until they arrive.
+            if !self.report(to).await?.has_begun {
+                return Ok(Kept { slots: self.slots.clone(), misplaced });
+            }
             self.tell(self.shard, &format!("RUNG SHARD GIVE {first} {last} {to}")).await?;
+            self.slots.remove(first, last);
             let bytes = self.deliver(first, last, to).await?;
             self.at_once = match bytes {
                 bytes if bytes < PARCEL.start => (self.at_once * 2).min(MOST_SLOTS),
                 bytes if bytes > PARCEL.end => (self.at_once / 2).max(1),
                 _ => self.at_once,
             };
-            slots.remove(first, last);
             misplaced -= usize::from(last - first) + 1;
         }
-        Ok(Kept { slots, misplaced })
+        let is_due = misplaced == 0 || self.reserved.is_none_or(|at| at.elapsed() >= COMPARE);
+        if is_coordinated && is_due {
+            self.reserved = Some(Instant::now());
+            // Without a range, inserts are slower but still correct.
+            if let Err(error) = self.reserve_ranges(wanted).await {
+                tracing::debug!(database = self.database, %error, "a range was not reserved");
+            }
+        }
+        Ok(Kept { slots: self.slots.clone(), misplaced })
     }
 
     async fn begin(&mut self) -> Result<(), SqlError> {
@@ -137,39 +202,114 @@ impl ShardKeeper {
         self.tell(self.shard, &format!("RUNG SHARD BEGIN {} '{text}'", self.shard)).await
     }
 
-    async fn follow(&mut self, own: &ShareReport) -> Result<(), SqlError> {
-        let first = self.report(0).await?;
-        let context = self.context.clone();
-        if first.changes > own.changes {
-            self.shard(0);
-            self.shard(self.shard);
-            let mut shards = std::mem::take(&mut self.shards);
-            let pair = (shards.remove(&0), shards.remove(&self.shard));
-            if let (Some(mut first), Some(mut other)) = pair {
-                let followed = follow_schema(&mut first, &mut other, &context, LIMIT).await;
-                shards.insert(0, first);
-                shards.insert(self.shard, other);
-                self.shards = shards;
-                followed?;
-            }
+    /// Brings a shard to the log position of shard 0.
+    async fn follow(&mut self, shard: u16) -> Result<(), SqlError> {
+        self.shard(0);
+        self.shard(shard);
+        let mut pair = self.shards.iter_mut().filter(|(it, _)| [0, shard].contains(it));
+        let (Some((_, first)), Some((_, other))) = (pair.next(), pair.next()) else {
+            return Ok(());
+        };
+        match self.shared.coordinates_shards() {
+            true => catch_up(first, other, &self.context, LIMIT).await,
+            false => follow_schema(first, other, &self.context, LIMIT).await,
         }
-        if self.compared.is_some_and(|at| at.elapsed() < COMPARE) {
+    }
+
+    /// Repairs stale reference rows and reports hidden rows, until there are none.
+    async fn audit(&mut self) -> Result<(), SqlError> {
+        if self.is_audited || self.slots.is_empty() {
             return Ok(());
         }
-        self.compared = Some(Instant::now());
+        let first = self.report(0).await?;
+        let is_compared = self.shard == 0
+            || first.is_upgraded && self.compare_reference_tables(Some(first.changes)).await?;
+        self.request::<()>(self.shard, &Request::Audit).await?;
+        self.is_audited = is_compared;
+        Ok(())
+    }
+
+    /// Copies reference tables that differ from those of shard 0. With a log position, it does so
+    /// only while both shards are at it, since older rows would undo acknowledged changes, and
+    /// returns whether they were.
+    async fn compare_reference_tables(&mut self, position: Option<i64>) -> Result<bool, SqlError> {
+        let context = self.context.clone();
         let (_, catalog) = schema(self.shard(0), &context).await?;
         let is_reference = |it: &&Arc<_>| spread_of(it) == Some(Spread::Reference);
+        let (mut is_compared, mut failure) = (true, None);
         for table in catalog.relations.values().filter(is_reference) {
-            let name = table.name.replace('\'', "''");
-            let text = format!("RUNG SHARD ROWS '{name}'");
+            let text = format!("RUNG SHARD ROWS '{}'", table.name.replace('\'', "''"));
             let rows = value(self.shard(0), &context, &text).await?;
-            let here = value(self.shard(self.shard), &context, &text).await?;
-            if rows != here {
-                let own = self.shard(self.shard);
-                ask(own, &context, "RUNG SHARD REPLACE", Some(rows), LIMIT).await?;
+            if rows == value(self.shard(self.shard), &context, &text).await? {
+                continue;
+            }
+            // It may depend on a table that comes later.
+            match self.replace(rows, position).await {
+                Ok(is_replaced) => is_compared &= is_replaced,
+                Err(mut error) => {
+                    let (table, cause) = (&table.name, &error.message);
+                    error.message = format!("\"{table}\" cannot be copied from shard 0: {cause}");
+                    failure = Some(error);
+                }
             }
         }
+        failure.map_or(Ok(is_compared), Err)
+    }
+
+    async fn replace(&mut self, rows: Bytes, position: Option<i64>) -> Result<bool, SqlError> {
+        let context = self.context.clone();
+        let Some(position) = position else {
+            let own = self.shard(self.shard);
+            return ask(own, &context, "RUNG SHARD REPLACE", Some(rows), LIMIT).await.map(|_| true);
+        };
+        if self.report(0).await?.changes != position {
+            return Ok(false);
+        }
+        let (lock, own) = (request_call(&context, &Request::Lock)?, self.shard(self.shard));
+        let replaced = async {
+            if response::<ShareReport>(&own.perform(held(lock), LIMIT).await?)?.changes != position
+            {
+                return Ok(false);
+            }
+            let replace = statement_call(&context, "RUNG SHARD REPLACE", Some(rows))?;
+            own.perform(within(replace), LIMIT).await?;
+            own.perform(Operation::Commit, LIMIT).await.map(|_| true)
+        };
+        let replaced = replaced.await;
+        own.close_transaction().await;
+        replaced
+    }
+
+    /// Reserves the next values of the shard's sequences, so that inserts need no other shard.
+    async fn reserve_ranges(&mut self, shards: &BTreeMap<u16, SlotSet>) -> Result<(), SqlError> {
+        for range in self.request::<Vec<RangeWanted>>(self.shard, &Request::RangesWanted).await? {
+            let mut locks = ValueLocks::new(&self.shared, &self.database, Cancellation::default());
+            let reserved = self.reserve(range, shards, &mut locks).await;
+            locks.release().await;
+            reserved?;
+        }
         Ok(())
+    }
+
+    async fn reserve(
+        &mut self,
+        range: RangeWanted,
+        shards: &BTreeMap<u16, SlotSet>,
+        locks: &mut ValueLocks,
+    ) -> Result<(), SqlError> {
+        locks.lock_key(range.oid, RESERVE_WAIT).await?;
+        let mut found: Vec<(String, Option<i64>)> = Vec::new();
+        for shard in shards.keys() {
+            found.push(self.request(*shard, &Request::Highest(range.clone())).await?);
+        }
+        if !covers_all(found.iter().map(|(slots, _)| slots.as_str())) {
+            return Ok(());
+        }
+        let highest = found.iter().filter_map(|(_, highest)| *highest).max();
+        let (context, reserve) = (self.context.clone(), Request::Reserve { range, highest });
+        locks.confirm().await?;
+        // The holder of this shard's writer may be waiting for the lock.
+        request(self.shard(self.shard), &context, &reserve, Some(RESERVE_WAIT * 5)).await
     }
 
     /// Brings rows that have left to their new shard. Gives their bytes.
@@ -178,33 +318,124 @@ impl ShardKeeper {
         let text = format!("RUNG SHARD PARCEL {first}");
         let rows = value(self.shard(self.shard), &context, &text).await?;
         let (bytes, head) = (rows.len(), rows.slice(..PARCEL_HEAD.min(rows.len())));
-        let text = format!("RUNG SHARD TAKE {first} {last}");
-        ask(self.shard(to), &context, &text, Some(rows), LIMIT).await?;
+        if self.shared.coordinates_shards() {
+            let changes = self.report(self.shard).await?.changes;
+            match self.hand_over((first, last, to), changes, rows).await {
+                // This shard missed a change before it packed the rows.
+                Err(error) if error.state == SqlState::NEEDS_COORDINATION => {
+                    let recall = Request::Recall { first, head: head.to_vec(), changes };
+                    self.request::<()>(self.shard, &recall).await?;
+                    return self.own_report().await.map(|_| bytes);
+                }
+                taken => taken?,
+            }
+        } else {
+            let text = format!("RUNG SHARD TAKE {first} {last}");
+            ask(self.shard(to), &context, &text, Some(rows), LIMIT).await?;
+        }
         let text = format!("RUNG SHARD SENT {first}");
         ask(self.shard(self.shard), &context, &text, Some(head), LIMIT).await?;
         Ok(bytes)
     }
+
+    /// Has a shard take a parcel that was packed at a log position.
+    pub(super) async fn hand_over(
+        &mut self,
+        (first, last, to): (u16, u16, u16),
+        changes: i64,
+        rows: Bytes,
+    ) -> Result<(), SqlError> {
+        let target = self.report(to).await?;
+        if !target.has_begun {
+            let message = format!("shard {to} has no schema yet");
+            return Err(SqlError::new(SqlState::CANNOT_CONNECT_NOW, message));
+        }
+        let take = &format!("RUNG SHARD TAKE {first} {last} {changes}");
+        let mut reset = None;
+        if to != 0 && target.slots.is_empty() {
+            // While shard 0 has all rows, it does not log changes of reference tables.
+            reset = Some(Request::Reset(self.request(0, &Request::Snapshot).await?));
+        } else if target.changes < changes {
+            self.follow(to).await?;
+        }
+        match self.take(to, reset.as_ref(), take, rows.clone()).await {
+            Err(error) if error.state == SqlState::UNDEFINED_COLUMN => {
+                let adapt = Request::Adapt { parcel: STANDARD.encode(rows) };
+                let rows = STANDARD.decode(self.request::<String>(0, &adapt).await?);
+                self.take(to, reset.as_ref(), take, rows.map_err(|_| error)?.into()).await
+            }
+            taken => taken,
+        }
+    }
+
+    async fn take(
+        &mut self,
+        to: u16,
+        reset: Option<&Request>,
+        take: &str,
+        rows: Bytes,
+    ) -> Result<(), SqlError> {
+        let context = self.context.clone();
+        let target = self.shard(to);
+        let Some(reset) = reset else {
+            return ask(target, &context, take, Some(rows), LIMIT).await.map(drop);
+        };
+        let taken = async {
+            target.perform(held(request_call(&context, reset)?), LIMIT).await?;
+            let take = within(statement_call(&context, take, Some(rows))?);
+            match target.perform(take, LIMIT).await {
+                Err(error) if error.state != SqlState::NEEDS_COORDINATION => Err(error),
+                // A refusal of the parcel is final only once the new log position is committed.
+                taken => target.perform(Operation::Commit, LIMIT).await.and(taken).map(drop),
+            }
+        };
+        let taken = taken.await;
+        target.close_transaction().await;
+        taken
+    }
 }
 
-/// Carries out on a shard what shard 0 has changed of the schema since.
+async fn report(shard: &mut Backend, context: &Context) -> Result<ShareReport, SqlError> {
+    response(&ask(shard, context, "RUNG SHARD SHARE", None, LIMIT).await?)
+}
+
+/// Applies on a shard what shard 0 has committed since, in one transaction.
+pub(super) async fn catch_up(
+    first: &mut Backend,
+    other: &mut Backend,
+    context: &Context,
+    limit: Option<Duration>,
+) -> Result<(), SqlError> {
+    let own = report(other, context).await?;
+    let message = match (own.has_begun, own.slots.is_empty()) {
+        (false, _) => return Ok(()),
+        (true, true) => Request::Reset(request(first, context, &Request::Snapshot, limit).await?),
+        (true, false) => {
+            let text = format!("RUNG SHARD CHANGES {}", own.changes);
+            let entries = log_entries(&ask(first, context, &text, None, limit).await?)?;
+            if entries.is_empty() {
+                return Ok(());
+            }
+            Request::Follow { entries }
+        }
+    };
+    request(other, context, &message, limit).await
+}
+
+/// As [`catch_up`], with the commands that nodes know before format 8.
 pub(super) async fn follow_schema(
     first: &mut Backend,
     other: &mut Backend,
     context: &Context,
     limit: Option<Duration>,
 ) -> Result<(), SqlError> {
-    let text = value(other, context, "RUNG SHARD SHARE").await?;
-    let report: ShareReport = serde_json::from_slice(&text)
-        .map_err(|error| SqlError::new(SqlState::INTERNAL, error.to_string()))?;
-    if !report.has_begun {
+    let own = report(other, context).await?;
+    if !own.has_begun {
         return Ok(());
     }
-    let text = format!("RUNG SHARD CHANGES {}", report.changes);
-    let changes = ask(first, context, &text, None, limit).await?;
-    for change in fields(&changes.rows)? {
-        let [number, text] = &change[..] else { continue };
-        let number = String::from_utf8_lossy(number);
-        let text = String::from_utf8_lossy(text).replace('\'', "''");
+    let text = format!("RUNG SHARD CHANGES {}", own.changes);
+    for (number, text) in log_entries(&ask(first, context, &text, None, limit).await?)? {
+        let text = text.replace('\'', "''");
         ask(other, context, &format!("RUNG SHARD FOLLOW {number} '{text}'"), None, limit).await?;
     }
     Ok(())

@@ -207,7 +207,7 @@ fn shard(tokens: &mut Tokens<'_>) -> Result<ShardCommand, SqlError> {
     let number = |tokens: &mut Tokens<'_>| tokens.integer().ok_or_else(|| tokens.unexpected());
     let words = [
         "schema", "share", "changes", "begin", "follow", "give", "parcel", "take", "sent", "rows",
-        "replace",
+        "replace", "read", "write",
     ];
     Ok(match tokens.one_of(&words) {
         Some("schema") => ShardCommand::Schema,
@@ -221,10 +221,15 @@ fn shard(tokens: &mut Tokens<'_>) -> Result<ShardCommand, SqlError> {
             ShardCommand::Give { first: slot(tokens)?, last: slot(tokens)?, to: slot(tokens)? }
         }
         Some("parcel") => ShardCommand::Parcel { first: slot(tokens)? },
-        Some("take") => ShardCommand::Take { first: slot(tokens)?, last: slot(tokens)? },
+        Some("take") => ShardCommand::Take {
+            first: slot(tokens)?,
+            last: slot(tokens)?,
+            changes: tokens.integer(),
+        },
         Some("sent") => ShardCommand::Sent { first: slot(tokens)? },
         Some("rows") => ShardCommand::Rows { table: tokens.expect_string()? },
         Some("replace") => ShardCommand::Replace,
+        Some(word @ ("read" | "write")) => ShardCommand::Request { reads: word == "read" },
         _ => return Err(tokens.unexpected()),
     })
 }

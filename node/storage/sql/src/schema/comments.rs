@@ -70,6 +70,13 @@ fn as_loaded(change: &Change<'_>, relation: &Relation) -> Relation {
 
 /// A comment may say that the table is spread over shards, for which it needs an index.
 fn spread(change: &mut Change<'_>, relation: &mut Relation) -> Result<(), SqlError> {
+    let is_indexed = |key: sharding::ShardKey| {
+        relation.indexes.iter().any(|index| index.keys == [key.index_expression()])
+    };
+    // A sharded table may have gained unique constraints since its key was declared.
+    if change.before.shard.is_some() && sharding::key_of(relation).is_some_and(is_indexed) {
+        return Ok(());
+    }
     let wanted = sharding::declare(&as_loaded(change, relation))?;
     let is_ours = |index: &Index| index.keys.iter().any(|key| key.starts_with("rung_slot("));
     let is_there = |wanted: &Index| relation.indexes.iter().any(|index| index.keys == wanted.keys);

@@ -8,7 +8,7 @@ use crate::{Catalog, SqlError, SqlState};
 const MAXIMUM_BYTES: usize = 63;
 
 /// An identifier as the catalog has it: lower case unless quoted.
-pub(super) fn ident(ident: &Ident) -> String {
+pub(crate) fn ident(ident: &Ident) -> String {
     let name = match ident.quote_style {
         Some(_) => ident.value.clone(),
         None => ident.value.to_lowercase(),
@@ -21,7 +21,7 @@ pub(super) fn idents(all: &[Ident]) -> Vec<String> {
 }
 
 /// The name of a table, view, index or sequence, which is in the schema `public`.
-pub(super) fn object(name: &ObjectName) -> Result<String, SqlError> {
+pub(crate) fn object(name: &ObjectName) -> Result<String, SqlError> {
     let parts = parts(name)?;
     let (schema, last) = match parts.as_slice() {
         [last] => ("public", last),

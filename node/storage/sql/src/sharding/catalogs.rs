@@ -40,7 +40,7 @@ pub(crate) fn write_catalog(
         next_oid: number("SELECT value FROM _rung_meta WHERE key = 'next_oid'")? as u32,
         changes: match catalog.shard {
             None => 0,
-            Some(_) => number("SELECT ifnull(max(number), 0) FROM _rung_changes")?,
+            Some(_) => super::share::meta(connection, "changes")?.unwrap_or(0),
         },
         former: match super::share::meta(connection, "former")? {
             Some(former) => u16::try_from(former).unwrap_or(u16::MAX),
@@ -86,6 +86,16 @@ pub(crate) fn install(
         let what = "a schema is taken over by empty databases only";
         return Err(SqlError::new(SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE, what));
     }
+    adopt(connection, before, text, context)
+}
+
+/// As [`install`], for a database that has no relations but may have sequences.
+pub(super) fn adopt(
+    connection: &Connection,
+    before: &Catalog,
+    text: &str,
+    context: &Context,
+) -> Result<(i64, u16), SqlError> {
     schema::take_over(connection, before, read_catalog(text)?, context)?;
     let form = read(text)?;
     connection
@@ -113,6 +123,35 @@ pub(crate) fn former_shards(connection: &Connection, catalog: &Catalog) -> Resul
         }
     }
     Ok(former)
+}
+
+/// Moves each sequence of a shard to values that no other shard generates.
+pub(crate) fn keep_sequences_apart(
+    connection: &Connection,
+    catalog: &Catalog,
+) -> Result<(), SqlError> {
+    let shard = super::shard_number(connection)?.unwrap_or(0);
+    if shard == 0 {
+        return Ok(());
+    }
+    let number = super::share::sequence_number(connection, shard)?;
+    for sequence in catalog.sequences.values() {
+        let first = first_value(number, &sequence.data_type);
+        let end = first_value(number - 1, &sequence.data_type);
+        if first < end - first {
+            let what = format!("\"{}\" has no values left for another shard", sequence.name);
+            return Err(SqlError::new(SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE, what)
+                .hint("Give its column a larger type."));
+        }
+        connection
+            .execute(
+                "UPDATE _rung_sequences SET last_value = ?2, is_called = rung_restarted(oid)
+                 WHERE oid = ?1 AND (last_value < ?2 OR last_value >= ?3)",
+                params![sequence.oid, first, end],
+            )
+            .map_err(store_error)?;
+    }
+    Ok(())
 }
 
 /// Where the values of a sequence begin on a shard: far from those of others, and below

@@ -2,18 +2,20 @@
 
 use rusqlite::params;
 
-use super::catalogs::{first_value, former_shards, install, write_catalog};
+use super::catalogs::{former_shards, install, keep_sequences_apart, write_catalog};
+use super::coordination::{check_movable, to_json};
 use super::keys::{check_foreign_keys, keyed_tables};
 use super::parcel::{Item, Parcel, Unpack};
-use super::share::{self, Share};
+use super::share::{self, Share, ShareReport};
 use super::slots::SlotSet;
 use super::{ShardKey, Spread, spread_of};
-use crate::analyze::quoted;
+use crate::analyze::{quoted, quoted_string, translate_assignment};
 use crate::catalog_store::store_error;
 use crate::executor::Executor;
+use crate::parse::parse_expression;
 use crate::{
-    Complete, ConstraintKind, Context, Parameters, PgType, Relation, ResultColumn, RowSink,
-    SqlError, SqlState, TypeUse,
+    Catalog, Complete, ConstraintKind, Context, Parameters, PgType, Relation, ResultColumn,
+    RowSink, SqlError, SqlState, TypeUse,
 };
 
 /// `RUNG SHARD ...`
@@ -34,19 +36,29 @@ pub(crate) enum ShardCommand {
     /// The rows that have left with these slots.
     Parcel { first: u16 },
     /// Takes slots over, with the rows in `$1`.
-    Take { first: u16, last: u16 },
+    Take { first: u16, last: u16, changes: Option<i64> },
     /// The rows have arrived, those of the parcel that begins with `$1`.
     Sent { first: u16 },
     /// All rows of a reference table.
     Rows { table: String },
     /// Makes the rows of a reference table those in `$1`.
     Replace,
+    /// Executes the [`Request`](super::coordination::Request) in `$1`.
+    Request { reads: bool },
 }
 
 impl ShardCommand {
     pub fn reads(&self) -> bool {
         use ShardCommand as C;
-        matches!(self, C::Schema | C::Share | C::Changes { .. } | C::Parcel { .. } | C::Rows { .. })
+        matches!(
+            self,
+            C::Schema
+                | C::Share
+                | C::Changes { .. }
+                | C::Parcel { .. }
+                | C::Rows { .. }
+                | C::Request { reads: true }
+        )
     }
 
     /// Whether the schema changes.
@@ -80,7 +92,7 @@ impl Executor {
         if !context.is_internal {
             return Err(is_not_allowed());
         }
-        if command.reads() {
+        if command.reads() || matches!(command, ShardCommand::Request { .. }) {
             let data_type = TypeUse { base: PgType::Text, modifier: -1 };
             let (name, table_oid, column_number, format) = ("answer".to_owned(), 0, 0, 0);
             let _ =
@@ -93,20 +105,19 @@ impl Executor {
                 let text = write_catalog(self.connection(), &catalog)?;
                 give_row(rows, &[text.as_bytes()]);
             }
-            ShardCommand::Share => {
-                let report = match self.share()? {
-                    Some(share) => share::report(self.connection(), &share)?,
-                    None => super::ShareReport::default(),
-                };
-                let text = serde_json::to_string(&report)
-                    .map_err(|error| SqlError::new(SqlState::INTERNAL, error.to_string()))?;
-                give_row(rows, &[text.as_bytes()]);
+            ShardCommand::Share => give_row(rows, &[to_json(&self.share_report()?)?.as_bytes()]),
+            ShardCommand::Request { .. } => {
+                let request = data.ok_or_else(|| bad("the request is missing"))?;
+                give_row(rows, &[self.coordinate(request, context)?.as_bytes()]);
             }
             ShardCommand::Changes { after } => self.changes_after(*after, rows)?,
             ShardCommand::Begin { shard, schema } => {
                 self.begin_shard(*shard, schema.as_deref(), context)?;
             }
-            ShardCommand::Follow { number, text } => self.follow_change(*number, text, context)?,
+            ShardCommand::Follow { number, text } => {
+                let share = self.share()?.ok_or_else(|| bad("the file is no shard"))?;
+                self.follow(&share, &[(*number, text.clone())], context)?;
+            }
             ShardCommand::Give { first, last, to } => self.give(*first, *last, *to)?,
             ShardCommand::Parcel { first } => {
                 let parcel: Vec<u8> = self
@@ -117,9 +128,9 @@ impl Executor {
                     .map_err(store_error)?;
                 give_row(rows, &[&parcel]);
             }
-            ShardCommand::Take { first, last } => {
+            ShardCommand::Take { first, last, changes } => {
                 let data = data.ok_or_else(|| bad("the rows are missing"))?;
-                self.take(*first, *last, data)?;
+                self.take(*first, *last, *changes, data)?;
             }
             ShardCommand::Sent { first } => {
                 let head: &[u8] = data.ok_or_else(|| bad("it is not said which rows"))?;
@@ -172,6 +183,7 @@ impl Executor {
         }
         let (slots, (changes, former)) = match schema {
             None => {
+                check_movable(&catalog)?;
                 check_foreign_keys(&catalog)?;
                 keyed_tables(&catalog)?;
                 (SlotSet::all(), (0, former_shards(self.connection(), &catalog)?))
@@ -186,55 +198,15 @@ impl Executor {
         let raise = "UPDATE _rung_meta SET value = value + 1 WHERE key = 'version'";
         self.connection().execute(raise, []).map_err(store_error)?;
         self.schema_changed();
-        self.keep_sequences_apart(shard)
-    }
-
-    /// Values of sequences that no other shard gives.
-    fn keep_sequences_apart(&mut self, shard: u16) -> Result<(), SqlError> {
-        if shard == 0 {
-            return Ok(());
-        }
         let catalog = self.catalog()?;
-        let former = share::meta(self.connection(), "former")?.unwrap_or(0);
-        let number = shard.saturating_add(u16::try_from(former).unwrap_or(u16::MAX));
-        for sequence in catalog.sequences.values() {
-            let first = first_value(number, &sequence.data_type);
-            let end = first_value(number - 1, &sequence.data_type);
-            if first < end - first {
-                let what = format!("\"{}\" has no values left for another shard", sequence.name);
-                return Err(SqlError::new(SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE, what)
-                    .hint("Give its column a larger type."));
-            }
-            self.connection()
-                .execute(
-                    "UPDATE _rung_sequences SET last_value = ?2, is_called = rung_restarted(oid)
-                     WHERE oid = ?1 AND (last_value < ?2 OR last_value >= ?3)",
-                    params![sequence.oid, first, end],
-                )
-                .map_err(store_error)?;
-        }
-        Ok(())
+        keep_sequences_apart(self.connection(), &catalog)
     }
 
-    fn follow_change(
-        &mut self,
-        number: i64,
-        text: &str,
-        context: &Context,
-    ) -> Result<(), SqlError> {
-        let Some(share) = self.share()? else { return Err(bad("the file is no shard")) };
-        let known = share::report(self.connection(), &share)?.changes;
-        if number <= known {
-            return Ok(());
+    pub(super) fn share_report(&mut self) -> Result<ShareReport, SqlError> {
+        match self.share()? {
+            Some(share) => share::report(self.connection(), &share),
+            None => Ok(ShareReport::default()),
         }
-        if number != known + 1 {
-            return Err(bad("a change of the schema is missing"));
-        }
-        for statement in crate::parse(text)? {
-            self.change_schema(&statement, context)?;
-        }
-        self.keep_sequences_apart(share.shard)?;
-        share::set_meta(self.connection(), "changes", number)
     }
 
     /// Adds the rows of a table to a parcel: all, or those of some slots.
@@ -267,8 +239,12 @@ impl Executor {
             return Err(bad("the shard does not have these slots"));
         }
         let catalog = self.catalog()?;
-        check_foreign_keys(&catalog)?;
+        check_movable(&catalog)?;
+        for table in catalog.relations.values() {
+            self.check_foreign_keys_of_rows(table, &catalog)?;
+        }
         let tables = keyed_tables(&catalog)?;
+        self.release_slots(first, last)?;
         let mut parcel = Parcel::leaving(share.shard, share.version);
         for (table, key) in &tables {
             self.pack(table, Some((key, first, last)), &mut parcel)?;
@@ -290,21 +266,51 @@ impl Executor {
         share::save(self.connection(), &slots)
     }
 
-    fn take(&mut self, first: u16, last: u16, data: &[u8]) -> Result<(), SqlError> {
+    /// `changes` is the log position at which the parcel was packed, which must be this shard's.
+    fn take(
+        &mut self,
+        first: u16,
+        last: u16,
+        changes: Option<i64>,
+        data: &[u8],
+    ) -> Result<(), SqlError> {
         let Some(share) = self.share()? else { return Err(bad("the file is no shard")) };
         let Some(Item::From { shard, version }) = Unpack::new(data).next()? else {
             return Err(bad("the rows come from nowhere"));
         };
         // It may be sent twice, also after the slots have gone on to another shard.
-        let note = "INSERT INTO _rung_taken (shard, first, version) VALUES (?1, ?2, ?3)
-            ON CONFLICT (shard, first) DO UPDATE SET version = excluded.version
-            WHERE excluded.version > version";
-        let is_new =
-            self.connection().execute(note, params![shard, first, version]).map_err(store_error)?;
-        if is_new == 0 {
+        let taken = "SELECT 1 FROM _rung_taken WHERE shard = ?1 AND first = ?2 AND version >= ?3";
+        let is_taken = (self.connection().prepare_cached(taken))
+            .and_then(|mut statement| statement.exists(params![shard, first, version]));
+        if is_taken.map_err(store_error)? {
             return Ok(());
         }
-        self.unpack(data, |_, _| String::new())?;
+        let own = self.share_report()?.changes;
+        if let Some(changes) = changes.filter(|changes| *changes != own) {
+            let state = match changes < own {
+                true => SqlState::NEEDS_COORDINATION,
+                false => SqlState::ROWS_ELSEWHERE,
+            };
+            let message = format!("the rows are of change {changes}, the shard is at change {own}");
+            return Err(SqlError::new(state, message));
+        }
+        let note = "INSERT OR REPLACE INTO _rung_taken (shard, first, version) VALUES (?1, ?2, ?3)";
+        self.connection().execute(note, params![shard, first, version]).map_err(store_error)?;
+        self.receive(&share, first, last, data)
+    }
+
+    /// Inserts the rows of a parcel and takes over their slots.
+    pub(super) fn receive(
+        &mut self,
+        share: &Share,
+        first: u16,
+        last: u16,
+        data: &[u8],
+    ) -> Result<(), SqlError> {
+        let catalog = self.catalog()?;
+        self.insert_parcel(data, |name, columns| {
+            Ok(insert_text(name, columns, &missing_defaults(&catalog, name, columns)?))
+        })?;
         let mut slots = share.slots.clone();
         slots.insert(first, last);
         share::save(self.connection(), &slots)
@@ -317,21 +323,23 @@ impl Executor {
         data: &[u8],
         suffix: impl Fn(&str, &[String]) -> String,
     ) -> Result<(), SqlError> {
+        self.insert_parcel(data, |name, columns| {
+            Ok(insert_text(name, columns, &[]) + &suffix(name, columns))
+        })
+    }
+
+    fn insert_parcel(
+        &self,
+        data: &[u8],
+        statement: impl Fn(&str, &[String]) -> Result<String, SqlError>,
+    ) -> Result<(), SqlError> {
         let mut parcel = Unpack::new(data);
         let mut insert = None;
         while let Some(item) = parcel.next()? {
             match (item, &mut insert) {
                 (Item::From { .. }, _) => {}
                 (Item::Table { name, columns }, _) => {
-                    let list: Vec<String> = columns.iter().map(|column| quoted(column)).collect();
-                    let places: Vec<String> = (1..=list.len()).map(|n| format!("?{n}")).collect();
-                    let text = format!(
-                        "INSERT INTO {} ({}) VALUES ({}){}",
-                        quoted(&name),
-                        list.join(", "),
-                        places.join(", "),
-                        suffix(&name, &columns)
-                    );
+                    let text = statement(&name, &columns)?;
                     insert = Some(self.connection().prepare(&text).map_err(store_error)?);
                 }
                 (Item::Row(values), Some(insert)) => {
@@ -360,6 +368,14 @@ impl Executor {
         }
         let primary = relation.constraints.iter().find(|it| it.kind == ConstraintKind::PrimaryKey);
         let key = primary.map(|primary| primary.columns.clone()).unwrap_or_default();
+        if key.is_empty() {
+            self.without_foreign_keys(|executor| {
+                let delete = format!("DELETE FROM {}", quoted(&name));
+                executor.connection().execute_batch(&delete).map_err(store_error)?;
+                executor.unpack(data, |_, _| String::new())
+            })?;
+            return self.check_referring_rows(&name);
+        }
         let key_list: Vec<String> = key.iter().map(|column| quoted(column)).collect();
         let keys = |data: &[u8]| -> Result<Vec<Vec<rusqlite::types::Value>>, SqlError> {
             let (mut parcel, mut places, mut keys) = (Unpack::new(data), Vec::new(), Vec::new());
@@ -409,6 +425,44 @@ impl Executor {
         }
         Ok(self.known_share.clone())
     }
+}
+
+/// An INSERT with a parameter for each of `columns`, and expressions for further ones.
+fn insert_text(table: &str, columns: &[String], more: &[(String, String)]) -> String {
+    let given = columns.iter().map(|name| (quoted(name), "?"));
+    let more = more.iter().map(|(name, value)| (quoted(name), value.as_str()));
+    let (names, values): (Vec<String>, Vec<&str>) = given.chain(more).unzip();
+    format!("INSERT INTO {} ({}) VALUES ({})", quoted(table), names.join(", "), values.join(", "))
+}
+
+/// The defaults of columns that were added while a parcel was in transit, as was possible before
+/// format 8.
+///
+/// # Errors
+/// 42703 if the parcel has a table or a column that no longer exists.
+fn missing_defaults(
+    catalog: &Catalog,
+    table: &str,
+    columns: &[String],
+) -> Result<Vec<(String, String)>, SqlError> {
+    let relation = catalog.relation(table);
+    let Some(relation) = relation.filter(|it| columns.iter().all(|name| it.column(name).is_some()))
+    else {
+        let message = format!("rows in transit have columns that \"{table}\" no longer has");
+        return Err(SqlError::new(SqlState::UNDEFINED_COLUMN, message));
+    };
+    let mut defaults = Vec::new();
+    for column in relation.columns.iter().filter(|it| !it.generated && !columns.contains(&it.name))
+    {
+        let next =
+            column.sequence.as_ref().map(|it| format!("nextval({})", quoted_string(&quoted(it))));
+        if let Some(default) = column.default.clone().or(next) {
+            let (default, context) = (parse_expression(&default)?, Context::new("", ""));
+            let value = translate_assignment(&default, &column.data_type, None, catalog, &context)?;
+            defaults.push((column.name.clone(), value));
+        }
+    }
+    Ok(defaults)
 }
 
 fn in_slots((key, first, last): (&ShardKey, u16, u16)) -> String {

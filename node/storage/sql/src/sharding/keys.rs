@@ -142,7 +142,7 @@ pub(crate) fn declare(relation: &Relation) -> Result<Option<Index>, SqlError> {
     Ok(Some(Index { oid: 0, name: String::new(), unique: false, keys, predicate: None }))
 }
 
-fn may_be_key(data_type: &PgType) -> bool {
+pub(super) fn may_be_key(data_type: &PgType) -> bool {
     matches!(
         data_type,
         PgType::Int2 | PgType::Int4 | PgType::Int8 | PgType::Text | PgType::Varchar | PgType::Uuid
@@ -191,35 +191,40 @@ pub(crate) fn keyed_tables(catalog: &Catalog) -> Result<Vec<(&Relation, ShardKey
 /// Why a database cannot be spread as it is: a foreign key would refer to rows that other
 /// shards have.
 pub(crate) fn check_foreign_keys(catalog: &Catalog) -> Result<(), SqlError> {
-    for relation in catalog.relations.values() {
-        for constraint in &relation.constraints {
-            let ConstraintKind::ForeignKey { table, columns, .. } = &constraint.kind else {
-                continue;
-            };
-            let Some(other) = catalog.relation(table) else { continue };
-            let is_near = match (spread_of(relation), spread_of(other)) {
-                (_, Some(Spread::Reference)) | (None, None) => true,
-                (Some(Spread::Key(own)), Some(Spread::Key(theirs))) => {
-                    let is_joined =
-                        |pair| constraint.columns.iter().zip(columns).any(|it| it == pair);
-                    own.columns().len() == theirs.columns().len()
-                        && own.columns().iter().zip(theirs.columns()).all(is_joined)
-                }
-                _ => false,
-            };
-            if !is_near {
-                let what = format!(
-                    "the foreign key \"{}\" of \"{}\" refers to rows of \"{table}\" that other \
-                     shards would have",
-                    constraint.name, relation.name
-                );
-                let hint = format!(
-                    "Spread both tables by the same key, make \"{table}\" a reference table, or \
-                     drop the foreign key."
-                );
-                let state = SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE;
-                return Err(SqlError::new(state, what).hint(hint));
+    catalog.relations.values().try_for_each(|relation| check_foreign_keys_of(relation, catalog))
+}
+
+/// As [`check_foreign_keys`], for those of one table.
+pub(super) fn check_foreign_keys_of(
+    relation: &Relation,
+    catalog: &Catalog,
+) -> Result<(), SqlError> {
+    for constraint in &relation.constraints {
+        let ConstraintKind::ForeignKey { table, columns, .. } = &constraint.kind else {
+            continue;
+        };
+        let Some(other) = catalog.relation(table) else { continue };
+        let is_near = match (spread_of(relation), spread_of(other)) {
+            (_, Some(Spread::Reference)) | (None, None) => true,
+            (Some(Spread::Key(own)), Some(Spread::Key(theirs))) => {
+                let is_joined = |pair| constraint.columns.iter().zip(columns).any(|it| it == pair);
+                own.columns().len() == theirs.columns().len()
+                    && own.columns().iter().zip(theirs.columns()).all(is_joined)
             }
+            _ => false,
+        };
+        if !is_near {
+            let what = format!(
+                "the foreign key \"{}\" of \"{}\" refers to rows of \"{table}\" that other \
+                     shards would have",
+                constraint.name, relation.name
+            );
+            let hint = format!(
+                "Spread both tables by the same key, make \"{table}\" a reference table, or \
+                     drop the foreign key."
+            );
+            let state = SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE;
+            return Err(SqlError::new(state, what).hint(hint));
         }
     }
     Ok(())

@@ -38,6 +38,9 @@ pub struct ShareReport {
     pub parcels: Vec<(u16, u16, u16)>,
     /// The last change of the schema that it has, counted from the first split on.
     pub changes: i64,
+    /// Whether it refuses writes that are not coordinated with the other shards.
+    #[serde(default)]
+    pub is_upgraded: bool,
 }
 
 pub(super) fn meta(connection: &Connection, key: &str) -> Result<Option<i64>, SqlError> {
@@ -58,6 +61,25 @@ pub(crate) fn shard_number(connection: &Connection) -> Result<Option<u16>, SqlEr
     Ok(meta(connection, "shard")?.and_then(|number| u16::try_from(number).ok()))
 }
 
+/// The number by which a shard's sequences get values of their own.
+pub(super) fn sequence_number(connection: &Connection, shard: u16) -> Result<u16, SqlError> {
+    let former = if shard == 0 { 0 } else { meta(connection, "former")?.unwrap_or(0) };
+    Ok(shard.saturating_add(u16::try_from(former).unwrap_or(u16::MAX)))
+}
+
+pub(super) fn is_upgraded(connection: &Connection) -> Result<bool, SqlError> {
+    Ok(meta(connection, "upgraded")? == Some(1))
+}
+
+pub(super) fn upgrade(connection: &Connection) -> Result<(), SqlError> {
+    set_meta(connection, "upgraded", 1)
+}
+
+/// Gives up all reserved ranges of serial values.
+pub(super) fn forget_ranges(connection: &Connection) -> Result<(), SqlError> {
+    connection.execute_batch("DELETE FROM _rung_meta WHERE key GLOB 'range/*'").map_err(store_error)
+}
+
 /// Makes a file a shard with these slots.
 pub(super) fn begin(
     connection: &Connection,
@@ -66,6 +88,9 @@ pub(super) fn begin(
     changes: i64,
 ) -> Result<(), SqlError> {
     connection.execute_batch(TABLES).map_err(store_error)?;
+    // A restored backup may have these of its former shard 0.
+    forget_ranges(connection)?;
+    set_meta(connection, "upgraded", 0)?;
     set_meta(connection, "shard", i64::from(shard))?;
     set_meta(connection, "changes", changes)?;
     save(connection, slots)
@@ -115,6 +140,7 @@ pub(super) fn report(connection: &Connection, share: &Share) -> Result<ShareRepo
         slots: share.slots.to_string(),
         parcels,
         changes: meta(connection, "changes")?.unwrap_or(0),
+        is_upgraded: is_upgraded(connection)?,
     })
 }
 

@@ -1,8 +1,11 @@
 use std::ops::ControlFlow;
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use rusqlite::Connection;
 
-use crate::sharding::{JoinError, SLOTS, ShareReport, SlotSet, join_shards};
+use crate::sharding::coordination::{Request, from_json, to_json};
+use crate::sharding::{JoinError, PARCEL_HEAD, SLOTS, ShareReport, SlotSet, join_shards};
 use crate::{
     Complete, Context, Executor, Formats, Parameters, ResultColumn, RowSink, SqlError, parse,
 };
@@ -321,4 +324,99 @@ fn a_database_that_was_one_file_again_gives_no_value_twice() {
     tell(&mut next, &format!("RUNG SHARD BEGIN 1 '{}'", schema.replace('\'', "''")), None);
     let (_, rows) = run(&mut next, "SELECT nextval('orders_id_seq')", None, true).unwrap();
     assert_eq!(rows.0[11..], *(given - (1 << 40)).to_string().as_bytes());
+}
+
+fn request<T: serde::de::DeserializeOwned>(
+    file: &mut Executor,
+    request: &Request,
+) -> Result<T, SqlError> {
+    let (_, rows) = run(file, request.statement(), Some(to_json(request)?.as_bytes()), true)?;
+    from_json(&rows.0[11..])
+}
+
+fn follow(file: &mut Executor, changes: &[&str]) -> Result<(), SqlError> {
+    let entries = (1..).zip(changes.iter().map(|text| (*text).to_owned())).collect();
+    request(file, &Request::Follow { entries })
+}
+
+fn count(file: &mut Executor, rows: &str) -> usize {
+    run(file, &format!("SELECT 1 FROM {rows}"), None, true).unwrap().1.1
+}
+
+/// Two shards with half of the slots each, as they are before format 8.
+fn halves() -> [Executor; 2] {
+    let mut files = two();
+    copy_regions(&mut files);
+    let [first, second] = &mut files;
+    move_slots(first, second, 0, SLOTS / 2 - 1);
+    files
+}
+
+#[test]
+fn a_parcel_of_a_shard_that_missed_a_change_is_recalled() {
+    let [mut first, mut second] = halves();
+    let (change, rows) = ("ALTER TABLE orders RENAME note TO remark", count(&mut second, "orders"));
+    execute(&mut first, change).unwrap();
+    request::<()>(&mut second, &Request::Upgrade).unwrap();
+    tell(&mut second, "RUNG SHARD GIVE 0 4095 0", None);
+    assert_eq!(follow(&mut second, &[change]).unwrap_err().state.0, "RS001");
+    let parcel = ask(&mut second, "RUNG SHARD PARCEL 0");
+    let refused = run(&mut first, "RUNG SHARD TAKE 0 4095 0", Some(&parcel), true).unwrap_err();
+    assert_eq!(refused.state.0, "RS002");
+    let recall = Request::Recall { first: 0, head: parcel[..PARCEL_HEAD].to_vec(), changes: 0 };
+    for _ in 0..2 {
+        request::<()>(&mut second, &recall).unwrap();
+    }
+    follow(&mut second, &[change]).unwrap();
+    assert_eq!(
+        (report(&mut second).slots.as_str(), count(&mut second, "orders")),
+        ("0-8191", rows)
+    );
+}
+
+#[test]
+fn a_parcel_that_an_older_version_let_the_schema_overtake_is_adapted() {
+    let [mut first, mut second] = halves();
+    tell(&mut first, "RUNG SHARD GIVE 8192 16383 1", None);
+    let changes = [
+        "ALTER TABLE orders RENAME note TO remark",
+        "ALTER TABLE orders DROP total",
+        "ALTER TABLE orders ADD paid boolean NOT NULL DEFAULT true",
+        "ALTER TABLE orders RENAME TO purchases",
+    ];
+    execute(&mut first, &changes.join(";")).unwrap();
+    follow(&mut second, &changes).unwrap();
+    let (parcel, take) =
+        (ask(&mut first, "RUNG SHARD PARCEL 8192"), "RUNG SHARD TAKE 8192 16383 4");
+    assert_eq!(run(&mut second, take, Some(&parcel), true).unwrap_err().state.0, "42703");
+    let adapted: String =
+        request(&mut first, &Request::Adapt { parcel: STANDARD.encode(parcel) }).unwrap();
+    tell(&mut second, take, Some(&STANDARD.decode(adapted).unwrap()));
+    assert_eq!(count(&mut second, "purchases WHERE paid"), 400);
+    assert_eq!(count(&mut second, "purchases WHERE remark = 'it''s'"), 200);
+}
+
+#[test]
+fn a_shard_that_cannot_apply_a_change_names_it_and_catches_up_once_its_rows_allow() {
+    let [_, mut second] = halves();
+    let change = ["ALTER TABLE orders ALTER note SET NOT NULL"];
+    let error = follow(&mut second, &change).unwrap_err();
+    assert!(error.message.contains(change[0]), "{error}");
+    tell(&mut second, "UPDATE orders SET note = ''", None);
+    follow(&mut second, &change).unwrap();
+    assert_eq!(report(&mut second).changes, 1);
+}
+
+#[test]
+fn rows_that_an_older_version_has_hidden_are_reported() {
+    for damage in [
+        "COMMENT ON TABLE orders IS 'All orders'",
+        "ALTER TABLE orders RENAME customer_id TO buyer",
+    ] {
+        let [_, mut second] = halves();
+        request::<()>(&mut second, &Request::Audit).unwrap();
+        follow(&mut second, &[damage]).unwrap();
+        let error = request::<()>(&mut second, &Request::Audit).unwrap_err();
+        assert!(error.message.contains("\"orders\""), "{error}");
+    }
 }

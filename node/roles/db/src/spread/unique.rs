@@ -1,0 +1,283 @@
+//! Unique constraints that do not contain the shard key.
+//!
+//! A statement first runs on its own shard, which reports the values that it wrote. The session
+//! locks these values on shard 0 until its transaction ends, and then searches the other shards.
+//! Of two transactions that write the same value, the second therefore finds the row of the first.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use rung_sql::sharding::coordination::{
+    Checks, Coordination, Datum, OnConflict, Probed, Request, UniqueValues,
+};
+use rung_sql::sharding::{SLOTS, SlotSet};
+use rung_sql::{Context, SqlError, SqlState};
+
+use super::asking::{alone, request, request_call, response, statement_call, within};
+use super::writing::{coordinated, try_again};
+use super::{Hands, LOOK};
+use crate::backend::{Answer, Backend, Call, Cancellation, Operation};
+use crate::server::Shared;
+
+/// The first number of the advisory lock on a whole key. Those on values add the key's OID.
+const LOCK_CLASS: u32 = 0x5255_4e47;
+/// A transaction that writes more values locks the whole key instead.
+const MAX_VALUE_LOCKS: usize = 4000;
+const LOCKS_PER_QUERY: usize = 200;
+/// How long a statement waits for locks and other shards. It may hold its shard's writer, which
+/// the other transaction may need: an autocommit statement soon rolls back and tries again.
+const AUTOCOMMIT_WAIT: Duration = Duration::from_millis(500);
+const TRANSACTION_WAIT: Duration = Duration::from_secs(8);
+/// The timeout of a request that does not wait for other transactions.
+const REQUEST_TIMEOUT: Option<Duration> = Some(Duration::from_secs(30));
+/// Executions of one `ON CONFLICT DO NOTHING`, each of which skips more rows.
+const MAX_ROUNDS: usize = 8;
+/// A savepoint number that no client's transaction reaches.
+const SAVEPOINT: usize = 1 << 20;
+
+/// Advisory locks on unique values, in a session of their own on shard 0.
+pub(super) struct ValueLocks {
+    backend: Backend,
+    context: Context,
+    held: usize,
+}
+
+impl ValueLocks {
+    pub fn new(shared: &Arc<Shared>, database: &str, cancellation: Cancellation) -> Self {
+        let backend = Backend::new(Arc::clone(shared), database, Arc::default(), cancellation);
+        Self { backend, context: Context::new(database, database), held: 0 }
+    }
+
+    /// Waits until no transaction is writing values of a key, and keeps new ones from it.
+    pub async fn lock_key(&mut self, oid: u32, wait: Duration) -> Result<(), SqlError> {
+        self.select(&lock_call("lock", LOCK_CLASS, oid), wait).await
+    }
+
+    async fn lock_values(&mut self, key: &UniqueValues, wait: Duration) -> Result<(), SqlError> {
+        let hashes = key.hashes();
+        if self.held + hashes.len() > MAX_VALUE_LOCKS {
+            return self.lock_key(key.oid, wait).await;
+        }
+        self.held += hashes.len();
+        let class = LOCK_CLASS.wrapping_add(key.oid);
+        let mut calls = vec![lock_call("lock_shared", LOCK_CLASS, key.oid)];
+        calls.extend(hashes.into_iter().map(|hash| lock_call("lock", class, hash)));
+        for calls in calls.chunks(LOCKS_PER_QUERY) {
+            self.select(&calls.join(", "), wait).await?;
+        }
+        Ok(())
+    }
+
+    /// Fails if the locks were lost with the primary of shard 0.
+    pub async fn confirm(&mut self) -> Result<(), SqlError> {
+        match self.held {
+            0 if self.backend.lock_life().is_none() => Ok(()),
+            _ => self.select("1", TRANSACTION_WAIT).await,
+        }
+    }
+
+    pub async fn release(&mut self) {
+        self.held = 0;
+        if self.backend.lock_life().is_some() {
+            // If this fails, the locks are gone with the link or the primary.
+            let _ = self.backend.perform(Operation::EndLocks, REQUEST_TIMEOUT).await;
+        }
+    }
+
+    async fn select(&mut self, list: &str, wait: Duration) -> Result<(), SqlError> {
+        let call = statement_call(&self.context, &format!("SELECT {list}"), None)?;
+        let lock = Operation::Lock { call, in_transaction: true, patience: Some(wait) };
+        match self.backend.perform(lock, REQUEST_TIMEOUT).await {
+            Err(error) if error.state == SqlState::LOCK_NOT_AVAILABLE => {
+                Err(try_again("another transaction is writing the same unique value"))
+            }
+            done => done.map(drop),
+        }
+    }
+}
+
+/// The highest bits are dropped, which leaves positive values of `integer`.
+fn lock_call(function: &str, class: u32, object: u32) -> String {
+    format!(
+        "pg_advisory_xact_{function}({}, {})",
+        class & (u32::MAX >> 1),
+        object & (u32::MAX >> 1)
+    )
+}
+
+/// Whether every slot is in exactly one of the sets, so that no row was in transit.
+pub(super) fn covers_all<'a>(sets: impl Iterator<Item = &'a str>) -> bool {
+    let (mut all, mut count) = (SlotSet::default(), 0);
+    for slots in sets.filter_map(|slots| slots.parse::<SlotSet>().ok()) {
+        count += slots.len();
+        slots.ranges().iter().for_each(|(first, last)| all.insert(*first, *last));
+    }
+    count == usize::from(SLOTS) && all.len() == count
+}
+
+/// Values of one key that another shard has.
+struct Conflict {
+    oid: u32,
+    is_arbiter: bool,
+    shard: u16,
+    probed: Probed,
+}
+
+impl Hands {
+    /// Executes a write on a shard and checks its unique values on the others. It leaves the
+    /// transaction open; after an error the caller must roll the statement back.
+    pub(super) async fn write_unique(
+        &mut self,
+        call: &Call,
+        mut shard: u16,
+        is_autocommit: bool,
+        limit: Option<Duration>,
+    ) -> Result<Answer, SqlError> {
+        let wait = if is_autocommit { AUTOCOMMIT_WAIT } else { TRANSACTION_WAIT };
+        let has_savepoint = self.shard(shard).has_transaction();
+        if has_savepoint {
+            self.shard(shard).perform(Operation::Savepoint(SAVEPOINT), limit).await?;
+        }
+        let mut coordination = Coordination::default();
+        for _ in 0..MAX_ROUNDS {
+            let mut answer =
+                self.run_held(shard, coordinated(call, coordination.clone()), limit).await?;
+            let checks = Checks::detach(&mut answer.complete)?;
+            let conflicts = self.find_conflicts(&checks.values, shard, &call.context, wait).await?;
+            // As in PostgreSQL, a row that ON CONFLICT handles violates no other constraint.
+            let handled = conflicts.iter().find(|conflict| conflict.is_arbiter);
+            match (handled, checks.on_conflict, conflicts.first()) {
+                (_, _, None) => {
+                    if has_savepoint {
+                        self.shard(shard).perform(Operation::Release(SAVEPOINT), limit).await?;
+                    }
+                    return Ok(answer);
+                }
+                (Some(_), OnConflict::Skip, _) => coordination.skip.extend(skipped(&conflicts)),
+                (Some(conflict), OnConflict::UpdateOne, _)
+                    if is_autocommit && !coordination.is_redirected =>
+                {
+                    self.shard(shard).close_transaction().await;
+                    (shard, coordination.is_redirected) = (conflict.shard, true);
+                    continue;
+                }
+                (Some(_), OnConflict::UpdateOne | OnConflict::Update, _)
+                    if !coordination.is_redirected =>
+                {
+                    return Err(SqlError::not_supported(
+                        "ON CONFLICT DO UPDATE of a row on another shard in a transaction, with \
+                         several rows or with a subquery",
+                        "Upsert one row as a statement of its own, or add the shard key to the \
+                         unique constraint.",
+                    ));
+                }
+                (_, _, Some(conflict)) => return Err(conflict.probed.violation()),
+            }
+            let undo =
+                if has_savepoint { Operation::RollbackTo(SAVEPOINT) } else { Operation::Rollback };
+            self.shard(shard).perform(undo, limit).await?;
+        }
+        Err(try_again("the inserted values conflict with other rows at each attempt"))
+    }
+
+    /// Locks values that were written on one shard, and returns those that others have.
+    async fn find_conflicts(
+        &mut self,
+        keys: &[UniqueValues],
+        own: u16,
+        context: &Context,
+        wait: Duration,
+    ) -> Result<Vec<Conflict>, SqlError> {
+        let mut conflicts = Vec::new();
+        for key in keys {
+            let locks = self.coordinator.locks.get_or_insert_with(|| {
+                Box::new(ValueLocks::new(&self.shared, &self.database, self.cancellation.clone()))
+            });
+            locks.lock_values(key, wait).await?;
+            for (shard, probed) in self.probe(key, own, context, wait).await? {
+                if !probed.found.is_empty() {
+                    conflicts.push(Conflict {
+                        oid: key.oid,
+                        is_arbiter: key.is_arbiter,
+                        shard,
+                        probed,
+                    });
+                }
+            }
+        }
+        Ok(conflicts)
+    }
+
+    /// Searches the other shards, once none of them may generate the values any more.
+    async fn probe(
+        &mut self,
+        key: &UniqueValues,
+        own: u16,
+        context: &Context,
+        wait: Duration,
+    ) -> Result<Vec<(u16, Probed)>, SqlError> {
+        let (oid, until) = (key.oid, Instant::now() + wait);
+        let search = request_call(context, &Request::Probe { oid, values: key.values.clone() })?;
+        // The own shard has checked its rows, and only reports its slots.
+        let slots = request_call(context, &Request::Probe { oid, values: Vec::new() })?;
+        loop {
+            let call = |shard| Arc::clone(if shard == own { &slots } else { &search });
+            let shards = self.shards().into_iter();
+            let jobs = shards.map(|shard| (shard, self.probing(shard, call(shard)))).collect();
+            let (mut all, mut failure) = (Vec::new(), None);
+            for (shard, answer) in self.on_shards(jobs, REQUEST_TIMEOUT).await {
+                match answer.and_then(|answer| response::<Probed>(&answer)) {
+                    Ok(probed) => all.push((shard, probed)),
+                    // It does not matter if the shard has no slots.
+                    Err(error) => failure = Some(error),
+                }
+            }
+            let reserved = all.iter().find_map(|(shard, it)| Some((*shard, it.reserved?)));
+            if let Some((shard, value)) = reserved {
+                self.release_value(shard, &Request::Release { oid, value }, context, wait).await?;
+            } else if covers_all(all.iter().map(|(_, probed)| probed.slots.as_str())) {
+                return Ok(all);
+            } else if Instant::now() < until {
+                tokio::time::sleep(LOOK).await;
+            } else {
+                let failure = failure.filter(|error| error.state != SqlState::INTERNAL);
+                return Err(
+                    failure.unwrap_or_else(|| try_again("rows are in transit between shards"))
+                );
+            }
+        }
+    }
+
+    /// A transaction that holds all shards must see its own schema on them.
+    fn probing(&mut self, shard: u16, call: Arc<Call>) -> Operation {
+        match self.coordinator.broadcast.is_some() && self.shard(shard).has_transaction() {
+            true => within(call),
+            false => alone(call),
+        }
+    }
+
+    async fn release_value(
+        &mut self,
+        shard: u16,
+        release: &Request,
+        context: &Context,
+        wait: Duration,
+    ) -> Result<(), SqlError> {
+        let backend = self.shard(shard);
+        let released = match backend.has_transaction() {
+            true => {
+                let release = within(request_call(context, release)?);
+                backend.perform(release, Some(wait)).await.map(drop)
+            }
+            false => request(backend, context, release, Some(wait)).await,
+        };
+        // Whether or not it was released, the client's statement has not been committed.
+        released.map_err(|error| try_again(&format!("shard {shard} is busy: {}", error.message)))
+    }
+}
+
+fn skipped(conflicts: &[Conflict]) -> BTreeSet<(u32, Vec<Datum>)> {
+    let handled = conflicts.iter().filter(|conflict| conflict.is_arbiter);
+    handled.flat_map(|it| it.probed.found.iter().map(|value| (it.oid, value.clone()))).collect()
+}
