@@ -357,6 +357,10 @@ fn node_empty(node: NodeId, state: &State, view: &View) -> Progress {
         .filter(|role| has_role(node, *role, state, view))
         .map(Role::name)
         .collect();
+    let serves_cache = view.soft.get(&node).is_some_and(|it| it.serving.contains(&Role::Cache));
+    if roles.is_empty() && serves_cache && view.is_up(node) {
+        return Progress::Waiting("it is handing over its cache keys".to_owned());
+    }
     let instances = state.instances.values().filter(|instance| instance.node == node).count();
     // What a node that is gone had is taken from it like from any other.
     if roles.is_empty() && instances == 0 && !has_copies(node, view) {

@@ -74,3 +74,12 @@ fn copying_a_large_database_fails_only_when_it_stands_still() {
     let update = advance(&waiting(web, 0, 0), &machine.state, &seen);
     assert!(update.is_none_or(|update| update.reached == 0));
 }
+
+#[test]
+fn a_drain_waits_for_the_handover_of_cache_keys() {
+    let machine = cluster(&["east", "west"]);
+    let mut seen = view(&machine.state);
+    assert!(progress::is_empty(NodeId(2), &machine.state, &seen));
+    seen.soft.get_mut(&NodeId(2)).unwrap().serving.push(Role::Cache);
+    assert!(!progress::is_empty(NodeId(2), &machine.state, &seen));
+}
