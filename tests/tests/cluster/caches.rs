@@ -136,3 +136,37 @@ fn losing_a_node_loses_its_part_of_the_keys_and_no_service() {
     clients::run_on_cache(&url, "cache_client.py").saying("redis-py");
     clients::run_on_cache(&url, "cache_client.js").saying("node-redis");
 }
+
+#[test]
+fn a_graceful_restart_hands_the_keys_over() {
+    // With two data centers the only cache node can move to the other one.
+    let mut cluster = Cluster::builder().nodes(3).dcs(&["east", "west"]).alone().start();
+    cluster.deploy_hello(&Hello { web: "\n[cache]", ..Hello::default() });
+    let connect = |cluster: &Cluster, node: &str| {
+        let client = redis::Client::open(cluster.cache_url(node, APP)).unwrap();
+        client.get_connection().unwrap()
+    };
+    let owner = |cluster: &Cluster, asked: &str| {
+        let nodes = overview(cluster, asked).nodes;
+        (nodes.len() == 1).then(|| nodes[0].node.clone())
+    };
+    let keys: Vec<String> = (0..KEYS).map(|number| format!("list-{number}")).collect();
+    for round in 1..=2 {
+        let stopped = owner(&cluster, "n1").expect("one node has the role");
+        let other = cluster.running().into_iter().find(|node| *node != stopped).unwrap();
+        let mut connection = connect(&cluster, &other);
+        let mut pushes = redis::pipe();
+        keys.iter().for_each(|key| _ = pushes.rpush(key, "job"));
+        let lengths: Vec<u32> = pushes.query(&mut connection).unwrap();
+        assert_eq!(lengths, [round; KEYS as usize]);
+
+        assert_eq!(cluster.stop(&stopped), Some(0));
+        let found: u32 = redis::cmd("EXISTS").arg(&keys).query(&mut connection).unwrap();
+        assert_eq!(found, KEYS, "on the same connection, after {stopped} has stopped");
+        cluster.restart(&stopped);
+        cluster.wait_settled();
+        eventually("the restarted node knows its successor", SOON, || {
+            owner(&cluster, &stopped).is_some_and(|owner| owner != stopped)
+        });
+    }
+}

@@ -1,9 +1,11 @@
 //! The role `cache` on a node: the port for the apps of this node, which nodes have which keys,
 //! and what `ctl` asks of caches. What an app keeps in it is on no disk.
 
+mod drain;
 mod members;
 mod messages;
 mod metrics;
+mod peers;
 mod port;
 mod requests;
 
@@ -11,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use rung_admin::{Answer, RoleRequest};
 use rung_control_plane::{State, View};
 use rung_host::doctor::finding;
@@ -19,14 +22,12 @@ use rung_host::role_log::LogTargets;
 use rung_host::{Host, NodeRole, Port};
 use rung_proto::api::{Finding, Severity};
 use rung_proto::{Failure, Role};
-use rung_resp::Server;
+use rung_resp::{CODE_REFUSED, Server};
 use rung_runtime::ChildSpec;
 
 /// Whose log lines are those of the role.
 pub const LOGS: LogTargets = (Role::Cache, &["rung_cache", "rung_cache_role", "rung_resp"]);
 
-/// A peer opened a stream, and there is no server here yet.
-const CODE_NOT_SERVED: u32 = 1;
 /// How long a peer waits for the server of a node that was given the role as it started.
 const START: Duration = Duration::from_secs(6);
 /// With a smaller part of requests that hit, among so many, the cache is of little use.
@@ -49,11 +50,15 @@ impl CacheRole {
             if let Some(server) = here.port.server() {
                 return server.serve_stream(&header, stream);
             }
+            if here.port.problem().is_some() {
+                // Handovers between other nodes need not wait for this one.
+                return stream.abort(CODE_REFUSED);
+            }
             let here = Arc::clone(&here);
             tokio::spawn(async move {
                 match here.port.coming(START).await {
                     Some(server) => server.serve_stream(&header, stream),
-                    None => stream.abort(CODE_NOT_SERVED),
+                    None => stream.abort(CODE_REFUSED),
                 }
             });
         })?;
@@ -113,6 +118,10 @@ impl NodeRole for CacheRole {
             findings.push(finding(Severity::Warning, "cache", what, next));
         }
         findings
+    }
+
+    fn drain(&self) -> BoxFuture<'_, ()> {
+        Box::pin(drain::run(self))
     }
 
     fn metrics(&self, out: &mut String) {

@@ -3,12 +3,15 @@
 //! Only the control state counts. A node that is down loses the role after a moment, and gets
 //! it back with another epoch, by which it knows that others have had its keys meanwhile.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use rung_control_plane::state::Pin;
 use rung_control_plane::{State, View};
 use rung_proto::{Epoch, NodeId, Role};
 use rung_resp::{Directories, Directory, Member};
+
+use crate::port::HANDOVER_SINCE;
 
 /// The nodes with the role in a data center, or all of them if it has none.
 pub fn of_dc(dc: &str, state: &State) -> Vec<Member> {
@@ -17,10 +20,36 @@ pub fn of_dc(dc: &str, state: &State) -> Vec<Member> {
     if near.is_empty() { others } else { near }
 }
 
-/// All nodes with the role.
+/// All nodes with the role, except one that is waiting to replace another.
 fn everywhere(state: &State) -> Vec<Member> {
-    let owners = state.role(Role::Cache).owners;
-    owners.into_iter().map(|(node, Epoch(epoch))| Member { node, epoch }).collect()
+    let owners = state.role(Role::Cache).owners.into_iter();
+    let mut members: Vec<_> = owners.map(|(node, Epoch(epoch))| Member { node, epoch }).collect();
+    if let Some(successor) = waiting_successor(state, &members) {
+        members.retain(|member| member.node != successor);
+    }
+    members
+}
+
+/// When the role moves, the new node gets it before the old one loses it. If the new node is the
+/// first in its data center, it must not start an empty cache there in between.
+fn waiting_successor(state: &State, members: &[Member]) -> Option<NodeId> {
+    let is_pinned = |it: &&Member| state.pin(it.node, Role::Cache) == Some(Pin::Include);
+    let wanted =
+        members.iter().filter(is_pinned).count().max(state.role(Role::Cache).want as usize);
+    if state.format < HANDOVER_SINCE || members.len() <= wanted.max(1) {
+        return None;
+    }
+    let dc = |member: &Member| state.nodes.get(&member.node).map(|node| &node.dc);
+    let newest = members.iter().max_by_key(|member| member.epoch)?;
+    (members.iter().filter(|member| dc(member) == dc(newest)).count() == 1).then_some(newest.node)
+}
+
+/// Tests whether the clients of another data center use keys that those of `dc` use. A data
+/// center without a cache node uses the keys of all the others.
+pub fn shares_keys_with<'a>(dc: &'a str, state: &'a State) -> impl Fn(&str) -> bool + 'a {
+    let nodes = everywhere(state).into_iter().filter_map(|member| state.nodes.get(&member.node));
+    let with_cache: BTreeSet<&str> = nodes.map(|node| node.dc.as_str()).collect();
+    move |other| other == dc || !with_cache.contains(dc) || !with_cache.contains(other)
 }
 
 /// What a node knows of where keys are.
@@ -108,5 +137,22 @@ mod tests {
         assert_eq!(nodes("north"), [1, 3]);
         assert!(directory(NodeId(1), "east", &state).is_all_here());
         assert_eq!(directory(NodeId(2), "east", &state).here(), None);
+        assert!(!shares_keys_with("east", &state)("west"));
+        assert!(shares_keys_with("east", &state)("north"));
+    }
+
+    #[test]
+    fn the_only_cache_moves_to_another_data_center_in_one_step() {
+        let nodes = [node(1, "east"), node(2, "west")].into();
+        let mut state = State { nodes, format: HANDOVER_SINCE, ..State::default() };
+        let mut of_west = |want, owners: &[(u64, u64)]| -> Vec<u64> {
+            let owners =
+                owners.iter().map(|(node, epoch)| (NodeId(*node), Epoch(*epoch))).collect();
+            state.roles.insert(Role::Cache, RoleRecord { want, owners });
+            of_dc("west", &state).into_iter().map(|member| member.node.0).collect()
+        };
+        assert_eq!(of_west(1, &[(1, 5), (2, 9)]), [1]);
+        assert_eq!(of_west(1, &[(2, 9)]), [2]);
+        assert_eq!(of_west(2, &[(1, 5), (2, 9)]), [2]);
     }
 }

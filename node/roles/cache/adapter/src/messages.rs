@@ -12,8 +12,8 @@ use rung_runtime::ServiceHandler;
 use rung_transport::{CallRefusal, IncomingCall, Lane};
 use serde::{Deserialize, Serialize};
 
-use crate::CacheRole;
 use crate::port::scope;
+use crate::{CacheRole, members};
 
 #[derive(Serialize, Deserialize)]
 struct Message {
@@ -24,18 +24,19 @@ struct Message {
     text: Vec<u8>,
 }
 
-/// Takes messages to the other nodes of the data center, or to all. What a slow one misses is lost, as it
-/// is for a slow client.
+/// Takes messages to the other nodes that share the app's keys. What a slow one misses is lost, as
+/// it is for a slow client.
 pub fn teller(host: &Arc<Host>) -> Tell {
     let host = Arc::clone(host);
     Arc::new(move |app, channel, text| {
         let state = host.control.state();
         let cache = state.apps.get(app).and_then(|app| app.cache());
         let is_wide = cache.is_some_and(|(cache, _)| scope(cache) == Scope::Everywhere);
+        let shares_keys = members::shares_keys_with(host.dc(), &state);
         let others = state
             .nodes
             .values()
-            .filter(|node| (is_wide || node.dc == host.dc()) && node.id != host.id);
+            .filter(|node| (is_wide || shares_keys(&node.dc)) && node.id != host.id);
         let others: Vec<_> = others.map(|node| node.id).collect();
         if others.is_empty() {
             return;

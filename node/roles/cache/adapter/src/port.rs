@@ -7,19 +7,23 @@ use rung_bundle::{Cache, CacheScope, Eviction};
 use rung_cache::Policy;
 use rung_control_plane::State;
 use rung_host::protocol::STREAM_CACHE;
-use rung_proto::NodeId;
 use rung_proto::soft::CacheStatus;
+use rung_proto::{NodeId, Role};
 use rung_resp::{AppFigures, AppRecord, Limits, Scope, Server, ServerConfig, ServerError};
 use rung_runtime::{Shutdown, TaskResult};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+use crate::peers::ClusterPeers;
 use crate::{CacheRole, members, messages};
 
 /// How soon a port that is taken is tried again.
 const LISTEN_AGAIN: Duration = Duration::from_secs(2);
 /// The format of clusters whose nodes take keys from each other.
 const MOVES_SINCE: u32 = 6;
+/// The format of clusters in which a new owner fetches keys before it serves them.
+pub const HANDOVER_SINCE: u32 = 8;
+const HANDOVER_POLL: Duration = Duration::from_millis(50);
 /// How often a node says what is in its cache.
 const TELL: Duration = Duration::from_secs(2);
 
@@ -43,7 +47,9 @@ async fn serve(role: &CacheRole) -> TaskResult {
     loop {
         let now = state.borrow_and_update().clone();
         let directories = members::directories(role.host.id, role.host.dc(), &now);
-        if server.directories() != directories {
+        if now.format >= HANDOVER_SINCE {
+            server.hand_over(&directories, now.index);
+        } else if server.directories() != directories {
             let (here, moves) = (Arc::clone(&server), now.format >= MOVES_SINCE);
             // Keys that others have now go there, which may take a while.
             let moving =
@@ -53,8 +59,22 @@ async fn serve(role: &CacheRole) -> TaskResult {
         server.set_apps(apps(&now, memory_for_all(role.host.id, &now)));
         // Nobody finds the server before it knows which keys it has.
         role.port.keep(Some(Arc::clone(&server)));
-        state.changed().await?;
+        tokio::select! {
+            biased;
+            () = report_holding(role, &server) => state.changed().await?,
+            changed = state.changed() => changed?,
+        }
     }
+}
+
+/// Reports the role as served for as long as this node has keys, so that a drain or the removal
+/// of the node waits for the handover.
+async fn report_holding(role: &CacheRole, server: &Server) {
+    let is_member = server.directories().everywhere.here().is_some();
+    while !is_member && server.is_handing_over() {
+        tokio::time::sleep(HANDOVER_POLL).await;
+    }
+    role.host.soft.set_serving(Role::Cache, is_member);
 }
 
 /// Waits until keys have gone where they belong, or until they belong elsewhere.
@@ -86,6 +106,7 @@ async fn start(role: &CacheRole) -> Result<Server, Box<dyn std::error::Error + S
             memcached: role.host.addresses.memcached,
             cluster: role.host.addresses.cache_cluster,
             mesh: Some(role.host.mesh.clone()),
+            peers: Some(Arc::new(ClusterPeers(Arc::clone(&role.host)))),
             stream_kind: STREAM_CACHE,
             tell: messages::teller(&role.host),
             threads: 0,

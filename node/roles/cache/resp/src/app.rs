@@ -15,7 +15,8 @@ use crate::channels::Channels;
 use crate::commands::keys::DATABASES;
 use crate::copies::Copies;
 use crate::counts::Counts;
-use crate::directory::{Directory, Scope};
+use crate::directory::{Directories, Directory, Scope};
+use crate::handover::Handover;
 use crate::moving::Mover;
 use crate::refusal::{Outcome, Refusal};
 use crate::reply::Reply;
@@ -38,12 +39,11 @@ pub type Tell = Arc<dyn Fn(&str, &[u8], &[u8]) + Send + Sync>;
 /// See the [module](self).
 pub struct App {
     pub name: String,
-    tell: Tell,
     state: Mutex<State>,
 }
 
 impl App {
-    pub fn new(name: &str, config: Config, tell: Tell) -> Self {
+    pub fn new(name: &str, config: Config, tell: Tell, directory: Arc<Directory>) -> Self {
         let state = State {
             store: Store::new(config, now()),
             channels: Channels::default(),
@@ -53,12 +53,14 @@ impl App {
             commands: 0,
             scripts: Scripts::default(),
             arrivals: None,
-            copies: Copies::new(name, Arc::clone(&tell)),
+            copies: Copies::new(name, tell),
+            directory,
+            handover: Handover::default(),
             acting: 0,
             scope: Scope::default(),
             counts: Counts::default(),
         };
-        Self { name: name.to_owned(), tell, state: Mutex::new(state) }
+        Self { name: name.to_owned(), state: Mutex::new(state) }
     }
 
     pub fn figures(&self, app: &str) -> AppFigures {
@@ -73,11 +75,6 @@ impl App {
             commands: state.commands,
             store: state.store.figures(),
         }
-    }
-
-    /// A message is for clients of other nodes as well.
-    pub fn tell_others(&self, channel: &[u8], text: &[u8]) {
-        (self.tell)(&self.name, channel, text);
     }
 
     /// Removes keys that other nodes have, and gives them to these, if there is a way.
@@ -145,6 +142,9 @@ pub struct State {
     pub acting: u64,
     /// Which nodes share its keys.
     pub scope: Scope,
+    /// The owners of its slots. It changes under the lock, so no command sees two.
+    pub directory: Arc<Directory>,
+    pub handover: Handover,
     pub counts: Counts,
 }
 
@@ -180,13 +180,24 @@ impl Waiters {
 impl State {
     /// What the app asks for, from now on. With another scope its keys are elsewhere, and it
     /// begins anew.
-    pub fn configure(&mut self, record: &AppRecord) {
-        if std::mem::replace(&mut self.scope, record.scope) != record.scope {
+    pub fn configure(&mut self, record: &AppRecord, directories: &Directories, is_new: bool) {
+        if std::mem::replace(&mut self.scope, record.scope) != record.scope || is_new {
             self.store.clear_all();
             self.arrivals = None;
             self.all_outdated();
+            self.handover.reset();
+            self.directory = Arc::clone(directories.of(record.scope));
+            if self.directory.version().is_some() {
+                self.adopt(Arc::clone(&self.directory));
+            }
         }
         self.store.configure(record.memory, record.policy);
+    }
+
+    /// Sends a message to the subscribers on all nodes, and returns their number.
+    pub fn publish(&mut self, channel: &[u8], text: &[u8]) -> usize {
+        self.copies.tell_others(channel, text);
+        self.channels.publish(channel, text) + self.channels.subscribers.receivers(channel)
     }
 
     /// Carries out a command about data, and whatever it makes possible for others.
@@ -253,9 +264,9 @@ impl State {
         let outcome = match spec.run {
             Run::Data(run) => {
                 let (store, counts) = (&mut self.store, &mut self.counts);
-                run(&mut Call { store, counts, args, reply, database })
+                run(&mut Call { store, counts, directory: &self.directory, args, reply, database })
             }
-            Run::Script => self.eval(args, database, reply),
+            Run::Script => self.eval(spec, args, database, reply),
             Run::Own(_) => Err(Refusal::text("ERR this command is about no data")),
         };
         if outcome.is_err() {
@@ -328,6 +339,17 @@ impl State {
         let Some(waiter) = self.waiters.all.remove(&number) else { return false };
         self.unlist(number, &waiter);
         true
+    }
+
+    /// Ends the wait of blocked commands that use a matching key. Their sessions repeat them.
+    pub fn interrupt_waiters(&mut self, matches: impl Fn(&[u8]) -> bool) {
+        let affected = self.waiters.all.iter().filter(|(_, waiter)| {
+            let args = waiter.args.args();
+            table::key_places(waiter.spec, args).into_iter().any(|place| matches(args.at(place)))
+        });
+        for number in affected.map(|(number, _)| *number).collect::<Vec<_>>() {
+            self.give_up(number);
+        }
     }
 
     fn unlist(&mut self, number: u64, waiter: &Waiter) {

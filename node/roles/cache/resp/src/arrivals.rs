@@ -1,5 +1,7 @@
 //! Keys that come from the node that had them before, one by one, while clients use them here
 //! already. Whatever was written here since is newer.
+//!
+//! Only clusters of formats 6 and 7 move keys this way; see [`crate::handover`].
 
 use std::collections::HashSet;
 use std::hash::{BuildHasher, RandomState};
@@ -7,6 +9,7 @@ use std::hash::{BuildHasher, RandomState};
 use rung_cache::{Expiry, Hash, Key, List, Object, Set, SortedSet, Text};
 
 use crate::app::State;
+use crate::commands::keys::DATABASES;
 use crate::directory::Directory;
 use crate::number::integer;
 use crate::request::{Args, OwnArgs};
@@ -86,12 +89,12 @@ impl State {
 }
 
 /// A key on its way, as words.
-struct Moved<'a> {
+pub struct Moved<'a> {
     from: u64,
-    database: u8,
-    name: &'a [u8],
-    expiry: Expiry,
-    object: Object,
+    pub database: u8,
+    pub name: &'a [u8],
+    pub expiry: Expiry,
+    pub object: Object,
 }
 
 /// Says that a key was moved here.
@@ -136,11 +139,12 @@ pub fn say(from: u64, key: Key, object: &Object, expiry: Expiry) -> OwnArgs {
 }
 
 impl<'a> Moved<'a> {
-    fn read(args: Args<'a>) -> Option<Self> {
+    pub fn read(args: Args<'a>) -> Option<Self> {
         let number = |place: usize| integer(args.get(place)?);
         let unsigned = |place: usize| std::str::from_utf8(args.get(place)?).ok()?.parse().ok();
         let expires: u64 = unsigned(4)?;
-        let database = number(2).and_then(|number| u8::try_from(number).ok())?;
+        let database = number(2).and_then(|number| u8::try_from(number).ok());
+        let database = database.filter(|database| *database < DATABASES)?;
         let mut words = args.from(6);
         let object = match args.get(5)? {
             b"text" => {

@@ -3,6 +3,7 @@
 use rung_cache::{Key, Store};
 
 use crate::counts::Counts;
+use crate::directory::Directory;
 use crate::number;
 use crate::refusal::Refusal;
 use crate::reply::Reply;
@@ -12,6 +13,7 @@ use crate::request::Args;
 pub struct Call<'a> {
     pub store: &'a mut Store,
     pub counts: &'a mut Counts,
+    pub directory: &'a Directory,
     pub args: Args<'a>,
     pub reply: &'a mut Reply,
     /// The number of the client's database.

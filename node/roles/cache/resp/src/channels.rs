@@ -1,13 +1,15 @@
 //! Messages for whoever listens at the moment.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use bytes::Bytes;
 use tokio::sync::mpsc;
 
 use crate::glob::matches;
 use crate::reply::Reply;
+use crate::subscribers::{Subscribers, Topic};
 
 type Name = Box<[u8]>;
 
@@ -98,6 +100,7 @@ pub struct Channels {
     /// Listeners by the number of their client.
     channels: HashMap<Name, BTreeMap<u64, Mailbox>>,
     patterns: BTreeMap<Name, BTreeMap<u64, Mailbox>>,
+    pub subscribers: Subscribers,
 }
 
 impl Channels {
@@ -108,9 +111,11 @@ impl Channels {
             self.channels.entry(name.into()).or_default()
         };
         listeners.insert(client, mailbox.clone());
+        self.subscribers.changed(name, is_pattern);
     }
 
     pub fn leave(&mut self, client: u64, name: &[u8], is_pattern: bool) {
+        self.subscribers.changed(name, is_pattern);
         if is_pattern {
             if let Some(listeners) = self.patterns.get_mut(name) {
                 listeners.remove(&client);
@@ -145,17 +150,32 @@ impl Channels {
         told
     }
 
-    /// Channels with listeners, other than by patterns.
-    pub fn names(&self, pattern: Option<&[u8]>) -> Vec<&[u8]> {
+    /// Channels with listeners on any node, other than by patterns.
+    pub fn names(&self, pattern: Option<&[u8]>) -> BTreeSet<&[u8]> {
         let fits = |name: &[u8]| pattern.is_none_or(|pattern| matches(pattern, name));
-        self.channels.keys().map(|name| &**name).filter(|name| fits(name)).collect()
+        let names = self.channels.keys().map(|name| &**name).chain(self.subscribers.channels());
+        names.filter(|name| fits(name)).collect()
     }
 
     pub fn listeners(&self, channel: &[u8]) -> usize {
-        self.channels.get(channel).map_or(0, BTreeMap::len)
+        self.channels.get(channel).map_or(0, BTreeMap::len) + self.subscribers.of_channel(channel)
     }
 
     pub fn patterns(&self) -> usize {
-        self.patterns.len()
+        let all = self.patterns.keys().map(|name| &**name).chain(self.subscribers.patterns());
+        all.collect::<BTreeSet<_>>().len()
+    }
+
+    /// The channels and patterns that clients of this node subscribe to.
+    pub fn topics(&self) -> impl Iterator<Item = Topic> {
+        let channels = self.channels.keys().map(|name| (false, name));
+        let all = channels.chain(self.patterns.keys().map(|name| (true, name)));
+        all.map(|(is_pattern, name)| (is_pattern, Bytes::copy_from_slice(name)))
+    }
+
+    pub fn local_count(&self, (is_pattern, name): &Topic) -> usize {
+        let listeners =
+            if *is_pattern { self.patterns.get(&**name) } else { self.channels.get(&**name) };
+        listeners.map_or(0, BTreeMap::len)
     }
 }

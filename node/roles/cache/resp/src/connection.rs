@@ -11,12 +11,16 @@ use bytes::BytesMut;
 use rung_transport::MeshStream;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, ReadBuf};
 use tokio::net::TcpStream;
+use tokio::sync::oneshot::error::RecvError;
+use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::links::Links;
-use crate::login;
+use crate::channels::Message;
+use crate::directory::{Directories, Directory};
+use crate::links::{KEEPALIVE, Links};
 use crate::server::Shared;
-use crate::session::{Input, Session, Step, Waiting};
+use crate::session::{Input, Session, Step, TRY_AGAIN, Waiting};
+use crate::{frames, login, subscribers};
 
 /// Bytes that are read at once at least, and at most when a client sends much.
 const READ: usize = 4 * 1024;
@@ -25,6 +29,10 @@ const READ_MUCH: usize = 64 * 1024;
 const KEPT: usize = 64 * 1024;
 /// How long a command waits for a node that has its keys.
 const PATIENCE: Duration = Duration::from_secs(8);
+/// How soon such a command is tried again at the latest.
+const RETRY: Duration = Duration::from_millis(25);
+/// How often another node is informed that its command still waits for keys.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What a session speaks through.
 pub enum Stream {
@@ -38,8 +46,16 @@ pub enum Stream {
 /// Serves a client until it goes.
 pub async fn serve(shared: Arc<Shared>, mut session: Session, stream: Stream) {
     let links = Links::new(Arc::clone(&shared));
-    let mut connection =
-        Connection { shared, stream, links, input: Input::default(), read: 0, unsettled: None };
+    let mut connection = Connection {
+        directories: shared.directories.subscribe(),
+        shared,
+        stream,
+        links,
+        input: Input::default(),
+        read: 0,
+        unsettled: None,
+        last_keepalive: Instant::now(),
+    };
     // Whatever ends a connection ends it alone.
     if let Err(error) = connection.run(&mut session).await {
         tracing::debug!(role = "cache", %error, "a connection has ended");
@@ -54,17 +70,35 @@ struct Connection {
     input: Input,
     /// Bytes that came last time.
     read: usize,
-    /// Until when a command waits for a node that has its keys.
-    unsettled: Option<Instant>,
+    directories: watch::Receiver<Directories>,
+    /// Until when a command waits for a node that has its keys, unless the directory changes.
+    unsettled: Option<(Arc<Directory>, Instant)>,
+    last_keepalive: Instant,
+}
+
+/// The result of collecting the replies of other nodes.
+enum Settled {
+    Done,
+    /// The last command must be routed again.
+    Repeat,
+    ClientGone,
 }
 
 impl Connection {
     async fn run(&mut self, session: &mut Session) -> io::Result<()> {
         loop {
-            let step = session.process(&mut self.input, &self.shared.directories);
-            if !session.errands.list.is_empty() && !self.settle(session).await? {
-                return Ok(());
+            let mut step = session.process(&mut self.input);
+            if !session.errands.list.is_empty() {
+                match self.settle(session).await? {
+                    Settled::Done => {}
+                    Settled::Repeat => {
+                        self.input.rewind();
+                        step = Step::Unsettled;
+                    }
+                    Settled::ClientGone => return Ok(()),
+                }
             }
+            self.links.prune(&session.errands);
             match step {
                 Step::Read => {
                     self.unsettled = None;
@@ -73,7 +107,16 @@ impl Connection {
                         return Ok(());
                     }
                 }
-                Step::Again => {
+                Step::Fetch(progress) => {
+                    self.send(session).await?;
+                    self.await_keys(session, progress).await?;
+                }
+                Step::Subscribed => {
+                    if let Some(app) = &session.app {
+                        subscribers::synchronize(&self.shared, app).await;
+                    }
+                }
+                Step::Again | Step::Later => {
                     if session.reply.out.len() > KEPT {
                         self.send(session).await?;
                     } else {
@@ -94,13 +137,13 @@ impl Connection {
                     // What was asked before need not wait for it.
                     self.send(session).await?;
                     match self.links.open(session, member).await {
-                        Ok(()) => session.errands.opened(member),
-                        Err(_) => self.await_change().await?,
+                        Ok(()) => session.errands.opened(member, session.reply.protocol),
+                        Err(_) => self.await_change(session).await?,
                     }
                 }
                 Step::Unsettled => {
                     self.send(session).await?;
-                    self.await_change().await?;
+                    self.await_change(session).await?;
                 }
                 Step::Close => return self.send(session).await,
             }
@@ -108,22 +151,43 @@ impl Connection {
     }
 
     /// Waits until other nodes have the keys.
-    async fn await_change(&mut self) -> io::Result<()> {
-        let until = *self.unsettled.get_or_insert_with(|| Instant::now() + PATIENCE);
+    async fn await_change(&mut self, session: &Session) -> io::Result<()> {
+        let waiting = self.unsettled.take().filter(|(it, _)| Arc::ptr_eq(it, &session.directory));
+        let waiting =
+            waiting.unwrap_or_else(|| (Arc::clone(&session.directory), Instant::now() + PATIENCE));
+        let until = self.unsettled.insert(waiting).1;
         let mut directories = self.shared.directories.subscribe();
         // One that changed just before is looked at again soon.
-        let again = until.min(Instant::now() + Duration::from_millis(100));
+        let again = until.min(Instant::now() + RETRY);
         if timeout_at(again, directories.changed()).await.is_err() && Instant::now() >= until {
             return Err(io::Error::other("no node has the keys"));
         }
         Ok(())
     }
 
-    /// Collects what other nodes reply. False when the client has gone.
-    async fn settle(&mut self, session: &mut Session) -> io::Result<bool> {
+    /// Waits for the next step of a handover, however long the whole takes.
+    async fn await_keys(
+        &mut self,
+        session: &mut Session,
+        mut progress: watch::Receiver<()>,
+    ) -> io::Result<()> {
+        let stalled = timeout(PATIENCE, progress.changed()).await;
+        stalled
+            .map_err(|_| io::Error::other("the handover has stalled"))?
+            .map_err(io::Error::other)?;
+        if session.has_versioned_origin() && self.last_keepalive.elapsed() > KEEPALIVE_INTERVAL {
+            self.last_keepalive = Instant::now();
+            session.reply.out.extend_from_slice(KEEPALIVE);
+            self.send(session).await?;
+        }
+        Ok(())
+    }
+
+    /// Collects what other nodes reply.
+    async fn settle(&mut self, session: &mut Session) -> io::Result<Settled> {
         self.links.send(&mut session.errands).await?;
         while let Some(errand) = session.errands.list.pop_front() {
-            let replies = if errand.waits {
+            let mut replies = if errand.waits {
                 self.send(session).await?;
                 let mut ahead = BytesMut::new();
                 let replies = self.links.replies(&mut session.errands, errand.parts, None);
@@ -133,7 +197,7 @@ impl Connection {
                         replies = &mut replies => break replies?,
                         read = self.stream.read_buf(&mut ahead), if ahead.len() < READ_MUCH => {
                             if !matches!(read, Ok(1..)) {
-                                return Ok(false);
+                                return Ok(Settled::ClientGone);
                             }
                         }
                     }
@@ -144,9 +208,18 @@ impl Connection {
                 let patience = Some(self.shared.limits.peer);
                 self.links.replies(&mut session.errands, errand.parts, patience).await?
             };
+            let is_refusal = |reply: &Vec<u8>| {
+                frames::is_error(reply) && reply[1..].starts_with(TRY_AGAIN.as_bytes())
+            };
+            if errand.is_repeatable && replies.iter().any(is_refusal) {
+                return Ok(Settled::Repeat);
+            }
+            if !errand.deferred.is_empty() && replies.iter().all(|it| frames::is_array(it)) {
+                replies.push(session.exec_deferred(&errand.deferred));
+            }
             errand.combine.write(&replies, &mut session.reply);
         }
-        Ok(true)
+        Ok(Settled::Done)
     }
 
     /// Sends the replies in one write, if the client takes them.
@@ -182,21 +255,25 @@ impl Connection {
             return Ok(self.read > 0);
         }
         loop {
-            let Some(messages) = session.messages() else {
+            let (has_links, messages) = (!session.errands.outboxes.is_empty(), session.messages());
+            if messages.is_none() && !has_links {
                 self.read = self.stream.read_buf(&mut self.input.buffer).await?;
                 return Ok(self.read > 0);
-            };
+            }
             tokio::select! {
                 read = self.stream.read_buf(&mut self.input.buffer) => {
                     self.read = read?;
                     return Ok(self.read > 0);
                 }
-                Some(message) = messages.recv() => {
-                    let mut all = vec![message];
-                    while let Ok(more) = messages.try_recv() {
-                        all.push(more);
-                    }
+                Some(all) = next_messages(messages) => {
                     all.iter().for_each(|message| message.write(&mut session.reply));
+                }
+                // A node that has lost the role waits for its streams to close before it stops.
+                Ok(()) = self.directories.changed(), if has_links => {
+                    if let Some(app) = session.app.clone() {
+                        session.follow_directory(&app.lock());
+                    }
+                    self.links.prune(&session.errands);
                 }
             }
             if session.has_lost_messages() {
@@ -220,14 +297,15 @@ impl Connection {
             tokio::select! {
                 biased;
                 reply = &mut answer => {
-                    session.reply.out.extend_from_slice(&reply.unwrap_or_default());
+                    self.finish_wait(session, reply);
                     break true;
                 }
                 () = &mut is_over => {
                     if session.give_up(number) {
                         session.reply.null_array();
-                    } else if let Ok(reply) = (&mut answer).await {
-                        session.reply.out.extend_from_slice(&reply);
+                    } else {
+                        let reply = (&mut answer).await;
+                        self.finish_wait(session, reply);
                     }
                     break true;
                 }
@@ -239,7 +317,8 @@ impl Connection {
                 }
                 Ok(()) = directories.changed() => {
                     let now = Arc::clone(directories.borrow_and_update().of(scope));
-                    if keys.iter().any(|key| !now.is_here(key)) && session.give_up(number) {
+                    let has_moved = keys.iter().any(|key| !now.is_here(key));
+                    if has_moved && now.version().is_none() && session.give_up(number) {
                         break false;
                     }
                 }
@@ -248,6 +327,24 @@ impl Connection {
         self.input.buffer.extend_from_slice(&ahead);
         Ok(is_there)
     }
+
+    /// A blocked command that a handover has interrupted gets no reply, and runs again.
+    fn finish_wait(&mut self, session: &mut Session, reply: Result<Vec<u8>, RecvError>) {
+        match reply {
+            Ok(reply) => session.reply.out.extend_from_slice(&reply),
+            Err(_) => self.input.rewind(),
+        }
+    }
+}
+
+/// All messages that are queued for a client, once there is one.
+async fn next_messages(messages: Option<&mut mpsc::Receiver<Message>>) -> Option<Vec<Message>> {
+    let messages = messages?;
+    let mut all = vec![messages.recv().await?];
+    while let Ok(more) = messages.try_recv() {
+        all.push(more);
+    }
+    Some(all)
 }
 
 impl Stream {

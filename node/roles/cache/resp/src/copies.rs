@@ -50,6 +50,11 @@ impl Copies {
         Self { app: app.to_owned(), tell, keepers, readers }
     }
 
+    /// Passes a message on to the other nodes.
+    pub fn tell_others(&self, channel: &[u8], text: &[u8]) {
+        (self.tell)(&self.app, channel, text);
+    }
+
     pub fn keep(&mut self, client: u64, keeper: Keeper) {
         self.keepers.insert(client, keeper);
     }

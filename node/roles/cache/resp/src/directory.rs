@@ -5,11 +5,17 @@
 //! one that comes takes some of each.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use rung_proto::NodeId;
+use serde::{Deserialize, Serialize};
+
+use crate::slots::Slots;
 
 /// Slots that there are.
 pub const SLOTS: usize = 16_384;
+/// Bounds the upper half of SCAN cursors, which keeps them below the 14 digits that Lua prints.
+const CURSOR_PREFIXES: u64 = 23_000;
 
 /// A node that has keys, since an epoch. When it comes back, it does so empty, with another.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -17,6 +23,41 @@ pub struct Member {
     pub node: NodeId,
     pub epoch: u64,
 }
+
+/// Identifies a set of members across nodes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Version {
+    /// The last control index at which a node saw the set. It differs from node to node.
+    pub index: u64,
+    /// A hash of the members of all data centers.
+    pub digest: u64,
+}
+
+impl Version {
+    pub fn is_same(self, other: Self) -> bool {
+        self.digest == other.digest
+    }
+
+    pub fn is_newer_than(self, other: Self) -> bool {
+        !self.is_same(other) && self.index > other.index
+    }
+}
+
+/// A [`Version`] whose index advances while the members stay the same. A node that has skipped a
+/// change and its reversal must not seem older than one that has seen only the change.
+#[derive(Clone, Debug)]
+struct LiveVersion {
+    index: Arc<AtomicU64>,
+    digest: u64,
+}
+
+impl PartialEq for LiveVersion {
+    fn eq(&self, other: &Self) -> bool {
+        self.digest == other.digest
+    }
+}
+
+impl Eq for LiveVersion {}
 
 /// See the [module](self).
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -26,6 +67,11 @@ pub struct Directory {
     slots: Vec<u16>,
     /// The number of this node among them.
     here: Option<u16>,
+    local: NodeId,
+    /// The slots of this node.
+    owned: Slots,
+    /// Set once every node of the cluster takes part in handovers.
+    version: Option<LiveVersion>,
 }
 
 impl Directory {
@@ -37,8 +83,66 @@ impl Directory {
             weights.enumerate().max_by_key(|(_, weight)| *weight).map_or(0, |(number, _)| number)
         };
         let slots = (0..SLOTS).map(|slot| winner(slot) as u16).collect();
-        let here = members.iter().position(|member| member.node == here);
-        Self { slots, here: here.map(|number| number as u16), members }
+        let number = members.iter().position(|member| member.node == here);
+        let (number, owned) = (number.map(|number| number as u16), Slots::default());
+        let directory = Self { slots, here: number, members, local: here, owned, version: None };
+        Self { owned: directory.slots_of(here), ..directory }
+    }
+
+    /// This node, whether or not it is a member.
+    pub fn local(&self) -> NodeId {
+        self.local
+    }
+
+    pub fn version(&self) -> Option<Version> {
+        let LiveVersion { index, digest } = self.version.as_ref()?;
+        Some(Version { index: index.load(Ordering::Relaxed), digest: *digest })
+    }
+
+    /// The control state still has these members at an index.
+    pub(crate) fn confirm(&self, index: u64) {
+        if let Some(version) = &self.version {
+            version.index.store(index, Ordering::Relaxed);
+        }
+    }
+
+    pub fn has_node(&self, node: NodeId) -> bool {
+        self.members.iter().any(|member| member.node == node)
+    }
+
+    pub(crate) fn slots_of(&self, node: NodeId) -> Slots {
+        let mut slots = Slots::default();
+        if let Some(number) = self.members.iter().position(|member| member.node == node) {
+            let owners = self.slots.iter().enumerate();
+            let owned = owners.filter(|(_, owner)| usize::from(**owner) == number);
+            owned.for_each(|(slot, _)| slots.insert(slot));
+        }
+        slots
+    }
+
+    pub(crate) fn slots_here(&self) -> &Slots {
+        &self.owned
+    }
+
+    /// The SCAN cursor for a position on a member, or 0 after the last member.
+    pub(crate) fn cursor(&self, member: u16, position: u32) -> u64 {
+        if usize::from(member) >= self.members.len() {
+            return 0;
+        }
+        ((self.cursor_prefix() + u64::from(member)) << 32) | u64::from(position)
+    }
+
+    /// The member and position of a cursor. One from another set of members restarts the scan,
+    /// since keys may have moved behind it.
+    pub(crate) fn read_cursor(&self, cursor: u64) -> (u16, u32) {
+        match (cursor >> 32).checked_sub(self.cursor_prefix()) {
+            Some(member) if member < self.members.len() as u64 => (member as u16, cursor as u32),
+            _ => (0, 0),
+        }
+    }
+
+    fn cursor_prefix(&self) -> u64 {
+        1 + self.number() % CURSOR_PREFIXES.saturating_sub(self.members.len() as u64).max(1)
     }
 
     /// One node has everything.
@@ -123,6 +227,15 @@ impl Directories {
     pub fn same(directory: Directory) -> Self {
         let near = Arc::new(directory);
         Self { everywhere: Arc::clone(&near), near }
+    }
+
+    /// The same members, as the control state has them at an index.
+    pub(crate) fn versioned(&self, index: u64) -> Self {
+        let index = Arc::new(AtomicU64::new(index));
+        let version = Some(LiveVersion { index, digest: self.everywhere.number() });
+        let versioned =
+            |it: &Directory| Arc::new(Directory { version: version.clone(), ..it.clone() });
+        Self { near: versioned(&self.near), everywhere: versioned(&self.everywhere) }
     }
 
     pub fn of(&self, scope: Scope) -> &Arc<Directory> {

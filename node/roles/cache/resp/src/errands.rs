@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::directory::Member;
+use crate::directory::{Member, Version};
 use crate::reply::Reply;
 use crate::request::Args;
 use crate::route::Combine;
+use crate::session::Commands;
 
 /// A reply that is part of another one.
 pub enum Part {
@@ -21,6 +22,16 @@ pub struct Errand {
     pub combine: Combine,
     /// It may take as long as it takes.
     pub waits: bool,
+    /// It is the last one, and its command is repeated if a node has a newer directory.
+    pub is_repeatable: bool,
+    /// Commands of a transaction that run here once the parts have committed.
+    pub deferred: Commands,
+}
+
+impl Errand {
+    pub fn new(parts: Vec<Part>, combine: Combine) -> Self {
+        Self { parts, combine, waits: false, is_repeatable: false, deferred: Vec::new() }
+    }
 }
 
 /// What goes to one node, and what comes back.
@@ -28,7 +39,10 @@ pub struct Outbox {
     pub bytes: Vec<u8>,
     /// For each reply to come whether anybody wants it.
     pub expected: VecDeque<bool>,
-    database: u8,
+    /// The state of the session on that node.
+    database: Option<u8>,
+    pub protocol: u8,
+    pub version: Option<Version>,
 }
 
 /// See the [module](self).
@@ -40,21 +54,32 @@ pub struct Errands {
 }
 
 impl Errands {
-    pub fn opened(&mut self, member: Member) {
-        let outbox = Outbox { bytes: Vec::new(), expected: VecDeque::new(), database: 0 };
+    pub fn opened(&mut self, member: Member, protocol: u8) {
+        let (bytes, expected) = (Vec::new(), VecDeque::new());
+        let outbox = Outbox { bytes, expected, database: Some(0), protocol, version: None };
         self.outboxes.insert(member, outbox);
+    }
+
+    /// A transaction may have selected another database on that node.
+    pub fn forget_database(&mut self, member: Member) {
+        self.outboxes.entry(member).and_modify(|outbox| outbox.database = None);
     }
 
     /// Asks a node to which there is a stream. Only wanted replies become parts.
     pub fn ask(&mut self, member: Member, database: u8, args: Args, is_wanted: bool) {
         let Some(outbox) = self.outboxes.get_mut(&member) else { return };
-        if outbox.database != database {
-            outbox.database = database;
+        if outbox.database.replace(database) != Some(database) {
             let number = database.to_string();
             let select = [&b"SELECT"[..], number.as_bytes()];
             Outbox::write(&mut outbox.bytes, select.into_iter());
             outbox.expected.push_back(false);
         }
+        self.send(member, args, is_wanted);
+    }
+
+    /// The same for a command that uses no database.
+    pub fn send(&mut self, member: Member, args: Args, is_wanted: bool) {
+        let Some(outbox) = self.outboxes.get_mut(&member) else { return };
         Outbox::write(&mut outbox.bytes, args.from(0));
         outbox.expected.push_back(is_wanted);
     }
@@ -62,7 +87,7 @@ impl Errands {
     /// A reply that was made here goes behind those that are still to come.
     pub fn say(&mut self, reply: Vec<u8>) {
         let parts = vec![Part::Said(reply)];
-        self.list.push_back(Errand { parts, combine: Combine::Only, waits: false });
+        self.list.push_back(Errand::new(parts, Combine::Only));
     }
 }
 

@@ -39,6 +39,11 @@ pub fn is_error(reply: &[u8]) -> bool {
     reply.first() == Some(&b'-')
 }
 
+/// Whether a reply is an array, and not the null array.
+pub fn is_array(reply: &[u8]) -> bool {
+    matches!(head(reply, 0), Some((b'*', 0.., _)))
+}
+
 /// A reply that is a number.
 pub fn integer(reply: &[u8]) -> i64 {
     head(reply, 0).map_or(0, |(_, number, _)| number)

@@ -3,10 +3,9 @@
 use std::sync::Arc;
 
 use rung_cache::{Config, Policy};
-use tokio::sync::watch;
 
 use crate::app::App;
-use crate::directory::{Directories, Directory};
+use crate::directory::Directory;
 use crate::memcached;
 use crate::reply::Reply;
 use crate::session::{Input, Session, Step};
@@ -18,18 +17,17 @@ const LIMIT: usize = 1024 * 1024;
 /// within the app's memory.
 pub fn parse_any(bytes: &[u8]) {
     let config = Config { limit: LIMIT, policy: Policy::Default, seed: 1 };
-    let app = Arc::new(App::new("app", config, Arc::new(|_, _, _| ())));
-    let directories = watch::Sender::new(Directories::same(Directory::alone()));
-    let near = Arc::clone(&directories.borrow().near);
-    let mut session = Session::new(1, String::new(), near);
+    let directory = Arc::new(Directory::alone());
+    let app = Arc::new(App::new("app", config, Arc::new(|_, _, _| ()), Arc::clone(&directory)));
+    let mut session = Session::new(1, String::new(), directory);
     session.enter(Arc::clone(&app));
     let mut input = Input::default();
     input.buffer.extend_from_slice(bytes);
     loop {
-        match session.process(&mut input, &directories) {
-            Step::Read | Step::Close | Step::Open(_) | Step::Unsettled => break,
+        match session.process(&mut input) {
+            Step::Read | Step::Close | Step::Open(_) | Step::Unsettled | Step::Fetch(_) => break,
             Step::Wait(waiting) => _ = session.give_up(waiting.number),
-            Step::Again | Step::Login(_) => {}
+            Step::Again | Step::Later | Step::Subscribed | Step::Login(_) => {}
         }
         session.reply.out.clear();
     }

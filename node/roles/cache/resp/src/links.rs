@@ -23,6 +23,19 @@ const OPEN: Duration = Duration::from_secs(2);
 /// What a node is asked first.
 const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
 
+/// Sent in place of a reply while a command waits for keys that are on their way.
+pub const KEEPALIVE: &[u8] = b"?\r\n";
+/// How often a node that has lost the role is checked for failure while a reply is due.
+const POLL: Duration = Duration::from_millis(20);
+
+/// What a stream carries, other than commands. Used from format 8 on.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Purpose {
+    Handover,
+    Subscribers,
+}
+
 /// What a stream begins with.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Header {
@@ -31,6 +44,8 @@ pub struct Header {
     pub epoch: u64,
     /// The version in which it replies.
     pub protocol: u8,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub purpose: Option<Purpose>,
 }
 
 impl Header {
@@ -67,7 +82,7 @@ impl Links {
             return Err(gone("cannot be reached without a mesh"));
         };
         let protocol = session.reply.protocol;
-        let header = Header { app: app.name.clone(), epoch: member.epoch, protocol };
+        let header = Header { app: app.name.clone(), epoch: member.epoch, protocol, purpose: None };
         let header = encoding::encode(&header).into();
         let mut input = BytesMut::new();
         let answers = async {
@@ -93,9 +108,16 @@ impl Links {
         Ok(())
     }
 
-    /// Sends everything that nodes are asked, and forgets streams that are not needed.
+    /// Closes the streams that the session no longer uses.
+    #[inline]
+    pub fn prune(&mut self, errands: &Errands) {
+        if !self.all.is_empty() {
+            self.all.retain(|member, _| errands.outboxes.contains_key(member));
+        }
+    }
+
+    /// Sends everything that nodes are asked.
     pub async fn send(&mut self, errands: &mut Errands) -> io::Result<()> {
-        self.all.retain(|member, _| errands.outboxes.contains_key(member));
         for (member, outbox) in &mut errands.outboxes {
             if outbox.bytes.is_empty() {
                 continue;
@@ -119,19 +141,22 @@ impl Links {
         for part in parts {
             match part {
                 Part::Said(reply) => replies.push(reply),
-                Part::From(member) => {
+                Part::From(member) => loop {
                     let reply = self.next(errands, member);
-                    replies.push(match patience {
+                    let reply = match patience {
                         Some(patience) => timeout(patience, reply).await??,
                         None => reply.await?,
-                    });
-                }
+                    };
+                    if reply != KEEPALIVE {
+                        break replies.push(reply);
+                    }
+                },
             }
         }
         Ok(replies)
     }
 
-    /// The next reply of a node that somebody wants.
+    /// The next reply of a node that somebody wants, or a keepalive.
     async fn next(&mut self, errands: &mut Errands, member: Member) -> io::Result<Vec<u8>> {
         let outbox = errands.outboxes.get_mut(&member).ok_or_else(|| gone("was not asked"))?;
         let link = self.all.get_mut(&member).ok_or_else(|| gone("has no stream"))?;
@@ -140,20 +165,23 @@ impl Links {
             if let Some(end) = frames::end(&link.input, 0) {
                 let reply = link.input[..end].to_vec();
                 link.input.advance(end);
-                if outbox.expected.pop_front().unwrap_or(true) {
+                if reply == KEEPALIVE || outbox.expected.pop_front().unwrap_or(true) {
                     return Ok(reply);
                 }
                 continue;
             }
+            let has_left = !directories.borrow_and_update().has(member);
             tokio::select! {
+                biased;
                 read = link.stream.read_buf(&mut link.input) => {
                     if read? == 0 {
                         return Err(gone("has ended the stream"));
                     }
                 }
-                // A node that has died says nothing for long.
-                Ok(()) = directories.changed() => {
-                    if !directories.borrow_and_update().has(member) {
+                Ok(()) = directories.changed() => {}
+                // A node that has left still replies, unless it has died or cannot relay.
+                () = async { tokio::time::sleep(POLL).await }, if has_left => {
+                    if outbox.version.is_none() || self.shared.is_down(member.node) {
                         return Err(gone("has lost them"));
                     }
                 }

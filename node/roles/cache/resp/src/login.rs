@@ -5,6 +5,7 @@ use std::sync::Arc;
 use crate::app::App;
 use crate::call::is;
 use crate::number::integer;
+use crate::refusal::Refusal;
 use crate::request::Args;
 use crate::server::Shared;
 use crate::session::{Session, Step};
@@ -64,7 +65,7 @@ impl Session {
 
     pub(crate) fn hello(&mut self, args: Args) -> Option<Step> {
         match parse_hello(args) {
-            Err(error) => self.reply.error(error),
+            Err(error) => self.reply.error(&error.to_string()),
             Ok((hello, Some((user, password)))) => {
                 return Some(Step::Login(login(Some(user), password, Some(hello))));
             }
@@ -120,14 +121,14 @@ fn login(user: Option<&[u8]>, password: &[u8], hello: Option<Hello>) -> Login {
 
 type Credentials<'a> = (&'a [u8], &'a [u8]);
 
-fn parse_hello(args: Args) -> Result<(Hello, Option<Credentials>), &'static str> {
+fn parse_hello(args: Args) -> Result<(Hello, Option<Credentials>), Refusal> {
     let mut hello = Hello::default();
     let mut credentials = None;
     if let Some(word) = args.get(1) {
         let not_a_number = "ERR Protocol version is not an integer or out of range";
-        match integer(word).ok_or(not_a_number)? {
+        match integer(word).ok_or(Refusal::text(not_a_number))? {
             version @ (2 | 3) => hello.protocol = Some(version as u8),
-            _ => return Err("NOPROTO unsupported protocol version"),
+            _ => return Err(Refusal::text("NOPROTO unsupported protocol version")),
         }
     }
     let mut at = 2;
@@ -138,14 +139,17 @@ fn parse_hello(args: Args) -> Result<(Hello, Option<Credentials>), &'static str>
         } else if is(word, "setname") && at + 1 < args.len() {
             let name = String::from_utf8_lossy(args.at(at + 1)).into_owned();
             if name.bytes().any(|byte| !(b'!'..=b'~').contains(&byte)) {
-                return Err(
+                return Err(Refusal::text(
                     "ERR Client names cannot contain spaces, newlines or special characters.",
-                );
+                ));
             }
             hello.name = Some(name);
             at += 2;
         } else {
-            return Err("ERR Syntax error in HELLO option");
+            let option = String::from_utf8_lossy(word);
+            return Err(Refusal::Other(
+                format!("ERR Syntax error in HELLO option '{option}'").into(),
+            ));
         }
     }
     Ok((hello, credentials))

@@ -1,4 +1,6 @@
 //! Gives keys to the nodes that have them from now on.
+//!
+//! Only clusters of formats 6 and 7 move keys this way; see [`crate::handover`].
 
 use std::collections::BTreeMap;
 use std::io;
@@ -97,7 +99,8 @@ async fn give(shared: &Shared, app: &str, member: Member, link: &mut Link) -> io
         Some(stream) => stream,
         None => {
             let mesh = shared.mesh.as_ref().ok_or_else(|| io::Error::other("there is no mesh"))?;
-            let header = Header { app: app.to_owned(), epoch: member.epoch, protocol: 2 };
+            let (app, epoch) = (app.to_owned(), member.epoch);
+            let header = Header { app, epoch, protocol: 2, purpose: None };
             let header = encoding::encode(&header).into();
             let kind = shared.stream_kind;
             let stream = mesh.open_stream(member.node, kind, header, PATIENCE).await;

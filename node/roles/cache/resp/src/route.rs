@@ -26,6 +26,10 @@ pub enum Way {
 pub enum Combine {
     /// There is one.
     Only,
+    /// The first one stands for all.
+    First,
+    /// Arrays of flags: each is set if it is in any reply.
+    Either,
     Sum,
     /// They all say that it is done.
     Done,
@@ -55,7 +59,12 @@ pub fn way(spec: &Spec, args: Args, directory: &Directory) -> Way {
     let members = directory.members().len() as u16;
     let everywhere =
         |combine| Way::Apart((0..members).map(|it| (it, args.to_owned())).collect(), combine);
+    let at = |member| if directory.here() == Some(member) { Way::Here } else { Way::There(member) };
     match spec.name {
+        "scan" if directory.version().is_some() => {
+            return at(directory.read_cursor(cursor(args).unwrap_or(0)).0);
+        }
+        _ if members == 1 => return at(0),
         "dbsize" => return everywhere(Combine::Sum),
         "flushall" | "flushdb" => return everywhere(Combine::Done),
         "keys" | "keys.count" => return everywhere(Combine::All),
@@ -66,13 +75,9 @@ pub fn way(spec: &Spec, args: Args, directory: &Directory) -> Way {
     let places = key_places(spec, args);
     let mut owners = places.iter().map(|place| directory.member_of(args.at(*place)));
     match owners.next() {
-        Some(first) if owners.all(|owner| owner == first) => {
-            if directory.here() == Some(first) {
-                Way::Here
-            } else {
-                Way::There(first)
-            }
-        }
+        Some(first) if owners.all(|owner| owner == first) => at(first),
+        // Any node refuses it.
+        Some(first) if spec.name.starts_with("mset") && args.len().is_multiple_of(2) => at(first),
         Some(_) => apart(spec, args, &places, directory),
         None => Way::Here,
     }
@@ -83,7 +88,7 @@ fn apart(spec: &Spec, args: Args, places: &[usize], directory: &Directory) -> Wa
     let (words, combine) = match spec.name {
         "del" | "unlink" | "exists" | "touch" => (1, Combine::Sum),
         "mget" => (1, Combine::Each(Vec::new())),
-        "mset" if places.len() * 2 + 1 == args.len() => (2, Combine::Done),
+        "mset" => (2, Combine::Done),
         _ => return Way::Nowhere,
     };
     let mut parts: Vec<(u16, OwnArgs)> = Vec::new();
@@ -104,9 +109,13 @@ fn apart(spec: &Spec, args: Args, places: &[usize], directory: &Directory) -> Wa
     Way::Apart(parts, combine)
 }
 
+fn cursor(args: Args) -> Option<u64> {
+    std::str::from_utf8(args.at(1)).ok()?.parse().ok()
+}
+
 /// A scan goes through one member after the other, of which its cursor has the number.
 fn scan(args: Args, members: u16) -> Way {
-    let cursor = std::str::from_utf8(args.at(1)).ok().and_then(|it| it.parse::<u64>().ok());
+    let cursor = cursor(args);
     // What is no cursor is refused by whoever is asked.
     let member = cursor.map_or(0, |cursor| cursor >> CURSOR);
     let member = u16::try_from(member).ok().filter(|member| *member < members).unwrap_or(0);
@@ -129,6 +138,16 @@ impl Combine {
         }
         match self {
             Self::Only => reply.out.extend_from_slice(&replies.concat()),
+            Self::First => reply.out.extend(replies.first().into_iter().flatten()),
+            Self::Either => {
+                let all: Vec<_> = replies.iter().filter_map(|it| frames::elements(it)).collect();
+                let count = all.first().map_or(0, Vec::len);
+                reply.array(count);
+                for place in 0..count {
+                    let mut flags = all.iter().filter_map(|flags| flags.get(place));
+                    reply.flag(flags.any(|flag| frames::integer(flag) != 0));
+                }
+            }
             Self::Sum => reply.int(replies.iter().map(|reply| frames::integer(reply)).sum()),
             Self::Done => reply.ok(),
             Self::All => {
@@ -154,6 +173,8 @@ impl Combine {
                     }
                 }
             }
+            // A watched key has changed.
+            Self::Made(_) if !replies.iter().all(|it| frames::is_array(it)) => reply.null_array(),
             Self::Made(commands) => {
                 let mut parts: Vec<_> = replies
                     .iter()

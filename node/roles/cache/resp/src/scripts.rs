@@ -4,13 +4,14 @@ mod bits;
 mod json;
 mod layout;
 mod msgpack;
+mod sandbox;
 
 use std::cell::RefCell;
 use std::collections::HashMap;
 use std::fmt::Write;
 use std::time::{Duration, Instant};
 
-use mlua::{Function, HookTriggers, Lua, LuaOptions, StdLib, Table, Value, Variadic, VmState};
+use mlua::{Function, HookTriggers, Lua, Table, Value, Variadic, VmState};
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 
 use crate::app::State;
@@ -20,14 +21,16 @@ use crate::number::integer;
 use crate::refusal::{Outcome, Refusal};
 use crate::reply::Reply;
 use crate::request::{Args, OwnArgs};
-use crate::table::{self, Run};
+use crate::scripts::sandbox::Sandbox;
+use crate::table::{self, Own, Run, Spec};
+
+/// A message on this channel makes nodes without keys empty their script caches.
+pub const FLUSH_CHANNEL: &[u8] = b"__rung__:script-flush";
 
 /// A script that runs for longer is ended, since everybody else waits for it.
 const LONGEST: Duration = Duration::from_secs(5);
 /// After so many instructions it is looked at the clock.
 const LOOK: u32 = 10_000;
-/// Memory that scripts of one app may use.
-const MEMORY: usize = 64 * 1024 * 1024;
 /// Scripts that are remembered, and how deeply the tables may nest that they return.
 const MOST: usize = 10_000;
 const DEEPEST: usize = 64;
@@ -36,7 +39,7 @@ const DEEPEST: usize = 64;
 #[derive(Default)]
 pub struct Scripts {
     /// There is none before the first script.
-    lua: Option<Lua>,
+    sandbox: Option<Sandbox>,
     /// Sources by the hash that clients call them by.
     sources: HashMap<String, Box<[u8]>>,
     compiled: HashMap<String, Function>,
@@ -57,6 +60,16 @@ impl Scripts {
         self.sources.get(&hash).map(|source| &**source)
     }
 
+    pub fn sources(&self) -> impl Iterator<Item = &[u8]> {
+        self.sources.values().map(|source| &**source)
+    }
+
+    /// SCRIPT LOAD: caches a source if it compiles, and returns its hash.
+    pub fn load(&mut self, source: &[u8]) -> Result<String, Refusal> {
+        let hash = self.remember(source);
+        self.function(&hash).map(|_| hash)
+    }
+
     /// Keeps a source, and returns its hash.
     pub fn remember(&mut self, source: &[u8]) -> String {
         if self.sources.len() >= MOST {
@@ -72,60 +85,32 @@ impl Scripts {
     }
 
     /// A script that can run.
-    fn function(&mut self, hash: &str) -> Result<(Lua, Function), Refusal> {
-        let lua = match &self.lua {
-            Some(lua) => lua.clone(),
-            None => self.lua.insert(new_lua().map_err(|error| failure(&error))?).clone(),
+    fn function(&mut self, hash: &str) -> Result<(Sandbox, Function), Refusal> {
+        let sandbox = match &self.sandbox {
+            Some(sandbox) => sandbox.clone(),
+            None => self.sandbox.insert(Sandbox::new().map_err(|error| failure(&error))?).clone(),
         };
         if let Some(function) = self.compiled.get(hash) {
-            return Ok((lua, function.clone()));
+            return Ok((sandbox, function.clone()));
         }
         let source = self.sources.get(hash).ok_or(NO_SCRIPT)?;
-        let chunk =
-            lua.load(&**source).set_name("@user_script").set_mode(mlua::chunk::ChunkMode::Text);
-        let function = chunk.into_function().map_err(|error| {
+        let chunk = sandbox.lua.load(&**source).set_name("@user_script");
+        let compiled = chunk.set_mode(mlua::chunk::ChunkMode::Text).into_function();
+        let function = compiled.map_err(|error| {
+            self.sources.remove(hash);
             let text = format!("ERR Error compiling script (new function): {}", plain(&error));
             Refusal::Other(text.into())
         })?;
         self.compiled.insert(hash.to_owned(), function.clone());
-        Ok((lua, function))
+        Ok((sandbox, function))
     }
 }
 
 const NO_SCRIPT: Refusal = Refusal::text("NOSCRIPT No matching script. Please use EVAL.");
-
-/// What scripts find, beside what is there while one runs.
-fn new_lua() -> mlua::Result<Lua> {
-    let lua = Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH, LuaOptions::new())?;
-    lua.set_memory_limit(MEMORY)?;
-    let globals = lua.globals();
-    // Precompiled code can do anything.
-    for name in ["load", "loadstring", "loadfile", "dofile", "collectgarbage", "print"] {
-        globals.raw_remove(name)?;
-    }
-    bits::provide(&lua)?;
-    json::provide(&lua)?;
-    layout::provide(&lua)?;
-    msgpack::provide(&lua)?;
-    lua.load(PRELUDE).set_name("@prelude").exec()?;
-    Ok(lua)
-}
-
-/// The parts of `redis` that need nothing of this program.
-const PRELUDE: &str = r#"
-redis = {
-    LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3,
-    status_reply = function(text) return {ok = text} end,
-    error_reply = function(text)
-        if not string.find(text, "^%u+ ") then text = "ERR " .. text end
-        return {err = text}
-    end,
-    log = function() end,
-    setresp = function() end,
-    replicate_commands = function() return true end,
-}
-string.dump = nil
-"#;
+const NON_LOCAL_KEY: &str = "ERR Script attempted to access a non local key: pass keys in KEYS \
+    and give them a common {hash tag}, or use one cache node";
+const NEEDS_ALL_KEYS: &str =
+    "ERR Script attempted to run a command about all keys, which are on several cache nodes";
 
 /// What EVAL and its kin were told.
 struct Call<'a> {
@@ -134,11 +119,12 @@ struct Call<'a> {
     /// How many of the words are keys.
     keys: usize,
     database: u8,
+    is_read_only: bool,
 }
 
 impl State {
     /// EVAL, EVALSHA and their kin: a script with its keys and other words.
-    pub fn eval(&mut self, args: Args, database: u8, reply: &mut Reply) -> Outcome {
+    pub fn eval(&mut self, spec: &Spec, args: Args, database: u8, reply: &mut Reply) -> Outcome {
         let by_hash = is(args.at(0), "evalsha") || is(args.at(0), "evalsha_ro");
         let keys = integer(args.at(2)).ok_or(Refusal::NotAnInteger)?;
         let keys = usize::try_from(keys)
@@ -152,10 +138,12 @@ impl State {
         } else {
             self.scripts.remember(args.at(1))
         };
-        let (lua, function) = self.scripts.function(&hash)?;
-        let call = Call { hash, args, keys, database };
-        let result = self.run_script(&lua, &function, &call);
-        lua.remove_hook();
+        let (sandbox, function) = self.scripts.function(&hash)?;
+        let call = Call { hash, args, keys, database, is_read_only: !spec.is(table::WRITES) };
+        let result = self.run_script(&sandbox, &function, &call);
+        sandbox.lua.remove_hook();
+        // Releases the globals of this run. The next run sets its own before it starts.
+        function.set_environment(sandbox.lua.globals()).map_err(|error| failure(&error))?;
         match result {
             Ok(value) => write(&value, reply, 0).map_err(|error| failure(&error)),
             Err(error) => {
@@ -166,8 +154,14 @@ impl State {
         }
     }
 
-    fn run_script(&mut self, lua: &Lua, function: &Function, call: &Call) -> mlua::Result<Value> {
-        let globals = lua.globals();
+    fn run_script(
+        &mut self,
+        sandbox: &Sandbox,
+        function: &Function,
+        call: &Call,
+    ) -> mlua::Result<Value> {
+        let (lua, globals) = (&sandbox.lua, sandbox.globals()?);
+        function.set_environment(globals.clone())?;
         let words = |from: usize, count: usize| {
             let words = call.args.from(from).take(count).map(|word| lua.create_string(word));
             lua.create_sequence_from(words.collect::<mlua::Result<Vec<_>>>()?)
@@ -183,7 +177,7 @@ impl State {
         })?;
         let state = RefCell::new(self);
         let run = |lua: &Lua, words: Variadic<Value>, raises: bool| {
-            let result = state.borrow_mut().call_from_script(lua, &words, call.database)?;
+            let result = state.borrow_mut().call_from_script(lua, &words, call)?;
             match &result {
                 Value::Table(table) if raises => match table.raw_get::<Option<String>>("err")? {
                     Some(error) => Err(mlua::Error::runtime(error)),
@@ -192,7 +186,7 @@ impl State {
                 _ => Ok(result),
             }
         };
-        let redis: Table = globals.raw_get("redis")?;
+        let redis: Table = lua.globals().raw_get("redis")?;
         lua.scope(|scope| {
             let call = scope.create_function(|lua, words| run(lua, words, true))?;
             let pcall = scope.create_function(|lua, words| run(lua, words, false))?;
@@ -205,12 +199,7 @@ impl State {
     }
 
     /// Carries out a command for a script.
-    fn call_from_script(
-        &mut self,
-        lua: &Lua,
-        words: &[Value],
-        database: u8,
-    ) -> mlua::Result<Value> {
+    fn call_from_script(&mut self, lua: &Lua, words: &[Value], call: &Call) -> mlua::Result<Value> {
         let mut args = OwnArgs::default();
         for word in words {
             match word {
@@ -230,19 +219,22 @@ impl State {
         if !spec.takes(args.len()) {
             return refused(lua, "ERR Wrong number of args calling Redis command from script");
         }
+        if table::check_part(spec, args).is_err() {
+            return refused(lua, "ERR Unknown Redis command called from script");
+        }
+        if let Some(error) = self.refusal_in_script(spec, args, call) {
+            return refused(lua, error);
+        }
         let mut reply = Reply::new(2);
         match spec.run {
             Run::Data(_) => {
-                if self.run_alone(spec, args, database, &mut reply).is_err() {
+                if self.run_alone(spec, args, call.database, &mut reply).is_err() {
                     // Nobody waits in a script.
                     reply.null();
                 }
             }
-            Run::Own(table::Own::Publish) => {
-                let told = self.channels.publish(args.at(1), args.at(2));
-                reply.count(told);
-            }
-            Run::Own(table::Own::Time) => {
+            Run::Own(Own::Publish) => reply.count(self.publish(args.at(1), args.at(2))),
+            Run::Own(Own::Time) => {
                 let now = self.store.now();
                 reply.array(2);
                 reply.bulk_int((now / 1000) as i64);
@@ -253,6 +245,22 @@ impl State {
             }
         }
         read(lua, &reply.out)
+    }
+
+    /// Why a script must not run a command here.
+    fn refusal_in_script(&self, spec: &Spec, args: Args, call: &Call) -> Option<&'static str> {
+        let writes = spec.is(table::WRITES) || matches!(spec.run, Run::Own(Own::Publish));
+        if call.is_read_only && writes {
+            return Some("ERR Write commands are not allowed from read-only scripts.");
+        }
+        if self.directory.is_all_here() || !matches!(spec.run, Run::Data(_)) {
+            return None;
+        }
+        if spec.is(table::GLOBAL) {
+            return Some(NEEDS_ALL_KEYS);
+        }
+        let mut places = table::key_places(spec, args).into_iter();
+        places.any(|place| !self.directory.is_here(args.at(place))).then_some(NON_LOCAL_KEY)
     }
 }
 

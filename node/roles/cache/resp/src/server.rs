@@ -1,5 +1,7 @@
 //! The listener, its threads, and the apps that clients belong to.
 
+mod operator;
+
 use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -8,38 +10,37 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use bytes::BytesMut;
 use rung_cache::{Config, Figures, Policy};
 use rung_scram::{ScramVerifier, UserRecord, Users};
 use rung_transport::{Mesh, MeshStream, StreamKind};
-use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
+use tokio::io::DuplexStream;
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
 use crate::app::{App, Tell, now};
 use crate::connection::{self, Stream};
-use crate::copies;
 use crate::directory::{Directories, Directory, Scope};
-use crate::frames;
-use crate::links::Header;
+use crate::handover::{export, import};
+use crate::links::{Header, Purpose};
 use crate::moving::Mover;
-use crate::reply::Reply;
+use crate::peers::Peers;
+pub use crate::server::operator::Answer;
 use crate::session::Session;
 use crate::threads::{Load, Protocol, Worker, accept, listen, start_worker};
 use crate::trim::Trimmer;
+use crate::{copies, scripts, subscribers};
 
 /// The version of Redis whose commands these are.
 pub const REDIS_VERSION: &str = "7.0.15";
 /// How often expired keys are cleared away, and how soon again when there are more.
 const TEND: Duration = Duration::from_millis(250);
 const TEND_ON: Duration = Duration::from_millis(2);
-/// A stream was not taken: there is no such app here.
-const CODE_REFUSED: u32 = 1;
+/// A stream was not taken: there is no such app here, or no server.
+pub const CODE_REFUSED: u32 = 1;
 /// How long a stream waits for an app that this node does not know yet.
 const APP_WAIT: Duration = Duration::from_secs(6);
 const APP_AGAIN: Duration = Duration::from_millis(10);
-/// How long a command of an operator may take, and how much of it is on its way at a time.
-const ASK: Duration = Duration::from_secs(10);
+/// How much of an operator's command is on its way at a time.
 const PIPE: usize = 64 * 1024;
 
 /// How the server is set up.
@@ -53,6 +54,8 @@ pub struct ServerConfig {
     pub cluster: SocketAddr,
     /// To nodes that have keys. Without it there are none.
     pub mesh: Option<Mesh>,
+    /// The other nodes, which take part in handovers.
+    pub peers: Option<Arc<dyn Peers>>,
     /// The kind of the streams to them.
     pub stream_kind: StreamKind,
     /// Takes messages of clients to other nodes.
@@ -109,26 +112,6 @@ pub struct AppFigures {
     pub store: Figures,
 }
 
-/// A plain reply.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Answer {
-    Nothing,
-    Text(Vec<u8>),
-    Number(i64),
-}
-
-impl Answer {
-    fn read(reply: &[u8]) -> Result<Self, String> {
-        let line = |reply: &[u8]| String::from_utf8_lossy(reply).trim_end()[1..].to_owned();
-        match reply.first() {
-            Some(b'-') => Err(line(reply)),
-            Some(b'+') => Ok(Self::Text(line(reply).into_bytes())),
-            Some(b':') => Ok(Self::Number(frames::integer(reply))),
-            _ => Ok(frames::text(reply).map_or(Self::Nothing, |text| Self::Text(text.to_vec()))),
-        }
-    }
-}
-
 /// Why the server could not be started.
 #[derive(Debug, thiserror::Error)]
 pub enum ServerError {
@@ -142,12 +125,17 @@ pub enum ServerError {
 pub struct Shared {
     pub limits: Limits,
     pub mesh: Option<Mesh>,
+    pub peers: Option<Arc<dyn Peers>>,
     pub stream_kind: StreamKind,
     pub directories: watch::Sender<Directories>,
     tell: Tell,
     users: ArcSwap<Users>,
     apps: ArcSwap<HashMap<String, Arc<App>>>,
     pub connections: AtomicUsize,
+    /// Streams on which other nodes send commands.
+    peer_sessions: Arc<AtomicUsize>,
+    /// Streams on which other nodes pull keys. The last batch has arrived when one closes.
+    export_streams: Arc<AtomicUsize>,
     last_client: AtomicU64,
     /// Keys that others have are not given to them any more.
     pub hurries: AtomicBool,
@@ -222,6 +210,9 @@ impl Server {
         let shared = Arc::new(Shared {
             limits,
             mesh: config.mesh,
+            peers: config.peers,
+            peer_sessions: Arc::default(),
+            export_streams: Arc::default(),
             stream_kind: config.stream_kind,
             directories: watch::Sender::new(Directories::same(Directory::alone())),
             tell: config.tell,
@@ -273,24 +264,63 @@ impl Server {
     /// it stays without any.
     pub fn set_apps(&self, records: Vec<AppRecord>) {
         let old = self.shared.apps.load_full();
-        let mut apps = HashMap::new();
+        let (mut apps, directories) = (HashMap::new(), self.directories());
         for record in &records {
             let app = old.get(&record.name).cloned().unwrap_or_else(|| {
                 let AppRecord { memory, policy, .. } = *record;
                 let config = Config { limit: memory, policy, seed: rand::random() };
-                Arc::new(App::new(&record.name, config, Arc::clone(&self.shared.tell)))
+                let (tell, near) = (Arc::clone(&self.shared.tell), Arc::clone(&directories.near));
+                Arc::new(App::new(&record.name, config, tell, near))
             });
-            app.lock().configure(record);
+            app.lock().configure(record, &directories, !old.contains_key(&record.name));
             apps.insert(record.name.clone(), app);
         }
         self.shared.apps.store(Arc::new(apps));
+        self.start_imports();
         let users = records.into_iter();
         let users = users.map(|AppRecord { name, verifier, .. }| UserRecord { name, verifier });
         let users: Vec<_> = users.collect();
         self.shared.users.rcu(|before| before.replaced_by(users.clone()));
     }
 
-    /// These nodes have the keys from now on. Returns when keys that others have are gone from
+    /// These nodes own the slots as of a control index. Keys are handed over in the background.
+    /// Every node must understand format 8.
+    pub fn hand_over(&self, directories: &Directories, index: u64) {
+        let before = self.directories().everywhere;
+        if before.version().is_some() && before.members() == directories.everywhere.members() {
+            return before.confirm(index);
+        }
+        let now = directories.versioned(index);
+        self.shared.directories.send_replace(now.clone());
+        for app in self.shared.apps.load().values() {
+            let mut state = app.lock();
+            let directory = Arc::clone(now.of(state.scope));
+            state.adopt(directory);
+        }
+        // Wakes the connections again, now that their apps have switched.
+        self.shared.directories.send_modify(|_| ());
+        self.start_imports();
+    }
+
+    fn start_imports(&self) {
+        let apps = self.shared.apps.load();
+        for (app, worker) in apps.values().zip(self.workers.iter().cycle()) {
+            import::start(&self.shared, app, &worker.runtime);
+        }
+    }
+
+    /// Whether keys are still to arrive here or to leave.
+    pub fn is_handing_over(&self) -> bool {
+        self.shared.apps.load().values().any(|app| app.lock().handover.is_active())
+            || self.shared.export_streams.load(Ordering::Relaxed) > 0
+    }
+
+    /// Whether other nodes have streams for commands to this one.
+    pub fn has_peer_sessions(&self) -> bool {
+        self.shared.peer_sessions.load(Ordering::Relaxed) > 0
+    }
+
+    /// The same for a cluster below format 8, where writes can overtake moving keys. Returns when keys that others have are gone from
     /// here, which may take a while: it must not be called again before. With `moves`, these
     /// nodes get them.
     pub fn set_directories(&self, now: &Directories, moves: bool) {
@@ -310,6 +340,7 @@ impl Server {
             let mut state = app.lock();
             let scope = state.scope;
             state.expect(before.of(scope), now.of(scope));
+            state.directory = Arc::clone(now.of(scope));
         }
         self.shared.directories.send_replace(now.clone());
         // Whoever had a key until now does not hear of its changes any more.
@@ -333,39 +364,6 @@ impl Server {
     /// Keys that are on their way to others are given up, since something else has changed.
     pub fn hurry(&self) {
         self.shared.hurries.store(true, Ordering::Relaxed);
-    }
-
-    /// Has a command carried out as a client of the app would, wherever its keys are.
-    ///
-    /// # Errors
-    /// What Redis would say, or why there is no reply.
-    pub async fn ask(&self, app: &str, words: &[&[u8]]) -> Result<Answer, String> {
-        Answer::read(&self.ask_for(app, words).await?)
-    }
-
-    /// The same, with the reply as it is.
-    pub(crate) async fn ask_for(&self, app: &str, words: &[&[u8]]) -> Result<BytesMut, String> {
-        let app = self.shared.app(app).ok_or_else(|| format!("{app} has no cache here"))?;
-        let worker = self.workers.first().ok_or("there is no thread for it")?;
-        let mut mine = {
-            let _there = worker.runtime.enter();
-            self.shared.pipe(app)
-        };
-        let mut request = Reply::new(2);
-        request.array(words.len());
-        words.iter().for_each(|word| request.bulk(word));
-        let asking = async {
-            mine.write_all(&request.out).await?;
-            let mut reply = BytesMut::new();
-            while frames::end(&reply, 0).is_none() {
-                if mine.read_buf(&mut reply).await? == 0 {
-                    return Err(std::io::Error::other("the node that has the key has gone"));
-                }
-            }
-            Ok(reply)
-        };
-        let reply = tokio::time::timeout(ASK, asking).await.map_err(|_| "it took too long")?;
-        reply.map_err(|error| error.to_string())
     }
 
     /// What each app has here, and what was done for it.
@@ -394,6 +392,9 @@ impl Server {
         match (channel, text) {
             (copies::CHANNEL, b"") => state.all_outdated(),
             (copies::CHANNEL, name) => state.is_outdated(name),
+            // The members have received the command itself.
+            (scripts::FLUSH_CHANNEL, _) if state.directory.here().is_some() => {}
+            (scripts::FLUSH_CHANNEL, _) => state.scripts.clear(),
             _ => _ = state.channels.publish(channel, text),
         }
     }
@@ -408,6 +409,12 @@ impl Server {
         let shared = Arc::clone(&self.shared);
         worker.runtime.spawn(async move {
             let _load = load;
+            if header.purpose == Some(Purpose::Handover) {
+                let _counted = Load::new(&shared.export_streams);
+                // The requester reports failures, and closes the stream when it is done.
+                let _ = export::serve(&shared, &header.app, stream).await;
+                return;
+            }
             // The app may be so new that this node has not heard of it.
             let until = Instant::now() + APP_WAIT;
             let app = loop {
@@ -417,6 +424,12 @@ impl Server {
                 }
             };
             let Some(app) = app else { return stream.abort(CODE_REFUSED) };
+            if header.purpose == Some(Purpose::Subscribers) {
+                // The sender opens a new feed after a failure.
+                let _ = subscribers::receive(&shared, &app, stream).await;
+                return;
+            }
+            let _counted = Load::new(&shared.peer_sessions);
             let directory = Arc::clone(&shared.directories.borrow().near);
             let session = Session::of_peer(shared.next_client(), app, directory, &header);
             connection::serve(shared, session, Stream::Peer(Box::new(stream))).await;
@@ -444,6 +457,7 @@ async fn tend(shared: Arc<Shared>) {
         let apps = shared.apps.load_full();
         let (mut has_more, mut bytes) = (false, 0);
         for app in apps.values() {
+            subscribers::start_feeds(&shared, app);
             let mut state = app.lock();
             has_more |= state.store.tend(now());
             state.tell_of_changes();

@@ -4,7 +4,9 @@ mod about;
 mod apart;
 mod cluster;
 mod listening;
+mod relay;
 mod spread;
+mod steps;
 mod tracking;
 mod transaction;
 
@@ -12,22 +14,24 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Buf, BytesMut};
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot};
 
 use crate::app::{App, ClientInfo, State, Waiter, now};
 use crate::arrivals;
 use crate::call::is;
 use crate::channels::Message;
 use crate::commands::keys::DATABASES;
-use crate::directory::{Directories, Directory, Member};
+use crate::directory::Directory;
 use crate::errands::Errands;
 use crate::links::Header;
-use crate::login::Login;
 use crate::number::integer;
 use crate::reply::Reply;
-use crate::request::{Args, Progress, Span, parse};
+use crate::request::{Args, Progress, parse};
+pub use crate::session::apart::Commands;
 use crate::session::listening::Listening;
+use crate::session::relay::Origin;
+pub use crate::session::relay::TRY_AGAIN;
+pub use crate::session::steps::{Input, Step, Waiting};
 use crate::session::tracking::Tracking;
 use crate::session::transaction::Transaction;
 use crate::table::{self, Own, Run, Spec};
@@ -36,57 +40,6 @@ use crate::table::{self, Own, Run, Spec};
 const AT_ONCE: usize = 64;
 /// Replies are sent when they are that long, whatever else there is to do.
 const REPLIES: usize = 256 * 1024;
-
-/// Bytes that have come and were not carried out yet.
-#[derive(Default)]
-pub struct Input {
-    pub buffer: BytesMut,
-    /// Up to there, everything is done.
-    done: usize,
-    /// It is not worth looking before there are so many bytes.
-    pub needed: usize,
-    spans: Vec<Span>,
-}
-
-impl Input {
-    /// Makes place where requests were that are done.
-    pub fn tidy(&mut self) {
-        self.buffer.advance(self.done);
-        self.needed = self.needed.saturating_sub(self.done);
-        self.done = 0;
-        // One long request is no reason to keep as much for ever.
-        if self.buffer.is_empty() && self.buffer.capacity() > REPLIES {
-            self.buffer = BytesMut::new();
-        }
-    }
-}
-
-/// What a connection has to do next.
-pub enum Step {
-    /// Send the replies, and read on.
-    Read,
-    /// There is more to carry out, once the replies are sent if there are many.
-    Again,
-    /// Wait until there is something for the last command.
-    Wait(Waiting),
-    /// See if that is the password.
-    Login(Login),
-    /// Open a stream to that node, for the next command.
-    Open(Member),
-    /// Wait until it is clear which node has the keys of the next command.
-    Unsettled,
-    /// Send the replies, and end.
-    Close,
-}
-
-pub struct Waiting {
-    /// For [`State::give_up`].
-    pub number: u64,
-    pub answer: oneshot::Receiver<Vec<u8>>,
-    /// Nothing for ever.
-    pub patience: Option<Duration>,
-    pub keys: Vec<Box<[u8]>>,
-}
 
 /// See the [module](self).
 pub struct Session {
@@ -99,8 +52,8 @@ pub struct Session {
     pub directory: Arc<Directory>,
     /// Where it is connected to, if it is for a client of Redis Cluster.
     pub cluster: Option<SocketAddr>,
-    /// It is of another node, which believes that this one has its keys since that epoch.
-    peer: Option<u64>,
+    /// Set if it is of another node.
+    peer: Option<Origin>,
     database: u8,
     transaction: Transaction,
     listening: Listening,
@@ -137,13 +90,13 @@ impl Session {
     pub fn of_peer(id: u64, app: Arc<App>, directory: Arc<Directory>, header: &Header) -> Self {
         let mut session = Self::new(id, String::new(), directory);
         session.reply.protocol = header.protocol;
-        session.peer = Some(header.epoch);
+        session.peer = Some(Origin { epoch: header.epoch, version: None, sends_whole: false });
         session.app = Some(app);
         session
     }
 
     /// Carries out what has come, up to the first thing that takes time.
-    pub fn process(&mut self, input: &mut Input, directories: &watch::Sender<Directories>) -> Step {
+    pub fn process(&mut self, input: &mut Input) -> Step {
         if input.buffer.len() < input.needed {
             return Step::Read;
         }
@@ -152,12 +105,7 @@ impl Session {
         };
         let mut state = app.lock();
         state.acting = self.id;
-        // Within the lock: whoever removes keys that are not here any more comes after it.
-        let now = Arc::clone(directories.borrow().of(state.scope));
-        if !Arc::ptr_eq(&now, &self.directory) {
-            self.directory = now;
-            self.follow_directory();
-        }
+        self.follow_directory(&state);
         for _ in 0..AT_ONCE {
             if let Some(step) = self.next(input, Some(&mut state)) {
                 return step;
@@ -172,16 +120,19 @@ impl Session {
 
     #[inline]
     fn next(&mut self, input: &mut Input, state: Option<&mut State>) -> Option<Step> {
-        let Input { buffer, done, needed, spans } = input;
-        let begins = *done;
+        let Input { buffer, done, last, needed, spans } = input;
+        *last = *done;
         let said = self.reply.out.len();
         match parse(buffer, *done, self.app.is_none(), spans) {
             Ok(Progress::Whole(end)) => {
                 *done = end;
                 let args = Args::new(buffer, spans);
                 let step = if args.len() == 0 { None } else { self.command(args, state) };
-                if matches!(step, Some(Step::Open(_) | Step::Unsettled)) {
-                    *done = begins;
+                if matches!(
+                    step,
+                    Some(Step::Open(_) | Step::Unsettled | Step::Fetch(_) | Step::Later)
+                ) {
+                    *done = *last;
                 }
                 if !self.errands.list.is_empty() && self.reply.out.len() > said {
                     let reply = self.reply.out.split_off(said);
@@ -207,6 +158,9 @@ impl Session {
         {
             return self.arrive(args, state);
         }
+        if self.peer.is_some() && args.at(0) == relay::VIEW {
+            return self.announced(args);
+        }
         let spec = match find(args) {
             Ok(spec) => spec,
             Err(error) => {
@@ -226,6 +180,12 @@ impl Session {
         if self.is_misled(spec, args) {
             return Some(Step::Unsettled);
         }
+        if state.handover.is_active()
+            && !self.transaction.queues(spec)
+            && !self.has_keys(spec, args, state)
+        {
+            return Some(Step::Fetch(state.handover.progress()));
+        }
         self.tracking.begin(spec, self.transaction.queued().is_some());
         if self.transaction.queues(spec) {
             self.queue(spec, args);
@@ -234,17 +194,47 @@ impl Session {
         if self.tracking.is_on() {
             self.note_read(spec, args, state);
         }
+        if self.peer.is_some()
+            && (self.is_outdated_part(spec) || spec.is(table::WAITS) && self.is_relaying())
+        {
+            self.reply.error(TRY_AGAIN);
+            return None;
+        }
         match spec.run {
             Run::Data(_) | Run::Script if self.is_spread() => self.run_spread(spec, args, state),
             Run::Data(_) | Run::Script => self.run_here(spec, args, state),
-            Run::Own(own) => self.own(own, args, state),
+            Run::Own(own) => self.route_own(own, spec, args, state),
         }
     }
 
     /// Whether other nodes have some of the keys, and it is on this one to ask them.
     #[inline]
     fn is_spread(&self) -> bool {
-        !self.directory.is_all_here() && self.peer.is_none()
+        !self.directory.is_all_here() && (self.peer.is_none() || self.is_relaying())
+    }
+
+    /// Runs a command without keys outside a transaction. Some involve other nodes.
+    fn route_own(&mut self, own: Own, spec: &Spec, args: Args, state: &mut State) -> Option<Step> {
+        let has_one_owner = self.directory.members().len() == 1;
+        match own {
+            // A subscriber must find what the client wrote before it published.
+            Own::Publish | Own::Exec if self.publishes_early(own) => Some(Step::Later),
+            Own::Script if self.is_spread() => self.script_spread(spec, args, state),
+            Own::Info if self.is_spread() && has_one_owner && self.cluster.is_none() => {
+                self.forward(0, spec, args)
+            }
+            Own::Subscribe | Own::Psubscribe | Own::Unsubscribe | Own::Punsubscribe => {
+                self.own(own, args, state).or(Some(Step::Subscribed))
+            }
+            _ => self.own(own, args, state),
+        }
+    }
+
+    /// Whether a command would publish while other nodes still run earlier ones.
+    fn publishes_early(&self, own: Own) -> bool {
+        let mut queued = self.transaction.queued().unwrap_or_default().iter();
+        !self.errands.list.is_empty()
+            && (own == Own::Publish || queued.any(|(spec, _)| spec.name == "publish"))
     }
 
     #[inline]
@@ -334,13 +324,7 @@ impl Session {
             Own::Psubscribe => self.subscribe(args, true, state),
             Own::Unsubscribe => self.unsubscribe(args, false, state),
             Own::Punsubscribe => self.unsubscribe(args, true, state),
-            Own::Publish => {
-                let told = state.channels.publish(args.at(1), args.at(2));
-                if let Some(app) = &self.app {
-                    app.tell_others(args.at(1), args.at(2));
-                }
-                self.reply.count(told);
-            }
+            Own::Publish => self.reply.count(state.publish(args.at(1), args.at(2))),
             Own::PubSub => self.pubsub(args, state),
             Own::Client => self.client(args, state),
             Own::Cluster => self.cluster(args),

@@ -25,6 +25,8 @@ pub const WAITS: u8 = 8;
 pub const MOVABLE: u8 = 16;
 /// It has parts, as [`PARTS`] says.
 pub const PARTED: u8 = 32;
+/// It is about all keys.
+pub const GLOBAL: u8 = 64;
 
 /// Commands about the connection, or about more than keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -146,7 +148,7 @@ pub static COMMANDS: &[Spec] = &[
     parted("command", -1, Own::Command),
     parted("config", -2, Own::Config),
     data("copy", -3, W, TWO, keys::copy),
-    data("dbsize", 1, RF, NONE, keys::dbsize),
+    data("dbsize", 1, RF | GLOBAL, NONE, keys::dbsize),
     data("decr", 2, WF, ONE, strings::decr),
     data("decrby", 3, WF, ONE, strings::decrby),
     data("del", -2, W, ALL, keys::del),
@@ -161,8 +163,8 @@ pub static COMMANDS: &[Spec] = &[
     data("expire", -3, WF, ONE, keys::expire),
     data("expireat", -3, WF, ONE, keys::expireat),
     data("expiretime", 2, RF, ONE, keys::expiretime),
-    data("flushall", -1, W, NONE, keys::flushall),
-    data("flushdb", -1, W, NONE, keys::flushdb),
+    data("flushall", -1, W | GLOBAL, NONE, keys::flushall),
+    data("flushdb", -1, W | GLOBAL, NONE, keys::flushdb),
     data("get", 2, RF, ONE, strings::get),
     data("getbit", 3, RF, ONE, bits::getbit),
     data("getdel", 2, WF, ONE, strings::getdel),
@@ -190,9 +192,9 @@ pub static COMMANDS: &[Spec] = &[
     data("incrby", 3, WF, ONE, strings::incrby),
     data("incrbyfloat", 3, WF, ONE, strings::incrbyfloat),
     own("info", -1, Own::Info),
-    data("keys", 2, R, NONE, keys::keys),
-    data("keys.count", 2, R, NONE, top::count),
-    data("keys.largest", 2, R, NONE, top::largest),
+    data("keys", 2, R | GLOBAL, NONE, keys::keys),
+    data("keys.count", 2, R | GLOBAL, NONE, top::count),
+    data("keys.largest", 2, R | GLOBAL, NONE, top::largest),
     data("lindex", 3, R, ONE, lists::lindex),
     data("linsert", 5, W, ONE, lists::linsert),
     data("llen", 2, RF, ONE, lists::llen),
@@ -225,7 +227,7 @@ pub static COMMANDS: &[Spec] = &[
     parted("pubsub", -2, Own::PubSub),
     own("punsubscribe", -1, Own::Punsubscribe),
     own("quit", -1, Own::Quit),
-    data("randomkey", 1, R, NONE, keys::randomkey),
+    data("randomkey", 1, R | GLOBAL, NONE, keys::randomkey),
     data("rename", 3, W, TWO, keys::rename),
     data("renamenx", 3, WF, TWO, keys::renamenx),
     own("readonly", 1, Own::ReadAnywhere),
@@ -236,7 +238,7 @@ pub static COMMANDS: &[Spec] = &[
     data("rpush", -3, WF, ONE, lists::rpush),
     data("rpushx", -3, WF, ONE, lists::rpushx),
     data("sadd", -3, WF, ONE, sets::sadd),
-    data("scan", -2, R, NONE, keys::scan),
+    data("scan", -2, R | GLOBAL, NONE, keys::scan),
     data("scard", 2, RF, ONE, sets::scard),
     parted("script", -2, Own::Script),
     data("sdiff", -2, R, ALL, sets::sdiff),

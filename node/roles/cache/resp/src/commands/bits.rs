@@ -83,14 +83,12 @@ pub fn bitcount(call: &mut Call) -> Outcome {
     if call.args.len() == 3 || call.args.len() > 5 {
         return Err(Refusal::Syntax);
     }
-    if has_range {
-        // Redis looks at them before their unit.
-        call.integer(2)?;
-        call.integer(3)?;
-    }
-    let range = if has_range { bits(call, 2, length)? } else { 0..length * 8 };
-    let is_backwards = has_range && is_backwards(call.integer(2)?, call.integer(3)?);
-    let range = if is_backwards { 0..0 } else { range };
+    let range = match has_range {
+        // Redis looks at the ends before their unit.
+        true if is_backwards(call.integer(2)?, call.integer(3)?) => 0..0,
+        true => bits(call, 2, length)?,
+        false => 0..length * 8,
+    };
     let text = call.store.text(call.key(1))?.unwrap_or_default();
     call.reply.count(count(text, range));
     Ok(())
@@ -102,14 +100,12 @@ pub fn bitpos(call: &mut Call) -> Outcome {
         1 => true,
         _ => return Err(Refusal::text("ERR The bit argument must be 1 or 0.")),
     };
-    if call.args.len() > 6 {
-        return Err(Refusal::Syntax);
-    }
     let Some(length) = call.store.text(call.key(1))?.map(<[u8]>::len) else {
         call.reply.int(if wanted { -1 } else { 0 });
         return Ok(());
     };
     let range = match call.args.len() {
+        7.. => return Err(Refusal::Syntax),
         3 => 0..length * 8,
         4 => {
             let range = range(call.integer(3)?, -1, length);

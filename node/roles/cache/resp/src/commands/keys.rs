@@ -271,6 +271,8 @@ pub fn scan(call: &mut Call) -> Outcome {
             return Err(Refusal::Syntax);
         }
     }
+    let member = call.directory.version().and(call.directory.here());
+    let cursor = member.map_or(cursor, |_| call.directory.read_cursor(cursor).1.into());
     let Ok(tag) = u32::try_from(cursor) else {
         call.reply.array(2);
         call.reply.bulk(b"0");
@@ -289,7 +291,11 @@ pub fn scan(call: &mut Call) -> Outcome {
         });
     }
     call.reply.array(2);
-    call.reply.bulk_int(next.unwrap_or(0).into());
+    call.reply.bulk_int(match (member, next) {
+        (Some(member), Some(tag)) => call.directory.cursor(member, tag) as i64,
+        (Some(member), None) => call.directory.cursor(member + 1, 0) as i64,
+        (None, next) => next.unwrap_or(0).into(),
+    });
     call.reply.array(found.len());
     found.iter().for_each(|name| call.reply.bulk(name));
     Ok(())

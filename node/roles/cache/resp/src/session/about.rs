@@ -4,6 +4,7 @@ use crate::app::{App, ClientInfo, State};
 use crate::commands::keys::DATABASES;
 use crate::glob::matches;
 use crate::request::Args;
+use crate::scripts;
 use crate::server::REDIS_VERSION;
 use crate::session::{Session, one_of};
 use crate::table::{self, COMMANDS, FAST, MOVABLE, READS, Run, Spec, WAITS, WRITES};
@@ -35,9 +36,14 @@ impl ClientInfo {
 impl Session {
     /// The client works on the data of an app from now on.
     pub(crate) fn enter(&mut self, app: Arc<App>) {
+        if self.app.as_ref().is_some_and(|old| Arc::ptr_eq(old, &app)) {
+            return;
+        }
         if let Some(old) = self.app.take() {
             self.leave(&mut old.lock());
         }
+        // Streams to other nodes belong to the previous app.
+        self.errands.outboxes.clear();
         self.tell_info(&mut app.lock());
         self.app = Some(app);
     }
@@ -114,16 +120,22 @@ impl Session {
 
     pub(super) fn script(&mut self, args: Args, state: &mut State) {
         match text(args.at(1)).to_ascii_lowercase().as_str() {
-            "load" => {
-                let hash = state.scripts.remember(args.at(2));
-                self.reply.bulk(hash.as_bytes());
-            }
+            "load" => match state.scripts.load(args.at(2)) {
+                Ok(hash) => self.reply.bulk(hash.as_bytes()),
+                Err(refusal) => self.reply.error(&refusal.to_string()),
+            },
             "exists" => {
                 self.reply.array(args.len() - 2);
                 args.from(2).for_each(|it| self.reply.flag(state.scripts.source(it).is_some()));
             }
+            "flush" if args.len() > 3 || args.from(2).any(|it| !one_of(it, &["sync", "async"])) => {
+                self.reply.error("ERR SCRIPT FLUSH only support SYNC|ASYNC option");
+            }
             "flush" => {
                 state.scripts.clear();
+                if self.peer.is_none() && self.directory.version().is_some() {
+                    state.copies.tell_others(scripts::FLUSH_CHANNEL, b"");
+                }
                 self.reply.ok();
             }
             _ => self.help(args),

@@ -1,31 +1,37 @@
 //! Commands about keys that other nodes have.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use crate::app::State;
+use crate::call::is;
 use crate::directory::Member;
 use crate::errands::{Errand, Part};
 use crate::reply::Reply;
 use crate::request::{Args, OwnArgs};
 use crate::route::{Combine, Way, way};
 use crate::session::{Session, Step};
-use crate::table::{self, Run, Spec};
+use crate::table::{self, Own, Run, Spec};
 
 pub(super) const APART: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 
 impl Session {
     /// Whether this session is of another node, and one of the keys is not here.
     pub(super) fn is_misled(&self, spec: &Spec, args: Args) -> bool {
-        let Some(epoch) = self.peer else { return false };
+        let Some(origin) = self.peer.filter(|it| it.version.is_none()) else { return false };
+        // A stream begins with PING, ahead of the announcement.
+        if self.directory.version().is_some() && matches!(spec.run, Run::Own(Own::Ping)) {
+            return false;
+        }
         let is_here = |place: &usize| self.directory.is_here(args.at(*place));
-        self.directory.epoch_here() != Some(epoch)
+        self.directory.epoch_here() != Some(origin.epoch)
             || !table::key_places(spec, args).iter().all(is_here)
     }
 
     /// A key comes from the node that had it before.
     pub(super) fn arrive(&mut self, args: Args, state: &mut State) -> Option<Step> {
         let is_here = args.get(3).is_some_and(|key| self.directory.is_here(key));
-        if self.directory.epoch_here() != self.peer || !is_here {
+        if self.directory.epoch_here() != self.peer.map(|origin| origin.epoch) || !is_here {
             return Some(Step::Unsettled);
         }
         self.reply.flag(state.take_over(args));
@@ -45,9 +51,66 @@ impl Session {
 
     pub(super) fn ask(&mut self, member: u16, args: Args, is_wanted: bool) -> Part {
         let member = self.member(member);
+        self.update_link(member);
         self.tell_of_copies(member);
         self.errands.ask(member, self.database, args, is_wanted);
         Part::From(member)
+    }
+
+    /// Brings the session on another node up to date with this one's directory and protocol.
+    fn update_link(&mut self, member: Member) {
+        let Some(outbox) = self.errands.outboxes.get_mut(&member) else { return };
+        let (version, protocol) = (self.directory.version(), self.reply.protocol);
+        let has_new_version = std::mem::replace(&mut outbox.version, version) != version;
+        let has_new_protocol = std::mem::replace(&mut outbox.protocol, protocol) != protocol;
+        if let Some(version) = version.filter(|_| has_new_version) {
+            let announcement = self.announcement(version);
+            self.errands.send(member, announcement.args(), false);
+        }
+        if has_new_protocol {
+            let mut hello = OwnArgs::default();
+            hello.push(b"HELLO");
+            hello.push(protocol.to_string().as_bytes());
+            self.errands.send(member, hello.args(), false);
+        }
+    }
+
+    /// Queues the errand of one command. Nothing may follow one that can block or be repeated.
+    fn push_errand(&mut self, spec: &Spec, parts: Vec<Part>, combine: Combine) -> Option<Step> {
+        let waits = spec.is(table::WAITS);
+        let is_repeatable = waits || spec.is(table::GLOBAL);
+        let errand = Errand { waits, is_repeatable, ..Errand::new(parts, combine) };
+        self.errands.list.push_back(errand);
+        is_repeatable.then_some(Step::Again)
+    }
+
+    /// SCRIPT concerns the script caches of this node and of all nodes that have keys.
+    pub(super) fn script_spread(
+        &mut self,
+        spec: &Spec,
+        args: Args,
+        state: &mut State,
+    ) -> Option<Step> {
+        let (members, here) = (self.directory.members().len() as u16, self.directory.here());
+        if let Some(step) = self.unopened(0..members) {
+            return Some(step);
+        }
+        let start = self.reply.out.len();
+        self.script(args, state);
+        let mut parts = vec![Part::Said(self.reply.out.split_off(start))];
+        let others = (0..members).filter(|member| Some(*member) != here);
+        parts.extend(others.map(|member| self.ask(member, args, true)));
+        let combine = if is(args.at(1), "exists") { Combine::Either } else { Combine::First };
+        self.push_errand(spec, parts, combine)
+    }
+
+    /// Has a member run a command as it is.
+    pub(super) fn forward(&mut self, member: u16, spec: &Spec, args: Args) -> Option<Step> {
+        if let Some(step) = self.unopened([member]) {
+            return Some(step);
+        }
+        let parts = vec![self.ask(member, args, true)];
+        self.push_errand(spec, parts, Combine::Only)
     }
 
     /// Has a command carried out by those who have its keys.
@@ -66,17 +129,8 @@ impl Session {
             return self.run_spread(spec, source.args(), state);
         }
         match way(spec, args, &self.directory) {
-            Way::Here => return self.run_here(spec, args, state),
-            Way::There(member) => {
-                if let Some(step) = self.unopened([member]) {
-                    return Some(step);
-                }
-                let waits = spec.is(table::WAITS);
-                let parts = vec![self.ask(member, args, true)];
-                self.errands.list.push_back(Errand { parts, combine: Combine::Only, waits });
-                // What comes next may need what it waits for.
-                return waits.then_some(Step::Again);
-            }
+            Way::Here => self.run_here(spec, args, state),
+            Way::There(member) => self.forward(member, spec, args),
             Way::Apart(parts, combine) => {
                 if let Some(step) = self.unopened(parts.iter().map(|(member, _)| *member)) {
                     return Some(step);
@@ -91,15 +145,20 @@ impl Session {
                     Part::Said(reply.out)
                 });
                 let parts = parts.collect();
-                self.errands.list.push_back(Errand { parts, combine, waits: false });
+                self.push_errand(spec, parts, combine)
             }
-            Way::Nowhere => self.reply.error(APART),
+            Way::Nowhere => {
+                self.reply.error(APART);
+                None
+            }
         }
-        None
     }
 
     /// WATCH: each node looks after its own keys.
     pub(super) fn watch_spread(&mut self, args: Args, state: &mut State) -> Option<Step> {
+        if self.directory.members().is_empty() {
+            return Some(Step::Unsettled);
+        }
         let owner = |name: &[u8]| self.directory.member_of(name);
         let owners: BTreeSet<u16> = args.from(1).map(owner).collect();
         if let Some(step) = self.unopened(owners.iter().copied()) {
@@ -120,7 +179,7 @@ impl Session {
             }
         }
         // Whoever is told that it is done relies on it.
-        self.errands.list.push_back(Errand { parts, combine: Combine::Done, waits: false });
+        self.errands.list.push_back(Errand::new(parts, Combine::Done));
         None
     }
 
@@ -133,24 +192,32 @@ impl Session {
         }
     }
 
-    /// Forgets nodes that have no keys any more. What they watched may have changed.
-    pub(super) fn follow_directory(&mut self) {
+    /// Switches to the app's current directory. Watched keys may move, which counts as a change.
+    #[inline]
+    pub fn follow_directory(&mut self, state: &State) {
+        if Arc::ptr_eq(&state.directory, &self.directory) {
+            return;
+        }
+        self.directory = Arc::clone(&state.directory);
         let members = self.directory.members();
         self.errands.outboxes.retain(|member, _| members.contains(member));
         self.tracking.told.retain(|member| members.contains(member));
-        if self.transaction.watched_at.iter().any(|member| !members.contains(member)) {
+        if self.transaction.is_watching() {
             self.transaction.break_it();
         }
     }
 }
 
 /// Other nodes may not know a script that this one was told, so they get all of it.
-fn known_script(args: Args, state: &mut State) -> Option<(&'static Spec, OwnArgs)> {
+pub(super) fn known_script(args: Args, state: &mut State) -> Option<(&'static Spec, OwnArgs)> {
     let name = match args.at(0).to_ascii_lowercase().as_slice() {
         b"evalsha" => "eval",
         b"evalsha_ro" => "eval_ro",
         _ => {
-            state.scripts.remember(args.at(1));
+            // A single owner remembers it for everybody, and hands it over with its keys.
+            if state.directory.members().len() > 1 || state.directory.version().is_none() {
+                state.scripts.remember(args.at(1));
+            }
             return None;
         }
     };

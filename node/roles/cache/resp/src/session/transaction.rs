@@ -9,6 +9,7 @@ use rung_cache::Key;
 use crate::app::{OwnKey, State};
 use crate::directory::Member;
 use crate::request::{Args, OwnArgs};
+use crate::session::relay::TRY_AGAIN;
 use crate::session::{Session, Step};
 use crate::table::{Own, Run, Spec};
 
@@ -43,6 +44,10 @@ impl Transaction {
 
     pub fn take_queued(&mut self) -> Vec<(&'static Spec, OwnArgs)> {
         self.queued.take().unwrap_or_default()
+    }
+
+    pub fn is_watching(&self) -> bool {
+        !self.watched.is_empty() || !self.watched_at.is_empty()
     }
 
     pub fn break_it(&self) {
@@ -142,6 +147,8 @@ impl Session {
         if let Run::Own(own) = spec.run {
             // None of those that a transaction takes ends the connection.
             self.own(own, args, state);
+        } else if self.is_outdated_part(spec) {
+            self.reply.error(TRY_AGAIN);
         } else if state.run_alone(spec, args, self.database, &mut self.reply).is_err() {
             // Nobody waits in a transaction.
             let moves = matches!(spec.name, "blmove" | "brpoplpush");

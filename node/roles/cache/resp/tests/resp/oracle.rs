@@ -1,21 +1,11 @@
 //! The same random commands go to Redis and to this server: the replies must be the same.
 
-use crate::support::{Client, Redis, Reply, server};
-use crate::templates::TEMPLATES;
+use std::sync::mpsc;
 
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, limit: usize) -> usize {
-        self.0 =
-            self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (self.0 >> 33) as usize % limit
-    }
-
-    fn of<'a>(&mut self, words: &[&'a str]) -> &'a str {
-        words[self.below(words.len())]
-    }
-}
+use crate::churn::Churn;
+use crate::nodes::{Format, Nodes};
+use crate::support::{Client, Random, Redis, Reply, scale, server};
+use crate::templates::{ON_ONE_NODE, TEMPLATES};
 
 const VALUES: &[&str] = &[
     "0",
@@ -39,11 +29,11 @@ const FLOATS: &[&str] = &["1", "-1", "0.1", "1.5", "2.25", "-0.5", "3", "inf", "
 const SCORES: &[&str] = &["-inf", "+inf", "0", "1", "(1", "2", "(3", "-1", "5", "x", "(x"];
 const NAMES: &[&str] = &["-", "+", "[a", "(a", "[b", "(c", "[aa", "(d", "a", ""];
 
-fn word(kind: &str, random: &mut Random) -> String {
+fn word(kind: &str, tag: &str, random: &mut Random) -> String {
     // One in twelve keys has something else than the command is for.
     let keys = |random: &mut Random, kind: &str| {
         let kind = if random.below(12) == 0 { random.of(&["s", "h", "l", "t", "z"]) } else { kind };
-        format!("{kind}{}", random.below(3))
+        format!("{tag}{kind}{}", random.below(3))
     };
     match kind {
         "v" => random.of(VALUES).to_owned(),
@@ -54,16 +44,93 @@ fn word(kind: &str, random: &mut Random) -> String {
         "b" => random.of(SCORES).to_owned(),
         "x" => random.of(NAMES).to_owned(),
         // Names have an order only among members with the same score.
-        "y" => format!("y{}", random.below(3)),
+        "y" => format!("{tag}y{}", random.below(3)),
         kind => keys(random, kind),
     }
 }
 
-fn command(template: &str, random: &mut Random) -> Vec<String> {
-    let mut words: Vec<String> = template
-        .split(' ')
-        .map(|part| part.strip_prefix('$').map_or(part.to_owned(), |kind| word(kind, random)))
-        .collect();
+/// Generates commands.
+struct Commands {
+    random: Random,
+    templates: Vec<&'static str>,
+    /// Keys are on several nodes, which change.
+    is_sharded: bool,
+    may_be_in_transaction: bool,
+    /// Commands that must come next, the last one first.
+    pending: Vec<Vec<String>>,
+}
+
+impl Commands {
+    fn for_one_node(seed: u64) -> Self {
+        let templates = TEMPLATES.lines().chain(ON_ONE_NODE.lines());
+        let templates = templates.filter(|line| !line.is_empty()).collect();
+        let (random, pending) = (Random(seed), Vec::new());
+        Self { random, templates, is_sharded: false, may_be_in_transaction: false, pending }
+    }
+
+    /// Omits what `docs/cache.md` lists as different: WATCH, which a move breaks, and key counts
+    /// that make keys of other words.
+    fn for_several_nodes(seed: u64) -> Self {
+        let differs = |line: &str| {
+            ["WATCH", "LMPOP $n", "SINTERCARD $n", "ZINTERCARD $n"]
+                .iter()
+                .any(|it| line.starts_with(it))
+        };
+        let templates = TEMPLATES.lines().filter(|line| !line.is_empty() && !differs(line));
+        Self { templates: templates.collect(), is_sharded: true, ..Self::for_one_node(seed) }
+    }
+
+    fn next(&mut self) -> Vec<String> {
+        if let Some(words) = self.pending.pop() {
+            return words;
+        }
+        let template = self.random.of(&self.templates);
+        let name = template.split(' ').next().unwrap();
+        let is_refused = match name {
+            // During a move they can get TRYAGAIN there.
+            "KEYS" | "DBSIZE" | "FLUSHDB" => self.is_sharded,
+            "HELLO" => true,
+            _ => false,
+        };
+        if is_refused && self.may_be_in_transaction {
+            return self.next();
+        }
+        let words = command(template, self.is_sharded, &mut self.random);
+        match name {
+            // Redis stores the sum with the digits of a long double. It is compared as a number,
+            // then replaced before a command sees its length.
+            "INCRBYFLOAT" | "HINCRBYFLOAT" => {
+                let (prefix, end) = if name == "INCRBYFLOAT" { ("", 2) } else { ("H", 3) };
+                let line = |name: &str, rest: &[String]| {
+                    [&[format!("{prefix}{name}")], &words[1..end], rest].concat()
+                };
+                self.pending = vec![line("SET", &["2.5".to_owned()]), line("GET", &[])];
+            }
+            "MULTI" => self.may_be_in_transaction = true,
+            "EXEC" | "DISCARD" if words.len() == 1 => self.may_be_in_transaction = false,
+            _ => {}
+        }
+        words
+    }
+}
+
+const TAGS: &[&str] = &["{a}", "{b}", "{c}", "{d}"];
+/// Commands that work for keys on different nodes.
+const SPLIT: &[&str] = &["MGET ", "MSET ", "DEL ", "UNLINK ", "EXISTS ", "TOUCH "];
+
+fn command(template: &str, is_sharded: bool, random: &mut Random) -> Vec<String> {
+    let mut tag = if is_sharded { random.of(TAGS) } else { "" };
+    let mut words = Vec::new();
+    for part in template.split(' ') {
+        if is_sharded && SPLIT.iter().any(|name| template.starts_with(name)) {
+            tag = random.of(TAGS);
+        }
+        words.push(part.strip_prefix('$').map_or(part.to_owned(), |kind| word(kind, tag, random)));
+    }
+    // Another word could be a key on another node.
+    if is_sharded {
+        return words;
+    }
     // Some are written wrong.
     match random.below(60) {
         // Without a count, those reply with any member.
@@ -99,6 +166,10 @@ fn plain(name: &str, reply: Reply) -> Reply {
         replies
     };
     let each = |replies: Vec<Reply>| replies.into_iter().map(|it| plain(name, it)).collect();
+    if name == "HELLO" && !matches!(reply, Reply::Error(_)) {
+        // It has the ID of the connection.
+        return Reply::Null;
+    }
     let is_unordered = UNORDERED.contains(&name);
     match reply {
         Reply::Array(it) if is_unordered => Reply::Array(sorted(each(it))),
@@ -145,14 +216,18 @@ const FIRST: &[&str] = &[
 /// Commands that are on their way at a time.
 const TOGETHER: usize = 50;
 
-fn compare(seed: u64, protocol: &str, rounds: usize) {
-    let (redis, server) = (Redis::start(), server());
+/// Compares `count` commands times the scale, and calls `between` ahead of each pipeline.
+fn compare(
+    mut ours: Client,
+    mut generator: Commands,
+    protocol: &str,
+    count: usize,
+    mut between: impl FnMut(),
+) {
+    let (redis, rounds) = (Redis::start(), count * scale());
     let mut theirs = Client::stranger(redis.address);
-    let mut ours = Client::new(&server);
     theirs.ask(&format!("HELLO {protocol}"));
     ours.ask(&format!("HELLO {protocol}"));
-    let templates: Vec<&str> = TEMPLATES.lines().filter(|line| !line.is_empty()).collect();
-    let mut random = Random(seed);
     let mut differences = Vec::new();
     // Commands of the transaction that is open.
     let mut queued: Vec<String> = Vec::new();
@@ -160,8 +235,8 @@ fn compare(seed: u64, protocol: &str, rounds: usize) {
         assert_eq!(theirs.ask(line), ours.ask(line), "{line}");
     }
     for _ in 0..rounds / TOGETHER {
-        let commands: Vec<Vec<String>> =
-            (0..TOGETHER).map(|_| command(random.of(&templates), &mut random)).collect();
+        between();
+        let commands: Vec<Vec<String>> = (0..TOGETHER).map(|_| generator.next()).collect();
         for words in &commands {
             let bytes: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
             theirs.send(&bytes);
@@ -197,14 +272,42 @@ fn compare(seed: u64, protocol: &str, rounds: usize) {
         }
     }
     assert!(differences.is_empty(), "{} differ:\n{}", differences.len(), differences.join("\n"));
+    println!("{rounds} commands had the replies of Redis");
 }
 
 #[test]
 fn replies_are_those_of_redis_by_the_older_protocol() {
-    compare(1, "2", 8_000);
+    let server = server();
+    compare(Client::new(&server), Commands::for_one_node(1), "2", 8_000, || ());
 }
 
 #[test]
 fn replies_are_those_of_redis_by_the_newer_protocol() {
-    compare(2, "3", 8_000);
+    let server = server();
+    compare(Client::new(&server), Commands::for_one_node(2), "3", 8_000, || ());
+}
+
+#[test]
+fn replies_are_those_of_redis_through_a_node_without_keys() {
+    let nodes = Nodes::with_owner(2);
+    compare(nodes.client(0), Commands::for_one_node(3), "2", 8_000, || ());
+}
+
+#[test]
+fn replies_are_those_of_redis_while_slots_move_and_nodes_restart() {
+    let nodes = Nodes::start(Format::Current);
+    let mut churn = Churn::new(&nodes, 4);
+    let (request, requests) = mpsc::sync_channel(0);
+    std::thread::scope(|scope| {
+        scope.spawn(|| requests.into_iter().for_each(|()| churn.step()));
+        // Each change runs concurrently with the next pipelines.
+        let mut pipelines = 0;
+        compare(nodes.client(0), Commands::for_several_nodes(5), "3", 8_000, move || {
+            pipelines += 1;
+            if pipelines % 4 == 0 {
+                request.send(()).unwrap();
+            }
+        });
+    });
+    churn.finish();
 }

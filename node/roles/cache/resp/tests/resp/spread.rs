@@ -1,119 +1,39 @@
 //! Keys on three nodes, and a client that knows one of them.
 
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
-use rung_proto::{ClusterId, Generation, Incarnation, NodeId};
-use rung_resp::{Directories, Directory, Member, Server, Tell, TopKey};
-use rung_transport::{
-    CertificateAuthority, Handlers, KeyPair, Mesh, MeshConfig, MeshLimits, NodeIdentity,
-};
-use tokio::runtime::Runtime;
-use tokio::sync::mpsc;
+use rung_resp::TopKey;
 
-use crate::support::{Client, Reply, server_with};
+use crate::nodes::{Format, Nodes, members};
+use crate::support::{Client, Reply};
 
-struct Nodes {
-    servers: Vec<Arc<OnceLock<Server>>>,
-    /// A fourth node, which has died: who opens a stream to it hears nothing.
-    _dead: Mesh,
-    runtime: Runtime,
-}
-
-fn mesh(ca: &CertificateAuthority, id: NodeId, server: Arc<OnceLock<Server>>) -> Mesh {
-    let key = KeyPair::generate().unwrap();
-    let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as u64;
-    let csr = key.to_csr().unwrap();
-    let certificate = ca.sign(&csr, id, "dc", Duration::from_secs(3600), now_ms).unwrap();
-    let config = MeshConfig {
-        bind: "127.0.0.1:0".parse().unwrap(),
-        identity: NodeIdentity::new(&key, certificate, ca.certificate_der().to_vec()).unwrap(),
-        incarnation: Incarnation(1),
-        generation: Generation(1),
-        authorise: Arc::new(|_| Ok(())),
-        limits: MeshLimits::default(),
-    };
-    let unanswered = Mutex::default();
-    let handlers = Handlers {
-        call: Arc::new(|_| panic!("nobody calls")),
-        stream: Arc::new(move |_, _, header, stream| {
-            let Some(server) = server.get() else {
-                let mut unanswered: MutexGuard<'_, Vec<_>> = unanswered.lock().unwrap();
-                return unanswered.push(stream);
-            };
-            server.serve_stream(&header, stream);
-        }),
-        datagram: mpsc::channel(1).0,
-        join: Arc::new(|request, _| Box::pin(std::future::ready(Ok(request)))),
-        closed: mpsc::channel(1).0,
-    };
-    Mesh::start(config, handlers).unwrap()
-}
-
-/// Takes messages to the other nodes, one after the other.
-fn teller(all: &[Arc<OnceLock<Server>>], here: &Arc<OnceLock<Server>>) -> Tell {
-    let others = all.iter().filter(|other| !Arc::ptr_eq(other, here));
-    let others: Vec<Weak<OnceLock<Server>>> = others.map(Arc::downgrade).collect();
-    let (messages, inbox) = std::sync::mpsc::channel::<(String, Vec<u8>, Vec<u8>)>();
-    std::thread::spawn(move || {
-        for (app, channel, text) in inbox {
-            let others = others.iter().filter_map(Weak::upgrade);
-            others.for_each(|other| other.get().unwrap().publish(&app, &channel, &text));
-        }
-    });
-    Arc::new(move |app, channel, text| {
-        messages.send((app.to_owned(), channel.to_vec(), text.to_vec())).unwrap();
-    })
-}
-
-fn members(nodes: impl IntoIterator<Item = (u64, u64)>) -> Vec<Member> {
-    nodes.into_iter().map(|(node, epoch)| Member { node: NodeId(node), epoch }).collect()
-}
-
-impl Nodes {
-    /// Three nodes, of which all have keys.
-    fn start() -> Self {
-        let runtime = Runtime::new().unwrap();
-        let _here = runtime.enter();
-        let ca = CertificateAuthority::create(ClusterId(5)).unwrap();
-        let servers: Vec<Arc<OnceLock<Server>>> = (0..3).map(|_| Arc::default()).collect();
-        let dead = mesh(&ca, NodeId(4), Arc::default());
-        let meshes: Vec<Mesh> = (1..)
-            .zip(&servers)
-            .map(|(id, server)| mesh(&ca, NodeId(id), Arc::clone(server)))
-            .collect();
-        for mesh in &meshes {
-            for (id, other) in (1..).zip(&meshes) {
-                mesh.set_peer(NodeId(id), other.local_addr());
+/// Runs each test in a cluster that is being upgraded, and in one that has been.
+macro_rules! in_both_formats {
+    ($($test:ident),* $(,)?) => {$(
+        mod $test {
+            #[test]
+            fn legacy() {
+                super::$test(super::Format::Legacy);
             }
-            mesh.set_peer(NodeId(4), dead.local_addr());
-        }
-        for (server, mesh) in servers.iter().zip(meshes) {
-            assert!(server.set(server_with(Some(mesh), teller(&servers, server))).is_ok());
-        }
-        let nodes = Self { servers, _dead: dead, runtime };
-        nodes.tell(&members([(1, 1), (2, 1), (3, 1)]));
-        nodes
-    }
 
-    fn tell(&self, members: &[Member]) {
-        self.tell_but(None, members);
-    }
-
-    /// Tells all nodes but one, which has died, which of them have keys.
-    fn tell_but(&self, dead: Option<u64>, members: &[Member]) {
-        std::thread::scope(|scope| {
-            for (id, server) in (1..).zip(&self.servers).filter(|(id, _)| Some(*id) != dead) {
-                let directories = Directories::same(Directory::new(NodeId(id), members.to_vec()));
-                scope.spawn(move || server.get().unwrap().set_directories(&directories, true));
+            #[test]
+            fn current() {
+                super::$test(super::Format::Current);
             }
-        });
-    }
-
-    fn client(&self, node: usize) -> Client {
-        Client::new(self.servers[node].get().unwrap())
-    }
+        }
+    )*};
 }
+
+in_both_formats!(
+    whatever_node_is_asked_finds_every_key,
+    replies_come_in_the_order_of_the_commands_wherever_their_keys_are,
+    transactions_and_waiting_work_across_nodes,
+    copies_are_known_to_be_old_wherever_the_key_is_and_whoever_changes_it,
+    the_keys_that_stand_out_are_found_on_all_nodes,
+    data_centers_share_the_keys_of_apps_that_want_it,
+    a_node_that_dies_takes_its_keys_along_and_comes_back_without_them,
+    keys_move_to_a_node_that_comes_and_from_one_that_goes,
+);
 
 /// Keys of which every node has some.
 fn keys() -> impl Iterator<Item = String> {
@@ -126,9 +46,8 @@ fn fill(client: &mut Client) {
     }
 }
 
-#[test]
-fn whatever_node_is_asked_finds_every_key() {
-    let nodes = Nodes::start();
+fn whatever_node_is_asked_finds_every_key(format: Format) {
+    let nodes = Nodes::start(format);
     fill(&mut nodes.client(0));
     for node in 0..3 {
         let mut client = nodes.client(node);
@@ -170,9 +89,8 @@ fn whatever_node_is_asked_finds_every_key() {
     assert_eq!(nodes.client(2).ask("DBSIZE"), Reply::Int(0));
 }
 
-#[test]
-fn replies_come_in_the_order_of_the_commands_wherever_their_keys_are() {
-    let nodes = Nodes::start();
+fn replies_come_in_the_order_of_the_commands_wherever_their_keys_are(format: Format) {
+    let nodes = Nodes::start(format);
     let mut client = nodes.client(0);
     fill(&mut client);
     client.ask("SELECT 3");
@@ -192,9 +110,8 @@ fn replies_come_in_the_order_of_the_commands_wherever_their_keys_are() {
     assert_eq!(client.hear(), Reply::text("other"));
 }
 
-#[test]
-fn transactions_and_waiting_work_across_nodes() {
-    let nodes = Nodes::start();
+fn transactions_and_waiting_work_across_nodes(format: Format) {
+    let nodes = Nodes::start(format);
     let (mut client, mut other) = (nodes.client(0), nodes.client(1));
     for line in ["MULTI", "SET a 1", "SET b 2", "SET c 3", "INCR c", "GET a"] {
         client.ask(line);
@@ -231,9 +148,8 @@ fn transactions_and_waiting_work_across_nodes() {
     }
 }
 
-#[test]
-fn copies_are_known_to_be_old_wherever_the_key_is_and_whoever_changes_it() {
-    let nodes = Nodes::start();
+fn copies_are_known_to_be_old_wherever_the_key_is_and_whoever_changes_it(format: Format) {
+    let nodes = Nodes::start(format);
     let (mut keeper, mut other) = (nodes.client(0), nodes.client(1));
     keeper.ask("HELLO 3");
     assert_eq!(keeper.ask("CLIENT TRACKING ON"), Reply::text("OK"));
@@ -250,14 +166,13 @@ fn copies_are_known_to_be_old_wherever_the_key_is_and_whoever_changes_it() {
     assert_eq!(keeper.hear(), all);
 }
 
-#[test]
-fn the_keys_that_stand_out_are_found_on_all_nodes() {
-    let nodes = Nodes::start();
+fn the_keys_that_stand_out_are_found_on_all_nodes(format: Format) {
+    let nodes = Nodes::start(format);
     let mut client = nodes.client(1);
     fill(&mut client);
     client.ask("SELECT 2");
     client.ask(&format!("SET long {}", "x".repeat(5_000)));
-    let server = nodes.servers[0].get().unwrap();
+    let server = nodes.server(0);
     let top = std::thread::scope(|scope| {
         let lasts = Duration::from_secs(1);
         let runtime = &nodes.runtime;
@@ -276,19 +191,10 @@ fn the_keys_that_stand_out_are_found_on_all_nodes() {
     assert!(top.largest[0].bytes > 5_000 && top.largest[1].bytes < 200);
 }
 
-#[test]
-fn data_centers_share_the_keys_of_apps_that_want_it() {
-    let nodes = Nodes::start();
-    let all = members([(1, 1), (2, 1), (3, 1)]);
-    for (id, server) in (1..).zip(&nodes.servers) {
-        // Each node is a data center.
-        let directory = |members| Arc::new(Directory::new(NodeId(id), members));
-        let directories =
-            Directories { near: directory(members([(id, 1)])), everywhere: directory(all.clone()) };
-        server.get().unwrap().set_directories(&directories, true);
-    }
+fn data_centers_share_the_keys_of_apps_that_want_it(format: Format) {
+    let nodes = Nodes::with(format, &members([(1, 1), (2, 1), (3, 1)]), ["east", "west", "north"]);
     let client = |node: usize, user: &str| {
-        let mut client = Client::stranger(nodes.servers[node].get().unwrap().address());
+        let mut client = Client::stranger(nodes.server(node).address());
         assert_eq!(client.ask(&format!("AUTH {user}")), Reply::text("OK"));
         client
     };
@@ -301,9 +207,8 @@ fn data_centers_share_the_keys_of_apps_that_want_it() {
     }
 }
 
-#[test]
-fn a_node_that_dies_takes_its_keys_along_and_comes_back_without_them() {
-    let nodes = Nodes::start();
+fn a_node_that_dies_takes_its_keys_along_and_comes_back_without_them(format: Format) {
+    let nodes = Nodes::start(format);
     let mut client = nodes.client(0);
     fill(&mut client);
     nodes.tell_but(Some(2), &members([(1, 1), (3, 1)]));
@@ -321,7 +226,7 @@ fn a_node_that_dies_takes_its_keys_along_and_comes_back_without_them() {
 
 #[test]
 fn who_asks_for_keys_of_a_node_that_has_just_died_is_answered_when_others_have_them() {
-    let nodes = Nodes::start();
+    let nodes = Nodes::start(Format::Legacy);
     nodes.tell(&members([(1, 1), (2, 1), (4, 1)]));
     let mut client = nodes.client(0);
     keys().for_each(|key| client.say(&format!("SET {key} 1")));
@@ -332,9 +237,8 @@ fn who_asks_for_keys_of_a_node_that_has_just_died_is_answered_when_others_have_t
     assert_eq!(nodes.client(2).ask("DBSIZE"), Reply::Int(300));
 }
 
-#[test]
-fn keys_move_to_a_node_that_comes_and_from_one_that_goes() {
-    let nodes = Nodes::start();
+fn keys_move_to_a_node_that_comes_and_from_one_that_goes(format: Format) {
+    let nodes = Nodes::start(format);
     nodes.tell(&members([(1, 1)]));
     let mut client = nodes.client(0);
     fill(&mut client);
@@ -368,7 +272,7 @@ fn keys_move_to_a_node_that_comes_and_from_one_that_goes() {
 
 #[test]
 fn what_was_written_after_a_move_began_is_newer_than_what_comes() {
-    let nodes = Nodes::start();
+    let nodes = Nodes::start(Format::Legacy);
     nodes.tell(&members([(1, 1), (2, 1)]));
     fill(&mut nodes.client(0));
     // The second one believes for longer than the others that it has keys.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rung_cache::Policy;
-use rung_resp::{AppRecord, Limits, Scope, Server, ServerConfig, Tell};
+use rung_resp::{AppRecord, Limits, Peers, Scope, Server, ServerConfig, Tell};
 use rung_scram::ScramVerifier;
 use rung_transport::{Mesh, StreamKind};
 
@@ -15,11 +15,26 @@ pub const PASSWORD: &str = "secret";
 
 /// A server with the apps `photos`, `notes` and `shared`, which has its keys everywhere.
 pub fn server() -> Server {
-    server_with(None, Arc::new(|_, _, _| ()))
+    let server = server_without_apps(None, None, Arc::new(|_, _, _| ()));
+    add_apps(&server);
+    server
 }
 
-/// The same, with ways to other nodes, for keys and for messages.
-pub fn server_with(mesh: Option<Mesh>, tell: Tell) -> Server {
+/// Polls until a condition holds.
+pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
+    let begun = Instant::now();
+    while !holds() {
+        assert!(begun.elapsed() < Duration::from_secs(60), "timed out until {what}");
+        std::thread::sleep(Duration::from_millis(2));
+    }
+}
+
+/// A server with ways to other nodes, for keys and for messages.
+pub fn server_without_apps(
+    mesh: Option<Mesh>,
+    peers: Option<Arc<dyn Peers>>,
+    tell: Tell,
+) -> Server {
     let listen = "127.0.0.1:0".parse().unwrap();
     let config = ServerConfig {
         listen,
@@ -27,11 +42,15 @@ pub fn server_with(mesh: Option<Mesh>, tell: Tell) -> Server {
         cluster: listen,
         threads: 2,
         mesh,
+        peers,
         stream_kind: StreamKind(8),
         tell,
         limits: Limits::default(),
     };
-    let server = Server::start(config).unwrap();
+    Server::start(config).unwrap()
+}
+
+pub fn add_apps(server: &Server) {
     let record = |name: &str, password| AppRecord {
         name: name.to_owned(),
         verifier: ScramVerifier::new(password),
@@ -44,7 +63,26 @@ pub fn server_with(mesh: Option<Mesh>, tell: Tell) -> Server {
         record("notes", "other"),
         record("shared", "wide"),
     ]);
-    server
+}
+
+/// A generator with a fixed seed.
+pub struct Random(pub u64);
+
+impl Random {
+    pub fn below(&mut self, limit: usize) -> usize {
+        self.0 =
+            self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        (self.0 >> 33) as usize % limit
+    }
+
+    pub fn of<'a>(&mut self, words: &[&'a str]) -> &'a str {
+        words[self.below(words.len())]
+    }
+}
+
+/// The factor by which `RUNG_ORACLE_SCALE` enlarges generated tests.
+pub fn scale() -> usize {
+    std::env::var("RUNG_ORACLE_SCALE").map_or(1, |scale| scale.parse().expect("a whole number"))
 }
 
 /// What a server has replied.
@@ -64,6 +102,10 @@ pub enum Reply {
 impl Reply {
     pub fn text(text: &str) -> Self {
         Self::Text(text.to_owned())
+    }
+
+    pub fn is_error(&self, part: &str) -> bool {
+        matches!(self, Self::Error(text) if text.contains(part))
     }
 
     pub fn texts(texts: &[&str]) -> Self {
@@ -110,6 +152,13 @@ impl Client {
 
     pub fn ask(&mut self, line: &str) -> Reply {
         self.say(line);
+        self.hear()
+    }
+
+    /// Runs a script, which may contain spaces. `rest` begins with the number of keys.
+    pub fn eval(&mut self, command: &str, script: &str, rest: &str) -> Reply {
+        let words = [command, script].into_iter().chain(rest.split(' '));
+        self.send(&words.map(str::as_bytes).collect::<Vec<_>>());
         self.hear()
     }
 

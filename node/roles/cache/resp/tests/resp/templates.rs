@@ -281,6 +281,11 @@ EVAL return({pcall(cmsgpack.unpack,'\147')})[1] 0
 EVAL local--[[]]t={}for--[[]]i=1,20--[[]]do--[[]]t={t}end--[[]]return(cmsgpack.pack(t)) 0
 EVAL return(1) $n $s
 EVALSHA 0000000000000000000000000000000000000000 0
+EVAL_RO return(redis.call('GET',KEYS[1])) 1 $s
+EVAL_RO return(redis.pcall('SET',KEYS[1],'x')) 1 $s
+EVAL_RO return(redis.pcall('PUBLISH','a','x')) 0
+EVALSHA 930269f31393d0be681588b6ab08dccee7d6bb67 1 $s
+SCRIPT EXISTS 930269f31393d0be681588b6ab08dccee7d6bb67
 SCRIPT LOAD return(1)
 SCRIPT EXISTS e0e1f9fabfc9d4800c877a703b823ac0578ff8db 0
 CLIENT SETNAME $m
@@ -289,4 +294,14 @@ PUBSUB NUMPAT
 PUBSUB NUMSUB $m
 CONFIG GET databases
 CONFIG NOTHING
+"#;
+
+/// Commands that are right only while one node has all keys.
+pub const ON_ONE_NODE: &str = r#"
+EVAL return(redis.call('GET',ARGV[1]or'k')) 0 $s
+EVAL return(redis.call('SET',KEYS[1]..'x',1)) 1 $s
+EVAL return(redis.call('DBSIZE')) 0
+SCRIPT FLUSH
+HELLO 2
+HELLO 3
 "#;

@@ -1,0 +1,148 @@
+//! Moves slots between nodes so that each key is on one node, and only that node serves it.
+//!
+//! The directory names the owner of a slot. A new owner does not serve the slot until every
+//! other node has confirmed that it uses the same directory, and so has stopped serving it.
+//! The owner then pulls the keys ([`import`]) from the nodes that have some ([`export`]).
+//! `DESIGN.md` explains why this holds under any sequence of changes.
+
+mod batch;
+pub mod export;
+pub mod import;
+mod messages;
+
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::sync::Arc;
+
+use rung_proto::NodeId;
+use tokio::sync::watch;
+
+use crate::app::State;
+use crate::directory::{Directory, slot};
+use crate::request::Args;
+use crate::slots::Slots;
+use crate::table::{self, Run, Spec};
+
+/// Bytes of key names that are fetched on demand during one import. Beyond this, commands wait
+/// for the import to finish.
+const MAX_FETCHED_BYTES: usize = 32 * 1024 * 1024;
+/// Memory that a remembered name takes beside its bytes.
+const NAME_OVERHEAD: usize = 48;
+
+/// The handover state of one app on this node.
+#[derive(Default)]
+pub struct Handover {
+    /// Owned slots whose keys are all here.
+    ready: Slots,
+    /// Slots of which this node may have keys, whether or not it still owns them.
+    present: Slots,
+    /// The import for the current directory has not finished.
+    is_importing: bool,
+    /// Some of the present slots belong to other nodes.
+    is_exporting: bool,
+    /// The control index of the last directory under which this node was cleared to serve.
+    valid_since: u64,
+    /// Nodes that an owner could not reach, with the control index at that time. Keys that
+    /// they had until then are stale.
+    fences: BTreeMap<NodeId, u64>,
+    /// Nodes of another data center whose keys this one takes over, with their `valid_since`.
+    remote_sources: BTreeSet<(NodeId, u64)>,
+    /// Names that commands wait for, and names that no other node has any more.
+    wanted: HashSet<Box<[u8]>>,
+    fetched: HashSet<Box<[u8]>>,
+    name_bytes: usize,
+    /// The directory under which requested keys are in flight to this node.
+    pulling: Option<Arc<Directory>>,
+    has_task: bool,
+    progress: watch::Sender<()>,
+}
+
+impl Handover {
+    /// Whether keys are still to arrive or to leave.
+    #[inline]
+    pub fn is_active(&self) -> bool {
+        self.is_importing || self.is_exporting
+    }
+
+    /// Changes whenever a waiting command may be able to run.
+    pub fn progress(&self) -> watch::Receiver<()> {
+        self.progress.subscribe()
+    }
+
+    /// Forgets all slots, because the store was emptied.
+    pub fn reset(&mut self) {
+        self.ready = Slots::default();
+        self.present = Slots::default();
+    }
+
+    fn note_exports(&mut self, directory: &Directory) {
+        self.is_exporting = !self.present.difference(directory.slots_here()).is_empty();
+        self.progress.send_replace(());
+    }
+
+    /// Whether a key is here if it exists. If not, the import fetches it next.
+    fn require(&mut self, name: &[u8]) -> bool {
+        if self.ready.contains(slot(name)) || self.fetched.contains(name) {
+            return true;
+        }
+        if self.name_bytes < MAX_FETCHED_BYTES && self.wanted.insert(name.into()) {
+            self.name_bytes += name.len() + NAME_OVERHEAD;
+        }
+        false
+    }
+}
+
+impl State {
+    /// Switches to a versioned directory. From now on this node serves no slot that it lost.
+    pub fn adopt(&mut self, directory: Arc<Directory>) {
+        let before = std::mem::replace(&mut self.directory, Arc::clone(&directory));
+        let index = directory.version().map_or(0, |version| version.index);
+        let is_continuous = before.epoch_here() == directory.epoch_here();
+        let handover = &mut self.handover;
+        if before.version().is_some() {
+            self.arrivals = None;
+        } else if is_continuous || directory.here().is_none() {
+            // The cluster has just been upgraded, and the slots are where they were.
+            handover.ready = before.slots_here().clone();
+            handover.present = before.slots_here().clone();
+            handover.valid_since = index;
+        } else {
+            self.store.clear_all();
+        }
+        let owned = directory.slots_here();
+        handover.ready =
+            if is_continuous { handover.ready.intersection(owned) } else { Slots::default() };
+        // The index can go back when a cluster is recovered.
+        handover.fences.retain(|_, fence| *fence <= index);
+        handover.is_importing = directory.here().is_some() || !handover.present.is_empty();
+        (handover.wanted, handover.fetched) = Default::default();
+        handover.name_bytes = 0;
+        handover.note_exports(&directory);
+        let ready = handover.ready.clone();
+        self.interrupt_waiters(|name| !ready.contains(slot(name)));
+        self.all_outdated();
+    }
+
+    /// Whether this node has everything that its part of a command needs. Missing keys are
+    /// requested.
+    pub fn has_keys_of(&mut self, spec: &Spec, args: Args) -> bool {
+        let (directory, handover) = (&self.directory, &mut self.handover);
+        if directory.here().is_none() {
+            return true;
+        }
+        if spec.is(table::GLOBAL) {
+            return !handover.is_active();
+        }
+        if !handover.is_importing {
+            return true;
+        }
+        let places = table::key_places(spec, args);
+        let names = places.iter().map(|place| args.at(*place));
+        let names: Vec<&[u8]> = names.filter(|name| directory.is_here(name)).collect();
+        if matches!(spec.run, Run::Script) {
+            // It can use any key of this node, and cannot pause once it runs.
+            let runs_elsewhere = names.is_empty() && !places.is_empty();
+            return runs_elsewhere || handover.ready == *directory.slots_here();
+        }
+        names.into_iter().filter(|name| !handover.require(name)).count() == 0
+    }
+}

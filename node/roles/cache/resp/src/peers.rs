@@ -1,0 +1,77 @@
+//! The other nodes of the cluster, and request-response streams to their caches.
+
+use std::io;
+use std::time::Duration;
+
+use rung_proto::{NodeId, encoding};
+use rung_transport::MeshStream;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use crate::links::{Header, Purpose};
+use crate::server::Shared;
+
+const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Another node of the cluster, with or without the role.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Peer {
+    pub node: NodeId,
+    /// Its data center, unless that is this node's.
+    pub remote_dc: Option<String>,
+    /// Whether its clients and this node's use common keys when the scope is the data center.
+    pub shares_keys: bool,
+}
+
+/// What the server needs to know about the cluster.
+pub trait Peers: Send + Sync {
+    /// All nodes except this one.
+    fn all(&self) -> Vec<Peer>;
+    /// Whether the failure detector reports the node as down or stopped.
+    fn is_down(&self, node: NodeId) -> bool;
+}
+
+impl Shared {
+    pub fn all_peers(&self) -> Vec<Peer> {
+        self.peers.as_ref().map(|peers| peers.all()).unwrap_or_default()
+    }
+
+    pub fn is_down(&self, node: NodeId) -> bool {
+        self.peers.as_ref().is_none_or(|peers| peers.is_down(node))
+    }
+
+    /// Returns once the node is down, after one interval at the earliest.
+    pub async fn until_down(&self, node: NodeId, interval: Duration) {
+        loop {
+            tokio::time::sleep(interval).await;
+            if self.is_down(node) {
+                return;
+            }
+        }
+    }
+
+    pub async fn open(&self, node: NodeId, app: &str, purpose: Purpose) -> io::Result<MeshStream> {
+        let mesh = self.mesh.as_ref().ok_or_else(|| io::Error::other("there is no mesh"))?;
+        let header = Header { app: app.to_owned(), epoch: 0, protocol: 2, purpose: Some(purpose) };
+        let header = encoding::encode(&header).into();
+        let stream = mesh.open_stream(node, self.stream_kind, header, OPEN_TIMEOUT).await;
+        stream.map_err(io::Error::other)
+    }
+}
+
+/// Writes one length-prefixed message.
+pub async fn send<T: Serialize>(stream: &mut MeshStream, message: &T) -> io::Result<()> {
+    let body = encoding::encode(message);
+    let length = u32::try_from(body.len()).map_err(io::Error::other)?;
+    stream.write_all(&length.to_be_bytes()).await?;
+    stream.write_all(&body).await
+}
+
+/// Reads one message. Memory is allocated as its bytes arrive, not as its prefix claims.
+pub async fn receive<T: DeserializeOwned>(stream: &mut MeshStream) -> io::Result<T> {
+    let length = stream.read_u32().await?;
+    let mut body = Vec::new();
+    stream.take(length.into()).read_to_end(&mut body).await?;
+    encoding::decode(&body).map_err(io::Error::other)
+}

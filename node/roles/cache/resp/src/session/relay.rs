@@ -1,0 +1,83 @@
+//! Sessions of other nodes, and commands that arrive while slots move.
+//!
+//! A node announces its directory on each stream. A receiver with an older one waits. A receiver
+//! with a newer one relays the commands to the current owners, which keeps a pipeline in order.
+//! Blocking commands and parts of commands about all keys are refused instead, and the sender
+//! repeats them.
+
+use crate::app::State;
+use crate::directory::Version;
+use crate::request::{Args, OwnArgs};
+use crate::session::{Session, Step};
+use crate::table::{self, Own, Run, Spec};
+
+/// Announces a directory. Clients cannot send it.
+pub const VIEW: &[u8] = b"rung.view";
+pub const TRY_AGAIN: &str =
+    "TRYAGAIN the cache nodes changed while the command ran on several of them; repeat it";
+
+/// The node on whose behalf a session runs.
+#[derive(Clone, Copy)]
+pub struct Origin {
+    /// The epoch that it expects this node to have, for clusters without versioned directories.
+    pub epoch: u64,
+    pub version: Option<Version>,
+    /// Its directory has one member, so that it sends whole commands and no parts.
+    pub sends_whole: bool,
+}
+
+impl Session {
+    /// The announcement of this session's directory.
+    pub(super) fn announcement(&self, version: Version) -> OwnArgs {
+        let mut args = OwnArgs::default();
+        args.push(VIEW);
+        for number in [version.index, version.digest, self.directory.members().len() as u64] {
+            args.push(number.to_string().as_bytes());
+        }
+        args
+    }
+
+    pub(super) fn announced(&mut self, args: Args) -> Option<Step> {
+        let number = |place| std::str::from_utf8(args.get(place)?).ok()?.parse::<u64>().ok();
+        let (Some(index), Some(digest), Some(members), Some(origin)) =
+            (number(1), number(2), number(3), &mut self.peer)
+        else {
+            return Some(Step::Close);
+        };
+        let theirs = Version { index, digest };
+        if self.directory.version().is_none_or(|ours| theirs.is_newer_than(ours)) {
+            return Some(Step::Unsettled);
+        }
+        (origin.version, origin.sends_whole) = (Some(theirs), members == 1);
+        self.reply.ok();
+        None
+    }
+
+    /// Whether the session is of a node that announces its directory.
+    pub fn has_versioned_origin(&self) -> bool {
+        self.peer.is_some_and(|origin| origin.version.is_some())
+    }
+
+    /// Whether the session is of a node that routes by an older directory.
+    pub(super) fn is_relaying(&self) -> bool {
+        let versions = self.peer.and_then(|origin| origin.version).zip(self.directory.version());
+        versions.is_some_and(|(theirs, ours)| !ours.is_same(theirs))
+    }
+
+    /// Whether a command is one part of several that no longer add up.
+    pub(super) fn is_outdated_part(&self, spec: &Spec) -> bool {
+        spec.is(table::GLOBAL)
+            && spec.name != "scan"
+            && self.peer.is_some_and(|origin| !origin.sends_whole)
+            && self.is_relaying()
+    }
+
+    /// Whether the keys that a command or a transaction uses on this node have arrived.
+    pub(super) fn has_keys(&self, spec: &Spec, args: Args, state: &mut State) -> bool {
+        if !matches!(spec.run, Run::Own(Own::Exec)) {
+            return state.has_keys_of(spec, args);
+        }
+        let queued = self.transaction.queued().unwrap_or_default().iter();
+        queued.filter(|(spec, args)| !state.has_keys_of(spec, args.args())).count() == 0
+    }
+}
