@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Subcommand;
-use rung_proto::api::{ArchiveMoment, Engine};
+use rung_proto::api::{ArchiveMoment, Engine, Locale};
 
 use super::archives::parse_moment;
 use super::{
@@ -102,21 +102,58 @@ pub enum DbCommand {
     #[command(subcommand)]
     Tail(TailCommand),
     /// The statements that take most time, and what each node serves
-    #[command(after_help = "Constants are shown as ?. Counted since each node started.\n\n\
-        Examples:\n  ctl db top\n  ctl db top -o json")]
+    #[command(
+        after_help = "Constants are shown as ?. Counted since each node started. Statements of\n\
+        databases on PostgreSQL come from pg_stat_statements on each server.\n\n\
+        Examples:\n  ctl db top\n  ctl db top -o json"
+    )]
     Top,
     /// Create an empty database; an app with [db] in its rung.toml gets one anyway
     #[command(after_help = "The engine postgres needs PostgreSQL 15 or newer on a node; if it is \
         missing, the answer\nsays how to install it.\n\n\
-        Examples:\n  ctl db create reports\n  ctl db create shop --engine postgres")]
+        Examples:\n  ctl db create reports\n  ctl db create shop --engine postgres\n  \
+        ctl db create synapse --engine postgres --locale C")]
     Create {
         /// 1 to 63 of a-z, 0-9 and -
         name: String,
         /// What executes its statements: embedded, or postgres
         #[arg(long, value_name = "ENGINE")]
         engine: Option<Engine>,
+        /// Locale on PostgreSQL: C, C.UTF-8, or an ICU language tag such as en-US
+        #[arg(long, value_name = "LOCALE")]
+        locale: Option<Locale>,
         #[command(flatten)]
         options: ChangeOptions,
+    },
+    /// Change server settings of a database on PostgreSQL
+    #[command(
+        after_help = "All values are validated before anything changes. The servers reload them, or\n\
+        restart one at a time; if one does not start, the change is rolled back.\n\n\
+        Examples:\n  ctl db set shop shared_buffers=1GB max_connections=400 --dry-run\n  \
+        ctl db set shop work_mem=32MB\n  ctl db set shop --reset work_mem"
+    )]
+    Set {
+        /// The database's name
+        database: String,
+        /// Settings to change; `ctl db settings --all` lists the allowed ones
+        #[arg(value_name = "NAME=VALUE", required_unless_present = "reset")]
+        #[arg(value_parser = parse_setting)]
+        settings: Vec<(String, String)>,
+        /// Return a setting to its default; can be repeated
+        #[arg(long, value_name = "NAME")]
+        reset: Vec<String>,
+        #[command(flatten)]
+        options: ChangeOptions,
+    },
+    /// List the server settings of a database on PostgreSQL
+    #[command(after_help = "CURRENT is the value in effect on this node's server.\n\n\
+        Examples:\n  ctl db settings shop\n  ctl db settings shop --all")]
+    Settings {
+        /// The database's name
+        database: String,
+        /// Include settings that have their default
+        #[arg(long)]
+        all: bool,
     },
     /// Move a database from the embedded engine to PostgreSQL
     #[command(
@@ -164,4 +201,9 @@ pub enum DbCommand {
         #[arg(long, value_name = "FILE")]
         ca: Option<PathBuf>,
     },
+}
+
+fn parse_setting(text: &str) -> Result<(String, String), &'static str> {
+    let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE, such as work_mem=32MB")?;
+    Ok((name.to_owned(), value.to_owned()))
 }

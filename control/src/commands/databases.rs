@@ -1,10 +1,12 @@
 //! Databases.
 
+mod settings;
+
 use std::path::Path;
 
 use rung_proto::api::{
     ArchiveRestore, BackupDone, BackupRequest, Change, DatabaseShard, DatabaseTop, DatabaseUrl,
-    RestoreDone, Status,
+    Engine, RestoreReport, Status,
 };
 use rung_proto::{Code, Failure};
 
@@ -14,7 +16,7 @@ use crate::client::Client;
 use crate::commands::{archives, move_engine, scrub};
 use crate::mutation;
 use crate::output::{Exit, Screen, Trouble};
-use crate::render::text::bytes;
+use crate::render::text::{bytes, clean};
 use crate::render::{databases, time};
 use crate::wire::encode;
 
@@ -67,7 +69,7 @@ pub async fn run(screen: &Screen, client: &Client, command: DbCommand) -> Result
         DbCommand::Restore { database, file, archive, at, replace: _ } => {
             archives::ensure(screen, client, &database).await?;
             let path = format!("/api/v1/databases/{}/", encode(&database));
-            let done: RestoreDone = match (archive, file) {
+            let report: RestoreReport = match (archive, file) {
                 (Some(dir), _) => {
                     let request = ArchiveRestore { dir: absolute(&dir)?, at };
                     client.long_change(&format!("{path}restore-archive"), &request).await?
@@ -79,11 +81,14 @@ pub async fn run(screen: &Screen, client: &Client, command: DbCommand) -> Result
                 }
             };
             screen.show(
-                &done,
-                |done| vec![done.position.clone()],
-                |done| format!("{database} is restored, at position {}\n", done.position),
+                &report,
+                |report| vec![report.done.position.clone()],
+                |report| format!("{database} is restored, at position {}\n", report.done.position),
             );
-            if let Some((position, at_ms)) = done.from_archive {
+            for skipped in &report.skipped {
+                screen.note(&format!("skipped {}", clean(skipped)));
+            }
+            if let Some((position, at_ms)) = report.done.from_archive {
                 let at = time::long(at_ms);
                 screen.note(&format!("as it was at position {position}, of {at}"));
             }
@@ -92,7 +97,10 @@ pub async fn run(screen: &Screen, client: &Client, command: DbCommand) -> Result
             let top: DatabaseTop = client.get("/api/v1/databases").await?;
             screen.show(
                 &top,
-                |top| top.statements.iter().map(|one| one.text.clone()).collect(),
+                |top| {
+                    let embedded = top.statements.iter().map(|one| one.text.clone());
+                    embedded.chain(top.postgres.iter().map(|one| one.text.clone())).collect()
+                },
                 |top| {
                     let tables = databases::top(top).map(|table| screen.table(&table));
                     tables
@@ -105,11 +113,24 @@ pub async fn run(screen: &Screen, client: &Client, command: DbCommand) -> Result
         }
         DbCommand::Recover(wanted) => return db_recover::recover(screen, client, wanted).await,
         DbCommand::Tail(command) => return db_recover::tail(screen, client, command).await,
-        DbCommand::Create { name, engine, options } => {
-            let change = match engine {
+        DbCommand::Set { database, settings, reset, options } => {
+            return settings::change(screen, client, database, settings, reset, &options).await;
+        }
+        DbCommand::Settings { database, all } => {
+            settings::list(screen, client, &database, all).await?
+        }
+        DbCommand::Create { name, engine, locale, options } => {
+            let change = match (engine, locale) {
                 // In the words that every version knows.
-                None => Change::CreateDatabase { name },
-                Some(engine) => Change::CreateDatabaseOn { name, engine },
+                (None, None) => Change::CreateDatabase { name },
+                (Some(engine), None) => Change::CreateDatabaseOn { name, engine },
+                (Some(Engine::Postgres), Some(locale)) => {
+                    Change::CreatePostgresDatabase { name, locale }
+                }
+                (_, Some(_)) => {
+                    let failure = Failure::new(Code::Usage, "only PostgreSQL has locales");
+                    return Err(failure.next("add --engine postgres").into());
+                }
             };
             return mutation::run(screen, client, change, &options).await;
         }

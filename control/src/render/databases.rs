@@ -1,6 +1,8 @@
 //! Databases and their copies.
 
-use rung_proto::api::{ArchiveContent, DatabaseReplica, DatabaseShard, DatabaseTop};
+use rung_proto::api::{
+    ArchiveContent, DatabaseReplica, DatabaseSetting, DatabaseShard, DatabaseTop,
+};
 
 use super::table::{Cell, Table, Tone};
 use super::text::{bytes, words};
@@ -129,7 +131,7 @@ pub fn ranges(content: &ArchiveContent) -> Table {
 }
 
 /// What nodes serve, the costliest statements, and the last slow ones.
-pub fn top(top: &DatabaseTop) -> [Table; 3] {
+pub fn top(top: &DatabaseTop) -> [Table; 4] {
     let mut nodes = Table::new(&[
         "NODE",
         "CLIENTS",
@@ -175,5 +177,46 @@ pub fn top(top: &DatabaseTop) -> [Table; 3] {
             one.text.as_str().into(),
         ]);
     }
-    [nodes, statements, slow]
+    [nodes, statements, postgres_statements(top), slow]
+}
+
+fn postgres_statements(top: &DatabaseTop) -> Table {
+    let mut table = Table::new(&[
+        "NODE",
+        "DATABASE",
+        "TOTAL ms",
+        "CALLS",
+        "MEAN ms",
+        "MAX ms",
+        "ROWS",
+        "STATEMENT",
+    ]);
+    for one in &top.postgres {
+        table.row(vec![
+            one.node.as_str().into(),
+            one.database.as_str().into(),
+            format!("{:.0}", one.total_ms).into(),
+            one.calls.to_string().into(),
+            format!("{:.2}", one.total_ms / one.calls.max(1) as f64).into(),
+            format!("{:.1}", one.longest_ms).into(),
+            one.rows.to_string().into(),
+            one.text.split_whitespace().collect::<Vec<_>>().join(" ").into(),
+        ]);
+    }
+    table
+}
+
+/// A row for each server setting.
+pub fn settings(settings: &[DatabaseSetting]) -> Table {
+    let mut table = Table::new(&["SETTING", "VALUE", "CURRENT", "APPLIED BY", "ACCEPTS"]);
+    for setting in settings {
+        table.row(vec![
+            setting.name.as_str().into(),
+            setting.value.as_deref().unwrap_or("default").into(),
+            setting.current.as_deref().unwrap_or("-").into(),
+            if setting.restart { "restart" } else { "reload" }.into(),
+            setting.accepts.as_str().into(),
+        ]);
+    }
+    table
 }

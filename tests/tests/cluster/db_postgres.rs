@@ -439,6 +439,65 @@ fn any_moment_of_an_archive_comes_back_also_from_before_another_primary() {
 }
 
 #[test]
+fn settings_are_rolled_out_while_clients_write_and_a_locale_is_retained() {
+    let cluster = Cluster::builder().nodes(3).start();
+    let create = ["db", "create", DATABASE, "--engine", "postgres", "--locale"];
+    cluster.ctl(&[&create[..], &["en_US.UTF-8"]].concat()).expect(2).saying("en-US");
+    cluster.ctl(&[&create[..], &["en-US"]].concat()).expect(0);
+    cluster.ctl(&[&create[..], &["C"]].concat()).expect(5).saying("locale en-US");
+    cluster.wait_serving(DATABASE, 2);
+    let nodes = cluster.running();
+    let doors: Vec<Doors> = nodes.iter().map(|node| cluster.doors(node, DATABASE)).collect();
+    make_tables(&doors[0].write, &MIX);
+    let set = |words: &[&str]| cluster.ctl(&[&["db", "set", DATABASE], words].concat());
+    let all_have = |expected: &str| {
+        let show = "SELECT current_setting('max_connections'), current_setting('work_mem')";
+        for node in &nodes {
+            eventually(expected, PATIENCE, || cluster.ask_server(node, show) == expected);
+        }
+    };
+    set(&["work_mem=8MB", "synchronous_commit=off"]).expect(2).saying("cannot be changed");
+    set(&["shared_buffers=4TB"]).expect(5).saying("too much memory");
+    set(&["max_connections=300", "--dry-run"]).expect(3).saying("one at a time");
+    all_have("200|4MB");
+
+    let load = Workload::start(&doors, MIX);
+    load.go_on_for(20);
+    let begun = load.now();
+    set(&["max_connections=300", "work_mem=8MB"]).expect(0);
+    all_have("300|8MB");
+    cluster.ctl(&["db", "settings", DATABASE]).expect(0).saying("300");
+    set(&["--reset", "max_connections"]).expect(0);
+    all_have("200|8MB");
+    load.go_on_for(20);
+    println!("rolling restarts: no write for {:?}", load.longest_stall(begun, load.now()).0);
+    let records = load.stop().rows;
+    assert_eq!(rows::check(&records, &read_rows(&doors[0].write).expect("the rows")).faults, []);
+
+    let url = cluster.url(&nodes[0], DATABASE);
+    assert_eq!(psql(&url, "SELECT 'a' < 'B', pg_sleep(0.5)").expect(0).stdout, "t|\n");
+    cluster.ctl_of(&nodes[1], &["db", "top", "-o", "json"]).expect(0).saying("pg_sleep($3)");
+}
+
+#[test]
+fn commits_have_a_deadline_when_the_nodes_are_up_and_their_servers_confirm_nothing() {
+    let cluster = Cluster::builder().nodes(3).start();
+    let (primary, other) = cluster.database_on_with_others("postgres", DATABASE);
+    let url = cluster.url(&other, DATABASE);
+    psql(&url, "CREATE TABLE item (n int)").expect(0);
+    let senders = cluster.ask_server(&primary, "SELECT pid FROM pg_stat_replication");
+    let send = |name: &str| {
+        let mut kill = std::process::Command::new("sh");
+        run(kill.args(["-c", &format!("kill -{name} {}", senders.replace('\n', " "))]), PATIENCE)
+    };
+    send("STOP").expect(0);
+    let insert = psql(&url, "INSERT INTO item VALUES (1)");
+    send("CONT").expect(0);
+    insert.expect(2).saying("the outcome is unknown");
+    eventually("it continues", PATIENCE, || psql(&url, "INSERT INTO item VALUES (2)").code == 0);
+}
+
+#[test]
 fn whoever_led_before_all_nodes_were_killed_follows_the_new_primary() {
     let cluster = Cluster::builder().nodes(3).start();
     let mix = Mix { registers: 1, lists: 1, sessions: 1, ..MIX };

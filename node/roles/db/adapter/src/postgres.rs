@@ -8,6 +8,8 @@ mod member;
 pub mod moving;
 mod reach;
 mod recover;
+pub mod settings;
+pub mod statements;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -21,10 +23,10 @@ use rung_control_plane::{State, View};
 use rung_db::{PostgresPlace, PostgresPlaces};
 use rung_host::Host;
 use rung_host::doctor::finding;
-use rung_postgres::{Doing, Home, installed};
+use rung_postgres::{Doing, Home, NewDatabase, installed};
 use rung_proto::api::{Finding, Severity};
-use rung_proto::soft::{CopyKind, CopyState, CopyStatus, LogPlace};
-use rung_proto::{Code, Failure, GroupId, NodeId, encoding};
+use rung_proto::soft::{CopyKind, CopyState, CopyStatus, LogPlace, PostgresServer};
+use rung_proto::{Code, Failure, GroupId, NodeId, Role, encoding};
 use rung_runtime::TaskResult;
 use rung_transport::{CallRefusal, IncomingCall};
 use tokio::sync::{Notify, watch};
@@ -116,8 +118,11 @@ async fn tell_changes(member: Weak<Member>, changed: Arc<Notify>) {
     }
 }
 
-/// Answers the node that leads a database's group.
+/// Answers the node that leads a database's group, or one that collects statistics.
 pub async fn answer(role: Arc<DbRole>, call: IncomingCall) -> Result<Bytes, CallRefusal> {
+    if let Ok(statements::Request { statements: limit }) = encoding::decode(&call.body) {
+        return Ok(Bytes::from(encoding::encode(&statements::here(&role, limit).await)));
+    }
     let asked: Asked = encoding::decode(&call.body).map_err(|error| {
         Failure::new(Code::Usage, "a call of another node cannot be read").because(error)
     })?;
@@ -160,6 +165,8 @@ pub async fn run(role: Arc<DbRole>) -> TaskResult {
             }
         }
         delete_dropped(&role, &now).await;
+        let servers = servers(&role, &now);
+        host.soft.update(|mine| mine.postgres_servers = servers);
         role.storage.tell_also(copies(&role, &now));
         let places = places(&role, &now, &host.view());
         role.servers.places.send_if_modified(|known| {
@@ -203,7 +210,9 @@ async fn open(
 ) -> Result<(), Failure> {
     let host = Arc::clone(&role.host);
     let home = home(&host, group);
-    let config = MemberConfig { host, group, database: database.name.clone(), home, begin };
+    let settings = settings::wanted(host.id, database, &host.view());
+    let database = database.name.clone();
+    let config = MemberConfig { host, group, database, home, begin, settings };
     let member = Member::open(config).await.map_err(|error| {
         Failure::new(Code::DiskFailed, "a copy cannot be opened").because(error)
     })?;
@@ -231,10 +240,13 @@ async fn follow(
     };
     match (todo(host.id, shard, seen), member) {
         (Todo::Open { founds }, _) => {
-            open(role, database, group, founds.then_some(Begin::Make)).await?;
+            let major = plan::best_major(host.id, state, view).map(|(_, major)| major);
+            let new = NewDatabase { major, locale: database.postgres.locale };
+            open(role, database, group, founds.then_some(Begin::Make(new))).await?;
         }
         (Todo::Leave, _) => remove(role, group).await?,
         (Todo::TakePart, Some(member)) => {
+            member.settings.send_replace(settings::wanted(host.id, database, view));
             let term = member.ledger.borrow().current().map_or(0, |term| term.number);
             let told = |test: &dyn Fn(&CopyStatus) -> bool| -> BTreeSet<NodeId> {
                 let up = state.nodes.keys().copied().filter(|node| view.is_up(*node));
@@ -329,6 +341,15 @@ fn may_leave(me: NodeId, member: &Member, group: GroupId, view: &View) -> bool {
         let is_member = primary.voters.contains(&me) || primary.learners.contains(&me);
         node != me && !is_member && primary.epoch >= term && term > 0
     })
+}
+
+/// The versions and settings of this node's servers, for the other nodes.
+fn servers(role: &DbRole, state: &State) -> Vec<PostgresServer> {
+    let server = |group| {
+        let settings = role.servers.member(group)?.report().settings;
+        Some(PostgresServer { group, major: home(&role.host, group).major().ok()?, settings })
+    };
+    shards(state).filter_map(|(_, shard)| server(shard.group)).collect()
 }
 
 /// What this node says of its copies to the others.
@@ -434,20 +455,27 @@ fn copy_nearby(me: NodeId, group: GroupId, state: &State, view: &View) -> Option
     copies.min_by_key(|node| (dc(*node) != dc(me), node.0 ^ me.0))
 }
 
-/// Copies that cannot run where their files are.
+/// Nodes that have or should have a replica, and lack its major version of PostgreSQL.
 pub fn findings(state: &State, view: &View) -> Vec<Finding> {
-    let lacks = |node: &NodeId| {
-        view.is_up(*node) && view.soft.get(node).is_some_and(|soft| soft.postgres.is_empty())
-    };
     let mut findings = Vec::new();
     for (database, shard) in shards(state) {
-        let name = &database.name;
-        for node in state.nodes.keys().filter(|node| view.copy(**node, shard.group).is_some()) {
-            if lacks(node) {
-                let node = state.node_name(*node);
-                let what = format!("{node} has a copy of {name} and no PostgreSQL to serve it");
-                let next = format!("there, as root: {}", plan::INSTALL);
+        let (name, major) = (&database.name, plan::major(shard.group, view));
+        let version = major.map_or_else(String::new, |major| format!(" {major}"));
+        let package = major.map_or_else(String::new, |major| format!("-{major}"));
+        let next = format!("there, as root: {}{package}", plan::INSTALL);
+        for record in state.nodes.values().filter(|node| view.is_up(node.id)) {
+            let (node, soft) = (&record.name, view.soft.get(&record.id));
+            let Some(soft) = soft.filter(|_| !plan::can_run(record.id, shard, view)) else {
+                continue;
+            };
+            if view.copy(record.id, shard.group).is_some() {
+                let what =
+                    format!("{node} has a copy of {name} and no PostgreSQL{version} to serve it");
                 findings.push(finding(Severity::Problem, "databases", what, &next));
+            } else if state.owns(record.id, Role::Db) && !soft.postgres.is_empty() {
+                let what =
+                    format!("{node} gets no replica of {name}: it lacks PostgreSQL{version}");
+                findings.push(finding(Severity::Warning, "databases", what, &next));
             }
         }
     }

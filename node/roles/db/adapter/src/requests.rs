@@ -13,7 +13,7 @@ use rung_proto::api::{
 use rung_proto::{Code, Failure, Role};
 use rung_storage::tails;
 
-use crate::postgres::{archives, backup, moving};
+use crate::postgres::{archives, backup, moving, settings};
 use crate::{DbRole, app_metrics, shards, top, url};
 
 /// Answers a request; see `rung_proto::api` for what each is about.
@@ -39,6 +39,7 @@ pub async fn answer(role: &DbRole, request: RoleRequest) -> Result<Bytes, Failur
             }
             [database, "shards", "hot"] => json(&Box::pin(shards::hot(role, database)).await?),
             [database, "url"] => json(&database_url(role, database).await?),
+            [database, "settings"] => json(&Box::pin(settings::list(role, database)).await?),
             [database, "metrics"] => json(&app_metrics::now(role, database).await),
             [database, "tails"] => json(&tails::of_database(storage, database).await?),
             [database, "tails", file] => json(&tails::show(storage, database, file).await?),
@@ -63,10 +64,10 @@ pub async fn answer(role: &DbRole, request: RoleRequest) -> Result<Bytes, Failur
                 let path = path.ok_or_else(|| Failure::new(Code::Usage, "which backup?"))?;
                 refuse_shards(role, database)?;
                 let path = absolute(path)?;
-                json(&match is_server(role, database) {
-                    true => Box::pin(backup::put_back(role, database, path)).await?,
-                    false => rung_storage::restore(storage, database, path).await?,
-                })
+                match is_server(role, database) {
+                    true => json(&Box::pin(backup::put_back(role, database, path)).await?),
+                    false => json(&rung_storage::restore(storage, database, path).await?),
+                }
             }
             [database, "move"] => {
                 let to = request.json::<MoveRequest>()?.to;
@@ -76,10 +77,12 @@ pub async fn answer(role: &DbRole, request: RoleRequest) -> Result<Bytes, Failur
                 let ArchiveRestore { dir, at } = request.json()?;
                 refuse_shards(role, database)?;
                 let dir = absolute(dir)?;
-                json(&match is_server(role, database) {
-                    true => Box::pin(archives::put_back(role, database, dir, at)).await?,
-                    false => rung_storage::restore_archive(storage, database, dir, at).await?,
-                })
+                match is_server(role, database) {
+                    true => json(&Box::pin(archives::put_back(role, database, dir, at)).await?),
+                    false => {
+                        json(&rung_storage::restore_archive(storage, database, dir, at).await?)
+                    }
+                }
             }
             [database, "scrub"] => {
                 let wanted = request.json::<ScrubRequested>()?;
@@ -100,7 +103,8 @@ fn refuse_servers(role: &DbRole, request: &RoleRequest) -> Result<(), Failure> {
     let (_, path) = request.parts();
     let [name, what, ..] = path[..] else { return Ok(()) };
     let state = role.host.control.state();
-    let is_there = ["url", "metrics", "backup", "restore", "restore-archive"].contains(&what);
+    let is_there =
+        ["url", "metrics", "settings", "backup", "restore", "restore-archive"].contains(&what);
     let (Some(database), false) = (state.database(name), is_there) else { return Ok(()) };
     let next = "`ctl help db` says what there is";
     postgres::refuse(database, &format!("no `ctl db {what}` in this version of Rung"), next)

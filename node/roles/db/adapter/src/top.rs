@@ -12,6 +12,7 @@ use rung_proto::{NodeId, encoding};
 use rung_transport::Lane;
 
 use crate::DbRole;
+use crate::postgres::statements;
 
 /// Statements that each node tells.
 const MOST: usize = 20;
@@ -90,7 +91,9 @@ fn hot(server: &Server, database: &DatabaseRecord) -> Option<HotKeys> {
 
 /// What all nodes that answer have served. One that is silent is left out.
 pub async fn everywhere(role: &DbRole) -> DatabaseTop {
-    gather(role, MOST).await
+    let (top, postgres) =
+        tokio::join!(gather(role, MOST), Box::pin(statements::everywhere(role, MOST)));
+    DatabaseTop { postgres, ..top }
 }
 
 /// The same with so many statements of each node.

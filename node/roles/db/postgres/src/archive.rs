@@ -4,12 +4,14 @@
 //! ```text
 //! DIR/system                    the number of the database, so that no other one writes here
 //! DIR/log-MS/wal/               segments, without a gap since MS
+//! DIR/log-MS/complete           a time and a WAL position: no commit before it is missing
 //! DIR/log-MS/base-MS/           base.tar.gz, whole at MS; `start` names its first segment
 //! ```
 
 use std::fs;
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::sync::watch;
@@ -20,6 +22,7 @@ use crate::Problem;
 use crate::account::{Account, account, closed_above, give};
 use crate::dump::program;
 use crate::home::{Home, make_for, remove_all};
+use crate::lease::Lease;
 use crate::process::{Ends, Tail, run, spawn};
 use crate::sql::Admin;
 
@@ -36,6 +39,33 @@ pub struct ArchiveOptions {
     pub keep_ms: u64,
     /// A new base is made after so many.
     pub base_ms: u64,
+    /// The primary's lease. Without it another primary may have commits that this one lacks.
+    pub lease: Arc<Lease>,
+}
+
+/// A time at which the archive had all WAL. It proves that nothing was committed between the last
+/// archived commit and that time, which the WAL itself cannot.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Watermark {
+    pub ms: u64,
+    pub position: u64,
+}
+
+impl Watermark {
+    pub fn read(log: &Path) -> Option<Self> {
+        let text = fs::read_to_string(log.join("complete")).ok()?;
+        let (ms, position) = text.strip_suffix('\n')?.split_once(' ')?;
+        Some(Self { ms: ms.parse().ok()?, position: position.parse().ok()? })
+    }
+
+    /// Needs no fsync: the WAL is on disk already, and an older watermark is still true.
+    fn write(self, log: &Path) -> io::Result<()> {
+        // The directory belongs to the server's user, so an existing name is never written to.
+        let new = log.join("complete.new");
+        let _ = fs::remove_file(&new);
+        writeln!(fs::File::create_new(&new)?, "{} {}", self.ms, self.position)?;
+        fs::rename(new, log.join("complete"))
+    }
 }
 
 /// What an archive has. Times are milliseconds since 1970, 0 for never.
@@ -177,6 +207,10 @@ async fn look_after(
             continue;
         }
         let (asked_ms, place) = (now_ms(), admin.archived().await?);
+        if let Some((position, true)) = place.filter(|_| options.lease.holds()) {
+            let (watermark, path) = (Watermark { ms: asked_ms, position }, log.to_owned());
+            at(options, move |_| watermark.write(&path)).await?;
+        }
         said.send_modify(|said| {
             said.base_ms = newest;
             if let Some((position, has_all)) = place {
@@ -310,7 +344,12 @@ mod tests {
     #[test]
     fn what_no_moment_needs_any_more_goes() {
         let dir = tempfile::tempdir().unwrap();
-        let options = ArchiveOptions { dir: dir.path().to_owned(), keep_ms: 100, base_ms: 1 };
+        let options = ArchiveOptions {
+            dir: dir.path().to_owned(),
+            keep_ms: 100,
+            base_ms: 1,
+            lease: Arc::default(),
+        };
         let log = dir.path().join("log-300");
         for old in ["log-1", "log-300"] {
             fs::create_dir_all(dir.path().join(old).join("wal")).unwrap();

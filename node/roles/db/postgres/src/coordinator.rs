@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::copy::{Answer, Doing, Question, Report, Sealed};
-use crate::ledger::{Entry, Ledger, Term};
+use crate::ledger::{Entry, Ledger, Place, Term};
 
 /// How often the primary is looked at, and one that is being promoted, for which clients wait.
 const LOOK: Duration = Duration::from_millis(50);
@@ -222,17 +222,27 @@ async fn replace(
 /// Gives the copy that is to lead the next term, if one was appointed.
 async fn appoint(
     group: &dyn Group,
-    sealed: &[(NodeId, Sealed)],
+    seals: &Seals,
     ledger: &Ledger,
     term: &Term,
     wish: Option<NodeId>,
 ) -> Option<NodeId> {
+    let Seals { sealed, floors } = seals;
     tracing::debug!(role = "db", ?sealed, "copies that take nothing from the old primary");
     let voters = group.voters().len();
-    let entry = choose(sealed, voters, ledger, term, wish)?;
+    let entry =
+        choose(sealed, floors, voters, ledger, term, wish).or_else(|| keep(sealed, term))?;
     let next = if let Entry::Appoint { node, .. } = entry { node } else { term.node };
     tracing::info!(role = "db", ?entry, ?sealed, "a copy is appointed");
     group.propose(entry).await.ok().map(|_| next)
+}
+
+/// The responses of the replicas that accept no more WAL from the old primary.
+#[derive(Default)]
+struct Seals {
+    sealed: Vec<(NodeId, Sealed)>,
+    /// One for each replica that is being rewound; see [`Answer::Rewinding`].
+    floors: Vec<Place>,
 }
 
 /// Asks these copies to take nothing any more from primaries before that term. Once a majority
@@ -242,28 +252,32 @@ async fn seal(
     asked: &BTreeSet<NodeId>,
     term: u64,
     heir: Option<NodeId>,
-) -> Vec<(NodeId, Sealed)> {
+) -> Seals {
     let voters = group.voters();
     let ask = |node: NodeId| async move { (node, group.ask(node, Question::Seal { term }).await) };
     let mut asked: FuturesUnordered<_> = asked.iter().map(|node| ask(*node)).collect();
-    let mut sealed = Vec::new();
+    let mut seals = Seals::default();
     loop {
+        let Seals { sealed, floors } = &mut seals;
+        // Floors do not shorten the wait: the replica that reaches them may be the slow one.
         let is_majority = sealed.len() * 2 > voters.len();
         if is_majority && sealed.iter().any(|(node, _)| Some(*node) == heir) {
-            return sealed;
+            return seals;
         }
         let patience = match heir {
+            _ if !is_majority && (sealed.len() + floors.len()) * 2 > voters.len() => WORKS,
             _ if !is_majority => LONG_ANSWER,
             Some(_) => HEIR,
             None => STRAGGLERS,
         };
         match timeout(patience, asked.next()).await {
             Ok(Some((node, Ok(Answer::Sealed(it))))) => sealed.push((node, it)),
+            Ok(Some((_, Ok(Answer::Rewinding { floor })))) => floors.push(floor),
             Ok(Some((node, Err(why)))) => {
                 tracing::debug!(role = "db", %node, why, "a copy does not say what it has");
             }
             Ok(Some(_)) => {}
-            Ok(None) | Err(_) => return sealed,
+            Ok(None) | Err(_) => return seals,
         }
     }
 }
@@ -272,12 +286,15 @@ async fn seal(
 /// the one that is wished for.
 fn choose(
     sealed: &[(NodeId, Sealed)],
+    floors: &[Place],
     voters: usize,
     ledger: &Ledger,
     term: &Term,
     wish: Option<NodeId>,
 ) -> Option<Entry> {
-    if sealed.len() * 2 <= voters {
+    let most = sealed.iter().map(|(_, it)| ledger.shared(it.place).0).max()?;
+    let covered = floors.iter().filter(|floor| **floor <= most).count();
+    if (sealed.len() + covered) * 2 <= voters {
         return None;
     }
     let number = term.number + 1;
@@ -288,16 +305,29 @@ fn choose(
     if sealed.iter().any(|it| goes_on(&it)) {
         return Some(Entry::Keep { number });
     }
-    let most = sealed.iter().map(|(_, it)| ledger.shared(it.place).0).max()?;
     let able = |(_, it): &&(NodeId, Sealed)| ledger.shared(it.place) == (most, true);
     let best = sealed.iter().filter(able).max_by_key(|(node, _)| Some(*node) == wish)?;
     Some(Entry::Appoint { number, node: best.0, from: most })
 }
 
+/// Lets the current primary continue when no other can be appointed. It has every acknowledged
+/// commit, so this needs no majority of seals, and replicas can be repaired only from a primary.
+fn keep(sealed: &[(NodeId, Sealed)], term: &Term) -> Option<Entry> {
+    let (_, primary) = sealed.iter().find(|(node, _)| *node == term.node)?;
+    let is_intact = match term.fork {
+        // A replica that is ahead proves that the primary's disk has lost WAL.
+        Some(_) => {
+            primary.place.timeline == term.timeline
+                && (primary.leads || sealed.iter().all(|(_, it)| it.place <= primary.place))
+        }
+        None => primary.place.timeline == term.timeline || primary.place == term.from,
+    };
+    is_intact.then_some(Entry::Keep { number: term.number + 1 })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ledger::Place;
 
     const A: NodeId = NodeId(1);
     const B: NodeId = NodeId(2);
@@ -382,7 +412,7 @@ mod tests {
     #[test]
     fn the_copy_that_has_the_most_is_appointed_by_a_majority_alone() {
         let (ledger, term) = ledger(false);
-        let choose = |sealed: &[_], wish| choose(sealed, 3, &ledger, &term, wish);
+        let choose = |sealed: &[_], wish| choose(sealed, &[], 3, &ledger, &term, wish);
         assert_eq!(choose(&[sealed(B, 1, 100)], None), None);
         let appoint = |node| Some(Entry::Appoint { number: 2, node, from: place(1, 100) });
         assert_eq!(choose(&[sealed(B, 1, 90), sealed(C, 1, 100)], Some(B)), appoint(C));
@@ -397,9 +427,28 @@ mod tests {
     }
 
     #[test]
+    fn a_rewinding_replica_counts_only_for_a_candidate_that_has_reached_its_floor() {
+        let (mut ledger, _) = ledger(true);
+        ledger.apply(&Entry::Began { number: 2, fork: 100 });
+        let term = ledger.current().unwrap().clone();
+        let choose = |candidate| choose(&[candidate], &[term.from], 3, &ledger, &term, None);
+        assert_eq!(choose(sealed(C, 1, 99)), None);
+        let appoint = Entry::Appoint { number: 3, node: C, from: place(2, 150) };
+        assert_eq!(choose(sealed(C, 2, 150)), Some(appoint));
+    }
+
+    #[test]
+    fn without_a_majority_only_an_intact_primary_continues() {
+        let (_, term) = ledger(false);
+        assert_eq!(keep(&[sealed(A, 1, 100)], &term), Some(Entry::Keep { number: 2 }));
+        assert_eq!(keep(&[sealed(B, 1, 100)], &term), None);
+        assert_eq!(keep(&[sealed(A, 1, 90), sealed(B, 1, 100)], &term), None);
+    }
+
+    #[test]
     fn a_copy_that_was_promoted_and_never_began_counts_for_what_others_can_have_too() {
         let (ledger, term) = ledger(true);
-        let choose = |sealed: &[_]| choose(sealed, 3, &ledger, &term, None);
+        let choose = |sealed: &[_]| choose(sealed, &[], 3, &ledger, &term, None);
         // B goes on where it is.
         assert_eq!(choose(&[sealed(B, 2, 105), sealed(C, 1, 90)]), Some(Entry::Keep { number: 3 }));
         let appoint = Some(Entry::Appoint { number: 3, node: A, from: place(1, 120) });
@@ -409,6 +458,6 @@ mod tests {
         ledger.apply(&Entry::Appoint { number: 3, node: A, from: place(1, 100) });
         let term = ledger.current().unwrap().clone();
         let late = [sealed(B, 2, 105), sealed(C, 1, 90)];
-        assert_eq!(super::choose(&late, 3, &ledger, &term, None), None);
+        assert_eq!(super::choose(&late, &[], 3, &ledger, &term, None), None);
     }
 }

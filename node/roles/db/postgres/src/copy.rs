@@ -9,6 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rung_proto::NodeId;
+use rung_proto::api::Locale;
+use rung_proto::soft::LoadedSettings;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until};
@@ -17,11 +19,20 @@ use crate::cluster::Cluster;
 use crate::home::Home;
 use crate::ledger::{Ledger, Place};
 use crate::life::Life;
+use crate::settings::tuning::ServerSettings;
 
 /// How soon what has failed is tried again, at first and at most.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 /// What has gone on for so long did not fail because of how it was begun.
 const LIVED: Duration = Duration::from_secs(30);
+
+/// The parameters of `initdb`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct NewDatabase {
+    /// Default: the newest installed version.
+    pub major: Option<u32>,
+    pub locale: Option<Locale>,
+}
 
 /// What a copy is to be.
 pub struct CopyConfig {
@@ -29,8 +40,12 @@ pub struct CopyConfig {
     /// The database, which is also the name of the user whose it is.
     pub database: String,
     pub me: NodeId,
-    /// Whether it may be made. If not, and it is not there, it comes from the others.
-    pub may_create: bool,
+    /// How to initialize the database, if this node may. Otherwise it clones the primary.
+    pub create: Option<NewDatabase>,
+    pub settings: watch::Receiver<ServerSettings>,
+    /// How long replay may make no progress before the server is restarted. The timeouts of
+    /// startup, `pg_rewind` and `pg_basebackup` are multiples of it.
+    pub stall_timeout: Duration,
     /// What the group has agreed on, as far as this node knows.
     pub ledger: watch::Receiver<Ledger>,
     /// Whose copies count.
@@ -71,6 +86,12 @@ pub struct Report {
     /// There is little room left on its disk.
     #[serde(default)]
     pub is_full: bool,
+    /// It is the primary, and no majority confirms the commits that are waiting.
+    #[serde(default)]
+    pub commits_stall: bool,
+    /// Present while its server is serving.
+    #[serde(default)]
+    pub settings: Option<LoadedSettings>,
 }
 
 impl Report {
@@ -113,6 +134,12 @@ pub enum Question {
 pub enum Answer {
     Report(Report),
     Sealed(Sealed),
+    /// The replica is sealed but has no usable data, because a rewind has begun. A candidate that
+    /// has reached `floor` has every acknowledged commit that this replica confirmed. An older
+    /// node cannot decode this and treats it as no response.
+    Rewinding {
+        floor: Place,
+    },
     SteppedDown,
 }
 
@@ -181,9 +208,13 @@ async fn live(
             biased;
             () = async { drop(stop.wait_for(|stop| *stop).await) } => break,
             Some((question, answer)) = orders.recv() => {
+                if answer.is_closed() {
+                    // Requests that timed out in the queue must not delay the current one.
+                    continue;
+                }
                 let done = match question {
                     Question::Report => Ok(Answer::Report(copy.report())),
-                    Question::Seal { term } => copy.seal(term, &now).await.map(Answer::Sealed),
+                    Question::Seal { term } => copy.seal(term, &now).await,
                     Question::StepDown { term } => {
                         copy.step_down(term).await.map(|()| Answer::SteppedDown)
                     }

@@ -1,9 +1,12 @@
 //! Backups, by PostgreSQL's own tools.
 
+mod script;
+
 use std::fs::File;
-use std::io::{self, Seek};
+use std::io::Seek;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::time::timeout;
@@ -11,7 +14,7 @@ use tokio::time::timeout;
 use crate::account::account;
 use crate::home::Home;
 use crate::install::{installed, version_of};
-use crate::process::{command, run};
+use crate::process::{command, run, run_with};
 use crate::sql::Admin;
 use crate::{Problem, SUPERUSER};
 
@@ -24,10 +27,12 @@ const EMPTY: &str = "DROP OWNED BY CURRENT_USER CASCADE;
         FOR one IN SELECT extname FROM pg_extension WHERE extname <> 'plpgsql' LOOP
             EXECUTE format('DROP EXTENSION IF EXISTS %I CASCADE', one);
         END LOOP;
-    END $$";
+    END $$;
+    CREATE SCHEMA IF NOT EXISTS public";
 /// What an app may have set for its sessions does not hold for a restore.
 const UNHINDERED: &str = "-c statement_timeout=0 -c lock_timeout=0 -c synchronous_commit=on \
-    -c default_transaction_read_only=off";
+    -c default_transaction_read_only=off -c idle_in_transaction_session_timeout=0 \
+    -c client_min_messages=warning";
 
 /// Where the primary of a copy's database is reached from here.
 fn primary(home: &Home, leads: bool) -> PathBuf {
@@ -64,7 +69,7 @@ pub async fn dump(home: &Home, leads: bool, database: &str, to: File) -> Result<
 }
 
 /// Puts a backup in the place of what a database holds, whole or not at all. `script` is an
-/// empty file to work with. The copy must be the primary.
+/// empty file to work with. The copy must be the primary. Returns what was skipped.
 ///
 /// # Errors
 /// When the backup is none, or a program fails.
@@ -73,25 +78,36 @@ pub async fn restore(
     database: &str,
     backup: File,
     script: &File,
-) -> Result<(), Problem> {
-    let file = |again: io::Result<File>| again.map_err(|error| Problem::because("a file", error));
-    let at = primary(home, true);
-    let tool = version_of(home.major()?, &installed())?.program("pg_restore");
-    let mut read = command(&tool, account()?, home.path());
-    read.args(["-f", "-", "--no-owner"]);
-    read.stdin(backup).stdout(file(script.try_clone())?);
-    run(read).await?;
-    replace(home, &at, database, file(script.try_clone())?).await
+) -> Result<Vec<String>, Problem> {
+    let skipped = Arc::new(Mutex::new(script::write(home, &backup, script).await?));
+    let script = script.try_clone().map_err(|error| Problem::because("a file", error))?;
+    let collector = Arc::clone(&skipped);
+    let consume =
+        move |line: &str| collector.lock().unwrap_or_else(PoisonError::into_inner).consume(line);
+    let replaced = replace(home, &primary(home, true), database, script, consume).await;
+    let notes = std::mem::take(&mut skipped.lock().unwrap_or_else(PoisonError::into_inner).notes);
+    match replaced {
+        Ok(()) => Ok(notes),
+        Err(problem) if notes.is_empty() => Err(problem),
+        // A missing type or function is usually the result of a skipped extension.
+        Err(problem) => Err(Problem::new(format!("{problem}; skipped {}", notes.join("; ")))),
+    }
 }
 
 /// Executes a script in the place of what a database holds, whole or not at all. It runs the
 /// app's functions, so the session is the app's: after `SET ROLE` they could be the superuser again.
-async fn replace(home: &Home, at: &Path, database: &str, mut script: File) -> Result<(), Problem> {
+async fn replace(
+    home: &Home,
+    at: &Path,
+    database: &str,
+    mut script: File,
+    consume: impl FnMut(&str) -> bool + Send + 'static,
+) -> Result<(), Problem> {
     script.rewind().map_err(|error| Problem::because("a file", error))?;
     let mut write = program_as(database, home, "psql", at)?;
     write.args(["-X", "-q", "-1", "-v", "ON_ERROR_STOP=1", "-d", database]);
     write.args(["-c", EMPTY, "-f", "-"]).env("PGOPTIONS", UNHINDERED).stdin(script);
-    run(write).await
+    run_with(write, consume).await
 }
 
 /// Makes a database of a script that its owner executes, on the server that was made for
@@ -107,6 +123,6 @@ pub async fn found(
 ) -> Result<(), Problem> {
     let admin = if leads { Admin::connect(home).await? } else { Admin::through_gate(home).await? };
     admin.provide(database).await?;
-    replace(home, &primary(home, leads), database, script).await?;
+    replace(home, &primary(home, leads), database, script, |_| false).await?;
     admin.withdraw(instead).await
 }

@@ -23,7 +23,8 @@ const SCRIPTS: &str = "extensions";
 const SPATIAL: [&str; 3] = ["postgis", "postgis_raster", "postgis_sfcgal"];
 /// None of them reaches files, programs or other servers. `cube` is here since `earthdistance`
 /// brings it along, and the app could not drop it then.
-const OTHERS: [&str; 5] = ["vector", "cube", "earthdistance", "bloom", "moddatetime"];
+const OTHERS: [&str; 6] =
+    ["pg_stat_statements", "vector", "cube", "earthdistance", "bloom", "moddatetime"];
 
 /// Systems of coordinates are the app's to add, and a restore puts them back as the app. PostGIS
 /// may be in another schema than the statement says, if that has `IF NOT EXISTS`. A superuser

@@ -10,9 +10,12 @@ use std::os::unix::fs::{DirBuilderExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 use rung_proto::NodeId;
+use rustix::fs::{CWD, RenameFlags, renameat_with};
+use rustix::io::Errno;
 use tokio::net::UnixListener;
 
 use crate::account::{Account, account, closed_above, give};
+use crate::ledger::Place;
 use crate::settings::{Room, conninfo, settings};
 use crate::{Problem, SUPERUSER};
 
@@ -25,7 +28,7 @@ const ROOM: u64 = 128 << 20;
 /// The server stays a standby while this file is in its data.
 const STANDBY: &str = "standby.signal";
 /// The node's file while data is rewound, and until it has what makes it a database again: the
-/// term whose primary has that, or nothing.
+/// term whose primary has that, or `floor TIMELINE POSITION` until `pg_rewind` has finished.
 const JOINING: &str = "joining";
 /// The term before which the copy takes nothing.
 const PROMISE: &str = "promise";
@@ -91,7 +94,10 @@ impl Home {
     }
 
     /// The major version that the data is of.
-    pub(crate) fn major(&self) -> Result<u32, Problem> {
+    ///
+    /// # Errors
+    /// When there is no data directory, or it is damaged.
+    pub fn major(&self) -> Result<u32, Problem> {
         let path = self.data().join("PG_VERSION");
         let text =
             fs::read_to_string(&path).map_err(|error| Problem::because(path.display(), error))?;
@@ -183,17 +189,33 @@ impl Home {
     /// The database is whole, and takes the place of a former one.
     pub(crate) fn finish(&self) -> Result<(), Problem> {
         let finished = || {
-            remove_all(&self.data())?;
-            fs::rename(self.unfinished(), self.data())?;
+            // The exchange leaves a complete data directory after a crash at any point.
+            match renameat_with(CWD, self.unfinished(), CWD, self.data(), RenameFlags::EXCHANGE) {
+                // There is no former one, or the file system cannot exchange.
+                Err(Errno::NOENT | Errno::INVAL | Errno::NOSYS) => {
+                    remove_all(&self.data())?;
+                    fs::rename(self.unfinished(), self.data())?;
+                }
+                exchanged => exchanged?,
+            }
+            File::open(&self.0)?.sync_all()?;
             remove(&self.0.join(JOINING))?;
-            File::open(&self.0)?.sync_all()
+            File::open(&self.0)?.sync_all()?;
+            remove_all(&self.unfinished())
         };
         finished().map_err(self.failed())
     }
 
-    /// From now on the data is no database.
-    pub(crate) fn begin_rewind(&self) -> Result<(), Problem> {
-        self.write(JOINING, "")
+    /// From now on the data is no database. It held no acknowledged commit beyond `floor`.
+    pub(crate) fn begin_rewind(&self, floor: Place) -> Result<(), Problem> {
+        self.write(JOINING, format!("floor {} {}", floor.timeline, floor.position))
+    }
+
+    /// The floor of a rewind that has not finished.
+    pub(crate) fn rewind_floor(&self) -> Option<Place> {
+        let text = fs::read_to_string(self.0.join(JOINING)).ok()?;
+        let (timeline, position) = text.strip_prefix("floor ")?.split_once(' ')?;
+        Some(Place { timeline: timeline.parse().ok()?, position: position.parse().ok()? })
     }
 
     /// It is one again with the log of that term.
@@ -338,12 +360,13 @@ mod tests {
             fs::write(data.join("PG_VERSION"), content).unwrap();
             assert!(!home.has_data());
         }
-        home.begin_rewind().unwrap();
-        assert_eq!(home.joins(), Some(0));
+        let floor = Place { timeline: 2, position: 9 };
+        home.begin_rewind(floor).unwrap();
+        assert_eq!((home.joins(), home.rewind_floor()), (Some(0), Some(floor)));
         home.finish().unwrap();
         assert!(home.is_whole());
         home.end_rewind(3).unwrap();
-        assert!(home.joins() == Some(3) && !home.is_whole());
+        assert!(home.joins() == Some(3) && !home.is_whole() && home.rewind_floor().is_none());
         home.has_joined().unwrap();
         assert!(home.is_whole());
         assert_eq!(home.major(), Ok(15));

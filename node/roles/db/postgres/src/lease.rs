@@ -1,6 +1,6 @@
 //! How long a primary may go on without asking whether another one has taken over.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use tokio::time::sleep;
@@ -17,11 +17,16 @@ pub struct Lease {
     begun: Instant,
     /// Milliseconds after that.
     until: AtomicU64,
+    is_suspended: AtomicBool,
 }
 
 impl Default for Lease {
     fn default() -> Self {
-        Self { begun: Instant::now(), until: AtomicU64::new(0) }
+        Self {
+            begun: Instant::now(),
+            until: AtomicU64::new(0),
+            is_suspended: AtomicBool::new(false),
+        }
     }
 }
 
@@ -41,8 +46,15 @@ impl Lease {
         self.until.fetch_max(u64::try_from(until).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
+    /// While suspended the lease does not hold, although the other nodes respond. This gives
+    /// commits that no majority confirms the same deadline as on a primary that is cut off.
+    pub fn set_suspended(&self, is_suspended: bool) {
+        self.is_suspended.store(is_suspended, Ordering::Relaxed);
+    }
+
     pub fn holds(&self) -> bool {
-        self.begun.elapsed().as_millis() < u128::from(self.until.load(Ordering::Relaxed))
+        !self.is_suspended.load(Ordering::Relaxed)
+            && self.begun.elapsed().as_millis() < u128::from(self.until.load(Ordering::Relaxed))
     }
 
     /// Returns as soon as it holds.

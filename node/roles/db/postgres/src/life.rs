@@ -1,5 +1,9 @@
 //! What a copy does with its server and its gate.
 
+mod health;
+mod primary;
+mod replica;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,31 +11,22 @@ use rustix::process::Signal;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::copy::{CopyConfig, Doing, Report, Sealed};
+use crate::Problem;
+use crate::copy::{Answer, CopyConfig, Doing, Report, Sealed};
 use crate::gate::Gate;
 use crate::home::Home;
 use crate::ledger::{Ledger, Place, Term};
-use crate::running::{Mode, Running, wake};
+use crate::running::{Exit, Mode, Running};
+use crate::settings::tuning::Tuning;
 use crate::settings::{FOR_ANY, synchronous};
 use crate::sql::Admin;
 use crate::step::{Step, step};
-use crate::{Problem, extensions, rejoin};
+use health::Health;
 
 /// How often a copy looks how far it is.
 const LOOK: Duration = Duration::from_millis(500);
 /// How long a copy that is asked may take to replay what it has.
 const REPLAY: Duration = Duration::from_secs(20);
-/// A copy that replays nothing for so long, though its primary has more, is made anew.
-const STUCK: Duration = Duration::from_secs(20);
-/// A copy whose server ends so often in a row while it starts is taken back to what its
-/// primary has. If that does not help, it takes four times as many until the next time.
-const FALLS: u32 = 3;
-/// A primary whose server has not answered by then hangs, for example because its disk does.
-const HANGS: Duration = Duration::from_secs(2);
-/// A primary whose commits nobody confirms for so long says so.
-const ALONE: Duration = Duration::from_secs(2);
-/// A copy gives up the lead after a crash once in that time: a query may crash every server.
-const RESIGNS: Duration = Duration::from_secs(60);
 /// Before a primary ends in order, it writes its pages for so long at most.
 const CHECKPOINT: Duration = Duration::from_secs(5);
 /// How long nodes may take to hear that a primary ends, and their clients to end their
@@ -44,9 +39,8 @@ pub struct Life {
     report: watch::Sender<Report>,
     running: Option<Running>,
     gate: Option<Gate>,
-    /// How often its server has ended in a row before it had replayed what it has.
-    falls: u32,
-    most_falls: u32,
+    health: Health,
+    tuning: Tuning,
     /// When it last gave up the lead because its server had crashed.
     resigned: Option<Instant>,
 }
@@ -54,12 +48,12 @@ pub struct Life {
 impl Life {
     pub fn new(config: CopyConfig, report: watch::Sender<Report>) -> Self {
         Self {
+            health: Health::new(config.stall_timeout),
+            tuning: Tuning::new(config.settings.clone()),
             config,
             report,
             running: None,
             gate: None,
-            falls: 0,
-            most_falls: FALLS,
             resigned: None,
         }
     }
@@ -108,11 +102,8 @@ impl Life {
         let ended = match step {
             Step::Wait => std::future::pending().await,
             Step::Promote(term) => self.promote(&term, ledger).await,
-            Step::Lead(term) => {
-                let ended = self.lead(&term, ledger).await;
-                self.resign_if_crashed(&term).await.and(ended)
-            }
-            Step::Follow(term) => self.follow(&term, ledger).await,
+            Step::Lead(term) => Err(self.lead(&term, ledger).await),
+            Step::Follow(term) => Err(self.follow(&term, ledger).await),
             Step::Hold => self.hold(ledger).await,
         };
         ended.unwrap_or_else(|problem| problem)
@@ -133,19 +124,65 @@ impl Life {
 
     /// The server, in this mode. One that runs in the other is ended first.
     async fn run(&mut self, mode: Mode) -> Result<&mut Running, Problem> {
-        let is_other = match &mut self.running {
-            Some(running) => running.mode() != mode || running.has_ended().await,
-            None => false,
-        };
-        if is_other {
+        self.reap().await;
+        if self.running.as_ref().is_some_and(|running| running.mode() != mode) {
             // What a former primary would still tell others is of no use to them.
             self.end(if mode == Mode::Standby { Signal::QUIT } else { Signal::INT }).await;
         }
         let running = match self.running.take() {
             Some(running) => running,
-            None => Running::start(&self.config.home, &self.config.database, mode).await?,
+            None => self.start(mode).await.inspect_err(|_| self.count_exit())?,
         };
         Ok(self.running.insert(running))
+    }
+
+    async fn start(&self, mode: Mode) -> Result<Running, Problem> {
+        let CopyConfig { home, database, .. } = &self.config;
+        let settings = self.tuning.prepare(home, mode).await?;
+        // Crash recovery of a primary ends with a checkpoint, which shows no progress.
+        let stall_timeout = self.health.timeout() * if mode == Mode::Primary { 15 } else { 3 };
+        Running::start(home, database, mode, settings, stall_timeout).await
+    }
+
+    /// Removes a server that has exited, and records why.
+    async fn reap(&mut self) {
+        let Some(running) = &mut self.running else { return };
+        if !running.has_ended().await {
+            return;
+        }
+        let (problem, exit) = (running.ended().await, running.exit());
+        if exit == Exit::Failed && !running.has_served() {
+            self.tuning.start_failed(running.started_with(), &problem);
+        }
+        self.running = None;
+        match exit {
+            Exit::Stalled => self.health.stalled(),
+            Exit::Failed => self.count_exit(),
+            Exit::LimitsTooLow => {}
+        }
+    }
+
+    fn count_exit(&mut self) {
+        // A full disk is no fault of the data directory, and a rebuild would need more space.
+        if self.config.home.has_room() {
+            self.health.exited();
+        }
+    }
+
+    /// Shuts the server down cleanly, so that the next start reads new settings.
+    async fn stop_for_restart(&mut self) {
+        let database = &self.config.database;
+        tracing::info!(role = "db", database, "restarting PostgreSQL for new settings");
+        let Some(mode) = self.running.as_ref().map(Running::mode) else { return };
+        if let Ok(admin) = self.admin_in(mode).await {
+            // This shortens the shutdown, during which clients wait.
+            let _ = timeout(CHECKPOINT, admin.checkpoint()).await;
+        }
+        self.say(Doing::Changes);
+        if let Ok(admin) = self.admin_in(mode).await {
+            wait_for_clients(&admin).await;
+        }
+        self.end(Signal::INT).await;
     }
 
     async fn end(&mut self, signal: Signal) {
@@ -200,188 +237,6 @@ impl Life {
         self.run_on().await
     }
 
-    async fn lead(&mut self, term: &Term, ledger: &Ledger) -> Result<Problem, Problem> {
-        let (home, me, number) = (self.config.home.clone(), self.config.me, term.number);
-        self.say(Doing::Changes);
-        self.close_gate().await?;
-        if !home.has_data() {
-            if !(self.config.may_create && number == 1) {
-                return Err(home.lost(&self.config.database));
-            }
-            rejoin::make(&home).await?;
-        }
-        self.config.may_create = false;
-        if home.joins().is_some() || home.timeline()? != term.timeline {
-            // After a start the ledger may be older than the files, which are a part of what
-            // another copy leads by now. One word of its own would part them from that.
-            return self.hold(ledger).await;
-        }
-        if home.is_standby() {
-            // It stood down, and nobody took over: it goes on where it was.
-            self.end(Signal::INT).await;
-            home.be_primary()?;
-        }
-        let (mut voters, report) = (self.config.voters.clone(), self.report.clone());
-        home.configure(me, &synchronous(&voters.borrow()))?;
-        let database = self.config.database.clone();
-        let running = self.run(Mode::Primary).await?;
-        let (admin, waits) = (running.admin(&home).await?, running.waits());
-        let leads = async {
-            let mut applied = None;
-            loop {
-                let wanted = voters.borrow_and_update().clone();
-                if applied.as_ref() != Some(&wanted) {
-                    let waits_for = synchronous(&wanted);
-                    home.configure(me, &waits_for)?;
-                    waits.set(&admin, &waits_for).await?;
-                    // What was committed for fewer copies is on a majority of these now.
-                    settle(&admin, number, &report).await?;
-                }
-                if applied.is_none() {
-                    admin.provide(&database).await?;
-                }
-                applied = Some(wanted.clone());
-                let position = timeout(HANGS, admin.position()).await;
-                let position = position.map_err(|_| Problem::new("its server hangs"))??;
-                extensions::follow_machine(&home, &admin).await;
-                let doing = Doing::Leads { term: number, voters: wanted };
-                say(&report, goes_on(&home, doing, position));
-                tokio::select! {
-                    changed = voters.changed() => {
-                        changed.map_err(|_| Problem::new("the group has ended"))?;
-                    }
-                    () = sleep(LOOK) => {}
-                }
-            }
-        };
-        tokio::select! {
-            ended = leads => ended,
-            problem = running.ended() => Err(problem),
-        }
-    }
-
-    /// Leaves the lead to another copy, which has less to replay than a server that has crashed.
-    async fn resign_if_crashed(&mut self, term: &Term) -> Result<(), Problem> {
-        let has_others =
-            matches!(self.report().doing, Doing::Leads { voters, .. } if voters.len() > 2);
-        let may = has_others && self.resigned.is_none_or(|at| at.elapsed() > RESIGNS);
-        let Some(running) = self.running.as_mut().filter(|_| may) else { return Ok(()) };
-        if running.has_crashed().await {
-            self.resigned = Some(Instant::now());
-            self.promise(term.number + 1)?;
-        }
-        Ok(())
-    }
-
-    /// Gets the primary's log, once nothing speaks against it.
-    async fn follow(&mut self, term: &Term, ledger: &Ledger) -> Result<Problem, Problem> {
-        let (home, number) = (self.config.home.clone(), term.number);
-        let is_open = self.gate().await?.is_open(number);
-        if !is_open || self.running.is_none() || !home.is_whole() {
-            self.say(Doing::Changes);
-            // After a restart the group's ledger may end with a term that this copy led.
-            self.promise(number)?;
-            while !self.may_follow(number, ledger).await? {
-                self.rejoin(term).await?;
-            }
-            self.gate().await?.open(number, term.node);
-        }
-        let lacks_log = self.run(Mode::Standby).await?.lacks_log();
-        tokio::select! {
-            ended = self.replay(number) => ended,
-            // Its server would ask for ever, and after a rewind take no connections meanwhile.
-            () = lacks_log => {
-                home.begin_rewind()?;
-                Err(Problem::new("its primary no longer has the log that it lacks"))
-            }
-        }
-    }
-
-    /// Says how far a standby is whose gate is open, for as long as it gets further.
-    async fn replay(&mut self, term: u64) -> Result<Problem, Problem> {
-        let (home, report) = (self.config.home.clone(), self.report.clone());
-        let running = self.run(Mode::Standby).await?;
-        let admin = running.admin(&home).await?;
-        // It takes connections: from here on it is a database by itself.
-        home.has_joined()?;
-        let follows = async {
-            let mut rests = (0, Instant::now());
-            loop {
-                let position = admin.replayed().await?;
-                if position != rests.0 {
-                    rests = (position, Instant::now());
-                } else if rests.1.elapsed() > STUCK {
-                    rests.1 = Instant::now();
-                    if lags(&home, position).await {
-                        // What it has is of no use to anybody.
-                        home.begin_rewind()?;
-                        return Err(Problem::new("it cannot go on from what it has"));
-                    }
-                }
-                extensions::follow_machine(&home, &admin).await;
-                let doing = match admin.is_streaming().await? {
-                    true => Doing::Follows { term },
-                    false => Doing::Changes,
-                };
-                let waits = doing == Doing::Changes;
-                say(&report, goes_on(&home, doing, position));
-                if waits { wake_soon(&home).await } else { sleep(LOOK).await }
-            }
-        };
-        tokio::select! {
-            ended = follows => ended,
-            problem = running.ended() => Err(problem),
-        }
-    }
-
-    /// Whether the copy is whole, or becomes so with the log of that term, and has nothing
-    /// that its primary lacks.
-    async fn may_follow(&mut self, term: u64, ledger: &Ledger) -> Result<bool, Problem> {
-        if !self.config.home.is_whole() {
-            return Ok(self.config.home.has_data() && self.config.home.joins() == Some(term));
-        }
-        self.stand_by().await?;
-        let place = match self.place().await {
-            Err(problem) if self.running.is_none() => {
-                self.falls += u32::from(self.config.home.has_room());
-                // The primary has everything that was acknowledged.
-                if self.falls < self.most_falls {
-                    return Err(problem);
-                }
-                (self.falls, self.most_falls) = (0, self.most_falls.saturating_mul(4));
-                return Ok(false);
-            }
-            place => place?,
-        };
-        (self.falls, self.most_falls) = (0, FALLS);
-        let Some(place) = place else {
-            // The primary has what it needs, and more.
-            self.config.home.begin_rewind()?;
-            return Ok(false);
-        };
-        let may = ledger.may_follow(place);
-        #[cfg(feature = "simulation")]
-        let may = may || crate::mistakes::makes(&self.config.home, crate::Mistake::KeepsAll);
-        if !may {
-            let database = &self.config.database;
-            tracing::info!(role = "db", database, ?place, "a copy has what its primary lacks");
-        }
-        Ok(may)
-    }
-
-    /// Makes the copy a part of the primary's history.
-    async fn rejoin(&mut self, term: &Term) -> Result<(), Problem> {
-        self.end(Signal::INT).await;
-        let home = self.config.home.clone();
-        self.gate().await?.open(term.number, term.node);
-        let rejoined = match home.is_whole() {
-            true => rejoin::rewind(&home, term.number, term.timeline).await,
-            false => rejoin::clone(&home).await,
-        };
-        self.close_gate().await?;
-        rejoined
-    }
-
     /// Lets the server replay what it has, and takes nothing.
     async fn hold(&mut self, ledger: &Ledger) -> Result<Problem, Problem> {
         self.close_gate().await?;
@@ -423,35 +278,13 @@ impl Life {
         self.run(Mode::Standby).await.map(drop)
     }
 
-    /// How far a standby is whose gate is closed, once it has replayed everything. Nothing if
-    /// that does not make a database: it was killed before what it was sent was on its disk.
-    async fn place(&mut self) -> Result<Option<Place>, Problem> {
-        let home = self.config.home.clone();
-        self.gate().await?;
-        let (Some(gate), Some(running)) = (&self.gate, &mut self.running) else {
-            return Err(Problem::new("its server does not run"));
-        };
-        tokio::select! {
-            () = gate.asked() => {}
-            () = async { loop { wake_soon(&home).await } } => {}
-            problem = running.ended() => {
-                self.running = None;
-                return Err(problem);
-            }
-            () = sleep(REPLAY) => return Err(Problem::new("it still replays what it has")),
-        }
-        let running = self.run(Mode::Standby).await?;
-        let Ok(admin) = timeout(REPLAY, running.admin(&home)).await else { return Ok(None) };
-        let position = admin?.replayed().await?;
-        Ok(Some(Place { timeline: home.timeline()?, position }))
-    }
-
-    pub async fn seal(&mut self, term: u64, ledger: &Ledger) -> Result<Sealed, Problem> {
+    pub async fn seal(&mut self, term: u64, ledger: &Ledger) -> Result<Answer, Problem> {
         let home = self.config.home.clone();
         self.promise(term)?;
         self.close_gate().await?;
         if !home.is_whole() {
-            return Err(Problem::new("it is being made"));
+            let floor = home.rewind_floor().ok_or_else(|| Problem::new("it is being made"))?;
+            return Ok(Answer::Rewinding { floor });
         }
         // One that does not answer has nobody who reads.
         if let Ok(admin) = self.admin_in(Mode::Standby).await {
@@ -460,14 +293,16 @@ impl Life {
         }
         if self.leads(ledger).await {
             let running = self.run(Mode::Primary).await?;
-            let position = running.admin(&home).await?.position().await?;
+            let admin = timeout(REPLAY, running.admin(&home)).await;
+            let admin = admin.map_err(|_| Problem::new("its server accepts no connections"))??;
+            let position = admin.position().await?;
             let place = Place { timeline: home.timeline()?, position };
-            return Ok(Sealed { place, leads: true });
+            return Ok(Answer::Sealed(Sealed { place, leads: true }));
         }
         self.stand_by().await?;
         let place = self.place().await?;
         let place = place.ok_or_else(|| Problem::new("a part of its log is missing"))?;
-        Ok(Sealed { place, leads: false })
+        Ok(Answer::Sealed(Sealed { place, leads: false }))
     }
 
     pub async fn step_down(&mut self, term: u64) -> Result<(), Problem> {
@@ -514,25 +349,11 @@ async fn wait_for_clients(admin: &Admin) {
     }
 }
 
-/// Gives a standby a moment to ask for log by itself, and then wakes it.
-async fn wake_soon(home: &Home) {
-    sleep(LOOK / 10).await;
-    wake(home).await;
-}
-
-/// Whether the primary answers, and has more.
-async fn lags(home: &Home, position: u64) -> bool {
-    match Admin::through_gate(home).await {
-        Ok(primary) => primary.position().await.is_ok_and(|has| has > position),
-        Err(_) => false,
-    }
-}
-
 /// The report of a copy that does what it should.
 fn goes_on(home: &Home, doing: Doing, position: u64) -> Report {
     let is_full = !home.has_room();
     let problem = is_full.then(|| "its disk is almost full: make space".to_owned());
-    Report { doing, position, problem, is_full, promise: None }
+    Report { doing, position, problem, is_full, ..Report::default() }
 }
 
 /// Tells how the copy is. What it has promised stays.
@@ -543,17 +364,4 @@ fn say(report: &watch::Sender<Report>, mut now: Report) {
         *report = now;
         differs
     });
-}
-
-/// Returns when everything that anybody could read is on a majority of the copies.
-async fn settle(admin: &Admin, term: u64, report: &watch::Sender<Report>) -> Result<(), Problem> {
-    let settled = admin.settle(term);
-    tokio::pin!(settled);
-    if let Ok(settled) = timeout(ALONE, &mut settled).await {
-        return settled;
-    }
-    let position = report.borrow().position;
-    let problem = Some("no majority of its copies confirms what it writes".to_owned());
-    say(report, Report { doing: Doing::Waits { term }, position, problem, ..Report::default() });
-    settled.await
 }

@@ -8,19 +8,24 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 use tokio::task::spawn_blocking;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::Problem;
 use crate::account::account;
-use crate::archive::{Dated, dated, place};
+use crate::archive::{Dated, Watermark, dated, now_ms, place};
 use crate::dump::{program, restore};
 use crate::home::Home;
 use crate::process::{command, run};
 use crate::running::{Mode, Running};
+use crate::settings::tuning::StartupSettings;
 use crate::sql::Admin;
 
 /// How long a server may replay.
 const REPLAY: Duration = Duration::from_secs(6 * 3600);
+/// How long it may stay at one WAL segment, or take for its final checkpoint.
+const STALL: Duration = Duration::from_secs(1800);
+/// How long an active archive may take to record that it is complete up to now.
+const WATERMARK: Duration = Duration::from_secs(3);
 
 /// Moments that can be restored, with the places in the log where they begin and end.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -54,6 +59,7 @@ fn of_log(log: &Dated) -> io::Result<Option<Moments>> {
         bases: bases.len() as u64,
         bytes: 0,
     };
+    moments.to_ms = moments.to_ms.max(Watermark::read(&log.path).map_or(0, |it| it.ms));
     for base in &bases {
         moments.bytes += fs::metadata(base.path.join("base.tar.gz"))?.len();
     }
@@ -90,25 +96,27 @@ fn word(path: &Path) -> String {
 }
 
 /// What the server is told that replays.
-fn settings(log: &Path, until: Option<&str>) -> String {
+fn settings(log: &Path, target: Option<(&str, &str)>) -> String {
     let wal = word(&log.join("wal"));
     // The last segment is not full.
     let copy = format!("cp {wal}/%f \"%p\" 2>/dev/null || cp {wal}/%f.partial \"%p\"");
     let mut text = format!(
         "listen_addresses = ''\nunix_socket_directories = '../run'\nhba_file = 'hba.conf'\n\
-         ident_file = 'ident.conf'\nhot_standby = off\nfsync = off\ntimezone = 'UTC'\n\
+         ident_file = 'ident.conf'\nhot_standby = off\nfsync = off\n\
+         max_locks_per_transaction = 1024\ntimezone = 'UTC'\n\
          log_timezone = 'UTC'\nlog_line_prefix = ''\nrestore_command = '{}'\n",
         copy.replace('\\', r"\\").replace('\'', "''")
     );
-    if let Some(until) = until {
-        text += &format!("recovery_target_time = '{until}'\nrecovery_target_action = 'promote'\n");
+    if let Some((kind, value)) = target {
+        text +=
+            &format!("recovery_target_{kind} = '{value}'\nrecovery_target_action = 'promote'\n");
     }
     text
 }
 
 /// Puts a database as it was at a moment, or as the archive has it last, in the place of what it
 /// holds. The copy must be the primary. `scratch` is made for it and removed; `files` are two
-/// empty ones to work with.
+/// empty ones to work with. Returns what was skipped.
 ///
 /// # Errors
 /// When the archive does not have that moment, or a program fails.
@@ -118,7 +126,7 @@ pub async fn restore_moment(
     database: &str,
     (dir, at_ms): (&Path, Option<u64>),
     files: [File; 2],
-) -> Result<(), Problem> {
+) -> Result<Vec<String>, Problem> {
     let unreadable = |error| Problem::because(dir.display(), error);
     let (base, log) = base_for(dir, at_ms)
         .map_err(unreadable)?
@@ -127,8 +135,12 @@ pub async fn restore_moment(
         Some(at_ms) => Some(Admin::connect(home).await?.moment(at_ms).await?),
         None => None,
     };
+    let watermark = match at_ms {
+        Some(at_ms) => watermark_after(&log.path, at_ms).await,
+        None => None,
+    };
     let from = (&*base.path, &*log.path, until.as_deref());
-    let replayed = replay(scratch, database, from, &files[0]).await;
+    let replayed = replay(scratch, database, from, watermark, &files[0]).await;
     let directory = scratch.clone();
     let removed = spawn_blocking(move || directory.remove()).await;
     replayed.map_err(|problem| match at_ms.is_some_and(|at_ms| ends_before(&log, at_ms)) {
@@ -136,15 +148,47 @@ pub async fn restore_moment(
         false => problem,
     })?;
     removed.map_err(|error| Problem::new(error.to_string()))?.map_err(unreadable)?;
-    let [mut backup, script] = files;
-    io::Seek::rewind(&mut backup).map_err(unreadable)?;
+    let [backup, script] = files;
     restore(home, database, backup, &script).await
+}
+
+/// The watermark of a log, if it is later than a time. Waits for it if the time has just passed.
+async fn watermark_after(log: &Path, at_ms: u64) -> Option<Watermark> {
+    let is_recent = u128::from(now_ms().abs_diff(at_ms)) < WATERMARK.as_millis();
+    let deadline = Instant::now() + WATERMARK;
+    loop {
+        let watermark = Watermark::read(log).filter(|watermark| watermark.ms > at_ms);
+        if watermark.is_some() || !is_recent || Instant::now() > deadline {
+            return watermark;
+        }
+        sleep(WATERMARK / 30).await;
+    }
+}
+
+/// Starts a server that replays to a target, and returns it with the result of its recovery.
+async fn recover(
+    home: &Home,
+    database: &str,
+    log: &Path,
+    target: Option<(&str, &str)>,
+) -> Result<(Running, Result<u64, Problem>), Problem> {
+    home.write("postgresql.conf", settings(log, target))?;
+    // Without hot standby the server accepts connections only as a primary.
+    let defaults = StartupSettings::default();
+    let mut server = Running::start(home, database, Mode::Primary, defaults, STALL).await?;
+    let admin = timeout(REPLAY, server.admin(home)).await;
+    let replayed = match admin.map_err(|_| Problem::new("the archive was not replayed in time"))? {
+        Ok(admin) => admin.replayed().await,
+        Err(problem) => Err(problem),
+    };
+    Ok((server, replayed))
 }
 
 async fn replay(
     home: &Home,
     database: &str,
     (base, log, until): (&Path, &Path, Option<&str>),
+    watermark: Option<Watermark>,
     backup: &File,
 ) -> Result<(), Problem> {
     home.prepare()?;
@@ -155,11 +199,22 @@ async fn replay(
     run(extract).await?;
     home.finish()?;
     home.put("recovery.signal", "")?;
-    home.write("postgresql.conf", settings(log, until))?;
-    let mut server = Running::start(home, database, Mode::Standby).await?;
-    let replayed = timeout(REPLAY, server.admin(home)).await;
-    let admin = replayed.map_err(|_| Problem::new("the archive was not replayed in time"))??;
-    drop(admin);
+    let (mut server, replayed) = recover(home, database, log, until.map(|it| ("time", it))).await?;
+    if let Err(problem) = replayed {
+        // PostgreSQL recognizes a target time only by a later commit, and fails without one. Newer
+        // commits may have been archived by now, so the second run stops where the first ended.
+        let (Some(watermark), Some(end)) = (watermark, server.redo_end()) else {
+            return Err(problem);
+        };
+        let replayed;
+        (server, replayed) = recover(home, database, log, Some(("lsn", &end))).await?;
+        if replayed? < watermark.position {
+            server.end(Signal::INT).await;
+            return Err(Problem::new(format!(
+                "the archived WAL is missing or damaged after {end}"
+            )));
+        }
+    }
     let mut dump = program(home, "pg_dump", &home.run())?;
     let file = backup.try_clone().map_err(|error| Problem::because("a file", error))?;
     dump.args(["-Fc", "--no-publications", "--no-subscriptions", "-d", database]).stdout(file);
@@ -174,7 +229,7 @@ mod tests {
 
     #[test]
     fn paths_are_words_of_the_shell_that_postgresql_starts() {
-        let text = settings(Path::new("/it's 5%"), Some("2024-12-31 23:59:59.042+00"));
+        let text = settings(Path::new("/it's 5%"), Some(("time", "2024-12-31 23:59:59.042+00")));
         assert!(text.contains("= '2024-12-31 23:59:59.042+00'\n"), "{text}");
         assert!(text.contains(r"restore_command = 'cp ''/it''\\''''s 5%%/wal''/%f"), "{text}");
     }

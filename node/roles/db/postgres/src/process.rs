@@ -18,6 +18,8 @@ use crate::account::Account;
 
 /// The longest line of a log that is kept, in bytes.
 const MAX_LINE: u64 = 4096;
+/// A program that writes more bytes to a captured standard output fails with a broken pipe.
+const MAX_OUTPUT: u64 = 256 << 20;
 /// How long what a program said last may take to be heard after its end.
 const LAST_WORDS: Duration = Duration::from_millis(100);
 
@@ -54,6 +56,7 @@ pub fn described(command: &Command) -> String {
 #[derive(Debug)]
 pub struct Child {
     process: OwnedFd,
+    pub pid: Pid,
     pub exited: oneshot::Receiver<ExitStatus>,
 }
 
@@ -96,9 +99,36 @@ impl Tail {
 
 /// Runs a program to its end. It ends as well when this is given up.
 pub async fn run(command: Command) -> Result<(), Problem> {
+    run_with(command, |_| false).await
+}
+
+/// Runs a program and returns the lines of its standard output.
+pub async fn output(mut command: Command) -> Result<Vec<String>, Problem> {
+    let name = described(&command);
+    let failed = |error: &dyn std::fmt::Display| Problem::because(&name, error);
+    let (reader, writer) = io::pipe().map_err(|error| failed(&error))?;
+    command.stdout(writer);
+    let lines = tokio::task::spawn_blocking(move || {
+        let mut lines = Vec::new();
+        read(reader.take(MAX_OUTPUT), |line| lines.push(line.to_owned()));
+        lines
+    });
+    run(command).await?;
+    lines.await.map_err(|error| failed(&error))
+}
+
+/// Like [`run`]. Lines of the log for which `consume` returns true stay out of the error.
+pub async fn run_with(
+    command: Command,
+    mut consume: impl FnMut(&str) -> bool + Send + 'static,
+) -> Result<(), Problem> {
     let (name, said) = (described(&command), Tail::default());
     let heard = said.clone();
-    let child = spawn(command, move |line| heard.push(line));
+    let child = spawn(command, move |line| {
+        if !consume(line) {
+            heard.push(line);
+        }
+    });
     let mut child = Ends(child.map_err(|error| Problem::because(&name, error))?);
     match (&mut child.0.exited).await {
         Ok(status) if status.success() => Ok(()),
@@ -127,9 +157,8 @@ pub fn spawn(mut command: Command, log: impl FnMut(&str) + Send + 'static) -> io
         // It is there until it is waited for, so this descriptor is of no other.
         let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
         let pid = pid.ok_or_else(|| io::Error::other("a process without a number"));
-        let process = pid.and_then(|pid| {
-            rustix::process::pidfd_open(pid, PidfdFlags::empty()).map_err(io::Error::from)
-        });
+        let process =
+            pid.and_then(|pid| Ok((rustix::process::pidfd_open(pid, PidfdFlags::empty())?, pid)));
         let _ = started.send(process);
         let status = child.wait();
         // Its last words come first, but for those of processes that it left behind.
@@ -143,8 +172,8 @@ pub fn spawn(mut command: Command, log: impl FnMut(&str) + Send + 'static) -> io
             let _ = exit.send(status);
         }
     })?;
-    let process = start.recv().map_err(|_| io::Error::other("the thread has ended"))??;
-    Ok(Child { process, exited })
+    let (process, pid) = start.recv().map_err(|_| io::Error::other("the thread has ended"))??;
+    Ok(Child { process, pid, exited })
 }
 
 /// Reads lines until nobody can write any more.

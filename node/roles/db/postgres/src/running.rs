@@ -1,5 +1,7 @@
 //! A server that runs.
 
+mod children;
+
 use std::io;
 use std::process::Command;
 use std::sync::Arc;
@@ -9,6 +11,7 @@ use std::time::Duration;
 use rustix::process::Signal;
 use tokio::net::UnixStream;
 use tokio::sync::watch;
+use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use crate::Problem;
@@ -17,6 +20,7 @@ use crate::former::end_former;
 use crate::home::Home;
 use crate::install::{installed, version_of};
 use crate::process::{self, Child, Tail};
+use crate::settings::tuning::StartupSettings;
 use crate::sql::Admin;
 
 /// How soon a server that starts is asked again.
@@ -24,6 +28,9 @@ const ASK_AGAIN: Duration = Duration::from_millis(20);
 /// How long a server may take to end its sessions, to tell the other copies, and to write
 /// everything to its files. After it the next start has more to do, and nothing is lost.
 const STOP: Duration = Duration::from_secs(5);
+
+/// How often the progress of a server in recovery is sampled.
+const POLL: Duration = Duration::from_secs(1);
 
 /// A server that has crashed has ended by then, or its sessions have.
 const CRASHES: Duration = Duration::from_millis(200);
@@ -52,6 +59,17 @@ pub enum Mode {
     Standby,
 }
 
+/// Why a server exited.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Exit {
+    /// It crashed, was killed, or refused to start.
+    Failed,
+    /// The node stopped it because recovery made no progress.
+    Stalled,
+    /// The node stopped it because a standby needs limits as high as its primary's.
+    LimitsTooLow,
+}
+
 /// A server. Dropping it ends it at once, without anybody waiting.
 #[derive(Debug)]
 pub struct Running {
@@ -64,6 +82,14 @@ pub struct Running {
     refusals: watch::Receiver<u64>,
     /// The connection that was made last.
     admin: Option<Arc<Admin>>,
+    home: Home,
+    settings: StartupSettings,
+    exit: Exit,
+    /// The furthest WAL segment seen in recovery, and how long it has been the furthest.
+    recovery: (Option<u64>, Duration),
+    stall_timeout: Duration,
+    /// The last record that recovery replayed, as the server logs it.
+    redo_end: watch::Receiver<Option<String>>,
 }
 
 /// Whether it is certain that all commits on a server wait for other copies.
@@ -97,15 +123,25 @@ impl Drop for Running {
 
 impl Running {
     /// Starts the server of a database that is there, in the mode that its files say.
-    pub async fn start(home: &Home, database: &str, mode: Mode) -> Result<Self, Problem> {
+    pub async fn start(
+        home: &Home,
+        database: &str,
+        mode: Mode,
+        settings: StartupSettings,
+        stall_timeout: Duration,
+    ) -> Result<Self, Problem> {
         let files = home.clone();
-        let prepared = tokio::task::spawn_blocking(move || command(&files, mode)).await;
+        let prepared = spawn_blocking(move || command(&files, mode)).await;
         let command = prepared.map_err(|error| Problem::new(error.to_string()))??;
         let waits = Waits(Arc::new(home.commits_wait().into()));
         let last = Tail::default();
         let (heard, database) = (last.clone(), database.to_owned());
         let (refused, refusals) = watch::channel(0);
+        let (redone, redo_end) = watch::channel(None);
         let log = move |line: &str| {
+            if let Some(rest) = line.strip_prefix("LOG:  redo done at ") {
+                redone.send_replace(rest.split(' ').next().map(str::to_owned));
+            }
             if line.starts_with(REMOVED) {
                 refused.send_modify(|count| *count += 1);
             }
@@ -116,7 +152,40 @@ impl Running {
         };
         let child = process::spawn(command, log)
             .map_err(|error: io::Error| Problem::because("PostgreSQL cannot be started", error))?;
-        Ok(Self { child, mode, last, ended: None, waits, refusals, admin: None })
+        Ok(Self {
+            child,
+            mode,
+            last,
+            ended: None,
+            waits,
+            refusals,
+            admin: None,
+            home: home.clone(),
+            settings,
+            exit: Exit::Failed,
+            recovery: (None, Duration::ZERO),
+            stall_timeout,
+            redo_end,
+        })
+    }
+
+    pub fn started_with(&self) -> &StartupSettings {
+        &self.settings
+    }
+
+    /// Whether it has ever accepted a connection.
+    pub fn has_served(&self) -> bool {
+        self.admin.is_some()
+    }
+
+    /// Why it exited, once it has.
+    pub fn exit(&self) -> Exit {
+        self.exit
+    }
+
+    /// The LSN of the last record that recovery replayed, once recovery has ended.
+    pub fn redo_end(&self) -> Option<String> {
+        self.redo_end.borrow().clone()
     }
 
     pub fn mode(&self) -> Mode {
@@ -179,21 +248,78 @@ impl Running {
                 }
             }
         };
-        tokio::select! {
-            admin = connected => Ok(Arc::clone(self.admin.insert(Arc::new(admin)))),
-            problem = self.ended() => Err(problem),
+        let admin = self.during_recovery(connected).await?;
+        Ok(Arc::clone(self.admin.insert(Arc::new(admin))))
+    }
+
+    /// Waits for an event that recovery leads to, and stops a server whose recovery stalls. The
+    /// stall is measured across calls, so cancelling this does not extend the timeout.
+    pub async fn during_recovery<T>(
+        &mut self,
+        event: impl Future<Output = T>,
+    ) -> Result<T, Problem> {
+        tokio::pin!(event);
+        loop {
+            tokio::select! {
+                value = &mut event => {
+                    self.recovery.1 = Duration::ZERO;
+                    return Ok(value);
+                }
+                problem = self.ended() => return Err(problem),
+                () = sleep(POLL) => {}
+            }
+            let server = self.child.pid;
+            let segment = spawn_blocking(move || children::replaying(server)).await.ok().flatten();
+            if segment > self.recovery.0 {
+                self.recovery = (segment, Duration::ZERO);
+                continue;
+            }
+            self.recovery.1 += POLL;
+            if self.mode == Mode::Standby && self.settings.is_below_primary(&self.home).await {
+                self.exit = Exit::LimitsTooLow;
+                self.stop(&[Signal::INT, Signal::QUIT]).await;
+                return Err(Problem::new("restarting with the primary's higher limits"));
+            }
+            if self.recovery.1 >= self.stall_timeout {
+                return Err(self.abort_stalled().await);
+            }
         }
+    }
+
+    /// Kills a server whose recovery makes no progress. It would not finish a shutdown either.
+    pub async fn abort_stalled(&mut self) -> Problem {
+        let problem =
+            Problem::because("WAL replay stalled; restarting PostgreSQL", self.last.text());
+        self.exit = Exit::Stalled;
+        self.stop(&[]).await;
+        problem
     }
 
     /// Ends it: by that signal, and at once if that takes too long.
     pub async fn end(mut self, signal: Signal) {
-        for signal in [signal, Signal::QUIT, Signal::KILL] {
-            self.child.signal(signal);
+        self.stop(&[signal, Signal::QUIT]).await;
+    }
+
+    /// Tries each signal in turn, and then kills all processes of the server.
+    async fn stop(&mut self, signals: &[Signal]) {
+        for signal in signals {
+            self.child.signal(*signal);
             if timeout(STOP, self.ended()).await.is_ok() {
                 return;
             }
             tracing::warn!(role = "db", ?signal, "a server of PostgreSQL did not end in time");
         }
+        if self.has_ended().await {
+            return;
+        }
+        // A surviving child would hold the shared memory and block the next start. A stopped
+        // postmaster neither forks nor reaps, so the listed PIDs cannot be reused meanwhile.
+        self.child.signal(Signal::STOP);
+        for child in children::of(self.child.pid) {
+            let _ = rustix::process::kill_process(child, Signal::KILL);
+        }
+        self.child.signal(Signal::KILL);
+        let _ = timeout(STOP, self.ended()).await;
     }
 }
 

@@ -1,9 +1,14 @@
 //! The configuration of a server.
 
+pub mod tuning;
+
 use std::collections::BTreeSet;
 use std::path::Path;
 
 use rung_proto::NodeId;
+
+/// The default of `max_connections`.
+const MAX_CONNECTIONS: u32 = 200;
 
 /// By which name a primary knows a copy.
 fn name(node: NodeId) -> String {
@@ -56,7 +61,7 @@ pub fn settings(home: &Path, conninfo: &str, me: NodeId, synchronous: &str, room
         ("unix_socket_permissions", "0700".to_owned()),
         ("hba_file", file("hba.conf")),
         ("ident_file", file("ident.conf")),
-        ("max_connections", "200".to_owned()),
+        ("max_connections", MAX_CONNECTIONS.to_string()),
         ("shared_buffers", format!("{}MB", shared_buffers(room.memory))),
         ("max_wal_size", "2GB".to_owned()),
         ("max_wal_senders", "10".to_owned()),
@@ -87,6 +92,7 @@ pub fn settings(home: &Path, conninfo: &str, me: NodeId, synchronous: &str, room
         ("log_error_verbosity", "terse".to_owned()),
         ("log_checkpoints", "off".to_owned()),
         ("include_if_exists", file(crate::extensions::SETTINGS)),
+        ("include_if_exists", file(tuning::FILE)),
     ];
     lines.iter().map(|(name, value)| format!("{name} = {value}\n")).collect()
 }

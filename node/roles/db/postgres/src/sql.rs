@@ -50,7 +50,8 @@ impl Admin {
         config.host_path(socket).port(5432).user(SUPERUSER).dbname("postgres");
         config.application_name(PROBE);
         // The node gets in also when a module has left the machine.
-        config.options("-c session_preload_libraries=");
+        // The timeouts of `ctl db set` are meant for the app.
+        config.options("-c session_preload_libraries= -c statement_timeout=0 -c lock_timeout=0");
         let connected = timeout(PATIENCE, config.connect(NoTls)).await.map_err(|_| hangs())?;
         let (client, connection) = connected.map_err(|error| described(&error))?;
         let connection = tokio::spawn(async move {
@@ -84,6 +85,20 @@ impl Admin {
             SimpleQueryMessage::Row(row) => row.get(0).map(str::to_owned),
             _ => None,
         }))
+    }
+
+    /// All rows of a result, with an empty string for NULL.
+    pub(crate) async fn rows(&self, query: &str) -> Result<Vec<Vec<String>>, Problem> {
+        let result =
+            timeout(PATIENCE, self.client.simple_query(query)).await.map_err(|_| hangs())?;
+        let messages = result.map_err(|error| described(&error))?;
+        let rows = messages.iter().filter_map(|message| match message {
+            SimpleQueryMessage::Row(row) => {
+                Some((0..row.len()).map(|at| row.get(at).unwrap_or_default().to_owned()).collect())
+            }
+            _ => None,
+        });
+        Ok(rows.collect())
     }
 
     /// A value that there always is.
@@ -126,6 +141,31 @@ impl Admin {
     /// How many of them a standby has replayed.
     pub async fn replayed(&self) -> Result<u64, Problem> {
         self.value("SELECT pg_last_wal_replay_lsn() - '0/0'").await
+    }
+
+    /// If a commit is waiting for replicas, the position that `needed` of them have confirmed.
+    /// With too few streaming replicas, a number that changes while others are catching up.
+    pub async fn unconfirmed(&self, needed: usize) -> Result<Option<u64>, Problem> {
+        let Some(skip) = needed.checked_sub(1) else { return Ok(None) };
+        let query = format!(
+            "SELECT coalesce((SELECT flush_lsn - '0/0' FROM pg_stat_replication \
+                 WHERE sync_state = 'quorum' AND state = 'streaming' \
+                 ORDER BY 1 DESC NULLS LAST OFFSET {skip} LIMIT 1), \
+                 (SELECT sum(flush_lsn - '0/0') FROM pg_stat_replication \
+                 WHERE sync_priority > 0 AND state = 'catchup'), 0) \
+             FROM pg_stat_activity WHERE wait_event = 'SyncRep' LIMIT 1"
+        );
+        Ok(self.ask(&query).await?.and_then(|position| position.parse().ok()))
+    }
+
+    /// Whether a standby has started a process to receive WAL, which may not be connected yet.
+    pub async fn has_wal_receiver(&self) -> Result<bool, Problem> {
+        let query = "SELECT 1 FROM pg_stat_activity WHERE backend_type = 'walreceiver'";
+        Ok(self.ask(query).await?.is_some())
+    }
+
+    pub async fn is_replay_paused(&self) -> Result<bool, Problem> {
+        Ok(self.value::<String>("SELECT pg_is_wal_replay_paused()").await? == "t")
     }
 
     pub async fn is_in_recovery(&self) -> Result<bool, Problem> {

@@ -2,7 +2,10 @@
 //! they share in the place of a Raft group.
 
 mod lab;
+mod operations;
+mod repairs;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use lab::{Lab, Load, Step};
@@ -271,7 +274,7 @@ async fn a_copy_that_dies_while_it_goes_back_is_made_anew() {
     // More than the list of files, and less than one file of the log.
     lab.mend_for(1, 4 << 20).await;
     let joining = lab.data(1).with_file_name("joining");
-    assert_eq!(std::fs::read_to_string(joining).unwrap(), "", "it is half way");
+    assert!(std::fs::read_to_string(joining).unwrap().starts_with("floor 1 "), "it is half way");
     lab.stop_copy(1);
     lab.go_on();
     lab.start_node(1).await;
@@ -364,8 +367,12 @@ async fn copies_that_are_slower_than_one_large_statement_catch_up() {
 async fn an_archive_that_is_slower_than_one_large_statement_gets_no_gap() {
     let lab = Lab::found().await;
     let (home, said) = (lab.home(1), watch::Sender::new(Archived::default()));
-    let options =
-        ArchiveOptions { dir: home.path().to_owned(), keep_ms: HOUR_MS, base_ms: HOUR_MS };
+    let options = ArchiveOptions {
+        dir: home.path().to_owned(),
+        keep_ms: HOUR_MS,
+        base_ms: HOUR_MS,
+        lease: Arc::default(),
+    };
     let story = async {
         let mut told = said.subscribe();
         let before = told.wait_for(|it| it.complete_ms > 0).await.unwrap().position;

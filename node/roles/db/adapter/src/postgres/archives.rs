@@ -7,9 +7,11 @@ use std::time::Duration;
 
 use rung_control_plane::State;
 use rung_postgres::{
-    ArchiveOptions, Archived, Doing, Home, Moments, archive, moments, restore_moment,
+    ArchiveOptions, Archived, Doing, Home, Lease, Moments, archive, moments, restore_moment,
 };
-use rung_proto::api::{ArchiveContent, ArchiveMoment, ArchiveRange, ArchiveSetting, RestoreDone};
+use rung_proto::api::{
+    ArchiveContent, ArchiveMoment, ArchiveRange, ArchiveSetting, RestoreDone, RestoreReport,
+};
 use rung_proto::soft::ArchiveStatus;
 use rung_proto::{Code, Failure, GroupId};
 use rung_runtime::TaskResult;
@@ -39,12 +41,13 @@ impl Drop for Work {
 }
 
 impl Work {
-    fn begin(database: String, home: Home, setting: ArchiveSetting) -> Self {
+    fn begin(database: String, home: Home, setting: ArchiveSetting, lease: Arc<Lease>) -> Self {
         let (say, said) = watch::channel((Archived::default(), None));
         let options = ArchiveOptions {
             dir: PathBuf::from(&setting.dir),
             keep_ms: setting.keep_ms,
             base_ms: setting.base_ms,
+            lease,
         };
         let task = tokio::spawn(async move {
             let archived = watch::Sender::new(Archived::default());
@@ -94,8 +97,9 @@ pub async fn run(role: Arc<DbRole>) -> TaskResult {
                 wanted.get(group).is_some_and(|(_, setting)| *setting == work.setting)
             });
             for (group, (database, setting)) in wanted {
-                let home = super::home(&role.host, group);
-                works.entry(group).or_insert_with(|| Work::begin(database, home, setting));
+                let Some(member) = role.servers.member(group) else { continue };
+                let (home, lease) = (super::home(&role.host, group), Arc::clone(&member.lease));
+                works.entry(group).or_insert_with(|| Work::begin(database, home, setting, lease));
             }
         }
         sleep(LOOK).await;
@@ -146,7 +150,7 @@ pub async fn put_back(
     database: &str,
     dir: PathBuf,
     at: ArchiveMoment,
-) -> Result<RestoreDone, Failure> {
+) -> Result<RestoreReport, Failure> {
     let (member, home) = copy(role, database)?;
     if !leads(&member) {
         let next = format!("`ctl promote {}`, or ask that node", role.host.name());
@@ -167,11 +171,12 @@ pub async fn put_back(
     // Short, since a socket is in it.
     let scratch = Home::new(role.host.data.join(super::DIRECTORY).join("moment"));
     let restored = restore_moment(&home, &scratch, database, (&dir, at_ms), files).await;
-    restored.map_err(|error| {
+    let skipped = restored.map_err(|error| {
         Failure::new(Code::ArchiveUnusable, what)
             .because(error)
             .next(format!("`ctl db archive ls {}` shows what can be restored", dir.display()))
     })?;
     tracing::warn!(role = "db", database, "restored a database from an archive");
-    Ok(RestoreDone { position: position(&member), from_archive: None })
+    let done = RestoreDone { position: position(&member), from_archive: None };
+    Ok(RestoreReport { done, skipped })
 }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rung_postgres::{Doing, Home, dump, restore};
-use rung_proto::api::{BackupDone, RestoreDone};
+use rung_proto::api::{BackupDone, RestoreDone, RestoreReport};
 use rung_proto::{Code, Failure};
 
 use super::member::Member;
@@ -86,7 +86,7 @@ pub async fn put_back(
     role: &DbRole,
     database: &str,
     path: PathBuf,
-) -> Result<RestoreDone, Failure> {
+) -> Result<RestoreReport, Failure> {
     let (member, home) = copy(role, database)?;
     if !leads(&member) {
         let next = format!("`ctl promote {}`, or ask that node", role.host.name());
@@ -98,7 +98,12 @@ pub async fn put_back(
     })?;
     let dir = role.host.data.make_private_dir(BACKUPS)?;
     let script = tempfile::tempfile_in(dir).map_err(|error| failed(what, error))?;
-    restore(&home, database, backup, &script).await.map_err(|error| failed(what, error))?;
-    tracing::warn!(role = "db", database, "restored a database from a backup");
-    Ok(RestoreDone { position: position(&member), from_archive: None })
+    let skipped = restore(&home, database, backup, &script).await.map_err(|error| {
+        Failure::new(Code::Precondition, what)
+            .because(error)
+            .next("the database is unchanged; correct the cause, then try again")
+    })?;
+    tracing::warn!(role = "db", database, ?skipped, "restored a database from a backup");
+    let done = RestoreDone { position: position(&member), from_archive: None };
+    Ok(RestoreReport { done, skipped })
 }

@@ -10,8 +10,8 @@ use rung_control_plane::databases::MemberStep;
 use rung_control_plane::databases::postgres::{Group as Seen, next_step};
 use rung_host::Host;
 use rung_postgres::{
-    Answer, Copy, CopyConfig, Doing, Entry, Group as _, Home, Lease, Ledger, Place, Question,
-    Report, coordinate,
+    Answer, Copy, CopyConfig, Doing, Entry, Group as _, Home, Lease, Ledger, NewDatabase, Place,
+    Question, Report, ServerSettings, coordinate,
 };
 use rung_proto::{GroupId, NodeId};
 use tokio::sync::watch;
@@ -28,6 +28,9 @@ const ALONE: Duration = Duration::from_millis(800);
 /// How often a primary that does not lead the group asks the other copies.
 const ASK: Duration = Duration::from_millis(250);
 
+/// How long a replica may replay nothing while its primary is ahead.
+const STALL: Duration = Duration::from_secs(20);
+
 /// What a member is to be.
 pub struct MemberConfig {
     pub host: Arc<Host>,
@@ -36,13 +39,14 @@ pub struct MemberConfig {
     pub home: Home,
     /// How the group begins, if this node makes it.
     pub begin: Option<Begin>,
+    pub settings: ServerSettings,
 }
 
 /// How a group begins.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Begin {
     /// With a database that is made here.
-    Make,
+    Make(NewDatabase),
     /// With the database that is here, after what its former group had agreed on.
     Resume(Ledger),
 }
@@ -54,6 +58,7 @@ pub struct Member {
     pub copy: Arc<Copy>,
     /// Who should lead, while somebody asks for it.
     pub wish: watch::Sender<Option<NodeId>>,
+    pub settings: watch::Sender<ServerSettings>,
     /// What the primary says of itself, while this node leads the group.
     primary: watch::Receiver<Report>,
     tasks: Vec<JoinHandle<()>>,
@@ -74,7 +79,8 @@ impl Drop for Member {
 impl Member {
     /// Takes part in the group of a database.
     pub async fn open(config: MemberConfig) -> Result<Self, OpenError> {
-        let MemberConfig { host, group: id, database, home, begin } = config;
+        let MemberConfig { host, group: id, database, home, begin, settings } = config;
+        let settings = watch::Sender::new(settings);
         let timing = host.settings.timing();
         let alone = ALONE + timing.round_trip();
         let mut group = GroupConfig::new(id, format!("postgres/{database}"));
@@ -90,7 +96,12 @@ impl Member {
             home,
             database,
             me: host.id,
-            may_create: begin == Some(Begin::Make),
+            create: match begin {
+                Some(Begin::Make(new)) => Some(new),
+                _ => None,
+            },
+            settings: settings.subscribe(),
+            stall_timeout: STALL,
             ledger: ledger.clone(),
             voters: voters.subscribe(),
             cluster: Arc::new(Others { host: Arc::clone(&host), group: id }),
@@ -105,7 +116,7 @@ impl Member {
             tokio::spawn(ask_for_lease(led(), ledger.clone(), Arc::clone(&lease), alone)),
         ];
         let step = Mutex::default();
-        Ok(Self { group, ledger, copy, wish, primary: said, tasks, step, lease, alone })
+        Ok(Self { group, ledger, copy, wish, settings, primary: said, tasks, step, lease, alone })
     }
 
     pub fn report(&self) -> Report {
@@ -125,6 +136,7 @@ impl Member {
         if let Some(with_it) = with_it {
             self.lease.extend(with_it + self.alone);
         }
+        self.lease.set_suspended(self.copy.report().borrow().commits_stall);
         self.lease.holds()
     }
 
@@ -211,7 +223,7 @@ async fn lead(
         }
         let has_begun = ledger.borrow().current().is_some();
         let first = match &begin {
-            Some(Begin::Make) if !has_begun => {
+            Some(Begin::Make(_)) if !has_begun => {
                 Some(Entry::Appoint { number: 1, node: led.host.id, from: Place::default() })
             }
             Some(Begin::Resume(ledger)) if !has_begun => {

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::BoxFuture;
 use rung_postgres::{
     Answer, Cluster, Connection, Copy, CopyConfig, Doing, Entry, Group, Home, Ledger, Mistake,
-    Place, Question, coordinate, mistake,
+    NewDatabase, Place, Question, ServerSettings, coordinate, mistake,
 };
 use rung_proto::NodeId;
 use rustix::process::{Pid, Signal, kill_process};
@@ -21,6 +21,7 @@ use tokio::time::{sleep, timeout};
 
 mod asleep;
 mod cable;
+mod control;
 mod halts;
 mod load;
 
@@ -43,6 +44,8 @@ pub struct Shared {
     halt: watch::Sender<halts::Halt>,
     /// So many more bytes reach a node before its connections say nothing.
     ration: Mutex<BTreeMap<NodeId, usize>>,
+    settings: Mutex<BTreeMap<NodeId, watch::Sender<ServerSettings>>>,
+    stall_timeout: Mutex<Duration>,
 }
 
 impl Shared {
@@ -139,6 +142,8 @@ impl Lab {
             cut: watch::Sender::default(),
             halt: watch::Sender::default(),
             ration: Mutex::default(),
+            settings: Mutex::default(),
+            stall_timeout: Mutex::new(Duration::from_secs(20)),
         });
         let entry = Entry::Appoint { number: 1, node: NodeId(1), from: Place::default() };
         shared.propose(entry).await.unwrap();
@@ -204,7 +209,9 @@ impl Lab {
             home: self.shared.home(me),
             database: DATABASE.to_owned(),
             me,
-            may_create: number == 1,
+            create: (number == 1).then(NewDatabase::default),
+            settings: self.settings(number).subscribe(),
+            stall_timeout: *self.shared.stall_timeout.lock().unwrap(),
             ledger,
             voters: self.shared.voters.subscribe(),
             cluster: Arc::new(Others(Arc::clone(&self.shared), me)),

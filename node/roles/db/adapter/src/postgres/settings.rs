@@ -1,0 +1,79 @@
+//! Server settings: what this node's servers should run with, and what they do run with.
+
+use rung_control_plane::View;
+use rung_control_plane::databases::postgres::{rollout, settings};
+use rung_control_plane::state::{DatabaseRecord, StoreKind};
+use rung_postgres::{ServerSettings, current_settings};
+use rung_proto::api::DatabaseSetting;
+use rung_proto::{Code, Failure, NodeId};
+
+use super::backup::copy;
+use crate::DbRole;
+
+/// The settings for this node's server. Only entries that pass this version's allow-list reach
+/// the configuration file.
+pub fn wanted(me: NodeId, database: &DatabaseRecord, view: &View) -> ServerSettings {
+    let mut wanted = ServerSettings {
+        revision: database.postgres.revision,
+        may_restart: rollout::may_restart(me, database, view),
+        ..ServerSettings::default()
+    };
+    for (name, value) in &database.postgres.settings {
+        let setting = settings::find(name).ok().filter(|setting| setting.check(value).is_ok());
+        let Some(setting) = setting else { continue };
+        let values = if setting.needs_restart { &mut wanted.restart } else { &mut wanted.reload };
+        values.insert(name.clone(), value.clone());
+    }
+    wanted
+}
+
+/// Lists every setting that can be changed.
+pub async fn list(role: &DbRole, name: &str) -> Result<Vec<DatabaseSetting>, Failure> {
+    let state = role.host.control.state();
+    let database = state.database(name).ok_or_else(|| {
+        Failure::new(Code::NotFound, format!("there is no database {name}"))
+            .next("`ctl db ls` lists them")
+    })?;
+    if database.kind != StoreKind::Postgres {
+        return Err(Failure::new(Code::Precondition, format!("{name} has no server settings"))
+            .because("it uses the embedded engine"));
+    }
+    // A node without a running server can still list the configured values.
+    let current = match copy(role, name) {
+        Ok((_, home)) => current_settings(&home).await.unwrap_or_default(),
+        Err(_) => Default::default(),
+    };
+    let row = |setting: &settings::Setting| DatabaseSetting {
+        name: setting.name.to_owned(),
+        value: database.postgres.settings.get(setting.name).cloned(),
+        current: current.get(setting.name).cloned(),
+        restart: setting.needs_restart,
+        accepts: setting.accepts(),
+    };
+    Ok(settings::ALLOWED.iter().map(row).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt;
+    use std::process::Command;
+
+    use super::*;
+
+    #[test]
+    fn postgresql_accepts_the_bounds_of_every_allowed_setting() {
+        let version = rung_postgres::installed().pop().expect("PostgreSQL is installed");
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::set_permissions(dir.path(), std::fs::Permissions::from_mode(0o755)).unwrap();
+        for index in 0..3 {
+            let line = |setting: &settings::Setting| {
+                Some(format!("{} = '{}'\n", setting.name, setting.extremes().get(index)?))
+            };
+            let text: String = settings::ALLOWED.iter().filter_map(line).collect();
+            std::fs::write(dir.path().join("postgresql.conf"), text).unwrap();
+            let mut postgres = Command::new(version.program("postgres"));
+            let output = postgres.args(["-C", "work_mem", "-D"]).arg(dir.path()).output().unwrap();
+            assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        }
+    }
+}

@@ -1,0 +1,91 @@
+//! Replicas that stall or are being repaired, and the database's primary meanwhile.
+
+use std::time::{Duration, Instant};
+
+use rung_postgres::Doing;
+use rustix::fs::{CWD, FileType, Mode, mknodat};
+use tokio::time::sleep;
+
+use crate::at_work;
+use crate::lab::Lab;
+
+const STALL: Duration = Duration::from_secs(1);
+
+fn follows(doing: &Doing) -> bool {
+    matches!(doing, Doing::Follows { .. })
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stall_on_an_idle_database_gets_the_full_timeout_and_only_restarts_the_server() {
+    let mut lab = Lab::found().await;
+    lab.ask("CREATE TABLE t (client int, n int)").await.unwrap();
+    lab.set_stall_timeout(STALL * 2);
+    lab.join(2).await;
+    let original = lab.data(2).join("original");
+    std::fs::write(&original, "").unwrap();
+    // The idle time is the input: it must not count towards the timeout.
+    sleep(STALL * 3).await;
+    let (_stopped, since) = (lab.stop_replay(2).await, Instant::now());
+    lab.write_alone(1).await;
+    lab.until(2, |doing| !follows(doing)).await;
+    assert!(since.elapsed() >= STALL * 2, "{:?}", since.elapsed());
+    lab.until(2, follows).await;
+    assert_eq!(lab.ask_server(2, "SELECT client, n FROM t").await, [(98, 1)]);
+    assert!(original.exists());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_standby_that_never_accepts_connections_is_rebuilt_also_if_a_clone_hangs() {
+    let lab = Lab::found().await;
+    lab.start_node(2).await;
+    lab.until(2, follows).await;
+    lab.stop_copy(2);
+    // Recovery blocks forever when it opens this.
+    mknodat(CWD, lab.data(2).join("backup_label"), FileType::Fifo, Mode::from(0o644), 0).unwrap();
+    lab.set_stall_timeout(STALL / 4);
+    lab.start_node(2).await;
+    lab.mend_for(2, 1 << 20).await;
+    lab.until_problem(&[2], "pg_basebackup made no progress").await;
+    lab.go_on();
+    lab.until(2, follows).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replica_that_is_being_rebuilt_or_rewound_still_helps_to_elect_a_primary() {
+    let (lab, load) = at_work(1, 10).await;
+    lab.cut(3);
+    lab.lose_log(1, &load).await;
+    lab.mend_for(3, 4 << 20).await;
+    assert!(lab.home(3).is_whole(), "its data is retained during the clone");
+    lab.cut(1);
+    lab.go_on();
+    lab.until_other(1).await;
+    lab.write_alone(1).await;
+    load.go_on_for(10).await;
+
+    lab.mend_for(1, 4 << 20).await;
+    assert!(!lab.home(1).is_whole(), "it is being rewound");
+    lab.stop_copy(2);
+    lab.go_on();
+    assert_eq!(lab.primary().await, 3);
+    lab.start_node(2).await;
+    load.go_on_for(10).await;
+    lab.check(&load.stop().await).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_primary_whose_replicas_are_all_broken_reports_it_and_survives_a_crash() {
+    let (lab, load) = at_work(1, 10).await;
+    for number in [2, 3] {
+        lab.stop_copy(number);
+        std::fs::write(lab.data(number).join("global/pg_control"), "").unwrap();
+    }
+    lab.until_report(1, |report| report.commits_stall).await;
+    lab.kill_server(1);
+    lab.until_sealed(1, 1).await;
+    lab.start_node(2).await;
+    lab.start_node(3).await;
+    lab.until_report(1, |it| matches!(it.doing, Doing::Leads { .. }) && !it.commits_stall).await;
+    load.go_on_for(10).await;
+    lab.check(&load.stop().await).await;
+}
