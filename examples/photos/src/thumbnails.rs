@@ -6,6 +6,7 @@ use std::time::Duration;
 use image::codecs::jpeg::JpegEncoder;
 use image::{ImageReader, Limits};
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::Mutex;
 use tokio::time::sleep;
 
 use crate::database::{Database, Error};
@@ -49,25 +50,33 @@ pub async fn ask_again(database: &Database, jobs: &Jobs) {
 /// Makes thumbnails until SIGTERM comes; the one that was begun is finished.
 pub async fn work(database: &Database, queue: &str) -> Result<(), String> {
     let mut terminate = signal(SignalKind::terminate()).map_err(|error| error.to_string())?;
-    loop {
-        tokio::select! {
-            ended = serve(database, queue) => {
-                eprintln!("the queue cannot be reached: {ended}");
-                sleep(PAUSE).await;
-            }
-            _ = terminate.recv() => return Ok(()),
+    let busy = Mutex::new(());
+    let serving = async {
+        loop {
+            let ended = serve(database, queue, &busy).await;
+            eprintln!("the queue cannot be reached: {ended}");
+            sleep(PAUSE).await;
         }
+    };
+    let stopping = async {
+        terminate.recv().await;
+        busy.lock().await
+    };
+    tokio::select! {
+        never = serving => never,
+        _idle = stopping => Ok(()),
     }
 }
 
-/// Takes jobs until the connection ends; says why it did.
-async fn serve(database: &Database, queue: &str) -> String {
+/// Takes jobs until the connection ends; says why it did. `busy` is locked during each job.
+async fn serve(database: &Database, queue: &str, busy: &Mutex<()>) -> String {
     let mut work = match Work::begin(queue).await {
         Ok(work) => work,
         Err(error) => return error.to_string(),
     };
     println!("waiting for photos");
     while let Some(job) = work.next().await {
+        let _busy = busy.lock().await;
         let done = match job {
             Ok(job) => trace::within(job.trace(), finish(database, job)).await,
             Err(error) => return error.to_string(),
