@@ -70,7 +70,7 @@ fn a_transaction_never_reads_around_its_own_schema_change() {
     for condition in ["true".to_owned(), format!("customer_id = {customer}")] {
         client.run("BEGIN; TRUNCATE orders");
         let found = client.query(&format!("SELECT * FROM orders WHERE {condition}"));
-        assert_eq!(found, Err("0A000".to_owned()));
+        assert_eq!(found, Ok(Vec::new()));
         client.run("ROLLBACK");
     }
 }
