@@ -9,7 +9,7 @@
 //! | `x-message-ttl` | Milliseconds after which a message that waits becomes a dead letter. It is noticed at the head of the queue. |
 //! | `x-expires` | Milliseconds after which the queue is deleted if nobody consumes, gets or declares it. |
 //! | `x-max-length`, `x-max-length-bytes` | How many messages, and bytes of bodies, may wait. |
-//! | `x-overflow` | What happens beyond that: `drop-head` (the oldest become dead letters) or `reject-publish` (new ones get `basic.nack`). |
+//! | `x-overflow` | What happens beyond that: `drop-head` (the oldest become dead letters), `reject-publish` (new ones get `basic.nack`) or `reject-publish-dlx` (they also become dead letters). |
 //! | `x-dead-letter-exchange`, `x-dead-letter-routing-key` | Where messages go that are rejected, expire, are dropped or come back too often. Without an exchange they end. |
 //! | `x-delivery-limit` | A message that was returned more often than this becomes a dead letter. Without it there is no limit. |
 //! | `x-delayed-retry-type` | `all` delays messages that are returned, `disabled` does not. `failed` and `returned` mean `all`. |
@@ -19,13 +19,15 @@
 //!
 //! `x-queue-type` may be `classic` or `quorum`, which is the same here: what is durable is
 //! on a quorum. `x-queue-mode`, `x-queue-version`, `x-dead-letter-strategy` and those that say where copies
-//! are have no meaning here and are accepted. Other arguments with `x-` are refused.
+//! are have no meaning here and are accepted, like `x-consumer-timeout` and `x-max-in-memory-*`.
+//! Other arguments with `x-` are refused.
 //!
 //! # Of a message
 //!
 //! | header | meaning |
 //! | --- | --- |
 //! | `x-delay` | Milliseconds before the message comes into its queues. |
+//! | `CC`, `BCC` | Additional routing keys. `BCC` is removed before delivery. |
 //! | `x-deduplication-header` | See `x-message-deduplication`. |
 //!
 //! # Of a consumer
@@ -52,12 +54,22 @@ pub(crate) struct QueueOptions {
     pub expires: Option<Duration>,
     pub max_length: Option<u64>,
     pub max_bytes: Option<u64>,
-    pub rejects_publish: bool,
+    pub overflow: Overflow,
     pub dead_letters: Option<DeadLetters>,
     pub delivery_limit: Option<u32>,
     pub retry: Option<Retry>,
     pub drops_duplicates: bool,
     pub single_consumer: bool,
+}
+
+/// What happens when a queue reaches its length limit.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) enum Overflow {
+    #[default]
+    DropHead,
+    RejectPublish,
+    /// The rejected message is also dead-lettered.
+    RejectPublishDlx,
 }
 
 /// Where dead letters go.
@@ -95,8 +107,21 @@ const ACCEPTED: [&str; 9] = [
     "x-ha-nodes",
 ];
 
+/// Further ignored arguments, which leaders before format 8 refuse.
+const ACCEPTED_SINCE_FORMAT_8: [&str; 9] = [
+    "x-consumer-timeout",
+    "x-max-in-memory-length",
+    "x-max-in-memory-bytes",
+    "x-initial-cluster-size",
+    "x-ha-all",
+    "x-ha-mode",
+    "x-ha-params",
+    "x-ha-policy-params",
+    "x-ha-sync-mode",
+];
+
 /// No delay or life is longer, in milliseconds: some ten years.
-const LONGEST: u64 = 10 * 366 * 24 * 3_600 * 1_000;
+pub(crate) const LONGEST: u64 = 10 * 366 * 24 * 3_600 * 1_000;
 
 impl QueueOptions {
     /// What the arguments of a declaration say.
@@ -116,8 +141,12 @@ impl QueueOptions {
                 "x-max-length" => options.max_length = Some(argument.number(0, u64::MAX)?),
                 "x-max-length-bytes" => options.max_bytes = Some(argument.number(0, u64::MAX)?),
                 "x-overflow" => {
-                    let how = argument.one_of(&["drop-head", "reject-publish"])?;
-                    options.rejects_publish = how == "reject-publish";
+                    let modes = ["drop-head", "reject-publish", "reject-publish-dlx"];
+                    options.overflow = match argument.one_of(&modes)? {
+                        "drop-head" => Overflow::DropHead,
+                        "reject-publish" => Overflow::RejectPublish,
+                        _ => Overflow::RejectPublishDlx,
+                    };
                 }
                 "x-dead-letter-exchange" => {
                     let exchange = argument.text()?.to_owned();
@@ -135,6 +164,7 @@ impl QueueOptions {
                 "x-single-active-consumer" => options.single_consumer = argument.yes()?,
                 "x-queue-type" => drop(argument.one_of(&["classic", "quorum"])?),
                 name if ACCEPTED.contains(&name) || !name.starts_with("x-") => {}
+                name if ACCEPTED_SINCE_FORMAT_8.contains(&name) => {}
                 _ => return Err(argument.refused("is not known")),
             }
         }
@@ -153,6 +183,38 @@ impl QueueOptions {
             return Err(refusal(406, text));
         }
         Ok(options)
+    }
+
+    /// Whether a job may be removed as soon as it arrives.
+    pub fn may_drop_jobs(&self) -> bool {
+        let is_limited = self.max_length.is_some() || self.max_bytes.is_some();
+        is_limited || self.drops_duplicates || self.ttl == Some(Duration::ZERO)
+    }
+
+    /// The first argument that differs between two declarations.
+    pub fn difference(&self, other: &Self) -> Option<&'static str> {
+        let exchange = |of: &Self| of.dead_letters.as_ref().map(|it| it.exchange.clone());
+        let differences = [
+            ("x-max-priority", self.max_priority != other.max_priority),
+            ("x-message-ttl", self.ttl != other.ttl),
+            ("x-expires", self.expires != other.expires),
+            ("x-max-length", self.max_length != other.max_length),
+            ("x-max-length-bytes", self.max_bytes != other.max_bytes),
+            ("x-overflow", self.overflow != other.overflow),
+            ("x-dead-letter-exchange", exchange(self) != exchange(other)),
+            ("x-dead-letter-routing-key", self.dead_letters != other.dead_letters),
+            ("x-delivery-limit", self.delivery_limit != other.delivery_limit),
+            ("x-delayed-retry-*", self.retry != other.retry),
+            ("x-message-deduplication", self.drops_duplicates != other.drops_duplicates),
+            ("x-single-active-consumer", self.single_consumer != other.single_consumer),
+        ];
+        differences.into_iter().find_map(|(name, differs)| differs.then_some(name))
+    }
+
+    /// An argument that would make a leader before format 8 discard all of the queue's options.
+    pub fn needs_format_8(&self, arguments: &FieldTable) -> Option<&'static str> {
+        let ignored = ACCEPTED_SINCE_FORMAT_8.into_iter().find(|it| arguments.contains_key(it));
+        ignored.or((self.overflow == Overflow::RejectPublishDlx).then_some("reject-publish-dlx"))
     }
 }
 
@@ -186,12 +248,6 @@ pub(crate) fn text(value: &AMQPValue) -> Option<&str> {
         AMQPValue::ShortString(it) => Some(it.as_str()),
         _ => None,
     }
-}
-
-/// A span of milliseconds.
-pub(crate) fn milliseconds(value: &AMQPValue) -> Option<Duration> {
-    let whole = u64::try_from(whole(value)?).ok()?;
-    (whole <= LONGEST).then(|| Duration::from_millis(whole))
 }
 
 #[derive(Clone, Copy)]
@@ -276,7 +332,7 @@ mod tests {
             ("x-max-priority", AMQPValue::LongInt(256)),
             ("x-expires", AMQPValue::LongInt(0)),
             ("x-message-ttl", AMQPValue::LongInt(-1)),
-            ("x-overflow", long("reject-publish-dlx")),
+            ("x-overflow", long("drop-tail")),
             ("x-queue-type", long("stream")),
             ("x-mesage-ttl", AMQPValue::LongInt(5)),
             ("x-dead-letter-routing-key", long("k")),

@@ -2,8 +2,10 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU32;
 use std::time::Duration;
 
+use rung_proto::format::FORMAT;
 use rung_shard::{CopyState, Shard};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{Mutex, mpsc, watch};
@@ -22,12 +24,14 @@ pub struct BrokerConfig {
     pub keep_free: u64,
     /// What jobs in queues that are not durable may take, in bytes.
     pub memory: usize,
+    /// The cluster's current format. The broker stores nothing that an older leader would misread.
+    pub format: Arc<AtomicU32>,
 }
 
 impl BrokerConfig {
     /// For a store in that directory.
     pub fn new(dir: PathBuf) -> Self {
-        Self { dir, keep_free: 512 << 20, memory: 64 << 20 }
+        Self { dir, keep_free: 512 << 20, memory: 64 << 20, format: Arc::new(FORMAT.into()) }
     }
 }
 

@@ -1,13 +1,13 @@
 //! What a dead letter tells of its deaths: the header `x-death` and its kin, as RabbitMQ
 //! writes them, so that what clients do with them works.
 
-use amq_protocol::protocol::basic::AMQPProperties;
 use amq_protocol::types::{AMQPValue, FieldArray, FieldTable, ShortString};
 use bytes::Bytes;
 
 use crate::arguments::{text, whole};
 use crate::link::Message;
-use crate::properties;
+use crate::properties::{Field, Headers, Properties};
+use crate::publish_options::routing_keys;
 
 /// Why a message became a dead letter.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -46,8 +46,7 @@ pub struct Death {
 
 /// How a message died last, if it is a dead letter.
 pub fn last_death(message: &Message) -> Option<Death> {
-    let headers = properties::parse(&message.properties)?.headers().clone()?;
-    let death = deaths(&headers).into_iter().next()?;
+    let death = deaths(Properties::parse(&message.properties)?.headers()).into_iter().next()?;
     let at = match death.inner().get("time") {
         Some(AMQPValue::Timestamp(seconds)) => *seconds,
         _ => 0,
@@ -65,16 +64,17 @@ pub fn last_death(message: &Message) -> Option<Death> {
 const MOST: usize = 64;
 
 /// A message that died in a queue, as it leaves for the exchange of dead letters. Nothing
-/// if its properties cannot be written any more.
+/// if its properties are malformed. `is_rerouted`: the queue has a dead-letter routing key.
 pub(crate) fn dead_letter(
     message: &Message,
     queue: &str,
     reason: Reason,
     seconds: u64,
+    is_rerouted: bool,
 ) -> Option<Bytes> {
-    let mut properties = properties::parse(&message.properties)?;
-    let mut headers = properties.headers().clone().unwrap_or_default();
-    let mut deaths = deaths(&headers);
+    let properties = Properties::parse(&message.properties)?;
+    let headers = properties.headers();
+    let mut deaths = deaths(headers);
     let same = |death: &FieldTable| is_of(death, queue, Some(reason));
     let mut death = match deaths.iter().position(same) {
         Some(at) => deaths.remove(at),
@@ -87,33 +87,37 @@ pub(crate) fn dead_letter(
         put(&mut death, "reason", long(reason.name()));
         put(&mut death, "queue", long(queue));
         put(&mut death, "exchange", long(&message.exchange));
-        let keys = FieldArray::from(vec![long(&message.routing_key)]);
+        let copies = routing_keys(headers.get("CC")).unwrap_or_default();
+        let keys = std::iter::once(&message.routing_key).chain(&copies).map(|key| long(key));
+        let keys = FieldArray::from(keys.collect::<Vec<_>>());
         put(&mut death, "routing-keys", AMQPValue::FieldArray(keys));
         // It must not expire again where it goes.
-        if let Some(expiration) = properties.expiration() {
-            put(&mut death, "original-expiration", long(expiration.as_str()));
+        if let Some(expiration) = properties.get(Field::Expiration) {
+            put(&mut death, "original-expiration", AMQPValue::LongString(expiration.into()));
         }
     }
     deaths.insert(0, death);
     deaths.truncate(MOST);
     let deaths = deaths.into_iter().map(AMQPValue::FieldTable).collect::<Vec<_>>();
-    put(&mut headers, "x-death", AMQPValue::FieldArray(deaths.into()));
-    let told = [("reason", reason.name()), ("queue", queue), ("exchange", &message.exchange)];
-    for (what, value) in told {
-        if !headers.contains_key(&format!("x-first-death-{what}")) {
-            put(&mut headers, &format!("x-first-death-{what}"), long(value));
+    let mut added = vec![("x-death", AMQPValue::FieldArray(deaths.into()))];
+    for (first, last, value) in [
+        ("x-first-death-reason", "x-last-death-reason", reason.name()),
+        ("x-first-death-queue", "x-last-death-queue", queue),
+        ("x-first-death-exchange", "x-last-death-exchange", &message.exchange),
+    ] {
+        if !headers.contains(first) {
+            added.push((first, long(value)));
         }
-        put(&mut headers, &format!("x-last-death-{what}"), long(value));
+        added.push((last, long(value)));
     }
-    properties = properties.with_headers(headers);
-    properties::write(&without_expiration(&properties)).ok()
+    let removed: &[&str] = if is_rerouted { &["CC", "BCC"] } else { &["BCC"] };
+    Some(properties.with(Field::Expiration, None).encode_with_headers(removed, &added))
 }
 
 /// Whether a message that would come into a queue as a dead letter has been there, and
 /// nobody has rejected it since: then it goes in a circle by itself, and ends.
 pub(crate) fn goes_in_a_circle(properties: &Bytes, queue: &str) -> bool {
-    let headers = properties::parse(properties).and_then(|it| it.headers().clone());
-    let deaths = headers.map(|headers| deaths(&headers)).unwrap_or_default();
+    let deaths = Properties::parse(properties).map(|it| deaths(it.headers())).unwrap_or_default();
     let Some(since) = deaths.iter().position(|death| is_of(death, queue, None)) else {
         return false;
     };
@@ -121,26 +125,8 @@ pub(crate) fn goes_in_a_circle(properties: &Bytes, queue: &str) -> bool {
     !deaths[..=since].iter().any(rejected)
 }
 
-/// The crate that has the type can set each of them, and take none away.
-fn without_expiration(properties: &AMQPProperties) -> AMQPProperties {
-    let mut kept = AMQPProperties::default();
-    macro_rules! keep {
-        ($($get:ident $with:ident),*) => {
-            $(if let Some(value) = properties.$get().clone() { kept = kept.$with(value); })*
-        };
-    }
-    keep!(
-        content_type with_content_type, content_encoding with_content_encoding,
-        headers with_headers, delivery_mode with_delivery_mode, priority with_priority,
-        correlation_id with_correlation_id, reply_to with_reply_to, message_id with_message_id,
-        timestamp with_timestamp, kind with_type, user_id with_user_id, app_id with_app_id,
-        cluster_id with_cluster_id
-    );
-    kept
-}
-
-fn deaths(headers: &FieldTable) -> Vec<FieldTable> {
-    let Some(AMQPValue::FieldArray(deaths)) = headers.inner().get("x-death") else {
+fn deaths(headers: Headers<'_>) -> Vec<FieldTable> {
+    let Some(AMQPValue::FieldArray(deaths)) = headers.get("x-death") else {
         return Vec::new();
     };
     let table = |death: &AMQPValue| match death {
@@ -169,10 +155,12 @@ fn put(table: &mut FieldTable, name: &str, value: AMQPValue) {
 
 #[cfg(test)]
 mod tests {
+    use amq_protocol::protocol::basic::{AMQPProperties, gen_properties, parse_properties};
+
     use super::*;
 
     fn dies(message: &mut Message, queue: &str, reason: Reason) {
-        message.properties = dead_letter(message, queue, reason, 7).unwrap();
+        message.properties = dead_letter(message, queue, reason, 7, false).unwrap();
         message.exchange = "dead".to_owned();
     }
 
@@ -181,13 +169,17 @@ mod tests {
         Message {
             exchange: "work".to_owned(),
             routing_key: "resize".to_owned(),
-            properties: properties::write(&properties).unwrap(),
+            properties: gen_properties(&properties)(Vec::new().into()).unwrap().write.into(),
             body: Bytes::from_static(b"body"),
         }
     }
 
+    fn deaths_of(message: &Message) -> Vec<FieldTable> {
+        deaths(Properties::parse(&message.properties).unwrap().headers())
+    }
+
     fn headers(message: &Message) -> FieldTable {
-        properties::parse(&message.properties).unwrap().headers().clone().unwrap()
+        parse_properties(&message.properties[..]).unwrap().1.headers().clone().unwrap()
     }
 
     #[test]
@@ -206,7 +198,7 @@ mod tests {
                 field(death, "reason").unwrap()
             )
         };
-        let deaths: Vec<String> = deaths(&headers).iter().map(told).collect();
+        let deaths: Vec<String> = deaths_of(&message).iter().map(told).collect();
         assert_eq!(deaths, ["jobs expired 2", "jobs rejected 1", "waits expired 1"]);
         assert_eq!(field(&headers, "x-first-death-exchange"), Some("work"));
         assert_eq!(field(&headers, "x-last-death-exchange"), Some("dead"));
@@ -216,9 +208,9 @@ mod tests {
     fn a_dead_letter_does_not_expire_again_and_says_that_it_would_have() {
         let mut message = message();
         dies(&mut message, "jobs", Reason::Expired);
-        let properties = properties::parse(&message.properties).unwrap();
+        let properties = parse_properties(&message.properties[..]).unwrap().1;
         assert_eq!((properties.expiration(), *properties.priority()), (&None, Some(3)));
-        assert_eq!(field(&deaths(&headers(&message))[0], "original-expiration"), Some("90"));
+        assert_eq!(field(&deaths_of(&message)[0], "original-expiration"), Some("90"));
     }
 
     #[test]

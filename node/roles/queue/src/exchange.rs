@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-use amq_protocol::types::{AMQPValue, FieldTable};
+use amq_protocol::types::{AMQPValue, FieldTable, ShortString};
 use serde::{Deserialize, Serialize};
 
-use crate::arguments::text;
+use crate::arguments::{text, whole};
 use crate::link::{Binding, Destination, Refusal};
+use crate::properties::Headers;
 use crate::{refusal, topic};
 
 /// How an exchange compares messages with its bindings.
@@ -45,6 +46,9 @@ pub(crate) struct ExchangeRecord {
     pub auto_delete: bool,
     pub internal: bool,
     pub alternate: Option<String>,
+    /// Declared with the type `x-delayed-message`.
+    #[serde(default)]
+    pub delayed: bool,
 }
 
 impl ExchangeRecord {
@@ -60,7 +64,20 @@ impl ExchangeRecord {
             auto_delete,
             internal,
             alternate: alternate.map(str::to_owned),
+            delayed: kind == "x-delayed-message",
         })
+    }
+
+    /// The first attribute that differs between two declarations.
+    pub fn difference(&self, other: &Self) -> Option<&'static str> {
+        let differences = [
+            ("type", self.kind != other.kind),
+            ("durable", self.durable != other.durable),
+            ("auto_delete", self.auto_delete != other.auto_delete),
+            ("internal", self.internal != other.internal),
+            ("alternate-exchange", self.alternate != other.alternate),
+        ];
+        differences.into_iter().find_map(|(name, differs)| differs.then_some(name))
     }
 }
 
@@ -97,6 +114,7 @@ impl Default for Exchanges {
                     auto_delete: false,
                     internal: false,
                     alternate: None,
+                    delayed: false,
                 },
             );
         }
@@ -109,8 +127,10 @@ impl Exchanges {
         self.0.get(name).map(|exchange| &exchange.record)
     }
 
+    /// Adds an exchange, or replaces its record and keeps its bindings.
     pub fn insert(&mut self, name: &str, record: ExchangeRecord) {
-        self.0.insert(name.to_owned(), Exchange { record, bindings: BTreeMap::new() });
+        let bindings = self.0.remove(name).map(|known| known.bindings).unwrap_or_default();
+        self.0.insert(name.to_owned(), Exchange { record, bindings });
     }
 
     /// Whether there can be no further exchange.
@@ -120,6 +140,14 @@ impl Exchanges {
 
     pub fn is_used(&self, name: &str) -> bool {
         self.0.get(name).is_some_and(|exchange| !exchange.bindings.is_empty())
+    }
+
+    pub fn is_bound(&self, binding: &Binding) -> bool {
+        let source = self.0.get(&binding.source);
+        let bound = source.and_then(|source| source.bindings.get(&binding.routing_key));
+        let is_same =
+            |(to, with): &(_, _)| (to, with) == (&binding.destination, &binding.arguments);
+        bound.is_some_and(|bound| bound.iter().any(is_same))
     }
 
     /// Whether the binding is new.
@@ -206,23 +234,28 @@ impl Exchanges {
     pub fn route<'a>(
         &'a self,
         exchange: &'a str,
-        routing_key: &'a str,
-        headers: Option<&FieldTable>,
+        routing_keys: impl Iterator<Item = &'a str> + Clone,
+        headers: Headers<'_>,
     ) -> Vec<&'a str> {
         let mut queues = Vec::new();
         let mut seen = HashSet::new();
         let mut next = vec![exchange];
         while let Some(name) = next.pop() {
             if name.is_empty() {
-                queues.push(routing_key);
+                queues.extend(routing_keys.clone());
                 continue;
             }
             let Some(exchange) = self.0.get(name).filter(|_| seen.insert(name)) else { continue };
             let before = (queues.len(), next.len());
-            exchange.matching(routing_key, headers, &mut |destination| match destination {
-                Destination::Queue(queue) => queues.push(queue),
-                Destination::Exchange(exchange) => next.push(exchange),
-            });
+            for routing_key in routing_keys.clone() {
+                exchange.matching(routing_key, headers, &mut |destination| match destination {
+                    Destination::Queue(queue) => queues.push(queue),
+                    Destination::Exchange(exchange) => next.push(exchange),
+                });
+                if matches!(exchange.record.kind, Kind::Fanout | Kind::Headers) {
+                    break;
+                }
+            }
             if before == (queues.len(), next.len()) {
                 next.extend(exchange.record.alternate.as_deref());
             }
@@ -253,7 +286,7 @@ impl Exchange {
     fn matching<'a>(
         &'a self,
         routing_key: &str,
-        headers: Option<&FieldTable>,
+        headers: Headers<'_>,
         found: &mut impl FnMut(&'a Destination),
     ) {
         let mut all = |bound: &'a Vec<(Destination, FieldTable)>| {
@@ -277,16 +310,38 @@ impl Exchange {
 }
 
 /// Whether headers are those that a binding wants: all of them, or any with `x-match`.
-fn headers_match(wanted: &FieldTable, headers: Option<&FieldTable>) -> bool {
+fn headers_match(wanted: &FieldTable, headers: Headers<'_>) -> bool {
     let how = wanted.inner().get("x-match").and_then(text).unwrap_or("all");
     let with_x = how.ends_with("-with-x");
-    let has = |(name, value): (&_, &AMQPValue)| {
-        let found = headers.and_then(|headers| headers.inner().get(name));
-        found.is_some_and(|found| *value == AMQPValue::Void || found == value)
+    let has = |(name, value): (&ShortString, &AMQPValue)| match value {
+        AMQPValue::Void => headers.contains(name.as_str()),
+        _ => headers.get(name.as_str()).is_some_and(|found| is_same_value(&found, value)),
     };
     let counts = |name: &str| name != "x-match" && (with_x || !name.starts_with("x-"));
     let mut wanted = wanted.inner().iter().filter(|(name, _)| counts(name.as_str()));
     if how.starts_with("any") { wanted.any(has) } else { wanted.all(has) }
+}
+
+/// Compares values regardless of their encoding, which differs between client libraries.
+fn is_same_value(one: &AMQPValue, other: &AMQPValue) -> bool {
+    fn bytes(value: &AMQPValue) -> Option<&[u8]> {
+        match value {
+            AMQPValue::LongString(string) => Some(string.as_bytes()),
+            AMQPValue::ByteArray(array) => Some(array.as_slice()),
+            _ => None,
+        }
+    }
+    let float = |value: &AMQPValue| match *value {
+        AMQPValue::Float(number) => Some(f64::from(number)),
+        AMQPValue::Double(number) => Some(number),
+        _ => whole(value).map(|number| number as f64),
+    };
+    if let Some((one, other)) = whole(one).zip(whole(other)) {
+        return one == other;
+    }
+    one == other
+        || float(one).is_some_and(|number| Some(number) == float(other))
+        || bytes(one).is_some_and(|string| Some(string) == bytes(other))
 }
 
 pub(crate) fn no_exchange(name: &str) -> Refusal {
@@ -296,6 +351,17 @@ pub(crate) fn no_exchange(name: &str) -> Refusal {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::properties::Properties;
+
+    fn route<'a>(exchanges: &'a Exchanges, exchange: &'a str, key: &'a str) -> Vec<&'a str> {
+        exchanges.route(exchange, std::iter::once(key), Headers::default())
+    }
+
+    fn headers_match(wanted: &FieldTable, headers: Option<&FieldTable>) -> bool {
+        let entries = headers.into_iter().flatten().map(|(key, it)| (key.as_str(), it.clone()));
+        let encoded = Properties::default().encode_with_headers(&[], &entries.collect::<Vec<_>>());
+        super::headers_match(wanted, Properties::parse(&encoded).unwrap().headers())
+    }
 
     fn record(kind: &str, auto_delete: bool) -> ExchangeRecord {
         ExchangeRecord::new(kind, (true, auto_delete, false), &FieldTable::default()).unwrap()
@@ -329,26 +395,26 @@ mod tests {
             ("amq.topic", "a.*", "three"),
             ("amq.topic", "#", "x:amq.direct"),
         ]);
-        assert_eq!(exchanges.route("amq.direct", "a", None), ["one"]);
-        assert_eq!(exchanges.route("amq.fanout", "whatever", None), ["two"]);
-        assert_eq!(exchanges.route("amq.topic", "a.b", None), ["three"]);
-        assert_eq!(exchanges.route("amq.topic", "b", None), ["two"]);
-        assert_eq!(exchanges.route("", "queue", None), ["queue"]);
+        assert_eq!(route(&exchanges, "amq.direct", "a"), ["one"]);
+        assert_eq!(route(&exchanges, "amq.fanout", "whatever"), ["two"]);
+        assert_eq!(route(&exchanges, "amq.topic", "a.b"), ["three"]);
+        assert_eq!(route(&exchanges, "amq.topic", "b"), ["two"]);
+        assert_eq!(route(&exchanges, "", "queue"), ["queue"]);
     }
 
     #[test]
     fn circles_end_and_alternates_get_the_rest() {
         let mut exchanges =
             exchanges(&[("amq.fanout", "", "x:once"), ("once", "", "x:amq.fanout")]);
-        assert!(exchanges.route("once", "", None).is_empty());
+        assert!(route(&exchanges, "once", "").is_empty());
         let alternate =
             ExchangeRecord { alternate: Some("rest".into()), ..record("direct", false) };
         exchanges.insert("first", alternate);
         exchanges.insert("rest", record("fanout", false));
         exchanges.bind(&binding("rest", "", "left")).unwrap();
         exchanges.bind(&binding("first", "a", "taken")).unwrap();
-        assert_eq!(exchanges.route("first", "a", None), ["taken"]);
-        assert_eq!(exchanges.route("first", "b", None), ["left"]);
+        assert_eq!(route(&exchanges, "first", "a"), ["taken"]);
+        assert_eq!(route(&exchanges, "first", "b"), ["left"]);
     }
 
     #[test]
@@ -383,6 +449,6 @@ mod tests {
         assert_eq!((gone.exchanges.len(), gone.bindings.len()), (0, 1));
         let gone = exchanges.unbind_all(&Destination::Queue("one".to_owned()));
         assert_eq!((gone.exchanges, gone.bindings.len()), (vec!["once".to_owned()], 3));
-        assert_eq!(exchanges.route("amq.topic", "a", None), Vec::<&str>::new());
+        assert_eq!(route(&exchanges, "amq.topic", "a"), Vec::<&str>::new());
     }
 }

@@ -24,24 +24,44 @@ impl Job {
         1 + self.size() / 1_024
     }
 
+    pub fn sizes(&self) -> Sizes {
+        Sizes { total: self.size(), body: self.message.body.len() }
+    }
+
     /// In bytes, as queues count it.
     pub fn size(&self) -> usize {
         self.message.body.len() + self.message.properties.len()
     }
 }
 
+/// The size of a job in bytes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Sizes {
+    /// Body and properties.
+    pub total: usize,
+    /// The part that counts toward `x-max-length-bytes`.
+    pub body: usize,
+}
+
 const SEQUENCE_BITS: u32 = 44;
-const PRIORITY_BITS: u32 = 8;
-/// Queues in the store have numbers from 1 up to this.
-pub(crate) const MOST_QUEUES: u32 = (1 << (63 - SEQUENCE_BITS - PRIORITY_BITS)) - 1;
+/// Stored queues from 1 to this number have positive places, with 8 bits for the priority.
+pub(crate) const LAST_WIDE_QUEUE: u32 = (1 << (63 - SEQUENCE_BITS - 8)) - 1;
+/// The queues after those have negative places, with 4 bits for the priority (format 8).
+pub(crate) const LAST_STORED_QUEUE: u32 = LAST_WIDE_QUEUE + (1 << (63 - SEQUENCE_BITS - 4)) - 1;
+/// The highest priority that fits into a negative place.
+pub(crate) const MAX_NARROW_PRIORITY: u8 = 15;
 
 /// The place of a job: its queue first, then its priority, then when it came. So the jobs of
 /// a queue lie together in the order in which they are delivered, and the place is the key
 /// that SQLite finds fastest.
 pub(crate) fn place(queue: u32, priority: u8, sequence: u64) -> i64 {
-    let queue = u64::from(queue) << (SEQUENCE_BITS + PRIORITY_BITS);
-    let priority = u64::from(u8::MAX - priority) << SEQUENCE_BITS;
-    (queue | priority | sequence).cast_signed()
+    let prefix = if queue <= LAST_WIDE_QUEUE {
+        u64::from(queue) << 8 | u64::from(u8::MAX - priority)
+    } else {
+        let rank = MAX_NARROW_PRIORITY.saturating_sub(priority);
+        1 << (63 - SEQUENCE_BITS) | u64::from(queue - LAST_WIDE_QUEUE) << 4 | u64::from(rank)
+    };
+    (prefix << SEQUENCE_BITS | sequence).cast_signed()
 }
 
 /// The first and the last place in a queue.
@@ -51,12 +71,14 @@ pub(crate) fn places(queue: u32) -> (i64, i64) {
 
 /// The queue that a place is in.
 pub(crate) fn queue_of(place: i64) -> u32 {
-    (place.cast_unsigned() >> (SEQUENCE_BITS + PRIORITY_BITS)) as u32
+    let prefix = ((place & i64::MAX) >> SEQUENCE_BITS) as u32;
+    if place < 0 { LAST_WIDE_QUEUE + (prefix >> 4) } else { prefix >> 8 }
 }
 
 /// The priority of the job at a place.
 pub(crate) fn priority_of(place: i64) -> u8 {
-    u8::MAX - (place.cast_unsigned() >> SEQUENCE_BITS) as u8
+    let max = if place < 0 { MAX_NARROW_PRIORITY } else { u8::MAX };
+    max - ((place >> SEQUENCE_BITS) as u8 & max)
 }
 
 /// Rises with every job of the store.
@@ -70,7 +92,7 @@ mod tests {
 
     #[test]
     fn places_order_a_queue_by_priority_and_then_by_time() {
-        for queue in [1, 7, 1_024, MOST_QUEUES] {
+        for queue in [1, 7, 1_024, LAST_WIDE_QUEUE, LAST_WIDE_QUEUE + 1, LAST_STORED_QUEUE] {
             let (first, last) = places(queue);
             let ordered =
                 [first, place(queue, 9, 500), place(queue, 9, 501), place(queue, 0, 2), last];
@@ -78,5 +100,11 @@ mod tests {
             assert!(ordered.iter().all(|place| queue_of(*place) == queue));
             assert_eq!((sequence_of(ordered[2]), priority_of(ordered[2])), (501, 9));
         }
+    }
+
+    #[test]
+    fn stored_places_keep_their_meaning() {
+        assert_eq!(place(2_047, 3, 77), 2_047 << 52 | 252 << 44 | 77);
+        assert_eq!(place(2_048, 3, 77), i64::MIN | 1 << 48 | 12 << 44 | 77);
     }
 }

@@ -6,7 +6,10 @@
 //! them. A job is delivered, and a message confirmed, only when the write that has it is
 //! settled.
 
+mod declare;
 mod deliver;
+mod marks;
+mod ordering;
 mod peek;
 mod publish;
 mod sessions;
@@ -15,15 +18,18 @@ mod settled;
 mod timers;
 mod topology;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::arguments::QueueOptions;
 use crate::exchange::Exchanges;
-use crate::job::Job;
+use crate::job::{Job, LAST_STORED_QUEUE};
 use crate::link::{Answer, FromBroker, Refusal};
+use crate::marks::DeliveryMarks;
 use crate::queue::Queue;
+use crate::refusal;
 use crate::session::{Session, SessionId};
 use crate::store::{CHUNK, Loaded, Op};
 use crate::window::Fill;
@@ -35,6 +41,8 @@ const PATIENCE: Duration = Duration::from_secs(1);
 
 pub(crate) struct Leader {
     epoch: u64,
+    /// The cluster's current format.
+    format: Arc<AtomicU32>,
     /// When it began to lead, in milliseconds since 1970.
     pub since: i64,
     exchanges: Exchanges,
@@ -44,10 +52,20 @@ pub(crate) struct Leader {
     deleted: BTreeSet<u32>,
     /// The number of the next queue in memory.
     next_queue: u32,
+    /// Where the search for a free number among the narrow stored queues continues.
+    next_narrow_queue: u32,
     pub sessions: HashMap<SessionId, Session>,
+    /// Sessions with deferred requests.
+    deferring: BTreeSet<SessionId>,
     pub batch: Batch,
+    /// The number of `batch`, counted from 1, and of the last durable one.
+    batch_number: u64,
+    settled_batch: u64,
     /// What shall be read.
-    pub reads: Vec<Read>,
+    pub reads: VecDeque<Read>,
+    /// How many dead letters have been queued for reading, and how many have been read.
+    dying_queued: u64,
+    dying_read: u64,
     /// Queues where something has changed that may make a delivery possible.
     awake: BTreeSet<u32>,
     timers: Timers,
@@ -55,10 +73,9 @@ pub(crate) struct Leader {
     delayed: BTreeMap<(i64, i64), (u32, SharedJob)>,
     /// Whether such jobs are in the store.
     has_later: bool,
-    /// The next job's number, up to where they are taken, and the first of this leader.
+    /// The next job's number, and up to where they are taken.
     sequence: u64,
     reserved: u64,
-    first: u64,
     /// Jobs from before are not delivered until then.
     patience: Instant,
     turns: u64,
@@ -78,6 +95,8 @@ pub(crate) struct Batch {
     /// The last settlement of each session that is in it.
     pub settled: BTreeMap<SessionId, u64>,
     pub answers: Vec<(SessionId, u32, Answer)>,
+    /// Queues whose delivery marks have changed.
+    marked: Vec<u32>,
 }
 
 /// Something to be read in the store.
@@ -95,31 +114,38 @@ impl Batch {
             && self.confirms.is_empty()
             && self.settled.is_empty()
             && self.answers.is_empty()
+            && self.marked.is_empty()
     }
 }
 
 impl Leader {
     /// Begins with what is in the store.
-    pub fn new(epoch: u64, loaded: Loaded) -> Self {
+    pub fn new(epoch: u64, loaded: Loaded, format: Arc<AtomicU32>) -> Self {
         let begins = Instant::now();
         let mut leader = Self {
             epoch,
+            format,
             since: now(),
             exchanges: Exchanges::default(),
             queues: HashMap::new(),
             names: HashMap::new(),
             deleted: BTreeSet::new(),
-            next_queue: crate::job::MOST_QUEUES + 1,
+            next_queue: LAST_STORED_QUEUE + 1,
+            next_narrow_queue: 0,
             sessions: HashMap::new(),
             batch: Batch::default(),
-            reads: Vec::new(),
+            deferring: BTreeSet::new(),
+            batch_number: 1,
+            settled_batch: 0,
+            reads: VecDeque::new(),
+            dying_queued: 0,
+            dying_read: 0,
             awake: BTreeSet::new(),
             timers: Timers::default(),
             delayed: BTreeMap::new(),
             has_later: loaded.next_due.is_some(),
             sequence: loaded.sequence,
             reserved: loaded.sequence + CHUNK,
-            first: loaded.sequence,
             patience: begins + PATIENCE,
             turns: 0,
             in_memory: 0,
@@ -128,7 +154,7 @@ impl Leader {
         for (name, record) in loaded.exchanges {
             leader.exchanges.insert(&name, record);
         }
-        for (number, record, counts) in loaded.queues {
+        for (number, record, counts, marks) in loaded.queues {
             if record.deleted {
                 leader.clean(number);
                 continue;
@@ -137,7 +163,9 @@ impl Leader {
             // nothing then.
             let options = QueueOptions::parse(&record.arguments, true).unwrap_or_default();
             leader.names.insert(record.name.clone(), number);
-            leader.queues.insert(number, Queue::stored(number, record, options, counts));
+            let mut queue = Queue::stored(number, record, options, counts);
+            queue.marks = DeliveryMarks::inherit(marks, loaded.untracked_below, loaded.sequence);
+            leader.queues.insert(number, queue);
             leader.awake.insert(number);
             leader.expires_unless_used(number);
         }
@@ -147,6 +175,23 @@ impl Leader {
         }
         leader.next_due(loaded.next_due);
         leader
+    }
+
+    /// Closes the current batch for writing, and starts the next one.
+    pub fn take_batch(&mut self) -> Batch {
+        let mut batch = std::mem::take(&mut self.batch);
+        for number in batch.marked.drain(..) {
+            if let Some(queue) = self.queues.get(&number) {
+                let marks = queue.marks.requested().clone();
+                batch.ops.push(Op::PutMarks { queue: number, marks });
+            }
+        }
+        self.batch_number += 1;
+        batch
+    }
+
+    fn has_format_8(&self) -> bool {
+        self.format.load(Ordering::Relaxed) >= 8
     }
 
     /// Tells a session something, if it is there.
@@ -181,6 +226,11 @@ impl Leader {
             self.deliver_from(queue);
         }
     }
+}
+
+/// Refuses a feature that a leader before format 8 would misread after a failover.
+fn needs_upgrade(feature: &str) -> Refusal {
+    refusal(406, format!("{feature} requires a newer Rung on every node; finish the upgrade first"))
 }
 
 /// Milliseconds since 1970.

@@ -14,8 +14,10 @@ mod exchange;
 mod job;
 mod leader;
 pub mod link;
+mod marks;
 mod outbox;
-mod properties;
+pub mod properties;
+mod publish_options;
 mod queue;
 mod room;
 mod serve;
@@ -27,6 +29,7 @@ mod window;
 
 pub use broker::{Broker, BrokerConfig};
 pub use dead_letter::{Death, last_death};
+pub use publish_options::validate_properties;
 pub use status::{BrokerStatus, QueueFigures};
 
 pub(crate) fn refusal(code: u16, text: impl Into<String>) -> link::Refusal {

@@ -263,6 +263,9 @@ pub enum FromBroker {
     Unblocked,
     /// The last word on a link: this node does not lead the queues, or no longer.
     NotLeader { leader: Option<NodeId> },
+    /// The response to [`ToBroker::Goodbye`]: the session's exclusive queues are deleted. Brokers
+    /// before format 8 do not send it, and their sessions have stopped reading by then.
+    Closed,
 }
 
 /// A job as it is delivered.

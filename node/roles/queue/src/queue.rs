@@ -7,9 +7,10 @@ use std::time::Instant;
 
 use amq_protocol::types::FieldTable;
 
-use crate::arguments::QueueOptions;
+use crate::arguments::{Overflow, QueueOptions};
 use crate::demand::Demand;
-use crate::job::{Job, places};
+use crate::job::{Job, places, sequence_of};
+use crate::marks::DeliveryMarks;
 use crate::session::SessionId;
 use crate::store::{Counts, QueueRecord};
 use crate::window::{Fill, Window};
@@ -33,7 +34,19 @@ pub(crate) struct Queue {
     pub counts: Counts,
     /// Jobs on their way into the queue.
     pub incoming: u64,
-    /// The sizes of jobs that are there and not ready: in somebody's hands, or soon deleted.
+    /// Their body sizes.
+    pub incoming_bytes: u64,
+    /// Requeued jobs that are ready again when their batch is durable.
+    pub returning: u64,
+    /// The last batch that changes which jobs are ready.
+    pub changed_in: u64,
+    /// Jobs from this sequence number on have not been offered to a consumer yet. They get that
+    /// chance even if their TTL has passed, as with a TTL of zero.
+    pub unoffered_from: Option<u64>,
+    /// The next single active consumer waits until then for its predecessor's requeues.
+    pub handover_until: Option<Instant>,
+    pub marks: DeliveryMarks,
+    /// The body sizes of jobs that are there and not ready: in somebody's hands, or soon deleted.
     taken: HashMap<i64, usize>,
     taken_bytes: usize,
     /// How many are in hands.
@@ -100,6 +113,12 @@ impl Queue {
             window: Window::empty(usize::MAX, cost),
             counts: Counts::default(),
             incoming: 0,
+            incoming_bytes: 0,
+            returning: 0,
+            changed_in: 0,
+            unoffered_from: None,
+            handover_until: None,
+            marks: DeliveryMarks::default(),
             taken: HashMap::new(),
             taken_bytes: 0,
             unacked: 0,
@@ -144,8 +163,21 @@ impl Queue {
         self.counts.jobs.max(0).cast_unsigned().saturating_sub(taken)
     }
 
+    /// Ready jobs, including those whose publish or requeue is not durable yet.
+    pub fn ready_soon(&self) -> u64 {
+        self.ready() + self.incoming + self.returning
+    }
+
+    /// Adds a job that is ready for the first time or has been requeued.
+    pub fn add_ready(&mut self, place: i64, job: Arc<Job>) {
+        if job.returns == 0 {
+            self.unoffered_from.get_or_insert(sequence_of(place));
+        }
+        self.window.add(place, job);
+    }
+
     fn ready_bytes(&self) -> u64 {
-        self.counts.bytes.max(0).cast_unsigned().saturating_sub(self.taken_bytes as u64)
+        self.counts.bodies.max(0).cast_unsigned().saturating_sub(self.taken_bytes as u64)
     }
 
     /// The job at a place is not ready, whether or not it is there.
@@ -170,19 +202,26 @@ impl Queue {
 
     /// What was read of its jobs, some of which may be in somebody's hands.
     pub fn filled(&mut self, fill: Fill, jobs: Vec<(i64, Arc<Job>)>, are_all: bool) {
+        // The size of a job that an earlier leader delivered is unknown until it is read.
+        for (place, job) in &jobs {
+            if self.is_taken(*place) {
+                self.take(*place, job.sizes().body);
+            }
+        }
         let taken = |place| self.taken.contains_key(&place);
         self.window.filled(fill, jobs, are_all, taken);
     }
 
     /// Whether it has more than its arguments allow, so that its head must go.
     pub fn is_too_long(&self) -> bool {
-        !self.options.rejects_publish && self.is_beyond(self.ready(), self.ready_bytes())
+        self.options.overflow == Overflow::DropHead
+            && self.is_beyond(self.ready(), self.ready_bytes())
     }
 
     /// Whether a message of that size is not accepted.
     pub fn refuses(&self, size: usize) -> bool {
-        let (jobs, bytes) = (self.ready() + self.incoming + 1, self.ready_bytes() + size as u64);
-        self.options.rejects_publish && self.is_beyond(jobs, bytes)
+        let bytes = self.ready_bytes() + self.incoming_bytes + size as u64;
+        self.options.overflow != Overflow::DropHead && self.is_beyond(self.ready_soon() + 1, bytes)
     }
 
     fn is_beyond(&self, jobs: u64, bytes: u64) -> bool {

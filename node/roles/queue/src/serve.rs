@@ -30,6 +30,8 @@ const WRITE: Duration = Duration::from_secs(30);
 const READ: Duration = Duration::from_secs(10);
 /// Writes that are under way at once.
 const IN_FLIGHT: usize = 2;
+/// Concurrent reads. A new leader reads the head of every non-empty queue.
+const MAX_READS: usize = 32;
 /// No more is taken from sessions while a batch has so many operations, or bytes.
 const BATCH: usize = 8_192;
 const BATCH_BYTES: usize = 8 << 20;
@@ -72,7 +74,7 @@ pub(crate) async fn lead(
 ) -> Result<(), ShardError> {
     let mut state = shard.state();
     let (events, heard) = mpsc::channel(64);
-    let mut leader = Leader::new(epoch, load(shard).await?);
+    let mut leader = Leader::new(epoch, load(shard).await?, Arc::clone(&config.format));
     let mut led = Led { shard, config, events, heard, links, links_opened: 0, look: None };
     status.send_replace(leader.status());
     let done = tokio::select! {
@@ -108,10 +110,12 @@ impl Led<'_> {
         let mut events = Vec::new();
         loop {
             leader.tick();
+            leader.resume_deferred();
             leader.deliver_awake();
-            reads.extend(leader.reads.drain(..).map(|read| perform(self.shard.clone(), read)));
+            let count = leader.reads.len().min(MAX_READS - reads.len());
+            reads.extend(leader.reads.drain(..count).map(|read| perform(self.shard.clone(), read)));
             if writes.len() < IN_FLIGHT && !leader.batch.is_empty() {
-                let mut batch = std::mem::take(&mut leader.batch);
+                let mut batch = leader.take_batch();
                 let ops = Arc::new(std::mem::take(&mut batch.ops));
                 writes.push_back(write(self.shard.clone(), Arc::clone(&ops)));
                 written.push_back((batch, ops));
@@ -152,7 +156,7 @@ impl Led<'_> {
             }
             Event::Said { link, session, words } => {
                 if leader.is_current(session, link) {
-                    words.into_iter().for_each(|word| understand(leader, session, word));
+                    words.into_iter().for_each(|word| leader.receive(session, word));
                 }
             }
             Event::Room { link, session } => leader.has_room(session, link),
@@ -178,19 +182,6 @@ impl Led<'_> {
     }
 }
 
-fn understand(leader: &mut Leader, session: SessionId, word: ToBroker) {
-    match word {
-        // It has been said.
-        ToBroker::Hello(_) => {}
-        ToBroker::Call { call, question } => leader.ask(session, call, question),
-        ToBroker::Publish(publish) => leader.publish(session, publish),
-        ToBroker::Settle { number, jobs, how } => leader.settle(session, number, &jobs, how),
-        ToBroker::ChannelLimit { channel, count } => leader.limit_channel(session, channel, count),
-        ToBroker::Deliver(delivers) => leader.set_delivers(session, delivers),
-        ToBroker::Goodbye => leader.goodbye(session),
-    }
-}
-
 /// Passes on what a session says. Who does not read what he is told is not listened to.
 async fn listen(mut end: BrokerEnd, link: u64, events: mpsc::Sender<Event>) {
     let hello = tokio::time::timeout(HELLO, end.from_session.recv()).await;
@@ -203,10 +194,12 @@ async fn listen(mut end: BrokerEnd, link: u64, events: mpsc::Sender<Event>) {
     loop {
         let mut words = Vec::new();
         let heard = async {
-            match end.to_session.reserve().await {
-                Ok(_) => end.from_session.recv_many(&mut words, 256).await,
-                Err(_) => 0,
+            // The permit is released at once: after a large delivery, the outbox waits until the
+            // channel's whole capacity is free.
+            if end.to_session.reserve().await.is_err() {
+                return 0;
             }
+            end.from_session.recv_many(&mut words, 256).await
         };
         let count = tokio::select! {
             count = heard => count,

@@ -24,7 +24,7 @@ pub struct BrokerStatus {
 }
 
 /// How a queue is.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct QueueFigures {
     pub name: String,
     /// Whether it outlives its leader.

@@ -2,6 +2,9 @@
 //!
 //! All functions work on a connection that somebody has put into a transaction.
 
+mod apply;
+mod tracking;
+
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
@@ -12,8 +15,10 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::exchange::ExchangeRecord;
-use crate::job::{Job, place, places, priority_of, queue_of, sequence_of};
+use crate::job::{Job, Sizes};
 use crate::link::{Binding, Message};
+use crate::marks::Marks;
+pub(crate) use apply::execute_all;
 
 /// Jobs lie by their place. What is `later` has none yet: it comes into its queue when it is
 /// due. The numbers in `queues` spare a new leader to count.
@@ -66,7 +71,7 @@ pub(crate) enum Op {
     /// The size is known for jobs without a key that this leader has seen.
     Delete {
         place: i64,
-        size: Option<usize>,
+        size: Option<Sizes>,
     },
     /// The job came back.
     Return {
@@ -106,6 +111,10 @@ pub(crate) enum Op {
         number: u32,
         record: QueueRecord,
     },
+    PutMarks {
+        queue: u32,
+        marks: Marks,
+    },
     PutBinding(Binding),
     DropBinding(Binding),
     /// Numbers of jobs below this one are taken.
@@ -123,21 +132,24 @@ pub(crate) struct Counts {
     pub jobs: i64,
     pub bytes: i64,
     pub later: i64,
+    /// Bytes of bodies. The total is accurate only for queues with `x-max-length-bytes`.
+    pub bodies: i64,
 }
 
 impl Counts {
-    fn one(size: usize) -> Self {
-        Self { jobs: 1, bytes: size as i64, later: 0 }
+    pub fn one(size: Sizes) -> Self {
+        Self { jobs: 1, bytes: size.total as i64, later: 0, bodies: size.body as i64 }
     }
 
     pub fn add(&mut self, other: Counts) {
         self.jobs += other.jobs;
         self.bytes += other.bytes;
         self.later += other.later;
+        self.bodies += other.bodies;
     }
 
-    fn subtract(&mut self, other: Counts) {
-        self.add(Counts { jobs: -other.jobs, bytes: -other.bytes, later: -other.later });
+    pub fn subtract(&mut self, Counts { jobs, bytes, later, bodies }: Counts) {
+        self.add(Counts { jobs: -jobs, bytes: -bytes, later: -later, bodies: -bodies });
     }
 }
 
@@ -162,10 +174,12 @@ pub(crate) struct Outcome {
 #[derive(Debug)]
 pub(crate) struct Loaded {
     pub exchanges: Vec<(String, ExchangeRecord)>,
-    pub queues: Vec<(u32, QueueRecord, Counts)>,
+    pub queues: Vec<(u32, QueueRecord, Counts, Marks)>,
     pub bindings: Vec<Binding>,
     /// Numbers of jobs are free from here on, for one chunk.
     pub sequence: u64,
+    /// Jobs below this sequence number may have been delivered, whatever the marks say.
+    pub untracked_below: u64,
     pub next_due: Option<i64>,
 }
 
@@ -174,6 +188,7 @@ pub(crate) fn load(connection: &Connection) -> Result<Loaded> {
     connection.execute_batch(TABLES)?;
     let next = connection.query_row("SELECT next FROM sequence", [], |row| row.get::<_, i64>(0))?;
     let sequence = next.cast_unsigned();
+    let untracked_below = tracking::open(connection, next)?;
     reserve(connection, sequence + CHUNK)?;
     let mut statement = connection.prepare("SELECT name, record FROM exchanges")?;
     let exchanges = statement.query_map([], |row| Ok((row.get(0)?, record(row, 1)?)))?;
@@ -182,14 +197,17 @@ pub(crate) fn load(connection: &Connection) -> Result<Loaded> {
     let mut counted =
         connection.prepare("SELECT number, record, jobs, bytes, later FROM queues")?;
     let queues = counted.query_map([], |row| {
-        let counts = Counts { jobs: row.get(2)?, bytes: row.get(3)?, later: row.get(4)? };
-        Ok((row.get(0)?, record(row, 1)?, counts))
+        let (number, record) = (row.get(0)?, record(row, 1)?);
+        let bodies = tracking::body_bytes(connection, number, &record)?;
+        let counts = Counts { jobs: row.get(2)?, bytes: row.get(3)?, later: row.get(4)?, bodies };
+        Ok((number, record, counts, tracking::marks(connection, number)?))
     })?;
     Ok(Loaded {
         exchanges: exchanges.collect::<Result<_>>()?,
         bindings: bindings.collect::<Result<_>>()?,
         queues: queues.collect::<Result<_>>()?,
         sequence,
+        untracked_below,
         next_due: next_due(connection)?,
     })
 }
@@ -213,7 +231,8 @@ fn next_due(connection: &Connection) -> Result<Option<i64>> {
 }
 
 fn reserve(connection: &Connection, next: u64) -> Result<()> {
-    execute(connection, "UPDATE sequence SET next = max(next, ?1)", [next.cast_signed()]).map(drop)
+    execute(connection, "UPDATE sequence SET next = max(next, ?1)", [next.cast_signed()])?;
+    tracking::confirm_reservation(connection)
 }
 
 fn execute(connection: &Connection, sql: &str, with: impl rusqlite::Params) -> Result<usize> {
@@ -288,202 +307,4 @@ pub(crate) fn read(
 pub(crate) fn read_one(connection: &Connection, place: i64) -> Result<Option<Job>> {
     let sql = format!("{SELECT} WHERE place = ?1");
     connection.prepare_cached(&sql)?.query_row([place], job).optional()
-}
-
-/// Does all of them, in their order.
-pub(crate) fn execute_all(connection: &Connection, ops: &[Op]) -> Result<Outcome> {
-    let mut outcome = Outcome::default();
-    let mut delays = false;
-    for op in ops {
-        delays |= matches!(op, Op::Delay { .. } | Op::Retry { .. } | Op::Due { .. });
-        outcome.apply(connection, op)?;
-    }
-    for (queue, counts) in &outcome.counts {
-        let sql = "UPDATE queues SET jobs = jobs + ?2, bytes = bytes + ?3, later = later + ?4 \
-                   WHERE number = ?1";
-        execute(connection, sql, params![queue, counts.jobs, counts.bytes, counts.later])?;
-    }
-    if delays {
-        outcome.next_due = next_due(connection)?;
-    }
-    Ok(outcome)
-}
-
-impl Outcome {
-    fn counts(&mut self, queue: u32) -> &mut Counts {
-        self.counts.entry(queue).or_default()
-    }
-
-    fn apply(&mut self, connection: &Connection, op: &Op) -> Result<()> {
-        match op {
-            Op::Insert { place, job } => self.insert(connection, *place, job)?,
-            Op::Delay { queue, priority, due, job } => {
-                if self.is_new(connection, *queue, job)? {
-                    delay(connection, (*queue, *priority, *due), job)?;
-                    self.counts(*queue).later += 1;
-                }
-            }
-            Op::Delete { place, size } => self.delete(connection, *place, *size)?,
-            Op::Return { place } => {
-                let sql = "UPDATE jobs SET returns = returns + 1 WHERE place = ?1";
-                execute(connection, sql, [place])?;
-                let job = read_one(connection, *place)?;
-                self.ready.extend(job.map(|job| (*place, job)));
-            }
-            Op::Retry { place, due } => self.retry(connection, *place, *due)?,
-            Op::Due { now, sequence, most } => self.due(connection, *now, *sequence, *most)?,
-            Op::Purge { queue, from, before, taken } => {
-                let found = slice(connection, *from, places(*queue).1)?;
-                self.purged_to = found.last().copied().filter(|_| found.len() == SLICE as usize);
-                let goes = |place: &i64| sequence_of(*place) < *before && !taken.contains(place);
-                for place in found.into_iter().filter(goes) {
-                    self.delete(connection, place, None)?;
-                    self.purged += 1;
-                }
-            }
-            Op::Clean { queue } => self.clean(connection, *queue)?,
-            Op::PutExchange { name, record } => {
-                let sql = "INSERT OR REPLACE INTO exchanges VALUES (?1, ?2)";
-                execute(connection, sql, params![name, encode(record)?])?;
-            }
-            Op::DropExchange { name } => {
-                execute(connection, "DELETE FROM exchanges WHERE name = ?1", [name])?;
-            }
-            Op::PutQueue { number, record } => {
-                let sql = "INSERT INTO queues VALUES (?1, ?2, 0, 0, 0) \
-                           ON CONFLICT DO UPDATE SET record = excluded.record";
-                execute(connection, sql, params![number, encode(record)?])?;
-            }
-            Op::PutBinding(binding) => {
-                let sql = "INSERT OR IGNORE INTO bindings VALUES (?1)";
-                execute(connection, sql, [encode(binding)?])?;
-            }
-            Op::DropBinding(binding) => {
-                execute(connection, "DELETE FROM bindings WHERE record = ?1", [encode(binding)?])?;
-            }
-            Op::Reserve { next } => reserve(connection, *next)?,
-        }
-        Ok(())
-    }
-
-    /// Whether no job of the queue has its key, which then is taken.
-    fn is_new(&mut self, connection: &Connection, queue: u32, job: &Job) -> Result<bool> {
-        let Some(key) = &job.key else { return Ok(true) };
-        let sql = "INSERT OR IGNORE INTO keys VALUES (?1, ?2)";
-        Ok(execute(connection, sql, params![queue, key])? == 1)
-    }
-
-    fn insert(&mut self, connection: &Connection, place: i64, job: &Job) -> Result<()> {
-        if self.is_new(connection, queue_of(place), job)? {
-            insert(connection, place, job)?;
-            self.counts(queue_of(place)).add(Counts::one(job.size()));
-        } else {
-            self.duplicates.push(place);
-        }
-        Ok(())
-    }
-
-    fn delete(&mut self, connection: &Connection, place: i64, size: Option<usize>) -> Result<()> {
-        let queue = queue_of(place);
-        let size = match size {
-            Some(size) => Some(size),
-            None => {
-                let sql =
-                    "SELECT length(body) + length(properties), key FROM jobs WHERE place = ?1";
-                let mut statement = connection.prepare_cached(sql)?;
-                let found = statement.query_row([place], |row| Ok((row.get(0)?, row.get(1)?)));
-                let found: Option<(u32, Option<String>)> = found.optional()?;
-                if let Some((_, Some(key))) = &found {
-                    let sql = "DELETE FROM keys WHERE queue = ?1 AND key = ?2";
-                    execute(connection, sql, params![queue, key])?;
-                }
-                found.map(|(size, _)| size as usize)
-            }
-        };
-        let deleted = execute(connection, "DELETE FROM jobs WHERE place = ?1", [place])?;
-        if let (Some(size), 1) = (size, deleted) {
-            self.counts(queue).subtract(Counts::one(size));
-        }
-        Ok(())
-    }
-
-    fn retry(&mut self, connection: &Connection, place: i64, due: i64) -> Result<()> {
-        let Some(mut job) = read_one(connection, place)? else { return Ok(()) };
-        let queue = queue_of(place);
-        job.returns = job.returns.saturating_add(1);
-        execute(connection, "DELETE FROM jobs WHERE place = ?1", [place])?;
-        delay(connection, (queue, priority_of(place), due), &job)?;
-        let counts = self.counts(queue);
-        counts.subtract(Counts::one(job.size()));
-        counts.later += 1;
-        Ok(())
-    }
-
-    fn due(&mut self, connection: &Connection, now: i64, first: u64, most: u32) -> Result<()> {
-        let sql = "SELECT at, expires, returns, repeated, key, exchange, routing_key, properties, \
-                   body, id, queue, priority FROM later WHERE due <= ?1 ORDER BY due, id LIMIT ?2";
-        let mut statement = connection.prepare_cached(sql)?;
-        let found = statement.query_map(params![now, most], |row| {
-            Ok((job(row)?, row.get(9)?, row.get(10)?, row.get(11)?))
-        })?;
-        let found = found.collect::<Result<Vec<(Job, i64, u32, u8)>>>()?;
-        for (sequence, (job, id, queue, priority)) in (first..).zip(found) {
-            execute(connection, "DELETE FROM later WHERE id = ?1", [id])?;
-            let place = place(queue, priority, sequence);
-            insert(connection, place, &job)?;
-            let counts = self.counts(queue);
-            counts.later -= 1;
-            counts.add(Counts::one(job.size()));
-            self.ready.push((place, job));
-        }
-        Ok(())
-    }
-
-    fn clean(&mut self, connection: &Connection, queue: u32) -> Result<()> {
-        let (first, last) = places(queue);
-        let jobs = slice(connection, first - 1, last)?;
-        for place in &jobs {
-            execute(connection, "DELETE FROM jobs WHERE place = ?1", [place])?;
-        }
-        let sql = "DELETE FROM later WHERE id IN (SELECT id FROM later WHERE queue = ?1 LIMIT ?2)";
-        let later = execute(connection, sql, params![queue, SLICE])?;
-        if jobs.len() < SLICE as usize && later < SLICE as usize {
-            execute(connection, "DELETE FROM keys WHERE queue = ?1", [queue])?;
-            execute(connection, "DELETE FROM queues WHERE number = ?1", [queue])?;
-            self.cleaned.push(queue);
-        }
-        Ok(())
-    }
-}
-
-fn delay(connection: &Connection, to: (u32, u8, i64), job: &Job) -> Result<()> {
-    let Message { exchange, routing_key, properties, body } = &job.message;
-    let sql = "INSERT INTO later VALUES \
-               (NULL, ?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12)";
-    let (queue, priority, due) = to;
-    connection
-        .prepare_cached(sql)?
-        .execute(params![
-            due,
-            queue,
-            priority,
-            job.at,
-            job.expires,
-            job.returns,
-            job.repeated,
-            job.key,
-            exchange,
-            routing_key,
-            &properties[..],
-            &body[..],
-        ])
-        .map(drop)
-}
-
-/// Some places behind one and up to another.
-fn slice(connection: &Connection, behind: i64, last: i64) -> Result<Vec<i64>> {
-    let sql = "SELECT place FROM jobs WHERE place > ?1 AND place <= ?2 ORDER BY place LIMIT ?3";
-    let mut statement = connection.prepare_cached(sql)?;
-    let places = statement.query_map(params![behind, last, SLICE], |row| row.get(0))?;
-    places.collect()
 }

@@ -87,6 +87,11 @@ impl<T> Window<T> {
         self.ready.values()
     }
 
+    /// The places of the jobs in the window, in delivery order.
+    pub fn places(&self) -> impl Iterator<Item = i64> {
+        self.ready.keys().copied()
+    }
+
     pub fn pop_first(&mut self) -> Option<(i64, T)> {
         let (place, job) = self.ready.pop_first()?;
         self.size -= (self.cost)(&job);

@@ -11,6 +11,7 @@ use rung_queue::link::{
     Answer, Delivery, FromBroker, Hello, JobId, Link, Message, Publish, Question, Settlement,
     ToBroker,
 };
+use rung_queue::properties::without_header;
 use tokio::time::{Instant, sleep, timeout_at};
 
 /// A leader is found within that time, and each of its answers is there.
@@ -149,7 +150,10 @@ impl Session {
 
     async fn publish(&mut self, message: Message, queue: String) -> Result<u64, Failure> {
         self.published += 1;
-        let message = Message { exchange: String::new(), routing_key: queue, ..message };
+        // The queues named in `CC` received their copies when the job was first published.
+        let properties = without_header(&message.properties, "CC");
+        let message =
+            Message { exchange: String::new(), routing_key: queue, properties, ..message };
         let publish = Publish { number: self.published, mandatory: true, repeated: false, message };
         self.say(ToBroker::Publish(publish)).await?;
         Ok(self.published)

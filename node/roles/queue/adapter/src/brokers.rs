@@ -1,6 +1,7 @@
 //! The brokers of this node, one for each copy of a store, and where all the others are.
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use futures_util::stream::FuturesUnordered;
 use rung_amqp::Place;
 use rung_control_plane::state::StoreKind;
 use rung_proto::{Code, Failure};
-use rung_queue::{Broker, BrokerConfig, BrokerStatus};
+use rung_queue::{Broker, BrokerConfig, BrokerStatus, QueueFigures};
 use rung_runtime::{Shutdown, TaskResult};
 use rung_shard::{Directory, Shard};
 use tokio::runtime::Runtime;
@@ -20,6 +21,11 @@ use crate::tell::Told;
 
 /// How often the others are told of figures.
 const TELL: Duration = Duration::from_millis(500);
+/// The share of the node's soft state for queue figures. The whole state must fit into one mesh
+/// frame of 4 MiB, or other nodes stop learning about this node's instances.
+const MAX_FIGURES_BYTES: usize = 2 << 20;
+/// The encoded size of one queue's figures, without names.
+const FIGURES_BYTES: usize = 200;
 
 /// See the [module](self).
 pub struct Brokers {
@@ -28,6 +34,8 @@ pub struct Brokers {
     /// By app.
     here: Mutex<BTreeMap<String, Kept>>,
     directory: watch::Sender<Arc<rung_amqp::Directory>>,
+    /// The cluster's format, shared with every broker.
+    format: Arc<AtomicU32>,
 }
 
 /// A broker, and the copy that it is for.
@@ -57,6 +65,7 @@ impl Brokers {
             runtime: Some(runtime),
             here: Mutex::default(),
             directory: watch::Sender::default(),
+            format: Arc::default(),
         })
     }
 
@@ -74,7 +83,10 @@ impl Brokers {
         let here = self.lock();
         let all =
             here.iter().map(|(app, kept)| (app.clone(), kept.broker.status().borrow().clone()));
-        all.filter(|(_, status)| status.leads).collect()
+        let mut led = all.filter(|(_, status)| status.leads).collect();
+        drop(here);
+        limit_figures(&mut led, MAX_FIGURES_BYTES);
+        led
     }
 
     /// The apps that cannot publish, and why.
@@ -110,7 +122,8 @@ impl Brokers {
 
     fn start(&self, shard: Shard) -> Kept {
         let _thread = self.runtime.as_ref().map(Runtime::enter);
-        let config = BrokerConfig::new(shard.dir().to_owned());
+        let format = Arc::clone(&self.format);
+        let config = BrokerConfig { format, ..BrokerConfig::new(shard.dir().to_owned()) };
         Kept { broker: Broker::start(shard.clone(), config), shard }
     }
 
@@ -135,6 +148,31 @@ impl Brokers {
     /// What is heard of the queues here from now on.
     fn news(&self) -> Vec<watch::Receiver<BrokerStatus>> {
         self.lock().values().map(|kept| kept.broker.status()).collect()
+    }
+}
+
+/// Drops queues until their figures fit. Queues with jobs are kept first, then those with
+/// consumers, and the apps take turns so that one cannot displace the others.
+fn limit_figures(led: &mut BTreeMap<String, BrokerStatus>, max_bytes: usize) {
+    let size = |app: &str, queue: &QueueFigures| FIGURES_BYTES + app.len() + queue.name.len();
+    let sizes = led.iter().flat_map(|(app, it)| it.queues.iter().map(|queue| size(app, queue)));
+    if sizes.sum::<usize>() <= max_bytes {
+        return;
+    }
+    let mut turns = Vec::new();
+    for (app, status) in led.iter_mut() {
+        status.queues.sort_by_key(|it| (it.ready + it.unacked == 0, it.consumers == 0));
+        turns.extend(status.queues.iter().map(|queue| size(app, queue)).enumerate());
+    }
+    turns.sort_unstable();
+    let mut total = 0;
+    let overflow = turns.into_iter().find(|(_, size)| {
+        total += size;
+        total > max_bytes
+    });
+    for status in led.values_mut() {
+        status.queues.truncate(overflow.map_or(usize::MAX, |(turn, _)| turn));
+        status.queues.sort_unstable_by(|one, other| one.name.cmp(&other.name));
     }
 }
 
@@ -173,6 +211,7 @@ pub async fn run(role: Arc<QueueRole>, mut shutdown: Shutdown) -> TaskResult {
     role.brokers.follow(&now).await;
     let mut is_time = true;
     loop {
+        role.brokers.format.store(role.host.control.state().format, Ordering::Relaxed);
         // Before the figures are read, so that no change is missed.
         let news = role.brokers.news();
         told.tell(&role, is_time);
@@ -190,4 +229,28 @@ pub async fn run(role: Arc<QueueRole>, mut shutdown: Shutdown) -> TaskResult {
     }
     role.brokers.end().await;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn idle_queues_of_the_largest_app_are_dropped_from_the_figures_first() {
+        let status = |ready: &[u64]| {
+            let figures = |(index, ready): (usize, &u64)| QueueFigures {
+                name: index.to_string(),
+                ready: *ready,
+                ..QueueFigures::default()
+            };
+            let queues = ready.iter().enumerate().map(figures).collect();
+            BrokerStatus { queues, ..BrokerStatus::default() }
+        };
+        let mut led =
+            BTreeMap::from([("a".into(), status(&[0, 0, 0, 7])), ("b".into(), status(&[0]))]);
+        limit_figures(&mut led, 3 * (FIGURES_BYTES + 2));
+        let names = |app: &str| led[app].queues.iter().map(|it| &it.name).collect::<Vec<_>>();
+        assert_eq!(names("a"), ["0", "3"]);
+        assert_eq!(names("b"), ["0"]);
+    }
 }

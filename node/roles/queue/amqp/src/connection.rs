@@ -322,10 +322,12 @@ impl Connection {
                     is_safe = broker.see_through() => is_safe,
                     () = wire::keep_alive(&socket, heartbeat) => broker.see_through().await,
                 };
+                broker.way.take_leave(broker.session.may_own_queues()).await;
                 if is_safe {
                     wire::close_ok(&mut output);
                     let _ = timeout(PART, socket.flush(&mut output)).await;
                 }
+                return;
             }
             End::Refused(refusal) => {
                 tracing::debug!(
@@ -344,7 +346,7 @@ impl Connection {
                 broker.see_through().await;
             }
         }
-        broker.way.take_leave().await;
+        broker.way.take_leave(false).await;
     }
 }
 

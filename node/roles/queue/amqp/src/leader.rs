@@ -21,6 +21,8 @@ const PAUSES: (Duration, Duration) = (Duration::from_millis(10), Duration::from_
 const LAST_WORDS: Duration = Duration::from_millis(50);
 /// A broker hears that its client has gone within that time, or finds out.
 const GOODBYE: Duration = Duration::from_millis(200);
+/// How long the response to that is awaited. Brokers before format 8 send none.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
@@ -132,11 +134,15 @@ impl Way {
     }
 
     /// The client has gone for good, and nothing more will be said.
-    pub async fn take_leave(self) {
-        if let State::Linked { link, .. } = self.state {
-            // Without this word the broker waits for the session to come back.
-            let goodbye = link.to_broker.send(ToBroker::Goodbye);
-            let _ = tokio::time::timeout(GOODBYE, goodbye).await;
+    /// With `awaits_cleanup`, returns when the broker has deleted the session's exclusive queues.
+    pub async fn take_leave(self, awaits_cleanup: bool) {
+        let State::Linked { mut link, .. } = self.state else { return };
+        // Without this word the broker waits for the session to come back.
+        let goodbye = tokio::time::timeout(GOODBYE, link.to_broker.send(ToBroker::Goodbye));
+        if goodbye.await.is_ok() && awaits_cleanup {
+            let is_last = |it| matches!(it, FromBroker::Closed | FromBroker::NotLeader { .. });
+            let closed = async { while !link.from_broker.recv().await.is_none_or(is_last) {} };
+            let _ = tokio::time::timeout(CLOSE_TIMEOUT, closed).await;
         }
     }
 }

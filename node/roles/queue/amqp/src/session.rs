@@ -11,9 +11,11 @@ mod drive;
 mod log;
 mod methods;
 mod publishing;
+mod reply_to;
 #[cfg(test)]
 mod tests;
 mod topology;
+mod transaction;
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -31,6 +33,7 @@ use crate::wire::{
 use channel::Channel;
 use log::{ChannelKey, Log, Publishing, RESTORING};
 use topology::Topology;
+use transaction::Commit;
 
 pub use drive::drive_any;
 
@@ -74,6 +77,11 @@ pub struct Session {
     last_consumer: u32,
     log: Log,
     topology: Topology,
+    /// Transactions that wait for `tx.commit-ok`, oldest first.
+    commits: Vec<Commit>,
+    uncommitted_bytes: usize,
+    /// Whether a queue may have to be deleted when the connection closes.
+    may_own_queues: bool,
     /// What a new broker is told before the log.
     prelude: VecDeque<ToBroker>,
     /// The questions among it that have no answer yet, in their order.
@@ -123,6 +131,9 @@ impl Session {
             last_consumer: 0,
             log: Log::default(),
             topology: Topology::default(),
+            commits: Vec::new(),
+            uncommitted_bytes: 0,
+            may_own_queues: false,
             prelude: VecDeque::new(),
             restoring: VecDeque::new(),
             again: Vec::new(),
@@ -269,11 +280,8 @@ impl Session {
 
     /// Ends what a channel has at the broker. Its jobs go back.
     fn leave_channel(&mut self, key: ChannelKey) {
-        let consumers = self.consumers.iter().filter(|(_, consumer)| consumer.channel == key);
-        for number in consumers.map(|(number, _)| *number).collect::<Vec<_>>() {
-            self.log.ask(Question::Cancel { consumer: number }, log::Asker::Session);
-            self.forget_consumer(number);
-        }
+        self.cancel_consumers(|consumer| consumer.channel == key);
+        self.abort_transactions(key);
         let Some(channel) = self.channel(key) else {
             return;
         };
@@ -286,10 +294,24 @@ impl Session {
         }
     }
 
-    /// The client closes a channel.
+    fn cancel_consumers(&mut self, selects: impl Fn(&Consumer) -> bool) {
+        let consumers = self.consumers.iter().filter(|(_, consumer)| selects(consumer));
+        for number in consumers.map(|(number, _)| *number).collect::<Vec<_>>() {
+            self.log.ask(Question::Cancel { consumer: number }, log::Asker::Session);
+            self.forget_consumer(number);
+        }
+    }
+
+    /// The client closes a channel. The response waits until the broker has received the channel's
+    /// requests, so that other connections see their effects.
     fn close_channel(&mut self, key: ChannelKey) {
         self.leave_channel(key);
-        self.close_ok(key.number);
+        if self.log.is_done_before(self.log.end()) {
+            self.close_ok(key.number);
+        } else if let Some(channel) = self.channel(key) {
+            channel.is_closing = true;
+            self.log.fence(log::Asker::Close(key));
+        }
     }
 
     fn close_ok(&mut self, number: u16) {
@@ -330,13 +352,23 @@ impl Session {
 
     /// Whether everything that the client said has come to its end.
     pub fn is_settled(&self) -> bool {
-        let waits = |again: &Again| matches!(again, Again::Publish(_));
-        self.log.is_settled() && !self.again.iter().any(|(_, again)| waits(again))
+        self.log.is_settled() && !self.is_retrying_publish()
+    }
+
+    fn is_retrying_publish(&self) -> bool {
+        self.again.iter().any(|(_, again)| matches!(again, Again::Publish(_)))
+    }
+
+    /// Whether the client has declared an exclusive queue or started a consumer.
+    pub fn may_own_queues(&self) -> bool {
+        self.may_own_queues
     }
 
     /// The client has gone, or waits for the end of its connection: jobs go back and
     /// nothing new comes, but what it said is still seen to.
     pub fn leave(&mut self) {
+        // First, so that a job requeued by one channel does not go to the consumer of another.
+        self.cancel_consumers(|_| true);
         let keys: Vec<ChannelKey> = self.channels.values().map(|channel| channel.key).collect();
         keys.into_iter().for_each(|key| self.leave_channel(key));
         self.channels.clear();
@@ -354,7 +386,7 @@ impl Session {
     pub fn link(&mut self, now: Instant) {
         self.log.begin_again();
         self.again.retain(|(_, again)| matches!(again, Again::Publish(_)));
-        let in_hand = self.channels.values().flat_map(|channel| channel.held.values().copied());
+        let in_hand = self.channels.values().flat_map(Channel::unsettled);
         let held = in_hand.chain(self.log.held()).filter(|held| held.job.is_durable()).collect();
         let hello = Hello { session: self.setup.id, instance: self.setup.instance, held };
         self.prelude = VecDeque::from([ToBroker::Hello(hello)]);
@@ -424,7 +456,10 @@ impl Session {
         self.again = later;
         for (_, again) in due {
             match again {
-                Again::Publish(publishing) => self.log.publish(*publishing),
+                Again::Publish(publishing) => {
+                    self.log.publish(*publishing);
+                    self.commits.iter_mut().for_each(|commit| commit.end = self.log.end());
+                }
                 Again::Consume(number) => {
                     if let Some(consumer) = self.consumers.get(&number) {
                         self.log.ask(consumer.question.clone(), log::Asker::Session);

@@ -6,18 +6,20 @@ use std::time::Instant;
 
 use super::{Leader, Read, SharedJob, now};
 use crate::dead_letter::Reason;
-use crate::job::sequence_of;
-use crate::link::{Answer, Delivery, FromBroker, JobId};
-use crate::properties::with_returns;
+use crate::job::{Sizes, sequence_of};
+use crate::link::{Answer, Delivery, FromBroker, JobId, Message};
+use crate::properties::with_delivery_count;
 use crate::queue::{Get, Queue, Taker};
 use crate::session::{Hand, SessionId};
-use crate::store::Op;
+use crate::store::{Counts, Op};
 
 /// What is done with the first job of a queue.
 enum First {
     Dies(Reason),
     /// It may be in somebody's hands, who has a moment to say so.
     WaitsUntil(Instant),
+    /// A client would take it, but its delivery mark is not durable yet.
+    NeedsMark,
     Answers(Get),
     GoesTo(Taker),
     Stays,
@@ -37,6 +39,10 @@ impl Leader {
                     self.wake_at(time, number);
                     break;
                 }
+                First::NeedsMark => {
+                    self.mark_head(number);
+                    break;
+                }
                 First::Stays => break,
             }
         }
@@ -46,20 +52,39 @@ impl Leader {
     fn first(&mut self, number: u32, now: i64) -> Option<First> {
         let queue = self.queues.get_mut(&number)?;
         let (place, job) = queue.window.first()?;
-        if job.expires.is_some_and(|expires| expires <= now) {
-            return Some(First::Dies(Reason::Expired));
-        }
-        if queue.is_too_long() {
-            return Some(First::Dies(Reason::MaxLen));
-        }
-        let is_old = queue.durable && sequence_of(place) < self.first;
-        if is_old && Instant::now() < self.patience {
+        if queue.marks.is_inherited(place) && Instant::now() < self.patience {
             return Some(First::WaitsUntil(self.patience));
         }
-        if let Some(get) = queue.gets.pop_front() {
-            return Some(First::Answers(get));
+        // A single active consumer gets requeued jobs before later ones, whoever requeued them.
+        queue.handover_until.take_if(|until| *until <= Instant::now());
+        if let Some(until) = queue.handover_until {
+            return Some(First::WaitsUntil(until));
         }
-        Some(self.next_taker(number).map_or(First::Stays, First::GoesTo))
+        if queue.options.single_consumer && queue.returning > 0 {
+            return Some(First::Stays);
+        }
+        let is_unoffered = queue.unoffered_from.is_some_and(|from| sequence_of(place) >= from);
+        // The TTL and the length limit apply only to jobs that have to wait for a consumer.
+        let (doom, may_escape) = if job.expires.is_some_and(|expires| expires <= now) {
+            (Some(Reason::Expired), job.returns == 0 && is_unoffered)
+        } else {
+            (queue.is_too_long().then_some(Reason::MaxLen), job.returns == 0)
+        };
+        let is_marked = !queue.durable || queue.marks.may_deliver(place);
+        match doom {
+            Some(reason) if !may_escape => return Some(First::Dies(reason)),
+            None if !queue.gets.is_empty() && !is_marked => return Some(First::NeedsMark),
+            None if !queue.gets.is_empty() => return queue.gets.pop_front().map(First::Answers),
+            _ => {}
+        }
+        Some(match self.next_taker(number) {
+            Some(taker) if is_marked => First::GoesTo(taker),
+            Some(_) => First::NeedsMark,
+            None => {
+                self.queues.get_mut(&number)?.unoffered_from = None;
+                doom.map_or(First::Stays, First::Dies)
+            }
+        })
     }
 
     /// Has more read if the queue runs low, and answers who asked for a job that is not
@@ -70,10 +95,11 @@ impl Leader {
             && let Some(fill) = queue.window.wants()
         {
             let most = queue.window.most();
-            self.reads.push(Read::Fill { queue: number, fill, most });
+            self.reads.push_back(Read::Fill { queue: number, fill, most });
         }
         let expires = queue.window.first().and_then(|(_, job)| job.expires);
         let gets = if queue.window.is_exhausted() {
+            queue.unoffered_from = None;
             std::mem::take(&mut queue.gets)
         } else {
             Default::default()
@@ -150,10 +176,24 @@ impl Leader {
             return;
         }
         if let Some(delivery) = self.hand_over(number, session, None, no_ack) {
+            // The count excludes expired jobs that have now reached the head.
+            while self.is_head_expired(number) {
+                self.first_dies(number, Reason::Expired);
+            }
             let ready = self.queues.get(&number).map_or(0, Queue::ready);
             let messages = u32::try_from(ready).unwrap_or(u32::MAX);
             self.answer(session, call, Ok(Answer::Job { delivery: Some(delivery), messages }));
         }
+    }
+
+    /// Whether the first job has expired and no client can receive or claim it.
+    fn is_head_expired(&self, number: u32) -> bool {
+        let Some(queue) = self.queues.get(&number) else { return false };
+        queue.window.first().is_some_and(|(place, job)| {
+            job.expires.is_some_and(|expires| expires <= now())
+                && (queue.unoffered_from.is_none() || queue.takers.is_empty())
+                && !(queue.marks.is_inherited(place) && Instant::now() < self.patience)
+        })
     }
 
     /// Takes the first job off its queue and puts it into somebody's hands, or, if he needs
@@ -167,14 +207,15 @@ impl Leader {
     ) -> Option<Delivery> {
         let queue = self.queues.get_mut(&number)?;
         let (place, job) = queue.window.pop_first()?;
-        let is_old = queue.durable && sequence_of(place) < self.first;
+        let is_old = queue.marks.is_inherited(place);
         let epoch = if queue.durable { 0 } else { self.epoch };
         let id = JobId { epoch, place };
-        queue.take(place, job.size());
+        queue.take(place, job.sizes().body);
+        let properties = with_delivery_count(&job.message.properties, job.returns);
         let delivery = Delivery {
             job: id,
             redelivered: is_old || job.repeated || job.returns > 0,
-            message: with_returns(&job.message, job.returns),
+            message: Message { properties, ..job.message.clone() },
         };
         if no_ack {
             queue.finished += 1;
@@ -183,10 +224,18 @@ impl Leader {
             queue.unacked += 1;
             queue.demand.delivered(place, &job);
             let kept = (!queue.durable).then(|| Arc::clone(&job));
-            let size = job.key.is_none().then(|| job.size());
-            let hand = Hand { queue: number, consumer, returns: job.returns, size, job: kept };
+            let size = job.key.is_none().then(|| job.sizes());
+            let hand = Hand {
+                queue: number,
+                consumer,
+                channel: None,
+                returns: job.returns,
+                size,
+                job: kept,
+            };
             self.sessions.get_mut(&session)?.hold(id, hand);
         }
+        self.mark_delivered(number, place);
         Some(delivery)
     }
 
@@ -194,25 +243,24 @@ impl Leader {
     pub(super) fn end(&mut self, number: u32, place: i64, job: &SharedJob) {
         let Some(queue) = self.queues.get_mut(&number) else { return };
         if queue.durable {
-            let size = job.key.is_none().then(|| job.size());
+            let size = job.key.is_none().then(|| job.sizes());
             self.batch.ops.push(Op::Delete { place, size });
         } else {
-            self.end_in_memory(number, place, job.size());
+            self.end_in_memory(number, place, job.sizes());
         }
     }
 
-    pub(super) fn end_in_memory(&mut self, number: u32, place: i64, size: usize) {
+    pub(super) fn end_in_memory(&mut self, number: u32, place: i64, size: Sizes) {
         let Some(queue) = self.queues.get_mut(&number) else { return };
         queue.release(place);
-        queue.counts.jobs -= 1;
-        queue.counts.bytes -= size as i64;
-        self.in_memory = self.in_memory.saturating_sub(size);
+        queue.counts.subtract(Counts::one(size));
+        self.in_memory = self.in_memory.saturating_sub(size.total);
     }
 
     fn first_dies(&mut self, number: u32, reason: Reason) {
         let Some(queue) = self.queues.get_mut(&number) else { return };
         if let Some((place, job)) = queue.window.pop_first() {
-            queue.take(place, job.size());
+            queue.take(place, job.sizes().body);
             self.bury(number, place, &job, reason);
         }
     }

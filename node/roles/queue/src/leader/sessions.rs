@@ -21,6 +21,9 @@ impl Leader {
             None => Session::new(hello.instance, outbox),
         };
         session.channels.clear();
+        // The session repeats all unanswered requests on the new link.
+        session.deferred.clear();
+        session.barrier = 0;
         if let Some((why, _)) = &self.blocked {
             session.say(FromBroker::Blocked { why: why.clone() });
         }
@@ -50,10 +53,10 @@ impl Leader {
         let queue = self.queues.get_mut(&number).filter(|_| job.is_durable());
         let Some(queue) = queue.filter(|queue| !queue.is_taken(job.place)) else { return };
         let known = queue.window.take(job.place);
-        queue.take(job.place, known.as_ref().map_or(0, |it| it.size()));
+        queue.take(job.place, known.as_ref().map_or(0, |it| it.sizes().body));
         queue.unacked += 1;
         let returns = known.map_or(0, |it| it.returns);
-        let hand = Hand { queue: number, consumer, returns, size: None, job: None };
+        let hand = Hand { queue: number, consumer, channel: None, returns, size: None, job: None };
         if let Some(session) = self.sessions.get_mut(&id) {
             session.hold(job, hand);
         }

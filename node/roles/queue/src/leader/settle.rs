@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use super::{Leader, Read, SharedJob, milliseconds, now};
 use crate::dead_letter::{self, Reason};
-use crate::job::{Job, priority_of};
+use crate::job::Job;
 use crate::link::{JobId, Message, Settlement};
-use crate::properties::wishes;
+use crate::publish_options::PublishOptions;
 use crate::session::{Hand, SessionId};
 use crate::store::Op;
 
@@ -22,11 +22,20 @@ impl Leader {
     /// A session says what becomes of jobs. Those that it does not hold are passed over: they
     /// were settled, or went to somebody else.
     pub fn settle(&mut self, session: SessionId, number: u64, jobs: &[JobId], how: Settlement) {
+        let dying_before = self.dying_queued;
         for job in jobs {
-            let hand = self.sessions.get_mut(&session).and_then(|it| it.let_go(*job));
-            if let Some(hand) = hand {
-                self.settle_one(*job, hand, how);
+            let Some(holder) = self.sessions.get_mut(&session) else { return };
+            let Some(hand) = holder.let_go(*job) else { continue };
+            if how == Settlement::Return && job.is_durable() {
+                holder.wrote_in = self.batch_number;
+                holder.requeuing.insert(hand.queue, self.batch_number);
             }
+            self.settle_one(*job, hand, how);
+        }
+        if self.dying_queued > dying_before
+            && let Some(holder) = self.sessions.get_mut(&session)
+        {
+            holder.dying_until = self.dying_queued;
         }
         self.batch.settled.insert(session, number);
         self.line_up(session);
@@ -39,7 +48,7 @@ impl Leader {
             Settlement::Done => {
                 queue.finished += 1;
                 match &hand.job {
-                    Some(kept) => self.end_in_memory(hand.queue, job.place, kept.size()),
+                    Some(kept) => self.end_in_memory(hand.queue, job.place, kept.sizes()),
                     None => self.batch.ops.push(Op::Delete { place: job.place, size: hand.size }),
                 }
             }
@@ -61,8 +70,11 @@ impl Leader {
             self.awake.insert(hand.queue);
         } else if let Some(retry) = queue.options.retry {
             let due = now() + milliseconds(retry.delay(returns));
+            queue.changed_in = self.batch_number;
             self.batch.ops.push(Op::Retry { place, due });
         } else {
+            queue.changed_in = self.batch_number;
+            queue.returning += 1;
             self.batch.ops.push(Op::Return { place });
         }
     }
@@ -77,15 +89,17 @@ impl Leader {
             self.batch.ops.push(Op::Delete { place, size: hand.size });
         } else {
             let dying = Dying { queue: hand.queue, place, reason };
-            match self.reads.last_mut() {
+            self.dying_queued += 1;
+            match self.reads.back_mut() {
                 Some(Read::Dying(others)) => others.push(dying),
-                _ => self.reads.push(Read::Dying(vec![dying])),
+                _ => self.reads.push_back(Read::Dying(vec![dying])),
             }
         }
     }
 
     /// What was read of jobs that die.
     pub fn read_dying(&mut self, dying: &[Dying], jobs: Vec<Option<Job>>) {
+        self.dying_read += dying.len() as u64;
         for (Dying { queue, place, reason }, job) in dying.iter().zip(jobs) {
             match job {
                 Some(job) => self.bury(*queue, *place, &Arc::new(job), *reason),
@@ -98,25 +112,35 @@ impl Leader {
     /// A job ends, and in the same transaction its message goes where the queue's dead
     /// letters go.
     pub(super) fn bury(&mut self, number: u32, place: i64, job: &SharedJob, reason: Reason) {
-        let Some(queue) = self.queues.get_mut(&number) else { return };
-        let name = queue.name.clone();
-        let letters = queue.options.dead_letters.clone();
         self.end(number, place, job);
-        let Some(letters) = letters else { return };
+        self.dead_letter(number, &job.message, job.repeated, reason);
+    }
+
+    /// Publishes a message to the dead-letter exchange of a queue, if it has one.
+    pub(super) fn dead_letter(
+        &mut self,
+        number: u32,
+        dead: &Message,
+        repeated: bool,
+        reason: Reason,
+    ) {
+        let Some(queue) = self.queues.get(&number) else { return };
+        let Some(letters) = queue.options.dead_letters.clone() else { return };
         let seconds = now().cast_unsigned() / 1_000;
-        let properties = dead_letter::dead_letter(&job.message, &name, reason, seconds);
+        let is_rerouted = letters.routing_key.is_some();
+        let properties = dead_letter::dead_letter(dead, &queue.name, reason, seconds, is_rerouted);
         let Some(properties) = properties else { return };
         let message = Message {
             exchange: letters.exchange,
-            routing_key: letters.routing_key.unwrap_or_else(|| job.message.routing_key.clone()),
+            routing_key: letters.routing_key.unwrap_or_else(|| dead.routing_key.clone()),
             properties,
-            body: job.message.body.clone(),
+            body: dead.body.clone(),
         };
-        let Ok(mut wishes) = wishes(&message.properties) else { return };
+        // An older leader may have stored headers that are refused now. The message is kept.
+        let mut options = PublishOptions::parse(&message.properties).unwrap_or_default();
         // It has waited already.
-        wishes.delay = None;
-        wishes.priority = wishes.priority.max(priority_of(place));
-        let mut queues = self.route(&message, &wishes);
+        options.delay = None;
+        let mut queues = self.route(&message, &options);
         if reason != Reason::Rejected {
             let goes_round = |queue: &u32| {
                 let queue = self.queues.get(queue);
@@ -124,6 +148,6 @@ impl Leader {
             };
             queues.retain(|queue| !goes_round(queue));
         }
-        self.put(message, &wishes, job.repeated, &queues);
+        self.put(&message, &options, repeated, &queues);
     }
 }

@@ -12,6 +12,7 @@ use crate::window::Fill;
 impl Leader {
     /// A batch is on the disks of a quorum. Batches come here in their order.
     pub fn settled(&mut self, batch: Batch, ops: &[Op], outcome: Outcome) {
+        self.settled_batch += 1;
         for (queue, counts) in &outcome.counts {
             if let Some(queue) = self.queues.get_mut(queue) {
                 queue.counts.add(*counts);
@@ -31,9 +32,19 @@ impl Leader {
         self.confirm(batch.confirms);
         for (session, number) in batch.settled {
             self.say(session, FromBroker::Settled { number });
+            self.resume_after_requeue(session);
         }
         for (session, call, answer) in batch.answers {
             self.answer(session, call, Ok(answer));
+        }
+    }
+
+    fn resume_after_requeue(&mut self, id: SessionId) {
+        if let Some(session) = self.sessions.get_mut(&id)
+            && !session.requeuing.is_empty()
+        {
+            session.requeuing.retain(|_, batch| *batch > self.settled_batch);
+            self.line_up(id);
         }
     }
 
@@ -42,6 +53,8 @@ impl Leader {
             Op::Insert { place, job } => {
                 if let Some(queue) = self.queues.get_mut(&queue_of(*place)) {
                     queue.incoming = queue.incoming.saturating_sub(1);
+                    let bytes = job.sizes().body as u64;
+                    queue.incoming_bytes = queue.incoming_bytes.saturating_sub(bytes);
                 }
                 if !outcome.duplicates.contains(place) {
                     self.becomes_ready(*place, Arc::clone(job));
@@ -56,6 +69,14 @@ impl Leader {
             Op::Return { place } => {
                 if let Some(queue) = self.queues.get_mut(&queue_of(*place)) {
                     queue.release(*place);
+                    queue.returning = queue.returning.saturating_sub(1);
+                    self.awake.insert(queue_of(*place));
+                }
+            }
+            Op::PutMarks { queue: number, marks } => {
+                if let Some(queue) = self.queues.get_mut(number) {
+                    queue.marks.written(marks);
+                    self.awake.insert(*number);
                 }
             }
             Op::Purge { queue, .. } => self.purged(*queue, outcome.purged, outcome.purged_to),
@@ -73,7 +94,7 @@ impl Leader {
         if let Some(queue) = self.queues.get_mut(&number)
             && !queue.is_taken(place)
         {
-            queue.window.add(place, job);
+            queue.add_ready(place, job);
             self.awake.insert(number);
         }
     }

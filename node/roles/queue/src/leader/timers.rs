@@ -15,6 +15,8 @@ pub(crate) enum Timer {
     Queue(u32),
     /// Whether a queue is used.
     Unused(u32),
+    /// The delivery marks of a queue.
+    Marks(u32),
     /// Jobs that were delayed.
     Due,
     /// Whether a session that has lost this link has another.
@@ -68,6 +70,7 @@ impl Leader {
             match timer {
                 Timer::Queue(queue) => drop(self.awake.insert(queue)),
                 Timer::Unused(queue) => self.delete_unused(queue),
+                Timer::Marks(queue) => self.review_marks(queue),
                 Timer::Due => self.bring_due(),
                 Timer::Absent(session, link) => self.end_absent(session, link),
             }
@@ -76,6 +79,10 @@ impl Leader {
 
     pub(super) fn wake_at(&mut self, time: Instant, queue: u32) {
         self.timers.plan(time, Timer::Queue(queue));
+    }
+
+    pub(super) fn review_marks_after(&mut self, after: Duration, queue: u32) {
+        self.timers.plan(Instant::now() + after, Timer::Marks(queue));
     }
 
     pub(super) fn look_for(&mut self, session: SessionId, link: u64, after: Duration) {
@@ -117,6 +124,9 @@ impl Leader {
         {
             let ((_, place), (queue, job)) = delayed.remove_entry();
             self.in_memory = self.in_memory.saturating_sub(job.size());
+            if let Some(queue) = self.queues.get_mut(&queue) {
+                queue.counts.later -= 1;
+            }
             self.keep_in_memory(queue, priority_of(place), job);
         }
         let next = self.delayed.first_key_value().map(|((due, _), _)| *due);
@@ -130,6 +140,9 @@ impl Leader {
     /// A job of a queue in memory waits there.
     pub(super) fn delay_in_memory(&mut self, queue: u32, priority: u8, due: i64, job: SharedJob) {
         self.in_memory += job.size();
+        if let Some(queue) = self.queues.get_mut(&queue) {
+            queue.counts.later += 1;
+        }
         let place = crate::job::place(0, priority, self.next_sequence());
         self.delayed.insert((due, place), (queue, job));
         self.next_due(Some(due));

@@ -1,25 +1,25 @@
 //! Questions of sessions: exchanges, queues, bindings and consumers.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::Leader;
-use crate::arguments::{QueueOptions, consumer_priority};
-use crate::exchange::{ExchangeRecord, Gone, no_exchange};
-use crate::job::{MOST_QUEUES, places};
+use crate::arguments::consumer_priority;
+use crate::exchange::{Gone, no_exchange};
+use crate::job::places;
 use crate::link::{Answer, Binding, Destination, FromBroker, JobId, Question, Refusal};
 use crate::queue::{Get, Purge, Queue};
 use crate::refusal;
 use crate::session::{Consumer, SessionId};
 use crate::store::{Counts, Op, QueueRecord};
 
-/// So many queues are kept in memory at most.
-const MOST_IN_MEMORY: usize = 65_536;
+/// A closing channel cancels its consumers first, and requeues their jobs within this time.
+const HANDOVER: Duration = Duration::from_millis(50);
 /// What `basic.qos` can say at most.
 const UNLIMITED: usize = u16::MAX as usize;
 
 /// What comes of a question: an answer, or one that comes later.
-type Asked = Result<Option<Answer>, Refusal>;
+pub(super) type Asked = Result<Option<Answer>, Refusal>;
 
 impl Leader {
     /// Answers a question as soon as what it has changed is settled.
@@ -49,6 +49,12 @@ impl Leader {
             }
             Question::Bind(binding) => self.bind(id, binding),
             Question::Unbind(binding) => {
+                refuse_default_exchange(&binding)?;
+                if let Destination::Queue(name) = &binding.destination
+                    && self.exchanges.is_bound(&binding)
+                {
+                    self.own_queue(id, name)?;
+                }
                 let gone = self.exchanges.unbind(&binding);
                 self.forget(gone);
                 Ok(Some(Answer::Done))
@@ -74,45 +80,6 @@ impl Leader {
         }
     }
 
-    fn declare_exchange(&mut self, question: Question) -> Asked {
-        let Question::DeclareExchange {
-            name,
-            kind,
-            passive,
-            durable,
-            auto_delete,
-            internal,
-            arguments,
-        } = question
-        else {
-            return Ok(None);
-        };
-        let known = self.exchanges.get(&name);
-        if passive || name.is_empty() {
-            let is_there = name.is_empty() || known.is_some();
-            return if is_there { Ok(Some(Answer::Done)) } else { Err(no_exchange(&name)) };
-        }
-        let record = ExchangeRecord::new(&kind, (durable, auto_delete, internal), &arguments)?;
-        if let Some(known) = known {
-            if *known == record {
-                return Ok(Some(Answer::Done));
-            }
-            let text = format!("the exchange \"{name}\" is there and differs from its declaration");
-            return Err(refusal(406, text));
-        }
-        if name.starts_with("amq.") {
-            return Err(refusal(403, "names that begin with \"amq.\" are reserved"));
-        }
-        if self.exchanges.is_full() {
-            return Err(refusal(506, "there are too many exchanges"));
-        }
-        self.exchanges.insert(&name, record.clone());
-        if record.durable {
-            self.batch.ops.push(Op::PutExchange { name, record });
-        }
-        Ok(Some(Answer::Done))
-    }
-
     fn delete_exchange(&mut self, name: &str, if_unused: bool) -> Asked {
         if name.is_empty() || name.starts_with("amq.") {
             return Err(refusal(403, format!("the exchange \"{name}\" cannot be deleted")));
@@ -130,59 +97,6 @@ impl Leader {
         let exchanges = gone.exchanges.into_iter().map(|name| Op::DropExchange { name });
         self.batch.ops.extend(exchanges);
         self.batch.ops.extend(gone.bindings.into_iter().map(Op::DropBinding));
-    }
-
-    fn declare_queue(&mut self, id: SessionId, question: Question) -> Asked {
-        let Question::DeclareQueue { name, passive, durable, exclusive, auto_delete, arguments } =
-            question
-        else {
-            return Ok(None);
-        };
-        if passive || self.names.contains_key(&name) {
-            let number = self.own_queue(id, &name)?;
-            let Some(queue) = self.queues.get_mut(&number) else { return Err(no_queue(&name)) };
-            queue.used = Instant::now();
-            let is_durable = durable && !exclusive;
-            let same = (queue.durable, queue.owner.is_some(), queue.auto_delete)
-                == (is_durable, exclusive, auto_delete);
-            if passive || same && queue.options == QueueOptions::parse(&arguments, is_durable)? {
-                return Ok(Some(declared(queue)));
-            }
-            let text = format!("the queue \"{name}\" is there and differs from its declaration");
-            return Err(refusal(406, text));
-        }
-        if name.is_empty() || name.len() > 255 {
-            return Err(refusal(406, "a queue has a name of 1 to 255 bytes"));
-        }
-        let stored = durable && !exclusive;
-        let options = QueueOptions::parse(&arguments, stored)?;
-        let number = self.free_number(stored)?;
-        let queue = if stored {
-            let record = QueueRecord { name: name.clone(), auto_delete, arguments, deleted: false };
-            self.batch.ops.push(Op::PutQueue { number, record: record.clone() });
-            Queue::stored(number, record, options, Counts::default())
-        } else {
-            let owner = exclusive.then_some(id);
-            Queue::in_memory(name.clone(), (auto_delete, owner), arguments, options)
-        };
-        let answer = declared(&queue);
-        self.names.insert(name, number);
-        self.queues.insert(number, queue);
-        self.expires_unless_used(number);
-        Ok(Some(answer))
-    }
-
-    fn free_number(&mut self, stored: bool) -> Result<u32, Refusal> {
-        if !stored {
-            if self.queues.len() >= MOST_IN_MEMORY {
-                return Err(refusal(506, "there are too many queues"));
-            }
-            self.next_queue += 1;
-            return Ok(self.next_queue);
-        }
-        let is_free = |it: &u32| !self.queues.contains_key(it) && !self.deleted.contains(it);
-        let full = || refusal(506, format!("there are {MOST_QUEUES} durable queues already"));
-        (1..=MOST_QUEUES).find(is_free).ok_or_else(full)
     }
 
     /// The number of a queue that a session may use.
@@ -205,10 +119,10 @@ impl Leader {
         if unused && queue.consumers > 0 {
             return Err(refusal(406, format!("the queue \"{name}\" has consumers")));
         }
-        if empty && queue.ready() > 0 {
+        if empty && (queue.ready_soon() > 0 || queue.counts.later > 0) {
             return Err(refusal(406, format!("the queue \"{name}\" is not empty")));
         }
-        let messages = count(queue.ready());
+        let messages = count(queue.ready_soon());
         self.remove_queue(number);
         Ok(Some(Answer::Removed { messages }))
     }
@@ -220,9 +134,11 @@ impl Leader {
         let gone = self.exchanges.unbind_all(&Destination::Queue(queue.name.clone()));
         self.forget(gone);
         self.awake.remove(&number);
+        let mut relieved = Vec::new();
         for (id, session) in &mut self.sessions {
             let held = session.hands.iter().filter(|(_, hand)| hand.queue == number);
             let held: Vec<JobId> = held.map(|(job, _)| *job).collect();
+            relieved.extend((!held.is_empty()).then_some(*id));
             held.into_iter().for_each(|job| drop(session.let_go(job)));
             let of_queue = session.consumers.iter().filter(|(_, it)| it.queue == number);
             let consumers: Vec<u32> = of_queue.map(|(consumer, _)| *consumer).collect();
@@ -230,10 +146,12 @@ impl Leader {
                 session.consumers.remove(&consumer);
                 session.say(FromBroker::ConsumerCancelled { consumer });
             }
-            for get in queue.gets.iter().filter(|get| get.session == *id) {
-                let answer = Err(no_queue(&queue.name));
-                session.say(FromBroker::Answer { call: get.call, answer });
-            }
+        }
+        // The deleted jobs no longer count toward prefetch limits that other consumers share.
+        relieved.into_iter().for_each(|id| self.line_up(id));
+        let gets = queue.gets.iter().map(|get| (get.session, get.call));
+        for (id, call) in gets.chain(queue.purges.iter().map(|it| (it.session, it.call))) {
+            self.answer(id, call, Err(no_queue(&queue.name)));
         }
         if queue.durable {
             let Queue { name, auto_delete, arguments, .. } = queue;
@@ -259,8 +177,7 @@ impl Leader {
             let mut messages = 0;
             while let Some((_, job)) = queue.window.pop_first() {
                 messages += 1;
-                queue.counts.jobs -= 1;
-                queue.counts.bytes -= job.size() as i64;
+                queue.counts.subtract(Counts::one(job.sizes()));
                 self.in_memory = self.in_memory.saturating_sub(job.size());
             }
             return Some(Answer::Removed { messages });
@@ -302,6 +219,7 @@ impl Leader {
     }
 
     fn bind(&mut self, id: SessionId, binding: Binding) -> Asked {
+        refuse_default_exchange(&binding)?;
         let source = self.exchanges.get(&binding.source);
         let from_durable = source.ok_or_else(|| no_exchange(&binding.source))?.durable;
         let to_durable = match &binding.destination {
@@ -365,6 +283,9 @@ impl Leader {
         queue.takers.retain(|taker| (taker.session, taker.consumer) != (id, consumer));
         queue.is_consumed_alone = false;
         queue.set_consumers(queue.consumers - 1);
+        if queue.options.single_consumer && it.held > 0 {
+            queue.handover_until = Some(Instant::now() + HANDOVER);
+        }
         if queue.options.single_consumer
             && let Some((next, _)) = queue.line.front().copied()
         {
@@ -382,14 +303,18 @@ impl Leader {
     }
 }
 
-fn declared(queue: &Queue) -> Answer {
-    Answer::Queue { messages: count(queue.ready()), consumers: count(queue.consumers as u64) }
+fn refuse_default_exchange(binding: &Binding) -> Result<(), Refusal> {
+    let is_target = matches!(&binding.destination, Destination::Exchange(name) if name.is_empty());
+    if binding.source.is_empty() || is_target {
+        return Err(refusal(403, "the default exchange cannot have bindings"));
+    }
+    Ok(())
 }
 
-fn count(number: u64) -> u32 {
+pub(super) fn count(number: u64) -> u32 {
     u32::try_from(number).unwrap_or(u32::MAX)
 }
 
-fn no_queue(name: &str) -> Refusal {
+pub(super) fn no_queue(name: &str) -> Refusal {
     refusal(404, format!("there is no queue \"{name}\""))
 }

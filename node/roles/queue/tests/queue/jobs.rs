@@ -70,6 +70,32 @@ async fn a_new_leader_leaves_jobs_to_those_who_hold_them() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_leader_marks_only_delivered_jobs_as_redelivered() {
+    let mut node = Node::start().await;
+    let mut client = Client::connect(node.broker(), 1).await;
+    client.queue("jobs", &[("x-max-priority", number(1))]).await;
+    for _ in 0..20 {
+        client.publish("jobs", "job").await;
+    }
+    client.consume("jobs", 1, 3).await;
+    for _ in 0..3 {
+        client.delivery().await;
+    }
+    let urgent = client.send("jobs", plain().with_priority(1), "urgent").await;
+    assert!(client.confirmed(urgent).await);
+
+    // The second leader delivers nothing, and passes the marks on.
+    node.lose_power().await;
+    node.lose_power().await;
+    let mut client = Client::connect(node.broker(), 2).await;
+    let mut flags = Vec::new();
+    while let Some(delivery) = client.get("jobs").await {
+        flags.push(delivery.redelivered);
+    }
+    assert_eq!(flags, [&[false][..], &[true; 3], &[false; 17]].concat());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_comes_back_says_how_often() {
     let node = Node::start().await;
     let mut client = Client::connect(node.broker(), 1).await;

@@ -16,6 +16,11 @@ impl Session {
     /// # Errors
     /// What closes the client's connection.
     pub fn heard(&mut self, said: FromBroker, now: Instant) -> Result<(), Refusal> {
+        self.dispatch(said, now)?;
+        self.finish_commits()
+    }
+
+    fn dispatch(&mut self, said: FromBroker, now: Instant) -> Result<(), Refusal> {
         match said {
             FromBroker::Answer { call, answer } if call & RESTORING != 0 => {
                 if let Some(question) = self.restoring.pop_front() {
@@ -42,7 +47,7 @@ impl Session {
             FromBroker::Settled { number } => self.log.settled(number),
             FromBroker::Blocked { why } => self.block(Some(why)),
             FromBroker::Unblocked => self.block(None),
-            FromBroker::NotLeader { .. } => {}
+            FromBroker::NotLeader { .. } | FromBroker::Closed => {}
         }
         Ok(())
     }
@@ -115,7 +120,15 @@ impl Session {
             self.topology.observe(&question);
         }
         let Asker::Client { channel, nowait, class, method } = asker else {
-            self.restored(&question, answer, now);
+            match asker {
+                Asker::Commit(key) => self.start_commit(key),
+                Asker::Close(key) => {
+                    if self.channels.get(&key.number).is_some_and(|channel| channel.key == key) {
+                        self.close_ok(key.number);
+                    }
+                }
+                _ => self.restored(&question, answer, now),
+            }
             return Ok(());
         };
         match answer {

@@ -6,6 +6,7 @@ use amq_protocol::protocol::basic;
 use rung_queue::link::Held;
 
 use super::log::ChannelKey;
+use super::transaction::Transactions;
 use crate::wire::{Content, PRECONDITION_FAILED, Refusal};
 
 /// What a session knows of a channel.
@@ -18,6 +19,8 @@ pub struct Channel {
     pub content: Content,
     /// Confirms, once the client has asked for them.
     pub confirms: Option<Confirms>,
+    /// Set by `tx.select`.
+    pub transactions: Option<Transactions>,
     /// What each new consumer gets ahead at most (`basic.qos` without `global`).
     pub prefetch: u16,
     /// What all of them together do; zero for any number.
@@ -73,6 +76,7 @@ impl Channel {
             is_closing: false,
             content: Content::default(),
             confirms: None,
+            transactions: None,
             prefetch: 0,
             limit: 0,
             last_queue: String::new(),
@@ -90,15 +94,15 @@ impl Channel {
         self.last_delivery
     }
 
-    /// Takes the jobs that a tag means, or all up to it.
+    /// Takes the jobs that a tag means, or all up to it, with their tags.
     ///
     /// # Errors
     /// When the client holds no job with that tag.
-    pub fn settle(&mut self, tag: u64, multiple: bool) -> Result<Vec<Held>, Refusal> {
+    pub fn settle(&mut self, tag: u64, multiple: bool) -> Result<Vec<(u64, Held)>, Refusal> {
         if multiple && tag == 0 {
-            return Ok(self.take_all());
+            return Ok(std::mem::take(&mut self.held).into_iter().collect());
         }
-        let last = self.held.remove(&tag).ok_or_else(|| {
+        let last = self.held.remove_entry(&tag).ok_or_else(|| {
             Refusal::new(PRECONDITION_FAILED, format!("unknown delivery tag {tag}"))
         })?;
         if !multiple {
@@ -106,7 +110,12 @@ impl Channel {
         }
         let above = self.held.split_off(&tag);
         let below = std::mem::replace(&mut self.held, above);
-        Ok(below.into_values().chain([last]).collect())
+        Ok(below.into_iter().chain([last]).collect())
+    }
+
+    /// The client's jobs, including those that it has acknowledged in an open transaction.
+    pub fn unsettled(&self) -> impl Iterator<Item = Held> {
+        self.held.values().copied().chain(self.transactions.iter().flat_map(Transactions::held))
     }
 
     pub fn take_all(&mut self) -> Vec<Held> {
@@ -129,10 +138,10 @@ mod tests {
         let mut channel = Channel::new(ChannelKey { number: 1, serial: 1 });
         let tags: Vec<u64> = (1..=5).map(|place| channel.deliver(Some(held(place)))).collect();
         assert_eq!(tags, [1, 2, 3, 4, 5]);
-        assert_eq!(channel.settle(2, false), Ok(vec![held(2)]));
-        assert_eq!(channel.settle(4, true), Ok(vec![held(1), held(3), held(4)]));
+        assert_eq!(channel.settle(2, false), Ok(vec![(2, held(2))]));
+        assert_eq!(channel.settle(4, true), Ok(vec![(1, held(1)), (3, held(3)), (4, held(4))]));
         assert_eq!(channel.settle(4, false).unwrap_err().code, 406);
-        assert_eq!(channel.settle(0, true), Ok(vec![held(5)]));
+        assert_eq!(channel.settle(0, true), Ok(vec![(5, held(5))]));
         assert_eq!(channel.settle(0, true), Ok(vec![]));
     }
 

@@ -23,6 +23,10 @@ pub enum Asker {
     Client { channel: ChannelKey, nowait: bool, class: u16, method: u16 },
     /// The session itself.
     Session,
+    /// A [fence](Log::fence) before `channel.close-ok`.
+    Close(ChannelKey),
+    /// A [fence](Log::fence) before a transaction is sent.
+    Commit(ChannelKey),
 }
 
 impl Asker {
@@ -97,8 +101,20 @@ impl Default for Log {
 }
 
 impl Log {
-    fn end(&self) -> u64 {
+    /// The number of the next entry.
+    pub fn end(&self) -> u64 {
         self.first + self.entries.len() as u64
+    }
+
+    /// Whether the broker has completed all entries below a number.
+    pub fn is_done_before(&self, end: u64) -> bool {
+        self.first >= end
+    }
+
+    /// Sends a request without effect. Its response shows that the broker has received all
+    /// earlier entries.
+    pub fn fence(&mut self, asker: Asker) {
+        self.ask(exchange_check(""), asker);
     }
 
     pub fn publish(&mut self, publishing: Publishing) {
@@ -301,6 +317,19 @@ impl Log {
             self.entries.pop_front();
             self.first += 1;
         }
+    }
+}
+
+/// A request that fails if the exchange does not exist.
+pub fn exchange_check(name: &str) -> Question {
+    Question::DeclareExchange {
+        name: name.to_owned(),
+        kind: String::new(),
+        passive: true,
+        durable: false,
+        auto_delete: false,
+        internal: false,
+        arguments: Default::default(),
     }
 }
 

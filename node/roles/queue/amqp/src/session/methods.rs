@@ -6,9 +6,11 @@ use rung_queue::link::{Binding, Destination, Question, Settlement, ToBroker};
 
 use super::channel::Confirms;
 use super::log::{Asker, ChannelKey};
+use super::reply_to::{PSEUDO_QUEUE, REPLY_PREFIX};
 use super::{Consumer, Session};
 use crate::wire::{
-    ACCESS_REFUSED, COMMAND_INVALID, Content, NOT_ALLOWED, NOT_IMPLEMENTED, Refusal,
+    ACCESS_REFUSED, COMMAND_INVALID, Content, NOT_ALLOWED, NOT_IMPLEMENTED, PRECONDITION_FAILED,
+    Refusal,
 };
 
 const NOT_FOUND: u16 = 404;
@@ -22,7 +24,7 @@ fn not_implemented(why: &str) -> Refusal {
 }
 
 /// A name that nobody else has.
-fn unique(prefix: &str) -> String {
+pub(super) fn unique(prefix: &str) -> String {
     format!("{prefix}{:032x}", rand::random::<u128>())
 }
 
@@ -35,6 +37,10 @@ impl Session {
             AMQPClass::Channel(channel) => self.channel_method(key, channel),
             AMQPClass::Confirm(confirm::AMQPMethod::Select(select)) => {
                 if let Some(channel) = self.channel(key) {
+                    if channel.transactions.is_some() {
+                        let why = "a channel cannot switch from transaction mode to confirm mode";
+                        return Err(Refusal::new(PRECONDITION_FAILED, why));
+                    }
                     channel.confirms.get_or_insert_with(Confirms::default);
                 }
                 if !select.nowait {
@@ -48,9 +54,7 @@ impl Session {
                 self.output.method(key.number, AMQPClass::Access(ok));
                 Ok(())
             }
-            AMQPClass::Tx(_) => {
-                Err(not_implemented("there are no transactions; use publisher confirms instead"))
-            }
+            AMQPClass::Tx(tx) => self.tx(key, tx),
             _ => Err(Refusal::new(COMMAND_INVALID, "this method is the server's to send")),
         }
     }
@@ -97,6 +101,15 @@ impl Session {
         method: &AMQPClass,
     ) -> Result<(), Refusal> {
         let (nowait, question) = match queue {
+            queue::AMQPMethod::Declare(declare) if declare.queue.as_str() == PSEUDO_QUEUE => {
+                if !declare.nowait {
+                    let queue = declare.queue.clone();
+                    let ok = queue::DeclareOk { queue, message_count: 0, consumer_count: 1 };
+                    let ok = queue::AMQPMethod::DeclareOk(ok);
+                    self.output.method(key.number, AMQPClass::Queue(ok));
+                }
+                return Ok(());
+            }
             queue::AMQPMethod::Declare(declare) => (declare.nowait, self.declare(key, declare)?),
             queue::AMQPMethod::Bind(bind) => {
                 let binding = self.queue_binding(
@@ -133,10 +146,12 @@ impl Session {
     }
 
     fn declare(&mut self, key: ChannelKey, declare: &queue::Declare) -> Result<Question, Refusal> {
+        let passive = declare.passive || declare.queue.as_str().starts_with(REPLY_PREFIX);
+        self.may_own_queues |= declare.exclusive;
         let name = match declare.queue.as_str() {
             "" if declare.passive => self.queue_name(key, &declare.queue)?,
             "" => unique(GIVEN),
-            name if name.starts_with(RESERVED) && !name.starts_with(GIVEN) && !declare.passive => {
+            name if name.starts_with(RESERVED) && !name.starts_with(GIVEN) && !passive => {
                 let why = format!("names like {name} that begin with {RESERVED} are reserved");
                 return Err(Refusal::new(ACCESS_REFUSED, why));
             }
@@ -147,7 +162,7 @@ impl Session {
         }
         Ok(Question::DeclareQueue {
             name,
-            passive: declare.passive,
+            passive,
             durable: declare.durable,
             exclusive: declare.exclusive,
             auto_delete: declare.auto_delete,
@@ -282,7 +297,10 @@ impl Session {
     ) -> Result<(), Refusal> {
         if let Some(channel) = self.channel(key) {
             let held = channel.settle(tag, multiple)?;
-            self.let_go(held, how);
+            match &mut channel.transactions {
+                Some(transactions) => transactions.settle(held, how),
+                None => self.let_go(held.into_iter().map(|(_, held)| held).collect(), how),
+            }
         }
         Ok(())
     }
@@ -324,6 +342,9 @@ impl Session {
             }
             tag => tag.to_owned(),
         };
+        let is_reply = queue == PSEUDO_QUEUE;
+        let queue = if is_reply { self.declare_reply_queue(key, consume.no_ack)? } else { queue };
+        self.may_own_queues = true;
         self.last_consumer += 1;
         let number = self.last_consumer;
         let question = Question::Consume {
@@ -331,7 +352,7 @@ impl Session {
             channel: key.number,
             consumer: number,
             no_ack: consume.no_ack,
-            exclusive: consume.exclusive,
+            exclusive: consume.exclusive || is_reply,
             prefetch: self.channel(key).map_or(0, |channel| channel.prefetch),
             arguments: consume.arguments.clone(),
         };

@@ -2,10 +2,10 @@
 
 use std::time::Instant;
 
-use amq_protocol::protocol::basic::parse_properties;
 use amq_protocol::protocol::{AMQPClass, basic};
 use rung_proto::trace::{self, TraceId};
 use rung_queue::link::{self, MAX_PROPERTIES};
+use rung_queue::properties::{Field, Properties, without_header};
 
 use super::log::{ChannelKey, Publishing};
 use super::{Again, Session};
@@ -13,7 +13,7 @@ use crate::users::Identity;
 use crate::wire::{self, PRECONDITION_FAILED, Refusal, short};
 
 /// `basic.publish`, which answers to messages name.
-const PUBLISH: (u16, u16) = (60, 40);
+pub(super) const PUBLISH: (u16, u16) = (60, 40);
 
 fn to_publish(refusal: Refusal) -> Refusal {
     Refusal { class: PUBLISH.0, method: PUBLISH.1, ..refusal }
@@ -51,6 +51,7 @@ impl Session {
     fn publish(&mut self, key: ChannelKey, message: wire::Message) -> Result<(), Refusal> {
         let wire::Message { publish, properties, body } = message;
         self.check_user(&properties)?;
+        let properties = self.resolve_reply_to(key, properties)?;
         if properties.len() > MAX_PROPERTIES {
             let why = format!("the properties are longer than {MAX_PROPERTIES} bytes");
             return Err(Refusal::new(PRECONDITION_FAILED, why));
@@ -59,6 +60,7 @@ impl Session {
             return Ok(());
         };
         let tag = channel.confirms.as_mut().map(|confirms| confirms.next());
+        let is_transactional = channel.transactions.is_some();
         let message = link::Message {
             exchange: publish.exchange.into(),
             routing_key: publish.routing_key.into(),
@@ -70,7 +72,12 @@ impl Session {
             tell(trace, format_args!("a job for {}", to.trim()));
         }
         let mandatory = publish.mandatory;
-        self.log.publish(Publishing { channel: key, tag, mandatory, repeated: false, message });
+        let publishing = Publishing { channel: key, tag, mandatory, repeated: false, message };
+        if is_transactional {
+            self.publish_in_transaction(publishing)?;
+        } else {
+            self.log.publish(publishing);
+        }
         self.has_published = true;
         self.tell_blocked();
         Ok(())
@@ -78,15 +85,12 @@ impl Session {
 
     /// A message may say who sent it, and then must not lie.
     fn check_user(&self, properties: &[u8]) -> Result<(), Refusal> {
-        // The flag of `user-id`, so that most messages are not read for it.
-        let has_user = properties.get(1).is_some_and(|flags| flags & 0x10 != 0);
-        if !has_user {
+        if !Field::UserId.is_in(properties) {
             return Ok(());
         }
-        let parsed = parse_properties(properties).ok();
-        let user = parsed.and_then(|(_, properties)| properties.user_id().clone());
-        match user {
-            Some(user) if Identity::parse(user.as_str()).app != self.setup.app => {
+        let user = Properties::parse(properties).and_then(|parsed| parsed.get(Field::UserId));
+        match user.map(String::from_utf8_lossy) {
+            Some(user) if Identity::parse(&user).app != self.setup.app => {
                 let why = format!("user_id is {user}, and the connection is of {}", self.setup.app);
                 Err(Refusal::new(PRECONDITION_FAILED, why))
             }
@@ -97,6 +101,9 @@ impl Session {
     /// Tells the client of messages that a quorum has, or that were not accepted.
     pub(super) fn confirmed(&mut self, first: u64, last: u64, accepted: bool) {
         let confirmed = self.log.confirmed(first, last);
+        for commit in self.commits.iter_mut().filter(|_| !accepted) {
+            commit.has_failed |= confirmed.iter().any(|it| it.channel == commit.channel);
+        }
         let mut tags: Vec<(ChannelKey, u64)> = confirmed
             .into_iter()
             .filter_map(|publishing| Some((publishing.channel, publishing.tag?)))
@@ -129,7 +136,8 @@ impl Session {
             routing_key: short(&message.routing_key),
         });
         let max = self.setup.agreed.frame_max;
-        self.output.content(key.number, method, &message.properties, &message.body, max);
+        let properties = without_header(&message.properties, "BCC");
+        self.output.content(key.number, method, &properties, &message.body, max);
     }
 
     /// A message ends its channel, unless its exchange may yet come back.

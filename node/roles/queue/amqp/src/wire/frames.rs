@@ -1,9 +1,9 @@
 //! Frames as clients send them: size and end are checked before anything is read,
 //! bodies are not copied.
 
-use amq_protocol::frame::parsing::parse_content_header;
 use amq_protocol::protocol::{AMQPClass, basic, parse_class};
 use bytes::{Buf, Bytes, BytesMut};
+use rung_queue::properties::Properties;
 
 use super::reply::{FRAME_ERROR, Refusal, SYNTAX_ERROR, UNEXPECTED_FRAME};
 
@@ -98,14 +98,17 @@ fn unreadable(payload: &[u8]) -> Refusal {
 }
 
 fn header(payload: &[u8]) -> Result<Header, Refusal> {
-    let Ok(([], header)) = parse_content_header(payload) else {
+    let parts = payload.split_first_chunk::<FIXED>();
+    let Some((fixed, _)) = parts.filter(|(_, rest)| Properties::parse(rest).is_some()) else {
         return Err(Refusal::new(SYNTAX_ERROR, "the properties of a message cannot be read"));
     };
-    if header.class_id != 60 {
-        let why = format!("a content header of class {} where 60 is expected", header.class_id);
+    let [high, low, _, _, size @ ..] = *fixed;
+    let class = u16::from_be_bytes([high, low]);
+    if class != 60 {
+        let why = format!("a content header of class {class} where 60 is expected");
         return Err(Refusal::new(UNEXPECTED_FRAME, why));
     }
-    let size = usize::try_from(header.body_size).unwrap_or(usize::MAX);
+    let size = usize::try_from(u64::from_be_bytes(size)).unwrap_or(usize::MAX);
     // A copy, so that a message does not keep all that was read with it.
     Ok(Header { size, properties: Bytes::copy_from_slice(&payload[FIXED..]) })
 }

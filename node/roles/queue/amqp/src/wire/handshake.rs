@@ -172,6 +172,7 @@ fn server_properties() -> FieldTable {
         "consumer_priorities",
         "authentication_failure_close",
         "per_consumer_qos",
+        "direct_reply_to",
     ];
     let mut can = FieldTable::default();
     for capability in capabilities {

@@ -176,8 +176,8 @@ fn frames_out_of_place_close_the_connection_with_the_right_code() {
     closes(505, &[3, 0, 1, 0, 0, 0, 1, 0, 0xce]);
     closes(504, &[3, 0, 2, 0, 0, 0, 1, 0, 0xce]);
     let mut raw = Raw::let_in(node);
-    raw.method(1, AMQPClass::Tx(tx::AMQPMethod::Select(tx::Select {})));
-    assert!(raw.closes(540).contains("publisher confirms"));
+    raw.method(1, AMQPClass::Tx(tx::AMQPMethod::CommitOk(tx::CommitOk {})));
+    raw.closes(503);
     let mut raw = Raw::let_in(node);
     let publish = basic::Publish { immediate: true, ..Default::default() };
     raw.method(1, AMQPClass::Basic(basic::AMQPMethod::Publish(publish)));
