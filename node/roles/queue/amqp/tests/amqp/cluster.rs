@@ -13,7 +13,7 @@ use rung_consensus::{
 use rung_proto::{ClusterId, Generation, GroupId, Incarnation, NodeId};
 use rung_queue::{Broker, BrokerConfig, QueueFigures};
 use rung_scram::ScramVerifier;
-use rung_shard::{First, Shard, ShardConfig};
+use rung_shard::{Cancel, First, Shard, ShardConfig, Verdict};
 use rung_transport::{
     CertificateAuthority, Handlers, IncomingCall, KeyPair, Mesh, MeshConfig, MeshLimits,
     NodeIdentity, StreamKind,
@@ -138,6 +138,16 @@ impl Cluster {
         let broker = Broker::start(copy.shard.clone(), copy.config.clone());
         *node.copy.lock().unwrap() = Some(Copy { broker, ..copy });
         node.tell(Some(node.id));
+    }
+
+    /// Changes the store directly, as a leader of another version would.
+    pub fn write(&self, sql: &'static str) {
+        let copy = self.nodes[self.leader()].copy.lock().unwrap().clone().unwrap();
+        let cancel = Cancel::new();
+        let write = copy.shard.write(PATIENCE, &cancel, move |executor| {
+            Verdict::Keep(executor.connection().execute_batch(sql))
+        });
+        self.runtime.block_on(write).unwrap().0.unwrap();
     }
 
     /// Nobody leads any more.
