@@ -122,6 +122,7 @@ impl Session {
         let Asker::Client { channel, nowait, class, method } = asker else {
             match asker {
                 Asker::Commit(key) => self.start_commit(key),
+                Asker::Rollback(key) => self.finish_rollback(key),
                 Asker::Close(key) => {
                     if self.channels.get(&key.number).is_some_and(|channel| channel.key == key) {
                         self.close_ok(key.number);

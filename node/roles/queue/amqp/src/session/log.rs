@@ -27,6 +27,8 @@ pub enum Asker {
     Close(ChannelKey),
     /// A [fence](Log::fence) before a transaction is sent.
     Commit(ChannelKey),
+    /// A [fence](Log::fence) before `tx.rollback-ok`.
+    Rollback(ChannelKey),
 }
 
 impl Asker {

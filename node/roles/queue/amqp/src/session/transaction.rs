@@ -84,7 +84,9 @@ impl Session {
             (tx::AMQPMethod::Rollback(_), Some(transactions)) => {
                 let transaction = std::mem::take(&mut transactions.open);
                 self.roll_back(key, transaction);
-                tx::AMQPMethod::RollbackOk(tx::RollbackOk {})
+                // The response must not overtake the error for a missing exchange.
+                self.log.fence(Asker::Rollback(key));
+                return Ok(());
             }
             _ => return Err(Refusal::new(COMMAND_INVALID, "this method is the server's to send")),
         };
@@ -126,6 +128,13 @@ impl Session {
             self.let_go(vec![held], how);
         }
         self.commits.push(Commit { channel: key, end: self.log.end(), has_failed: false });
+    }
+
+    pub(super) fn finish_rollback(&mut self, key: ChannelKey) {
+        if self.channel(key).is_some() {
+            let response = tx::AMQPMethod::RollbackOk(tx::RollbackOk {});
+            self.output.method(key.number, AMQPClass::Tx(response));
+        }
     }
 
     /// Responds to the commits that are durable.
