@@ -30,6 +30,7 @@ use crate::sql::Admin;
 const LOOK: Duration = Duration::from_secs(1);
 /// What the server says of a segment that it does not have any more.
 const GONE: &str = "has already been removed";
+const SEGMENT_BYTES: u64 = 16 << 20;
 
 /// How an archive is kept.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -131,6 +132,8 @@ pub async fn archive(
     let mut log = at(options, move |options| open(options, account, false)).await?;
     loop {
         let (path, tail) = (log.path.clone(), Tail::default());
+        let wal = path.join("wal");
+        at(options, move |_| remove_unpadded(&wal)).await?;
         let mut receive = program(home, "pg_receivewal", &home.run())?;
         receive.args(["--synchronous", "--no-loop", "-s", "1", "-D"]).arg(path.join("wal"));
         let heard = tail.clone();
@@ -147,6 +150,19 @@ pub async fn archive(
         said.send_modify(|said| (said.gaps, said.base_ms) = (said.gaps + 1, None));
         log = at(options, move |options| open(options, account, true)).await?;
     }
+}
+
+/// Removes segments that `pg_receivewal` had not finished padding, for example on a full disk.
+/// It refuses to start with one, and writes WAL only into a segment of full size.
+fn remove_unpadded(wal: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(wal)? {
+        let entry = entry?;
+        let is_partial = entry.file_name().to_string_lossy().ends_with(".partial");
+        if is_partial && entry.metadata()?.len() < SEGMENT_BYTES {
+            fs::remove_file(entry.path())?;
+        }
+    }
+    Ok(())
 }
 
 /// Does something with the files.
@@ -329,6 +345,23 @@ mod tests {
         assert!(place("000000020000000000000001") < place("000000010000000000000002"));
         for other in ["00000002.history", "", "base", "é0000000000000000000000000"] {
             assert_eq!(place(other), None, "{other}");
+        }
+    }
+
+    #[test]
+    fn only_a_segment_that_was_not_fully_padded_is_removed() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = [
+            ("000000010000000000000008.partial", SEGMENT_BYTES, true),
+            ("000000020000000000000008.partial", 8192, false),
+            ("00000002.history", 41, true),
+        ];
+        for (name, bytes, _) in files {
+            fs::File::create(dir.path().join(name)).unwrap().set_len(bytes).unwrap();
+        }
+        remove_unpadded(dir.path()).unwrap();
+        for (name, _, stays) in files {
+            assert_eq!(dir.path().join(name).exists(), stays, "{name}");
         }
     }
 
