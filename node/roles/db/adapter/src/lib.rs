@@ -8,6 +8,7 @@ mod metrics;
 mod port;
 mod postgres;
 mod requests;
+mod shard_findings;
 mod shards;
 mod top;
 mod url;
@@ -146,6 +147,7 @@ impl NodeRole for DbRole {
         let mut findings = rung_storage::findings::stores(StoreKind::Database, state, view);
         findings.extend(rung_storage::findings::stores(StoreKind::Postgres, state, view));
         findings.extend(postgres::findings(state, view));
+        findings.extend(shard_findings::findings(state, view));
         if let Some(why) = self.port.problem() {
             let next = "stop what listens there; it is tried again every two seconds";
             findings.push(finding(Severity::Problem, "databases", why, next));

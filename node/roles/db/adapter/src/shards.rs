@@ -15,8 +15,9 @@ use rung_proto::api::{
     ShardAdvice, ShardInfo, ShardProposal, Shards, StatementFate, TableSpread, TableSpreadRequest,
 };
 use rung_proto::soft::ShardStatus;
-use rung_proto::{Code, Failure};
+use rung_proto::{Code, Failure, GroupId};
 use rung_runtime::TaskResult;
+use rung_shard::{Cancel, ReadLevel};
 use rung_sql::sharding::{Advice, Fate, Seen, ShardKey, SlotSet, Spread};
 use rung_sql::{SqlError, SqlState};
 use tokio::time::sleep;
@@ -74,8 +75,10 @@ async fn step(role: &DbRole, server: &Server, keepers: &mut Keepers) -> Vec<Shar
         let kept = keeper.step(&wanted).await;
         let group =
             state.databases.get(name).and_then(|it| it.shards.get(number)).map(|it| it.group);
-        let bytes =
-            group.and_then(|group| role.storage.directory_of(group)).map_or(0, |it| size(&it));
+        let bytes = match group {
+            Some(group) => data_bytes(role, group).await,
+            None => 0,
+        };
         ShardStatus { slots: keeper.slots().to_string(), ..status(name, *number, bytes, kept) }
     });
     join_all(steps).await
@@ -108,6 +111,22 @@ fn status(name: &str, shard: u32, bytes: u64, kept: Result<Kept, SqlError>) -> S
             }
         }
     }
+}
+
+/// Bytes of the pages in use. A file does not shrink when rows move to another shard, so its size
+/// serves only while the replica cannot be read.
+async fn data_bytes(role: &DbRole, group: GroupId) -> u64 {
+    const QUERY: &str = "SELECT (page_count - freelist_count) * page_size
+        FROM pragma_page_count, pragma_freelist_count, pragma_page_size";
+    let in_use = async {
+        let (shard, cancel) = (role.storage.copy(group)?.shard?, Cancel::new());
+        let read = shard.read(ReadLevel::Any, LOOK, &cancel, |executor, _| {
+            executor.connection().query_row(QUERY, [], |row| row.get::<_, i64>(0)).ok()
+        });
+        u64::try_from(read.await.ok()?.0?).ok()
+    };
+    let of_files = || role.storage.directory_of(group).map_or(0, |dir| size(&dir));
+    in_use.await.unwrap_or_else(of_files)
 }
 
 /// Bytes of the files of a copy.
