@@ -77,6 +77,7 @@ pub struct Hands {
     /// Positions of other shards than the first that the client was told elsewhere.
     given: Vec<Token>,
     coordinator: writing::Coordinator,
+    copy: Option<Box<copy::ShardedCopy>>,
 }
 
 impl Hands {
@@ -104,6 +105,7 @@ impl Hands {
             last: 0,
             given: Vec::new(),
             coordinator: writing::Coordinator::default(),
+            copy: None,
         }
     }
 
@@ -184,6 +186,9 @@ impl Hands {
         operation: Operation,
         limit: Option<Duration>,
     ) -> Result<Answer, SqlError> {
+        if let Some(copy) = self.copy.take() {
+            return self.continue_copy(copy, operation, limit).await;
+        }
         self.note_isolation(&operation);
         let has_snapshots = !self.snapshots.held.is_empty();
         if has_snapshots && matches!(operation, Operation::Commit | Operation::Rollback) {

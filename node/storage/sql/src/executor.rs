@@ -4,6 +4,8 @@ mod brevity;
 mod catalog_state;
 mod copy_in;
 mod copy_out;
+mod copy_records;
+mod copy_split;
 mod copy_text;
 mod deferred;
 mod errors;
@@ -20,6 +22,7 @@ use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 
 pub use copy_in::CopyIn;
+pub use copy_split::{CopyRow, CopySplit};
 pub use touched::Written;
 
 use crate::analyze::{Plan, Tag};

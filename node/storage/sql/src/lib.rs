@@ -42,7 +42,7 @@ pub use catalog::{
 pub use catalog_store::{install, load_catalog, load_version};
 pub use context::{Context, Effects, SharedContext};
 pub use error::{SqlError, SqlState};
-pub use executor::{CopyIn, Executor, Written};
+pub use executor::{CopyIn, CopyRow, CopySplit, Executor, Written};
 pub use parse::{kept_for, parse};
 pub use pg_type::PgType;
 pub use result::{Complete, Description, Formats, Parameters, ResultColumn, RowSink};

@@ -44,6 +44,7 @@ pub use parcel::PARCEL_HEAD;
 pub use route::{Given, Route, key_change_refused, key_named, route};
 pub use scratch::Scratch;
 pub use shard_key::ShardKey;
+pub(crate) use shard_key::slot_of_values;
 pub use share::{Share, ShareReport};
 pub(crate) use share::{log_change, shard_number};
 pub use slots::{SLOTS, SlotSet};

@@ -363,6 +363,7 @@ impl Session {
 
     /// The COPY has failed, or its client gave it up.
     pub async fn copy_failed(&mut self) {
+        self.backend.abort_copy();
         self.copy_ended(None);
         self.fail().await;
     }
@@ -378,7 +379,8 @@ impl Session {
     /// # Errors
     /// What the client is told; nothing was copied then.
     pub async fn copy_done(&mut self) -> Result<String, SqlError> {
-        let tag = self.perform(Operation::CopyDone).await?.complete.tag;
+        // A sharded table opens its transaction only now.
+        let tag = self.perform_opening(Operation::CopyDone, Opened::Writer).await?.complete.tag;
         self.copy_ended(Some(&tag));
         Ok(tag)
     }

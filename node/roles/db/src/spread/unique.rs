@@ -210,7 +210,7 @@ impl Hands {
     }
 
     /// Searches the other shards, once none of them may generate the values any more.
-    async fn probe(
+    pub(super) async fn probe(
         &mut self,
         key: &UniqueValues,
         own: u16,
@@ -251,7 +251,8 @@ impl Hands {
 
     /// A transaction that holds all shards must see its own schema on them.
     fn probing(&mut self, shard: u16, call: Arc<Call>) -> Operation {
-        match self.coordinator.broadcast.is_some() && self.shard(shard).has_transaction() {
+        let holds_shards = self.coordinator.broadcast.is_some() || self.coordinator.is_loading;
+        match holds_shards && self.shard(shard).has_transaction() {
             true => within(call),
             false => alone(call),
         }

@@ -30,6 +30,8 @@ pub(super) struct Coordinator {
     pub locks: Option<Box<ValueLocks>>,
     /// The COPY FROM that is in progress.
     pub copy: Option<Arc<Call>>,
+    /// A COPY is loading shards, whose uncommitted rows a probe must see.
+    pub is_loading: bool,
 }
 
 /// The same statement, marked as coordinated.

@@ -12,6 +12,7 @@ mod locks;
 mod pg_dump;
 mod session;
 mod shard_constraints;
+mod shard_copy;
 mod shard_keys;
 mod shard_migrations;
 mod shard_oracle;

@@ -35,6 +35,10 @@ impl Sharded {
         self.cluster.client()
     }
 
+    pub fn shard(&self, number: usize) -> &Shard {
+        self.cluster.nodes[0].shard.iter().chain(&self.added).nth(number).unwrap()
+    }
+
     /// Adds shards until there are `count`, and gives each an equal range of slots.
     pub fn split(&mut self, count: usize) {
         while self.added.len() + 1 < count {

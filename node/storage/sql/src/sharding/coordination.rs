@@ -9,6 +9,7 @@
 //! [upgraded](Request::Upgrade), which happens once the cluster speaks format 8.
 
 mod capture;
+mod copy;
 mod migration;
 mod ranges;
 mod reference;
@@ -119,6 +120,8 @@ pub enum Request {
     Prepare { prune: i64 },
     /// Logs all rows of a table after COPY, if it is a reference table.
     Publish { table: String },
+    /// Returns the [`UniqueValues`] that the running COPY has written since the last request.
+    CopiedValues,
     /// Looks for values of a unique key. Returns [`Probed`].
     Probe { oid: u32, values: Vec<Vec<Datum>> },
     /// Returns all values of a unique key.
@@ -185,6 +188,7 @@ impl Executor {
             Request::Reset(snapshot) => to_json(&self.reset(share, &snapshot, context)?),
             Request::Prepare { prune } => to_json(&self.prepare_commit(prune)?),
             Request::Publish { table } => to_json(&self.publish_copy(share, &table, context)?),
+            Request::CopiedValues => to_json(&self.copied_values()),
             Request::Probe { oid, values } => to_json(&self.probe(share, oid, values, context)?),
             Request::Values { oid } => to_json(&self.unique_values(oid)?),
             Request::RangesWanted => to_json(&self.ranges_wanted(share)?),

@@ -135,6 +135,11 @@ impl Executor {
         Ok((value, buffers.captured))
     }
 
+    /// Removes and returns what was captured outside [`Executor::capturing`].
+    pub(super) fn take_captured(&self) -> Vec<Record> {
+        std::mem::take(&mut lock(&self.write_state.buffers).captured)
+    }
+
     /// All rows of a query in SQLite's dialect.
     pub(super) fn select(
         &self,

@@ -143,7 +143,7 @@ impl Executor {
     }
 
     /// The plan with a RETURNING item for each key, which captures values that are not reserved.
-    fn with_capture(&self, plan: &Plan, keys: &[&UniqueKey]) -> Result<Plan, SqlError> {
+    pub(super) fn with_capture(&self, plan: &Plan, keys: &[&UniqueKey]) -> Result<Plan, SqlError> {
         let mut plan = plan.clone();
         for key in keys {
             let mut condition = is_indexed(key);
