@@ -4,6 +4,8 @@
 //! A restore is one large transaction of the primary, so that it reaches every copy
 //! like any other write, whole or not at all.
 
+mod sharded;
+
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -199,15 +201,22 @@ pub async fn restore(
 ) -> Result<RestoreDone, Failure> {
     let shard = local_shard(storage, database)?;
     let dir = storage.host.data.make_private_dir(BACKUPS)?;
+    let last_shard = sharded::last_shard(storage, database)?;
     let cancel = Cancel::new();
     let work = shard.alone(PATIENCE, &cancel, move |executor| {
-        let prepared = prepare(executor, &path, &dir)?;
+        let mut prepared = prepare(executor, &path, &dir)?;
+        if last_shard > 0 {
+            sharded::prepare(&mut prepared.0, executor, last_shard)?;
+        }
         let restored = copy(prepared.0.connection(), executor.connection_mut());
         restored.map_err(|error| failed("the database was not restored", error))
     });
     match work.await {
         Ok((Ok(()), token)) => {
             tracing::warn!(database, position = %token, "restored a database from a backup");
+            if last_shard > 0 {
+                sharded::wait_until_finished(&shard, database).await?;
+            }
             Ok(RestoreDone { position: token.to_string(), from_archive: None })
         }
         Ok((Err(failure), _)) => Err(failure),

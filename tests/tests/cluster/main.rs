@@ -34,6 +34,7 @@ mod python_app;
 mod queues;
 mod restarts;
 mod routes;
+mod shard_restore;
 mod shards;
 mod sql_clients;
 mod start_errors;

@@ -232,7 +232,6 @@ fn a_database_is_split_and_merged_under_load_and_every_row_is_there_once() {
         assert_eq!(refused.code().map(|code| code.code()), Some("0A000"));
     });
     cluster.ctl(&["shard", "merge", "shop", "0"]).expect(5);
-    cluster.ctl(&["db", "restore", "shop", "/tmp/none.db", "--replace"]).expect(5).saying("shards");
     comes_back(&cluster, archive.path(), acknowledged);
 }
 

@@ -229,6 +229,7 @@ impl Executor {
             return Ok(None);
         }
         let Some(share) = self.share()? else { return Ok(None) };
+        self.refuse_while_restoring(&share)?;
         if context.is_internal {
             return Ok(Some(share.slots.to_string()));
         }

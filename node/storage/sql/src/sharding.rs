@@ -22,6 +22,7 @@ mod one_row;
 mod parcel;
 mod partial;
 mod pushed;
+mod restore;
 mod rewrite;
 mod route;
 mod scratch;
@@ -41,6 +42,7 @@ pub use keys::{Spread, comment_with, declares_composite_key, key_of, slot_of_key
 pub use mentions::relations_used;
 pub use one_row::OneRow;
 pub use parcel::PARCEL_HEAD;
+pub use restore::{PendingRestore, RestoreStep};
 pub use route::{Given, Route, key_change_refused, key_named, route};
 pub use scratch::Scratch;
 pub use shard_key::ShardKey;

@@ -62,7 +62,6 @@ pub async fn answer(role: &DbRole, request: RoleRequest) -> Result<Bytes, Failur
             [database, "restore"] => {
                 let path = request.json::<BackupRequest>()?.path;
                 let path = path.ok_or_else(|| Failure::new(Code::Usage, "which backup?"))?;
-                refuse_shards(role, database)?;
                 let path = absolute(path)?;
                 match is_server(role, database) {
                     true => json(&Box::pin(backup::put_back(role, database, path)).await?),
@@ -75,7 +74,6 @@ pub async fn answer(role: &DbRole, request: RoleRequest) -> Result<Bytes, Failur
             }
             [database, "restore-archive"] => {
                 let ArchiveRestore { dir, at } = request.json()?;
-                refuse_shards(role, database)?;
                 let dir = absolute(dir)?;
                 match is_server(role, database) {
                     true => json(&Box::pin(archives::put_back(role, database, dir, at)).await?),
@@ -125,17 +123,6 @@ async fn database_url(
         return Err(Failure::new(Code::NotFound, what).next("`ctl db ls` lists them"));
     }
     Ok(url::access(role, database, &role.host.database_password(database).await?))
-}
-
-/// What is restored is one file, which takes the place of another one.
-fn refuse_shards(role: &DbRole, name: &str) -> Result<(), Failure> {
-    let state = role.host.control.state();
-    match state.database(name).map_or(1, |database| database.shards.len()) {
-        1 => Ok(()),
-        shards => Err(Failure::new(Code::Precondition, format!("{name} has {shards} shards"))
-            .because("a restore replaces one")
-            .next("restore into a new database (`ctl db create`), and split that")),
-    }
 }
 
 /// The node's own working directory means nothing to who asks.

@@ -97,10 +97,9 @@ fn wanted(database: &DatabaseRecord) -> BTreeMap<u16, SlotSet> {
 fn status(name: &str, shard: u32, bytes: u64, kept: Result<Kept, SqlError>) -> ShardStatus {
     let of = ShardStatus { database: name.to_owned(), shard, bytes, ..ShardStatus::default() };
     match kept {
-        Ok(kept) => ShardStatus {
-            misplaced: u32::try_from(kept.misplaced).unwrap_or(u32::MAX),
-            ..of
-        },
+        Ok(kept) => {
+            ShardStatus { misplaced: u32::try_from(kept.misplaced).unwrap_or(u32::MAX), ..of }
+        }
         Err(error) => {
             let refusals = [SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE, SqlState::NOT_SUPPORTED];
             tracing::warn!(role = "db", database = name, shard, %error, "a shard waits");

@@ -1,6 +1,8 @@
 //! The care for a shard, on the node that has its primary: its schema and its reference
 //! tables follow shard 0, and rows of slots that belong elsewhere go there.
 
+mod restore;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -140,6 +142,9 @@ impl ShardKeeper {
         let is_coordinated = self.shared.coordinates_shards();
         if is_coordinated && !own.is_upgraded {
             self.request::<()>(self.shard, &Request::Upgrade).await?;
+        }
+        if is_coordinated && self.continue_restore(wanted).await? {
+            own = self.own_report().await?;
         }
         for (first, last, to) in &own.parcels {
             self.deliver(*first, *last, *to).await?;

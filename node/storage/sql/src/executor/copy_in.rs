@@ -88,6 +88,7 @@ impl Executor {
         context: &Context,
     ) -> Result<Option<(KeyFields, Arc<Share>)>, SqlError> {
         let Some(share) = self.share()? else { return Ok(None) };
+        self.refuse_while_restoring(&share)?;
         let is_whole = share.shard == 0 && share.slots.len() == usize::from(SLOTS);
         match key_of(relation) {
             _ if is_whole => Ok(None),

@@ -142,6 +142,8 @@ pub enum Request {
     Audit,
     /// Returns a parcel, in base64, with the names that its tables and columns have now.
     Adapt { parcel: String },
+    /// A step of a restore into a sharded database.
+    Restore(super::RestoreStep),
 }
 
 impl Request {
@@ -156,6 +158,7 @@ impl Request {
             | Self::Misplaced
             | Self::Audit
             | Self::Adapt { .. } => "RUNG SHARD READ",
+            Self::Restore(step) if step.reads() => "RUNG SHARD READ",
             _ => "RUNG SHARD WRITE",
         }
     }
@@ -197,6 +200,7 @@ impl Executor {
             Request::Release { oid, value } => to_json(&self.release_range(oid, value)?),
             Request::Misplaced => to_json(&self.misplaced_rows(share)?),
             Request::Relocate { from, tables } => to_json(&self.relocate(share, from, tables)?),
+            Request::Restore(step) => self.restore_step(share, &step, context),
             Request::Audit => to_json(&self.audit(share)?),
             Request::Adapt { parcel } => to_json(&self.adapt_parcel(&parcel)?),
         }

@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 use rusqlite::Connection;
 
 use super::keys::keyed_tables;
+use super::restore::{FORGET_SHARE, RESTORED, RESTORING};
+use super::share::meta;
 use super::slots::SlotSet;
 use crate::analyze::quoted;
 use crate::catalog_store::store_error;
@@ -29,6 +31,18 @@ struct Part {
     path: PathBuf,
     slots: SlotSet,
     parcels: Vec<(u16, u16, Vec<u8>)>,
+    /// Its position in shard 0's log, and that of the last restore that it took part in.
+    changes: i64,
+    restored: i64,
+    is_restoring: bool,
+}
+
+/// Whether a restore lies between the moments at which the files were read.
+fn spans_restore(first: &Path, parts: &[Part]) -> bool {
+    let Some(first) = parts.iter().find(|part| part.path == first) else { return false };
+    let mut with_rows = parts.iter().filter(|it| !it.slots.is_empty() || !it.parcels.is_empty());
+    first.is_restoring
+        || with_rows.any(|part| part.changes < first.restored || part.restored > first.restored)
 }
 
 fn part(path: &Path) -> Result<Part, SqlError> {
@@ -47,7 +61,10 @@ fn part(path: &Path) -> Result<Part, SqlError> {
         .query_map([], |row| Ok((row.get(0)?, row.get(1)?, row.get(2)?)))
         .and_then(Iterator::collect)
         .map_err(store_error)?;
-    Ok(Part { path: path.to_owned(), slots, parcels })
+    let number = |key| meta(&connection, key).map(Option::unwrap_or_default);
+    let (changes, restored) = (number("changes")?, number(RESTORED)?);
+    let is_restoring = number(RESTORING)? == 1;
+    Ok(Part { path: path.to_owned(), slots, parcels, changes, restored, is_restoring })
 }
 
 /// Makes the file of shard 0 the whole database, with the rows of the others. `read` are all
@@ -57,6 +74,9 @@ fn part(path: &Path) -> Result<Part, SqlError> {
 /// See [`JoinError`]. The first file is of no use then.
 pub fn join_shards(first: &Path, read: &[PathBuf]) -> Result<(), JoinError> {
     let mut parts = read.iter().map(|path| part(path)).collect::<Result<Vec<Part>, _>>()?;
+    if spans_restore(first, &parts) {
+        return Err(JoinError::Moved);
+    }
     let mut covered = SlotSet::default();
     for part in parts.iter_mut().rev() {
         for (first, last) in covered.ranges() {
@@ -81,10 +101,7 @@ pub fn join_shards(first: &Path, read: &[PathBuf]) -> Result<(), JoinError> {
     if covered != SlotSet::all() {
         return Err(JoinError::Moved);
     }
-    let forget = "DROP TABLE _rung_slots; DROP TABLE _rung_parcels;
-        DROP TABLE _rung_taken; DROP TABLE _rung_changes;
-        DELETE FROM _rung_meta WHERE key IN ('shard', 'slots', 'changes', 'former');";
-    whole.connection().execute_batch(forget).map_err(store_error)?;
+    whole.connection().execute_batch(FORGET_SHARE).map_err(store_error)?;
     Ok(())
 }
 
