@@ -4,6 +4,7 @@
 //! rows in a transaction of its own, and none of these commits before all have accepted their rows.
 
 mod commit;
+mod export;
 mod load;
 mod spooled;
 mod unique;

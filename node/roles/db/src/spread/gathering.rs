@@ -29,6 +29,9 @@ impl Hands {
         limit: Option<Duration>,
     ) -> Result<Answer, SqlError> {
         let deadline = Instant::now() + limit.unwrap_or(self.shared.config.limits.statement);
+        if let Some(answer) = self.export(call, deadline).boxed().await? {
+            return Ok(answer);
+        }
         let (mut catalog, mut is_fresh) = (self.routing_catalog(&call.context).await?, false);
         loop {
             let (parameters, context) = (&call.parameters, &call.context);
@@ -105,7 +108,7 @@ impl Hands {
     }
 
     /// The rows of a table from each shard that has some, shard 0 first. Each row is there once.
-    async fn rows_of(
+    pub(super) async fn rows_of(
         &mut self,
         table: &Gather,
         query: &Arc<Call>,

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use crate::cluster::{Cluster, PASSWORD};
+use crate::sharded::Sharded;
 
 /// Valid on both engines.
 const SCRIPT: &str = include_str!("pg_dump.sql");
@@ -196,6 +197,47 @@ fn a_dump_loads_into_a_new_embedded_database_that_dumps_the_same() {
         let differing = dump.lines().zip(again.lines()).find(|(a, b)| !a.eq_ignore_ascii_case(b));
         assert_eq!((differing, again.len()), (None, dump.len()));
     }
+}
+
+#[test]
+fn a_dump_of_three_shards_loads_into_postgresql_and_into_a_database_that_is_split_again() {
+    let (sharded, postgres) = (Sharded::with_three_shards(SCRIPT), Postgres::start());
+    let source = Database::of(&sharded.cluster);
+    // These rows get their ids from the sequences of all shards.
+    (1..=9).for_each(|id| {
+        drop(source.psql(&format!("INSERT INTO orders (customer_id) VALUES ({id})")))
+    });
+    let (expected, dump) = (source.contents(), source.dump(&[]));
+    assert_eq!(expected.iter().filter(|line| line.starts_with("orders\t")).count(), 259);
+
+    let plain = postgres.create("plain");
+    plain.psql(&dump);
+    plain.assert_has(&expected);
+    plain.psql("INSERT INTO orders (customer_id) VALUES (1)");
+    let (inserts, as_inserts) = (postgres.create("inserts"), source.dump(&["--inserts"]));
+    inserts.psql(&as_inserts);
+    inserts.assert_has(&expected);
+    let custom = postgres.create("custom");
+    custom.restore_custom_format_of(&source);
+    custom.assert_has(&expected);
+
+    let split_again = Sharded::with_three_shards(&as_inserts);
+    Database::of(&split_again.cluster).assert_has(&expected);
+}
+
+#[test]
+fn the_tables_of_a_dump_are_read_at_one_moment_on_all_shards() {
+    let sharded = Sharded::with_three_shards(SCRIPT);
+    let (mut reader, mut writer) = (sharded.client(), sharded.client());
+    reader.run("SET search_path = ''");
+    reader.run("BEGIN; SET TRANSACTION ISOLATION LEVEL REPEATABLE READ, READ ONLY");
+    reader.run("SELECT oid FROM pg_roles");
+    for id in 1..=9 {
+        writer.run(&format!("DELETE FROM customers WHERE id = {id}"));
+    }
+    assert_eq!(reader.run("COPY public.customers TO STDOUT"), "COPY 60");
+    assert_eq!(reader.run("COPY public.orders TO STDOUT"), "COPY 250");
+    assert_eq!(writer.run("COPY customers TO STDOUT"), "COPY 51");
 }
 
 #[test]
