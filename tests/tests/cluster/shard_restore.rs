@@ -60,11 +60,9 @@ fn a_backup_and_an_archive_replace_the_contents_of_all_shards() {
     let backup = cluster.dir().join("shop.db").display().to_string();
     cluster.ctl_of(&primary, &["db", "backup", "shop", "--to", &backup]).expect(0);
     cluster.ctl(&["db", "archive", "shop", "--to", archive]).expect(0);
-    cluster.create_database("probe", 2);
-    let prober = cluster.primary("probe", &[]);
-    eventually("the archive has all shards", TIMEOUT, || {
-        cluster.ctl_of(&prober, &["db", "restore", "probe", "--archive", archive, "--replace"]).code
-            == 0
+    eventually("each shard's archive has a base", TIMEOUT, || {
+        let mut shards = cluster.status().db.into_iter().filter(|it| it.database == "shop");
+        shards.all(|shard| shard.archive.is_some_and(|archive| archive.age_ms.is_some()))
     });
     cluster.ctl(&["db", "archive", "shop", "--off"]).expect(0);
 

@@ -88,7 +88,7 @@ fn a_backup_that_some_shard_would_refuse_is_refused_first() {
     assert!(error.message.contains("settings_id_fkey"), "{error}");
     // The rows use the sequence values of so many former shards that none are left.
     let mut backup = database("new", 1);
-    execute(&mut backup, "INSERT INTO new VALUES (1100000000)").unwrap();
+    execute(&mut backup, "CREATE TABLE s (id smallserial); INSERT INTO s VALUES (1000)").unwrap();
     let error = backup.prepare_as_first_shard(&current, 5).unwrap_err();
     assert!(error.message.contains("no values left"), "{error}");
 }
