@@ -127,13 +127,17 @@ pub async fn archive(
     let account = account()?;
     let keeper = Admin::connect(home).await?;
     keeper.keep_log().await?;
-    let system = keeper.system().await?;
+    let (system, timeline) = (keeper.system().await?, keeper.timeline().await?);
     at(options, move |options| claim(&options.dir.join("system"), &system)).await?;
     let mut log = at(options, move |options| open(options, account, false)).await?;
     loop {
         let (path, tail) = (log.path.clone(), Tail::default());
-        let wal = path.join("wal");
-        at(options, move |_| remove_unpadded(&wal)).await?;
+        let (wal, primary) = (path.join("wal"), home.clone());
+        at(options, move |_| {
+            remove_unpadded(&wal)?;
+            primary.align_archive(timeline, &wal)
+        })
+        .await?;
         let mut receive = program(home, "pg_receivewal", &home.run())?;
         receive.args(["--synchronous", "--no-loop", "-s", "1", "-D"]).arg(path.join("wal"));
         let heard = tail.clone();

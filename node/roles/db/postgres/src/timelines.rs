@@ -1,5 +1,6 @@
 //! The files by which PostgreSQL knows timelines.
 
+use std::cmp::Ordering;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read};
 use std::path::Path;
@@ -51,6 +52,15 @@ impl Home {
         dropped().map_err(|error| Problem::because(wal.display(), error))
     }
 
+    /// Lets `pg_receivewal` resume an archive on this primary, which is on `timeline`.
+    pub(crate) fn align_archive(&self, timeline: u32, archive: &Path) -> io::Result<()> {
+        match fs::read_to_string(self.data().join(history_name(timeline))) {
+            // The first timeline has no history.
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            history => set_aside_diverged(archive, &places(&history?)),
+        }
+    }
+
     /// Gives the numbers between two timelines to others, so that the server takes the next
     /// one.
     pub(crate) fn take_timelines(&self, from: u32, to: u32) -> Result<(), Problem> {
@@ -89,6 +99,24 @@ impl Home {
         }
         Ok(*fork)
     }
+}
+
+/// `pg_receivewal` resumes behind the last complete segment, and a server refuses a position beyond
+/// the fork. So the segment with the fork becomes partial, and later ones get a name that it ignores.
+fn set_aside_diverged(archive: &Path, forks: &[(u32, u64)]) -> io::Result<()> {
+    let files: Vec<_> = fs::read_dir(archive)?.collect::<io::Result<_>>()?;
+    for file in files.iter().filter_map(|entry| entry.file_name().into_string().ok()) {
+        let name = file.strip_suffix(".partial").unwrap_or(&file);
+        let left = forks.iter().find(|(timeline, _)| segment(name) == Some(*timeline));
+        let Some(&(timeline, fork)) = left else { continue };
+        let suffix = match name.cmp(&segment_name(timeline, fork)) {
+            Ordering::Less => continue,
+            Ordering::Equal => "partial",
+            Ordering::Greater => "diverged",
+        };
+        fs::rename(archive.join(&file), archive.join(format!("{name}.{suffix}")))?;
+    }
+    File::open(archive)?.sync_all()
 }
 
 /// Whether a segment lacks something before `fork` that the former timeline's segment has.
@@ -149,6 +177,24 @@ fn places(text: &str) -> Vec<(u32, u64)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_archive_resumes_at_the_fork() {
+        let archive = tempfile::tempdir().unwrap();
+        let name = |timeline, number, suffix| segment_name(timeline, number * SEGMENT) + suffix;
+        for file in [name(1, 3, ""), name(1, 4, ""), name(1, 5, ".partial"), name(2, 4, "")] {
+            fs::write(archive.path().join(file), "").unwrap();
+        }
+        for _ in 0..2 {
+            set_aside_diverged(archive.path(), &[(1, 4 * SEGMENT + 160)]).unwrap();
+            let files = fs::read_dir(archive.path()).unwrap().flatten();
+            let mut files: Vec<_> = files.map(|it| it.file_name().into_string().unwrap()).collect();
+            files.sort();
+            let expected =
+                [name(1, 3, ""), name(1, 4, ".partial"), name(1, 5, ".diverged"), name(2, 4, "")];
+            assert_eq!(files, expected);
+        }
+    }
 
     /// A segment whose pages are whole until `end`; then come those of an older one.
     fn segment_until(end: usize) -> Vec<u8> {
