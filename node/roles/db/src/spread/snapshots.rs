@@ -183,7 +183,18 @@ impl Hands {
     }
 
     /// Locks the writers of the shards that were read, if what was read there is still current.
-    async fn validate(&self, read: BTreeMap<u16, Snapshot>) -> Result<Vec<Backend>, SqlError> {
+    async fn validate(&mut self, all: BTreeMap<u16, Snapshot>) -> Result<Vec<Backend>, SqlError> {
+        let mut read = BTreeMap::new();
+        for (shard, snapshot) in all {
+            // After a schema change or a reference write the transaction holds that writer itself.
+            let own = self.shard(shard);
+            if !own.has_transaction() {
+                read.insert(shard, snapshot);
+            } else if !is_unchanged(&writes(own).await?, snapshot.position, Some(&snapshot.tables))
+            {
+                return Err(conflict("a table that the transaction read has changed"));
+            }
+        }
         let shards: Vec<u16> = read.keys().copied().collect();
         let context = Context::new(&self.user.name, &self.database);
         let Some(mut barriers) = self.lock_writers(&shards, &context).await? else {

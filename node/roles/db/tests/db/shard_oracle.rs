@@ -132,7 +132,11 @@ impl Oracle {
             self.control("SAVEPOINT s");
         }
         for _ in 0..generator.between(2, 6) {
-            let case = if generator.chance(45) { generator.write() } else { generator.read() };
+            let case = match generator.between(1, 100) {
+                1..=4 => generator.migration(),
+                5..=45 => generator.write(),
+                _ => generator.read(),
+            };
             let has_failed = !self.check(&case);
             if has_failed && !has_savepoint {
                 return self.control("ROLLBACK");
@@ -228,7 +232,8 @@ fn run(seed: u64) -> BTreeMap<&'static str, Counts> {
         generator.choose_key();
         match generator.between(1, 100) {
             1..=60 => drop(oracle.check(&generator.read())),
-            61..=88 => drop(oracle.check(&generator.write())),
+            61..=85 => drop(oracle.check(&generator.write())),
+            86..=90 => drop(oracle.check(&generator.migration())),
             _ => oracle.transaction(&mut generator),
         }
         if oracle.recent.len() >= 25 {

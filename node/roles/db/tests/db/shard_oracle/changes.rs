@@ -1,16 +1,62 @@
-//! Generates writes whose effect does not depend on the order in which rows are visited.
+//! Generates migrations, and writes whose effect does not depend on the order in which rows are visited.
 
 use super::Case;
 use super::queries::{Generator, Type};
 
 impl Generator {
     pub fn write(&mut self) -> Case {
-        match self.between(1, 100) {
+        match self.between(1, 112) {
+            101..=112 => self.case("constraint", |this| (this.across_shards(), false)),
             1..=25 => self.case("insert", |this| (this.insert(), false)),
             26..=35 => self.case("insert select", |this| (this.insert_select(), false)),
             36..=70 => self.case("update", |this| (this.update(), false)),
             71..=82 => self.case("delete", |this| (this.delete(), false)),
             _ => self.case("by primary key", |this| (this.by_primary_key(), false)),
+        }
+    }
+
+    /// A schema change. Many fail on the rows of only some shards, or because of earlier ones.
+    pub fn migration(&mut self) -> Case {
+        let table = self.pick(&["orders", "customers", "accounts", "events", "countries"]);
+        let (column, bound) = (self.pick(&["note", "extra"]), self.between(3, 12));
+        let text = match self.between(1, 14) {
+            1..=2 => {
+                format!("ALTER TABLE {table} ADD COLUMN IF NOT EXISTS {column} int DEFAULT {bound}")
+            }
+            3 => format!("ALTER TABLE {table} DROP COLUMN IF EXISTS {column}"),
+            4 => format!("ALTER TABLE {table} RENAME COLUMN note TO extra"),
+            5 => format!("ALTER TABLE {table} ALTER COLUMN {column} TYPE text"),
+            6 => format!("ALTER TABLE {table} ALTER COLUMN total SET NOT NULL"),
+            7 => format!("ALTER TABLE {table} ALTER COLUMN total DROP NOT NULL"),
+            8 => format!("ALTER TABLE {table} ADD CONSTRAINT small CHECK (total < {bound})"),
+            9 => format!("ALTER TABLE {table} DROP CONSTRAINT IF EXISTS small"),
+            10 => format!("CREATE UNIQUE INDEX {table}_once ON {table} (total)"),
+            11 => format!("DROP INDEX IF EXISTS {table}_once"),
+            12 => format!("CREATE INDEX IF NOT EXISTS {table}_total ON {table} (total)"),
+            13 => format!("COMMENT ON TABLE {table} IS 'revision {bound}'"),
+            _ => format!(
+                "CREATE OR REPLACE VIEW paid AS SELECT id, customer_id, total FROM orders
+                 WHERE total < {bound}"
+            ),
+        };
+        Case::plain("migration", text)
+    }
+
+    /// A write that a row of another shard may conflict with, or depend on.
+    fn across_shards(&mut self) -> String {
+        let (id, key, code) = (self.between(1, 30), self.key, self.pick(&["de", "7", "fr", "it"]));
+        let order = format!("INSERT INTO orders (id, customer_id, total) VALUES ({id}, {key}, 1)");
+        match self.between(1, 8) {
+            1 => order,
+            2 => format!("{order} ON CONFLICT DO NOTHING"),
+            3 => format!("{order} ON CONFLICT (id) DO UPDATE SET total = 2 RETURNING customer_id"),
+            4 => {
+                format!("UPDATE orders SET id = {id} WHERE customer_id = {key} AND id = {key} + 6")
+            }
+            5 => format!("INSERT INTO countries (code, rank) VALUES ('{code}', {key})"),
+            6 => format!("DELETE FROM countries WHERE code = '{code}'"),
+            7 => format!("UPDATE countries SET rank = {key} WHERE code = '{code}'"),
+            _ => format!("UPDATE customers SET country = '{code}' WHERE id = {key}"),
         }
     }
 
