@@ -225,7 +225,9 @@ impl Session {
         opened: Opened,
     ) -> Result<Answer, SqlError> {
         let performed = self.perform(operation).await;
-        let is_news = performed.is_ok() || self.transaction.opened == Opened::Nothing;
+        let is_news = self.backend.take_coordinated()
+            || performed.is_ok()
+            || self.transaction.opened == Opened::Nothing;
         if is_news && self.backend.has_transaction() {
             self.transaction.opened = opened;
         }

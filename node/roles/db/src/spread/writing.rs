@@ -32,6 +32,8 @@ pub(super) struct Coordinator {
     pub copy: Option<Arc<Call>>,
     /// A COPY is loading shards, whose uncommitted rows a probe must see.
     pub is_loading: bool,
+    /// A statement of the client's transaction was coordinated, so it has opened the writer.
+    was_coordinated: bool,
 }
 
 /// The same statement, marked as coordinated.
@@ -57,6 +59,12 @@ pub(super) fn for_client(error: SqlError) -> SqlError {
 }
 
 impl Hands {
+    /// Whether a statement was coordinated since the last call. If it failed, its changes remain
+    /// on the shard until the transaction or a savepoint is rolled back there.
+    pub fn take_coordinated(&mut self) -> bool {
+        std::mem::take(&mut self.coordinator.was_coordinated)
+    }
+
     /// Executes a statement where its rows are, with the other shards if it concerns them.
     pub(super) async fn route_and_coordinate(
         &mut self,
@@ -69,6 +77,7 @@ impl Hands {
         loop {
             let done = self.routed(call, operation.clone(), limit).await;
             let Some(need) = done.as_ref().err().and_then(Need::of) else { return done };
+            self.coordinator.was_coordinated = !is_autocommit;
             let done = match need {
                 Need::Broadcast => Box::pin(self.broadcast(call, limit)).await,
                 Need::UniqueCheck { shard } => {

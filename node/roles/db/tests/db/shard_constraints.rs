@@ -199,3 +199,17 @@ fn concurrent_writers_of_a_reference_table_lose_no_referring_row_during_a_split(
     sharded.run_keepers();
     assert_eq!(sharded.client().value("SELECT count(*) FROM likes"), "40");
 }
+
+#[test]
+fn a_savepoint_removes_a_duplicate_that_was_the_first_write_of_a_snapshot() {
+    let sharded = Sharded::with_three_shards(PAYMENTS);
+    let mut client = sharded.client();
+    let [first, second, _] = key_per_shard(&sharded, "payments");
+    client.run(&format!("INSERT INTO payments VALUES (77, {first})"));
+    client.run("BEGIN ISOLATION LEVEL REPEATABLE READ; SAVEPOINT s; SELECT count(*) FROM payments");
+    fails(&mut client, "23505", &format!("INSERT INTO payments VALUES (77, {second})"));
+    client.run("ROLLBACK TO s; COMMIT");
+    client.run(&format!("DELETE FROM payments WHERE id = 77 AND customer = {first}"));
+    // It would violate the primary key if the duplicate had been committed.
+    client.run(&format!("INSERT INTO payments VALUES (77, {second})"));
+}
