@@ -134,7 +134,7 @@ install_clients() {
 # Each of these is for the whole workspace, so that all share one build: for fewer crates,
 # cargo chooses other features of their dependencies, and compiles those once more.
 build() { cargo build --workspace --bins --tests --quiet; }
-unit_tests() { cargo test --workspace --quiet; }
+unit_tests() { cargo test --workspace --quiet --no-fail-fast; }
 # One cluster of five keeps a processor busy; the harness counts them itself, and
 # many tests may wait for their turn. What failed comes last: logs may be cut.
 cluster_tests() {

@@ -74,7 +74,8 @@ impl Hands {
             let shards = self.shards();
             let others = shards.iter().copied().filter(|shard| Some(*shard) != self.open_at);
             let others: Vec<u16> = others.filter(|_| locks_writers).collect();
-            if let Some(barriers) = self.lock_writers(&others, context).await? {
+            let barriers = self.lock_writers(&others, context).await?;
+            if let Some(barriers) = barriers {
                 let taken = self.try_snapshots(&shards, context).await;
                 release(barriers).await;
                 self.snapshots.held = taken?;

@@ -5,6 +5,8 @@
 //! `basic.get`, consumers have distinct priorities, only one queue produces dead letters, and a
 //! TTL is either zero or longer than the test.
 
+use std::collections::BTreeSet;
+
 use amq_protocol::protocol::basic::AMQPProperties;
 use amq_protocol::protocol::{AMQPClass, basic, exchange, queue};
 use amq_protocol::types::AMQPValue;
@@ -32,6 +34,9 @@ pub struct ChannelState {
     pub consumer: Option<String>,
     /// Delivery tags that have not been settled.
     pub unsettled: Vec<u64>,
+    /// The queues that it has read with acknowledgements, each with the consumer's tag, or an
+    /// empty one for `basic.get`.
+    sources: BTreeSet<(String, String)>,
 }
 
 pub struct Generator {
@@ -149,6 +154,44 @@ impl Generator {
 
     /// Requests for one channel. `slot` identifies it among the channels of all connections.
     pub fn step(&mut self, slot: usize, channel: &mut ChannelState) -> Vec<Request> {
+        let mut requests = self.any_step(slot, channel);
+        for request in &mut requests {
+            self.avoid_requeue_in_parts(request, channel);
+        }
+        requests
+    }
+
+    /// RabbitMQ requeues separately for each queue and consumer tag, and delivers in between.
+    fn avoid_requeue_in_parts(&self, request: &mut Request, channel: &mut ChannelState) {
+        let (Request::Call(AMQPClass::Basic(method)) | Request::Send(AMQPClass::Basic(method))) =
+            request
+        else {
+            return;
+        };
+        let has_several = channel.sources.len() > 1;
+        let (queue, tag) = match method {
+            basic::AMQPMethod::Get(get) if !get.no_ack => (&mut get.queue, String::new()),
+            basic::AMQPMethod::Consume(it) if !it.no_ack => {
+                (&mut it.queue, it.consumer_tag.to_string())
+            }
+            basic::AMQPMethod::Nack(nack) if nack.multiple && has_several => {
+                nack.requeue = false;
+                return;
+            }
+            _ => return,
+        };
+        // When the channel closes, a dead letter would race with a requeue into the same queue.
+        let pair = [self.name("q", 0), self.name("q", QUEUES)];
+        let is_counterpart = |other: &String| pair.contains(other) && other != queue.as_str();
+        if pair.contains(&queue.to_string())
+            && channel.sources.iter().any(|it| is_counterpart(&it.0))
+        {
+            *queue = self.name("q", 1).into();
+        }
+        channel.sources.insert((queue.to_string(), tag));
+    }
+
+    fn any_step(&mut self, slot: usize, channel: &mut ChannelState) -> Vec<Request> {
         match self.random.random_range(0..100) {
             0..34 => self.publishes(channel),
             34..54 if !channel.unsettled.is_empty() => self.settlement(channel),
@@ -165,6 +208,7 @@ impl Generator {
                 let delete = exchange::Delete { exchange, if_unused, nowait: false };
                 vec![exchange_call(exchange::AMQPMethod::Delete(delete))]
             }
+            89..91 if channel.sources.len() > 1 => vec![fence()],
             89..91 => {
                 channel.unsettled.clear();
                 vec![basic_call(basic::AMQPMethod::Recover(basic::Recover { requeue: true }))]
