@@ -64,6 +64,10 @@ fn repair(document: &mut Value, path: &[&Segment], error: &str, omits: bool) -> 
         (Value::Object(fields), Segment::Map { key }) => {
             fields.remove(key).map(|_| Repair::Omitted)
         }
+        // The path lacks a key that failed to parse, and the error quotes it.
+        (Value::Object(fields), Segment::Unknown) => {
+            fields.remove(error.split('`').nth(1)?).map(|_| Repair::Omitted)
+        }
         (Value::Array(items), Segment::Seq { index }) if *index < items.len() => {
             items.remove(*index);
             Some(Repair::Omitted)
