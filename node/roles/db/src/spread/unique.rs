@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rung_sql::sharding::coordination::{
-    Checks, Coordination, Datum, OnConflict, Probed, Request, UniqueValues,
+    Checks, Coordination, Datum, OnConflict, Probed, Request, UniqueValues, may_be_moot,
 };
 use rung_sql::sharding::{SLOTS, SlotSet};
 use rung_sql::{Context, SqlError, SqlState};
@@ -141,12 +141,22 @@ impl Hands {
         }
         let mut coordination = Coordination::default();
         for _ in 0..MAX_ROUNDS {
-            let mut answer =
-                self.run_held(shard, coordinated(call, coordination.clone()), limit).await?;
+            let done = self.run_held(shard, coordinated(call, coordination.clone()), limit).await;
+            let (mut answer, violation) = match done {
+                // It stands only if the row does not conflict on another shard.
+                Err(error) if may_be_moot(&error) && !coordination.is_redirected => {
+                    let trial = Coordination { is_trial: true, ..coordination.clone() };
+                    (self.run_held(shard, coordinated(call, trial), limit).await?, Some(error))
+                }
+                done => (done?, None),
+            };
             let checks = Checks::detach(&mut answer.complete)?;
             let conflicts = self.find_conflicts(&checks.values, shard, &call.context, wait).await?;
             // As in PostgreSQL, a row that ON CONFLICT handles violates no other constraint.
             let handled = conflicts.iter().find(|conflict| conflict.is_arbiter);
+            if let (None, Some(violation)) = (handled, violation) {
+                return Err(violation);
+            }
             match (handled, checks.on_conflict, conflicts.first()) {
                 (_, _, None) => {
                     if has_savepoint {

@@ -205,11 +205,35 @@ fn a_savepoint_removes_a_duplicate_that_was_the_first_write_of_a_snapshot() {
     let sharded = Sharded::with_three_shards(PAYMENTS);
     let mut client = sharded.client();
     let [first, second, _] = key_per_shard(&sharded, "payments");
-    client.run(&format!("INSERT INTO payments VALUES (77, {first})"));
+    let insert =
+        |key| format!("INSERT INTO payments (customer, request) VALUES ({key}, {REQUEST})");
+    client.run(&insert(first));
     client.run("BEGIN ISOLATION LEVEL REPEATABLE READ; SAVEPOINT s; SELECT count(*) FROM payments");
-    fails(&mut client, "23505", &format!("INSERT INTO payments VALUES (77, {second})"));
+    fails(&mut client, "23505", &insert(second));
     client.run("ROLLBACK TO s; COMMIT");
-    client.run(&format!("DELETE FROM payments WHERE id = 77 AND customer = {first}"));
-    // It would violate the primary key if the duplicate had been committed.
-    client.run(&format!("INSERT INTO payments VALUES (77, {second})"));
+    client.run(&format!("DELETE FROM payments WHERE request = {REQUEST} AND customer = {first}"));
+    // It would violate the constraint if the duplicate had been committed.
+    client.run(&insert(second));
+}
+
+#[test]
+fn a_row_that_an_upsert_does_not_insert_violates_no_other_constraint() {
+    let sharded = Sharded::with_three_shards(&format!(
+        "{PRODUCTS};
+        CREATE TABLE carts (id serial PRIMARY KEY, customer int NOT NULL, visits int DEFAULT 1,
+            product int REFERENCES products);
+        COMMENT ON TABLE carts IS 'shard key: customer'"
+    ));
+    let mut client = sharded.client();
+    let [first, second, _] = key_per_shard(&sharded, "carts");
+    client.run(&format!("INSERT INTO carts VALUES (7, {first})"));
+    let upsert = |id, action| {
+        format!("INSERT INTO carts VALUES ({id}, {second}, 1, 99) ON CONFLICT (id) DO {action}")
+    };
+    for action in ["NOTHING", "UPDATE SET visits = carts.visits + 1"] {
+        client.run(&upsert(7, action));
+        fails(&mut client, "23503", &upsert(8, action));
+    }
+    let rows = client.query("SELECT id, visits, product FROM carts").unwrap();
+    assert_eq!(rows, client.query("SELECT 7 AS id, 2 AS visits, NULL::int AS product").unwrap());
 }

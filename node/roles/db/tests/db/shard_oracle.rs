@@ -16,6 +16,7 @@ use crate::sharded::Sharded;
 use queries::{Generator, Parameter};
 
 const SEEDS: u64 = 4;
+const THREADS: usize = 2;
 const STATEMENTS_PER_SEED: usize = 500;
 
 const SETUP: &str = "
@@ -248,8 +249,14 @@ fn run(seed: u64) -> BTreeMap<&'static str, Counts> {
 fn three_shards_answer_as_one_does_or_refuse() {
     let scale: u64 = std::env::var("RUNG_ORACLE_SCALE").map_or(1, |it| it.parse().unwrap());
     let (mut totals, mut failed) = (BTreeMap::<&str, Counts>::new(), Vec::new());
-    for seed in 0..SEEDS * scale {
-        let Ok(counts) = std::panic::catch_unwind(|| run(seed)) else {
+    let seeds: Vec<u64> = (0..SEEDS * scale).collect();
+    let results = seeds.chunks(THREADS).flat_map(|seeds| {
+        let threads: Vec<_> =
+            seeds.iter().map(|&it| (it, std::thread::spawn(move || run(it)))).collect();
+        threads.into_iter().map(|(seed, thread)| (seed, thread.join()))
+    });
+    for (seed, result) in results {
+        let Ok(counts) = result else {
             failed.push(seed);
             continue;
         };

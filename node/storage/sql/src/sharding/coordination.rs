@@ -28,7 +28,7 @@ pub(super) use migration::check_movable;
 pub use ranges::RangeWanted;
 pub use reference::TableRows;
 pub use replay::Snapshot;
-pub use unique::{OnConflict, Probed, UniqueValues};
+pub use unique::{OnConflict, Probed, UniqueValues, may_be_moot};
 
 use super::{SLOTS, Share, share};
 use crate::analyze::Plan;
@@ -42,6 +42,8 @@ pub struct Coordination {
     pub skip: BTreeSet<(u32, Vec<Datum>)>,
     /// An upsert runs on the shard of the row that it conflicts with, not on that of its key.
     pub is_redirected: bool,
+    /// An upsert writes nothing, and reports the arbiter values of the rows that it proposes.
+    pub is_trial: bool,
 }
 
 /// What a refused statement needs from its session.

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::capture::Datum;
 use super::unique_key::{TableRules, UniqueKey, Written};
-use super::{Checks, Need, RunPlan};
+use super::{Checks, Coordination, Need, RunPlan};
 use crate::analyze::{Plan, quoted};
 use crate::functions::hash_of_bytes;
 use crate::schema::names::quote_if_needed;
@@ -110,13 +110,19 @@ impl Executor {
     ) -> Result<Complete, SqlError> {
         let keys = rules.unique_keys.iter().filter(|key| key.may_conflict(written));
         let keys: Vec<&UniqueKey> = keys.map(|key| &**key).collect();
-        let Some(table) = keys.first().map(|key| &key.table) else { return run(self, plan) };
+        let catalog = self.catalog()?;
+        let arbiters = keys.iter().filter(|key| key.is_arbiter(written, &catalog));
+        let arbiters: Vec<&UniqueKey> = arbiters.copied().collect();
         let coordination = context.coordination.as_deref();
+        if let Some(trial) = coordination.filter(|it| it.is_trial) {
+            return self.try_upsert(&arbiters, written, trial, plan, run);
+        }
+        let Some(table) = keys.first().map(|key| &key.table) else { return run(self, plan) };
         let skipped = coordination.map(|it| it.skip.clone()).unwrap_or_default();
         let skipping = keys.iter().filter(|key| skipped.iter().any(|(oid, _)| *oid == key.oid));
         let triggers: Vec<String> = skipping.map(|key| skip_trigger(key)).collect();
         let plan = self.with_capture(plan, &keys)?;
-        self.atomically(|executor| {
+        let done = self.atomically(|executor| {
             let (mut complete, captured) =
                 executor.capturing(&triggers, skipped, |it| run(it, &plan))?;
             let Some(coordination) = coordination else {
@@ -129,7 +135,6 @@ impl Executor {
                 let message = "the conflicting row has left this shard";
                 return Err(SqlError::new(SqlState::ROWS_ELSEWHERE, message));
             }
-            let catalog = executor.catalog()?;
             let values = keys.iter().map(|key| {
                 let values = captured.iter().filter(|(oid, _)| *oid == key.oid);
                 let values = values.map(|(_, value)| value.clone()).collect();
@@ -139,7 +144,34 @@ impl Executor {
             let on_conflict = written.on_conflict();
             Checks { values, on_conflict, ..Checks::default() }.attach(&mut complete)?;
             Ok(complete)
+        });
+        done.map_err(|error| {
+            let is_unsure = coordination.is_none() && !arbiters.is_empty() && may_be_moot(&error);
+            if is_unsure { Need::UniqueCheck { shard: share.shard }.error() } else { error }
         })
+    }
+
+    /// Reports the arbiter values that an upsert proposes and does not skip yet. Inserts nothing.
+    fn try_upsert(
+        &mut self,
+        arbiters: &[&UniqueKey],
+        written: &Written<'_>,
+        trial: &Coordination,
+        plan: &Plan,
+        run: RunPlan<'_>,
+    ) -> Result<Complete, SqlError> {
+        let Some(trigger) = trial_trigger(arbiters) else { return Ok(Complete::default()) };
+        let (mut complete, captured) =
+            self.atomically(|it| it.capturing(&[trigger], BTreeSet::new(), |it| run(it, plan)))?;
+        let values = arbiters.iter().map(|key| {
+            let values = captured.iter().filter(|it| it.0 == key.oid && !trial.skip.contains(it));
+            let values = values.map(|(_, value)| value.clone()).collect();
+            UniqueValues { oid: key.oid, is_arbiter: true, values }
+        });
+        let values = values.filter(|it| !it.values.is_empty()).collect();
+        let on_conflict = written.on_conflict();
+        Checks { values, on_conflict, ..Checks::default() }.attach(&mut complete)?;
+        Ok(complete)
     }
 
     /// The plan with a RETURNING item for each key, which captures values that are not reserved.
@@ -202,13 +234,36 @@ fn is_indexed(key: &UniqueKey) -> String {
     format!("({}){}", key.predicate, present.collect::<String>())
 }
 
-fn skip_trigger(key: &UniqueKey) -> String {
+/// Whether an upsert would not have had this error if its row conflicts on another shard.
+pub fn may_be_moot(error: &SqlError) -> bool {
+    [SqlState::FOREIGN_KEY_VIOLATION, SqlState::UNIQUE_VIOLATION].contains(&error.state)
+}
+
+/// The row that a trigger is about to insert, as a select list.
+fn new_row(key: &UniqueKey) -> String {
     let columns = key.table.columns.iter().map(|it| format!("new.{0} AS {0}", quoted(&it.name)));
+    columns.collect::<Vec<_>>().join(", ")
+}
+
+fn trial_trigger(arbiters: &[&UniqueKey]) -> Option<String> {
+    let capture = |key: &&UniqueKey| {
+        let (oid, list, row) = (key.oid, key.expressions.join(", "), new_row(key));
+        format!("SELECT rung_capture({oid}, {list}) FROM (SELECT {row}) WHERE {};", is_indexed(key))
+    };
+    let (table, captures) = (&arbiters.first()?.table.name, arbiters.iter().map(capture));
+    let captures = captures.collect::<String>();
+    Some(format!(
+        "BEFORE INSERT ON main.{} BEGIN {captures} SELECT RAISE(IGNORE); END",
+        quoted(table)
+    ))
+}
+
+fn skip_trigger(key: &UniqueKey) -> String {
     format!(
         "BEFORE INSERT ON main.{} WHEN EXISTS (SELECT 1 FROM (SELECT {}) WHERE ({}) AND \
          rung_is_skipped({}, {})) BEGIN SELECT RAISE(IGNORE); END",
         quoted(&key.table.name),
-        columns.collect::<Vec<_>>().join(", "),
+        new_row(key),
         key.predicate,
         key.oid,
         key.expressions.join(", ")
