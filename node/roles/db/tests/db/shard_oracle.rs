@@ -1,5 +1,6 @@
 //! Generated statements run on three shards and on one. The sharded database must return the same
-//! result, or refuse with 0A000 and change nothing. `RUNG_ORACLE_SCALE` multiplies their number.
+//! result, or refuse with 0A000 and change nothing. `RUNG_ORACLE_SCALE` multiplies their number,
+//! and `RUNG_ORACLE_SEED` selects a single seed.
 
 mod changes;
 mod queries;
@@ -132,12 +133,14 @@ impl Oracle {
         if has_savepoint {
             self.control("SAVEPOINT s");
         }
+        let mut gives_id = false;
         for _ in 0..generator.between(2, 6) {
             let case = match generator.between(1, 100) {
                 1..=4 => generator.migration(),
                 5..=45 => generator.write(),
                 _ => generator.read(),
             };
+            gives_id |= case.text.starts_with("INSERT INTO orders (id,");
             let has_failed = !self.check(&case);
             if has_failed && !has_savepoint {
                 return self.control("ROLLBACK");
@@ -146,7 +149,22 @@ impl Oracle {
                 self.control("ROLLBACK TO s");
             }
         }
-        self.control(generator.pick(&["COMMIT", "COMMIT", "ROLLBACK"]));
+        match generator.pick(&["COMMIT", "COMMIT", "ROLLBACK"]) {
+            "COMMIT" if gives_id && level != "READ COMMITTED" => self.commit_or_refuse(),
+            end => self.control(end),
+        }
+    }
+
+    /// Taking an explicit id from another shard's sequence is a commit on that shard, which can
+    /// invalidate the transaction's snapshot. Nothing of the transaction may remain then.
+    fn commit_or_refuse(&mut self) {
+        self.recent.push("COMMIT".to_owned());
+        let (outcome, message) = execute(&mut self.three, &Case::plain("commit", "COMMIT"));
+        let Some(state) = outcome.error else { return drop(self.one.run("COMMIT")) };
+        assert_eq!(state, "40001", "seed {}:\n{}\n{message}", self.seed, self.recent.join("\n"));
+        println!("seed {}: a commit was refused: {message}", self.seed);
+        self.counts.entry("insert").or_default().refused += 1;
+        self.one.run("ROLLBACK");
     }
 
     fn control(&mut self, text: &str) {
@@ -249,7 +267,10 @@ fn run(seed: u64) -> BTreeMap<&'static str, Counts> {
 fn three_shards_answer_as_one_does_or_refuse() {
     let scale: u64 = std::env::var("RUNG_ORACLE_SCALE").map_or(1, |it| it.parse().unwrap());
     let (mut totals, mut failed) = (BTreeMap::<&str, Counts>::new(), Vec::new());
-    let seeds: Vec<u64> = (0..SEEDS * scale).collect();
+    let seeds: Vec<u64> = match std::env::var("RUNG_ORACLE_SEED") {
+        Ok(seed) => vec![seed.parse().unwrap()],
+        Err(_) => (0..SEEDS * scale).collect(),
+    };
     let results = seeds.chunks(THREADS).flat_map(|seeds| {
         let threads: Vec<_> =
             seeds.iter().map(|&it| (it, std::thread::spawn(move || run(it)))).collect();
@@ -271,7 +292,8 @@ fn three_shards_answer_as_one_does_or_refuse() {
     for (kind, counts) in &totals {
         println!("{kind}: {counts:?}");
     }
-    for (kind, counts) in &totals {
+    // A single seed has too few statements of each kind.
+    for (kind, counts) in totals.iter().filter(|_| seeds.len() > 1) {
         // Neither refusing nor failing everything may pass for agreement.
         assert!(counts.same_result * 4 > counts.refused + counts.same_error, "{kind}: {counts:?}");
     }
