@@ -68,8 +68,8 @@ impl Commands {
         Self { random, templates, is_sharded: false, may_be_in_transaction: false, pending }
     }
 
-    /// Omits what `docs/cache.md` lists as different: WATCH, which a move breaks, and key counts
-    /// that make keys of other words.
+    /// Omits what `docs/reference/cache.md` lists as different: WATCH, which a move breaks, and key
+    /// counts that make keys of other words.
     fn for_several_nodes(seed: u64) -> Self {
         let differs = |line: &str| {
             ["WATCH", "LMPOP $n", "SINTERCARD $n", "ZINTERCARD $n"]

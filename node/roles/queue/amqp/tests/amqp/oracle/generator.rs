@@ -1,9 +1,9 @@
 //! Generates the steps of a session.
 //!
-//! It avoids the differences that `docs/queues.md` lists, and everything whose result depends on
-//! RabbitMQ's scheduling: a channel has at most one consumer, whose deliveries never race with a
-//! `basic.get`, consumers have distinct priorities, only one queue produces dead letters, and a
-//! TTL is either zero or longer than the test.
+//! It avoids the differences that `docs/reference/queues.md` lists, and everything whose result
+//! depends on RabbitMQ's scheduling: a channel has at most one consumer, whose deliveries never
+//! race with a `basic.get`, consumers have distinct priorities, only one queue produces dead
+//! letters, and a TTL is either zero or longer than the test.
 
 use std::collections::BTreeSet;
 
