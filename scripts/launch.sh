@@ -1,15 +1,15 @@
 #!/usr/bin/env bash
-# Starts a Rung cluster: on this machine, or on others over ssh.
+# Starts a Rung cluster on this machine, or on remote hosts over SSH.
 #
-#   scripts/launch.sh                               five nodes, two data centers, an example
+#   scripts/launch.sh           start five nodes in two data centers and deploy an example
 #   scripts/launch.sh local --nodes N --dcs east,west --dir DIR [--app PATH]
 #   scripts/launch.sh restart --dir DIR --node nK
 #   scripts/launch.sh stop --dir DIR
 #   scripts/launch.sh ssh hosts.txt [--dir REMOTE_DIR] [--app PATH]
 #
-# Node nK listens on 127.0.0.(10+K); its data is in DIR/nK, its process id in
-# DIR/nK/rungd.pid, its log in DIR/nK/rungd.log. A line of hosts.txt is a host:
-# name, address, data center, ssh target.
+# Local node nK listens on 127.0.0.(10+K). Its data directory is DIR/nK, its PID file
+# is DIR/nK/rungd.pid, and its log is DIR/nK/rungd.log. Each line of hosts.txt describes
+# one host: name, address, data center and SSH target.
 set -euo pipefail
 
 root=$(cd "$(dirname "$0")/.." && pwd)

@@ -41,83 +41,83 @@ const TEMPLATE: &str = "\
 
 {usage-heading} {usage}
 
-Look:
-  status       The cluster at a glance: nodes, apps, operations, warnings
-  top          Processors, memory, disks and actors of every node
-  events       What happened
-  logs         What apps and roles print
-  trace        What a request goes through, from DNS to the database
-  doctor       Check the cluster and say what to repair
-  explain      Explain an error code, an operation or a node
-  audit        Who changed what
+Inspection:
+  status       Show nodes, apps, operations and warnings
+  top          Show CPU, memory, disk usage and actors of every node
+  events       Show events of nodes, instances, roles and operations
+  logs         Show the logs of an app or role
+  trace        Trace a request from DNS to the database
+  doctor       Check the cluster and suggest repairs
+  explain      Explain an error code, operation, node or autoscaling decision
+  audit        Show the audit log
 
 Apps:
-  deploy       Run the app in a folder
-  rollback     Go back to an earlier release
-  env          Set an app's variables and secrets
+  deploy       Deploy an app from a directory
+  rollback     Roll back an app to an earlier release
+  env          Manage an app's environment variables and secrets
   app          List, show and remove apps
 
 Databases:
-  db           List, create and show databases, and print their URLs
-  promote      Make the copy on a node the primary, losing nothing
-  shard        Spread the rows of a database over several primaries
+  db           Manage databases, backups and connection URLs
+  promote      Promote a replica to primary without data loss
+  shard        Shard a database across several primaries
 
 Queues and caches:
-  queue        List queues, look at their jobs, and print their URLs
-  cache        Show caches, look at their keys, and print their URLs
+  queue        Inspect and manage job queues
+  cache        Inspect and manage caches
 
-Domains and edges:
-  cert         Show, get and renew the certificates of apps' domains
-  dns          Show and change the records of domains
-  cdn          Show what edges keep of apps' responses, and have them forget it
+Domains and CDN:
+  cert         Manage TLS certificates for app domains
+  dns          Manage DNS records
+  cdn          Inspect and purge the CDN cache
 
 Nodes and roles:
   node         List, drain, cordon and remove nodes
-  role         Give a role to a node by hand, or take it away
+  role         Assign a role to a node, or remove it
   move         Move a role to another node
-  scale        Say how many of something there are
-  token        Let other nodes join
-  recover      Go on without control voters that are lost for good
+  scale        Set the number of processes, replicas or nodes of a role
+  token        Manage join tokens
+  recover      Recover the control group after losing a majority of its voters
 
 Data centers:
-  dc           List data centers, and move everything out of one
-  failover     Give a data center up, whether it lives or is lost
-  can-lose     Whether everything goes on without some nodes
-  chaos        Make faults on purpose
+  dc           List, drain and route traffic to data centers
+  failover     Fail over from a running or lost data center
+  can-lose     Check whether the cluster survives losing nodes
+  chaos        Inject faults
 
 Operations and access:
   op           List, show and watch operations
-  ui           Open the dashboard
-  completions  Write completions for a shell
+  ui           Print a link to the dashboard
+  completions  Generate shell completions
 
 Options:
 {options}
 {after-help}";
 
 const AFTER: &str = "\
-Every change is an operation of the cluster. ctl streams its steps; Ctrl-C leaves
-it running. `--dry-run` shows the plan of a change instead of making it.
+Every change runs on the cluster as an operation. ctl streams its steps, and
+Ctrl-C does not cancel it. `--dry-run` shows the plan without applying it.
 
 Exit codes:
-  0  done, or nothing to do          4  accepted, not converged in time
-  1  failed                          5  refused by a precondition
-  2  used wrongly                    6  no quorum, unreachable or unknown
-  3  the plan of a dry run has changes
+  0  success, or nothing to do   4  accepted, but did not converge in time
+  1  failure                     5  precondition not met
+  2  usage error                 6  no quorum, unreachable or outcome unknown
+  3  dry run with changes
 
 Examples:
   ctl --data .rung/n1 status
   ctl deploy examples/hello
   ctl scale web 4 && ctl status -o json | jq .apps";
 
-/// Looks at a Rung cluster and changes it
+/// Inspect and manage a Rung cluster
 #[derive(Parser, Debug)]
 #[command(name = "ctl", version, help_template = TEMPLATE, after_help = AFTER)]
 #[command(max_term_width = 100, subcommand_required = true, arg_required_else_help = true)]
 pub struct Arguments {
-    /// Data directory of the node to ask; ./.rung/n1 if it exists
+    /// Data directory of the node to connect to [default: ./.rung/n1 if it exists]
     #[arg(long, global = true, env = "RUNG_DATA", value_name = "DIR", hide_env_values = true)]
     pub data: Option<PathBuf>,
-    /// table (80 columns), wide (everything), json, or name (names only)
+    /// Output format: table (80 columns), wide (all columns), json, or name (names only)
     #[arg(short, long, global = true, value_name = "FORM", default_value = "table")]
     #[arg(hide_possible_values = true)]
     pub output: Format,
@@ -128,10 +128,10 @@ pub struct Arguments {
 /// How a change is made.
 #[derive(Args, Clone, Debug)]
 pub struct ChangeOptions {
-    /// Show the plan and the index it was made at; exit 3 if it has changes
+    /// Show the plan and its state index without applying it; exit 3 if it has changes
     #[arg(long)]
     pub dry_run: bool,
-    /// Refuse if the state is no longer the one of this index
+    /// Apply only if the cluster state is unchanged since this index
     #[arg(long, value_name = "N")]
     pub if_index: Option<u64>,
     #[command(flatten)]
@@ -140,7 +140,7 @@ pub struct ChangeOptions {
 
 #[derive(Args, Clone, Copy, Debug)]
 pub struct Patience {
-    /// How long to wait for the end; the operation goes on after it
+    /// Maximum time to wait; the operation continues after the timeout
     #[arg(long, value_name = "TIME", default_value = "10m", value_parser = parse_duration)]
     pub timeout: Duration,
 }
@@ -151,144 +151,159 @@ fn role_parser() -> impl TypedValueParser<Value = Role> {
 
 #[derive(Subcommand, Debug)]
 pub enum Command {
-    /// The cluster at a glance: nodes, apps, operations, warnings
+    /// Show nodes, apps, operations and warnings
     #[command(after_help = "Examples:\n  ctl status\n  ctl status -w\n  ctl status -o json")]
     Status {
-        /// Show it again whenever it changes
+        /// Refresh on every change
         #[arg(short, long)]
         watch: bool,
     },
-    /// Processors, memory, disks and actors of every node
+    /// Show CPU, memory, disk usage and actors of every node
     #[command(after_help = "Examples:\n  ctl top\n  ctl top -w")]
     Top {
-        /// Show it again every second
+        /// Refresh every second
         #[arg(short, long)]
         watch: bool,
     },
-    /// What happened: nodes, instances, roles and operations
+    /// Show events of nodes, instances, roles and operations
     #[command(after_help = "Examples:\n  ctl events\n  ctl events -w -o json\n  \
         ctl events --since 120")]
     Events {
-        /// Go on with new events
+        /// Stream new events
         #[arg(short, long)]
         watch: bool,
-        /// Only those after this index of the control log
+        /// Show only events after this index of the control log
         #[arg(long, value_name = "N", default_value_t = 0)]
         since: u64,
     },
-    /// What apps and roles print, from all nodes
-    #[command(after_help = "Examples:\n  ctl logs photos\n  ctl logs -f lb\n  \
-        ctl logs -n 500 photos --node n2\n\nA role's name means the role; app:web is an app that \
-        has one, and role:web\nalways the role.")]
+    /// Show the logs of an app or role from all nodes
+    #[command(after_help = "Examples:\n  \
+        ctl logs photos\n  \
+        ctl logs -f lb\n  \
+        ctl logs -n 500 photos --node n2\n\n\
+        A role name selects the role. Use app:web for an app that is named like a role,\n\
+        and role:web to select the role explicitly.")]
     Logs {
-        /// Go on with new lines
+        /// Stream new lines
         #[arg(short, long)]
         follow: bool,
-        /// Lines of the past
+        /// Number of recent lines to show
         #[arg(short = 'n', long, value_name = "N", default_value_t = 50)]
         #[arg(value_parser = clap::value_parser!(u32).range(0..=10_000))]
         lines: u32,
-        /// Only those of this node
+        /// Show only lines from this node
         #[arg(long, value_name = "NODE")]
         node: Option<String>,
         /// An app, or control, dns, lb, cdn, web, db, queue, worker or cache
         #[arg(value_name = "APP|ROLE")]
         target: String,
     },
-    /// What a request goes through, from DNS to the database
+    /// Trace a request from DNS to the database
     #[command(
-        after_help = "A URL is asked for as a browser does it, by plain HTTP. The id of a trace \
-        shows what is\nknown of a request of your own, with the header\n  \
-        traceparent: 00-<32 digits, the id>-<16 digits>-01\n\nExamples:\n  \
-        ctl trace photos.test/people\n  ctl trace 4bf92f3577b34da6a3ce929d0e0e4736"
+        after_help = "A URL is requested as a browser would, over plain HTTP. To trace a request of\n\
+        your own, send it with this header and pass its trace ID:\n  \
+        traceparent: 00-<trace ID, 32 hex digits>-<16 hex digits>-01\n\n\
+        Examples:\n  \
+        ctl trace photos.test/people\n  \
+        ctl trace 4bf92f3577b34da6a3ce929d0e0e4736"
     )]
     Trace {
-        /// The URL of a page, or the id of a trace
+        /// URL to request, or the ID of an existing trace
         #[arg(value_name = "URL|ID")]
         what: String,
     },
-    /// Check the cluster and say what to repair; exit 1 if there is a problem
+    /// Check the cluster and suggest repairs; exit 1 if there is a problem
     #[command(after_help = "Examples:\n  ctl doctor\n  ctl doctor -o json")]
     Doctor,
-    /// Explain an error code, an operation or a node, or why an app has so many processes
-    #[command(after_help = "Examples:\n  ctl explain no-quorum\n  ctl explain 12\n  \
-        ctl explain n2\n  ctl explain workers        why there are so many\n  \
-        ctl explain photos/resize\n  ctl explain                lists the codes")]
+    /// Explain an error code, operation, node or autoscaling decision
+    #[command(after_help = "Examples:\n  \
+        ctl explain no-quorum\n  \
+        ctl explain 12\n  \
+        ctl explain n2\n  \
+        ctl explain workers        explain the worker count\n  \
+        ctl explain photos/resize\n  \
+        ctl explain                list the error codes")]
     Explain {
-        /// An error code, the number of an operation, a node, workers, web, an app, or
-        /// one kind of its processes
+        /// An error code, operation ID, node, app, APP/WORKER, `workers` or `web`
         subject: Option<String>,
     },
-    /// Who changed what
+    /// Show the audit log
     #[command(after_help = "Examples:\n  ctl audit\n  ctl audit -o json")]
     Audit,
-    /// Run the app in a folder as its next release
+    /// Deploy an app from a directory as a new release
     #[command(
-        after_help = "The folder has a rung.toml, which names the app and says how to start \
-        it. A release\nthat does not become healthy is taken back, and the last lines that it \
-        printed are shown.\n\nExamples:\n  ctl deploy examples/hello\n  \
+        after_help = "The directory must contain a rung.toml with the app's name and start command. A\n\
+        release that does not become healthy is rolled back, and its last log lines are\n\
+        shown.\n\n\
+        Examples:\n  \
+        ctl deploy examples/hello\n  \
         ctl deploy --dry-run ."
     )]
     Deploy {
-        /// The app's folder
+        /// The app's directory
         folder: PathBuf,
         #[command(flatten)]
         options: ChangeOptions,
     },
-    /// Go back to an earlier release of an app
+    /// Roll back an app to an earlier release
     #[command(after_help = "Examples:\n  ctl rollback photos\n  ctl rollback photos --to 3")]
     Rollback {
-        /// The app's name
+        /// App name
         app: String,
-        /// This release instead of the one before the current
+        /// Release to roll back to [default: the previous release]
         #[arg(long, value_name = "RELEASE")]
         to: Option<u32>,
         #[command(flatten)]
         options: ChangeOptions,
     },
-    /// Set an app's variables and secrets
+    /// Manage an app's environment variables and secrets
     #[command(subcommand)]
     Env(EnvCommand),
     /// List, show and remove apps
     #[command(subcommand)]
     App(AppCommand),
-    /// List, create and show databases, and print their URLs
+    /// Manage databases, backups and connection URLs
     #[command(subcommand)]
     Db(DbCommand),
-    /// List queues, look at their jobs, and print their URLs
+    /// Inspect and manage job queues
     #[command(subcommand)]
     Queue(QueueCommand),
-    /// Show caches, look at their keys, and print their URLs
+    /// Inspect and manage caches
     #[command(after_help = "Examples:\n  ctl cache\n  ctl cache locate photos page:1\n  \
         redis-cli -u $(ctl cache url photos)")]
     Cache {
         #[command(subcommand)]
         command: Option<CacheCommand>,
     },
-    /// Show and change the records of domains
+    /// Manage DNS records
     #[command(subcommand)]
     Dns(DnsCommand),
-    /// Show, get and renew the certificates of apps' domains
+    /// Manage TLS certificates for app domains
     #[command(subcommand)]
     Cert(CertCommand),
-    /// Show what edges keep of apps' responses, and have them forget it
+    /// Inspect and purge the CDN cache
     #[command(subcommand)]
     Cdn(CdnCommand),
-    /// Spread the rows of a database over several primaries
+    /// Shard a database across several primaries
     #[command(subcommand)]
     Shard(ShardCommand),
-    /// Make the copy on a node the primary, losing nothing
-    #[command(after_help = "New statements wait while the copy takes over; open transactions get \
-        a short time to end.\nRefused, with the reasons, when the copy does not have everything \
-        yet. When a majority of\nthe copies is lost for good, the two flags do what `ctl db \
-        recover --from NODE` does.\n\nExamples:\n  ctl promote n4\n  ctl promote n4 --database photos --dry-run")]
+    /// Promote a replica to primary without data loss
+    #[command(
+        after_help = "New statements wait during the switchover, and open transactions get a short\n\
+        time to finish. The promotion is refused, with reasons, if the replica has not\n\
+        caught up. If a majority of the replicas is permanently lost, --accept-data-loss\n\
+        --confirm-fenced does the same as `ctl db recover --from NODE`.\n\n\
+        Examples:\n  \
+        ctl promote n4\n  \
+        ctl promote n4 --database photos --dry-run"
+    )]
     Promote {
-        /// The node whose copy takes over
+        /// Node whose replica becomes the primary
         node: String,
-        /// May be left out while there is one database
+        /// Database name; optional if there is only one
         #[arg(long, value_name = "NAME")]
         database: Option<String>,
-        /// Which shard of it
+        /// Shard number
         #[arg(long, value_name = "N", default_value_t = 0)]
         shard: u32,
         #[command(flatten)]
@@ -296,14 +311,17 @@ pub enum Command {
         #[command(flatten)]
         options: ChangeOptions,
     },
-    /// Go on without control voters that are lost for good
+    /// Recover the control group after losing a majority of its voters
     #[command(
-        after_help = "Without a majority of its voters the control group changes nothing. This makes\n\
-        it anew, in a new generation, from the log of the node that is asked, which must\n\
-        have the most of those that can be reached. Without the two flags it says what\n\
-        may be lost (exit 5). Who comes back from the old generation follows the new\n\
-        one. Databases have majorities of their own: `ctl db recover`.\n\nExamples:\n  \
-        ctl recover\n  ctl recover --accept-data-loss --confirm-fenced"
+        after_help = "The control group cannot make changes without a majority of its voters. This\n\
+        command rebuilds it as a new generation from the connected node's log, which\n\
+        must be the most advanced among the reachable voters. Without --accept-data-loss\n\
+        --confirm-fenced, it only reports what may be lost (exit 5). Nodes that return\n\
+        from the old generation join the new one. Databases have their own quorums; see\n\
+        `ctl db recover`.\n\n\
+        Examples:\n  \
+        ctl recover\n  \
+        ctl recover --accept-data-loss --confirm-fenced"
     )]
     Recover {
         #[command(flatten)]
@@ -312,89 +330,107 @@ pub enum Command {
     /// List, drain, cordon and remove nodes
     #[command(subcommand)]
     Node(NodeCommand),
-    /// Give a role to a node by hand, or take it away
+    /// Assign a role to a node, or remove it
     #[command(subcommand)]
     Role(RoleCommand),
-    /// Move a role to another node, without a gap
-    #[command(after_help = "The target is warmed before the old one stops.\n\nExamples:\n  \
-        ctl move lb n3\n  ctl move control n4 --from n1")]
+    /// Move a role to another node without downtime
+    #[command(
+        after_help = "The role is ready on the target node before it stops on the source node.\n\n\
+        Examples:\n  \
+        ctl move lb n3\n  \
+        ctl move control n4 --from n1"
+    )]
     Move {
-        /// The role
+        /// Role name
         #[arg(value_parser = role_parser())]
         role: Role,
-        /// The node that gets it
+        /// Target node
         node: String,
-        /// The node that gives it up; chosen when left out
+        /// Source node [default: chosen automatically]
         #[arg(long, value_name = "NODE")]
         from: Option<String>,
         #[command(flatten)]
         options: ChangeOptions,
     },
-    /// Say how many of something there are
-    #[command(after_help = "For web and workers it is the number of an app's processes, for \
-        replicas the copies of\nthe databases beside the primary, for the others the number of \
-        nodes that have the role.\nWithin bounds such as 0..50 the cluster chooses the number of \
-        processes.\n\nExamples:\n  ctl scale web 4\n  ctl scale web 2..8 --app photos\n  \
-        ctl scale workers 0..50 --target-wait 2s\n  ctl scale photos/resize 4\n  \
-        ctl scale replicas 2\n  ctl scale lb 2")]
+    /// Set the number of processes, replicas or nodes of a role
+    #[command(
+        after_help = "For web and workers, N is the number of an app's processes. For replicas, it is\n\
+        the number of replicas of each database, not counting the primary. For other\n\
+        roles, it is the number of nodes with that role. A range such as 0..50 enables\n\
+        autoscaling of processes.\n\n\
+        Examples:\n  \
+        ctl scale web 4\n  \
+        ctl scale web 2..8 --app photos\n  \
+        ctl scale workers 0..50 --target-wait 2s\n  \
+        ctl scale photos/resize 4\n  \
+        ctl scale replicas 2\n  \
+        ctl scale lb 2"
+    )]
     Scale {
         /// A role, workers, APP/WORKER, or replicas
         #[arg(value_name = "WHAT")]
         what: Scaled,
-        /// How many, or for processes a range such as 0..50
+        /// A count, or for processes an autoscaling range such as 0..50
         #[arg(value_name = "N")]
         count: Count,
-        /// With a range: how long a job may wait before there are more workers
+        /// With a range: how long a job may wait before workers are added
         #[arg(long, value_name = "TIME", value_parser = parse_duration)]
         target_wait: Option<Duration>,
-        /// Whose instances; may be left out while there is one app
+        /// App name; optional if there is only one
         #[arg(long)]
         app: Option<String>,
         #[command(flatten)]
         options: ChangeOptions,
     },
-    /// List data centers, and move everything out of one
+    /// List, drain and route traffic to data centers
     #[command(subcommand)]
     Dc(DcCommand),
-    /// Give a data center up, whether it lives or is lost, in one operation
-    #[command(after_help = "While it lives this is `ctl dc drain`: nothing fails. When it is \
-        lost, most has moved by\nitself, and this keeps the rest from coming back. Where a \
-        majority was lost with it, what\nmay be lost is shown, and the two flags go on without \
-        it. Ask a node elsewhere.\n\nExamples:\n  ctl failover east\n  \
-        ctl failover east --accept-data-loss --confirm-fenced")]
+    /// Fail over from a running or lost data center
+    #[command(
+        after_help = "If the data center is running, this is the same as `ctl dc drain`, and no\n\
+        requests fail. If it is lost, most roles have already moved automatically, and\n\
+        this command keeps them from moving back. If a quorum was lost with it, the\n\
+        command shows the possible data loss; add --accept-data-loss --confirm-fenced to\n\
+        proceed. Run it on a node in another data center.\n\n\
+        Examples:\n  \
+        ctl failover east\n  \
+        ctl failover east --accept-data-loss --confirm-fenced"
+    )]
     Failover {
-        /// The data center that is given up
+        /// Data center to fail over from
         dc: String,
         #[command(flatten)]
         consent: ConsentOptions,
         #[command(flatten)]
         options: ChangeOptions,
     },
-    /// Whether everything goes on without some nodes; exit 1 if not
-    #[command(after_help = "Examples:\n  ctl can-lose east\n  ctl can-lose n2 n4\n  \
-        ctl can-lose 2           whichever two they are")]
+    /// Check whether the cluster survives losing nodes; exit 1 if not
+    #[command(after_help = "Examples:\n  \
+        ctl can-lose east\n  \
+        ctl can-lose n2 n4\n  \
+        ctl can-lose 2           any two nodes")]
     CanLose {
-        /// Nodes or data centers, or how many nodes
+        /// Nodes, data centers, or a number of nodes
         #[arg(value_name = "NODE|DC|N", required = true)]
         what: Vec<String>,
     },
-    /// Make faults on purpose, on nodes that were started with --simulate-links
+    /// Inject faults into nodes that were started with --simulate-links
     #[command(subcommand)]
     Chaos(ChaosCommand),
-    /// Let other nodes join
+    /// Manage join tokens
     #[command(subcommand)]
     Token(TokenCommand),
     /// List, show and watch operations
     #[command(subcommand)]
     Op(OpCommand),
-    /// Open the dashboard: prints a link that works once, within a minute
+    /// Print a link to the dashboard; it is valid once, for one minute
     #[command(after_help = "Example:\n  ctl ui")]
     Ui,
-    /// Write completions for a shell
+    /// Generate shell completions
     #[command(after_help = "Example:\n  ctl completions bash > \
         ~/.local/share/bash-completion/completions/ctl")]
     Completions {
-        /// The shell
+        /// Shell name
         shell: clap_complete::Shell,
     },
 }
@@ -404,35 +440,38 @@ pub enum NodeCommand {
     /// List nodes
     #[command(after_help = "Examples:\n  ctl node ls\n  ctl node ls -o wide")]
     Ls,
-    /// Move everything away from a node and place nothing new on it
-    #[command(after_help = "It stays drained until `ctl node uncordon`.\n\nExample:\n  \
+    /// Move all roles and instances off a node and place nothing new on it
+    #[command(after_help = "The node stays drained until `ctl node uncordon`.\n\n\
+        Example:\n  \
         ctl node drain n2")]
     Drain {
-        /// The node's name
+        /// Node name
         node: String,
         #[command(flatten)]
         options: ChangeOptions,
     },
-    /// Place nothing new on a node; what is there stays
+    /// Place nothing new on a node; existing roles and instances stay
     #[command(after_help = "Example:\n  ctl node cordon n2")]
     Cordon {
-        /// The node's name
+        /// Node name
         node: String,
         #[command(flatten)]
         options: ChangeOptions,
     },
-    /// Let a cordoned or drained node take part again
+    /// Allow placement on a cordoned or drained node again
     #[command(after_help = "Example:\n  ctl node uncordon n2")]
     Uncordon {
-        /// The node's name
+        /// Node name
         node: String,
         #[command(flatten)]
         options: ChangeOptions,
     },
-    /// Remove a node for good; its identity is never accepted again
-    #[command(after_help = "Drain it first if it still runs.\n\nExample:\n  ctl node remove n2")]
+    /// Remove a node permanently; its identity is never accepted again
+    #[command(after_help = "If the node is still running, drain it first.\n\n\
+        Example:\n  \
+        ctl node remove n2")]
     Remove {
-        /// The node's name
+        /// Node name
         node: String,
         #[command(flatten)]
         options: ChangeOptions,
@@ -441,23 +480,23 @@ pub enum NodeCommand {
 
 #[derive(Subcommand, Debug)]
 pub enum RoleCommand {
-    /// Pin a role to a node; the planner never takes it away
+    /// Pin a role to a node; automatic placement never removes it
     #[command(after_help = "Example:\n  ctl role add n3 web")]
     Add {
-        /// The node's name
+        /// Node name
         node: String,
-        /// The role
+        /// Role name
         #[arg(value_parser = role_parser())]
         role: Role,
         #[command(flatten)]
         options: ChangeOptions,
     },
-    /// Take a role from a node
+    /// Remove a role from a node
     #[command(after_help = "Example:\n  ctl role rm n3 web")]
     Rm {
-        /// The node's name
+        /// Node name
         node: String,
-        /// The role
+        /// Role name
         #[arg(value_parser = role_parser())]
         role: Role,
         #[command(flatten)]
@@ -467,26 +506,26 @@ pub enum RoleCommand {
 
 #[derive(Subcommand, Debug)]
 pub enum TokenCommand {
-    /// Print a token that a node joins with; it is shown only once
+    /// Create a join token; it is shown only once
     #[command(after_help = "Examples:\n  ctl token create > token\n  \
         ctl token create --ttl 10m --uses 3\n\nThe other node then starts with\n  \
         rungd --data DIR --join HOST:7400 --token-file token")]
     Create {
-        /// How long it can be used
+        /// How long the token is valid
         #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parse_duration)]
         ttl: Duration,
-        /// How many nodes may join with it
+        /// Number of nodes that can join with the token
         #[arg(long, value_name = "N", default_value_t = 1)]
         #[arg(value_parser = clap::value_parser!(u32).range(1..=10_000))]
         uses: u32,
     },
-    /// List tokens that can still be used
+    /// List valid tokens
     #[command(after_help = "Example:\n  ctl token ls")]
     Ls,
-    /// Make a token useless
+    /// Revoke a token
     #[command(after_help = "Example:\n  ctl token revoke 3fa29c01")]
     Revoke {
-        /// Its id, as `ctl token ls` shows it
+        /// Token ID, as shown by `ctl token ls`
         id: String,
     },
 }
@@ -499,16 +538,17 @@ pub enum OpCommand {
     /// Show an operation and its steps
     #[command(after_help = "Example:\n  ctl op show 12")]
     Show {
-        /// The operation's number
+        /// Operation ID
         id: u64,
     },
-    /// Stream an operation's steps until it ends
+    /// Stream an operation's steps until it finishes
     #[command(
-        after_help = "The exit code is that of the command which started it.\n\nExample:\n  \
+        after_help = "Exits with the same code as the command that started the operation.\n\n\
+        Example:\n  \
         ctl op watch 12"
     )]
     Watch {
-        /// The operation's number
+        /// Operation ID
         id: u64,
         #[command(flatten)]
         patience: Patience,

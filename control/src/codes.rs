@@ -7,199 +7,202 @@ use rung_proto::Code;
 pub const EXPLAINED: &[(Code, &str)] = &[
     (
         Code::Usage,
-        "The command or request was written wrongly. Nothing was changed. The reason names the \
-         part that was not understood; `ctl <command> --help` shows what the command takes, with \
-         examples.",
+        "The command or request is malformed. Nothing was changed. The error identifies the \
+         invalid part. Run `ctl <command> --help` for the accepted arguments and examples.",
     ),
     (
         Code::NotFound,
-        "What was named does not exist: an app, a node, an operation, a token. Nothing was \
-         changed. Names are exact, and an operation is forgotten some time after it ended. List \
-         what there is with `ctl app ls`, `ctl node ls`, `ctl op ls` or `ctl token ls`.",
+        "The named resource does not exist. Nothing was changed. Names must match exactly, and \
+         finished operations are deleted after some time. List the existing resources with `ctl \
+         app ls`, `ctl node ls`, `ctl op ls` or `ctl token ls`.",
     ),
     (
         Code::AlreadyExists,
-        "Something of that name exists already, and it is not the same thing. Nothing was \
-         changed. Choose another name, or remove the old one first.",
+        "A different resource with this name already exists. Nothing was changed. Choose another \
+         name, or remove the existing resource first.",
     ),
     (
         Code::InvalidManifest,
-        "The app's rung.toml cannot be used. Nothing was changed. The reason names the line or \
-         the field, and what it may be. A field that Rung does not know is an error too, so that \
-         a misspelt one is never ignored.",
+        "The app's rung.toml is invalid. Nothing was changed. The error names the line or field \
+         and its allowed values. Unknown fields are also errors, so that a typo is never silently \
+         ignored.",
     ),
     (
         Code::InvalidBundle,
-        "The app's folder or its packed bundle cannot be used. Nothing was changed. Bundles hold \
-         files, directories and links that stay inside the folder, within limits of size and \
-         number. Name what the app does not need in .rungignore and deploy again.",
+        "The app's directory or bundle is invalid. Nothing was changed. A bundle can contain \
+         files, directories, and links that stay inside the app's directory, subject to size and \
+         count limits. List unneeded files in .rungignore and deploy again.",
     ),
     (
         Code::IndexChanged,
-        "The cluster's state is no longer the one that the change was planned for. Nothing was \
-         changed. Somebody or something else made a change after the index given with --if-index. \
-         Plan again with --dry-run, look at the new plan, and apply it with its index.",
+        "The cluster state has changed since the plan was made. Nothing was changed by this \
+         request. Another change was applied after the index given with --if-index. Run the \
+         command again with --dry-run, review the new plan, and apply it with the new index.",
     ),
     (
         Code::Precondition,
-        "The change is not allowed in the present state. Nothing was changed. The reason says \
-         what is in the way, for example that it would leave a role without a node. Remove that \
-         first, then try again.",
+        "The change is not allowed in the current state. Nothing was changed. The error names the \
+         unmet condition, for example that a role would be left without a node. Resolve it and \
+         try again.",
     ),
     (
         Code::NoCandidate,
-        "There is no node that could take this. Nothing was changed. Each node has a reason \
-         against it: it is down, cordoned, drained, has the role already, or its role failed \
-         there. Add a node, or lift the reason, for example with `ctl node uncordon`.",
+        "No node is eligible. Nothing was changed. Every node is down, cordoned or drained, \
+         already has the role, or has failed to run it. Add a node, or make one eligible, for \
+         example with `ctl node uncordon`.",
     ),
     (
         Code::OperationRunning,
-        "Another operation works on the same thing. Nothing was changed by this request. One app, \
-         node or role is changed by one operation at a time. Wait for it with `ctl op watch`, \
-         then try again.",
+        "Another operation is changing the same resource. Nothing was changed by this request. \
+         Only one operation at a time can change an app, node or role. Wait for it with `ctl op \
+         watch`, then try again.",
     ),
     (
         Code::DataLoss,
-        "What was asked for may lose data, and it was not said that this is accepted. Nothing was \
-         changed. The reason says what the surviving copies have, which copies do not answer, and \
-         how much those were last known to have. If they can be started again, start them: \
-         nothing is lost then. If they are gone for good, and are off or cut off, say so with \
-         --accept-data-loss --confirm-fenced.",
+        "The request may lose data and needs confirmation. Nothing was changed. The error shows \
+         the positions of the surviving replicas and the last known positions of the unreachable \
+         ones. If you can restart the unreachable replicas, do so, and no data is lost. If they \
+         are permanently lost and are shut down or isolated, confirm with --accept-data-loss \
+         --confirm-fenced.",
     ),
     (
         Code::MajorityReachable,
-        "A majority of the copies is reachable, so nothing needs to be lost. Nothing was changed. \
-         The copies elect a primary by themselves within a second or two. If nothing can be \
-         written all the same, `ctl doctor` says what keeps them from it, for example a full disk.",
+        "A majority of the replicas is reachable. Recovery with data loss is unnecessary, and \
+         nothing was changed. The replicas elect a primary automatically within a second or two. \
+         If writes still fail, `ctl doctor` shows the cause, such as a full disk.",
     ),
     (
         Code::SurvivorBehind,
-        "The copy that was named has less than another one that can be reached. Nothing was \
-         changed. The reason says how far each of them is. Leave --from out, and the one that has \
-         the most is taken.",
+        "The selected replica is behind another reachable replica. Nothing was changed. The error \
+         shows the position of each. Omit --from to use the most advanced replica.",
     ),
     (
         Code::NoQuorum,
-        "Too few control voters answer to decide anything. The change was refused; what runs goes \
-         on running, including restarts of its processes. Start the missing voters (`ctl status` \
-         marks them); two of three, or three of five, are needed.",
+        "Too few control voters are reachable to form a quorum. The change was rejected. Running \
+         apps are unaffected, and their processes are still restarted if they crash. Start the \
+         missing voters, which `ctl status` marks. A quorum is two of three voters, or three of \
+         five.",
     ),
     (
         Code::Unreachable,
-        "The node, or the part of the cluster that was needed, did not answer. For a question \
-         nothing happened. See that `rungd` runs on the data directory that ctl uses (--data or \
-         RUNG_DATA), and whether the machine is overloaded.",
+        "The node or a required part of the cluster did not respond. A read-only request had no \
+         effect. Check that `rungd` is running on the data directory that ctl uses (--data or \
+         RUNG_DATA), and that the machine is not overloaded.",
     ),
     (
         Code::OutcomeUnknown,
-        "The request was sent, but its answer was lost. The change may have been made or not, so \
-         it is never called failed. Look with `ctl op ls` and `ctl status`; making the same \
-         change again is safe, since what is done already is nothing to do.",
+        "The request was sent, but the response was lost. The change may or may not have been \
+         applied, so it is not reported as failed. Check with `ctl op ls` and `ctl status`. \
+         Repeating the change is safe, because a change that is already applied has no further \
+         effect.",
     ),
     (
         Code::Overloaded,
-        "The node has as much to do as it allows itself. This request was refused at once and \
-         changed nothing. Try again in a moment, end some of the commands that follow, or ask \
-         another node.",
+        "The node has reached its limit of concurrent requests. This request was rejected \
+         immediately and changed nothing. Try again shortly, stop some streaming commands such as \
+         `ctl logs -f`, or use another node.",
     ),
     (
         Code::TokenInvalid,
-        "The join token is not one of this cluster. Either it is not copied whole, or it was \
-         revoked, or it belongs to another cluster. Make a new one with `ctl token create` on a \
-         node of the cluster that is to be joined.",
+        "The join token is not valid for this cluster. It is incomplete, was revoked, or belongs \
+         to another cluster. Create a new one with `ctl token create` on a node of the cluster \
+         that you want to join.",
     ),
     (
         Code::TokenExpired,
-        "The join token is too old. Make a new one with `ctl token create`, with a longer --ttl \
-         if need be, and see that the clocks of both machines agree.",
+        "The join token has expired. Create a new one with `ctl token create`, with a longer \
+         --ttl if necessary, and check that the clocks of both machines agree.",
     ),
     (
         Code::TokenSpent,
-        "The join token was used as often as it may be. Each use lets one node join. Make a new \
-         one with `ctl token create`, with --uses for several nodes.",
+        "The join token has no uses left. Each use lets one node join. Create a new one with `ctl \
+         token create`, and pass --uses to admit several nodes.",
     ),
     (
         Code::WrongCluster,
-        "The other side belongs to another cluster. A data directory stays with the cluster that \
-         it joined first. Join with an address and a token of the same cluster, or start with an \
-         empty data directory.",
+        "The peer belongs to a different cluster. A data directory is bound to the first cluster \
+         that it joined. Use an address and a token of that cluster, or start with an empty data \
+         directory.",
     ),
     (
         Code::NameTaken,
-        "Another node of the cluster has this name. Start the new one with another --name, or, if \
-         the old one is gone for good, remove it with `ctl node remove`.",
+        "Another node in the cluster has this name. Start the new node with a different --name. \
+         If the old node is permanently gone, remove it with `ctl node remove`.",
     ),
     (
         Code::ClockSkew,
-        "The clocks of two machines differ too much. Certificates are valid between two times, so \
-         a wrong clock makes them useless. Set the clock, best with an NTP service, and start the \
-         node again.",
+        "The clocks of two machines differ too much. Certificates have a validity period, so a \
+         wrong clock makes them invalid. Correct the clock, preferably with NTP, and restart the \
+         node.",
     ),
     (
         Code::IdentityRefused,
-        "The other side does not accept who you are. For a node: its certificate is not one of \
-         this cluster, or the node was removed, and then it joins again with an empty data \
-         directory and a token. For ctl: the socket belongs to another user; run ctl as the user \
-         that runs rungd.",
+        "The peer rejected the caller's identity. For a node, its certificate is not from this \
+         cluster, or the node was removed; rejoin with an empty data directory and a new token. \
+         For ctl, the socket belongs to another user; run ctl as the user that runs rungd.",
     ),
     (
         Code::DataInUse,
-        "Another process uses this data directory. Two nodes on one directory would destroy it, \
-         so the second does not start. Stop the first, or give each node a directory of its own.",
+        "Another process is using this data directory. Two nodes would corrupt a shared \
+         directory, so the second one does not start. Stop the first, or give each node its own \
+         directory.",
     ),
     (
         Code::DataNewer,
-        "The data directory was written by a newer version of Rung. Reading it with this version \
-         could lose what the newer one added, so the node does not start. Install that version or \
-         a later one.",
+        "The data directory was written by a newer version of Rung. Opening it with this version \
+         could lose data that the newer one added, so the node does not start. Install that \
+         version or a later one.",
     ),
     (
         Code::DataCorrupt,
-        "Data on the disk is not what was written there. The reason names the file and the place. \
-         The node does not take part with it. While the rest of the cluster is well, remove the \
-         node, empty its directory and let it join again; look at the disk's health first.",
+        "Data on disk is corrupt. The error names the file and the location. The node does not \
+         use the corrupt data. Check the disk's health first. Then, if the rest of the cluster is \
+         healthy, remove the node, empty its data directory and join it again.",
     ),
     (
         Code::DiskFull,
-        "The disk has no room left. What was being written was refused, nothing that was \
-         acknowledged is lost. Make room on the file system of the data directory; `ctl top` \
-         shows what is free on each node.",
+        "The disk is full. The write was rejected, and no acknowledged data was lost. Free some \
+         space on the file system of the data directory. `ctl top` shows the free space on each \
+         node.",
     ),
     (
         Code::DiskFailed,
-        "The disk reported an error. After a failed sync the node stops, since it cannot know \
-         what was kept. Look at the kernel's messages and the disk's health, replace the disk if \
-         need be, then start the node, or join a new one in its place.",
+        "The disk reported an I/O error. A node stops after a failed fsync, because it cannot \
+         know which data is durable. Check the kernel log and the disk's health, and replace the \
+         disk if necessary. Then restart the node, or join a new node to replace it.",
     ),
     (
         Code::PortTaken,
-        "Another process listens on a port that the node needs. The reason names the address. \
-         Stop the other process (`ss -ltnup` shows it), or start the node with another --bind \
-         address or port.",
+        "A port that the node needs is already in use. The error names the address. Stop the \
+         other process (`ss -ltnup` shows it), or start the node with a different --bind address \
+         or port.",
     ),
     (
         Code::Config,
-        "The node's options or its configuration file cannot be used. The reason names the part \
-         and what it may be. The node did not start, and changed nothing.",
+        "The node's options or configuration file are invalid. The error names the setting and \
+         its allowed values. The node did not start and changed nothing.",
     ),
     (
         Code::ArchiveUnusable,
-        "The directory of an archive cannot be used: it is not there (a share that is not mounted?), \
-         it holds the archive of another database or cluster, or the system refused to read or \
-         write it. The reason names the file. Directories of archives are never made, so that \
-         nothing is written below a mount point; each database needs one of its own, with room \
-         for its bases and what was written since. Writing goes on by itself when the reason is gone.",
+        "The archive directory cannot be used. It does not exist (a share may not be mounted), \
+         holds the archive of another database or cluster, or cannot be read or written. The \
+         error names the file. Rung never creates archive directories, so that it does not write \
+         to an empty mount point. Each database needs its own directory, with space for its base \
+         backups and all later transactions. Archiving resumes automatically when the problem is \
+         fixed.",
     ),
     (
         Code::AppFailed,
-        "The app's own process failed. It ended, did not listen on $PORT, or did not become \
-         healthy in time; the reason shows the last lines that it printed. A bad release is taken \
-         back by itself and the old one stays. See `ctl logs <app>`, repair the app, deploy again.",
+        "The app's process failed. It exited, did not listen on $PORT, or did not become healthy \
+         in time. The error shows its last log lines. A failed release is rolled back \
+         automatically, and the previous release keeps running. Check `ctl logs <app>`, fix the \
+         app and deploy again.",
     ),
     (
         Code::Internal,
-        "Rung itself went wrong. This is a bug: the reason and the node's log (`ctl logs control`) \
-         say more. `ctl doctor` tells whether the cluster is well; please report it with both.",
+        "Rung encountered an internal error. This is a bug. The error and the node's log (`ctl \
+         logs control`) have details, and `ctl doctor` shows whether the cluster is healthy. \
+         Please include their output in a bug report.",
     ),
 ];
 
@@ -208,7 +211,7 @@ pub fn text(code: Code) -> &'static str {
     EXPLAINED
         .iter()
         .find(|(explained, _)| *explained == code)
-        .map_or("This version of ctl does not know more about it.", |(_, text)| text)
+        .map_or("This version of ctl has no explanation for this code.", |(_, text)| text)
 }
 
 #[cfg(test)]

@@ -13,97 +13,98 @@ use rung_proto::{Code, Failure};
 use serde::Deserialize;
 
 const AFTER_HELP: &str = "\
-An empty data directory and no --join creates a cluster; with --join it joins
-one. Afterwards `rungd --data DIR` is enough: the node remembers the rest.
+With an empty data directory, rungd creates a cluster, or joins one if --join is
+given. The node saves its settings, so later starts need only `rungd --data DIR`.
 
-  rungd --data d1                                         one machine, every role
-  ctl --data d1 token create > token                      let others join
+  rungd --data d1                                         one node with all roles
+  ctl --data d1 token create > token                      create a join token
   rungd --data d2 --bind 10.0.0.2 --join 10.0.0.1:7400 --token-file token
 
-Ports, plus --port-offset: 7400/udp mesh, 7401 admin, 8080 HTTP, 8443 HTTPS,
-5300 DNS, 5432 PostgreSQL's protocol. A real site also needs
+Default ports, shifted by --port-offset: 7400/udp mesh, 7401 admin, 8080 HTTP,
+8443 HTTPS, 8081 CDN edge, 5300 DNS, 5432 PostgreSQL, 5672 AMQP, 6379 Redis,
+6380 Redis Cluster, 11211 memcached. A public site also needs the standard ports:
 
   rungd --data d1 --http 80 --https 443 --dns 53";
 
-/// A node of Rung: one process that is a whole web backend.
+/// Run a Rung node: a complete web backend in one process
 #[derive(Parser, Clone, Debug)]
 #[command(name = "rungd", version, after_help = AFTER_HELP)]
 pub struct Options {
-    /// Where the node keeps everything it must not forget
+    /// Directory for the node's persistent data
     #[arg(long, value_name = "DIR")]
     pub data: PathBuf,
-    /// The node's name in the cluster [default: the host's name]
+    /// Node name [default: the host name]
     #[arg(long)]
     pub name: Option<String>,
-    /// The data center that the node is in [default: dc1]
+    /// Data center of the node [default: dc1]
     #[arg(long)]
     pub dc: Option<String>,
-    /// The private address: mesh and admin listen here [default: 127.0.0.1]
+    /// Private address for the mesh and the admin port [default: 127.0.0.1]
     #[arg(long, value_name = "IP")]
     pub bind: Option<IpAddr>,
-    /// The address that clients reach: HTTP, HTTPS and DNS [default: --bind]
+    /// Public address for HTTP, HTTPS and DNS [default: --bind]
     #[arg(long, value_name = "IP")]
     pub public: Option<IpAddr>,
-    /// Added to every port, for several nodes on one address
+    /// Offset added to the default ports, to run several nodes on one address
     #[arg(long, value_name = "N")]
     pub port_offset: Option<u16>,
-    /// Serve HTTP on this port as well, usually 80; `none` closes it [default: none]
+    /// Additional HTTP port, usually 80, or `none` [default: none]
     #[arg(long, value_name = "PORT")]
     pub http: Option<String>,
-    /// Serve HTTPS on this port as well, usually 443
+    /// Additional HTTPS port, usually 443, or `none` [default: none]
     #[arg(long, value_name = "PORT")]
     pub https: Option<String>,
-    /// Answer DNS on this port as well, usually 53
+    /// Additional DNS port, usually 53, or `none` [default: none]
     #[arg(long, value_name = "PORT")]
     pub dns: Option<String>,
-    /// Serve /metrics at this address and port alone, or nowhere with `none`
-    /// [default: admin, which is port 7401]
+    /// Where to serve /metrics: a dedicated address and port, `admin` (port 7401) or `none`
+    /// [default: admin]
     #[arg(long, value_name = "IP:PORT")]
     pub metrics: Option<String>,
-    /// Open this port on the private address as well, with TLS and passwords:
-    /// `postgres`, or `none` [default: none]
+    /// Also accept remote clients on the private address, with TLS and passwords: `postgres` or
+    /// `none` [default: none]
     #[arg(long, value_name = "PORT")]
     pub listen: Option<String>,
-    /// Log SQL statements that take so long, in `ctl logs db`: `500ms`, `1s`, or
-    /// `off` [default: 1s]
+    /// Threshold for the slow query log (`ctl logs db`), such as `500ms`, or `off` [default: 1s]
     #[arg(long, value_name = "DURATION")]
     pub slow_statement: Option<String>,
-    /// Compare the copies of databases this often, where this node has the primary:
-    /// `24h`, or `off` [default: 24h]
+    /// Interval between replica comparisons (scrubs) of databases whose primary is on this node, or
+    /// `off` [default: 24h]
     #[arg(long, value_name = "DURATION")]
     pub scrub_every: Option<String>,
-    /// MiB a second that each copy reads meanwhile [default: 4]
+    /// Read rate per replica during a scrub, in MiB/s [default: 4]
     #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u64).range(1..=10_000))]
     pub scrub_rate: Option<u64>,
-    /// The longest round trip between any two nodes, from 150ms to 400ms, the same on all
-    /// of them. The further they are apart, the later a machine that failed is noticed
-    /// [default: 150ms]
+    /// Maximum round-trip time between any two nodes, from 150ms to 400ms. Use the same value on
+    /// all nodes. Higher values slow down failure detection [default: 150ms]
     #[arg(long, value_name = "DURATION")]
     pub round_trip: Option<String>,
-    /// A file of the same settings (name, dc, bind, public, port_offset, roles,
-    /// cluster, round_trip, metrics, `http = 80`, `https`, `dns` and `postgres = true` under
-    /// [listen], and under [db] `slow_statement`, `scrub_every` and `scrub_rate`); the command line wins
+    /// TOML settings file; command-line options take precedence. Keys: name, dc, bind, public,
+    /// port_offset, roles, cluster, round_trip, metrics; under [listen]: `http = 80`, https, dns,
+    /// `postgres = true`; under [db]: slow_statement, scrub_every, scrub_rate
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Join the cluster of the node whose mesh is here; a member finds its cluster there again
+    /// Mesh address of a node in the cluster to join; an existing member uses it to reconnect
     #[arg(long, value_name = "HOST:PORT")]
     pub join: Option<String>,
-    /// A file with a token from `ctl token create`, which a new node needs to join
+    /// File with a join token from `ctl token create`; required for a new node to join
     #[arg(long, value_name = "FILE")]
     pub token_file: Option<PathBuf>,
-    /// `auto`, or exactly these of control, dns, lb, web
+    /// `auto`, or a list of roles to pin to this node. Any of control, dns, lb, web and db that is
+    /// not listed is excluded [default: auto]
     #[arg(long, value_name = "auto|ROLE,...")]
     pub roles: Option<String>,
-    /// The name of a cluster that is created [default: rung]
+    /// Cluster name, when creating a cluster [default: rung]
     #[arg(long, value_name = "NAME")]
     pub cluster: Option<String>,
-    /// Let `ctl chaos` slow or cut this node's links, pause it and kill it, for this start
+    /// Allow `ctl chaos` to degrade or cut this node's links and to pause or kill it; not persisted
+    /// across restarts
     #[arg(long)]
     pub simulate_links: bool,
-    /// Seconds that the certificates this node signs are valid for
+    /// Validity of the certificates that this node signs, in seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 30 * 86_400, hide = true)]
     pub certificate_lifetime: u64,
-    /// Seconds that processes of apps stay which are not needed, as long as this node leads
+    /// Delay before idle app processes are scaled in while this node is the leader, in seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 300, hide = true)]
     pub scale_down_after: u64,
 }

@@ -8,38 +8,42 @@ use super::ChangeOptions;
 
 #[derive(Subcommand, Debug)]
 pub enum EnvCommand {
-    /// Set variables, then restart the app's processes one by one
-    #[command(after_help = "Other users of this machine can see what is on a command line, so \
-        secrets are\nbetter read from a file or a pipe.\n\nExamples:\n  \
-        ctl env set photos LOG=debug\n  ctl env set photos --file secrets.env\n  \
-        pass show key | sed 's/^/KEY=/' | ctl env set photos --file -")]
+    /// Set environment variables and restart the app's processes one at a time
+    #[command(
+        after_help = "Command lines are visible to other users of this machine, so read secrets from a\n\
+        file or a pipe.\n\n\
+        Examples:\n  \
+        ctl env set photos LOG=debug\n  \
+        ctl env set photos --file secrets.env\n  \
+        pass show key | sed 's/^/KEY=/' | ctl env set photos --file -"
+    )]
     Set {
-        /// The app's name
+        /// App name
         app: String,
-        /// What to set; everything after the first = is the value
+        /// Variables to set; everything after the first = is the value
         #[arg(value_name = "NAME=VALUE", required_unless_present = "file")]
         variables: Vec<String>,
-        /// Lines of NAME=VALUE; - is standard input
+        /// Read NAME=VALUE lines from a file, or from standard input with -
         #[arg(long, value_name = "FILE")]
         file: Option<PathBuf>,
         #[command(flatten)]
         options: ChangeOptions,
     },
-    /// Remove variables, then restart the app's processes one by one
+    /// Remove environment variables and restart the app's processes one at a time
     #[command(after_help = "Example:\n  ctl env unset photos LOG")]
     Unset {
-        /// The app's name
+        /// App name
         app: String,
-        /// Names of variables
+        /// Variable names
         #[arg(value_name = "NAME", required = true)]
         names: Vec<String>,
         #[command(flatten)]
         options: ChangeOptions,
     },
-    /// List the names of an app's variables; values are never shown
+    /// List the names of an app's environment variables; values are never shown
     #[command(after_help = "Example:\n  ctl env ls photos")]
     Ls {
-        /// The app's name
+        /// App name
         app: String,
     },
 }
@@ -52,26 +56,34 @@ pub enum AppCommand {
     /// Show an app and its instances
     #[command(after_help = "Example:\n  ctl app show photos")]
     Show {
-        /// The app's name
+        /// App name
         app: String,
     },
-    /// Show what an app counts: the queries in [metrics] of its rung.toml
-    #[command(after_help = "They are asked now. The same numbers are in /metrics of one node, a \
-        minute old at most.\n\nExample:\n  ctl app metrics photos")]
+    /// Show an app's metrics, as defined by the queries under [metrics] in rung.toml
+    #[command(
+        after_help = "The queries run now. One node also exports the results at /metrics, where they\n\
+        are at most one minute old.\n\n\
+        Example:\n  \
+        ctl app metrics photos"
+    )]
     Metrics {
-        /// The app's name
+        /// App name
         app: String,
     },
-    /// Stop an app and remove it, with its releases and variables
-    #[command(after_help = "Its database stays, and its jobs, for another app of that name. With \
-        --with-data they are\ndeleted as well, the database after a last backup: see `ctl db rm`. \
-        That is a second\noperation, once the app has gone.\n\n\
-        Examples:\n  ctl app rm photos --dry-run\n  ctl app rm photos\n  \
-        ctl app rm photos --with-data")]
+    /// Stop an app and remove it with its releases and environment variables
+    #[command(
+        after_help = "By default, the app's database and jobs are retained for a future app of the\n\
+        same name. With --with-data, a second operation deletes them after the app is\n\
+        removed. The database gets a final backup first; see `ctl db rm`.\n\n\
+        Examples:\n  \
+        ctl app rm photos --dry-run\n  \
+        ctl app rm photos\n  \
+        ctl app rm photos --with-data"
+    )]
     Rm {
-        /// The app's name
+        /// App name
         app: String,
-        /// Delete its database and its jobs too
+        /// Also delete the app's database and jobs
         #[arg(long)]
         with_data: bool,
         #[command(flatten)]

@@ -12,19 +12,19 @@ use crate::render::time::{parse_duration, parse_time};
 /// How a database is archived.
 #[derive(Args, Clone, Debug)]
 pub struct ArchiveArguments {
-    /// The database's name
+    /// Database name
     #[arg(required = true)]
     pub database: Option<String>,
-    /// The directory
+    /// Archive directory
     #[arg(long, value_name = "DIR", required_unless_present = "off")]
     pub to: Option<PathBuf>,
-    /// Archive it no longer; what is in the directory stays
+    /// Stop archiving; existing files are not deleted
     #[arg(long, conflicts_with = "to")]
     pub off: bool,
-    /// Moments that can be restored reach back so far; older files are removed
+    /// Retention period for point-in-time recovery; older files are deleted
     #[arg(long, value_name = "TIME", default_value = "7d", value_parser = parse_duration)]
     pub keep: Duration,
-    /// How often a new base is made, from which a restore begins
+    /// Interval between base backups, from which a restore starts
     #[arg(long, value_name = "TIME", default_value = "1d", value_parser = parse_duration)]
     pub base_every: Duration,
     #[command(flatten)]
@@ -33,11 +33,13 @@ pub struct ArchiveArguments {
 
 #[derive(Subcommand, Debug)]
 pub enum ArchiveCommand {
-    /// Show the moments that can be restored from an archive
-    #[command(after_help = "The directory is read on the machine of the node that is asked.\n\n\
-        Examples:\n  ctl db archive ls photos\n  ctl db archive ls /mnt/archive/photos")]
+    /// Show the time ranges that can be restored from an archive
+    #[command(after_help = "The directory is read on the connected node's machine.\n\n\
+        Examples:\n  \
+        ctl db archive ls photos\n  \
+        ctl db archive ls /mnt/archive/photos")]
     Ls {
-        /// The database, or the archive's directory
+        /// Database name or archive directory
         #[arg(value_name = "DATABASE|DIR")]
         what: String,
     },

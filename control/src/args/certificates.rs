@@ -8,58 +8,62 @@ use super::ChangeOptions;
 
 #[derive(Subcommand, Debug)]
 pub enum CertCommand {
-    /// List the domains of apps with their certificates
+    /// List app domains and their certificates
     #[command(after_help = "Example:\n  ctl cert ls")]
     Ls,
-    /// Have the cluster get certificates by itself, and renew them
+    /// Obtain and renew certificates automatically with ACME
     #[command(
-        after_help = "Every domain of an app gets one, by ACME with a proof over HTTP: the domain must \
-        point\nto the load balancers, and they must be reached on port 80. Let's Encrypt is asked, or\n\
-        the authority that you name. You agree to its terms.\n\nExamples:\n  \
+        after_help = "Every app domain gets a certificate through the ACME HTTP-01 challenge. The\n\
+        domain must point to the load balancers, and they must be reachable on port 80.\n\
+        The default certificate authority is Let's Encrypt. By running this command, you\n\
+        agree to the certificate authority's terms of service.\n\n\
+        Examples:\n  \
         ctl cert auto --email me@example.org\n  \
         ctl cert auto --authority https://ca.internal/acme/directory --ca ca.pem\n  \
         ctl cert auto --off"
     )]
     Auto {
-        /// Whom the authority may write to
+        /// Contact address for the certificate authority
         #[arg(long, value_name = "ADDRESS")]
         email: Option<String>,
-        /// The URL of another authority's ACME directory
+        /// ACME directory URL [default: Let's Encrypt]
         #[arg(long, value_name = "URL")]
         authority: Option<String>,
-        /// The certificate of its own CA, if browsers do not know that
+        /// Root certificate of the ACME server, if it is not publicly trusted
         #[arg(long, value_name = "FILE", requires = "authority")]
         ca: Option<PathBuf>,
-        /// The id of an account that you have there (external account binding)
+        /// Key ID for external account binding (EAB)
         #[arg(long, value_name = "ID", requires = "account_key")]
         account: Option<String>,
-        /// A file with the key of that account
+        /// File with the EAB key
         #[arg(long, value_name = "FILE", requires = "account")]
         account_key: Option<PathBuf>,
-        /// Ask for no more; those that are there stay
+        /// Stop requesting certificates; existing ones remain in use
         #[arg(long, conflicts_with_all = ["email", "authority", "account"])]
         off: bool,
         #[command(flatten)]
         options: ChangeOptions,
     },
-    /// Show a certificate of your own on every load balancer
+    /// Install your own certificate on all load balancers
     #[command(
-        after_help = "Both files are PEM. The first one has the whole chain, your certificate first. It is \
-        shown\nfor all names in it, and renewing it is your business.\n\n\
-        Example:\n  ctl cert add fullchain.pem privkey.pem"
+        after_help = "Both files must be PEM. The first contains the full chain, starting with your\n\
+        certificate. The certificate is used for all names that it covers, and is not\n\
+        renewed automatically.\n\n\
+        Example:\n  \
+        ctl cert add fullchain.pem privkey.pem"
     )]
     Add {
-        /// The certificate with its chain
+        /// Certificate chain file
         certificate: PathBuf,
-        /// Its private key [default: the key in the certificate's file]
+        /// Private key file [default: the key in the certificate file]
         key: Option<PathBuf>,
         #[command(flatten)]
         options: ChangeOptions,
     },
-    /// Get a new certificate now
+    /// Renew a certificate now
     #[command(after_help = "Example:\n  ctl cert renew photos.example.org")]
     Renew {
-        /// The domain
+        /// Domain name
         domain: String,
         #[command(flatten)]
         options: ChangeOptions,
@@ -67,7 +71,7 @@ pub enum CertCommand {
     /// Remove a certificate
     #[command(after_help = "Example:\n  ctl cert rm photos.example.org")]
     Rm {
-        /// The domain, as `ctl cert ls` has it
+        /// Domain name, as shown by `ctl cert ls`
         domain: String,
         #[command(flatten)]
         options: ChangeOptions,

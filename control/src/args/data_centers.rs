@@ -11,57 +11,71 @@ use crate::render::time::parse_duration;
 
 #[derive(Subcommand, Debug)]
 pub enum DcCommand {
-    /// List data centers, what leads in each, and whether it could be lost now
+    /// List data centers, the leaders in each, and whether the cluster would survive its loss
     #[command(after_help = "Example:\n  ctl dc ls")]
     Ls,
-    /// Move everything out of a data center, while it serves
-    #[command(after_help = "Its nodes stay members and get nothing new until `ctl dc \
-        undrain`.\n\nExamples:\n  ctl dc drain east --dry-run\n  ctl dc drain east")]
+    /// Move all roles and instances out of a data center without downtime
+    #[command(
+        after_help = "Its nodes remain cluster members, but nothing is placed on them until\n\
+        `ctl dc undrain`.\n\n\
+        Examples:\n  \
+        ctl dc drain east --dry-run\n  \
+        ctl dc drain east"
+    )]
     Drain {
-        /// The data center's name
+        /// Data center name
         dc: String,
         #[command(flatten)]
         options: ChangeOptions,
     },
-    /// Share new clients out over data centers
-    #[command(after_help = "DNS answers so, within its time to live of 5 s. One that has no load \
-        balancer alive gets\nnobody, whatever its share.\n\nExamples:\n  \
-        ctl dc split east=70 west=30\n  ctl dc split --near       to the nearest again")]
+    /// Distribute new clients across data centers by weight
+    #[command(
+        after_help = "The weights apply to DNS responses and take effect within the TTL of 5 s. A data\n\
+        center without a live load balancer gets no clients, regardless of its weight.\n\n\
+        Examples:\n  \
+        ctl dc split east=70 west=30\n  \
+        ctl dc split --near       route by proximity again"
+    )]
     Split {
-        /// A data center and its share
+        /// Data center and its weight
         #[arg(value_name = "DC=SHARE", required_unless_present = "near", value_parser = parse_dc)]
         shares: Vec<(String, u32)>,
-        /// Each client to the nearest one
+        /// Route each client to its nearest data center
         #[arg(long, conflicts_with = "shares")]
         near: bool,
         #[command(flatten)]
         options: ChangeOptions,
     },
-    /// Say which clients are near to a data center, or show it
-    #[command(after_help = "DNS gives them its load balancers first. The networks replace those \
-        that were given\nbefore. Other clients get the data center of the name server that they \
-        ask.\n\nExamples:\n  ctl dc near\n  \
-        ctl dc near east 198.51.100.0/24 2001:db8::/32\n  ctl dc near west --file americas.txt\n  \
-        ctl dc near east --none")]
+    /// Set or show the client networks that are routed to a data center (geo-DNS)
+    #[command(
+        after_help = "For clients in these networks, DNS returns this data center's load balancers\n\
+        first. The list replaces the previous one. Other clients are routed to the data\n\
+        center of the name server that they query.\n\n\
+        Examples:\n  \
+        ctl dc near\n  \
+        ctl dc near east 198.51.100.0/24 2001:db8::/32\n  \
+        ctl dc near west --file americas.txt\n  \
+        ctl dc near east --none"
+    )]
     Near {
-        /// The data center's name
+        /// Data center name
         dc: Option<String>,
-        /// Networks such as 198.51.100.0/24
+        /// Client networks, such as 198.51.100.0/24
         #[arg(value_name = "NETWORK", requires = "dc")]
         networks: Vec<Prefix>,
-        /// A file with a network in each line, what follows it being ignored
+        /// File with one network per line; the rest of each line is ignored
         #[arg(long, requires = "dc", conflicts_with = "networks")]
         file: Option<PathBuf>,
-        /// No clients are near to it by their address
+        /// Remove all networks of this data center
         #[arg(long, requires = "dc", conflicts_with_all = ["networks", "file"])]
         none: bool,
         #[command(flatten)]
         options: ChangeOptions,
     },
-    /// Let a data center take work again
+    /// Allow placement in a drained data center again
     #[command(after_help = "Example:\n  ctl dc undrain east")]
     Undrain {
-        /// The data center's name
+        /// Data center name
         dc: String,
         #[command(flatten)]
         options: ChangeOptions,
@@ -70,28 +84,35 @@ pub enum DcCommand {
 
 #[derive(Subcommand, Debug)]
 pub enum ChaosCommand {
-    /// Make the way between two data centers longer, lossy or slow, or cut it
-    #[command(after_help = "It concerns what nodes say to each other, not what clients \
-        send.\n\nExamples:\n  ctl chaos link east west --delay 20ms --for 10m\n  \
+    /// Add latency, packet loss or a bandwidth limit between two data centers, or partition them
+    #[command(after_help = "This affects traffic between nodes, not traffic from clients.\n\n\
+        Examples:\n  \
+        ctl chaos link east west --delay 20ms --for 10m\n  \
         ctl chaos link east west --loss 1% --rate 100mbit\n  \
-        ctl chaos link east west --cut --for 10s\n  ctl chaos link east west --heal")]
+        ctl chaos link east west --cut --for 10s\n  \
+        ctl chaos link east west --heal")]
     Link(LinkArguments),
-    /// End a node's process at once, as `kill -9` does
-    #[command(after_help = "Nothing starts it again but what started it: systemd, or you.\n\n\
-        Examples:\n  ctl chaos kill n3\n  ctl chaos kill n3 --if-can-lose")]
+    /// Kill a node's process immediately, like `kill -9`
+    #[command(
+        after_help = "Rung does not restart the node. Use a service manager such as systemd, or\n\
+        restart it manually.\n\n\
+        Examples:\n  \
+        ctl chaos kill n3\n  \
+        ctl chaos kill n3 --if-can-lose"
+    )]
     Kill {
-        /// The node's name
+        /// Node name
         node: String,
-        /// Only if everything goes on without it: see `ctl can-lose`
+        /// Kill only if the cluster survives losing the node; see `ctl can-lose`
         #[arg(long)]
         if_can_lose: bool,
     },
-    /// Let a node's process stand still for a time
+    /// Pause a node's process temporarily
     #[command(after_help = "Example:\n  ctl chaos pause n3 --for 5s")]
     Pause {
-        /// The node's name
+        /// Node name
         node: String,
-        /// For how long
+        /// Duration of the pause
         #[arg(long = "for", value_name = "TIME", default_value = "5s")]
         #[arg(value_parser = parse_duration)]
         lasts: Duration,
@@ -102,26 +123,26 @@ pub enum ChaosCommand {
 #[command(group = ArgGroup::new("what").required(true).multiple(true)
     .args(["delay", "loss", "rate", "cut", "heal"]))]
 pub struct LinkArguments {
-    /// A data center
+    /// First data center
     pub one: String,
-    /// Another one
+    /// Second data center
     pub other: String,
-    /// Each way is longer by this
+    /// Additional latency in each direction
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     pub delay: Option<Duration>,
-    /// The share of packets that are lost, such as 1%
+    /// Packet loss, such as 1%
     #[arg(long, value_name = "SHARE", value_parser = parse_share)]
     pub loss: Option<f64>,
-    /// Bits a second for each node, such as 100mbit
+    /// Bandwidth limit per node in bits per second, such as 100mbit
     #[arg(long, value_name = "RATE", value_parser = parse_rate)]
     pub rate: Option<u64>,
-    /// Nothing arrives
+    /// Drop all packets
     #[arg(long, conflicts_with_all = ["delay", "loss", "rate"])]
     pub cut: bool,
-    /// End what was simulated
+    /// Remove the simulated fault
     #[arg(long, conflicts_with_all = ["delay", "loss", "rate", "cut", "lasts"])]
     pub heal: bool,
-    /// When it ends by itself, an hour at most
+    /// Duration of the fault, at most one hour
     #[arg(long = "for", id = "lasts", value_name = "TIME", default_value = "30s")]
     #[arg(value_parser = parse_duration)]
     pub lasts: Duration,

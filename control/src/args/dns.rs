@@ -11,49 +11,52 @@ pub enum DnsCommand {
     /// List the records of a domain, or all domains
     #[command(after_help = "Examples:\n  ctl dns ls\n  ctl dns ls photos.test")]
     Ls {
-        /// The domain
+        /// Domain name
         domain: Option<String>,
     },
-    /// Take over a zone file: its records replace those of the domain
+    /// Import a zone file, replacing the domain's records
     #[command(
-        after_help = "Export the file where the domain is served today. Its SOA and NS records \
-        are left out:\nRung names its own servers. Where it has addresses for the domain itself or for \
-        www,\nthe app there is not reached until they are removed.\n\nExamples:\n  \
-        ctl dns import photos.test.zone\n  ctl dns import --domain photos.test -  < records"
+        after_help = "Export the zone file from your current DNS provider. Its SOA and NS records are\n\
+        skipped, because Rung supplies its own. If it has address records for the apex\n\
+        or for www, the app is not reachable under those names until you remove them.\n\n\
+        Examples:\n  \
+        ctl dns import photos.test.zone\n  \
+        ctl dns import --domain photos.test -  < records"
     )]
     Import {
-        /// The zone file; - is standard input
+        /// Zone file, or - for standard input
         file: PathBuf,
-        /// Whose records they are, where the file has no $ORIGIN
+        /// Domain of the records, if the file has no $ORIGIN
         #[arg(long, value_name = "DOMAIN")]
         domain: Option<String>,
         #[command(flatten)]
         options: ChangeOptions,
     },
-    /// Write the records of a domain as a zone file
+    /// Print a domain's records as a zone file
     #[command(after_help = "Example:\n  ctl dns export photos.test > photos.test.zone")]
     Export {
-        /// The domain
+        /// Domain name
         domain: String,
     },
     /// Set the records of a name and type
     #[command(
-        after_help = "Names without a final dot are completed by the domain. ALIAS has the load \
-        balancers\nanswer, also at a domain itself.\n\nExamples:\n  \
+        after_help = "Names without a trailing dot are relative to the domain. An ALIAS record\n\
+        resolves to the load balancers, and is also allowed at the apex.\n\n\
+        Examples:\n  \
         ctl dns set photos.test MX '10 mail' '20 mail.example.org.'\n  \
         ctl dns set mail.photos.test A 192.0.2.25\n  \
         ctl dns set photos.test TXT 'v=spf1 mx -all'"
     )]
     Set {
-        /// In full, for example www.photos.test
+        /// Fully qualified name, such as www.photos.test
         name: String,
-        /// A, AAAA, CNAME, ALIAS, MX, TXT, SRV, CAA, NS and others
+        /// Record type: A, AAAA, CNAME, ALIAS, MX, TXT, SRV, CAA, NS and others
         #[arg(value_name = "TYPE")]
         kind: String,
-        /// One for each record, as in a zone file
+        /// Record data in zone file syntax, one argument per record
         #[arg(required = true, value_name = "DATA")]
         records: Vec<String>,
-        /// Seconds that they may be cached
+        /// Time to live in seconds
         #[arg(long, value_name = "SECONDS", default_value_t = 3600)]
         #[arg(value_parser = clap::value_parser!(u32).range(0..=604_800))]
         ttl: u32,
@@ -63,18 +66,18 @@ pub enum DnsCommand {
     /// Remove the records of a name
     #[command(after_help = "Examples:\n  ctl dns rm www.photos.test\n  ctl dns rm photos.test TXT")]
     Rm {
-        /// In full, for example www.photos.test
+        /// Fully qualified name, such as www.photos.test
         name: String,
-        /// Only those of this type
+        /// Remove only records of this type
         #[arg(value_name = "TYPE")]
         kind: Option<String>,
         #[command(flatten)]
         options: ChangeOptions,
     },
-    /// Say what the registrar must be given, and what would be missing
+    /// Show the settings for the registrar, and check for missing records
     #[command(after_help = "Example:\n  ctl dns check photos.test")]
     Check {
-        /// The domain
+        /// Domain name
         domain: String,
     },
 }

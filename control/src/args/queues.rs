@@ -4,74 +4,89 @@ use clap::Subcommand;
 
 #[derive(Subcommand, Debug)]
 pub enum QueueCommand {
-    /// List queues, who serves them, and how many jobs wait
+    /// List queues with their consumers and the number of waiting jobs
     #[command(after_help = "Examples:\n  ctl queue ls\n  ctl queue ls -o json")]
     Ls,
-    /// Show a queue, and where its jobs are kept
+    /// Show a queue and where its jobs are stored
     #[command(after_help = "Example:\n  ctl queue show photos/thumbnails")]
     Show {
-        /// APP/QUEUE, or the queue alone where one app has it
+        /// APP/QUEUE, or just QUEUE if only one app has a queue of that name
         queue: String,
     },
-    /// Look at the first jobs that wait, and take none
+    /// Show the first waiting jobs without consuming them
     #[command(after_help = "Examples:\n  ctl queue peek photos/thumbnails\n  \
         ctl queue peek photos/thumbnails -n 50 -o json")]
     Peek {
-        /// APP/QUEUE, or the queue alone where one app has it
+        /// APP/QUEUE, or just QUEUE if only one app has a queue of that name
         queue: String,
-        /// How many
+        /// Maximum number to show
         #[arg(short = 'n', long, value_name = "N", default_value_t = 10)]
         #[arg(value_parser = clap::value_parser!(u16).range(1..=100))]
         jobs: u16,
     },
-    /// Remove all jobs that wait in a queue
-    #[command(after_help = "Jobs that a consumer has in hand stay. What is removed is gone.\n\n\
-        Example:\n  ctl queue purge photos/thumbnails")]
+    /// Delete all waiting jobs in a queue
+    #[command(
+        after_help = "Jobs that are delivered but not yet acknowledged are not affected. A purge\n\
+        cannot be undone.\n\n\
+        Example:\n  \
+        ctl queue purge photos/thumbnails"
+    )]
     Purge {
-        /// APP/QUEUE, or the queue alone where one app has it
+        /// APP/QUEUE, or just QUEUE if only one app has a queue of that name
         queue: String,
     },
-    /// Delete a queue with its jobs
-    #[command(after_help = "Apps declare the queues that they use, most of them when they \
-        start.\n\nExamples:\n  ctl queue delete photos/old --if-empty\n  \
-        ctl queue delete photos/old")]
+    /// Delete a queue and its jobs
+    #[command(
+        after_help = "Apps declare the queues that they use, usually at startup, which creates them\n\
+        again.\n\n\
+        Examples:\n  \
+        ctl queue delete photos/old --if-empty\n  \
+        ctl queue delete photos/old"
+    )]
     Delete {
-        /// APP/QUEUE, or the queue alone where one app has it
+        /// APP/QUEUE, or just QUEUE if only one app has a queue of that name
         queue: String,
-        /// Only if no job waits in it
+        /// Delete only if no jobs are waiting
         #[arg(long)]
         if_empty: bool,
     },
-    /// Show the dead letters in a queue: where each died, and why
-    #[command(after_help = "A queue declared with x-dead-letter-exchange sends there what is \
-        rejected, expires, or\ncomes back too often. Name the queue in which they arrive.\n\n\
-        Example:\n  ctl queue dlq photos/failed")]
+    /// Show the jobs in a dead-letter queue, with their original queue and the reason
+    #[command(
+        after_help = "A queue declared with x-dead-letter-exchange sends jobs to that exchange when\n\
+        they are rejected, expire or are redelivered too often. Specify the queue that\n\
+        receives them.\n\n\
+        Example:\n  \
+        ctl queue dlq photos/failed"
+    )]
     Dlq {
-        /// APP/QUEUE, or the queue alone where one app has it
+        /// APP/QUEUE, or just QUEUE if only one app has a queue of that name
         queue: String,
-        /// How many
+        /// Maximum number to show
         #[arg(short = 'n', long, value_name = "N", default_value_t = 10)]
         #[arg(value_parser = clap::value_parser!(u16).range(1..=100))]
         jobs: u16,
     },
-    /// Send dead letters back to the queues in which they died
-    #[command(after_help = "Each leaves this queue only when the other one has it for good.\n\n\
-        Examples:\n  ctl queue replay photos/failed -n 1\n  ctl queue replay photos/failed")]
+    /// Move dead letters back to their original queues
+    #[command(
+        after_help = "A job is removed from this queue only after it is durable in its original queue.\n\n\
+        Examples:\n  \
+        ctl queue replay photos/failed -n 1\n  \
+        ctl queue replay photos/failed"
+    )]
     Replay {
-        /// APP/QUEUE, or the queue alone where one app has it
+        /// APP/QUEUE, or just QUEUE if only one app has a queue of that name
         queue: String,
-        /// How many at most; all that wait when left out
+        /// Maximum number of jobs [default: all waiting jobs]
         #[arg(short = 'n', long, value_name = "N")]
         #[arg(value_parser = clap::value_parser!(u64).range(1..))]
         jobs: Option<u64>,
     },
-    /// Print the URL that programs on this node reach an app's queues by; it holds the
-    /// password
+    /// Print the connection URL of an app's queues on this node, including the password
     #[command(
         after_help = "Examples:\n  ctl queue url photos\n  export QUEUE_URL=$(ctl queue url photos)"
     )]
     Url {
-        /// The app's name
+        /// App name
         app: String,
     },
 }

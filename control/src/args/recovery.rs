@@ -7,22 +7,22 @@ use super::ChangeOptions;
 /// What an operator takes upon himself.
 #[derive(Args, Clone, Copy, Debug)]
 pub struct ConsentOptions {
-    /// What only lost copies have may be lost
+    /// Accept the loss of writes that exist only on the lost replicas
     #[arg(long)]
     pub accept_data_loss: bool,
-    /// The lost copies are off, or cut off from everybody
+    /// Confirm that the lost replicas are shut down or isolated from all nodes and clients
     #[arg(long)]
     pub confirm_fenced: bool,
 }
 
 #[derive(Args, Debug)]
 pub struct RecoverOptions {
-    /// The database's name
+    /// Database name
     pub database: String,
-    /// The node whose copy is taken; the one that has the most when left out
+    /// Recover from this node's replica [default: the most advanced replica]
     #[arg(long, value_name = "NODE")]
     pub from: Option<String>,
-    /// Which shard of it
+    /// Shard number
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub shard: u32,
     #[command(flatten)]
@@ -33,31 +33,43 @@ pub struct RecoverOptions {
 
 #[derive(Subcommand, Debug)]
 pub enum TailCommand {
-    /// List the tails of a database on all nodes
-    #[command(after_help = "ROWS differ from where the next generation began; ACKNOWLEDGED of \
-        them a quorum had,\nas far as the copy's log tells.\n\nExample:\n  \
-        ctl db tail ls photos")]
+    /// List a database's tails (files of unreplicated writes) on all nodes
+    #[command(
+        after_help = "ROWS is the number of rows that differ from the start of the next generation.\n\
+        ACKNOWLEDGED is how many of those had reached a quorum, according to the\n\
+        replica's log.\n\n\
+        Example:\n  \
+        ctl db tail ls photos"
+    )]
     Ls {
-        /// The database's name
+        /// Database name
         database: String,
     },
-    /// Show a tail: a change of a row on each line, as JSON
-    #[command(after_help = "The first 1000 lines. The file is in the directory tails of \
-        the node's data directory.\n\nExample:\n  ctl db tail show photos FILE")]
+    /// Print a tail as JSON, one row change per line
+    #[command(
+        after_help = "Prints the first 1000 lines. The complete file is under tails/ in the node's\n\
+        data directory.\n\n\
+        Example:\n  \
+        ctl db tail show photos FILE"
+    )]
     Show {
-        /// The database's name
+        /// Database name
         database: String,
-        /// The tail's name
+        /// Tail name, as shown by `ctl db tail ls`
         file: String,
     },
-    /// Bring the rows of a tail back where nothing else has happened to them
-    #[command(after_help = "A row that is no longer what it was before the change stays as it \
-        is and is reported;\nexit 1. The node that is asked must have the primary, and the tail \
-        by its name or as\na path on its machine.\n\nExample:\n  ctl db tail replay photos FILE")]
+    /// Reapply a tail's changes to rows that have not changed since
+    #[command(
+        after_help = "Rows that have changed since are left as they are and reported, and the command\n\
+        exits with 1. The connected node must be the primary, and the tail must be on\n\
+        its machine.\n\n\
+        Example:\n  \
+        ctl db tail replay photos FILE"
+    )]
     Replay {
-        /// The database's name
+        /// Database name
         database: String,
-        /// The tail's name, or the path of a copy of it
+        /// Tail name, or the path of a tail file
         file: String,
     },
 }

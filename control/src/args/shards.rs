@@ -6,96 +6,107 @@ use super::ChangeOptions;
 
 #[derive(Subcommand, Debug)]
 pub enum ShardCommand {
-    /// List the shards of a database, and how its tables are spread
+    /// List a database's shards and how its tables are distributed
     #[command(after_help = "Examples:\n  ctl shard ls photos\n  ctl shard ls photos -o json")]
     Ls {
-        /// The database
+        /// Database name
         database: String,
     },
-    /// Propose keys that suit the statements that were seen
+    /// Suggest shard keys based on the observed statements
     #[command(
-        after_help = "It looks at what the nodes were asked most since they started, and changes \
-        nothing.\n\nExample:\n  ctl shard advise photos"
+        after_help = "This analyzes the most frequent statements since the nodes started. It changes\n\
+        nothing.\n\n\
+        Example:\n  \
+        ctl shard advise photos"
     )]
     Advise {
-        /// The database
+        /// Database name
         database: String,
     },
-    /// List the keys whose statements take most time
+    /// List the shard key values whose statements take the most time
     #[command(
-        after_help = "Of a database with several shards, on all nodes, over about the last ten minutes.\n\n\
-        Example:\n  ctl shard hot photos"
+        after_help = "For sharded databases only. Covers all nodes and about the last ten minutes.\n\n\
+        Example:\n  \
+        ctl shard hot photos"
     )]
     Hot {
-        /// The database
+        /// Database name
         database: String,
     },
-    /// Spread a table by a column
+    /// Set a table's shard key
     #[command(
-        after_help = "Rows with the same value of the column stay together, also those of other tables \
-        with the\nsame key. Migrations say it by COMMENT ON TABLE orders IS 'shard key: customer_id'.\n\n\
-        Example:\n  ctl shard key photos orders customer_id"
+        after_help = "Rows with the same key value are stored on the same shard, including rows of\n\
+        other tables with the same key. To set the key in a migration, use\n  \
+        COMMENT ON TABLE orders IS 'shard key: customer_id'\n\n\
+        Example:\n  \
+        ctl shard key photos orders customer_id"
     )]
     Key {
-        /// The database
+        /// Database name
         database: String,
-        /// The table
+        /// Table name
         table: String,
-        /// The column, or several separated by commas: integers, strings or UUIDs that are NOT NULL
+        /// Key columns, separated by commas; each must be a NOT NULL integer, string or UUID
         column: String,
     },
-    /// Have every shard follow a small table
+    /// Make a small table a reference table, which is replicated to every shard
     #[command(after_help = "Example:\n  ctl shard reference photos countries")]
     Reference {
-        /// The database
+        /// Database name
         database: String,
-        /// The table
+        /// Table name
         table: String,
     },
-    /// Add a shard, and move rows there while everything goes on
+    /// Add a shard and move rows to it while the database stays online
     #[command(
-        after_help = "The new one gets an equal part of all rows, or half of those of the shard that you \
-        name.\n\nExamples:\n  ctl shard split photos\n  ctl shard split photos 2"
+        after_help = "The new shard gets an equal share of all rows, or half of the rows of the shard\n\
+        that you specify.\n\n\
+        Examples:\n  \
+        ctl shard split photos\n  \
+        ctl shard split photos 2"
     )]
     Split {
-        /// The database
+        /// Database name
         database: String,
-        /// The shard that gives half of its rows
+        /// Shard to split in half [default: take rows from all shards]
         shard: Option<u32>,
         #[command(flatten)]
         options: ChangeOptions,
     },
-    /// Move the rows of a shard to the others, and remove it
+    /// Move a shard's rows to the other shards and remove it
     #[command(after_help = "Example:\n  ctl shard merge photos 3")]
     Merge {
-        /// The database
+        /// Database name
         database: String,
-        /// The shard
+        /// Shard number
         shard: u32,
         #[command(flatten)]
         options: ChangeOptions,
     },
-    /// Give one key a shard of its own
-    #[command(after_help = "For a customer who needs as much as thousands of others.\n\n\
-        Example:\n  ctl shard isolate photos orders 42")]
+    /// Move one shard key value to a dedicated shard
+    #[command(
+        after_help = "Use this for a tenant that causes as much load as thousands of others.\n\n\
+        Example:\n  \
+        ctl shard isolate photos orders 42"
+    )]
     Isolate {
-        /// The database
+        /// Database name
         database: String,
-        /// A table that is spread by the key
+        /// A table that is sharded by the key
         table: String,
-        /// The value of the key; for several columns, their values separated by commas
+        /// Shard key value; for a composite key, the values separated by commas
         key: String,
         #[command(flatten)]
         options: ChangeOptions,
     },
-    /// Say which shard has the rows of a key
+    /// Show which shard holds the rows of a shard key value
     #[command(after_help = "Example:\n  ctl shard locate photos orders 42")]
     Locate {
-        /// The database
+        /// Database name
         database: String,
-        /// A table that is spread by the key
+        /// A table that is sharded by the key
         table: String,
-        /// The value of the key; for several columns, their values separated by commas
+        /// Shard key value; for a composite key, the values separated by commas
         key: String,
     },
 }

@@ -76,10 +76,10 @@ async fn explain_numbers(
     if groups.is_empty() {
         let what = match subject {
             "workers" => "no app has workers".to_owned(),
-            "web" => "there is no app".to_owned(),
-            _ => format!("there are no processes called {subject}"),
+            "web" => "there are no apps".to_owned(),
+            _ => format!("there are no processes named {subject}"),
         };
-        let next = "`ctl explain APP` shows those of an app, `ctl app ls` the apps";
+        let next = "`ctl app ls` lists apps, and `ctl explain APP` shows an app's processes";
         return Err(Failure::new(Code::NotFound, what).next(next).into());
     }
     screen.show(
@@ -92,9 +92,9 @@ async fn explain_numbers(
 
 fn nothing_called(subject: &str, status: &Status) -> Failure {
     let nodes: Vec<&str> = status.nodes.iter().map(|node| node.name.as_str()).collect();
-    Failure::new(Code::NotFound, format!("there is nothing called {subject:?}"))
-        .because(format!("it is no error code, no operation, no app, and no node of {nodes:?}"))
-        .next("`ctl explain` lists the codes, `ctl op ls` the operations")
+    Failure::new(Code::NotFound, format!("{subject:?} was not found"))
+        .because(format!("it is not an error code, operation, app or one of the nodes {nodes:?}"))
+        .next("`ctl explain` lists error codes, and `ctl op ls` lists operations")
 }
 
 fn list(screen: &Screen) {
@@ -134,7 +134,7 @@ fn explain_code(screen: &Screen, code: Code) {
 fn what_now(operation: &Operation) -> String {
     let id = operation.id;
     match (&operation.failure, operation.state.is_finished()) {
-        (_, false) => format!("It still runs. Follow it with `ctl op watch {id}`.\n"),
+        (_, false) => format!("It is still running. Follow it with `ctl op watch {id}`.\n"),
         (Some(failure), true) => format!("\n{}", wrap(codes::text(failure.code), 80)),
         (None, true) => String::new(),
     }
@@ -175,7 +175,7 @@ fn node_page(status: &Status, node: &Node, events: &[Event], screen: &Screen) ->
         out.push_str(&format!("\n{}", screen.table(&instances)));
     }
     if !events.is_empty() {
-        out.push_str("\nlast events\n");
+        out.push_str("\nrecent events\n");
     }
     for event in events {
         let line = overview::event(event, screen.is_wide(), screen.color);
@@ -188,30 +188,34 @@ fn node_page(status: &Status, node: &Node, events: &[Event], screen: &Screen) ->
 fn node_prose(status: &Status, node: &Node) -> String {
     let (name, by) = (clean(&node.name), clean(&status.cluster.answered_by));
     let mut prose = match node.state {
-        NodeState::Alive => format!("{name} answers the other nodes. "),
+        NodeState::Alive => format!("{name} is responding to the other nodes. "),
         NodeState::Suspect => format!(
-            "{name} did not answer {by} and some others. It is called down when it stays silent. "
+            "{name} did not respond to probes from {by} and other nodes. It will be declared down \
+             if it remains unresponsive. "
         ),
         NodeState::Down => format!(
-            "{name} does not answer. After a grace time its roles and instances are placed \
-             elsewhere; when it starts again it takes part again. If it is gone for good: \
+            "{name} is not responding. After a grace period, its roles and instances move to \
+             other nodes. It rejoins when it restarts. If it is permanently gone, run \
              `ctl node remove {name}`. "
         ),
-        NodeState::Left => format!("{name} has stopped in an orderly way. "),
+        NodeState::Left => format!("{name} was shut down gracefully. "),
     };
     if node.draining {
         prose.push_str(
-            "It is drained: everything moves away from it and nothing new is placed on it. ",
+            "It is drained: its roles and instances move away, and nothing new is placed on it. ",
         );
     } else if node.cordoned {
-        prose.push_str("It is cordoned: what runs there stays, nothing new is placed on it. ");
+        prose.push_str("It is cordoned: its workloads stay, but nothing new is placed on it. ");
     }
     if node.draining || node.cordoned {
-        prose.push_str(&format!("`ctl node uncordon {name}` ends that. "));
+        prose.push_str(&format!("`ctl node uncordon {name}` allows placement again. "));
     }
     if !node.pinned.is_empty() {
         let pinned: Vec<&str> = node.pinned.iter().map(|role| role.name()).collect();
-        prose.push_str(&format!("Set by hand and never moved: {}. ", pinned.join(", ")));
+        prose.push_str(&format!(
+            "Pinned roles, which never move automatically: {}. ",
+            pinned.join(", ")
+        ));
     }
     prose
 }

@@ -165,11 +165,11 @@ async fn codes_operations_and_nodes_are_explained() {
         crate::fake::Script::End(rung_proto::api::OperationState::Failed, Some(failure));
     world.ctl(&["node", "drain", "n2"]).await;
     let ran = world.ctl(&["explain", "7"]).await;
-    for part in ["operation 7 deploy: failed", "  why:  | boom", "The app's own process failed."] {
+    for part in ["operation 7 deploy: failed", "  why:  | boom", "The app's process failed."] {
         assert!(ran.out.contains(part), "{}", ran.out);
     }
     let ran = world.ctl(&["explain", "n3"]).await;
-    assert!(ran.out.contains("n3 does not answer."), "{}", ran.out);
+    assert!(ran.out.contains("n3 is not responding."), "{}", ran.out);
     let ran = world.ctl(&["explain", "nonsense"]).await;
     assert_eq!(ran.code, 5, "{ran:?}");
 }
@@ -178,7 +178,8 @@ async fn codes_operations_and_nodes_are_explained() {
 async fn help_and_completions_need_no_node() {
     let ran = finish(start(None, &["--help"])).await;
     assert_eq!(ran.code, 0);
-    for part in ["Look:", "Nodes and roles:", "Exit codes:", "--data <DIR>", "ctl deploy examples"]
+    for part in
+        ["Inspection:", "Nodes and roles:", "Exit codes:", "--data <DIR>", "ctl deploy examples"]
     {
         assert!(ran.out.contains(part), "{part}\n{}", ran.out);
     }
