@@ -62,8 +62,7 @@ async fn roles(host: &Arc<Host>, storage: &Storage) -> Result<Vec<Arc<dyn NodeRo
 const STOP: Duration = Duration::from_secs(25);
 /// The libraries below say much about nothing, and strangers can make the DNS
 /// library warn. Raft warns of every heartbeat to a node that is down.
-const DEFAULT_LOG: &str =
-    "info,openraft=warn,openraft::core::heartbeat=error,hickory_proto=error,rung_trace=off";
+const DEFAULT_LOG: &str = "info,ractor=warn,openraft=warn,openraft::core::heartbeat=error,hickory_proto=error,rung_trace=off";
 
 fn main() -> ExitCode {
     // Apps are started through a second run of this very program.
@@ -73,6 +72,7 @@ fn main() -> ExitCode {
     let options = Options::parse();
     let role_log = RoleLog::new(&LOGS);
     start_logging(&role_log);
+    rung_runtime::log_panics();
     open_files::raise_limit();
     // Apps and others end first when memory runs out. Only root may say so.
     let _ = std::fs::write("/proc/self/oom_score_adj", "-500");
@@ -163,8 +163,7 @@ async fn serve(
         _ = terminate.recv() => return Ok(()),
         _ = interrupt.recv() => return Ok(()),
     };
-    let running = node.run(storage.tasks()).await;
-    running.map_err(|error| internal("an actor could not start", &error))?;
+    node.run(storage.tasks());
     let host = &node.host;
     let config = AdminConfig {
         socket_dir: host.data.path().to_owned(),

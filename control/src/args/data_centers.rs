@@ -117,6 +117,15 @@ pub enum ChaosCommand {
         #[arg(value_parser = parse_duration)]
         lasts: Duration,
     },
+    /// Make an actor panic, so that its supervisor restarts it
+    #[command(after_help = "`ctl top` lists the actors.\n\nExamples:\n  \
+        ctl chaos crash n2 leader\n  ctl chaos crash n2 role:control/leader")]
+    Crash {
+        /// The node's name
+        node: String,
+        /// The actor's name, or its path if several actors have that name
+        actor: String,
+    },
 }
 
 #[derive(Args, Debug)]

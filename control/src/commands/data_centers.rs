@@ -241,6 +241,9 @@ pub async fn chaos(
             (Fault::Kill { node }, std::time::Duration::ZERO)
         }
         ChaosCommand::Pause { node, lasts } => (Fault::Pause { node }, lasts),
+        ChaosCommand::Crash { node, actor } => {
+            (Fault::Crash { node, actor }, std::time::Duration::ZERO)
+        }
     };
     let for_ms = u64::try_from(lasts.as_millis()).unwrap_or(u64::MAX);
     let request = FaultRequest { fault, for_ms, requested_by: mutation::requested_by() };

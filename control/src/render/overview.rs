@@ -265,7 +265,7 @@ pub fn top(top: &Top, columns: Option<usize>, color: bool) -> String {
             let restarted = if actor.restarts > 0 { Tone::Warning } else { Tone::Plain };
             actors.row(vec![
                 node.name.as_str().into(),
-                actor.name.as_str().into(),
+                format!("{}{}", "  ".repeat(actor.path.matches('/').count()), actor.name).into(),
                 actor.role.map_or("-", Role::name).into(),
                 inbox(actor.depth),
                 inbox(actor.capacity),

@@ -10,9 +10,9 @@ use futures_util::future::join_all;
 use rung_control_plane::state::{NodeRecord, State};
 use rung_proto::api::{ChaosDone, Fault, FaultRequest};
 use rung_proto::{Code, Failure, NodeId, encoding};
+use rung_runtime::{CrashError, Task, TaskSet};
 use rung_transport::{CallError, CallRefusal, Lane, LinkShape};
 use rustix::process::Signal;
-use tokio::task::AbortHandle;
 
 use crate::host::Host;
 use crate::protocol::service;
@@ -29,12 +29,13 @@ const LAST_WORDS: Duration = Duration::from_millis(100);
 pub struct Chaos {
     allowed: bool,
     /// What ends the shape of the links to a data center.
-    ends: Mutex<BTreeMap<String, AbortHandle>>,
+    ends: Mutex<BTreeMap<String, Task<()>>>,
+    kills: TaskSet,
 }
 
 impl Chaos {
     pub fn new(allowed: bool) -> Self {
-        Self { allowed, ends: Mutex::default() }
+        Self { allowed, ..Self::default() }
     }
 
     /// Does on this node what a fault takes.
@@ -69,13 +70,22 @@ impl Chaos {
                 Ok(())
             }
             Fault::Kill { .. } => {
-                tokio::spawn(async {
+                self.kills.spawn(async {
                     tokio::time::sleep(LAST_WORDS).await;
                     let _ = rustix::process::kill_process(rustix::process::getpid(), Signal::KILL);
                 });
                 Ok(())
             }
             Fault::Pause { .. } => pause(lasts),
+            Fault::Crash { actor, .. } => host.actors.crash(actor).map_err(|error| {
+                let (code, next) = match error {
+                    CrashError::NotFound(_) => (Code::NotFound, "`ctl top` lists the actors"),
+                    CrashError::Ambiguous { .. } => (Code::Usage, "specify one of these paths"),
+                    CrashError::Restarting(_) => (Code::Precondition, "try again in a moment"),
+                };
+                let what = format!("no actor was crashed on {}", host.name());
+                Failure::new(code, what).because(error).next(next)
+            }),
         }
     }
 
@@ -88,16 +98,14 @@ impl Chaos {
                 mesh.shape(&dc, None);
                 tracing::info!(dc, "a simulated link is as it was");
             };
-            tokio::spawn(ends).abort_handle()
+            rung_runtime::spawn(ends)
         });
         let mut ends = self.ends.lock().unwrap_or_else(PoisonError::into_inner);
         let before = match end {
             Some(end) => ends.insert(dc.to_owned(), end),
             None => ends.remove(dc),
         };
-        if let Some(before) = before {
-            before.abort();
-        }
+        drop(before);
     }
 }
 
@@ -137,7 +145,7 @@ fn meant<'a>(fault: &Fault, state: &'a State) -> Result<Vec<&'a NodeRecord>, Fai
             }
             Ok(state.nodes.values().filter(|node| between.contains(&node.dc)).collect())
         }
-        Fault::Kill { node } | Fault::Pause { node } => {
+        Fault::Kill { node } | Fault::Pause { node } | Fault::Crash { node, .. } => {
             let found = state.node_named(node);
             Ok(vec![found.ok_or_else(|| none(format!("there is no node {node}")))?])
         }

@@ -14,7 +14,7 @@ use rung_control_plane::{State, View};
 use rung_membership::{Membership, MembershipConfig, Seed};
 use rung_proto::{Code, Failure, Generation, Incarnation, NodeId, Role, encoding};
 use rung_runtime::{
-    ActorRouter, Actors, ServiceHandler, ServiceTable, Supervisor, SupervisorEvent,
+    ActorRouter, Actors, ChildSpec, Exit, ServiceHandler, ServiceTable, Supervisor,
 };
 use rung_transport::{
     Handlers, Mesh, MeshConfig, MeshLimits, MeshStream, NodeIdentity, PeerIdentity, StreamKind,
@@ -270,14 +270,12 @@ impl Host {
             certificate_lifetime: start.certificate_lifetime,
         };
         let actors = Actors::new();
-        let request_actors = RequestActors::new(&actors);
+        let request_actors = RequestActors::new();
         let router = ActorRouter::new(incarnation);
         request_actors
             .route(&router)
             .map_err(|error| start_failure("an actor of the node is there twice", &error))?;
-        let supervisor = Supervisor::start(Arc::clone(&actors), on_event(Arc::clone(&cell)))
-            .await
-            .map_err(|error| start_failure("the supervisor could not start", &error))?;
+        let supervisor = Supervisor::root(Arc::clone(&actors));
         let host = Arc::new(Self {
             id: beginning.node,
             settings: beginning.settings.clone(),
@@ -337,6 +335,11 @@ impl Host {
     ) -> Result<(), Failure> {
         let registered = self.streams.register(kind, serve);
         registered.map_err(|error| start_failure("streams of the mesh are served twice", &error))
+    }
+
+    /// Adds a child to the root of the supervision tree. If it keeps crashing, the process exits.
+    pub(crate) fn supervise(&self, spec: ChildSpec) {
+        supervise(&self.supervisor, spec);
     }
 
     /// One look at everything that this node observes.
@@ -451,28 +454,20 @@ impl Host {
     }
 }
 
-/// What happens to actors: a role that is given up is placed elsewhere.
-fn on_event(cell: HostCell) -> impl Fn(SupervisorEvent) + Send + Sync + 'static {
-    move |event| match event {
-        // The supervisor has logged it.
-        SupervisorEvent::Restarting { .. } => {}
-        SupervisorEvent::Finished { name, .. } => tracing::debug!(name, "an actor finished"),
-        SupervisorEvent::GaveUp { name, role, reason } => {
-            tracing::error!(name, role = role.map(Role::name), reason, "an actor was given up");
-            let node = found(&cell);
-            match (role, node) {
-                (None | Some(Role::Control), Some(_)) => {
-                    // Without it the node is there and does not do its part,
-                    // which nobody would notice: a leader would go on to lead
-                    // without taking requests. A start may mend it.
-                    tracing::error!("the node cannot do without it; the process ends");
-                    std::process::exit(1);
-                }
-                (Some(role), Some(node)) => node.report_broken(role, reason),
-                (_, None) => {}
-            }
-        }
-    }
+fn supervise(root: &Supervisor, spec: ChildSpec) {
+    let name = spec.name().to_owned();
+    let exited = move |exit| match exit {
+        Exit::Failed(reason) => exit_without(&name, &reason),
+        Exit::Finished => {}
+    };
+    root.spawn(spec, exited).keep();
+}
+
+/// Exits because an essential actor keeps crashing. A node without it would appear healthy and
+/// not do its part, such as a leader that takes no requests. A restart may repair it.
+pub(crate) fn exit_without(actor: &str, reason: &str) -> ! {
+    tracing::error!(actor, reason, "an essential actor keeps crashing; the process exits");
+    std::process::exit(1)
 }
 
 fn start_membership(

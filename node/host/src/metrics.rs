@@ -57,20 +57,27 @@ fn actors(node: &Host, out: &mut String) {
     let with_inbox = || actors.iter().filter(|actor| actor.capacity > 0);
     let mut depth = gauge(out, "rung_actor_inbox_depth", "Messages waiting for an actor.");
     for actor in with_inbox() {
-        depth = depth.count(&[("actor", &actor.name)], actor.depth);
+        depth = depth.count(&[("actor", label(actor))], actor.depth);
     }
     let mut capacity = gauge(out, "rung_actor_inbox_capacity", "Messages that may wait for it.");
     for actor in with_inbox() {
-        capacity = capacity.count(&[("actor", &actor.name)], actor.capacity);
+        capacity = capacity.count(&[("actor", label(actor))], actor.capacity);
     }
     let mut handled = counter(out, "rung_actor_handled_total", "Messages that an actor took.");
     for actor in with_inbox() {
-        handled = handled.count(&[("actor", &actor.name)], actor.handled);
+        handled = handled.count(&[("actor", label(actor))], actor.handled);
     }
     let mut restarts = counter(out, "rung_actor_restarts_total", "Restarts of an actor.");
     for actor in &actors {
-        restarts = restarts.count(&[("actor", &actor.name)], u64::from(actor.restarts));
+        restarts = restarts.count(&[("actor", label(actor))], u64::from(actor.restarts));
     }
+    counter(out, "rung_panics_total", "Panics in any actor, task or thread.")
+        .count(&[], rung_runtime::panic_count());
+}
+
+/// Names are unique down to the children of roles. Deeper actors are labelled by their path.
+fn label(actor: &rung_proto::soft::ActorStatus) -> &str {
+    if actor.path.matches('/').count() < 2 { &actor.name } else { &actor.path }
 }
 
 fn log(node: &Host, out: &mut String) {

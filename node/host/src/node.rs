@@ -7,11 +7,11 @@ use futures_util::future::join_all;
 use rung_control_plane::View;
 use rung_proto::api::Status;
 use rung_proto::{Failure, Role};
-use rung_runtime::{AddError, ChildSpec};
+use rung_runtime::ChildSpec;
 
 use crate::host::{Host, Opening};
 use crate::role::{AppLog, NodeRole};
-use crate::{bootstrap, opening, ownership, services, status, tasks};
+use crate::{bootstrap, opening, role_actor, services, status, tasks};
 
 /// Clones are the same node.
 #[derive(Clone)]
@@ -40,18 +40,13 @@ impl Node {
         Ok(node)
     }
 
-    /// Begins everything that runs for as long as the node does: its own tasks, those of
-    /// its roles, and `others`.
-    ///
-    /// # Errors
-    /// When the supervisor has ended, or two tasks have one name.
-    pub async fn run(&self, others: Vec<ChildSpec>) -> Result<(), AddError> {
-        tasks::start(&self.host).await?;
-        let of_roles = self.roles.iter().flat_map(|role| Arc::clone(role).everywhere());
-        for task in of_roles.chain(others) {
-            self.host.supervisor.add(task).await?;
+    /// Starts the supervision tree: the node's own actors, `others`, and an actor for each role.
+    /// They stop in the opposite order, the first role first.
+    pub fn run(&self, others: Vec<ChildSpec>) {
+        let roles = self.roles.iter().rev().map(|role| role_actor::spec(&self.host, role));
+        for spec in tasks::specs(&self.host).into_iter().chain(others).chain(roles) {
+            self.host.supervise(spec);
         }
-        ownership::start(self).await
     }
 
     /// The role of that name, if this program knows it.
@@ -80,7 +75,7 @@ impl Node {
     pub async fn leave(&self) {
         join_all(self.roles.iter().map(|role| role.drain())).await;
         // Most of them watch the members.
-        self.host.supervisor.wind_down().await;
+        self.host.actors.wind_down();
         self.host.membership.leave().await;
         self.host.control.step_down().await;
         self.host.supervisor.stop(Duration::from_secs(6)).await;

@@ -9,8 +9,7 @@ use std::time::{Duration, Instant};
 
 use rung_proto::{Code, Failure, NodeId, Role};
 use rung_runtime::{
-    ActorRouter, Actors, AddError, ChildSpec, Inbox, RemoteError, Request, RouteTaken, Serving,
-    serve_requests,
+    ActorRouter, ChildSpec, Inbox, RemoteError, Request, RouteTaken, Serving, request_server,
 };
 use rung_transport::{CallError, PeerIdentity};
 use tokio::time::timeout;
@@ -38,12 +37,9 @@ pub struct RequestActors {
 }
 
 impl RequestActors {
-    /// Inboxes that nobody reads before [`start`].
-    pub fn new(actors: &Actors) -> Self {
-        Self {
-            leader: actors.inbox(actor::LEADER_REQUESTS, Some(ROLE), WAITING),
-            app_env: actors.inbox(actor::APP_ENV, Some(ROLE), WAITING),
-        }
+    /// Inboxes that nobody reads before their [`specs`] are started.
+    pub fn new() -> Self {
+        Self { leader: Inbox::new(WAITING), app_env: Inbox::new(WAITING) }
     }
 
     /// Lets other nodes reach the actors.
@@ -71,29 +67,16 @@ impl RequestActors {
     }
 }
 
-/// Adds the actors to the node's supervisor.
-///
-/// # Errors
-/// When the supervisor has ended, or an actor has the name of another.
-pub async fn start(node: &Arc<Host>) -> Result<(), AddError> {
-    let here = Arc::clone(node);
-    let leader = ChildSpec::task(actor::LEADER_REQUESTS, move |shutdown| {
-        let inbox = here.request_actors.leader.clone();
-        let here = Arc::clone(&here);
-        serve_requests(inbox, LEADER, shutdown, move |request, from| {
+pub(crate) fn specs(node: &Arc<Host>) -> Vec<ChildSpec> {
+    let (inboxes, here, there) = (&node.request_actors, Arc::clone(node), Arc::clone(node));
+    vec![
+        request_server(actor::LEADER_REQUESTS, &inboxes.leader, LEADER, move |request, from| {
             serve_leader(Arc::clone(&here), request, from)
-        })
-    });
-    node.supervisor.add(leader.role(ROLE)).await?;
-    let here = Arc::clone(node);
-    let app_env = ChildSpec::task(actor::APP_ENV, move |shutdown| {
-        let inbox = here.request_actors.app_env.clone();
-        let here = Arc::clone(&here);
-        serve_requests(inbox, APP_ENV, shutdown, move |request, from| {
-            std::future::ready(app_env(&here, &request, &from))
-        })
-    });
-    node.supervisor.add(app_env.role(ROLE)).await
+        }),
+        request_server(actor::APP_ENV, &inboxes.app_env, APP_ENV, move |request, from| {
+            std::future::ready(app_env(&there, &request, &from))
+        }),
+    ]
 }
 
 async fn serve_leader(
@@ -143,8 +126,24 @@ fn app_env(node: &Host, request: &EnvRequest, from: &PeerIdentity) -> Result<Env
 #[cfg(test)]
 mod tests {
     use rung_proto::{ClusterId, Incarnation};
+    use rung_runtime::{Actor, Actors, Context, Supervisor, TaskResult};
 
     use super::*;
+
+    /// Never takes a request.
+    struct Stalled;
+
+    impl Actor for Stalled {
+        type Message = Request<LeaderRequest, LeaderReply>;
+
+        async fn started(&mut self, _: &Context<Self::Message>) -> TaskResult {
+            std::future::pending().await
+        }
+
+        async fn handle(&mut self, _: Self::Message, _: &Context<Self::Message>) -> TaskResult {
+            unreachable!("it never starts")
+        }
+    }
 
     fn me() -> PeerIdentity {
         PeerIdentity { cluster: ClusterId(1), node: NodeId(1), dc: "east".into() }
@@ -152,16 +151,21 @@ mod tests {
 
     #[tokio::test]
     async fn this_node_asks_its_own_leader_actor_on_the_terms_of_the_others() {
-        let actors = Actors::new();
-        let requests = RequestActors::new(&actors);
+        let requests = RequestActors::new();
         requests.route(&ActorRouter::new(Incarnation(1))).expect("two actors of two names");
         let asleep = requests.ask_leader_here(me(), LeaderRequest::Members).await.unwrap_err();
         assert!(!asleep.outcome_unknown() && !asleep.is_overloaded(), "{asleep}");
 
-        let receiver = requests.leader.attach_task();
+        let actors = Actors::new();
+        let stalled =
+            ChildSpec::actor_with_inbox(actor::LEADER_REQUESTS, &requests.leader, |_| Stalled);
+        let stalled = Supervisor::root(Arc::clone(&actors)).spawn(stalled.role(ROLE), drop);
         let waiting: Vec<_> = (0..WAITING)
             .map(|_| requests.leader.ask(LeaderRequest::Members, me(), Instant::now() + ASK))
             .collect();
+        while actors.status().is_empty() {
+            tokio::task::yield_now().await;
+        }
         let status = actors.status();
         let status = status.iter().find(|actor| actor.name == actor::LEADER_REQUESTS).unwrap();
         assert_eq!((status.depth, status.capacity), (WAITING as u64, WAITING as u64));
@@ -170,7 +174,7 @@ mod tests {
         assert!(refused.is_overloaded() && !refused.outcome_unknown(), "{refused}");
 
         // What dies with the actor may have been done.
-        drop(receiver);
+        stalled.stop(Duration::ZERO).await;
         for waiting in waiting {
             let ended = RemoteError::Refused(waiting.await.unwrap_err());
             assert!(ended.outcome_unknown(), "{ended}");

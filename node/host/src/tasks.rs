@@ -8,13 +8,13 @@ use rung_consensus::{GroupRole, GroupStatus};
 use rung_membership::MemberState;
 use rung_proto::format::FORMAT;
 use rung_proto::{Failure, NodeId, Role, encoding};
-use rung_runtime::{AddError, ChildSpec, Restart, RestartPolicy, Shutdown, TaskResult};
+use rung_runtime::{ChildSpec, Shutdown, TaskResult};
 use tokio::time::timeout;
 
 use crate::host::{CONTACTS_FILE, Host, OUTDATED, stored_contacts};
 use crate::leader::Leader;
 use crate::protocol::{Contact, LeaderRequest};
-use crate::{certificates, control_recovery, follow, kept_logs, request_actors, seed};
+use crate::{certificates, control_recovery, follow, kept_logs, request_actors, role_actor, seed};
 
 /// How often the machine is measured.
 const MEASURE: Duration = Duration::from_secs(5);
@@ -25,63 +25,55 @@ const ASK_MEMBERS: Duration = Duration::from_secs(3);
 /// How soon the leader is told again of a start that it does not know yet.
 const ANNOUNCE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
 
-/// Adds the actors that every node has.
-///
-/// # Errors
-/// When the supervisor has ended, or two actors have one name.
-pub async fn start(node: &Arc<Host>) -> Result<(), AddError> {
-    let supervisor = &node.supervisor;
-    request_actors::start(node).await?;
-    let leader = Leader {
-        node: node.id,
-        control: node.control.clone(),
-        membership: node.membership.clone(),
-        soft: node.soft.clone(),
-        scaling: node.leader_requests.scaling.clone(),
-    };
-    supervisor
-        .add(ChildSpec::task("leader", move |mut shutdown| {
-            let leader = leader.clone();
-            async move {
-                tokio::select! {
-                    () = leader.run() => Ok(()),
-                    () = shutdown.requested() => Ok(()),
-                }
-            }
-        }))
-        .await?;
-    add(node, "follow", follow_control).await?;
-    add(node, "replica", watch_replica).await?;
-    add(node, "generations", control_recovery::follow_generations).await?;
-    add(node, "peers", follow_members).await?;
-    add(node, "remember", remember).await?;
-    add(node, "host", measure).await?;
-    add(node, "kept-logs", kept_logs::run).await?;
-    add(node, "announce", announce).await?;
-    add(node, "certificate", certificates::run).await?;
+/// The actors that every node has.
+pub(crate) fn specs(node: &Arc<Host>) -> Vec<ChildSpec> {
+    let mut control = request_actors::specs(node);
+    control.extend([
+        task(node, "leader", |node| async move {
+            let leader = Leader {
+                node: node.id,
+                control: node.control.clone(),
+                membership: node.membership.clone(),
+                soft: node.soft.clone(),
+                scaling: node.leader_requests.scaling.clone(),
+            };
+            leader.run().await;
+            Ok(())
+        }),
+        task(node, "follow", follow_control),
+        task(node, "replica", watch_replica),
+        task(node, "generations", control_recovery::follow_generations),
+    ]);
+    let mut specs = vec![
+        ChildSpec::group(role_actor::name(Role::Control), control).role(Role::Control),
+        task(node, "peers", follow_members),
+        task(node, "remember", remember),
+        task(node, "host", measure),
+        task(node, "kept-logs", kept_logs::run),
+        task(node, "announce", announce),
+        task(node, "certificate", certificates::run),
+        task(node, "releases", |node| async move {
+            let control = node.control.clone();
+            node.bundles.clone().keep_releases(control).await;
+            Ok(())
+        }),
+    ];
     if node.seed.is_some() {
-        let here = Arc::clone(node);
-        let once = RestartPolicy { restart: Restart::OnFailure, ..RestartPolicy::default() };
-        supervisor.add(endless("seed", move || seed::run(Arc::clone(&here))).policy(once)).await?;
+        specs.push(task(node, "seed", seed::run).transient());
     }
-    add(node, "releases", |node| async move {
-        let control = node.control.clone();
-        node.bundles.clone().keep_releases(control).await;
-        Ok(())
-    })
-    .await
+    specs
 }
 
-async fn add<F>(
+fn task<F>(
     node: &Arc<Host>,
     name: &str,
-    task: impl Fn(Arc<Host>) -> F + Send + Sync + 'static,
-) -> Result<(), AddError>
+    run: impl Fn(Arc<Host>) -> F + Send + Sync + 'static,
+) -> ChildSpec
 where
     F: Future<Output = TaskResult> + Send + 'static,
 {
-    let here = Arc::clone(node);
-    node.supervisor.add(endless(name, move || task(Arc::clone(&here)))).await
+    let node = Arc::clone(node);
+    endless(name, move || run(Arc::clone(&node)))
 }
 
 /// A task that has nothing to put in order: it ends as soon as it shall.

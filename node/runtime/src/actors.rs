@@ -1,24 +1,46 @@
-//! The supervised actors of a node, for `ctl top`.
+//! The registry of a node's supervision tree, for `ctl top` and `ctl chaos crash`.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use rung_proto::Role;
 use rung_proto::soft::ActorStatus;
 
-use crate::inbox::{Gauge, Inbox};
+use crate::actor::Surroundings;
+use crate::inbox::Entrance;
 
-/// Every supervised child by name, with its inbox if it has one.
+/// Every supervised actor of a node, by path.
 #[derive(Default)]
 pub struct Actors {
-    entries: Mutex<BTreeMap<String, Entry>>,
+    entries: Mutex<BTreeMap<Arc<str>, Entry>>,
+    winding_down: AtomicBool,
 }
 
-#[derive(Default)]
 struct Entry {
+    name: String,
     role: Option<Role>,
-    gauge: Option<Arc<Gauge>>,
+    entrance: Arc<Entrance>,
     restarts: u32,
+    life: Weak<Surroundings>,
+}
+
+/// Why no actor was crashed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum CrashError {
+    #[error("there is no actor {0}")]
+    NotFound(String),
+    #[error("several actors are named {name}: {}", paths.join(", "))]
+    Ambiguous { name: String, paths: Vec<String> },
+    #[error("the actor {0} is restarting")]
+    Restarting(String),
+}
+
+/// An actor's entry in the registry, removed when dropped.
+pub(crate) struct Registration {
+    actors: Arc<Actors>,
+    path: Arc<str>,
+    entrance: Arc<Entrance>,
 }
 
 impl Actors {
@@ -26,54 +48,100 @@ impl Actors {
         Arc::default()
     }
 
-    /// An inbox of `capacity` messages for the child of that name. It outlives
-    /// the lives of the child.
-    pub fn inbox<M: Send + 'static>(
-        &self,
-        name: &str,
-        role: Option<Role>,
-        capacity: usize,
-    ) -> Inbox<M> {
-        let inbox = Inbox::new(capacity);
-        self.change(name, |entry| {
-            entry.role = role;
-            entry.gauge = Some(inbox.gauge());
-        });
-        inbox
-    }
-
-    /// What `ctl top` shows, by name.
+    /// The tree in depth-first order.
     pub fn status(&self) -> Vec<ActorStatus> {
-        let entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
-        entries.iter().map(|(name, entry)| entry.status(name)).collect()
+        let mut tree: Vec<_> = self.entries().iter().map(|(path, it)| it.status(path)).collect();
+        tree.sort_by(|one, other| one.path.split('/').cmp(other.path.split('/')));
+        tree
     }
 
-    pub(crate) fn started(&self, name: &str, role: Option<Role>, restarts: u32) {
-        self.change(name, |entry| {
-            entry.role = role;
-            entry.restarts = restarts;
-        });
+    /// Makes an actor panic, specified by its path or by a name that is unique in the tree.
+    ///
+    /// # Errors
+    /// See [`CrashError`].
+    pub fn crash(&self, actor: &str) -> Result<(), CrashError> {
+        let life = self.find(actor)?.upgrade();
+        life.ok_or_else(|| CrashError::Restarting(actor.to_owned()))?.inject_panic();
+        Ok(())
     }
 
-    pub(crate) fn remove(&self, name: &str) {
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner).remove(name);
+    fn find(&self, actor: &str) -> Result<Weak<Surroundings>, CrashError> {
+        let entries = self.entries();
+        if let Some(entry) = entries.get(actor) {
+            return Ok(entry.life.clone());
+        }
+        let named: Vec<_> = entries.iter().filter(|(_, entry)| entry.name == actor).collect();
+        match named[..] {
+            [] => Err(CrashError::NotFound(actor.to_owned())),
+            [(_, entry)] => Ok(entry.life.clone()),
+            _ => {
+                let paths = named.iter().map(|(path, _)| path.to_string()).collect();
+                Err(CrashError::Ambiguous { name: actor.to_owned(), paths })
+            }
+        }
     }
 
-    fn change(&self, name: &str, change: impl FnOnce(&mut Entry)) {
-        let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
-        change(entries.entry(name.to_owned()).or_default());
+    /// Restarts no actor from now on: the node is stopping, and their dependencies may be gone.
+    pub fn wind_down(&self) {
+        self.winding_down.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_winding_down(&self) -> bool {
+        self.winding_down.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn register(
+        self: &Arc<Self>,
+        path: Arc<str>,
+        name: String,
+        role: Option<Role>,
+        entrance: Arc<Entrance>,
+    ) -> Registration {
+        let entry =
+            Entry { name, role, entrance: Arc::clone(&entrance), restarts: 0, life: Weak::new() };
+        self.entries().insert(Arc::clone(&path), entry);
+        Registration { actors: Arc::clone(self), path, entrance }
+    }
+
+    pub(crate) fn running(&self, path: &str, life: &Arc<Surroundings>) {
+        if let Some(entry) = self.entries().get_mut(path) {
+            entry.life = Arc::downgrade(life);
+        }
+    }
+
+    /// Counts a restart, and returns the total.
+    pub(crate) fn restarting(&self, path: &str) -> u32 {
+        let mut entries = self.entries();
+        let Some(entry) = entries.get_mut(path) else { return 0 };
+        entry.life = Weak::new();
+        entry.restarts = entry.restarts.saturating_add(1);
+        entry.restarts
+    }
+
+    fn entries(&self) -> MutexGuard<'_, BTreeMap<Arc<str>, Entry>> {
+        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        let mut entries = self.actors.entries();
+        // The child of a restarted parent may have taken the path already.
+        if entries.get(&self.path).is_some_and(|it| Arc::ptr_eq(&it.entrance, &self.entrance)) {
+            entries.remove(&self.path);
+        }
     }
 }
 
 impl Entry {
-    fn status(&self, name: &str) -> ActorStatus {
-        let gauge = self.gauge.as_deref();
+    fn status(&self, path: &str) -> ActorStatus {
         ActorStatus {
-            name: name.to_owned(),
+            name: self.name.clone(),
+            path: path.to_owned(),
             role: self.role,
-            depth: gauge.map_or(0, Gauge::depth),
-            capacity: gauge.map_or(0, Gauge::capacity),
-            handled: gauge.map_or(0, Gauge::handled),
+            depth: self.entrance.depth(),
+            capacity: self.entrance.capacity(),
+            handled: self.entrance.handled(),
             restarts: self.restarts,
         }
     }

@@ -1,17 +1,22 @@
-//! Bounded inboxes in front of unbounded mailboxes.
+//! Bounded inboxes in front of ractor's unbounded mailboxes.
 //!
-//! A message takes a place of its inbox until it has been handled or dropped, so
-//! that what waits in the mailbox behind it is bounded too. The inbox outlives
-//! the actor: a restarted one attaches itself again. What waited for the former
-//! life is lost, as messages are delivered at most once.
+//! A message occupies a slot from the moment it is accepted until its handler begins. The inbox
+//! outlives the actor. Messages accepted while the actor restarts are delivered to its next
+//! life; those in the mailbox of a crashed life are dropped, so delivery is at most once.
 
+use std::marker::PhantomData;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
-use ractor::ActorRef;
-use tokio::sync::mpsc;
+use ractor::{ActorId, ActorRef, MessagingErr};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
-/// Why a message was not taken; it is given back.
+use crate::actor::Mail;
+
+pub(crate) type Slot = OwnedSemaphorePermit;
+
+/// Why a message was not accepted. The message is returned.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SendError<M> {
     #[error("the inbox is full with {capacity} messages; try again later")]
@@ -21,7 +26,6 @@ pub enum SendError<M> {
 }
 
 impl<M> SendError<M> {
-    /// The message.
     pub fn into_message(self) -> M {
         match self {
             SendError::Full { message, .. } | SendError::NotRunning(message) => message,
@@ -29,186 +33,211 @@ impl<M> SendError<M> {
     }
 }
 
-/// How full an inbox is.
-#[derive(Debug)]
-pub(crate) struct Gauge {
-    capacity: u64,
-    depth: AtomicU64,
-    handled: AtomicU64,
+/// Why [`Inbox::call`] has no result.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum CallError {
+    #[error("the actor is not running; the request was not accepted")]
+    NotRunning,
+    #[error("the actor stopped or crashed before it replied; the outcome is unknown")]
+    NoReply,
+    #[error("the actor did not reply within {0:?}; the outcome is unknown")]
+    Timeout(Duration),
 }
 
-impl Gauge {
+/// The return path of an [`Inbox::call`].
+#[derive(Debug)]
+pub struct Reply<T>(oneshot::Sender<T>);
+
+impl<T> Reply<T> {
+    /// Sends the result. It is dropped if the caller has stopped waiting.
+    pub fn send(self, result: T) {
+        let _ = self.0.send(result);
+    }
+
+    /// Whether the caller has stopped waiting.
+    pub fn is_abandoned(&self) -> bool {
+        self.0.is_closed()
+    }
+}
+
+enum Target {
+    /// No supervisor has this actor.
+    Closed,
+    /// The actor is about to start or restart.
+    Buffer(Vec<Mail>),
+    Mailbox(ActorRef<Mail>),
+}
+
+/// An inbox without its message type.
+pub(crate) struct Entrance {
+    capacity: usize,
+    slots: Arc<Semaphore>,
+    handled: AtomicU64,
+    /// The child that opened the inbox last. A successor opens it while its predecessor stops.
+    owner: AtomicU64,
+    target: Mutex<Target>,
+}
+
+impl Entrance {
+    pub(crate) fn new(capacity: usize) -> Arc<Self> {
+        let (slots, handled) = (Arc::new(Semaphore::new(capacity)), AtomicU64::new(0));
+        let (owner, target) = (AtomicU64::new(0), Mutex::new(Target::Closed));
+        Arc::new(Self { capacity, slots, handled, owner, target })
+    }
+
     pub(crate) fn capacity(&self) -> u64 {
-        self.capacity
+        self.capacity as u64
     }
 
     pub(crate) fn depth(&self) -> u64 {
-        self.depth.load(Ordering::Relaxed)
+        (self.capacity - self.slots.available_permits()) as u64
     }
 
     pub(crate) fn handled(&self) -> u64 {
         self.handled.load(Ordering::Relaxed)
     }
 
-    fn take_place(self: &Arc<Self>) -> Option<Place> {
-        let free = |depth| (depth < self.capacity).then_some(depth + 1);
-        self.depth.fetch_update(Ordering::AcqRel, Ordering::Relaxed, free).ok()?;
-        Some(Place { gauge: self.clone() })
+    pub(crate) fn count_handled(&self) {
+        self.handled.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Accepts messages for an actor that is about to start.
+    pub(crate) fn open(&self, owner: u64) {
+        let mut target = self.target();
+        self.owner.store(owner, Ordering::Relaxed);
+        if !matches!(*target, Target::Buffer(_)) {
+            *target = Target::Buffer(Vec::new());
+        }
+    }
+
+    pub(crate) fn attach(&self, mailbox: ActorRef<Mail>) {
+        let mut target = self.target();
+        if let Target::Buffer(buffered) = &mut *target {
+            for mail in buffered.drain(..) {
+                // The actor has not run yet, so its mailbox is open.
+                let _ = mailbox.send_message(mail);
+            }
+        }
+        *target = Target::Mailbox(mailbox);
+    }
+
+    /// Buffers messages for the next life.
+    pub(crate) fn detach(&self, life: ActorId) {
+        let mut target = self.target();
+        if matches!(&*target, Target::Mailbox(mailbox) if mailbox.get_id() == life) {
+            *target = Target::Buffer(Vec::new());
+        }
+    }
+
+    pub(crate) fn close(&self, owner: u64) {
+        let mut target = self.target();
+        if self.owner.load(Ordering::Relaxed) == owner {
+            let buffered = std::mem::replace(&mut *target, Target::Closed);
+            drop((target, buffered));
+        }
+    }
+
+    /// Returns the mail if it was refused.
+    fn push(&self, mail: Mail) -> Option<Mail> {
+        let mut target = self.target();
+        match &mut *target {
+            Target::Closed => Some(mail),
+            Target::Buffer(buffered) => {
+                buffered.push(mail);
+                None
+            }
+            Target::Mailbox(mailbox) => match mailbox.send_message(mail) {
+                Err(MessagingErr::SendErr(mail)) => Some(mail),
+                Ok(()) | Err(_) => None,
+            },
+        }
+    }
+
+    fn target(&self) -> MutexGuard<'_, Target> {
+        self.target.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// A place in an inbox, given back when dropped.
-#[derive(Debug)]
-struct Place {
-    gauge: Arc<Gauge>,
-}
-
-impl Drop for Place {
-    fn drop(&mut self) {
-        self.gauge.depth.fetch_sub(1, Ordering::AcqRel);
-    }
-}
-
-/// A message and the place it takes.
-#[derive(Debug)]
-pub struct Envelope<M> {
-    message: M,
-    place: Place,
-}
-
-impl<M> Envelope<M> {
-    /// Takes the message out; it counts as handled and its place is free.
-    pub fn open(self) -> M {
-        self.place.gauge.handled.fetch_add(1, Ordering::Relaxed);
-        self.message
-    }
-}
-
-/// Where an inbox delivers to.
-enum Target<M> {
-    Nobody,
-    Actor(ActorRef<Envelope<M>>),
-    Task(mpsc::UnboundedSender<Envelope<M>>),
-}
-
-/// The bounded entrance of an actor or task. Clones are the same inbox.
+/// The bounded, typed address of an actor. Clones are the same inbox.
+///
+/// It accepts messages from the moment its [`ChildSpec`](crate::ChildSpec) is given to a
+/// supervisor until the actor is stopped for good.
 pub struct Inbox<M> {
-    gauge: Arc<Gauge>,
-    target: Arc<Mutex<Target<M>>>,
+    entrance: Arc<Entrance>,
+    message: PhantomData<fn(M)>,
 }
 
 impl<M> Clone for Inbox<M> {
     fn clone(&self) -> Self {
-        Self { gauge: self.gauge.clone(), target: self.target.clone() }
+        Self { entrance: Arc::clone(&self.entrance), message: PhantomData }
     }
 }
 
-/// What a task reads its inbox with.
-pub struct InboxReceiver<M> {
-    receiver: mpsc::UnboundedReceiver<Envelope<M>>,
-}
-
-impl<M> InboxReceiver<M> {
-    /// The next message; `None` when another life has taken over the inbox or
-    /// the inbox is gone. Cancel safe.
-    pub async fn recv(&mut self) -> Option<M> {
-        self.receiver.recv().await.map(Envelope::open)
-    }
-
-    /// From now on senders are told that the actor is not running; what waits
-    /// already can still be received.
-    pub fn close(&mut self) {
-        self.receiver.close();
+impl<M> std::fmt::Debug for Inbox<M> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Inbox({} of {})", self.entrance.depth(), self.entrance.capacity)
     }
 }
 
 impl<M: Send + 'static> Inbox<M> {
-    /// An inbox of `capacity` messages that nobody reads yet.
     pub fn new(capacity: usize) -> Self {
-        let (depth, handled) = (AtomicU64::new(0), AtomicU64::new(0));
-        let gauge = Arc::new(Gauge { capacity: capacity as u64, depth, handled });
-        Self { gauge, target: Arc::new(Mutex::new(Target::Nobody)) }
+        Self { entrance: Entrance::new(capacity), message: PhantomData }
     }
 
-    /// From now on messages go to this actor; called in its `pre_start`.
-    pub fn attach_actor(&self, actor: ActorRef<Envelope<M>>) {
-        self.attach(Target::Actor(actor));
-    }
-
-    /// From now on messages go to the task that holds the receiver.
-    pub fn attach_task(&self) -> InboxReceiver<M> {
-        let (sender, receiver) = mpsc::unbounded_channel();
-        self.attach(Target::Task(sender));
-        InboxReceiver { receiver }
-    }
-
-    fn attach(&self, target: Target<M>) {
-        let former = {
-            let mut current = self.target.lock().unwrap_or_else(PoisonError::into_inner);
-            std::mem::replace(&mut *current, target)
-        };
-        drop(former);
-    }
-
-    /// Puts a message in, without waiting.
+    /// Sends a message without waiting.
     ///
     /// # Errors
     /// When the inbox is full or its actor is not running.
     pub fn try_send(&self, message: M) -> Result<(), SendError<M>> {
-        let Some(place) = self.gauge.take_place() else {
-            return Err(SendError::Full { message, capacity: self.gauge.capacity });
-        };
-        let envelope = Envelope { message, place };
-        let target = self.target.lock().unwrap_or_else(PoisonError::into_inner);
-        let refused = match &*target {
-            Target::Nobody => Some(envelope),
-            Target::Task(sender) => sender.send(envelope).err().map(|error| error.0),
-            Target::Actor(actor) => match actor.send_message(envelope) {
-                Ok(()) => None,
-                Err(ractor::MessagingErr::SendErr(envelope)) => Some(envelope),
-                // The envelope was dropped, which does not happen to a typed
-                // reference of the right type.
-                Err(_) => None,
-            },
-        };
-        refused.map_or(Ok(()), |envelope| Err(SendError::NotRunning(envelope.message)))
+        match Arc::clone(&self.entrance.slots).try_acquire_owned() {
+            Ok(slot) => self.push(message, slot),
+            Err(_) => Err(SendError::Full { message, capacity: self.entrance.capacity() }),
+        }
     }
 
-    /// Messages that wait or are being handled.
+    /// Sends a message, waiting for a free slot. Cancel safe.
+    ///
+    /// # Errors
+    /// When the actor is not running.
+    pub async fn send(&self, message: M) -> Result<(), SendError<M>> {
+        match Arc::clone(&self.entrance.slots).acquire_owned().await {
+            Ok(slot) => self.push(message, slot),
+            Err(_) => Err(SendError::NotRunning(message)),
+        }
+    }
+
+    /// Sends a request and waits for its reply.
+    ///
+    /// # Errors
+    /// See [`CallError`].
+    pub async fn call<T>(
+        &self,
+        request: impl FnOnce(Reply<T>) -> M,
+        timeout: Duration,
+    ) -> Result<T, CallError> {
+        let (reply, result) = oneshot::channel();
+        let message = request(Reply(reply));
+        let call = async {
+            self.send(message).await.map_err(|_| CallError::NotRunning)?;
+            result.await.map_err(|_| CallError::NoReply)
+        };
+        tokio::time::timeout(timeout, call).await.unwrap_or(Err(CallError::Timeout(timeout)))
+    }
+
+    /// Messages that wait for their handler.
     pub fn depth(&self) -> u64 {
-        self.gauge.depth()
+        self.entrance.depth()
     }
 
-    pub(crate) fn gauge(&self) -> Arc<Gauge> {
-        self.gauge.clone()
+    pub(crate) fn entrance(&self) -> Arc<Entrance> {
+        Arc::clone(&self.entrance)
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn a_full_inbox_refuses_and_gives_the_message_back() {
-        let inbox = Inbox::new(2);
-        assert_eq!(inbox.try_send(0), Err(SendError::NotRunning(0)));
-        assert_eq!(inbox.depth(), 0, "a refused message takes no place");
-        let mut receiver = inbox.attach_task();
-        inbox.try_send(1).unwrap();
-        inbox.try_send(2).unwrap();
-        assert_eq!(inbox.try_send(3), Err(SendError::Full { message: 3, capacity: 2 }));
-        assert_eq!(receiver.recv().await, Some(1));
-        inbox.try_send(3).unwrap();
-        assert_eq!((inbox.depth(), inbox.gauge().handled()), (2, 1));
-        // A new life does not see what waited for the former one.
-        let mut next = inbox.attach_task();
-        assert_eq!((receiver.recv().await, receiver.recv().await), (Some(2), Some(3)));
-        assert_eq!(receiver.recv().await, None);
-        inbox.try_send(4).unwrap();
-        assert_eq!(next.recv().await, Some(4));
-        inbox.try_send(5).unwrap();
-        drop(next);
-        assert_eq!(inbox.depth(), 0, "what died with its reader takes no place");
-        assert_eq!(inbox.try_send(6).unwrap_err().into_message(), 6);
+    fn push(&self, message: M, slot: Slot) -> Result<(), SendError<M>> {
+        let Some(Mail::Sent(message, _)) = self.entrance.push(Mail::Sent(Box::new(message), slot))
+        else {
+            return Ok(());
+        };
+        Err(SendError::NotRunning(*message.downcast().expect("it was boxed just above")))
     }
 }

@@ -4,16 +4,19 @@
 //! only so many at once: what comes then waits in the inbox, and what does not
 //! fit there is refused.
 
-use std::future::Future;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use rung_proto::{Code, Failure};
 use rung_transport::PeerIdentity;
-use tokio::task::{JoinError, JoinSet};
+use tokio::task::JoinSet;
 
+use crate::actor::{Actor, Context, TaskResult};
 use crate::inbox::Inbox;
 use crate::router::Request;
-use crate::supervisor::{Shutdown, TaskResult};
+use crate::supervisor::ChildSpec;
 
 /// How an actor works on its requests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -28,57 +31,66 @@ pub struct Serving {
     pub finish: Duration,
 }
 
-/// The body of a supervised actor: gives each request to `handle` until the
-/// actor shall end. A panic of `handle` ends that request with an unknown outcome
-/// and no other.
-///
-/// # Errors
-/// None; the type is that of a supervised task.
-pub async fn serve_requests<Req, Resp, F>(
-    inbox: Inbox<Request<Req, Resp>>,
+/// An actor that gives each request of `inbox` to `handle`. A panic in `handle` ends that request
+/// with an unknown outcome and affects no other.
+pub fn request_server<Req, Resp, F>(
+    name: &str,
+    inbox: &Inbox<Request<Req, Resp>>,
     serving: Serving,
-    mut shutdown: Shutdown,
-    handle: impl Fn(Req, PeerIdentity) -> F,
-) -> TaskResult
+    handle: impl Fn(Req, PeerIdentity) -> F + Send + Sync + 'static,
+) -> ChildSpec
 where
     Req: Send + 'static,
     Resp: Send + 'static,
     F: Future<Output = Result<Resp, Failure>> + Send + 'static,
 {
-    let mut receiver = inbox.attach_task();
-    let mut running = JoinSet::new();
-    loop {
-        tokio::select! {
-            () = shutdown.requested() => break,
-            Some(ended) = running.join_next() => tell_panic(ended),
-            request = receiver.recv(), if running.len() < serving.at_once => match request {
-                Some(request) => {
-                    if let Some(request) = worth_beginning(request, serving.least_time) {
-                        let (message, from, reply) = request.into_parts();
-                        let answering = handle(message, from);
-                        running.spawn(async move {
-                            // Who does not wait any more does not mind.
-                            let _ = reply.send(answering.await);
-                        });
-                    }
-                }
-                // Another life has taken the inbox over.
-                None => break,
-            },
+    let handle: Handler<Req, Resp> = Arc::new(move |request, from| handle(request, from).boxed());
+    ChildSpec::actor_with_inbox(name, inbox, move |_| RequestServer {
+        serving,
+        handle: Arc::clone(&handle),
+        running: JoinSet::new(),
+    })
+}
+
+type Handler<Req, Resp> =
+    Arc<dyn Fn(Req, PeerIdentity) -> BoxFuture<'static, Result<Resp, Failure>> + Send + Sync>;
+
+struct RequestServer<Req, Resp> {
+    serving: Serving,
+    handle: Handler<Req, Resp>,
+    running: JoinSet<()>,
+}
+
+impl<Req: Send + 'static, Resp: Send + 'static> Actor for RequestServer<Req, Resp> {
+    type Message = Request<Req, Resp>;
+    const INTERRUPTIBLE: bool = true;
+
+    async fn handle(&mut self, request: Self::Message, _: &Context<Self::Message>) -> TaskResult {
+        if let Some(request) = worth_beginning(request, self.serving.least_time) {
+            let (message, from, reply) = request.into_parts();
+            let response = (self.handle)(message, from);
+            self.running.spawn(async move {
+                // The caller may have stopped waiting.
+                let _ = reply.send(response.await);
+            });
         }
+        while self.running.try_join_next().is_some() {}
+        // The next request stays in the inbox until there is capacity for it.
+        if self.running.len() >= self.serving.at_once {
+            self.running.join_next().await;
+        }
+        Ok(())
     }
-    receiver.close();
-    while let Some(request) = receiver.recv().await {
+
+    fn reject(&mut self, request: Self::Message) {
         request.answer(Err(stopping()));
     }
-    let finished = async {
-        while let Some(ended) = running.join_next().await {
-            tell_panic(ended);
-        }
-    };
-    // What is left is aborted when `running` is dropped.
-    let _ = tokio::time::timeout(serving.finish, finished).await;
-    Ok(())
+
+    async fn stopping(&mut self, _: &Context<Self::Message>) {
+        let finished = async { while self.running.join_next().await.is_some() {} };
+        // The rest is aborted when the actor is dropped.
+        let _ = tokio::time::timeout(self.serving.finish, finished).await;
+    }
 }
 
 /// The request, unless nobody waits for it any more or its time has nearly run
@@ -95,14 +107,6 @@ fn worth_beginning<Req, Resp>(
         return None;
     }
     Some(request)
-}
-
-fn tell_panic(ended: Result<(), JoinError>) {
-    if let Err(error) = ended
-        && error.is_panic()
-    {
-        tracing::error!(%error, "a request of an actor panicked; its outcome is not known");
-    }
 }
 
 fn waited_too_long() -> Failure {

@@ -133,6 +133,7 @@ error: photos 5 is bad
 fn top_shows_the_inboxes_of_actors_and_none_for_tasks() {
     let actor = |name: &str, depth, capacity, handled| ActorStatus {
         name: name.to_owned(),
+        path: if capacity > 0 { format!("role:control/{name}") } else { name.to_owned() },
         role: None,
         depth,
         capacity,
@@ -148,4 +149,5 @@ fn top_shows_the_inboxes_of_actors_and_none_for_tasks() {
     };
     assert_eq!(words("leader-requests"), ["n1", "leader-requests", "-", "3", "64", "0", "0"]);
     assert_eq!(words("peers"), ["n1", "peers", "-", "-", "-", "-", "0"]);
+    assert!(page.contains("n1      leader-requests") && page.contains("n1    peers"), "{page}");
 }

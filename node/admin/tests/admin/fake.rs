@@ -341,6 +341,7 @@ impl Backend for Fake {
             };
             let actor = ActorStatus {
                 name: "placement".to_owned(),
+                path: "placement".to_owned(),
                 role: None,
                 depth: 3,
                 capacity: 256,

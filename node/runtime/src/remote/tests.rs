@@ -9,12 +9,13 @@ use rung_transport::{
     CertificateAuthority, Handlers, KeyPair, MeshConfig, MeshLimits, NodeIdentity,
 };
 use serde::Deserialize;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 use super::*;
-use crate::inbox::{Inbox, InboxReceiver};
-use crate::router::{ActorRouter, Request};
 use crate::services::{ServiceTable, service};
+use crate::{
+    Actor, ActorRouter, Actors, ChildSpec, Context, Inbox, Request, Supervisor, TaskResult,
+};
 
 const SERVICE: u16 = 3;
 const OPTIONS: CallOptions = CallOptions {
@@ -53,16 +54,24 @@ struct Double {
     number: u64,
 }
 
-/// Doubles even numbers and refuses odd ones; drops zeros.
-async fn serve(mut inbox: InboxReceiver<Request<Double, u64>>) {
-    while let Some(request) = inbox.recv().await {
+/// Doubles even numbers and refuses odd ones; drops zeros. It starts once its gate is open.
+struct Doubler(watch::Receiver<bool>);
+
+impl Actor for Doubler {
+    type Message = Request<Double, u64>;
+
+    async fn started(&mut self, _: &Context<Self::Message>) -> TaskResult {
+        self.0.wait_for(|open| *open).await?;
+        Ok(())
+    }
+
+    async fn handle(&mut self, request: Self::Message, _: &Context<Self::Message>) -> TaskResult {
         let number = request.message.number;
-        if number == 0 {
-            continue;
+        if number != 0 {
+            let odd = || Failure::new(Code::Precondition, "the number is odd");
+            request.answer(if number.is_multiple_of(2) { Ok(number * 2) } else { Err(odd()) });
         }
-        let even = number % 2 == 0;
-        let odd = || Failure::new(Code::Precondition, "the number is odd");
-        request.answer(if even { Ok(number * 2) } else { Err(odd()) });
+        Ok(())
     }
 }
 
@@ -100,7 +109,10 @@ async fn actors_are_called_across_the_mesh_and_refusals_are_precise() {
     router.route(to.role, &to.name, inbox.clone()).unwrap();
     assert!(router.route(to.role, &to.name, inbox.clone()).is_err(), "the address is taken");
     assert_eq!(double(&here, &to, 2).await, refused(ActorRefusal::NotRunning));
-    let serving = tokio::spawn(serve(inbox.attach_task()));
+    let (supervisor, open) = (Supervisor::root(Actors::new()), watch::Sender::new(true));
+    let gate = open.subscribe();
+    let doubler = ChildSpec::actor_with_inbox("doubler", &inbox, move |_| Doubler(gate.clone()));
+    let serving = supervisor.spawn(doubler.clone(), drop);
     assert_eq!(double(&here, &to, 21 * 2).await, Ok(84));
 
     let odd = Failure::new(Code::Precondition, "the number is odd");
@@ -119,9 +131,9 @@ async fn actors_are_called_across_the_mesh_and_refusals_are_precise() {
     let misread: Result<String, _> = call(&here, &to, &Double { number: 2 }, OPTIONS).await;
     assert!(matches!(misread, Err(RemoteError::Malformed(_))));
 
-    serving.abort();
-    assert!(serving.await.unwrap_err().is_cancelled());
-    let waiting = inbox.attach_task();
+    serving.stop(OPTIONS.deadline).await;
+    open.send_replace(false);
+    supervisor.spawn(doubler, drop).keep();
     for number in [2, 4] {
         let (here, to) = (here.clone(), to.clone());
         tokio::spawn(async move { double(&here, &to, number).await });
@@ -140,7 +152,7 @@ async fn actors_are_called_across_the_mesh_and_refusals_are_precise() {
     let (from, target) = (here.clone(), to.clone());
     let request = Double { number: 8 };
     let patient = tokio::spawn(async move { call(&from, &target, &request, again).await });
-    tokio::spawn(serve(waiting));
+    open.send_replace(true);
     assert_eq!(patient.await.unwrap(), Ok(16));
     here.close().await;
     there.close().await;

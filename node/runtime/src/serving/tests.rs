@@ -9,7 +9,7 @@ use tokio::sync::Semaphore;
 use super::*;
 use crate::actors::Actors;
 use crate::router::ActorRefusal;
-use crate::supervisor::{ChildSpec, Supervisor};
+use crate::supervisor::Supervisor;
 
 const PATIENCE: Duration = Duration::from_secs(15);
 const SERVING: Serving =
@@ -28,23 +28,20 @@ struct Gated {
 impl Gated {
     async fn start(capacity: usize) -> Self {
         let actors = Actors::new();
-        let inbox = actors.inbox("gated", None, capacity);
-        let supervisor = Supervisor::start(Arc::clone(&actors), |_| {}).await.unwrap();
+        let inbox = Inbox::new(capacity);
+        let supervisor = Supervisor::root(Arc::clone(&actors));
         let (gate, begun) = (Arc::new(Semaphore::new(0)), Arc::new(AtomicUsize::new(0)));
-        let (served, passed, counted) = (inbox.clone(), Arc::clone(&gate), Arc::clone(&begun));
-        let spec = ChildSpec::task("gated", move |shutdown| {
-            let (gate, begun) = (Arc::clone(&passed), Arc::clone(&counted));
-            serve_requests(served.clone(), SERVING, shutdown, move |number, _from| {
-                let gate = Arc::clone(&gate);
-                begun.fetch_add(1, Ordering::SeqCst);
-                async move {
-                    gate.acquire().await.expect("the gate is never closed").forget();
-                    assert_ne!(number, PANIC, "a panic on purpose");
-                    Ok(number * 2)
-                }
-            })
+        let (passed, counted) = (Arc::clone(&gate), Arc::clone(&begun));
+        let spec = request_server("gated", &inbox, SERVING, move |number, _from| {
+            let gate = Arc::clone(&passed);
+            counted.fetch_add(1, Ordering::SeqCst);
+            async move {
+                gate.acquire().await.expect("the gate is never closed").forget();
+                assert_ne!(number, PANIC, "a panic on purpose");
+                Ok(number * 2)
+            }
         });
-        supervisor.add(spec).await.unwrap();
+        supervisor.spawn(spec, drop).keep();
         Self { inbox, actors, supervisor, gate, begun }
     }
 

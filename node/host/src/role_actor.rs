@@ -1,0 +1,90 @@
+//! The actor of a role: the second level of the supervision tree.
+//!
+//! It supervises what the role runs on every node, and starts and stops the rest as the control
+//! state assigns the role to this node or takes it away.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use rung_proto::Role;
+use rung_runtime::{Actor, Child, ChildSpec, Context, Exit, TaskResult};
+
+use crate::host::{Host, exit_without};
+use crate::role::NodeRole;
+
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(crate) fn spec(host: &Arc<Host>, role: &Arc<dyn NodeRole>) -> ChildSpec {
+    let (host, kind, role) = (Arc::clone(host), role.role(), Arc::clone(role));
+    let create = move |cx: &Context<RoleMessage>| {
+        cx.watch(host.control.watch_state(), || RoleMessage::StateChanged);
+        RoleActor { host: Arc::clone(&host), role: Arc::clone(&role), owned: None }
+    };
+    ChildSpec::actor(name(kind), create).role(kind)
+}
+
+/// The name of a role's actor.
+pub(crate) fn name(role: Role) -> String {
+    format!("role:{}", role.name())
+}
+
+enum RoleMessage {
+    StateChanged,
+    ChildExited { name: String, breaks: Option<Role>, exit: Exit },
+}
+
+struct RoleActor {
+    host: Arc<Host>,
+    role: Arc<dyn NodeRole>,
+    /// The children that run only while this node owns the role.
+    owned: Option<Vec<Child>>,
+}
+
+impl Actor for RoleActor {
+    type Message = RoleMessage;
+
+    async fn started(&mut self, cx: &Context<RoleMessage>) -> TaskResult {
+        for spec in Arc::clone(&self.role).everywhere() {
+            supervise(spec, cx).keep();
+        }
+        self.follow_ownership(cx).await;
+        Ok(())
+    }
+
+    async fn handle(&mut self, message: RoleMessage, cx: &Context<RoleMessage>) -> TaskResult {
+        match message {
+            RoleMessage::StateChanged => self.follow_ownership(cx).await,
+            RoleMessage::ChildExited { exit: Exit::Finished, .. } => {}
+            RoleMessage::ChildExited { name, breaks, exit: Exit::Failed(reason) } => match breaks {
+                Some(role) => self.host.report_broken(role, reason),
+                None => exit_without(&name, &reason),
+            },
+        }
+        Ok(())
+    }
+}
+
+impl RoleActor {
+    async fn follow_ownership(&mut self, cx: &Context<RoleMessage>) {
+        let role = self.role.role();
+        let owns = self.host.control.state().owns(self.host.id, role);
+        if owns && self.owned.is_none() {
+            let specs = Arc::clone(&self.role).tasks();
+            if !specs.is_empty() {
+                tracing::info!(role = role.name(), "this node takes the role on");
+            }
+            self.owned = Some(specs.into_iter().map(|it| supervise(it.role(role), cx)).collect());
+        } else if let Some(children) = self.owned.take_if(|_| !owns).filter(|it| !it.is_empty()) {
+            tracing::info!(role = role.name(), "this node gives the role up");
+            for child in children {
+                child.stop(STOP_TIMEOUT).await;
+            }
+            self.host.report_mended(role);
+        }
+    }
+}
+
+fn supervise(spec: ChildSpec, cx: &Context<RoleMessage>) -> Child {
+    let (name, breaks) = (spec.name().to_owned(), spec.served_role());
+    cx.monitored_child(spec, move |exit| RoleMessage::ChildExited { name, breaks, exit })
+}
