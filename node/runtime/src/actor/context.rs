@@ -100,9 +100,8 @@ impl<M: Send + 'static> Context<M> {
     pub fn child(&self, spec: ChildSpec) -> Child {
         let (shared, name) = (Arc::downgrade(&self.shared), spec.name().to_owned());
         self.shared.children().spawn(spec, move |exit| {
-            if let (Exit::Failed(reason), Some(shared)) = (exit, shared.upgrade()) {
-                shared.fail(format!("its child {name} kept crashing: {reason}"));
-            }
+            let (Exit::Failed(reason), Some(shared)) = (exit, shared.upgrade()) else { return };
+            shared.fail(format!("its child {name} kept crashing: {reason}"));
         })
     }
 

@@ -316,7 +316,7 @@ impl Children {
     fn continue_stopping(&mut self) {
         let Some(deadline) = self.stop_deadline else { return };
         let timeout = deadline.saturating_duration_since(Instant::now());
-        while let Some(&youngest) = self.children.keys().next_back() {
+        while let Some((&youngest, _)) = self.children.last_key_value() {
             self.stop(youngest, timeout);
             if self.children.contains_key(&youngest) {
                 return;
