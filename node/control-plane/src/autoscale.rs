@@ -131,14 +131,14 @@ pub fn decide(seen: &Seen, memory: &mut Memory) -> Decision {
             // What was not seen may have been much: it counts as if all were needed.
             memory.remember(seen, current);
             let what = seen.plural();
-            let why = format!("Without them the number of {what} stays at {current}.");
+            let why = format!("Without metrics, the number of {what} stays at {current}.");
             return Decision { wanted: current, sees: seen.missing(), why };
         }
     };
     let band = if need.late { 0.0 } else { DEAD_BAND };
     let (wanted, why) = if current != seen.wanted || min == max {
         memory.remember(seen, current);
-        (current, format!("The number is bound to {}.", seen.bounds))
+        (current, format!("The count is limited to {}.", seen.bounds))
     } else if whole(need.processes) > current && need.processes > f64::from(current) * (1.0 + band)
     {
         up(seen, memory, &need)
@@ -162,11 +162,11 @@ fn up(seen: &Seen, memory: &mut Memory, need: &Need) -> (u32, String) {
     let aim = format!("{} {}", seen.count(enough), need.aim);
     let stays = |why: String| (current, format!("{aim}, but {why}"));
     let (next, why) = if seen.failing.saturating_mul(2) > current {
-        (current, format!("{} of {current} fail: `ctl logs` tells why.", seen.failing))
+        (current, format!("{} of {current} are failing; see `ctl logs`.", seen.failing))
     } else if let Some(why) = &need.useless {
         (current, why.clone())
     } else if current == max {
-        stays(format!("{max} is the most that there may be."))
+        stays(format!("{max} is the maximum."))
     } else if let Some(why) = memory.unfinished(seen) {
         stays(why)
     } else {
@@ -174,8 +174,8 @@ fn up(seen: &Seen, memory: &mut Memory, need: &Need) -> (u32, String) {
         let next = enough.min(step).min(max);
         let limit = match next {
             _ if next == enough => ".".to_owned(),
-            _ if next == max => format!("; {max} is the most that there may be."),
-            _ => format!("; {next} is as far as one step goes."),
+            _ if next == max => format!("; {max} is the maximum."),
+            _ => format!("; this step is limited to {next}."),
         };
         (next, format!("{aim}{limit}"))
     };
@@ -196,15 +196,15 @@ fn down(seen: &Seen, memory: &mut Memory, need: &Need) -> (u32, String) {
     let would_do = match enough {
         _ if enough >= current => {
             let why = match current {
-                0 => "There is nothing to do.".to_owned(),
+                0 => "There is no load.".to_owned(),
                 1 => format!("1 {one} is enough."),
                 _ => format!("{current} {many} are enough."),
             };
             return (current, why);
         }
         0 => format!("No {one} is needed"),
-        1 => format!("1 {one} would do"),
-        _ => format!("{enough} {many} would do"),
+        1 => format!("1 {one} would suffice"),
+        _ => format!("{enough} {many} would suffice"),
     };
     let watched_ms = now_ms.saturating_sub(memory.first_ms);
     if too_many && now_ms.saturating_sub(memory.changed_ms) >= CALM_MS {
@@ -215,12 +215,13 @@ fn down(seen: &Seen, memory: &mut Memory, need: &Need) -> (u32, String) {
         return (highest, format!("{would_do}, and {most} needed for {window}."));
     }
     let why = match watched_ms {
-        _ if watched_ms < seen.window_ms => format!(
-            "Nothing is taken away before {window} were watched; it was {} so far.",
-            duration(watched_ms)
+        _ if watched_ms < seen.window_ms => {
+            format!("Scale-in needs {window} of observation; {} have passed.", duration(watched_ms))
+        }
+        _ if too_many => "The count changed too recently.".to_owned(),
+        _ => format!(
+            "{highest} were needed within the last {window}, so the count stays at {current}."
         ),
-        _ if too_many => "The number has changed a moment ago.".to_owned(),
-        _ => format!("{highest} were needed within the last {window}, and {current} stay."),
     };
     (current, format!("{would_do}. {why}"))
 }
@@ -255,8 +256,8 @@ impl Seen {
 
     fn missing(&self) -> String {
         match self.load {
-            Load::Jobs(_) => "There are no figures of the queue.".to_owned(),
-            Load::Requests(_) => "There are no figures of the load balancers.".to_owned(),
+            Load::Jobs(_) => "There are no metrics for the queue.".to_owned(),
+            Load::Requests(_) => "There are no metrics from the load balancers.".to_owned(),
         }
     }
 
@@ -316,14 +317,14 @@ impl Memory {
             return None;
         }
         if seen.is_complete() {
-            return Some("the last ones have only just begun to serve.".to_owned());
+            return Some("the newest ones have only just become ready.".to_owned());
         }
         let patience = seen.start_up_ms.unwrap_or(0).saturating_mul(3).max(PATIENCE_MS);
         let waited = seen.now_ms.saturating_sub(self.changed_ms);
         let half = seen.serving.saturating_mul(2) >= seen.wanted;
         let missing = seen.wanted.saturating_sub(seen.serving);
         (waited < patience || !half)
-            .then(|| format!("{missing} of {} do not serve yet.", seen.wanted))
+            .then(|| format!("{missing} of {} are not ready yet.", seen.wanted))
     }
 }
 

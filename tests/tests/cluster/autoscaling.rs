@@ -76,8 +76,8 @@ fn instances_follow_a_step_of_load_up_and_down_and_no_request_fails() {
     let explained = cluster.ctl(&["explain", "counter/web"]).expect(0).stdout;
     // Where its lines break depends on the figures.
     let explained = explained.replace('\n', " ");
-    assert!(explained.contains("4 is the most that there may be"), "{explained}");
-    assert!(explained.contains("most requests come to 2 of them"), "{explained}");
+    assert!(explained.contains("4 is the maximum"), "{explained}");
+    assert!(explained.contains("most requests go to 2 of them"), "{explained}");
     crowd.stop().expect_no_failure("a step up");
 
     eventually("one instance is left", SOON, || {
@@ -101,7 +101,7 @@ fn workers_are_as_many_as_somebody_says_from_none_and_back() {
     assert_eq!((three.want, three.healthy), (3, 3));
     assert!(three.instances.iter().all(|worker| worker.port.is_none()), "{three:?}");
     let explained = cluster.ctl(&["explain", "workers"]).expect(0).stdout;
-    assert!(explained.contains("counter/resize: The number is fixed."), "{explained}");
+    assert!(explained.contains("counter/resize: The count is fixed."), "{explained}");
 
     cluster.ctl(&["scale", "counter/resize", "0"]).expect(0);
     eventually("no worker is left", SOON, || resizers(&cluster).instances.is_empty());

@@ -103,12 +103,11 @@ impl Autoscaler {
         let name = format!("{}/{}", app.name, process.unwrap_or("web"));
         let (sees, why) = match (self.groups.get(&group), scale) {
             (Some((_, decision)), Some(_)) => (decision.sees.clone(), decision.why.clone()),
-            (None, Some(_)) => (String::new(), "The leader has not looked at it yet.".to_owned()),
+            (None, Some(_)) => (String::new(), "The leader has not evaluated it yet.".to_owned()),
             (_, None) => {
                 let more = want.max(1).saturating_mul(4);
                 let why = format!(
-                    "The number is fixed. `ctl scale {name} {}..{more}` lets the cluster \
-                     choose it.",
+                    "The count is fixed. `ctl scale {name} {}..{more}` enables autoscaling.",
                     want.min(1)
                 );
                 (String::new(), why)
@@ -232,7 +231,7 @@ fn decide_for_worker(
     }
     if seen.load == Load::Jobs(None) {
         decision.sees = format!(
-            "There are no figures of a queue called {}; `ctl queue ls` lists those that there are.",
+            "There are no metrics for a queue named {}; `ctl queue ls` lists the queues.",
             app.watched_queues(worker).join(" or ")
         );
         let found_none = matches!(discovery, Discovery::Found(queues) if queues.names.is_empty());

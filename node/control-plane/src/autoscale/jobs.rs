@@ -120,9 +120,9 @@ impl Work {
             None => (there, String::new()),
         };
         let useless = if self.returned >= 3.0 && self.returned > self.done {
-            Some("Most jobs are given back unfinished: `ctl logs` tells why.".to_owned())
+            Some("Most jobs are requeued unfinished; see `ctl logs`.".to_owned())
         } else if speed.is_none() && seen.wanted >= SCOUTS {
-            Some("It is not known yet how long a job takes.".to_owned())
+            Some("The job duration is not known yet.".to_owned())
         } else {
             None
         };
@@ -218,8 +218,8 @@ impl Work {
         // Each has one job in hand and begins others for as long as one may wait.
         let needed = (there + comes * target_s) / (1.0 + speed * target_s);
         let aim = match jobs.ready {
-            0 => "would keep up with what comes".to_owned(),
-            _ => format!("would begin all that waits within {}", duration(target_ms)),
+            0 => "would keep up with incoming jobs".to_owned(),
+            _ => format!("would start all waiting jobs within {}", duration(target_ms)),
         };
         let have = f64::from(seen.serving.saturating_add(seen.starting).min(seen.wanted));
         if needed <= have {
@@ -253,19 +253,19 @@ fn averaged_s(seen: &Seen) -> f64 {
 
 fn describe(seen: &Seen, jobs: &Jobs, speed: Option<f64>) -> String {
     let waits = match jobs.ready {
-        0 => "No job waits".to_owned(),
-        1 => format!("1 job waits, for {}", duration(jobs.oldest_ms)),
-        ready => format!("{ready} jobs wait, the oldest for {}", duration(jobs.oldest_ms)),
+        0 => "No jobs are waiting".to_owned(),
+        1 => format!("1 job has been waiting for {}", duration(jobs.oldest_ms)),
+        ready => format!("{ready} jobs are waiting, the oldest for {}", duration(jobs.oldest_ms)),
     };
     let held = match jobs.held {
-        0 => "none is in hand".to_owned(),
-        1 => "1 is in hand".to_owned(),
-        held => format!("{held} are in hand"),
+        0 => "none is in progress".to_owned(),
+        1 => "1 is in progress".to_owned(),
+        held => format!("{held} are in progress"),
     };
-    let serves = if seen.serving == 1 { "serves" } else { "serve" };
+    let serves = if seen.serving == 1 { "is ready" } else { "are ready" };
     let mut text = format!("{waits}, and {held}. {} {serves}", seen.count(seen.serving));
     match speed {
-        Some(speed) => text.push_str(&format!("; one finishes {}.", rate(speed))),
+        Some(speed) => text.push_str(&format!("; each finishes {}.", rate(speed))),
         None => text.push('.'),
     }
     if jobs.scheduled > 0 {
@@ -274,8 +274,8 @@ fn describe(seen: &Seen, jobs: &Jobs, speed: Option<f64>) -> String {
     if jobs.ready == 0 && jobs.held > HOARD.saturating_mul(u64::from(seen.serving.max(1))) {
         let all = count(jobs.held, "job");
         text.push_str(&format!(
-            " The workers took all {all} at once and keep them from others: let them ask for \
-             few at a time (prefetch)."
+            " The workers have prefetched all {all}, so new workers get none. Lower their \
+             prefetch count."
         ));
     }
     text

@@ -92,7 +92,7 @@ impl Pace {
         self.used = self.spread.used(&requests.serving);
         let each = self.in_flight / self.used;
         let latency_ms = self.latency(each);
-        let mut aim = "would answer".to_owned();
+        let mut aim = "would handle the requests".to_owned();
         let mut under_way = self.in_flight;
         if let Some(latency_ms) = latency_ms
             && seen.serving > 0
@@ -102,7 +102,7 @@ impl Pace {
                 under_way = under_way.max(now as f64);
             }
             let allowed_ms = allowed(seen, self.alone_ms.unwrap_or(latency_ms));
-            aim = format!("would answer within {}", duration(allowed_ms as u64));
+            aim = format!("would respond within {}", duration(allowed_ms as u64));
         }
         let processes = match under_way / self.copes.max(1.0) {
             _ if idle => 0.0,
@@ -113,7 +113,7 @@ impl Pace {
         let sees = self.describe(seen, now, latency_ms);
         // Streams last for as long as clients like, however many instances there are.
         let useless = (latency_ms.is_none() && seen.serving > 0)
-            .then(|| "No request has ended lately, so nobody knows if more would help.".to_owned());
+            .then(|| "No request has completed recently, so latency is unknown.".to_owned());
         Need { processes, idle, late: false, useless, aim, sees }
     }
 
@@ -216,22 +216,22 @@ impl Pace {
     fn describe(&self, seen: &Seen, in_flight: u64, latency_ms: Option<f64>) -> String {
         let are = if in_flight == 1 { "is" } else { "are" };
         let requests = count(in_flight, "request");
-        let serves = if seen.serving == 1 { "serves" } else { "serve" };
-        let mut text = format!("{requests} {are} under way");
+        let serves = if seen.serving == 1 { "is ready" } else { "are ready" };
+        let mut text = format!("{requests} {are} in flight");
         if let Some(latency_ms) = latency_ms {
-            text.push_str(&format!(", and one takes {}", duration(latency_ms as u64)));
+            text.push_str(&format!(", with a latency of {}", duration(latency_ms as u64)));
             if let Some(alone_ms) = self.alone_ms {
-                text.push_str(&format!(" ({} without delay)", duration(alone_ms as u64)));
+                text.push_str(&format!(" ({} without queueing)", duration(alone_ms as u64)));
             }
         }
         text.push_str(&format!(". {} {serves}", seen.count(seen.serving)));
         if latency_ms.is_some() && seen.serving > 0 {
             let used = self.used.round() as u32;
             if used < seen.serving {
-                text.push_str(&format!(", but most requests come to {used} of them"));
+                text.push_str(&format!(", but most requests go to {used} of them"));
             }
             let each = self.a_second() / self.used;
-            text.push_str(&format!("; one answers {}", rate(each)));
+            text.push_str(&format!("; each handles {}", rate(each)));
         }
         text.push('.');
         text

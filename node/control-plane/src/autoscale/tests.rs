@@ -138,7 +138,7 @@ fn lost_figures_change_nothing() {
     assert!(before >= 10);
     queue.run(20 * MINUTE, 0.0);
     assert_eq!(queue.group.wanted, before);
-    assert!(queue.group.last.as_ref().unwrap().sees.contains("no figures"));
+    assert!(queue.group.last.as_ref().unwrap().sees.contains("no metrics"));
     // Nobody knows what was needed meanwhile, so it is watched for as long as ever.
     queue.group.deaf = false;
     queue.run(4 * MINUTE, 0.0);
@@ -164,7 +164,7 @@ fn a_new_leader_goes_on_up_at_once_and_down_after_it_has_watched() {
         assert_eq!(queue.group.wanted, 50);
     }
     queue.run(2 * MINUTE, 0.0);
-    assert!(queue.group.why().contains("watched"), "{}", queue.group.why());
+    assert!(queue.group.why().contains("observation"), "{}", queue.group.why());
     queue.run(4 * MINUTE, 0.0);
     assert_eq!((queue.group.wanted, queue.group.turns()), (0, 1), "{:?}", queue.group.changes);
 }
@@ -238,9 +238,9 @@ fn an_instance_that_no_request_reaches_is_no_sign_that_more_would_not_help() {
         app.run(MINUTE, 1);
         app.run(10 * MINUTE, 16);
         assert_eq!((app.group.wanted, app.group.turns()), (most, 0), "{:?}", app.group.changes);
-        assert!(app.group.why().contains("the most that there may be"), "{}", app.group.why());
+        assert!(app.group.why().contains("is the maximum"), "{}", app.group.why());
         let sees = &app.group.last.unwrap().sees;
-        assert!(sees.contains(&format!("most requests come to {} of them", most / 2)), "{sees}");
+        assert!(sees.contains(&format!("most requests go to {} of them", most / 2)), "{sees}");
     }
 }
 
@@ -272,7 +272,7 @@ fn streams_that_never_end_need_no_instance_each() {
     app.streams = 500;
     app.run(10 * MINUTE, 0);
     assert_eq!(app.group.wanted, 1, "{:?}", app.group.changes);
-    assert!(app.group.why().contains("No request has ended"), "{}", app.group.why());
+    assert!(app.group.why().contains("No request has completed"), "{}", app.group.why());
     // Beside them others are answered at once, which is found out by trying.
     app.pause_ms = 200;
     for streams in [500, 700, 600, 1_000] {
@@ -318,7 +318,10 @@ fn a_job_that_waits_gets_a_worker_at_the_first_look() {
     let one = seen(0, Load::Jobs(Some(jobs(1, 0))));
     let decision = decide(&one, &mut Memory::default());
     assert_eq!(decision.wanted, 1);
-    assert_eq!(decision.sees, "1 job waits, for 40 ms, and none is in hand. 0 workers serve.");
+    assert_eq!(
+        decision.sees,
+        "1 job has been waiting for 40 ms, and none is in progress. 0 workers are ready."
+    );
     assert_eq!(decision.why, "1 worker would show how long a job takes.");
 }
 

@@ -61,7 +61,10 @@ fn a_job_brings_a_worker_and_an_event_that_says_why() {
     assert_eq!(resizers(&machine), 1);
     let event = machine.state.events.back().unwrap();
     assert_eq!((event.kind.as_str(), event.app.as_deref()), ("scaled", Some("photos")));
-    assert!(event.message.starts_with("photos/resize from 0 to 1. 1 job waits"), "{event:?}");
+    assert!(
+        event.message.starts_with("photos/resize from 0 to 1. 1 job has been waiting"),
+        "{event:?}"
+    );
 }
 
 #[test]
@@ -87,7 +90,7 @@ fn figures_that_nobody_renews_grow_old() {
     look(&mut autoscaler, 20_000, &mut machine, &view);
     let explained = autoscaler.explain(&machine.state, &view);
     let resize = explained.iter().find(|group| group.name() == "photos/resize").unwrap();
-    assert_eq!((resize.want, resize.sees.as_str()), (3, "There are no figures of the queue."));
+    assert_eq!((resize.want, resize.sees.as_str()), (3, "There are no metrics for the queue."));
 }
 
 #[test]
@@ -97,7 +100,7 @@ fn a_queue_that_nobody_tells_of_is_named() {
     look(&mut autoscaler, 1_000, &mut machine, &view);
     let explained = autoscaler.explain(&machine.state, &view);
     let resize = explained.iter().find(|group| group.name() == "photos/resize").unwrap();
-    assert!(resize.sees.contains("no figures of a queue called resize"), "{}", resize.sees);
+    assert!(resize.sees.contains("no metrics for a queue named resize"), "{}", resize.sees);
 }
 
 #[test]
