@@ -295,8 +295,7 @@ mod tests {
     use super::*;
 
     fn machines() -> Option<Namespaces> {
-        if let Some(why) = missing() {
-            println!("skipped: {why}");
+        if rung_test_support::skipped(missing()) {
             return None;
         }
         let nodes = [("n1", "east"), ("n2", "west"), ("n3", "east")];

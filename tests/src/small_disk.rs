@@ -12,7 +12,7 @@ pub struct SmallDisk {
 }
 
 impl SmallDisk {
-    /// Mounts one on a new directory, if this user may; says so if not.
+    /// Mounts one on a new directory, or reports a skip if this user may not.
     ///
     /// # Panics
     /// When the directory cannot be made.
@@ -24,7 +24,7 @@ impl SmallDisk {
         if mount.output().is_ok_and(|mounted| mounted.status.success()) {
             return Some(Self { place: place.to_owned() });
         }
-        eprintln!("not run: mounting a file system needs root");
+        rung_test_support::skip("mounting a file system needs root");
         None
     }
 

@@ -2,7 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-const PAUSE: Duration = Duration::from_millis(50);
+/// Most polls start a process, so a long wait polls less often.
+const MIN_PAUSE: Duration = Duration::from_millis(30);
+const MAX_PAUSE: Duration = Duration::from_millis(250);
 
 /// Asks until there is an answer.
 ///
@@ -10,13 +12,13 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// When there is none in time.
 #[track_caller]
 pub fn until<T>(what: &str, patience: Duration, mut ask: impl FnMut() -> Option<T>) -> T {
-    let end = Instant::now() + patience;
+    let start = Instant::now();
     loop {
         if let Some(answer) = ask() {
             return answer;
         }
-        assert!(Instant::now() < end, "gave up after {patience:?} waiting until {what}");
-        std::thread::sleep(PAUSE);
+        assert!(start.elapsed() < patience, "gave up after {patience:?} waiting until {what}");
+        std::thread::sleep((start.elapsed() / 6).clamp(MIN_PAUSE, MAX_PAUSE));
     }
 }
 

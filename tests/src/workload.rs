@@ -8,6 +8,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use rand::SeedableRng;
+use rand::rngs::StdRng;
 use tokio::task::LocalSet;
 
 use crate::check::list_append::Transaction;
@@ -38,6 +40,9 @@ pub struct Mix {
     pub sessions: u32,
     /// From one operation of a client to the next.
     pub pause: Duration,
+    /// Whether pauses are longer outside `scripts/test.sh long`. At the full rate, one cluster
+    /// of debug builds occupies two CPUs.
+    pub is_throttled: bool,
     /// Whether `rung.read` and `rung.token` mean something to the server.
     pub is_rung: bool,
     /// How transactions on lists begin.
@@ -65,6 +70,7 @@ impl Mix {
         lists: 2,
         sessions: 1,
         pause: Duration::from_millis(10),
+        is_throttled: true,
         is_rung: true,
         begin: "BEGIN ISOLATION LEVEL SERIALIZABLE",
         is_spread: false,
@@ -124,6 +130,11 @@ impl Shared {
         self.next_client.fetch_add(1, Ordering::Relaxed)
     }
 
+    /// A client's own random numbers, which depend only on the seed of the run.
+    fn rng(client: u32) -> StdRng {
+        StdRng::seed_from_u64(rung_test_support::seed() ^ (u64::from(client) << 32))
+    }
+
     fn value(&self) -> i64 {
         self.next_value.fetch_add(1, Ordering::Relaxed) + 1
     }
@@ -135,7 +146,9 @@ impl Shared {
     /// The pause after an operation.
     async fn pause(&self, outcome: &Outcome) {
         let served = *outcome == Outcome::Acknowledged;
-        tokio::time::sleep(if served { self.mix.pause } else { AGAIN }).await;
+        let pause = if served { self.mix.pause } else { AGAIN };
+        let factor = if self.mix.is_throttled { rung_test_support::size(4, 1) } else { 1 };
+        tokio::time::sleep(pause * factor).await;
     }
 }
 

@@ -69,7 +69,7 @@ fn main() -> ExitCode {
     let mix = if options.rows_only { Mix::WRITERS } else { Mix::ALL };
     let is_spread = options.shards > 1;
     let lists = if is_spread { 0 } else { mix.lists };
-    let mix = Mix { is_rung: !options.postgres, is_spread, lists, ..mix };
+    let mix = Mix { is_rung: !options.postgres, is_throttled: false, is_spread, lists, ..mix };
     let replicas = options.replicas.unwrap_or(usize::from(options.nodes) - 1);
     let mut attack = Attack::begin_with(builder.start(), replicas, mix);
     attack.split(options.shards);

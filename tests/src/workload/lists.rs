@@ -39,6 +39,7 @@ fn parse(text: &str) -> Vec<i64> {
 
 pub async fn run(shared: Arc<Shared>, door: Door) {
     let id = shared.client();
+    let mut rng = Shared::rng(id);
     let begin = shared.mix.begin;
     let mut client = SqlClient::new(linearizable(&door, &shared.mix));
     while shared.goes_on() {
@@ -48,10 +49,10 @@ pub async fn run(shared: Arc<Shared>, door: Door) {
         }
         let first = u32::try_from(first).expect("few lists");
         let small = u32::try_from(AT_A_TIME).expect("few lists");
-        let one = rand::rng().random_range(0..small);
-        let other = (one + rand::rng().random_range(1..small)) % small;
+        let one = rng.random_range(0..small);
+        let other = (one + rng.random_range(1..small)) % small;
         let (one, other) = (first + one, first + other);
-        let kind = rand::rng().random_range(0..10);
+        let kind = rng.random_range(0..10);
         let elements = [shared.value(), shared.value()];
         let invoked = shared.now();
         let result = match kind {

@@ -42,17 +42,18 @@ pub(super) fn linearizable(door: &Door, mix: &Mix) -> Door {
 
 pub async fn run(shared: Arc<Shared>, door: Door) {
     let id = shared.client();
+    let mut rng = Shared::rng(id);
     let mut client = SqlClient::new(linearizable(&door, &shared.mix));
     // What this client believes is there, for its swaps.
     let mut believed = (0, 0);
     while shared.goes_on() {
         let block = shared.registers_used.fetch_add(1, Ordering::Relaxed) / OPERATIONS;
-        let key = block * AT_A_TIME + rand::rng().random_range(0..AT_A_TIME);
+        let key = block * AT_A_TIME + rng.random_range(0..AT_A_TIME);
         if key >= REGISTERS {
             return;
         }
         let key = u32::try_from(key).expect("few registers");
-        let intent = match rand::rng().random_range(0..10) {
+        let intent = match rng.random_range(0..10) {
             0..4 => Register::Read(0),
             4..7 => Register::Write(shared.value()),
             _ if believed.0 == key => Register::Swap { from: believed.1, to: shared.value() },

@@ -5,6 +5,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use rand::RngExt;
+use rand::rngs::StdRng;
 
 use super::{Doors, Mix, Shared};
 use crate::check::Outcome;
@@ -38,10 +39,10 @@ impl Tokens {
     }
 
     /// The newest, or one of the past.
-    fn take(&self) -> Option<Note> {
+    fn take(&self, rng: &mut StdRng) -> Option<Note> {
         let notes = self.notes.lock().unwrap_or_else(PoisonError::into_inner);
-        let index = match rand::rng().random_range(0..3) {
-            0 if !notes.is_empty() => rand::rng().random_range(0..notes.len()),
+        let index = match rng.random_range(0..3) {
+            0 if !notes.is_empty() => rng.random_range(0..notes.len()),
             _ => notes.len().checked_sub(1)?,
         };
         Some(notes[index].clone())
@@ -67,16 +68,19 @@ struct Program {
     reads: SqlClient,
     /// Has a position only by the tokens that it is given.
     guest: SqlClient,
+    rng: StdRng,
 }
 
 pub async fn run(shared: Arc<Shared>, doors: Doors) {
-    let index = shared.client() as usize;
+    let id = shared.client();
+    let index = id as usize;
     assert!(index < COUNTERS as usize, "there are not enough counters");
     let mut program = Program {
         index,
         writes: SqlClient::new(doors.write.clone()),
         reads: SqlClient::new(doors.read.clone()),
         guest: SqlClient::new(doors.read.clone()),
+        rng: Shared::rng(id),
     };
     let mut raised = 0;
     while shared.goes_on() {
@@ -150,7 +154,7 @@ impl Program {
                 shared.tokens.put(Note { token, owed });
             }
         }
-        let Some(Note { token, owed }) = shared.tokens.take() else { return };
+        let Some(Note { token, owed }) = shared.tokens.take(&mut self.rng) else { return };
         let at = shared.now();
         if self.guest.rows(&format!("SET rung.token = '{token}'")).await.is_err() {
             return;

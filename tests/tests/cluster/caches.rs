@@ -6,6 +6,7 @@ use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
 use rung_proto::Role;
 use rung_proto::api::{CacheNode, CacheOverview};
+use rung_test_support::skipped;
 use rung_tests::app::Hello;
 use rung_tests::cluster::SOON;
 use rung_tests::wait::eventually;
@@ -63,8 +64,8 @@ fn overview(cluster: &Cluster, node: &str) -> CacheOverview {
 
 #[test]
 fn losing_a_node_loses_its_part_of_the_keys_and_no_service() {
-    if let Some(why) = clients::missing() {
-        return println!("skipped: {why}");
+    if skipped(clients::missing()) {
+        return;
     }
     let mut cluster = Cluster::builder().nodes(3).dcs(&["east"]).alone().start();
     cluster.deploy_hello(&Hello {

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use rung_test_support::{size, skipped};
 use rung_tests::attack::Attack;
 use rung_tests::cluster::SOON;
 use rung_tests::namespaces::{Cut, missing};
@@ -20,7 +21,7 @@ fn attack(mix: Mix) -> Attack {
 #[test]
 fn no_acknowledged_row_is_lost_or_doubled_when_primaries_are_killed() {
     let mut attack = attack(Mix::WRITERS);
-    for _ in 0..3 {
+    for _ in 0..size(2, 3) {
         attack.kill_primary();
     }
     attack.end().expect_sound();
@@ -43,7 +44,7 @@ fn what_was_acknowledged_survives_the_end_of_all_nodes() {
 #[test]
 fn promotions_lose_nothing() {
     let mut attack = attack(Mix::WRITERS);
-    for _ in 0..3 {
+    for _ in 0..size(2, 3) {
         attack.promote();
     }
     attack.end().expect_sound();
@@ -61,8 +62,7 @@ fn what_clients_see_has_an_order_while_primaries_are_killed_and_replaced() {
 
 #[track_caller]
 fn cut_off_the_primary(cuts: &[Cut]) {
-    if let Some(why) = missing() {
-        println!("skipped: {why}");
+    if skipped(missing()) {
         return;
     }
     let builder = Cluster::builder().nodes(3).alone().dcs(&["east", "west", "north"]);
@@ -85,8 +85,7 @@ fn a_primary_that_is_cut_off_both_ways_acknowledges_nothing_alone() {
 
 #[test]
 fn copies_on_other_continents_keep_their_primary_and_replace_one_that_died() {
-    if let Some(why) = missing() {
-        println!("skipped: {why}");
+    if skipped(missing()) {
         return;
     }
     let builder = Cluster::builder().nodes(3).alone().dcs(&["east", "west", "north"]);

@@ -1,6 +1,7 @@
 //! The checks of what clients of a database saw, checked with a real server that
 //! keeps its promises, and with one that was told not to.
 
+use rung_test_support::skipped;
 use rung_tests::check::{list_append, registers, rows, session_reads};
 use rung_tests::postgres::{Postgres, missing};
 use rung_tests::sql::SqlClient;
@@ -11,8 +12,7 @@ use rung_tests::workload::{
 const MIX: Mix = Mix { is_rung: false, lists: 6, ..Mix::ALL };
 
 fn server(settings: &[&str]) -> Option<(Postgres, Doors)> {
-    if let Some(why) = missing() {
-        println!("skipped: {why}");
+    if skipped(missing()) {
         return None;
     }
     let server = Postgres::start(settings);

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use rung_test_support::{size, skipped};
 use rung_tests::attack::Attack;
 use rung_tests::check::rows;
 use rung_tests::namespaces::{self, Cut};
@@ -192,8 +193,8 @@ fn a_commit_that_no_majority_confirms_ends_with_an_unknown_outcome_and_cannot_be
 
 #[test]
 fn a_primary_that_is_cut_off_is_soon_read_no_more() {
-    if let Some(why) = namespaces::missing() {
-        return println!("skipped: {why}");
+    if skipped(namespaces::missing()) {
+        return;
     }
     let builder = Cluster::builder().nodes(3).dcs(&["east", "west", "north"]);
     let mut cluster = builder.on_machines().start();
@@ -503,7 +504,7 @@ fn whoever_led_before_all_nodes_were_killed_follows_the_new_primary() {
     let mix = Mix { registers: 1, lists: 1, sessions: 1, ..MIX };
     let mut attack = Attack::begin(cluster, mix);
     attack.promote();
-    for _ in 0..4 {
+    for _ in 0..size(2, 4) {
         attack.kill_primary();
         attack.kill_everybody();
     }
@@ -535,7 +536,7 @@ fn a_primary_without_room_gives_the_lead_away_and_follows_when_there_is_some() {
 fn a_primary_that_was_stopped_shows_nothing_old_when_it_wakes() {
     let cluster = Cluster::builder().nodes(3).start();
     let mut attack = Attack::begin(cluster, Mix { is_rung: false, ..Mix::HISTORIES });
-    for _ in 0..2 {
+    for _ in 0..size(1, 2) {
         attack.pause_primary(Duration::from_secs(2));
     }
     attack.end().expect_sound();

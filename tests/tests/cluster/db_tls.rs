@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use rung_test_support::skipped;
 use rung_tests::clients::{self, installed};
 use rung_tests::cluster::SOON;
 use rung_tests::namespaces::missing;
@@ -14,8 +15,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Two nodes that let others in, each on its own machine; none where that cannot be.
 fn open() -> Option<Cluster> {
-    if let Some(why) = missing() {
-        println!("skipped: {why}");
+    if skipped(missing()) {
         return None;
     }
     let builder = Cluster::builder().nodes(2).argument("--listen").argument("postgres");
@@ -111,8 +111,7 @@ fn the_operators_certificate_is_shown_without_a_restart_and_taken_back_with_its_
 
 #[test]
 fn drivers_work_over_tls_from_another_machine() {
-    if let Some(why) = clients::missing() {
-        println!("skipped: {why}");
+    if skipped(clients::missing()) {
         return;
     }
     let Some(mut cluster) = open() else { return };

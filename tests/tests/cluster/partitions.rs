@@ -1,6 +1,7 @@
 //! Nodes on machines of their own, whose cables are cut.
 
 use rung_proto::api::NodeState;
+use rung_test_support::skipped;
 use rung_tests::cluster::SOON;
 use rung_tests::namespaces::{Cut, missing};
 use rung_tests::{Cluster, eventually};
@@ -9,8 +10,7 @@ use rung_tests::{Cluster, eventually};
 /// is asked meanwhile does not happen, and afterwards all agree.
 #[track_caller]
 fn cut_off_the_leader(cut: Cut) {
-    if let Some(why) = missing() {
-        println!("skipped: {why}");
+    if skipped(missing()) {
         return;
     }
     let builder = Cluster::builder().nodes(3).dcs(&["east", "west", "north"]);

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
+use rung_test_support::skip;
 use rung_tests::cluster::SOON;
 use rung_tests::{Cluster, Run, eventually, run};
 
@@ -40,8 +41,7 @@ fn the_python_example_deploys_and_keeps_its_notes() {
 fn all_processes_of_the_python_example_have_the_same_notes() {
     let mut python = Command::new("/usr/bin/python3");
     if run(python.args(["-c", "import psycopg"]), SOON).code != 0 {
-        println!("skipped: psycopg is not installed; it is Debian's python3-psycopg");
-        return;
+        return skip("psycopg is not installed; it is Debian's python3-psycopg");
     }
     let cluster = Cluster::builder().nodes(3).start();
     deploy(&cluster);

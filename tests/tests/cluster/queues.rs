@@ -2,6 +2,7 @@
 
 use std::time::Instant;
 
+use rung_test_support::size;
 use rung_tests::Cluster;
 use rung_tests::app::Hello;
 use rung_tests::jobs::JobLoad;
@@ -21,7 +22,7 @@ fn start() -> (Cluster, JobLoad) {
 #[test]
 fn no_confirmed_job_is_lost_or_doubled_when_leaders_are_killed() {
     let (mut cluster, load) = start();
-    for _ in 0..3 {
+    for _ in 0..size(2, 3) {
         let leader = cluster.queue_leader(APP, &[]);
         let since = Instant::now();
         cluster.kill(&leader);

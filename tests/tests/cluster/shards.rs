@@ -8,6 +8,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use rung_proto::api::{HotShardKeys, KeyPlace, NodeState, Shards};
+use rung_test_support::{size, skipped};
 use rung_tests::sql::{Connection, Door};
 use rung_tests::{Cluster, clients, eventually};
 use tokio_postgres::{Client, Error};
@@ -237,8 +238,8 @@ fn a_database_is_split_and_merged_under_load_and_every_row_is_there_once() {
 
 #[test]
 fn django_works_on_several_shards_and_writes_whole_rows_back() {
-    if let Some(why) = clients::missing() {
-        return println!("skipped: {why}");
+    if skipped(clients::missing()) {
+        return;
     }
     let cluster = Cluster::builder().nodes(2).start();
     cluster.create_database("shop", 1);
@@ -292,7 +293,7 @@ fn no_row_is_lost_or_doubled_when_nodes_die_while_rows_move() {
         client.batch_execute(keys).await.expect("the keys");
     });
     let writers = Writers::start(&cluster, 2);
-    for round in 0..4 {
+    for round in 0..size(2, 4) {
         let all = shards(&cluster).shards;
         let last = all.last().map(|shard| shard.shard.to_string()).expect("a shard");
         // The operation goes on without whoever asked for it.

@@ -5,6 +5,7 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
+use rung_test_support::skipped;
 use rung_tests::clients::{self, missing};
 use rung_tests::sql::Door;
 use rung_tests::{Cluster, Run, run, until};
@@ -104,17 +105,9 @@ fn pgbench_runs_in_all_its_modes() {
     assert_eq!(counted.stdout, "120|t\n");
 }
 
-/// Whether the clients are there.
-fn installed() -> bool {
-    if let Some(why) = missing() {
-        println!("skipped: {why}");
-    }
-    missing().is_none()
-}
-
 #[test]
 fn drivers_work_as_they_are() {
-    if installed() {
+    if !skipped(missing()) {
         let cluster = Cluster::builder().nodes(3).start();
         cluster.run_client("psycopg_client.py", "psycopg 3");
         cluster.run_client("asyncpg_client.py", "asyncpg 0");
@@ -124,8 +117,7 @@ fn drivers_work_as_they_are() {
 
 #[test]
 fn pgjdbc_prepares_batches_copies_and_describes() {
-    if let Some(why) = clients::missing_java() {
-        println!("skipped: {why}");
+    if skipped(clients::missing_java()) {
         return;
     }
     let cluster = Cluster::builder().nodes(3).start();
@@ -134,7 +126,7 @@ fn pgjdbc_prepares_batches_copies_and_describes() {
 
 #[test]
 fn mappers_create_reflect_and_store() {
-    if installed() {
+    if !skipped(missing()) {
         let cluster = Cluster::builder().nodes(3).start();
         cluster.run_client("sqlalchemy_client.py", "SQLAlchemy 2");
         cluster.run_client("sequelize_client.js", "Sequelize 6");
@@ -144,7 +136,7 @@ fn mappers_create_reflect_and_store() {
 
 #[test]
 fn rails_and_django_migrate_and_store() {
-    if installed() {
+    if !skipped(missing()) {
         let cluster = Cluster::builder().nodes(3).start();
         cluster.run_client("active_record_client.rb", "ActiveRecord ");
         cluster.run_client("django_client.py", "Django 5");

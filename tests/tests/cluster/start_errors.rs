@@ -5,6 +5,7 @@ use std::net::{TcpListener, UdpSocket};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use rung_proto::api::NodeState;
+use rung_test_support::skip;
 use rung_tests::cluster::SOON;
 use rung_tests::{Cluster, Run, eventually};
 
@@ -131,8 +132,7 @@ fn a_full_disk_is_an_error_that_says_so() {
     let mount = ["-t", "tmpfs", "-o", "size=64k", "tmpfs", place.to_str().expect("a plain path")];
     let mounted = std::process::Command::new("mount").args(mount).output();
     if !mounted.is_ok_and(|mounted| mounted.status.success()) {
-        eprintln!("not run: mounting needs root");
-        return;
+        return skip("mounting a file system needs root");
     }
     let data = place.join("n1").display().to_string();
     let ip = cluster.ip("n1").to_string();

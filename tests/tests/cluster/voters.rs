@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use rung_proto::api::{NodeState, OperationState};
+use rung_test_support::size;
 use rung_tests::app::Hello;
 use rung_tests::cluster::SOON;
 use rung_tests::process::signal;
@@ -148,7 +149,7 @@ fn a_leader_that_was_paused_takes_no_decision_when_it_wakes() {
 fn the_first_node_leaves_the_control_group_and_votes_again() {
     let mut cluster = Cluster::builder().start();
     cluster.deploy_hello(&Hello::default());
-    for round in 0..5 {
+    for round in 0..size(2, 5) {
         cluster.ctl(&["move", "control", "n1"]).expect(0);
         assert!(cluster.voters().iter().any(|voter| voter == "n1"));
         let mut free = ["n2", "n3", "n4", "n5"].into_iter();

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use rung_proto::Role;
 use rung_proto::api::NodeState;
+use rung_test_support::skip;
 use rung_tests::clients::installed;
 use rung_tests::{Cluster, eventually, run};
 
@@ -48,7 +49,7 @@ fn write_a_page(cluster: &Cluster, node: &str, word: &str) {
 #[test]
 fn a_site_is_deployed_and_its_editors_go_on_when_the_primary_dies() {
     if !installed("wagtail").exists() {
-        return println!("skipped: Wagtail is not installed; scripts/test.sh does it");
+        return skip("Wagtail is not installed; scripts/test.sh does it");
     }
     let mut cluster = Cluster::builder().nodes(3).start();
     let folder = cluster.dir().join("wagtail");
