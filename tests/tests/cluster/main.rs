@@ -32,6 +32,7 @@ mod photos;
 mod proxying;
 mod python_app;
 mod queues;
+mod released_data;
 mod restarts;
 mod routes;
 mod shard_restore;

@@ -9,6 +9,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use rung_proto::Role;
+use rung_test_support::skip;
 use rung_tests::app::Hello;
 use rung_tests::check::rows;
 use rung_tests::cluster::{SOON, binaries};
@@ -22,18 +23,15 @@ const MIX: Mix = Mix { writers: 1, pause: Duration::from_millis(50), ..Mix::WRIT
 const AROUND: u64 = 200;
 const FIRST: &str = "84f727e";
 
-/// Where a released version is: its binaries, data that it left, and a script that checks
-/// them. Without it nothing can be tried.
+/// The folder of a release in `RUNG_RELEASED`: its binaries, a large data set, and a script
+/// that checks the data.
 fn released(commit: &str) -> Option<PathBuf> {
-    let beside = || Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared/released/84f727e");
-    // The variable names the first release; the later ones are beside it.
-    let first = std::env::var_os("RUNG_RELEASED").map_or_else(beside, PathBuf::from);
-    let place = if commit == FIRST { first } else { first.with_file_name(commit) };
-    if place.join("rungd.xz").exists() {
-        return Some(place);
+    let folder = std::env::var_os("RUNG_RELEASED").map(|all| Path::new(&all).join(commit));
+    let folder = folder.filter(|folder| folder.join("rungd.xz").exists());
+    if folder.is_none() {
+        skip(format!("RUNG_RELEASED does not name a folder with {commit}/rungd.xz"));
     }
-    println!("skipped: no released version in {}; RUNG_RELEASED names its place", place.display());
-    None
+    folder
 }
 
 /// The released binaries, unpacked.
@@ -49,6 +47,7 @@ fn programs(released: &Path, to: &Path) {
 }
 
 #[test]
+#[ignore = "needs released binaries: RUNG_RELEASED=DIR scripts/test.sh long"]
 fn data_of_the_released_versions_opens() {
     // One after the other, since both use the same addresses.
     [FIRST, "a995d0c"].into_iter().for_each(open_data_of);
@@ -58,8 +57,7 @@ fn open_data_of(commit: &str) {
     let Some(released) = released(commit) else { return };
     // The data says where its nodes are.
     if TcpListener::bind("127.0.0.11:7401").is_err() {
-        println!("skipped: another cluster runs on 127.0.0.11");
-        return;
+        return skip("another cluster runs on 127.0.0.11");
     }
     let _turn = Turn::take(Company::Others);
     let mut open = Command::new("bash");
@@ -78,6 +76,7 @@ fn upgrade(cluster: &mut Cluster, node: &str) {
 }
 
 #[test]
+#[ignore = "needs released binaries: RUNG_RELEASED=DIR scripts/test.sh long"]
 fn old_nodes_are_replaced_one_by_one_under_load_and_none_comes_back() {
     let Some(released) = released(FIRST) else { return };
     let mut cluster = Cluster::empty(Cluster::builder().nodes(3).alone());
