@@ -6,7 +6,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use rung_proto::api::{Engine, Locale};
-use rung_proto::{Code, Failure};
+use rung_proto::{Code, Failure, Role};
 use serde::{Deserialize, Deserializer, Serialize};
 use toml::Spanned;
 
@@ -90,6 +90,16 @@ impl Manifest {
     /// The queues that the app needs, if any.
     pub fn queues(&self) -> Option<Queue> {
         self.queue.or_else(|| (!self.workers.is_empty()).then(Queue::default))
+    }
+
+    /// Whether the app connects to a role as a client, and so needs credentials for it.
+    pub fn uses(&self, role: Role) -> bool {
+        match role {
+            Role::Db => self.db.is_some(),
+            Role::Queue => self.queues().is_some(),
+            Role::Cache => self.cache.is_some(),
+            _ => false,
+        }
     }
 
     /// The format that a cluster speaks at least when it may have this. Older nodes refuse

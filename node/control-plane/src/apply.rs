@@ -193,7 +193,7 @@ impl Attempt<'_> {
             | Command::RestoreEnv { .. }
             | Command::DiscardSavedEnv { .. }
             | Command::SetDiscoveredQueues { .. }
-            | Command::SetCache { .. }
+            | Command::SetVerifier { .. }
             | Command::StartRemoval { .. }
             | Command::RemoveApp { .. } => self.app_command(command)?,
             Command::Database { database, change } => self.database(database, change)?,

@@ -36,6 +36,14 @@ pub struct Proposal {
     pub command: Command,
 }
 
+fn cache_role() -> Role {
+    Role::Cache
+}
+
+fn is_cache_role(role: &Role) -> bool {
+    *role == Role::Cache
+}
+
 /// A change of the control state.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -181,9 +189,13 @@ pub enum Command {
         worker: String,
         queues: DiscoveredQueues,
     },
-    /// What the password of the app's cache is checked against, as that of a database.
-    SetCache {
+    /// Stores the verifier of an app's password for a role. Earlier releases know this command
+    /// for the cache only, which explains its encoding.
+    #[serde(rename = "set_cache")]
+    SetVerifier {
         app: String,
+        #[serde(default = "cache_role", skip_serializing_if = "is_cache_role")]
+        role: Role,
         verifier: String,
     },
     /// Takes an app down; its record goes when the last instance has.

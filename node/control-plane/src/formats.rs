@@ -133,7 +133,7 @@ impl Command {
             | Command::RetireInstance { .. } => 8,
             Command::SetShares { .. } => 3,
             Command::SetNear { .. } | Command::LimitCaches { .. } => 7,
-            Command::SetCache { .. } => Role::Cache.format(),
+            Command::SetVerifier { role, .. } => role.format().max(4),
             Command::Purge(_) | Command::Dns { .. } => 4,
             Command::Certificates(_) => 5,
             // Those two bring the format that they name.

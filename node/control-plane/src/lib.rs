@@ -14,6 +14,7 @@
 
 pub mod apply;
 pub mod autoscale;
+pub mod bindings;
 pub mod certificates;
 pub mod command;
 pub mod databases;

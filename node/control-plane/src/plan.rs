@@ -44,13 +44,8 @@ pub struct Prepared {
     pub secret: Option<crate::sealed::Sealed>,
 }
 
-/// What passwords are checked against, where one is needed.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Verifiers {
-    pub database: Option<String>,
-    pub queue: Option<String>,
-    pub cache: Option<String>,
-}
+/// Password verifiers by role, for the credentials that a change may create.
+pub type Verifiers = crate::bindings::ByRole;
 
 /// Plans a change.
 ///
@@ -105,14 +100,24 @@ pub fn plan(
         Change::RecoverDatabase { database, shard, from, consent } => {
             recovery::recover(database, *shard, from.as_deref(), *consent, state, view)
         }
-        Change::CreateDatabase { name } => {
-            databases::create(name, None, None, prepared.verifiers.database, state, view)
-        }
-        Change::CreateDatabaseOn { name, engine } => {
-            databases::create(name, Some(*engine), None, prepared.verifiers.database, state, view)
-        }
+        Change::CreateDatabase { name } => databases::create(
+            name,
+            None,
+            None,
+            prepared.verifiers.get(&Role::Db).cloned(),
+            state,
+            view,
+        ),
+        Change::CreateDatabaseOn { name, engine } => databases::create(
+            name,
+            Some(*engine),
+            None,
+            prepared.verifiers.get(&Role::Db).cloned(),
+            state,
+            view,
+        ),
         Change::CreatePostgresDatabase { name, locale } => {
-            let verifier = prepared.verifiers.database;
+            let verifier = prepared.verifiers.get(&Role::Db).cloned();
             databases::create(name, Some(Engine::Postgres), Some(*locale), verifier, state, view)
         }
         Change::ConfigureDatabase { database, set, reset } => {

@@ -2,7 +2,7 @@
 
 use rung_proto::{NodeId, Role};
 
-use crate::state::State;
+use crate::state::{State, StoreKind};
 use crate::view::View;
 
 /// How long a node must be down before what it owns is placed elsewhere.
@@ -17,6 +17,15 @@ pub enum Owners {
     Asked,
     /// Enough for the processes of apps that run where the role is, and at least so many.
     Processes { least: usize },
+}
+
+/// Where the control state holds the verifier of an app's password for a role.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Credential {
+    /// In the record of the app's store of this kind.
+    Store(StoreKind),
+    /// In the app's record.
+    App,
 }
 
 /// How one role is placed.
@@ -40,6 +49,8 @@ pub struct RoleRules {
     pub holds_copies: bool,
     /// Nothing depends on it, so there may be none.
     pub optional: bool,
+    /// Set if apps log in to the role; see [`crate::bindings`].
+    pub credential: Option<Credential>,
 }
 
 const PLAIN: RoleRules = RoleRules {
@@ -51,13 +62,15 @@ const PLAIN: RoleRules = RoleRules {
     tells: false,
     holds_copies: false,
     optional: false,
+    credential: None,
 };
 
 const PUBLIC: RoleRules =
     RoleRules { first_want: 2, faces_clients: true, warn_below: 2, tells: true, ..PLAIN };
 
 /// Its clients wait for another node, and what is lost is only a copy.
-const CACHE: RoleRules = RoleRules { first_want: 1, grace_ms: 0, ..PLAIN };
+const CACHE: RoleRules =
+    RoleRules { first_want: 1, grace_ms: 0, credential: Some(Credential::App), ..PLAIN };
 
 /// A copy takes long to make, and a node that starts again has most of it.
 const STORES: RoleRules = RoleRules { grace_ms: 15_000, tells: true, holds_copies: true, ..PLAIN };
@@ -72,7 +85,12 @@ pub const fn rules(role: Role) -> RoleRules {
         Role::Cdn => RoleRules { first_want: 0, warn_below: 0, optional: true, ..PUBLIC },
         Role::Web => RoleRules { owners: Owners::Processes { least: 1 }, ..PLAIN },
         Role::Worker => RoleRules { owners: Owners::Processes { least: 0 }, ..PLAIN },
-        Role::Db | Role::Queue => STORES,
+        Role::Db => {
+            RoleRules { credential: Some(Credential::Store(StoreKind::Database)), ..STORES }
+        }
+        Role::Queue => {
+            RoleRules { credential: Some(Credential::Store(StoreKind::Queue)), ..STORES }
+        }
         Role::Cache => CACHE,
     }
 }

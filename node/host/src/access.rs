@@ -1,8 +1,6 @@
-//! How apps find and log in to what they store in.
+//! Passwords and TLS server names for the clients of roles.
 //!
-//! A database's password is derived from the cluster's key, so that nobody has to
-//! keep it. Every node has the verifier, which does not tell the password, and can
-//! so let users in while no voter is alive.
+//! See `rung_control_plane::bindings` for the credentials that an app has.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -14,17 +12,12 @@ use rung_control_plane::sealed::ClusterKey;
 use rung_control_plane::state::NodeRecord;
 use rung_transport::ServerNames;
 
-/// What the user of a database logs in with: 43 characters that need no escape in
-/// a URL.
-pub fn password(key: &ClusterKey, database: &str) -> String {
+/// Derives the password for a credential name: 43 characters that need no escaping in a URL.
+pub fn password(key: &ClusterKey, credential: &str) -> String {
     let key = hmac::Key::new(hmac::HMAC_SHA256, key.as_bytes());
-    let tag = hmac::sign(&key, format!("database password/{database}").as_bytes());
+    // The label is the same for all roles. Changing it would change every password.
+    let tag = hmac::sign(&key, format!("database password/{credential}").as_bytes());
     BASE64_URL_SAFE_NO_PAD.encode(tag)
-}
-
-/// By what name the password of an app's cache is derived. No database has it.
-pub fn cache_user(app: &str) -> String {
-    format!("cache/{app}")
 }
 
 /// What servers check a password against.

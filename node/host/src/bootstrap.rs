@@ -2,7 +2,6 @@
 //! its certificate.
 
 use std::fs;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -18,6 +17,7 @@ use rung_transport::{
 };
 use tokio::time::{Instant, sleep};
 
+use crate::addresses::Addresses;
 use crate::clock::now_ms;
 use crate::data_dir::{DataDir, NodeFile, disk_failure};
 use crate::host::CONTACTS_FILE;
@@ -31,72 +31,6 @@ const IDENTITY_DIR: &str = "identity";
 const JOIN_PATIENCE: Duration = Duration::from_secs(60);
 const JOIN_DEADLINE: Duration = Duration::from_secs(20);
 const JOIN_PAUSE: Duration = Duration::from_millis(300);
-
-/// Where a node listens.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Addresses {
-    pub mesh: SocketAddr,
-    pub admin: SocketAddr,
-    pub http: SocketAddr,
-    pub https: SocketAddr,
-    /// Where the edge takes requests.
-    pub cdn: SocketAddr,
-    pub dns: SocketAddr,
-    /// The same, where a real site has them, if that is wanted.
-    pub site_http: Option<SocketAddr>,
-    pub site_https: Option<SocketAddr>,
-    pub site_dns: Option<SocketAddr>,
-    pub sql: SocketAddr,
-    /// Where apps reach their queues.
-    pub amqp: SocketAddr,
-    /// Where apps reach their cache, by Redis' protocol and by memcached's.
-    pub cache: SocketAddr,
-    pub memcached: SocketAddr,
-    /// The same for clients that expect a cluster.
-    pub cache_cluster: SocketAddr,
-    /// Where others reach the databases, if that is wanted.
-    pub sql_private: Option<SocketAddr>,
-    pub public: IpAddr,
-}
-
-impl Addresses {
-    pub fn of(settings: &Settings) -> Self {
-        let at = |ip: IpAddr, port: u16| SocketAddr::new(ip, port + settings.port_offset);
-        let (http, https, dns) =
-            (at(settings.public, 8080), at(settings.public, 8443), at(settings.public, 5300));
-        // One that is open anyway is not opened twice.
-        let site = |port: Option<u16>, usual: SocketAddr| {
-            port.map(|port| SocketAddr::new(settings.public, port)).filter(|site| *site != usual)
-        };
-        Self {
-            mesh: at(settings.bind, 7400),
-            admin: at(settings.bind, 7401),
-            http,
-            https,
-            cdn: at(settings.public, 8081),
-            dns,
-            site_http: site(settings.ports.http, http),
-            site_https: site(settings.ports.https, https),
-            site_dns: site(settings.ports.dns, dns),
-            // Apps are on this machine; nobody else may reach the database there.
-            sql: at(loopback(settings.bind), 5432),
-            amqp: at(loopback(settings.bind), 5672),
-            cache: at(loopback(settings.bind), 6379),
-            memcached: at(loopback(settings.bind), 11211),
-            cache_cluster: at(loopback(settings.bind), 6380),
-            // A loopback address is where apps are already.
-            sql_private: (settings.listen_postgres && !settings.bind.is_loopback())
-                .then(|| at(settings.bind, 5432)),
-            public: settings.public,
-        }
-    }
-}
-
-/// The address itself where it is a loopback address: several nodes of one machine
-/// then do not share one.
-fn loopback(bind: IpAddr) -> IpAddr {
-    if bind.is_loopback() { bind } else { Ipv4Addr::LOCALHOST.into() }
-}
 
 /// How a node is to be started.
 #[derive(Clone, Debug)]

@@ -23,7 +23,9 @@ use rung_wal::disk::RealDisk;
 use rung_wal::{Recovery, Wal, WalConfig};
 use tokio::sync::mpsc;
 
-use crate::bootstrap::{self, Addresses, Beginning, Start};
+use crate::addresses::Addresses;
+use crate::bindings::Bindings;
+use crate::bootstrap::{self, Beginning, Start};
 use crate::bundles::Bundles;
 use crate::chaos::Chaos;
 use crate::control::{Control, Generations};
@@ -32,14 +34,14 @@ use crate::data_dir::DataDir;
 use crate::kept_logs::KeptLogs;
 use crate::leader_requests::LeaderRequests;
 use crate::offers::Offers;
-use crate::protocol::{Contact, EnvAnswer, LeaderAnswer, LeaderRequest, service};
+use crate::protocol::{Contact, LeaderAnswer, LeaderRequest, service};
 use crate::request_actors::RequestActors;
 use crate::role_log::RoleLog;
 use crate::scaling::Scaling;
 use crate::settings::Settings;
 use crate::soft_state::SoftState;
 use crate::streams::StreamTable;
-use crate::{access, follow, observe, services};
+use crate::{follow, observe, services};
 
 /// Datagrams and hints that may wait for membership.
 const DATAGRAMS: usize = 4096;
@@ -69,6 +71,7 @@ pub struct Host {
     pub soft: SoftState,
     pub bundles: Bundles,
     pub offers: Offers,
+    pub bindings: Bindings,
     pub chaos: Chaos,
     pub role_log: Arc<RoleLog>,
     /// The last lines of others.
@@ -292,6 +295,7 @@ impl Host {
             soft,
             bundles,
             offers: Offers::default(),
+            bindings: Bindings::load(&data),
             chaos: Chaos::new(start.simulate_links),
             role_log,
             kept_logs: KeptLogs::default(),
@@ -405,38 +409,6 @@ impl Host {
     pub fn use_identity(&self, identity: NodeIdentity) {
         self.mesh.replace_identity(identity.clone());
         *self.identity.write().unwrap_or_else(PoisonError::into_inner) = identity;
-    }
-
-    /// The variables and passwords of an app, if this node votes and has caught up.
-    ///
-    /// # Errors
-    /// Another voter is to be asked, see [`crate::protocol::EnvRequest`].
-    pub fn env_answer(&self, app: &str) -> Result<EnvAnswer, Failure> {
-        self.leader_requests.env_answer(app)
-    }
-
-    /// What the user of a database logs in with. Who has the key needs nobody, also without
-    /// a majority.
-    ///
-    /// # Errors
-    /// See [`Host::ask_leader`].
-    pub async fn database_password(&self, database: &str) -> Result<String, Failure> {
-        if let Some(key) = self.control.cluster_key() {
-            return Ok(access::password(&key, database));
-        }
-        let request = LeaderRequest::DatabasePassword { database: database.to_owned() };
-        match self.ask_leader(&request).await? {
-            LeaderAnswer::DatabasePassword(password) => Ok(password),
-            _ => Err(start_failure("the leader answered something else", &"not a password")),
-        }
-    }
-
-    /// What the user of an app's cache logs in with.
-    ///
-    /// # Errors
-    /// See [`Host::ask_leader`].
-    pub async fn cache_password(&self, app: &str) -> Result<String, Failure> {
-        self.database_password(&access::cache_user(app)).await
     }
 
     /// Asks the leader of the control group, wherever it is.

@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use rung_control_plane::bindings::{self, credential_name};
 use rung_control_plane::command::Environment;
 use rung_control_plane::plan::{Prepared, Verifiers, merge_env};
 use rung_control_plane::sealed::Sealed;
 use rung_control_plane::secrets::{
     ACME_PURPOSE, CA_PURPOSE, Hash, Secrets, certificate_purpose, env_purpose, token_id,
 };
-use rung_control_plane::state::{NodeRecord, ReleaseRecord, StoreKind};
+use rung_control_plane::state::{NodeRecord, ReleaseRecord};
 use rung_control_plane::{Answer, Command, State, formats, plan as plan_change};
 use rung_membership::Membership;
 use rung_proto::api::{
@@ -87,9 +88,9 @@ impl LeaderRequests {
                 Ok(LeaderAnswer::Index(self.control.state().index))
             }
             LeaderRequest::Members => self.members().await,
-            LeaderRequest::DatabasePassword { database } => {
+            LeaderRequest::Password { credential } => {
                 let key = self.key().map_err(ProposeFailure::Refused)?;
-                Ok(LeaderAnswer::DatabasePassword(access::password(&key, &database)))
+                Ok(LeaderAnswer::Password(access::password(&key, &credential)))
             }
             LeaderRequest::Scaling => {
                 let (state, leadership) = (self.control.state(), self.control.leadership());
@@ -190,14 +191,8 @@ impl LeaderRequests {
             Change::Deploy { bundle } => {
                 let (manifest, size) = self.bundles.manifest(*bundle).await?;
                 let created_ms = now_ms();
-                let verifier = |kind: StoreKind| self.verifier(&kind.name_for(&manifest.name));
-                let verifiers = Verifiers {
-                    database: manifest.db.map(|_| verifier(StoreKind::Database)).transpose()?,
-                    queue: manifest.queues().map(|_| verifier(StoreKind::Queue)).transpose()?,
-                    cache: (manifest.cache)
-                        .map(|_| self.verifier(&access::cache_user(&manifest.name)))
-                        .transpose()?,
-                };
+                let roles = bindings::requested_by(&manifest);
+                let verifiers = self.verifiers(roles.map(|role| (role, manifest.name.as_str())))?;
                 let release = ReleaseRecord { digest: *bundle, size, manifest, created_ms };
                 Ok(Prepared { release: Some(release), verifiers, ..Prepared::default() })
             }
@@ -216,14 +211,6 @@ impl LeaderRequests {
                 let env = Some((sealed, new.into_keys().collect()));
                 Ok(Prepared { env, ..Prepared::default() })
             }
-            Change::CreateDatabase { name }
-            | Change::CreateDatabaseOn { name, .. }
-            | Change::CreatePostgresDatabase { name, .. } => {
-                rung_bundle::check_name(name).map_err(|why| Failure::new(Code::Usage, why))?;
-                let database = Some(self.verifier(name)?);
-                let verifiers = Verifiers { database, ..Verifiers::default() };
-                Ok(Prepared { verifiers, ..Prepared::default() })
-            }
             Change::Certificates { change } => {
                 let secret = match change {
                     CertificateChange::Automatic { external, .. } => {
@@ -238,12 +225,23 @@ impl LeaderRequests {
                 };
                 Ok(Prepared { secret, ..Prepared::default() })
             }
-            _ => Ok(Prepared::default()),
+            _ => {
+                let verifiers = self.verifiers(bindings::created_by(change)?)?;
+                Ok(Prepared { verifiers, ..Prepared::default() })
+            }
         }
     }
 
-    fn verifier(&self, database: &str) -> Result<String, Failure> {
-        Ok(access::verifier(&access::password(&self.key()?, database)))
+    fn password(&self, role: Role, owner: &str) -> Result<String, Failure> {
+        Ok(access::password(&self.key()?, &credential_name(role, owner)))
+    }
+
+    fn verifiers<'a>(
+        &self,
+        credentials: impl IntoIterator<Item = (Role, &'a str)>,
+    ) -> Result<Verifiers, Failure> {
+        let verifier = |(role, owner)| Ok((role, access::verifier(&self.password(role, owner)?)));
+        credentials.into_iter().map(verifier).collect()
     }
 
     fn key(&self) -> Result<rung_control_plane::sealed::ClusterKey, Failure> {
@@ -284,24 +282,11 @@ impl LeaderRequests {
         if version != wanted {
             return Err(Failure::new(Code::Precondition, "this voter has not caught up yet"));
         }
-        let password = |kind: StoreKind| -> Result<Option<String>, Failure> {
-            let store = kind.name_for(app);
-            let is_there = self.control.state().databases.contains_key(&store);
-            is_there.then(|| Ok(access::password(&self.key()?, &store))).transpose()
-        };
-        let apps = &self.control.state().apps;
-        let has_cache = apps.get(app).is_some_and(|app| app.cache_verifier.is_some());
-        let cache_password = match has_cache {
-            true => Some(access::password(&self.key()?, &access::cache_user(app))),
-            false => None,
-        };
-        Ok(EnvAnswer {
-            version,
-            variables,
-            cache_password,
-            database_password: password(StoreKind::Database)?,
-            queue_password: password(StoreKind::Queue)?,
-        })
+        let mut passwords = BTreeMap::new();
+        for role in bindings::bound_roles(&self.control.state(), app) {
+            passwords.insert(role, self.password(role, app)?);
+        }
+        Ok(EnvAnswer { version, variables, passwords })
     }
 
     // Certificates of apps' domains.

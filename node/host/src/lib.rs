@@ -8,7 +8,9 @@
 //! This crate knows no role but `control`, which every node needs to be one.
 
 pub mod access;
+mod addresses;
 mod backend;
+pub mod bindings;
 pub mod bootstrap;
 mod bundles;
 mod certificates;
@@ -49,8 +51,9 @@ pub mod tasks;
 pub mod timing;
 pub mod traces;
 
+pub use addresses::{Addresses, PortSpec};
 pub use backend::NodeBackend;
-pub use bootstrap::{Addresses, Start};
+pub use bootstrap::Start;
 pub use certificates::renewal_ms;
 pub use host::{Host, Opening};
 pub use node::Node;

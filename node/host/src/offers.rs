@@ -1,26 +1,12 @@
 //! What roles offer each other without knowing each other.
 
 use std::net::SocketAddr;
-use std::sync::{OnceLock, PoisonError, RwLock};
+use std::sync::OnceLock;
 
 use rung_proto::InstanceId;
 
-use crate::protocol::EnvAnswer;
-
 /// Says where an instance on this node takes requests now.
 type Doors = Box<dyn Fn(InstanceId) -> Option<SocketAddr> + Send + Sync>;
-
-/// A process of an app that is about to start.
-#[derive(Clone, Copy, Debug)]
-pub struct Process<'a> {
-    pub app: &'a str,
-    pub instance: InstanceId,
-    /// The passwords of the app's stores are in it.
-    pub secrets: &'a EnvAnswer,
-}
-
-/// Adds the variables by which a process reaches a tier, such as `DATABASE_URL`.
-type Variables = Box<dyn Fn(&Process<'_>) -> Vec<(String, String)> + Send + Sync>;
 
 /// Stops deliveries of jobs to a process.
 type StopDeliveries = Box<dyn Fn(InstanceId) + Send + Sync>;
@@ -29,7 +15,6 @@ type StopDeliveries = Box<dyn Fn(InstanceId) + Send + Sync>;
 #[derive(Default)]
 pub struct Offers {
     doors: OnceLock<Doors>,
-    variables: RwLock<Vec<Variables>>,
     stop_deliveries: OnceLock<StopDeliveries>,
 }
 
@@ -45,21 +30,6 @@ impl Offers {
     /// Where an instance on this node takes requests now, if it does.
     pub fn instance_address(&self, id: InstanceId) -> Option<SocketAddr> {
         self.doors.get().and_then(|doors| doors(id))
-    }
-
-    /// A tier that apps use says which variables their processes get for it.
-    pub fn give_variables(
-        &self,
-        variables: impl Fn(&Process<'_>) -> Vec<(String, String)> + Send + Sync + 'static,
-    ) {
-        let mut all = self.variables.write().unwrap_or_else(PoisonError::into_inner);
-        all.push(Box::new(variables));
-    }
-
-    /// What all tiers give to a process.
-    pub fn variables(&self, process: &Process<'_>) -> Vec<(String, String)> {
-        let all = self.variables.read().unwrap_or_else(PoisonError::into_inner);
-        all.iter().flat_map(|variables| variables(process)).collect()
     }
 
     /// Registers how deliveries of jobs to a process are stopped. Only the first call counts.

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
+use rung_control_plane::bindings::{ByRole, password_fields};
 use rung_control_plane::state::Pin;
 use rung_control_plane::{Delta, State};
 use rung_proto::api::{
@@ -163,9 +164,11 @@ pub enum LeaderRequest {
     },
     /// Who takes part in the control group, confirmed by a quorum.
     Members,
-    /// What the user of a database logs in with.
-    DatabasePassword {
-        database: String,
+    /// The password for a credential name, of any role.
+    #[serde(rename = "database_password")]
+    Password {
+        #[serde(rename = "database")]
+        credential: String,
     },
     /// Why there are as many processes of each kind as there are.
     Scaling,
@@ -187,7 +190,7 @@ impl LeaderRequest {
             | LeaderRequest::CertifyServer { .. }
             | LeaderRequest::Started { .. }
             | LeaderRequest::Members
-            | LeaderRequest::DatabasePassword { .. }
+            | LeaderRequest::Password { .. }
             | LeaderRequest::Scaling
             | LeaderRequest::CertificateKey { .. } => true,
         }
@@ -207,7 +210,8 @@ pub enum LeaderAnswer {
     Index(u64),
     /// Voters and learners.
     Members(Vec<NodeId>),
-    DatabasePassword(String),
+    #[serde(rename = "database_password")]
+    Password(String),
     Scaling(Vec<Scaling>),
     /// In PEM, and the version of the certificate that it belongs to.
     CertificateKey {
@@ -285,15 +289,9 @@ pub struct EnvRequest {
 pub struct EnvAnswer {
     pub version: u64,
     pub variables: BTreeMap<String, String>,
-    /// Of the database that has the app's name, if there is one.
-    #[serde(default)]
-    pub database_password: Option<String>,
-    /// Of its queues, if it has any.
-    #[serde(default)]
-    pub queue_password: Option<String>,
-    /// Of its cache, if it has one.
-    #[serde(default)]
-    pub cache_password: Option<String>,
+    /// The app's password for each role that it is bound to.
+    #[serde(flatten, with = "password_fields")]
+    pub passwords: ByRole,
 }
 
 /// What the cluster knows of its account with a certificate authority. It is kept sealed.

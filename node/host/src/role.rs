@@ -18,8 +18,9 @@ use serde::Serialize;
 ///
 /// A role is made with the [`Host`](crate::Host) that it is for, and keeps it. When it is
 /// made it registers what other nodes may call (`host.serve_calls`) and open streams for
-/// (`host.serve_streams`), and what it offers to other roles (`host.offers`). Everything
-/// else is asked of it through this trait; only [`NodeRole::role`] must be answered.
+/// (`host.serve_streams`), its variables for apps (`host.bindings`), and what it offers to other
+/// roles (`host.offers`). Everything else is asked of it through this trait; only
+/// [`NodeRole::role`] must be answered.
 pub trait NodeRole: Send + Sync + 'static {
     /// Which one it is.
     fn role(&self) -> Role;

@@ -98,9 +98,9 @@ impl Attempt<'_> {
             Command::SetDiscoveredQueues { app, worker, queues } => {
                 self.update_worker(app, worker, |record| record.discovered = Some(queues.clone()))
             }
-            Command::SetCache { app, verifier } => {
+            Command::SetVerifier { app, role, verifier } => {
                 let mut app = self.app(app)?;
-                app.cache_verifier = Some(verifier.clone());
+                app.verifiers.insert(*role, verifier.clone());
                 self.put_app(app);
                 Ok(())
             }
@@ -180,7 +180,7 @@ impl Attempt<'_> {
                 workers: Default::default(),
                 env_version: 0,
                 env_names: Default::default(),
-                cache_verifier: None,
+                verifiers: Default::default(),
                 removing: false,
                 last_release: 0,
             },

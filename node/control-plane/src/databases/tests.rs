@@ -15,7 +15,7 @@ fn verifier() -> String {
 }
 
 fn verifiers() -> Verifiers {
-    Verifiers { database: Some(verifier()), queue: Some(verifier()), cache: None }
+    Verifiers::from([(Role::Db, verifier()), (Role::Queue, verifier())])
 }
 
 /// What the leader would do about roles and databases, until it wants nothing more.

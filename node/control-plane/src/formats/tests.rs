@@ -81,7 +81,7 @@ fn what_an_older_node_would_not_understand_waits_for_it() {
     seen.soft.get_mut(&NodeId(2)).unwrap().format = 1;
     let plain = release("photos", 1, 1);
     let workers = with_workers(plain.clone(), Instances::fixed(1));
-    let verifiers = Verifiers { queue: Some("v".to_owned()), ..Verifiers::default() };
+    let verifiers = Verifiers::from([(Role::Queue, "v".to_owned())]);
     let deploy = |release: &ReleaseRecord, machine: &Machine, seen: &View| {
         let (release, verifiers) = (Some(release.clone()), verifiers.clone());
         let change = Change::Deploy { bundle: release.as_ref().unwrap().digest };

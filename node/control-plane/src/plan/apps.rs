@@ -8,6 +8,7 @@ use crate::command::Command;
 use crate::operation::{NewOperation, StepRecord, Work};
 use crate::placement;
 use crate::reconcile::app_subject;
+use crate::rules::{Credential, rules};
 use crate::state::{AppRecord, ReleaseRecord, State, StoreKind};
 use crate::view::View;
 
@@ -144,17 +145,13 @@ pub(super) fn deploy(
     let database = database.transpose()?;
     let queues = release.manifest.queues().map(|queue| (StoreKind::Queue, queue.replicas));
     for (kind, replicas) in database.into_iter().chain(queues) {
-        let verifier = match kind {
-            StoreKind::Database | StoreKind::Postgres => verifiers.database.clone(),
-            StoreKind::Queue => verifiers.queue.clone(),
-        };
+        let verifier = verifiers.get(&kind.role()).cloned();
         let (make, wait) = databases::creation(&name, kind, replicas + 1, verifier, state)?;
         initial.extend(make);
         steps.extend(wait);
     }
     let locale = release.manifest.db.and_then(|db| db.locale);
     initial.extend(databases::with_locale(&name, locale, state)?);
-    let wants_cache = release.manifest.cache.is_some();
     initial.push(Command::PutRelease {
         app: name.clone(),
         release: number,
@@ -162,9 +159,11 @@ pub(super) fn deploy(
         size: release.size,
         manifest: Box::new(release.manifest),
     });
-    let has_cache = existing.is_some_and(|app| app.cache_verifier.is_some());
-    if let Some(verifier) = verifiers.cache.filter(|_| wants_cache && !has_cache) {
-        initial.push(Command::SetCache { app: name.clone(), verifier });
+    for (role, verifier) in verifiers {
+        let is_new = existing.is_none_or(|app| !app.verifiers.contains_key(&role));
+        if is_new && rules(role).credential == Some(Credential::App) {
+            initial.push(Command::SetVerifier { app: name.clone(), role, verifier });
+        }
     }
     steps.extend(roll_out(&name, Some(number), ("start", Order::Forth), drain, state));
     steps.push(make_current(&name, number));

@@ -9,7 +9,7 @@ use crate::plan::Verifiers;
 
 fn create(world: &mut World, name: &str) {
     let change = Change::CreateDatabase { name: name.to_owned() };
-    let verifiers = Verifiers { database: Some("v".to_owned()), ..Verifiers::default() };
+    let verifiers = Verifiers::from([(Role::Db, "v".to_owned())]);
     world.begin(&change, Prepared { verifiers, ..Prepared::default() }).unwrap();
 }
 

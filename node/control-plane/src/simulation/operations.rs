@@ -25,7 +25,7 @@ pub fn deploy(app: &str, byte: u8, instances: u32) -> Asked {
 pub fn deploy_with_workers(app: &str, byte: u8, min: u32, max: u32) -> Asked {
     let release = with_workers(release(app, byte, 4), Instances { min, max });
     let change = Change::Deploy { bundle: release.digest };
-    let verifiers = Verifiers { queue: Some("v".to_owned()), ..Verifiers::default() };
+    let verifiers = Verifiers::from([(Role::Queue, "v".to_owned())]);
     (change, Prepared { release: Some(release), verifiers, ..Prepared::default() })
 }
 

@@ -6,6 +6,8 @@ use rung_bundle::Manifest;
 use rung_proto::{Digest, InstanceId, NodeId, Role};
 use serde::{Deserialize, Serialize};
 
+use crate::bindings::{ByRole, verifier_fields};
+
 /// Bounds between which the cluster chooses how many processes of a kind there are.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Scale {
@@ -72,9 +74,9 @@ pub struct AppRecord {
     /// Names of the variables and when each was set; the values are secret.
     #[serde(default)]
     pub env_names: BTreeMap<String, u64>,
-    /// What the password of its cache is checked against, once it has had one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub cache_verifier: Option<String>,
+    /// Password verifiers for the roles that it has used and that have no store of their own.
+    #[serde(flatten, with = "verifier_fields")]
+    pub verifiers: ByRole,
     /// Being taken down: wants no instance any more.
     #[serde(default)]
     pub removing: bool,
@@ -151,7 +153,7 @@ impl AppRecord {
 
     /// What it asked of its cache, if it has one, and what its password is checked against.
     pub fn cache(&self) -> Option<(rung_bundle::Cache, &str)> {
-        let verifier = self.cache_verifier.as_deref()?;
+        let verifier = self.verifiers.get(&Role::Cache)?;
         Some((self.manifest()?.cache?, verifier))
     }
 

@@ -12,7 +12,7 @@ use crate::samples::{Applies, cluster, ids, kill, view};
 const N2: NodeId = NodeId(2);
 
 fn planned(change: &Change, machine: &Machine, view: &View) -> Result<Planned, Failure> {
-    let verifiers = Verifiers { database: Some("a verifier".to_owned()), ..Verifiers::default() };
+    let verifiers = Verifiers::from([(Role::Db, "a verifier".to_owned())]);
     plan(change, Prepared { verifiers, ..Prepared::default() }, &machine.state, view)
 }
 

@@ -19,7 +19,7 @@ use rung_control_plane::{State, View};
 use rung_host::doctor::finding;
 use rung_host::protocol::{STREAM_CACHE, service};
 use rung_host::role_log::LogTargets;
-use rung_host::{Host, NodeRole, Port};
+use rung_host::{Host, NodeRole, Port, PortSpec};
 use rung_proto::api::{Finding, Severity};
 use rung_proto::{Failure, Role};
 use rung_resp::{CODE_REFUSED, Server};
@@ -27,6 +27,11 @@ use rung_runtime::ChildSpec;
 
 /// Whose log lines are those of the role.
 pub const LOGS: LogTargets = (Role::Cache, &["rung_cache", "rung_cache_role", "rung_resp"]);
+
+const REDIS_PORT: PortSpec = PortSpec::loopback(6379);
+/// For clients that expect Redis Cluster.
+const CLUSTER_PORT: PortSpec = PortSpec::loopback(6380);
+const MEMCACHED_PORT: PortSpec = PortSpec::loopback(11211);
 
 /// How long a peer waits for the server of a node that was given the role as it started.
 const START: Duration = Duration::from_secs(6);
@@ -64,11 +69,10 @@ impl CacheRole {
         })?;
         let here = Arc::clone(&role);
         host.serve_calls(service::CACHE_MESSAGE, "cache-message", messages::handler(here))?;
-        let address = host.addresses.cache;
-        host.offers.give_variables(move |process| {
-            let password = process.secrets.cache_password.as_ref();
-            let url = password.map(|password| requests::url(process.app, password, address));
-            url.map(|url| ("CACHE_URL".to_owned(), url)).into_iter().collect()
+        let address = REDIS_PORT.address(&host.settings);
+        host.bindings.provide(Role::Cache, move |process| {
+            let Some(password) = process.password else { return Vec::new() };
+            vec![("CACHE_URL", requests::url(process.app, password, address))]
         });
         Ok(role)
     }

@@ -102,9 +102,9 @@ async fn until_moved(
 async fn start(role: &CacheRole) -> Result<Server, Box<dyn std::error::Error + Send + Sync>> {
     loop {
         let config = ServerConfig {
-            listen: role.host.addresses.cache,
-            memcached: role.host.addresses.memcached,
-            cluster: role.host.addresses.cache_cluster,
+            listen: crate::REDIS_PORT.address(&role.host.settings),
+            memcached: crate::MEMCACHED_PORT.address(&role.host.settings),
+            cluster: crate::CLUSTER_PORT.address(&role.host.settings),
             mesh: Some(role.host.mesh.clone()),
             peers: Some(Arc::new(ClusterPeers(Arc::clone(&role.host)))),
             stream_kind: STREAM_CACHE,

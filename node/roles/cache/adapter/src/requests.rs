@@ -123,8 +123,8 @@ async fn top(role: &CacheRole, app: &str) -> Result<CacheTop, Failure> {
 
 async fn url_of(role: &CacheRole, app: &str) -> Result<CacheUrl, Failure> {
     server(role, app)?;
-    let password = role.host.cache_password(app).await?;
-    Ok(CacheUrl { url: url(app, &password, role.host.addresses.cache) })
+    let password = role.host.password(Role::Cache, app).await?;
+    Ok(CacheUrl { url: url(app, &password, crate::REDIS_PORT.address(&role.host.settings)) })
 }
 
 /// The URL for any program on this machine.

@@ -57,9 +57,8 @@ impl CdnRole {
         port: Arc<dyn NodeRole>,
     ) -> Result<Arc<Self>, Failure> {
         let own = Arc::clone(&files);
-        host.offers.give_variables(move |process| {
-            let url = own.url(process.app, process.instance);
-            url.map(|url| ("CDN_URL".to_owned(), url)).into_iter().collect()
+        host.bindings.provide(Role::Cdn, move |process| {
+            Vec::from_iter(own.url(process.app, process.instance).map(|url| ("CDN_URL", url)))
         });
         let role = Arc::new(Self { host: Arc::clone(host), cache, files, port });
         stored::serve(&role)?;

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use rung_admin::prometheus::gauge;
 use rung_control_plane::State;
-use rung_proto::Failure;
 use rung_proto::api::{AppMetric, MetricValue};
+use rung_proto::{Failure, Role};
 use rung_runtime::TaskResult;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_postgres::{Client, NoTls, SimpleQueryMessage, SimpleQueryRow};
@@ -96,8 +96,8 @@ async fn ask(role: &DbRole, app: &str, queries: &Queries) -> Vec<AppMetric> {
 /// A session like those of the app that only read. It ends when the client is dropped.
 async fn connect(role: &DbRole, app: &str) -> Result<Client, String> {
     let password =
-        role.host.database_password(app).await.map_err(|failure: Failure| failure.what)?;
-    let (_, url) = url::urls(app, &password, role.host.addresses.sql);
+        role.host.password(Role::Db, app).await.map_err(|failure: Failure| failure.what)?;
+    let (_, url) = url::urls(app, &password, url::local_address(&role.host));
     let mut config: tokio_postgres::Config = url.parse().map_err(|error| described(&error))?;
     config.application_name("rung metrics");
     let (client, connection) = config.connect(NoTls).await.map_err(|error| described(&error))?;

@@ -93,16 +93,11 @@ impl DbRole {
             "postgres",
             handler(move |call: IncomingCall| postgres::answer(Arc::clone(&here), call)),
         )?;
-        let sql = host.addresses.sql;
-        host.offers.give_variables(move |process| {
-            let password = process.secrets.database_password.as_ref();
-            password.map_or_else(Vec::new, |password| {
-                let (url, replica_url) = url::urls(process.app, password, sql);
-                vec![
-                    ("DATABASE_URL".to_owned(), url),
-                    ("DATABASE_REPLICA_URL".to_owned(), replica_url),
-                ]
-            })
+        let sql = url::local_address(host);
+        host.bindings.provide(Role::Db, move |process| {
+            let Some(password) = process.password else { return Vec::new() };
+            let (url, replica_url) = url::urls(process.app, password, sql);
+            vec![("DATABASE_URL", url), ("DATABASE_REPLICA_URL", replica_url)]
         });
         Ok(role)
     }

@@ -66,8 +66,8 @@ async fn start(role: &DbRole) -> Result<Server, Box<dyn std::error::Error + Send
     role.host.data.make_private_dir(SPOOL)?;
     loop {
         let config = ServerConfig {
-            listen: role.host.addresses.sql,
-            listen_private: role.host.addresses.sql_private,
+            listen: crate::url::local_address(&role.host),
+            listen_private: crate::url::private_address(&role.host),
             threads: 0,
             node: role.host.id,
             node_name: role.host.name().to_owned(),

@@ -122,7 +122,7 @@ async fn database_url(
         let what = format!("there is no database {database}");
         return Err(Failure::new(Code::NotFound, what).next("`ctl db ls` lists them"));
     }
-    Ok(url::access(role, database, &role.host.database_password(database).await?))
+    Ok(url::access(role, database, &role.host.password(Role::Db, database).await?))
 }
 
 /// The node's own working directory means nothing to who asks.

@@ -4,10 +4,24 @@ use std::sync::PoisonError;
 
 use std::net::SocketAddr;
 
+use rung_host::{Host, PortSpec};
 use rung_proto::api::DatabaseUrl;
 
 use crate::DbRole;
 use crate::certificate::{self, Shown};
+
+const SQL_PORT: u16 = 5432;
+
+/// The address at which the apps on this machine reach their databases.
+pub fn local_address(host: &Host) -> SocketAddr {
+    PortSpec::loopback(SQL_PORT).address(&host.settings)
+}
+
+/// The address for other machines, if the operator enabled it and it is not the local one.
+pub fn private_address(host: &Host) -> Option<SocketAddr> {
+    let address = PortSpec::private(SQL_PORT).address(&host.settings);
+    (host.settings.listen_postgres && address != local_address(host)).then_some(address)
+}
 
 /// The URL of a database for programs that reach it at `address`, and the one whose
 /// sessions only read.
@@ -19,8 +33,8 @@ pub fn urls(database: &str, password: &str, address: SocketAddr) -> (String, Str
 
 /// Everything that a program needs to reach a database through this node.
 pub fn access(role: &DbRole, database: &str, password: &str) -> DatabaseUrl {
-    let (url, replica_url) = urls(database, password, role.host.addresses.sql);
-    let remote = role.host.addresses.sql_private.map(|at| urls(database, password, at));
+    let (url, replica_url) = urls(database, password, local_address(&role.host));
+    let remote = private_address(&role.host).map(|at| urls(database, password, at));
     let (remote_url, remote_replica_url) = remote.unzip();
     let shown = *role.shown.lock().unwrap_or_else(PoisonError::into_inner);
     let ca_certificate = match shown {

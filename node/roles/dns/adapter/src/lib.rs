@@ -15,13 +15,15 @@ use rung_dns::{DnsConfig, DnsServer};
 use rung_host::doctor::closed_ports;
 use rung_host::role::json;
 use rung_host::role_log::LogTargets;
-use rung_host::{Host, NodeRole};
+use rung_host::{Host, NodeRole, PortSpec};
 use rung_proto::Role;
 use rung_proto::api::Finding;
 use rung_runtime::{ChildSpec, Shutdown, TaskResult};
 
 /// Whose log lines are those of the role.
 pub const LOGS: LogTargets = (Role::Dns, &["rung_dns", "rung_dns_role"]);
+
+const DNS_PORT: PortSpec = PortSpec::public(5300);
 
 /// The name server of a node.
 pub struct DnsRole {
@@ -73,8 +75,8 @@ impl DnsRole {
     /// Answers until told to stop, or until the server fails.
     async fn run(self: Arc<Self>, mut shutdown: Shutdown) -> TaskResult {
         let host = &self.host;
-        let mut config = DnsConfig::new(host.addresses.dns);
-        config.others.extend(host.addresses.site_dns);
+        let mut config = DnsConfig::new(DNS_PORT.address(&host.settings));
+        config.others.extend(DNS_PORT.alias(host.settings.ports.dns, &host.settings));
         let server = DnsServer::start(config).map_err(|error| error.to_string())?;
         let server = Arc::new(server);
         self.keep(Some(Arc::clone(&server)));

@@ -22,7 +22,7 @@ use rung_control_plane::{State, View};
 use rung_host::clock::now_ms;
 use rung_host::doctor::closed_ports;
 use rung_host::role_log::LogTargets;
-use rung_host::{Host, NodeRole};
+use rung_host::{Host, NodeRole, PortSpec};
 use rung_lb::{AccessLog, Balancer, Cache, LbConfig};
 use rung_membership::MemberState;
 use rung_proto::api::Finding;
@@ -33,6 +33,10 @@ use tokio::time::timeout;
 
 /// Whose log lines are those of the role.
 pub const LOGS: LogTargets = (Role::Lb, &["rung_lb", "rung_lb_role"]);
+
+const HTTP_PORT: PortSpec = PortSpec::public(8080);
+const HTTPS_PORT: PortSpec = PortSpec::public(8443);
+const CDN_PORT: PortSpec = PortSpec::public(8081);
 
 /// Which version of each node's soft state the balancer routes by.
 type Routed = BTreeMap<NodeId, (Incarnation, u64)>;
@@ -157,13 +161,16 @@ impl LbRole {
     /// Where the balancer listens, and where it keeps its files.
     fn config(&self) -> LbConfig {
         let node = &self.host;
-        let at = &node.addresses;
-        let site = [(at.site_http, false), (at.site_https, true)];
+        let settings = &node.settings;
+        let site = [
+            (HTTP_PORT.alias(settings.ports.http, settings), false),
+            (HTTPS_PORT.alias(settings.ports.https, settings), true),
+        ];
         let (http, https, others, log, bodies) = match self.role {
-            Role::Cdn => (at.cdn, None, Vec::new(), "logs/access-cdn.log", "bodies-cdn"),
+            Role::Cdn => (CDN_PORT, None, Vec::new(), "logs/access-cdn.log", "bodies-cdn"),
             _ => {
                 let others = site.into_iter().filter_map(|(at, tls)| Some((at?, tls))).collect();
-                (at.http, Some(at.https), others, "logs/access.log", "bodies")
+                (HTTP_PORT, Some(HTTPS_PORT.address(settings)), others, "logs/access.log", "bodies")
             }
         };
         LbConfig {
@@ -176,7 +183,7 @@ impl LbRole {
             },
             buffer_directory: Some(node.data.join(bodies)),
             cache: Some(Arc::clone(&self.cache)),
-            ..LbConfig::new(node.id, node.dc(), http)
+            ..LbConfig::new(node.id, node.dc(), http.address(settings))
         }
     }
 

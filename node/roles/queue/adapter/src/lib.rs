@@ -20,7 +20,7 @@ use rung_control_plane::{State, View};
 use rung_host::doctor::finding;
 use rung_host::protocol::STREAM_QUEUE;
 use rung_host::role_log::LogTargets;
-use rung_host::{Host, NodeRole, Port};
+use rung_host::{Host, NodeRole, Port, PortSpec};
 use rung_proto::api::{Finding, Severity};
 use rung_proto::{Failure, Role};
 use rung_runtime::ChildSpec;
@@ -30,6 +30,8 @@ use crate::brokers::Brokers;
 
 /// Whose log lines are those of the role.
 pub const LOGS: LogTargets = (Role::Queue, &["rung_queue", "rung_queue_role", "rung_amqp"]);
+
+const AMQP_PORT: PortSpec = PortSpec::loopback(5672);
 
 /// A peer opened a stream to a broker, and there is no server here.
 const CODE_NOT_SERVED: u32 = 1;
@@ -59,11 +61,10 @@ impl QueueRole {
                 None => stream.abort(CODE_NOT_SERVED),
             }
         })?;
-        let amqp = host.addresses.amqp;
-        host.offers.give_variables(move |process| {
-            let password = process.secrets.queue_password.as_ref();
-            let url = password.map(|it| url::of_process(process.app, process.instance, it, amqp));
-            url.map(|url| ("QUEUE_URL".to_owned(), url)).into_iter().collect()
+        let amqp = AMQP_PORT.address(&host.settings);
+        host.bindings.provide(Role::Queue, move |process| {
+            let Some(password) = process.password else { return Vec::new() };
+            vec![("QUEUE_URL", url::of_process(process.app, process.instance, password, amqp))]
         });
         let here = Arc::downgrade(&role);
         host.offers.on_stop_deliveries(move |process| {

@@ -50,7 +50,7 @@ async fn serve(role: &QueueRole) -> TaskResult {
 async fn start(role: &QueueRole) -> Result<Server, Box<dyn std::error::Error + Send + Sync>> {
     loop {
         let config = ServerConfig {
-            listen: role.host.addresses.amqp,
+            listen: crate::AMQP_PORT.address(&role.host.settings),
             threads: 0,
             node: role.host.id,
             directory: role.brokers.directory(),

@@ -123,8 +123,8 @@ async fn url_of(role: &QueueRole, app: &str) -> Result<QueueUrl, Failure> {
         return Err(Failure::new(Code::NotFound, format!("{app} has no queues"))
             .next("add [queue] to its rung.toml, and deploy it"));
     }
-    let password = role.host.database_password(&store).await?;
-    Ok(QueueUrl { url: url::of_app(app, &password, role.host.addresses.amqp) })
+    let password = role.host.password(Role::Queue, app).await?;
+    Ok(QueueUrl { url: url::of_app(app, &password, crate::AMQP_PORT.address(&role.host.settings)) })
 }
 
 async fn peek(

@@ -1,11 +1,11 @@
 //! The roles `web` and `worker` on a node: keeps their processes at what the state says, and
 //! tells the others how they are.
 
-mod kept;
 mod metrics;
 mod status;
 mod worker;
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{Arc, Weak};
@@ -13,13 +13,10 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt, stream};
-use rand::seq::SliceRandom;
 use rung_control_plane::command::Environment;
-use rung_control_plane::state::{InstanceRecord, StoreKind};
 use rung_control_plane::{State, View};
 use rung_host::clock::now_ms;
-use rung_host::offers::Process;
-use rung_host::protocol::{EnvAnswer, EnvRequest, STREAM_HTTP, actor};
+use rung_host::protocol::STREAM_HTTP;
 use rung_host::role::{AppLine, AppLog};
 use rung_host::role_log::LogTargets;
 use rung_host::tasks::endless;
@@ -32,13 +29,11 @@ use rung_runtime::{ChildSpec, TaskResult};
 use rung_web::{Followed, InstanceSpec, UserPolicy, WebConfig};
 use tokio::time::timeout;
 
-use crate::kept::KeptVariables;
 pub use crate::worker::WorkerRole;
 
 /// Whose log lines are those of the role.
 pub const LOGS: LogTargets = (Role::Web, &["rung_web", "rung_web_role"]);
 
-const ASK_ENV: Duration = Duration::from_secs(3);
 /// How soon missing variables are asked for again.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
 /// How long a silent balancer is waited for before a drained instance ends.
@@ -50,7 +45,6 @@ const STOP: Duration = Duration::from_secs(15);
 pub struct WebRole {
     host: Arc<Host>,
     web: rung_web::WebRole,
-    kept: KeptVariables,
 }
 
 impl NodeRole for WebRole {
@@ -152,8 +146,7 @@ impl WebRole {
         let web = web.await.map_err(|error| {
             Failure::new(Code::DiskFailed, "the web role could not start").because(error)
         })?;
-        let kept = KeptVariables::load(&host.data);
-        let role = Arc::new(Self { host: Arc::clone(host), web, kept });
+        let role = Arc::new(Self { host: Arc::clone(host), web });
         let here = Arc::clone(&role);
         host.serve_streams(STREAM_HTTP, move |_, header, stream| {
             here.web.serve_stream(&header, stream);
@@ -198,7 +191,7 @@ impl WebRole {
     async fn reconcile(&self, state: &State) -> bool {
         let mut specs = Vec::new();
         let mut complete = true;
-        let mut secrets: BTreeMap<String, Option<EnvAnswer>> = BTreeMap::new();
+        let mut environments = BTreeMap::new();
         let running: Vec<_> = self.web.status().borrow().iter().map(|status| status.id).collect();
         for record in state.instances.values().filter(|record| record.node == self.host.id) {
             let Some(app) = state.apps.get(&record.app) else { continue };
@@ -210,19 +203,14 @@ impl WebRole {
             if is_new && record.env_version != app.env_version {
                 continue;
             }
-            if !secrets.contains_key(&record.app) {
-                let has =
-                    |kind: StoreKind| state.databases.contains_key(&kind.name_for(&record.app));
-                let has_cache = app.cache_verifier.is_some();
-                let stores = [has(StoreKind::Database), has(StoreKind::Queue), has_cache];
-                let had = match app.env_version {
-                    0 if stores == [false; 3] => Some(EnvAnswer::default()),
-                    version => self.secrets(&record.app, version, stores).await,
-                };
-                secrets.insert(record.app.clone(), had);
-            }
-            let env = match secrets.get(&record.app).and_then(Option::as_ref) {
-                Some(secrets) => self.variables(record, secrets),
+            let environment = match environments.entry(&record.app) {
+                Entry::Occupied(known) => known.into_mut(),
+                Entry::Vacant(new) => {
+                    new.insert(self.host.app_environment(state, &record.app).await.ok())
+                }
+            };
+            let env = match environment {
+                Some(environment) => environment.for_process(record.id),
                 // One that runs has its variables already.
                 None if !is_new => Environment::new(),
                 None => {
@@ -260,38 +248,6 @@ impl WebRole {
             instance.held = held.get(&instance.id).copied().unwrap_or(0);
         }
     }
-
-    /// An app's variables and passwords: kept from before, or from a voter.
-    async fn secrets(
-        &self,
-        app: &str,
-        version: u64,
-        [has_database, has_queue, has_cache]: [bool; 3],
-    ) -> Option<EnvAnswer> {
-        let complete = |answer: &EnvAnswer| {
-            answer.version == version
-                && answer.database_password.is_some() >= has_database
-                && answer.queue_password.is_some() >= has_queue
-                && answer.cache_password.is_some() >= has_cache
-        };
-        if let Some(kept) = self.kept.get(app).filter(complete) {
-            return Some(kept);
-        }
-        let answer = match self.host.env_answer(app) {
-            Ok(answer) => Some(answer),
-            Err(_) => ask_voters(&self.host, app).await,
-        }?;
-        self.kept.keep(&self.host.data, app, &answer);
-        Some(answer).filter(complete)
-    }
-
-    /// The app's own variables, and those by which it reaches what it stores in.
-    fn variables(&self, record: &InstanceRecord, secrets: &EnvAnswer) -> Environment {
-        let process = Process { app: &record.app, instance: record.id, secrets };
-        let mut variables = secrets.variables.clone();
-        variables.extend(self.host.offers.variables(&process));
-        variables
-    }
 }
 
 /// Balancers that must let go of an instance before it ends.
@@ -316,17 +272,4 @@ async fn drained(node: &Host, instance: InstanceId) {
     if !silent.is_empty() {
         tracing::warn!(%instance, ?silent, "balancers did not acknowledge a removal");
     }
-}
-
-async fn ask_voters(node: &Host, app: &str) -> Option<EnvAnswer> {
-    let mut voters = node.control.leadership().voters;
-    voters.shuffle(&mut rand::rng());
-    let request = EnvRequest { app: app.to_owned() };
-    for voter in voters.into_iter().filter(|voter| *voter != node.id) {
-        match node.control.call_actor(voter, actor::APP_ENV, &request, ASK_ENV).await {
-            Ok(answer) => return Some(answer),
-            Err(error) => tracing::debug!(%voter, %error, "a voter did not give the variables"),
-        }
-    }
-    None
 }

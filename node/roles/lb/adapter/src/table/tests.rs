@@ -45,7 +45,7 @@ fn state() -> State {
         workers: BTreeMap::new(),
         env_version: 0,
         env_names: BTreeMap::new(),
-        cache_verifier: None,
+        verifiers: Default::default(),
         removing: false,
         last_release: 1,
     };

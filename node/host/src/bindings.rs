@@ -1,0 +1,200 @@
+//! The variables that the cluster provides to an app's processes: those set with `ctl env`, and
+//! those through which the app reaches roles, such as `DATABASE_URL`.
+//!
+//! A role registers its variables with [`Bindings::provide`]. Whatever starts a process, of any
+//! kind, gets all of them from [`Host::app_environment`].
+
+mod secret_cache;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, PoisonError, RwLock};
+use std::time::Duration;
+
+use rand::seq::SliceRandom;
+use rung_control_plane::State;
+use rung_control_plane::bindings::{bound_roles, credential_name};
+use rung_control_plane::command::Environment;
+use rung_proto::{Code, Failure, InstanceId, Role};
+
+use self::secret_cache::SecretCache;
+use crate::data_dir::DataDir;
+use crate::protocol::{EnvAnswer, EnvRequest, LeaderAnswer, LeaderRequest, actor};
+use crate::{Host, access};
+
+const VOTER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A process that is about to start, as one role sees it.
+#[derive(Clone, Copy, Debug)]
+pub struct Process<'a> {
+    pub app: &'a str,
+    pub instance: InstanceId,
+    /// The app's password for this role, if it has one.
+    pub password: Option<&'a str>,
+}
+
+type Provider = Box<dyn Fn(Process<'_>) -> Vec<(&'static str, String)> + Send + Sync>;
+
+/// The variables that each role provides, and the secrets of the apps that ran on this node.
+pub struct Bindings {
+    providers: RwLock<BTreeMap<Role, Provider>>,
+    secrets: SecretCache,
+}
+
+impl Bindings {
+    pub(crate) fn load(data: &Arc<DataDir>) -> Self {
+        Self { providers: RwLock::default(), secrets: SecretCache::load(data) }
+    }
+
+    /// Registers the variables of a role. They override the app's variables of the same names.
+    pub fn provide(
+        &self,
+        role: Role,
+        variables: impl Fn(Process<'_>) -> Vec<(&'static str, String)> + Send + Sync + 'static,
+    ) {
+        let mut providers = self.providers.write().unwrap_or_else(PoisonError::into_inner);
+        providers.insert(role, Box::new(variables));
+    }
+}
+
+/// The current variables and passwords of an app.
+pub struct AppEnvironment<'a> {
+    bindings: &'a Bindings,
+    app: &'a str,
+    secrets: EnvAnswer,
+}
+
+impl AppEnvironment<'_> {
+    /// The variables for one process of the app.
+    pub fn for_process(&self, instance: InstanceId) -> Environment {
+        let mut variables = self.secrets.variables.clone();
+        let providers = self.bindings.providers.read().unwrap_or_else(PoisonError::into_inner);
+        for (role, provider) in providers.iter() {
+            let password = self.secrets.passwords.get(role).map(String::as_str);
+            let provided = provider(Process { app: self.app, instance, password });
+            variables.extend(provided.into_iter().map(|(name, value)| (name.to_owned(), value)));
+        }
+        variables
+    }
+}
+
+impl Host {
+    /// The environment of an app as of `state`, from this node's cache or from a voter.
+    ///
+    /// # Errors
+    /// When the app does not exist, or no voter returned that version. The caller retries.
+    #[tracing::instrument(level = "debug", skip(self, state), err(level = "debug"))]
+    pub async fn app_environment<'a>(
+        &'a self,
+        state: &State,
+        app: &'a str,
+    ) -> Result<AppEnvironment<'a>, Failure> {
+        let record = state.apps.get(app);
+        let record =
+            record.ok_or_else(|| Failure::new(Code::NotFound, format!("there is no app {app}")))?;
+        let roles = bound_roles(state, app);
+        let is_current = |secrets: &EnvAnswer| {
+            secrets.version == record.env_version
+                && roles.iter().all(|role| secrets.passwords.contains_key(role))
+        };
+        // An app without variables and credentials needs no voter.
+        let mut secrets = Some(EnvAnswer::default()).filter(is_current);
+        if secrets.is_none() {
+            secrets = self.bindings.secrets.get(app).await.filter(is_current);
+        }
+        if secrets.is_none()
+            && let Some(fetched) = self.fetch_secrets(app).await
+        {
+            self.bindings.secrets.insert(app, &fetched).await;
+            secrets = Some(fetched).filter(is_current);
+        }
+        let secrets = secrets.ok_or_else(|| {
+            Failure::new(Code::Unreachable, format!("the variables of {app} are not available"))
+                .because("no voter returned their current version")
+                .next("check the control group with `ctl status`")
+        })?;
+        Ok(AppEnvironment { bindings: &self.bindings, app, secrets })
+    }
+
+    async fn fetch_secrets(&self, app: &str) -> Option<EnvAnswer> {
+        if let Ok(secrets) = self.leader_requests.env_answer(app) {
+            return Some(secrets);
+        }
+        let mut voters = self.control.leadership().voters;
+        voters.shuffle(&mut rand::rng());
+        let request = EnvRequest { app: app.to_owned() };
+        for voter in voters.into_iter().filter(|voter| *voter != self.id) {
+            match self.control.call_actor(voter, actor::APP_ENV, &request, VOTER_TIMEOUT).await {
+                Ok(secrets) => return Some(secrets),
+                Err(error) => tracing::debug!(%voter, %error, "a voter did not return variables"),
+            }
+        }
+        None
+    }
+
+    /// The password of an app, or of a database without one, for a role. A voter derives it
+    /// locally, even without a quorum.
+    ///
+    /// # Errors
+    /// See [`Host::ask_leader`].
+    pub async fn password(&self, role: Role, owner: &str) -> Result<String, Failure> {
+        let credential = credential_name(role, owner);
+        if let Some(key) = self.control.cluster_key() {
+            return Ok(access::password(&key, &credential));
+        }
+        match self.ask_leader(&LeaderRequest::Password { credential }).await? {
+            LeaderAnswer::Password(password) => Ok(password),
+            _ => Err(Failure::new(Code::Internal, "the leader did not return a password")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rung_proto::encoding::{decode, encode};
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    /// As earlier releases send it and store it on disk.
+    fn old_answer() -> Value {
+        json!({
+            "version": 2, "variables": { "A": "1", "CACHE_URL": "own" },
+            "database_password": "d", "queue_password": null, "cache_password": "c",
+        })
+    }
+
+    #[test]
+    fn messages_keep_the_encoding_of_earlier_releases() {
+        let mut old = old_answer();
+        let answer: EnvAnswer = decode(&encode(&old)).unwrap();
+        assert_eq!(answer.passwords, [(Role::Db, "d".into()), (Role::Cache, "c".into())].into());
+        old.as_object_mut().unwrap().remove("queue_password");
+        assert_eq!(decode::<Value>(&encode(&answer)).unwrap(), old);
+
+        let request = encode(&LeaderRequest::Password { credential: "a".into() });
+        assert_eq!(request, encode(&json!({ "database_password": { "database": "a" } })));
+        let response = encode(&LeaderAnswer::Password("p".into()));
+        assert_eq!(response, encode(&json!({ "database_password": "p" })));
+    }
+
+    #[tokio::test]
+    async fn each_role_sees_only_its_password_also_after_a_restart() {
+        let directory = tempfile::tempdir().unwrap();
+        let data = Arc::new(DataDir::open(directory.path()).unwrap());
+        let answer = decode(&encode(&old_answer())).unwrap();
+        Bindings::load(&data).secrets.insert("shop", &answer).await;
+
+        let bindings = Bindings::load(&data);
+        for (role, name) in [(Role::Queue, "QUEUE_URL"), (Role::Cache, "CACHE_URL")] {
+            bindings.provide(role, move |Process { app, instance, password }| {
+                Vec::from_iter(password.map(|it| (name, format!("{app}:{it}:{}", instance.0))))
+            });
+        }
+        let secrets = bindings.secrets.get("shop").await.unwrap();
+        let environment = AppEnvironment { bindings: &bindings, app: "shop", secrets };
+        assert_eq!(
+            json!(environment.for_process(InstanceId(7))),
+            json!({ "A": "1", "CACHE_URL": "shop:c:7" })
+        );
+    }
+}
