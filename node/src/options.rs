@@ -1,6 +1,7 @@
 //! The command line of `rungd`, and what a node remembers of it.
 
 use std::net::{IpAddr, Ipv4Addr};
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -340,53 +341,33 @@ fn parse_listen(given: Option<&str>) -> Result<Option<bool>, Failure> {
     }
 }
 
+/// Parses the duration of a setting, in milliseconds.
+fn parse_ms(
+    setting: &str,
+    given: &str,
+    range: RangeInclusive<Duration>,
+    next: &str,
+) -> Result<u64, Failure> {
+    let duration = rung_duration::parse_in(given, range).map_err(|why| {
+        Failure::new(Code::Config, format!("{setting} is wrong")).because(why).next(next)
+    })?;
+    Ok(duration.as_millis() as u64)
+}
+
 fn parse_slow_statement(given: &str) -> Result<Option<u64>, Failure> {
-    if given == "off" {
-        return Ok(None);
-    }
-    let parsed = rung_bundle::parse_duration(given);
-    let milliseconds = parsed.map(|duration| duration.as_millis() as u64);
-    milliseconds.map(Some).map_err(|why| {
-        Failure::new(Code::Config, "slow_statement is wrong")
-            .because(why)
-            .next("use 500ms, 1s or off")
-    })
+    let range = Duration::ZERO..=rung_duration::HOUR;
+    let parse = || parse_ms("slow_statement", given, range, "use 500ms, 1s or off");
+    (given != "off").then(parse).transpose()
 }
 
-/// Milliseconds between two scrubs: at least a second, at most a year.
 fn parse_scrub_every(given: &str) -> Result<Option<u64>, Failure> {
-    if given == "off" {
-        return Ok(None);
-    }
-    let (digits, unit) = given.split_at(given.find(|c: char| !c.is_ascii_digit()).unwrap_or(0));
-    let seconds: Option<u64> = match unit {
-        "s" => Some(1),
-        "m" => Some(60),
-        "h" => Some(3_600),
-        "d" => Some(86_400),
-        _ => None,
-    };
-    let count = digits.parse::<u64>().ok();
-    let every = count.zip(seconds).and_then(|(count, unit)| count.checked_mul(unit));
-    let every = every.filter(|every| (1..=366 * 86_400).contains(every));
-    let milliseconds = every.map(|every| every * 1000).ok_or_else(|| {
-        Failure::new(Code::Config, "scrub_every is wrong")
-            .because(format!("{given:?} is no time from a second to a year"))
-            .next("use 24h, 7d or off")
-    });
-    milliseconds.map(Some)
+    let range = Duration::from_secs(1)..=rung_duration::YEAR;
+    let parse = || parse_ms("scrub_every", given, range, "use 24h, 7d or off");
+    (given != "off").then(parse).transpose()
 }
 
-/// Milliseconds of the longest round trip.
 fn parse_round_trip(given: &str) -> Result<u64, Failure> {
-    let wrong = |why: String| {
-        Failure::new(Code::Config, "round_trip is wrong").because(why).next("use 150ms to 400ms")
-    };
-    let round_trip = rung_bundle::parse_duration(given).map_err(wrong)?;
-    if (timing::NEAR..=timing::FAR).contains(&round_trip) {
-        return Ok(round_trip.as_millis() as u64);
-    }
-    Err(wrong(format!("{given} is out of its range")))
+    parse_ms("round_trip", given, timing::NEAR..=timing::FAR, "use 150ms to 400ms")
 }
 
 fn host_name() -> String {

@@ -1,9 +1,8 @@
 //! Times and durations. Clocks are shown in UTC, so that the lines of nodes in
 //! different places can be compared.
 
-use std::time::Duration;
-
 use jiff::Timestamp;
+pub use rung_duration::parse_argument as parse_duration;
 
 /// `11-22 18:40:01`, for tables.
 pub fn short(ms: u64) -> String {
@@ -52,49 +51,15 @@ pub fn took(ms: u64) -> String {
     }
 }
 
-/// Reads `500ms`, `90s`, `10m`, `2h`, `1d`, or seconds without a unit.
-///
-/// # Errors
-/// Says what was expected.
-pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-    let (number, unit) = text.split_at(digits);
-    let unit_ms: u64 = match unit {
-        "ms" => 1,
-        "" | "s" => 1000,
-        "m" | "min" => 60_000,
-        "h" => 3_600_000,
-        "d" => 86_400_000,
-        _ => return Err(expected(text)),
-    };
-    let number: u64 = number.parse().map_err(|_| expected(text))?;
-    let ms = number.checked_mul(unit_ms).filter(|ms| *ms <= 366 * 86_400_000);
-    ms.map(Duration::from_millis).ok_or_else(|| format!("{text:?} is longer than a year"))
-}
-
 /// Reads a time of RFC 3339, as milliseconds since 1970.
 pub fn parse_time(text: &str) -> Option<u64> {
     let time: Timestamp = text.parse().ok()?;
     u64::try_from(time.as_millisecond()).ok()
 }
 
-fn expected(text: &str) -> String {
-    format!("expected a duration such as 90s, 10m, 2h or 1d, got {text:?}")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn durations_are_read_with_their_unit() {
-        assert_eq!(parse_duration("90"), Ok(Duration::from_secs(90)));
-        assert_eq!(parse_duration("10m"), Ok(Duration::from_secs(600)));
-        assert_eq!(parse_duration("500ms"), Ok(Duration::from_millis(500)));
-        for bad in ["", "m", "1w", "-1s", "1.5s", "99999999999999999999", "400d"] {
-            assert!(parse_duration(bad).is_err(), "{bad}");
-        }
-    }
 
     #[test]
     fn times_are_shown_in_utc() {

@@ -25,8 +25,8 @@ pub mod unpack;
 pub use archive::{ArchiveError, Limits, Summary, inspect};
 pub use manifest::{
     Balance, Cache, CacheScope, Cdn, Db, Eviction, Files, Instances, MAX_REPLICAS, Manifest,
-    ManifestError, Queue, Rate, Routing, Web, Worker, check_name, check_variable, parse_duration,
-    parse_manifest, parse_size,
+    ManifestError, Queue, Rate, Routing, Web, Worker, check_name, check_variable, parse_manifest,
+    parse_size,
 };
 pub use pack::{PackError, Packed, pack, pack_to_vec};
 pub use store::{Incoming, Store, StoreError};

@@ -40,7 +40,6 @@ pub const MAX_REPLICAS: u32 = 4;
 const DEFAULT_REPLICAS: u32 = 2;
 const MAX_COMMAND_BYTES: usize = 4096;
 const MAX_HEALTH_BYTES: usize = 1024;
-const MAX_DRAIN: Duration = Duration::from_secs(3600);
 const DEFAULT_DRAIN: Duration = Duration::from_secs(30);
 const SHORTEST_IDLE: Duration = Duration::from_secs(1);
 const MAX_BUFFER: u64 = 64 << 30;
@@ -406,7 +405,7 @@ pub fn parse_manifest(text: &str) -> Result<Manifest, ManifestError> {
         Some(raw) => instances_of(raw.get_ref()).map_err(|why| at(raw.span().start, why))?,
     };
     let duration = |raw: &Spanned<String>| {
-        parse_duration(raw.get_ref()).map_err(|why| at(raw.span().start, why))
+        parse_duration(raw.get_ref()).map_err(|why| at(raw.span().start, why.to_string()))
     };
     let drain = web.drain_timeout.as_ref().map_or(Ok(DEFAULT_DRAIN), duration)?;
     let start = web.start_timeout.as_ref().map(duration).transpose()?;
@@ -505,27 +504,9 @@ fn instances_of(raw: &RawInstances) -> Result<Instances, String> {
     }
 }
 
-/// Reads a duration as manifests have it: `250ms`, `30s` or `5m`, at most one hour.
-///
-/// # Errors
-/// Says what a duration looks like.
-pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let error = || {
-        format!(
-            "expected a duration such as \"500ms\", \"30s\" or \"5m\" up to an hour, got {text:?}"
-        )
-    };
-    let unit_at = text.find(|c: char| !c.is_ascii_digit()).ok_or_else(error)?;
-    let (digits, unit) = text.split_at(unit_at);
-    let milliseconds: u64 = match unit {
-        "ms" => 1,
-        "s" => 1000,
-        "m" => 60_000,
-        _ => return Err(error()),
-    };
-    let count: u64 = digits.parse().map_err(|_| error())?;
-    let duration = Duration::from_millis(count.checked_mul(milliseconds).ok_or_else(error)?);
-    if duration > MAX_DRAIN { Err(error()) } else { Ok(duration) }
+/// Parses a duration of at most one hour.
+fn parse_duration(text: &str) -> Result<Duration, rung_duration::ParseError> {
+    rung_duration::parse_in(text, Duration::ZERO..=rung_duration::HOUR)
 }
 
 /// Reads a size as manifests have it: `512KB`, `64MB` or `1GB`, at most [`MAX_BUFFER`].

@@ -233,6 +233,8 @@ fn a_manifest_without_web_is_refused() {
 fn durations_have_a_unit_and_a_bound() {
     assert_eq!(parse_duration("500ms"), Ok(Duration::from_millis(500)));
     assert_eq!(parse_duration("5m"), Ok(Duration::from_secs(300)));
+    let manifest = parse_manifest(&HELLO.replace("instances = 2", "drain_timeout = \"1h\""));
+    assert_eq!(manifest.unwrap().web.drain_timeout_ms, 3_600_000);
     for wrong in ["", "5", "5h", "s", "-1s", "99999999999999999999s", "2000m", "1 s"] {
         assert!(parse_duration(wrong).is_err(), "{wrong}");
     }

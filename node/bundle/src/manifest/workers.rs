@@ -107,7 +107,9 @@ impl Text<'_> {
         default: Duration,
     ) -> Result<u64, ManifestError> {
         let duration = match value {
-            Some(value) => self.read(value, |text| parse_duration(text))?,
+            Some(value) => {
+                self.read(value, |text| parse_duration(text).map_err(|why| why.to_string()))?
+            }
             None => default,
         };
         Ok(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))

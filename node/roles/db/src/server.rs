@@ -3,21 +3,20 @@
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicI32, AtomicU32, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicI32, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::Bytes;
+use rung_net::{Listener, PoolConfig, Service, WorkerPool};
 use rung_proto::NodeId;
 use rung_proto::format::FORMAT;
 use rung_shard::{Directory, Shard};
 use rung_transport::{Mesh, MeshStream, PeerIdentity, StreamKind};
 use socket2::{SockRef, TcpKeepalive};
-use tokio::net::TcpListener;
-use tokio::runtime::Handle;
-use tokio::sync::{Semaphore, oneshot, watch};
+use tokio::net::TcpStream;
+use tokio::sync::{Semaphore, watch};
 
 use crate::advisory::LockTables;
 use crate::backend::Cancellation;
@@ -29,18 +28,16 @@ use crate::rows::Spool;
 use crate::spread::Catalogs;
 use crate::statistics::{Statistics, count};
 use crate::tls::ServerTls;
-use crate::unfinished::Unfinished;
+use crate::unfinished::{Entry, Unfinished};
 use crate::users::{UserRecord, Users};
 use crate::{link, postgres, wire};
 
-/// Connections that the kernel holds until they are accepted.
-const BACKLOG: i32 = 1024;
+/// Per worker thread; tokio's default.
+const MAX_BLOCKING_THREADS: usize = 512;
 /// A user with fewer connections gets one of the places that are kept for such.
 const FEW: usize = 100;
 /// Connections over the limit that are let in far enough to be told so.
 const BEYOND: usize = 100;
-/// A pause after the process ran out of file descriptors or memory.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// A client that has said nothing for so long is probed.
 const SILENCE: Duration = Duration::from_secs(30);
 const BETWEEN_PROBES: Duration = Duration::from_secs(5);
@@ -255,24 +252,12 @@ impl Drop for Place {
     }
 }
 
-/// A thread that serves clients.
-struct Worker {
-    runtime: Handle,
-    /// Connections that it serves now.
-    load: Arc<AtomicUsize>,
-    /// Ends the thread when dropped.
-    _ends: oneshot::Sender<()>,
-}
-
 /// A running server. Dropping it ends it at once; see [`Server::stop`].
 pub struct Server {
     shared: Arc<Shared>,
     address: SocketAddr,
     private: Option<SocketAddr>,
-    workers: Arc<Vec<Worker>>,
-    threads: Mutex<Vec<JoinHandle<()>>>,
-    /// Ends accepting when dropped.
-    accepting: Mutex<Option<watch::Sender<()>>>,
+    pool: WorkerPool,
 }
 
 impl Server {
@@ -282,53 +267,37 @@ impl Server {
     /// # Errors
     /// A port that is taken, or no threads.
     pub fn start(config: ServerConfig) -> Result<Server, ServerError> {
-        let limits = &config.limits;
-        let doors = [
-            (Some(config.listen), false, limits.connections + BEYOND),
-            (config.listen_private, true, limits.strangers),
-        ];
-        let doors = doors.into_iter().filter_map(|(address, require_tls, unfinished)| {
-            Some(Door::open(address?, require_tls, unfinished))
-        });
-        let doors = doors.collect::<Result<Vec<Door>, ServerError>>()?;
-        let address = doors[0].address;
-        let private = doors.get(1).map(|door| door.address);
-        let cores = || std::thread::available_parallelism().map_or(1, |cores| cores.get());
-        let count = if config.threads == 0 { cores() } else { config.threads };
+        let bind = |address| {
+            Listener::bind(address).map_err(|source| ServerError::Listen { address, source })
+        };
+        let (local, remote) = (bind(config.listen)?, config.listen_private.map(bind).transpose()?);
+        let (address, private) = (local.address(), remote.as_ref().map(Listener::address));
+        let pool = PoolConfig {
+            role: "db",
+            threads: config.threads,
+            max_blocking_threads: MAX_BLOCKING_THREADS,
+        };
+        let pool = WorkerPool::start(pool).map_err(ServerError::Thread)?;
+        let Limits { connections, strangers, .. } = config.limits;
         let shared = Arc::new(Shared::new(config));
-        let mut workers = Vec::new();
-        let mut threads = Vec::new();
-        for index in 0..count {
-            let (worker, thread) = start_worker(index).map_err(ServerError::Thread)?;
-            workers.push(worker);
-            threads.push(thread);
+        let remote = remote.map(|listener| (listener, true, strangers));
+        for (listener, require_tls, logins) in
+            [(local, false, connections + BEYOND)].into_iter().chain(remote)
+        {
+            let (address, threads) = (listener.address(), pool.runtimes().len());
+            let tls = if require_tls { "required" } else { "offered" };
+            tracing::info!(role = "db", %address, tls, threads, "the database listens");
+            let (shared, logins) = (Arc::clone(&shared), Unfinished::new(logins));
+            pool.accept(listener, SqlService { shared, require_tls, logins });
         }
-        let workers = Arc::new(workers);
-        let accepting = watch::Sender::new(());
-        for door in doors {
-            let (address, tls) =
-                (door.address, if door.require_tls { "required" } else { "offered" });
-            tracing::info!(role = "db", %address, tls, threads = count, "the database listens");
-            // The task must not keep the workers whose thread it runs on.
-            let loads = workers.iter().map(|w| (w.runtime.clone(), w.load.clone())).collect();
-            let accepting = accept(shared.clone(), door, loads, accepting.subscribe());
-            workers[0].runtime.spawn(accepting);
-        }
-        Ok(Server {
-            shared,
-            address,
-            private,
-            workers,
-            threads: Mutex::new(threads),
-            accepting: Mutex::new(Some(accepting)),
-        })
+        Ok(Server { shared, address, private, pool })
     }
 
-    /// Where it listens for programs on this machine; tells the port where 0 was
     pub(crate) fn shared(&self) -> Arc<Shared> {
         Arc::clone(&self.shared)
     }
 
+    /// Where it listens for programs on this machine; tells the port where 0 was
     /// asked for.
     pub fn address(&self) -> SocketAddr {
         self.address
@@ -381,171 +350,58 @@ impl Server {
 
     /// Serves a stream of the kind of links that another node has opened.
     pub fn serve_stream(&self, peer: PeerIdentity, header: Bytes, stream: MeshStream) {
-        self.work(link::serve(self.shared.clone(), peer, header, stream));
+        self.pool.spawn(link::serve(self.shared.clone(), peer, header, stream));
     }
 
     /// Serves a stream that another node has opened to a server of PostgreSQL here.
     pub fn serve_postgres_stream(&self, header: Bytes, stream: MeshStream) {
-        self.work(postgres::serve_stream(self.shared.clone(), header, stream));
-    }
-
-    /// Gives something to do to the thread that has least.
-    fn work(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let Some(worker) = self.workers.iter().min_by_key(|w| w.load.load(Ordering::Relaxed))
-        else {
-            return;
-        };
-        let load = worker.load.clone();
-        load.fetch_add(1, Ordering::Relaxed);
-        worker.runtime.spawn(async move {
-            task.await;
-            load.fetch_sub(1, Ordering::Relaxed);
-        });
+        self.pool.spawn(postgres::serve_stream(self.shared.clone(), header, stream));
     }
 
     /// Accepts nobody any more, tells the clients that the server ends, and waits
     /// until they are gone, at most for `patience`. Statements that run are waited
     /// for within it.
     pub async fn stop(self, patience: Duration) {
-        drop(self.accepting.lock().unwrap_or_else(PoisonError::into_inner).take());
+        self.pool.stop_accepting();
         self.shared.shutdown.send_replace(true);
         let until = Instant::now() + patience;
         while self.connections() > 0 && Instant::now() < until {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        let Server { workers, threads, .. } = self;
-        drop(workers);
-        let threads = threads.into_inner().unwrap_or_else(PoisonError::into_inner);
-        let joined = tokio::task::spawn_blocking(move || {
-            threads.into_iter().for_each(|thread| drop(thread.join()));
-        });
-        let _ = joined.await;
+        let mut pool = self.pool;
+        let _ = tokio::task::spawn_blocking(move || pool.join()).await;
     }
 }
 
-/// An address that clients connect to.
-struct Door {
-    listener: std::net::TcpListener,
-    address: SocketAddr,
-    require_tls: bool,
-    unfinished: Arc<Unfinished>,
-}
-
-impl Door {
-    fn open(
-        address: SocketAddr,
-        require_tls: bool,
-        unfinished: usize,
-    ) -> Result<Self, ServerError> {
-        let listener = listen(address).map_err(|source| ServerError::Listen { address, source })?;
-        let address = listener.local_addr().unwrap_or(address);
-        Ok(Self { listener, address, require_tls, unfinished: Unfinished::new(unfinished) })
-    }
-}
-
-fn listen(address: SocketAddr) -> std::io::Result<std::net::TcpListener> {
-    use socket2::{Domain, Protocol, Socket, Type};
-    let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
-    socket.set_reuse_address(true)?;
-    socket.set_nonblocking(true)?;
-    socket.bind(&address.into())?;
-    socket.listen(BACKLOG)?;
-    Ok(socket.into())
-}
-
-fn start_worker(index: usize) -> std::io::Result<(Worker, JoinHandle<()>)> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let handle = runtime.handle().clone();
-    let (ends, ended) = oneshot::channel::<()>();
-    let thread = std::thread::Builder::new().name(format!("rung-db-{index}")).spawn(move || {
-        // An error says that the sender is gone, which is the end.
-        let _ = runtime.block_on(ended);
-        runtime.shutdown_background();
-    })?;
-    Ok((Worker { runtime: handle, load: Arc::default(), _ends: ends }, thread))
-}
-
-/// Accepts connections and gives each to the thread that has fewest. Connections
-/// live long: sharing the port by SO_REUSEPORT would skew them for good.
-async fn accept(
+/// Serves the clients of one address.
+struct SqlService {
     shared: Arc<Shared>,
-    door: Door,
-    workers: Vec<(Handle, Arc<AtomicUsize>)>,
-    mut ends: watch::Receiver<()>,
-) {
-    let Door { listener, unfinished, require_tls, .. } = door;
-    let listener = match TcpListener::from_std(listener) {
-        Ok(listener) => listener,
-        Err(error) => {
-            tracing::error!(role = "db", %error, "the listener cannot be used");
-            return;
+    require_tls: bool,
+    /// Connections that have not authenticated yet.
+    logins: Arc<Unfinished>,
+}
+
+impl Service for SqlService {
+    type Permit = Entry;
+
+    async fn admit(&self, load: usize) -> Option<Entry> {
+        let Limits { connections, strangers, .. } = self.shared.config.limits;
+        if load >= connections + connections / 10 + strangers + BEYOND {
+            count(&self.shared.statistics.counters.connections_refused);
+            return None;
         }
-    };
-    let mut is_failing = false;
-    loop {
-        let accepted = tokio::select! {
-            accepted = listener.accept() => accepted,
-            // Only the end of the sender ends this.
-            _ = ends.changed() => return,
-        };
-        let stream = match accepted.and_then(|(stream, _)| stream.into_std()) {
-            Ok(stream) => stream,
-            Err(error) => {
-                // Once for each time that it begins, since it may go on for long.
-                if !std::mem::replace(&mut is_failing, true) {
-                    tracing::warn!(role = "db", %error, "connections are not accepted");
-                }
-                tokio::time::sleep(ACCEPT_PAUSE).await;
-                continue;
-            }
-        };
-        is_failing = false;
-        let Some((worker, load)) =
-            workers.iter().min_by_key(|(_, load)| load.load(Ordering::Relaxed))
-        else {
-            return;
-        };
-        // Those who have not proved who they are must not pile up either.
-        let Limits { connections, strangers, .. } = shared.config.limits;
-        let limit = connections + connections / 10 + strangers + BEYOND;
-        let all: usize = workers.iter().map(|(_, load)| load.load(Ordering::Relaxed)).sum();
-        if all >= limit {
-            count(&shared.statistics.counters.connections_refused);
-            continue;
-        }
-        let entry = tokio::select! {
-            entry = unfinished.enter() => entry,
-            _ = ends.changed() => return,
-        };
-        load.fetch_add(1, Ordering::Relaxed);
-        let (shared, load) = (shared.clone(), Load(load.clone()));
-        worker.spawn(async move {
-            let _load = load;
-            let served = prepare(&stream).and_then(|()| tokio::net::TcpStream::from_std(stream));
-            if let Ok(stream) = served {
-                wire::serve(shared, stream, entry, require_tls).await;
-            }
-        });
+        Some(self.logins.enter().await)
     }
-}
 
-/// Sets a client's connection up. One whose machine is gone says nothing more: it ends when
-/// it has not answered the system's probes, and with it what it has open.
-fn prepare(stream: &std::net::TcpStream) -> std::io::Result<()> {
-    let probes = TcpKeepalive::new()
-        .with_time(SILENCE)
-        .with_interval(BETWEEN_PROBES)
-        .with_retries(UNANSWERED_PROBES);
-    stream.set_nodelay(true)?;
-    SockRef::from(stream).set_tcp_keepalive(&probes)
-}
-
-/// Counts a connection for as long as it lives.
-struct Load(Arc<AtomicUsize>);
-
-impl Drop for Load {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
+    async fn serve(&self, stream: TcpStream, login: Entry) {
+        // Keepalive detects a client whose machine is gone, so that its locks are released.
+        let probes = TcpKeepalive::new()
+            .with_time(SILENCE)
+            .with_interval(BETWEEN_PROBES)
+            .with_retries(UNANSWERED_PROBES);
+        if SockRef::from(&stream).set_tcp_keepalive(&probes).is_ok() {
+            wire::serve(Arc::clone(&self.shared), stream, login, self.require_tls).await;
+        }
     }
 }
 

@@ -3,6 +3,7 @@
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
+use rung_net::Stream;
 use tokio::io::AsyncWrite;
 
 use crate::body::{BodyDecoder, BodyFraming};
@@ -13,7 +14,6 @@ use crate::request_body::RequestBody;
 use crate::request_head::RequestHead;
 use crate::response_head::ResponseHead;
 use crate::rewrite::{ResponseExtras, response_framing, write_interim, write_response};
-use crate::stream::Stream;
 
 /// Data up to this size is copied behind the head, so that both go out in one
 /// call; larger data is written from where it was read.
@@ -155,6 +155,6 @@ impl Http1Client {
     pub fn abort_response(&mut self) {
         self.keep_alive = false;
         self.aborted = true;
-        self.stream.abort();
+        self.stream.abort(crate::CANCELLED);
     }
 }

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
+use rung_net::Stream;
 use tokio::io::AsyncWriteExt;
 
 use crate::client::Client;
@@ -19,7 +20,6 @@ use crate::proxy::{Served, Session, flush, serve};
 use crate::request_head::{RequestHead, leading_empty_lines};
 use crate::request_id::RequestId;
 use crate::shared::Worker;
-use crate::stream::Stream;
 use crate::tunnel;
 
 /// How long a client is listened to whose request was read to its end.

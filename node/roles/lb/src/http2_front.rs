@@ -14,6 +14,8 @@ use h2::{Reason, RecvStream};
 use http::Request;
 use http::request::Parts;
 
+use rung_net::Stream;
+
 use crate::client::Client;
 use crate::deadline::Deadline;
 use crate::error_page::{ErrorPage, PageStyle};
@@ -26,7 +28,6 @@ use crate::request_head::RequestHead;
 use crate::request_id::RequestId;
 use crate::rewrite::{ForwardedBy, write_field};
 use crate::shared::Worker;
-use crate::stream::Stream;
 use crate::table::RateLimit;
 
 /// Request body that a client may send ahead of the instance, for a stream and

@@ -50,7 +50,6 @@ mod shared;
 mod slow_clients;
 mod spool;
 mod sticky;
-mod stream;
 mod table;
 mod tls;
 mod tunnel;

@@ -6,12 +6,12 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
+use rung_net::Stream;
 use tokio::io::AsyncWrite;
 
 use crate::buffer::ReadBuffer;
 use crate::deadline::Deadline;
 use crate::http1_client::Http1Client;
-use crate::stream::Stream;
 use crate::upstream::Connection;
 
 /// Bytes that passed.
@@ -75,8 +75,8 @@ pub(crate) async fn run(
     .await;
     if result.is_err() {
         // Neither side should take what it has for everything.
-        client.stream.abort();
-        connection.stream.abort();
+        client.stream.abort(crate::CANCELLED);
+        connection.stream.abort(crate::CANCELLED);
     }
     passed
 }

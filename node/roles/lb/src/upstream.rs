@@ -6,13 +6,13 @@ use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use bytes::{BufMut, Bytes, BytesMut};
+use rung_net::Stream;
 use rung_proto::InstanceId;
 use rung_transport::{CallError, Mesh, StreamKind};
 use tokio::net::TcpStream;
 
 use crate::buffer::{ReadBuffer, WriteBuffer};
 use crate::instance::{Idle, Instance};
-use crate::stream::Stream;
 use crate::table::Place;
 
 /// Mesh streams that carry HTTP/1.1 connections to instances.

@@ -6,6 +6,7 @@ use std::sync::{Arc, PoisonError};
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
+use rung_net::Stream;
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, oneshot};
@@ -17,7 +18,6 @@ use crate::metrics::count;
 use crate::proxy::Session;
 use crate::rewrite::ForwardedBy;
 use crate::shared::{Shared, Worker};
-use crate::stream::Stream;
 use crate::upstream::Connection;
 use crate::{http1_front, http2_front};
 

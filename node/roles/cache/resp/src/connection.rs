@@ -2,15 +2,12 @@
 //! messages.
 
 use std::io;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::BytesMut;
-use rung_transport::MeshStream;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, ReadBuf};
-use tokio::net::TcpStream;
+use rung_net::Stream;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::oneshot::error::RecvError;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -34,15 +31,6 @@ const RETRY: Duration = Duration::from_millis(25);
 /// How often another node is informed that its command still waits for keys.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What a session speaks through.
-pub enum Stream {
-    Client(TcpStream),
-    /// Another node, for one of its clients.
-    Peer(Box<MeshStream>),
-    /// This process.
-    Here(DuplexStream),
-}
-
 /// Serves a client until it goes.
 pub async fn serve(shared: Arc<Shared>, mut session: Session, stream: Stream) {
     let links = Links::new(Arc::clone(&shared));
@@ -60,7 +48,11 @@ pub async fn serve(shared: Arc<Shared>, mut session: Session, stream: Stream) {
     if let Err(error) = connection.run(&mut session).await {
         tracing::debug!(role = "cache", %error, "a connection has ended");
     }
-    connection.stream.end().await;
+    match &mut connection.stream {
+        Stream::Mesh(stream) => stream.abort(0),
+        // The client may have gone already.
+        stream => _ = stream.shutdown().await,
+    }
 }
 
 struct Connection {
@@ -228,11 +220,7 @@ impl Connection {
         if out.is_empty() {
             return Ok(());
         }
-        let sent = match self.stream.try_write(out) {
-            Ok(sent) => sent,
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
-            Err(error) => return Err(error),
-        };
+        let sent = self.stream.try_write(out)?;
         if sent < out.len() {
             let rest = self.stream.write_all(&out[sent..]);
             timeout(self.shared.limits.slow_client, rest).await??;
@@ -345,66 +333,4 @@ async fn next_messages(messages: Option<&mut mpsc::Receiver<Message>>) -> Option
         all.push(more);
     }
     Some(all)
-}
-
-impl Stream {
-    fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
-        match self {
-            Self::Client(stream) => stream.try_write(bytes),
-            Self::Peer(_) | Self::Here(_) => Ok(0),
-        }
-    }
-
-    async fn end(&mut self) {
-        match self {
-            // It may have gone already.
-            Self::Client(stream) => _ = stream.shutdown().await,
-            Self::Peer(stream) => stream.abort(0),
-            Self::Here(_) => {}
-        }
-    }
-}
-
-impl AsyncRead for Stream {
-    fn poll_read(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Self::Client(stream) => Pin::new(stream).poll_read(cx, buffer),
-            Self::Peer(stream) => Pin::new(&mut **stream).poll_read(cx, buffer),
-            Self::Here(stream) => Pin::new(stream).poll_read(cx, buffer),
-        }
-    }
-}
-
-impl AsyncWrite for Stream {
-    fn poll_write(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        match self.get_mut() {
-            Self::Client(stream) => Pin::new(stream).poll_write(cx, bytes),
-            Self::Peer(stream) => Pin::new(&mut **stream).poll_write(cx, bytes),
-            Self::Here(stream) => Pin::new(stream).poll_write(cx, bytes),
-        }
-    }
-
-    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Self::Client(stream) => Pin::new(stream).poll_flush(cx),
-            Self::Peer(stream) => Pin::new(&mut **stream).poll_flush(cx),
-            Self::Here(stream) => Pin::new(stream).poll_flush(cx),
-        }
-    }
-
-    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Self::Client(stream) => Pin::new(stream).poll_shutdown(cx),
-            Self::Peer(stream) => Pin::new(&mut **stream).poll_shutdown(cx),
-            Self::Here(stream) => Pin::new(stream).poll_shutdown(cx),
-        }
-    }
 }

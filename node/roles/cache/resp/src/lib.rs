@@ -35,11 +35,11 @@ mod request;
 mod route;
 mod scripts;
 mod server;
+mod service;
 mod session;
 mod slots;
 mod subscribers;
 mod table;
-mod threads;
 mod top;
 mod trim;
 

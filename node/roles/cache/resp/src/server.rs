@@ -4,31 +4,30 @@ mod operator;
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::thread::JoinHandle;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use rung_cache::{Config, Figures, Policy};
+use rung_net::{Counted, Listener, PoolConfig, Stream, WorkerPool};
 use rung_scram::{ScramVerifier, UserRecord, Users};
 use rung_transport::{Mesh, MeshStream, StreamKind};
 use tokio::io::DuplexStream;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::app::{App, Tell, now};
-use crate::connection::{self, Stream};
 use crate::directory::{Directories, Directory, Scope};
 use crate::handover::{export, import};
 use crate::links::{Header, Purpose};
 use crate::moving::Mover;
 use crate::peers::Peers;
 pub use crate::server::operator::Answer;
+use crate::service::{CacheService, Protocol};
 use crate::session::Session;
-use crate::threads::{Load, Protocol, Worker, accept, listen, start_worker};
 use crate::trim::Trimmer;
-use crate::{copies, scripts, subscribers};
+use crate::{connection, copies, scripts, subscribers};
 
 /// The version of Redis whose commands these are.
 pub const REDIS_VERSION: &str = "7.0.15";
@@ -131,7 +130,7 @@ pub struct Shared {
     tell: Tell,
     users: ArcSwap<Users>,
     apps: ArcSwap<HashMap<String, Arc<App>>>,
-    pub connections: AtomicUsize,
+    pub connections: Arc<AtomicUsize>,
     /// Streams on which other nodes send commands.
     peer_sessions: Arc<AtomicUsize>,
     /// Streams on which other nodes pull keys. The last batch has arrived when one closes.
@@ -155,7 +154,7 @@ impl Shared {
         let (mine, theirs) = tokio::io::duplex(PIPE);
         let directory = Arc::clone(&self.directories.borrow().near);
         let session = Session::of_operator(self.next_client(), app, directory);
-        tokio::spawn(connection::serve(Arc::clone(self), session, Stream::Here(theirs)));
+        tokio::spawn(connection::serve(Arc::clone(self), session, Stream::Pipe(theirs)));
         mine
     }
 
@@ -170,12 +169,7 @@ pub struct Server {
     address: SocketAddr,
     memcached_address: SocketAddr,
     cluster_address: Option<SocketAddr>,
-    workers: Vec<Worker>,
-    /// End their threads when dropped.
-    ends: Vec<oneshot::Sender<()>>,
-    threads: Vec<JoinHandle<()>>,
-    /// Ends accepting when dropped.
-    accepting: Mutex<Option<watch::Sender<()>>>,
+    pool: WorkerPool,
 }
 
 impl Server {
@@ -184,11 +178,11 @@ impl Server {
     /// # Errors
     /// A port that is taken, or no threads.
     pub fn start(config: ServerConfig) -> Result<Self, ServerError> {
-        let ServerConfig { threads: count, limits, .. } = config;
+        let ServerConfig { threads, limits, .. } = config;
         let open = |address| {
-            let listener = listen(address);
+            let listener = Listener::bind(address);
             let listener = listener.map_err(|source| ServerError::Listen { address, source })?;
-            let address = listener.local_addr().unwrap_or(address);
+            let address = listener.address();
             Ok::<_, ServerError>((listener, address))
         };
         let (redis, address) = open(config.listen)?;
@@ -198,15 +192,9 @@ impl Server {
             tracing::warn!(role = "cache", %error, "clients of Redis Cluster have no port");
         }
         let (cluster, cluster_address) = cluster.ok().unzip();
-        let cores = || std::thread::available_parallelism().map_or(1, usize::from);
-        let count = if count == 0 { cores() } else { count };
-        let (mut workers, mut ends, mut threads) = (Vec::new(), Vec::new(), Vec::new());
-        for index in 0..count {
-            let (worker, end, thread) = start_worker(index).map_err(ServerError::Thread)?;
-            workers.push(worker);
-            ends.push(end);
-            threads.push(thread);
-        }
+        // The blocking thread checks passwords.
+        let pool = PoolConfig { role: "cache", threads, max_blocking_threads: 1 };
+        let pool = WorkerPool::start(pool).map_err(ServerError::Thread)?;
         let shared = Arc::new(Shared {
             limits,
             mesh: config.mesh,
@@ -218,31 +206,19 @@ impl Server {
             tell: config.tell,
             users: ArcSwap::default(),
             apps: ArcSwap::default(),
-            connections: AtomicUsize::new(0),
+            connections: Arc::default(),
             last_client: AtomicU64::new(0),
             hurries: AtomicBool::new(false),
         });
-        let accepting = watch::Sender::new(());
-        let first = workers[0].runtime.clone();
-        first.spawn(tend(Arc::clone(&shared)));
+        pool.first().spawn(tend(Arc::clone(&shared)));
         let ports = [(redis, Protocol::Redis), (memcached, Protocol::Memcached)];
         let cluster = cluster.map(|listener| (listener, Protocol::Cluster));
         for (listener, protocol) in ports.into_iter().chain(cluster) {
-            let (shared, all, ends) = (Arc::clone(&shared), workers.clone(), accepting.subscribe());
-            first.spawn(accept(shared, listener, protocol, all, ends));
+            pool.accept(listener, CacheService { shared: Arc::clone(&shared), protocol });
         }
-        tracing::info!(role = "cache", %address, threads = count, "the cache listens");
-        let accepting = Mutex::new(Some(accepting));
-        Ok(Self {
-            shared,
-            address,
-            memcached_address,
-            cluster_address,
-            workers,
-            ends,
-            threads,
-            accepting,
-        })
+        let threads = pool.runtimes().len();
+        tracing::info!(role = "cache", %address, threads, "the cache listens");
+        Ok(Self { shared, address, memcached_address, cluster_address, pool })
     }
 
     /// Where it listens; tells the port where 0 was asked for.
@@ -304,8 +280,8 @@ impl Server {
 
     fn start_imports(&self) {
         let apps = self.shared.apps.load();
-        for (app, worker) in apps.values().zip(self.workers.iter().cycle()) {
-            import::start(&self.shared, app, &worker.runtime);
+        for (app, runtime) in apps.values().zip(self.pool.runtimes().cycle()) {
+            import::start(&self.shared, app, runtime);
         }
     }
 
@@ -345,13 +321,12 @@ impl Server {
         self.shared.directories.send_replace(now.clone());
         // Whoever had a key until now does not hear of its changes any more.
         apps.values().for_each(|app| app.lock().all_outdated());
-        let runtime = self.workers.first().map(|worker| &worker.runtime);
         for (name, app) in &*apps {
             let scope = app.lock().scope;
             let directory = now.of(scope);
-            let mover = runtime.filter(|_| moves).map(|runtime| Mover {
+            let mover = moves.then(|| Mover {
                 shared: &self.shared,
-                runtime,
+                runtime: self.pool.first(),
                 app: name,
                 from: before.of(scope).number(),
                 directory: Arc::clone(directory),
@@ -401,16 +376,13 @@ impl Server {
 
     /// Serves a stream of the kind of this server that another node has opened for a client.
     pub fn serve_stream(&self, header: &[u8], mut stream: MeshStream) {
-        let worker = self.workers.iter().min_by_key(|worker| worker.load.load(Ordering::Relaxed));
-        let (Some(worker), Some(header)) = (worker, Header::read(header)) else {
+        let Some(header) = Header::read(header) else {
             return stream.abort(CODE_REFUSED);
         };
-        let load = Load::new(&worker.load);
         let shared = Arc::clone(&self.shared);
-        worker.runtime.spawn(async move {
-            let _load = load;
+        self.pool.spawn(async move {
             if header.purpose == Some(Purpose::Handover) {
-                let _counted = Load::new(&shared.export_streams);
+                let _counted = Counted::new(&shared.export_streams);
                 // The requester reports failures, and closes the stream when it is done.
                 let _ = export::serve(&shared, &header.app, stream).await;
                 return;
@@ -429,10 +401,10 @@ impl Server {
                 let _ = subscribers::receive(&shared, &app, stream).await;
                 return;
             }
-            let _counted = Load::new(&shared.peer_sessions);
+            let _counted = Counted::new(&shared.peer_sessions);
             let directory = Arc::clone(&shared.directories.borrow().near);
             let session = Session::of_peer(shared.next_client(), app, directory, &header);
-            connection::serve(shared, session, Stream::Peer(Box::new(stream))).await;
+            connection::serve(shared, session, Stream::Mesh(stream)).await;
         });
     }
 
@@ -444,9 +416,7 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        drop(self.accepting.lock().unwrap_or_else(PoisonError::into_inner).take());
-        self.ends.clear();
-        self.threads.drain(..).for_each(|thread| _ = thread.join());
+        self.pool.join();
     }
 }
 

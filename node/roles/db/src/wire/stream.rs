@@ -8,6 +8,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
+use rung_net::Stream;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
@@ -36,14 +37,9 @@ pub enum WireError {
     SlowClient(Duration),
 }
 
-enum Transport {
-    Plain(TcpStream),
-    Tls(Box<TlsStream<TcpStream>>),
-}
-
 /// Reads messages and collects answers.
 pub struct WireStream {
-    transport: Transport,
+    transport: Stream,
     input: BytesMut,
     /// Answers that are not sent yet.
     pub output: BytesMut,
@@ -53,14 +49,14 @@ pub struct WireStream {
 
 impl WireStream {
     pub fn plain(stream: TcpStream, slow_client: Duration) -> Self {
-        Self::new(Transport::Plain(stream), slow_client)
+        Self::new(Stream::Tcp(stream), slow_client)
     }
 
     pub fn tls(stream: TlsStream<TcpStream>, slow_client: Duration) -> Self {
-        Self::new(Transport::Tls(Box::new(stream)), slow_client)
+        Self::new(Stream::Tls(Box::new(stream)), slow_client)
     }
 
-    fn new(transport: Transport, slow_client: Duration) -> Self {
+    fn new(transport: Stream, slow_client: Duration) -> Self {
         Self { transport, input: BytesMut::new(), output: BytesMut::new(), slow_client }
     }
 
@@ -70,14 +66,14 @@ impl WireStream {
     }
 
     pub fn is_tls(&self) -> bool {
-        matches!(self.transport, Transport::Tls(_))
+        matches!(self.transport, Stream::Tls(_))
     }
 
     /// What both sides of TLS agreed to speak (ALPN).
     pub fn protocol(&self) -> Option<&[u8]> {
         match &self.transport {
-            Transport::Plain(_) => None,
-            Transport::Tls(stream) => stream.get_ref().1.alpn_protocol(),
+            Stream::Tls(stream) => stream.get_ref().1.alpn_protocol(),
+            _ => None,
         }
     }
 
@@ -93,8 +89,8 @@ impl WireStream {
         self.output.extend_from_slice(b"S");
         self.flush().await?;
         match self.transport {
-            Transport::Plain(stream) => Ok(stream),
-            Transport::Tls(_) => Err(ProtocolError::Startup("it is encrypted already").into()),
+            Stream::Tcp(stream) => Ok(stream),
+            _ => Err(ProtocolError::Startup("it is encrypted already").into()),
         }
     }
 
@@ -176,7 +172,7 @@ impl WireStream {
             self.input = BytesMut::new();
             let input = &mut self.input;
             match &mut self.transport {
-                Transport::Plain(stream) if room > READ => {
+                Stream::Tcp(stream) if room > READ => {
                     stream.readable().await?;
                     input.reserve(room);
                     stream.read_buf(input).await?
@@ -198,15 +194,10 @@ impl WireStream {
     /// # Errors
     /// When the client goes away, or takes no byte for too long.
     pub async fn flush(&mut self) -> Result<(), WireError> {
-        if let Transport::Plain(stream) = &self.transport
-            && !self.output.is_empty()
-        {
+        if !self.output.is_empty() {
             // Nearly always the socket takes everything at once, without a timer.
-            match stream.try_write(&self.output) {
-                Ok(count) => self.output.advance(count),
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                Err(error) => return Err(error.into()),
-            }
+            let count = self.transport.try_write(&self.output)?;
+            self.output.advance(count);
         }
         while !self.output.is_empty() {
             let write = self.transport.write_buf(&mut self.output);
@@ -244,7 +235,7 @@ impl WireStream {
 
 /// Reads what has arrived. Until then the buffer is one on the stack.
 fn poll_first(
-    transport: &mut Transport,
+    transport: &mut Stream,
     cx: &mut Context<'_>,
     input: &mut BytesMut,
 ) -> Poll<io::Result<usize>> {
@@ -253,44 +244,4 @@ fn poll_first(
     ready!(Pin::new(transport).poll_read(cx, &mut buffer))?;
     input.extend_from_slice(buffer.filled());
     Poll::Ready(Ok(buffer.filled().len()))
-}
-
-impl AsyncRead for Transport {
-    fn poll_read(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Transport::Plain(stream) => Pin::new(stream).poll_read(cx, buffer),
-            Transport::Tls(stream) => Pin::new(stream).poll_read(cx, buffer),
-        }
-    }
-}
-
-impl AsyncWrite for Transport {
-    fn poll_write(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        match self.get_mut() {
-            Transport::Plain(stream) => Pin::new(stream).poll_write(cx, bytes),
-            Transport::Tls(stream) => Pin::new(stream).poll_write(cx, bytes),
-        }
-    }
-
-    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Transport::Plain(stream) => Pin::new(stream).poll_flush(cx),
-            Transport::Tls(stream) => Pin::new(stream).poll_flush(cx),
-        }
-    }
-
-    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Transport::Plain(stream) => Pin::new(stream).poll_shutdown(cx),
-            Transport::Tls(stream) => Pin::new(stream).poll_shutdown(cx),
-        }
-    }
 }

@@ -2,19 +2,18 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
+use rung_net::{Listener, PoolConfig, Service, WorkerPool};
 use rung_proto::{InstanceId, NodeId};
 use rung_queue::link::Link;
 use rung_transport::{Mesh, MeshStream, PeerIdentity, StreamKind};
-use tokio::net::TcpListener;
-use tokio::runtime::Handle;
-use tokio::sync::{oneshot, watch};
+use tokio::net::TcpStream;
+use tokio::sync::watch;
 
 use crate::directory::Directory;
 use crate::instances::Instances;
@@ -22,12 +21,8 @@ use crate::statistics::{Atomics, Counters, count};
 use crate::users::{UserRecord, Users};
 use crate::{connection, remote};
 
-/// Connections that the kernel holds until they are accepted.
-const BACKLOG: i32 = 1024;
 /// A stream was not taken: the node is starting, or has no such broker.
 const CODE_REFUSED: u32 = 1;
-/// A pause after the process ran out of file descriptors or memory.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// Messages of a client up to that are never held up by those of others.
 const OWN_SHARE: usize = 64 * 1024;
 
@@ -157,23 +152,11 @@ impl Drop for Memory {
     }
 }
 
-/// A thread that serves clients.
-struct Worker {
-    runtime: Handle,
-    /// Connections that it serves now.
-    load: Arc<AtomicUsize>,
-    /// Ends the thread when dropped.
-    _ends: oneshot::Sender<()>,
-}
-
 /// A running server. Dropping it ends it at once; see [`Server::stop`].
 pub struct Server {
     shared: Arc<Shared>,
     address: SocketAddr,
-    workers: Vec<Worker>,
-    threads: Vec<JoinHandle<()>>,
-    /// Ends accepting when dropped.
-    accepting: Mutex<Option<watch::Sender<()>>>,
+    pool: WorkerPool,
 }
 
 impl Server {
@@ -183,16 +166,12 @@ impl Server {
     /// A port that is taken, or no threads.
     pub fn start(config: ServerConfig) -> Result<Server, ServerError> {
         let address = config.listen;
-        let listener = listen(address).map_err(|source| ServerError::Listen { address, source })?;
-        let address = listener.local_addr().unwrap_or(address);
-        let cores = || std::thread::available_parallelism().map_or(1, |cores| cores.get());
-        let count = if config.threads == 0 { cores() } else { config.threads };
-        let (mut workers, mut threads) = (Vec::new(), Vec::new());
-        for index in 0..count {
-            let (worker, thread) = start_worker(index).map_err(ServerError::Thread)?;
-            workers.push(worker);
-            threads.push(thread);
-        }
+        let listener =
+            Listener::bind(address).map_err(|source| ServerError::Listen { address, source })?;
+        let address = listener.address();
+        // The blocking thread checks passwords.
+        let pool = PoolConfig { role: "queue", threads: config.threads, max_blocking_threads: 1 };
+        let pool = WorkerPool::start(pool).map_err(ServerError::Thread)?;
         let shared = Arc::new(Shared {
             config,
             counters: Atomics::default(),
@@ -202,13 +181,10 @@ impl Server {
             places: AtomicUsize::new(0),
             memory: AtomicUsize::new(0),
         });
-        tracing::info!(role = "queue", %address, threads = count, "the queues listen");
-        let accepting = watch::Sender::new(());
-        // The task must not keep the workers whose thread it runs on.
-        let loads = workers.iter().map(|w| (w.runtime.clone(), w.load.clone())).collect();
-        workers[0].runtime.spawn(accept(shared.clone(), listener, loads, accepting.subscribe()));
-        let accepting = Mutex::new(Some(accepting));
-        Ok(Server { shared, address, workers, threads, accepting })
+        let threads = pool.runtimes().len();
+        tracing::info!(role = "queue", %address, threads, "the queues listen");
+        pool.accept(listener, AmqpService(Arc::clone(&shared)));
+        Ok(Server { shared, address, pool })
     }
 
     /// Where it listens; tells the port where 0 was asked for.
@@ -278,124 +254,43 @@ impl Server {
             let directory = self.shared.config.directory.borrow();
             directory.queues.get(&app)?.local.clone()
         });
-        let worker = self.workers.iter().min_by_key(|w| w.load.load(Ordering::Relaxed));
-        let (Some(broker), Some(worker)) = (local, worker) else {
+        let Some(broker) = local else {
             tracing::debug!(role = "queue", peer = %peer.node, "there is no such broker here");
             return stream.abort(CODE_REFUSED);
         };
         let (send, receive) = stream.into_parts();
-        worker.runtime.spawn(async move { broker.serve_stream(receive, send).await });
+        self.pool.least_loaded().spawn(async move { broker.serve_stream(receive, send).await });
     }
 
     /// Accepts nobody any more, tells the clients that the server ends, and waits until
     /// what they said has reached a quorum, at most for `patience`.
     pub async fn stop(self, patience: Duration) {
-        drop(self.accepting.lock().unwrap_or_else(PoisonError::into_inner).take());
+        self.pool.stop_accepting();
         self.shared.shutdown.send_replace(true);
         let until = Instant::now() + patience;
         while self.connections() > 0 && Instant::now() < until {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        let Server { workers, threads, .. } = self;
-        drop(workers);
-        let joined = tokio::task::spawn_blocking(move || {
-            threads.into_iter().for_each(|thread| drop(thread.join()));
-        });
-        let _ = joined.await;
+        let mut pool = self.pool;
+        let _ = tokio::task::spawn_blocking(move || pool.join()).await;
     }
 }
 
-fn listen(address: SocketAddr) -> std::io::Result<std::net::TcpListener> {
-    use socket2::{Domain, Protocol, Socket, Type};
-    let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
-    socket.set_reuse_address(true)?;
-    socket.set_nonblocking(true)?;
-    socket.bind(&address.into())?;
-    socket.listen(BACKLOG)?;
-    Ok(socket.into())
-}
+struct AmqpService(Arc<Shared>);
 
-fn start_worker(index: usize) -> std::io::Result<(Worker, JoinHandle<()>)> {
-    let mut runtime = tokio::runtime::Builder::new_current_thread();
-    // One more checks passwords.
-    let runtime = runtime.enable_all().max_blocking_threads(1).build()?;
-    let handle = runtime.handle().clone();
-    let (ends, ended) = oneshot::channel::<()>();
-    let thread =
-        std::thread::Builder::new().name(format!("rung-queue-{index}")).spawn(move || {
-            // An error says that the sender is gone, which is the end.
-            let _ = runtime.block_on(ended);
-            runtime.shutdown_background();
-        })?;
-    Ok((Worker { runtime: handle, load: Arc::default(), _ends: ends }, thread))
-}
+impl Service for AmqpService {
+    type Permit = ();
 
-/// Accepts connections and gives each to the thread that has fewest. Connections live
-/// long: sharing the port by SO_REUSEPORT would skew them for good.
-async fn accept(
-    shared: Arc<Shared>,
-    listener: std::net::TcpListener,
-    workers: Vec<(Handle, Arc<AtomicUsize>)>,
-    mut ends: watch::Receiver<()>,
-) {
-    let listener = match TcpListener::from_std(listener) {
-        Ok(listener) => listener,
-        Err(error) => {
-            tracing::error!(role = "queue", %error, "the listener cannot be used");
-            return;
+    async fn admit(&self, load: usize) -> Option<()> {
+        let limits = &self.0.config.limits;
+        if load >= limits.connections + limits.strangers {
+            count(&self.0.counters.connections_refused);
+            return None;
         }
-    };
-    let mut is_failing = false;
-    loop {
-        let accepted = tokio::select! {
-            accepted = listener.accept() => accepted,
-            // Only the end of the sender ends this.
-            _ = ends.changed() => return,
-        };
-        let stream = match accepted.and_then(|(stream, _)| stream.into_std()) {
-            Ok(stream) => stream,
-            Err(error) => {
-                // Once for each time that it begins, since it may go on for long.
-                if !std::mem::replace(&mut is_failing, true) {
-                    tracing::warn!(role = "queue", %error, "connections are not accepted");
-                }
-                tokio::time::sleep(ACCEPT_PAUSE).await;
-                continue;
-            }
-        };
-        is_failing = false;
-        let all: usize = workers.iter().map(|(_, load)| load.load(Ordering::Relaxed)).sum();
-        let limits = &shared.config.limits;
-        let least = workers.iter().min_by_key(|(_, load)| load.load(Ordering::Relaxed));
-        let Some((worker, load)) = least.filter(|_| all < limits.connections + limits.strangers)
-        else {
-            count(&shared.counters.connections_refused);
-            continue;
-        };
-        let (shared, load) = (shared.clone(), Load::new(load));
-        worker.spawn(async move {
-            let _load = load;
-            let served =
-                stream.set_nodelay(true).and_then(|()| tokio::net::TcpStream::from_std(stream));
-            if let Ok(stream) = served {
-                connection::serve(shared, stream).await;
-            }
-        });
+        Some(())
     }
-}
 
-/// Counts a connection for as long as it lives.
-struct Load(Arc<AtomicUsize>);
-
-impl Load {
-    fn new(load: &Arc<AtomicUsize>) -> Self {
-        load.fetch_add(1, Ordering::Relaxed);
-        Self(load.clone())
-    }
-}
-
-impl Drop for Load {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
+    async fn serve(&self, stream: TcpStream, (): ()) {
+        connection::serve(Arc::clone(&self.0), stream).await;
     }
 }

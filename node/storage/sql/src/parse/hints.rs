@@ -18,16 +18,7 @@ pub(super) fn keep_for(space: &Whitespace) -> Option<Duration> {
     let mut words = text.split_whitespace();
     let is_ours = words.next()?.eq_ignore_ascii_case("cache");
     let time = words.next().filter(|_| is_ours && words.next().is_none())?;
-    let unit = time.find(|c: char| !c.is_ascii_digit())?;
-    let number: u64 = time[..unit].parse().ok()?;
-    let time = match &time[unit..] {
-        "ms" => Duration::from_millis(number),
-        "s" => Duration::from_secs(number),
-        "m" | "min" => Duration::from_secs(number.checked_mul(60)?),
-        "h" => Duration::from_secs(number.checked_mul(3600)?),
-        _ => return None,
-    };
-    Some(time.min(LONGEST))
+    Some(rung_duration::parse(time).ok()?.min(LONGEST))
 }
 
 /// How long the answer to a statement may be kept, if a comment of it says so. It need not be

@@ -44,9 +44,8 @@ impl Server {
     /// The same, with the reply as it is.
     pub(crate) async fn ask_for(&self, app: &str, words: &[&[u8]]) -> Result<BytesMut, String> {
         let app = self.shared.app(app).ok_or_else(|| format!("{app} has no cache here"))?;
-        let worker = self.workers.first().ok_or("there is no thread for it")?;
         let mut mine = {
-            let _there = worker.runtime.enter();
+            let _there = self.pool.first().enter();
             self.shared.pipe(app)
         };
         let mut request = Reply::new(2);

@@ -1,0 +1,10 @@
+//! The parts that the TCP servers of roles share: a [`Listener`], a [`WorkerPool`] that accepts
+//! connections and distributes them over its threads, and the [`Stream`] of a connection.
+
+mod listener;
+mod pool;
+mod stream;
+
+pub use listener::{Listener, Service};
+pub use pool::{Counted, PoolConfig, WorkerPool};
+pub use stream::Stream;

@@ -1,0 +1,51 @@
+//! Admits the clients of one port and starts the session of its protocol.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use rung_net::{Counted, Service, Stream};
+use tokio::net::TcpStream;
+
+use crate::server::Shared;
+use crate::session::Session;
+use crate::{connection, memcached};
+
+/// The protocol of a port.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Protocol {
+    Redis,
+    /// Redis' protocol, for clients that expect Redis Cluster.
+    Cluster,
+    Memcached,
+}
+
+pub struct CacheService {
+    pub shared: Arc<Shared>,
+    pub protocol: Protocol,
+}
+
+impl Service for CacheService {
+    type Permit = Counted;
+
+    /// The limit counts the clients of all ports, but not the streams of other nodes.
+    async fn admit(&self, _load: usize) -> Option<Counted> {
+        let Shared { connections, limits, .. } = &*self.shared;
+        let client = Counted::new(connections);
+        (connections.load(Ordering::Relaxed) <= limits.connections).then_some(client)
+    }
+
+    async fn serve(&self, stream: TcpStream, _client: Counted) {
+        let shared = &self.shared;
+        if self.protocol == Protocol::Memcached {
+            if let Err(error) = memcached::serve(shared, stream).await {
+                tracing::debug!(role = "cache", %error, "a connection has ended");
+            }
+            return;
+        }
+        let address = stream.peer_addr().map_or_else(|_| String::new(), |it| it.to_string());
+        let directory = Arc::clone(&shared.directories.borrow().near);
+        let mut session = Session::new(shared.next_client(), address, directory);
+        session.cluster = stream.local_addr().ok().filter(|_| self.protocol == Protocol::Cluster);
+        connection::serve(Arc::clone(shared), session, Stream::Tcp(stream)).await;
+    }
+}
