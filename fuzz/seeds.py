@@ -564,6 +564,7 @@ def main():
     seed("settings_file",
          'name = "n1"\ndc = "east"\nbind = "127.0.0.11"\npublic = "::1"\nport_offset = 100\n'
          'roles = "lb,dns"\ncluster = "rung"\n', "auto", "lb, dns,web", 'port_offset = -1', "other = 1")
+    seed("duration", "500ms", "90", "10min", "1h", "366d", "18446744073709551615s", "1.5s")
     seed("node_messages", *node_messages())
 
 
