@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use rung_bundle::{Instances, Manifest, Web, Worker};
+use rung_bundle::{Instances, Manifest, Worker};
 use rung_proto::api::NodeState;
 use rung_proto::format::FORMAT;
 use rung_proto::soft::NodeSoftState;
@@ -61,32 +61,11 @@ pub fn node(number: u64, dc: &str) -> NodeRecord {
 }
 
 pub fn manifest(name: &str, instances: u32) -> Manifest {
-    Manifest {
-        name: name.to_owned(),
-        domain: format!("{name}.test"),
-        aliases: Vec::new(),
-        web: Web {
-            command: "./run".to_owned(),
-            instances: Instances::fixed(instances),
-            health: None,
-            allow_public_listen: false,
-            test: None,
-            drain_timeout_ms: 30_000,
-            idle_timeout_ms: None,
-            buffer_bytes: None,
-            start_timeout_ms: None,
-            https_only: false,
-            routing: None,
-        },
-        env: BTreeMap::new(),
-        db: None,
-        cache: None,
-        queue: None,
-        workers: BTreeMap::new(),
-        cdn: None,
-        files: None,
-        metrics: BTreeMap::new(),
-    }
+    let text = "name = 'app'\ndomain = 'app.test'\n[web]\ncommand = './run'";
+    let mut manifest = rung_bundle::parse_manifest(text).expect("a valid manifest");
+    (manifest.name, manifest.domain) = (name.to_owned(), format!("{name}.test"));
+    manifest.web.instances = Instances::fixed(instances);
+    manifest
 }
 
 /// A release whose bundle's digest is all `byte`.
