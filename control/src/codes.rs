@@ -92,9 +92,10 @@ pub const EXPLAINED: &[(Code, &str)] = &[
     (
         Code::OutcomeUnknown,
         "The request was sent, but the response was lost. The change may or may not have been \
-         applied, so it is not reported as failed. Check with `ctl op ls` and `ctl status`. \
-         Repeating the change is safe, because a change that is already applied has no further \
-         effect.",
+         applied, so it is not reported as failed. For a change that becomes an operation, ctl \
+         first retries for up to 60 s with an idempotency key, unless an upgrade is in progress. \
+         Check with `ctl op ls` and `ctl status` before you repeat the command: a second \
+         `ctl rollback`, for example, goes back another release.",
     ),
     (
         Code::Overloaded,

@@ -24,6 +24,7 @@ mod mutation;
 mod output;
 mod progress;
 mod render;
+mod submit;
 mod wire;
 
 use std::process::ExitCode;

@@ -3,7 +3,6 @@
 
 use std::time::{Duration, Instant};
 
-use http::Method;
 use rung_proto::api::{Change, ChangeAnswer, ChangeRequest, Operation, OperationState};
 use rung_proto::{Code, Failure, OperationId};
 
@@ -13,6 +12,7 @@ use crate::output::{Exit, Screen, Trouble};
 use crate::progress::{Progress, Style};
 use crate::render::text::clean;
 use crate::render::time;
+use crate::submit::submit;
 
 /// How long a node may be away, for example to start again, before we give up
 /// on an operation that it was asked about.
@@ -37,7 +37,7 @@ pub async fn run(
         requested_by: requested_by(),
     };
     let answer = tokio::select! {
-        answer = client.change(Method::POST, "/api/v1/operations", &request) => answer?,
+        answer = submit(screen, client, &request) => answer?,
         () = interrupted() => return Err(given_up(&request, "interrupted before the answer").into()),
         () = tokio::time::sleep_until(deadline.into()) => {
             let waited = format!("no answer within {} s", options.patience.timeout.as_secs());
@@ -140,7 +140,9 @@ impl<'a> Watch<'a> {
             };
             let Some(failure) = failure else { continue };
             // Only what is known to exist is worth waiting for.
-            let may_come_back = matches!(failure.code, Code::Unreachable | Code::Overloaded);
+            // A node that lags behind the leader does not have the operation yet.
+            let may_come_back =
+                matches!(failure.code, Code::Unreachable | Code::Overloaded | Code::NotFound);
             if self.last.is_none() || !may_come_back {
                 return Err(self.unknown(failure));
             }

@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use rung_admin::Limits;
-use rung_proto::OperationId;
 use rung_proto::api::OperationState;
-use tokio::io::AsyncReadExt;
-use tokio::net::UnixListener;
+use rung_proto::{Code, Failure, OperationId};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{UnixListener, UnixStream};
 
 use crate::fake::{Script, serve};
 use crate::run::{World, finish, start, until};
@@ -64,14 +64,49 @@ async fn hang_up(directory: &Path) {
     assert!(stream.read(&mut buffer).await.unwrap() > 0);
 }
 
+/// Accepts a connection and reads its request line.
+async fn next_request(listener: &UnixListener) -> (String, UnixStream) {
+    let (mut stream, _) = listener.accept().await.unwrap();
+    let mut buffer = [0; 4096];
+    let count = stream.read(&mut buffer).await.unwrap();
+    let line = String::from_utf8_lossy(&buffer[..count]).lines().next().unwrap().to_owned();
+    (line.trim_end_matches(" HTTP/1.1").to_owned(), stream)
+}
+
+async fn respond(mut stream: UnixStream, status: u16, body: &str) {
+    let response = format!("HTTP/1.1 {status} -\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+    stream.write_all(response.as_bytes()).await.unwrap();
+}
+
+fn failure(code: Code) -> String {
+    serde_json::to_string(&Failure::new(code, "nothing was changed")).unwrap()
+}
+
 #[tokio::test]
-async fn exit_6_and_unknown_when_the_answer_to_a_change_is_lost() {
+async fn a_failed_retry_is_not_reported_as_the_outcome_of_the_change() {
     let root = tempfile::tempdir().unwrap();
-    let server = tokio::spawn({
-        let directory = root.path().to_owned();
-        async move { hang_up(&directory).await }
+    let listener = UnixListener::bind(root.path().join("admin.sock")).unwrap();
+    let server = tokio::spawn(async move {
+        respond(next_request(&listener).await.1, 200, "\"k\"").await;
+        assert_eq!(next_request(&listener).await.0, "POST /api/v1/changes/k");
+        let (line, stream) = next_request(&listener).await;
+        assert_eq!(line, "POST /api/v1/changes/k/retry");
+        respond(stream, 503, &failure(Code::NoQuorum)).await;
     });
-    until("the server listens", || root.path().join("admin.sock").exists()).await;
+    let ran = finish(start(Some(root.path()), &["node", "drain", "n2", "--timeout", "2s"])).await;
+    server.await.unwrap();
+    assert_eq!(ran.code, 6, "{ran:?}");
+    assert!(ran.err.contains("code: outcome-unknown"), "{}", ran.err);
+}
+
+#[tokio::test]
+async fn exit_6_and_unknown_when_the_answer_of_a_node_without_keys_is_lost() {
+    let root = tempfile::tempdir().unwrap();
+    let listener = UnixListener::bind(root.path().join("admin.sock")).unwrap();
+    let server = tokio::spawn(async move {
+        respond(next_request(&listener).await.1, 404, &failure(Code::NotFound)).await;
+        assert_eq!(next_request(&listener).await.0, "POST /api/v1/operations");
+    });
     let ran = finish(start(Some(root.path()), &["node", "drain", "n2"])).await;
     server.await.unwrap();
     assert_eq!(ran.code, 6, "{ran:?}");

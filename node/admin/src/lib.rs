@@ -32,5 +32,5 @@ mod session;
 pub mod socket;
 mod upload;
 
-pub use backend::{Answer, Backend, LogQuery, RoleRequest, Verb};
+pub use backend::{Answer, Backend, ChangeOutcome, LogQuery, RoleRequest, Verb};
 pub use server::{AdminConfig, AdminServer, Limits, MetricsPort, StartError};

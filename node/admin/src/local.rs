@@ -12,7 +12,7 @@ use rung_proto::api::{ChangeRequest, FaultRequest, RecoverRequest, SessionLink, 
 use rung_proto::{Code, Failure, Role};
 use serde::de::DeserializeOwned;
 
-use crate::backend::{Backend, LogQuery, RoleRequest, Verb};
+use crate::backend::{Backend, ChangeOutcome, LogQuery, RoleRequest, Verb};
 use crate::client_format::ClientFormat;
 use crate::query::{Query, decode};
 use crate::respond::{self, Reply};
@@ -70,6 +70,13 @@ async fn route(
     }
     match (method.as_str(), path) {
         ("POST", ["operations"]) => change(shared, user, body).await,
+        ("GET", ["idempotency-key"]) => Ok(respond::json(&shared.backend.idempotency_key())),
+        ("POST", ["changes", key]) => {
+            Ok(respond::json(&keyed_change(shared, user, key, false, body).await??))
+        }
+        ("POST", ["changes", key, "retry"]) => {
+            Ok(respond::json(&keyed_change(shared, user, key, true, body).await?))
+        }
         ("PUT", ["bundles"]) => put_bundle(shared, body).await,
         ("GET", ["logs"]) => logs(shared, query).await,
         ("GET", ["audit"]) => Ok(respond::json(&ask(shared, shared.backend.audit()).await?)),
@@ -130,6 +137,8 @@ fn allowed(path: &[&str]) -> Option<&'static str> {
         | ["archives" | "recover" | "chaos"] => "POST",
         ["can-lose", _, ..] | ["traces", _] => "GET",
         ["databases", _, "tails", _] | ["databases", _, "shards", "advice" | "hot"] => "GET",
+        ["idempotency-key"] => "GET",
+        ["changes", _] | ["changes", _, "retry"] => "POST",
         ["tokens", _] => "DELETE",
         ["bundles"] => "PUT",
         ["sessions"] => "POST",
@@ -219,6 +228,22 @@ async fn change(shared: &Arc<Shared>, user: &str, body: Incoming) -> Result<Repl
     request.requested_by = peer::requester(user, &request.requested_by);
     let work = |backend: Arc<dyn Backend>| async move { backend.change(request).await };
     Ok(respond::json(&run_change(shared, shared.config.limits.change, work).await?))
+}
+
+async fn keyed_change(
+    shared: &Arc<Shared>,
+    user: &str,
+    key: &str,
+    is_retry: bool,
+    body: Incoming,
+) -> Result<ChangeOutcome, Failure> {
+    let mut request: ChangeRequest = read_json(shared, body).await?;
+    request.requested_by = peer::requester(user, &request.requested_by);
+    let key = segment(key)?;
+    let work = |backend: Arc<dyn Backend>| async move {
+        backend.keyed_change(request, key, is_retry).await
+    };
+    run_change(shared, shared.config.limits.change, work).await
 }
 
 async fn recover(shared: &Arc<Shared>, user: &str, body: Incoming) -> Result<Reply, Failure> {

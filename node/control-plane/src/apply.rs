@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::command::{Answer, Command, DatabaseCommand, Outcome, Proposal};
 use crate::formats;
+use crate::idempotency::Decision;
 use crate::secrets::Secrets;
 use crate::state::{Delta, PurgeRecord, State, Update};
 
@@ -216,7 +217,10 @@ impl Attempt<'_> {
             Command::BeginGeneration { generation, node } => {
                 self.begin_generation(*generation, *node);
             }
-            Command::StartOperation(new) => return self.start_operation(new, depth),
+            Command::StartOperation(new) => {
+                return self.start_operation(new, depth).map(Answer::Operation);
+            }
+            Command::Decide { key, decision } => return self.decide(*key, decision, depth),
             Command::AdvanceOperation { id, update } => self.advance(*id, update, depth)?,
             Command::Note { kind, message, node, app } => {
                 self.event(kind, message.clone(), node.clone(), app.clone());
@@ -246,7 +250,9 @@ impl Attempt<'_> {
 /// What a command is called in the audit log. Secrets never show.
 fn describe(command: &Command) -> String {
     match command {
-        Command::StartOperation(new) => new.summary.clone(),
+        Command::StartOperation(new) | Command::Decide { decision: Decision::Start(new), .. } => {
+            new.summary.clone()
+        }
         Command::AdmitNode { node, .. } => format!("admit {}", node.name),
         Command::CreateToken { uses, .. } => format!("create a token for {uses} nodes"),
         Command::RevokeToken { id } => format!("revoke token {id}"),

@@ -14,6 +14,7 @@ use rung_proto::{
 };
 use serde::{Deserialize, Serialize};
 
+use crate::idempotency::{Decision, IdempotencyKey};
 use crate::operation::{NewOperation, StepUpdate};
 use crate::sealed::Sealed;
 use crate::secrets::Hash;
@@ -243,6 +244,11 @@ pub enum Command {
     Purge(Purge),
     Certificates(CertificateCommand),
     StartOperation(Box<NewOperation>),
+    /// Decides a change that has an idempotency key, unless the key has a decision already.
+    Decide {
+        key: IdempotencyKey,
+        decision: Decision,
+    },
     /// Carries out a step of an operation, or records how it went, if the
     /// operation still is where the runner saw it.
     AdvanceOperation {

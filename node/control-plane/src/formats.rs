@@ -11,6 +11,7 @@ use rung_proto::format::FORMAT;
 use rung_proto::{Code, Failure, Role};
 
 use crate::command::{Command, DatabaseCommand};
+use crate::idempotency::{self, Decision};
 use crate::operation::{NewOperation, StepRecord, Work};
 use crate::rules::rules;
 use crate::state::{NodeRecord, Pin, RoleRecord, State, role_of};
@@ -102,6 +103,10 @@ impl Command {
             | Command::AssignRole { role, .. }
             | Command::ReleaseRole { role, .. } => role.format(),
             Command::StartOperation(new) => new.format(),
+            Command::Decide { decision: Decision::Start(new), .. } => {
+                new.format().max(idempotency::FORMAT)
+            }
+            Command::Decide { .. } => idempotency::FORMAT,
             Command::AdvanceOperation { update, .. } => {
                 newest(update.commands.iter().map(Command::format))
             }

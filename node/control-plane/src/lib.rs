@@ -20,6 +20,7 @@ pub mod command;
 pub mod databases;
 pub mod formats;
 pub mod generation;
+pub mod idempotency;
 mod instances;
 pub mod losses;
 pub mod operation;

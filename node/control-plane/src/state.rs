@@ -17,6 +17,7 @@ use rung_proto::{
 use serde::{Deserialize, Serialize};
 
 use crate::formats;
+use crate::idempotency::{DecisionRecord, MAX_DECISIONS};
 use crate::operation::OperationRecord;
 
 mod apps;
@@ -166,6 +167,9 @@ pub struct State {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub proofs: BTreeMap<String, ProofRecord>,
     pub operations: BTreeMap<OperationId, OperationRecord>,
+    /// The latest decisions on changes with idempotency keys, the oldest first.
+    #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
+    pub decisions: VecDeque<DecisionRecord>,
     pub events: VecDeque<Event>,
     pub audit: VecDeque<AuditEntry>,
     /// The last purges of stored responses, the oldest first.
@@ -202,6 +206,7 @@ impl Default for State {
             certificates: BTreeMap::new(),
             proofs: BTreeMap::new(),
             operations: BTreeMap::new(),
+            decisions: VecDeque::new(),
             events: VecDeque::new(),
             audit: VecDeque::new(),
             purges: VecDeque::new(),
@@ -232,6 +237,7 @@ pub enum Update {
     Certificate(String, Option<Box<CertificateRecord>>),
     Proof(String, Option<Box<ProofRecord>>),
     Operation(OperationId, Option<Box<OperationRecord>>),
+    Decision(DecisionRecord),
     Event(Event),
     Audit(AuditEntry),
     Purge(PurgeRecord),
@@ -304,6 +310,7 @@ impl State {
             }
             Update::Proof(token, record) => put_or_delete(&mut self.proofs, token, record),
             Update::Operation(id, record) => put_or_delete(&mut self.operations, id, record),
+            Update::Decision(record) => push_bounded(&mut self.decisions, record, MAX_DECISIONS),
             Update::Event(event) => push_bounded(&mut self.events, event, MAX_EVENTS),
             Update::Audit(entry) => push_bounded(&mut self.audit, entry, MAX_EVENTS),
             Update::Purge(record) => push_bounded(&mut self.purges, record, MAX_PURGES),

@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use rung_admin::{Answer, Backend, LogQuery, RoleRequest};
+use rung_admin::{Answer, Backend, ChangeOutcome, LogQuery, RoleRequest};
+use rung_control_plane::idempotency::IdempotencyKey;
 use rung_control_plane::losses::{Loss, costs, think_through};
 use rung_proto::api::{
     AuditEntry, BundleStored, CanLose, ChangeAnswer, ChangeRequest, ChaosDone, ClusterRecovered,
@@ -40,6 +41,21 @@ impl NodeBackend {
     async fn ask(&self, request: LeaderRequest) -> Result<LeaderAnswer, Failure> {
         self.node.host.ask_leader(&request).await
     }
+
+    async fn submit(&self, change: LeaderRequest) -> Result<ChangeOutcome, Failure> {
+        let answer = match self.ask(change).await? {
+            LeaderAnswer::Change(answer) => answer,
+            LeaderAnswer::ChangeFailed(failure) => return Ok(Err(failure)),
+            _ => return Err(unexpected()),
+        };
+        // The client's next request to this node should find the operation.
+        if let ChangeAnswer::Started { operation } = &answer {
+            let mut state = self.node.host.control.watch_state();
+            let seen = state.wait_for(|state| state.operations.contains_key(&operation.id));
+            let _ = tokio::time::timeout(std::time::Duration::from_secs(2), seen).await;
+        }
+        Ok(Ok(answer))
+    }
 }
 
 fn unexpected() -> Failure {
@@ -58,20 +74,22 @@ impl Backend for NodeBackend {
     }
 
     fn change(&self, request: ChangeRequest) -> Answer<'_, ChangeAnswer> {
+        Box::pin(async move { self.submit(LeaderRequest::Change(request)).await? })
+    }
+
+    fn idempotency_key(&self) -> Option<String> {
+        let key = IdempotencyKey::issue(&self.node.host.control.state(), rand::random());
+        key.map(|key| key.to_string())
+    }
+
+    fn keyed_change(
+        &self,
+        request: ChangeRequest,
+        key: String,
+        is_retry: bool,
+    ) -> Answer<'_, ChangeOutcome> {
         Box::pin(async move {
-            match self.ask(LeaderRequest::Change(request)).await? {
-                LeaderAnswer::Change(answer) => {
-                    // Who asks this node next must see what was done.
-                    if let ChangeAnswer::Started { operation } = &answer {
-                        let id = operation.id;
-                        let mut state = self.node.host.control.watch_state();
-                        let seen = state.wait_for(|state| state.operations.contains_key(&id));
-                        let _ = tokio::time::timeout(std::time::Duration::from_secs(2), seen).await;
-                    }
-                    Ok(answer)
-                }
-                _ => Err(unexpected()),
-            }
+            self.submit(LeaderRequest::KeyedChange { request, key: key.parse()?, is_retry }).await
         })
     }
 

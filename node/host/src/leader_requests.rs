@@ -1,10 +1,13 @@
 //! What only the leader of the control group can do for others.
 
+mod retry;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rung_control_plane::bindings::{self, credential_name};
 use rung_control_plane::command::Environment;
+use rung_control_plane::idempotency::{Decision, IdempotencyKey};
 use rung_control_plane::plan::{Prepared, Verifiers, merge_env};
 use rung_control_plane::sealed::Sealed;
 use rung_control_plane::secrets::{
@@ -69,7 +72,11 @@ impl LeaderRequests {
 
     async fn answer(&self, request: LeaderRequest) -> Result<LeaderAnswer, ProposeFailure> {
         match request {
-            LeaderRequest::Change(request) => self.change(request).await,
+            LeaderRequest::Change(request) => self.change(&request, None).await,
+            LeaderRequest::KeyedChange { request, key, is_retry } => match is_retry {
+                true => self.retry_change(&request, key).await,
+                false => self.change(&request, Some(key)).await,
+            },
             LeaderRequest::CreateToken(request) => self.create_token(request).await,
             LeaderRequest::RevokeToken { id, by } => self.revoke_token(id, &by).await,
             LeaderRequest::Tokens => Ok(LeaderAnswer::Tokens(self.tokens())),
@@ -134,11 +141,15 @@ impl LeaderRequests {
     /// Plans a change from the newest state and starts it from exactly that
     /// state. When another change comes between, it is planned again, unless the
     /// caller named the state that it must be planned from.
-    async fn change(&self, request: ChangeRequest) -> Result<LeaderAnswer, ProposeFailure> {
+    async fn change(
+        &self,
+        request: &ChangeRequest,
+        key: Option<IdempotencyKey>,
+    ) -> Result<LeaderAnswer, ProposeFailure> {
         let mut attempts = PLANS;
         loop {
             attempts -= 1;
-            match self.plan_once(&request).await {
+            match self.plan_once(request, key).await {
                 Err(ProposeFailure::Refused(failure))
                     if failure.code == Code::IndexChanged
                         && request.if_index.is_none()
@@ -148,7 +159,11 @@ impl LeaderRequests {
         }
     }
 
-    async fn plan_once(&self, request: &ChangeRequest) -> Result<LeaderAnswer, ProposeFailure> {
+    async fn plan_once(
+        &self,
+        request: &ChangeRequest,
+        key: Option<IdempotencyKey>,
+    ) -> Result<LeaderAnswer, ProposeFailure> {
         let refused = ProposeFailure::Refused;
         self.barrier().await?;
         let state = self.control.state();
@@ -172,7 +187,10 @@ impl LeaderRequests {
             let plan = ChangeAnswer::Plan { index: state.index, summary: new.summary, steps };
             return Ok(LeaderAnswer::Change(plan));
         }
-        let command = Command::StartOperation(Box::new(new));
+        let command = match key {
+            Some(key) => Command::Decide { key, decision: Decision::Start(Box::new(new)) },
+            None => Command::StartOperation(Box::new(new)),
+        };
         let answer =
             self.control.propose(command, &request.requested_by, Some(state.index)).await?;
         let Answer::Operation(id) = answer else {

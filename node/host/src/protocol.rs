@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 use rung_control_plane::bindings::{ByRole, password_fields};
+use rung_control_plane::idempotency::IdempotencyKey;
 use rung_control_plane::state::Pin;
 use rung_control_plane::{Delta, State};
 use rung_proto::api::{
@@ -131,6 +132,13 @@ pub struct Contact {
 #[serde(rename_all = "snake_case")]
 pub enum LeaderRequest {
     Change(ChangeRequest),
+    /// A change that is made at most once, however often it is sent. Format 8.
+    KeyedChange {
+        request: ChangeRequest,
+        key: IdempotencyKey,
+        /// Whether an earlier attempt may have been committed, or may still be on its way.
+        is_retry: bool,
+    },
     CreateToken(TokenRequest),
     RevokeToken {
         id: String,
@@ -183,6 +191,8 @@ impl LeaderRequest {
     pub fn is_idempotent(&self) -> bool {
         match self {
             LeaderRequest::Change(request) => request.dry_run,
+            // A first attempt is not repeated here: a refusal would pass for its outcome.
+            LeaderRequest::KeyedChange { is_retry, .. } => *is_retry,
             LeaderRequest::CreateToken(_) | LeaderRequest::RevokeToken { .. } => false,
             LeaderRequest::Tokens
             | LeaderRequest::Admit(_)
@@ -201,6 +211,8 @@ impl LeaderRequest {
 #[serde(rename_all = "snake_case")]
 pub enum LeaderAnswer {
     Change(ChangeAnswer),
+    /// The final failure of a retried change.
+    ChangeFailed(rung_proto::Failure),
     TokenCreated(TokenCreated),
     Token(Token),
     Tokens(Vec<Token>),

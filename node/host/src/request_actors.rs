@@ -85,7 +85,8 @@ async fn serve_leader(
     from: PeerIdentity,
 ) -> Result<LeaderReply, Failure> {
     let from = from.node;
-    if let LeaderRequest::Change(change) = &mut request
+    if let LeaderRequest::Change(change) | LeaderRequest::KeyedChange { request: change, .. } =
+        &mut request
         && from != node.id
     {
         let via = node.control.state().node_name(from);

@@ -5,11 +5,44 @@ use rung_proto::{Code, Failure, OperationId};
 
 use super::{Attempt, refuse};
 use crate::command::{Answer, Command, Outcome};
+use crate::idempotency::{Decision, DecisionRecord, IdempotencyKey, KeyStatus};
 use crate::operation::{NewOperation, OperationRecord, StepUpdate};
 use crate::state::{MAX_FINISHED_OPERATIONS, Update};
 
 impl Attempt<'_> {
-    pub(super) fn start_operation(&mut self, new: &NewOperation, depth: usize) -> Outcome {
+    pub(super) fn decide(
+        &mut self,
+        key: IdempotencyKey,
+        decision: &Decision,
+        depth: usize,
+    ) -> Outcome {
+        match self.machine.state.key_status(key) {
+            KeyStatus::Undecided => {}
+            KeyStatus::Decided(_) => {
+                return refuse(Code::AlreadyExists, "another request used this idempotency key");
+            }
+            KeyStatus::Expired => {
+                return Err(Failure::new(Code::Precondition, "the idempotency key has expired")
+                    .next("this request changed nothing; run the command again"));
+            }
+        }
+        let (answer, decision) = match decision {
+            Decision::Start(new) => {
+                let id = self.start_operation(new, depth)?;
+                (Answer::Operation(id), Decision::Start(id))
+            }
+            Decision::Nothing => (Answer::Done, Decision::Nothing),
+            Decision::Refuse(failure) => (Answer::Done, Decision::Refuse(failure.clone())),
+        };
+        self.put(Update::Decision(DecisionRecord { key, index: self.index, decision }));
+        Ok(answer)
+    }
+
+    pub(super) fn start_operation(
+        &mut self,
+        new: &NewOperation,
+        depth: usize,
+    ) -> Result<OperationId, Failure> {
         let busy = self.machine.state.operations.values().find(|running| {
             !running.state.is_finished()
                 && running.subjects.iter().any(|subject| new.subjects.contains(subject))
@@ -45,7 +78,7 @@ impl Attempt<'_> {
         self.put(Update::Operation(id, Some(Box::new(record))));
         self.event("operation-started", format!("operation {id}: {summary}"), None, None);
         self.trim_operations();
-        Ok(Answer::Operation(id))
+        Ok(id)
     }
 
     /// Forgets the oldest finished operations.

@@ -1,0 +1,62 @@
+//! Sends a change, and finds out what became of it if the response is lost.
+
+use std::time::Duration;
+
+use http::Method;
+use rung_proto::api::{ChangeAnswer, ChangeRequest};
+use rung_proto::{Code, Failure};
+
+use crate::client::Client;
+use crate::output::Screen;
+use crate::wire::encode;
+
+/// Covers a restart of the node and an election on an overloaded cluster.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Makes a change at most once.
+///
+/// # Errors
+/// A refusal, or [`Code::OutcomeUnknown`] if the response was lost and the cluster has no
+/// idempotency keys or does not report the outcome within [`RETRY_TIMEOUT`].
+pub async fn submit(
+    screen: &Screen,
+    client: &Client,
+    request: &ChangeRequest,
+) -> Result<ChangeAnswer, Failure> {
+    let key = if request.dry_run { None } else { idempotency_key(client).await? };
+    let Some(key) = key else {
+        return client.change(Method::POST, "/api/v1/operations", request).await;
+    };
+    let path = format!("/api/v1/changes/{}", encode(&key));
+    let lost = match client.change(Method::POST, &path, request).await {
+        Err(failure) if failure.code == Code::OutcomeUnknown => failure,
+        answered => return answered,
+    };
+    screen.note("the response was lost; asking the cluster what became of the change");
+    let (path, mut last_error) = (format!("{path}/retry"), None);
+    let retries = async {
+        loop {
+            // Only a successful response holds the outcome. An error concerns this attempt alone.
+            match client.change(Method::POST, &path, request).await {
+                Ok(outcome) => return outcome,
+                Err(failure) => last_error = Some(failure.code),
+            }
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+    };
+    let outcome = tokio::time::timeout(RETRY_TIMEOUT, retries).await;
+    outcome.unwrap_or_else(|_| {
+        let last = last_error.map_or_else(|| "no response".to_owned(), Code::name);
+        let why = format!("{}; retried for {} s ({last})", lost.why, RETRY_TIMEOUT.as_secs());
+        Err(lost.because(why))
+    })
+}
+
+/// A new key, or `None` if this node or another one is too old for keys.
+async fn idempotency_key(client: &Client) -> Result<Option<String>, Failure> {
+    match client.get("/api/v1/idempotency-key").await {
+        Err(failure) if failure.code == Code::NotFound => Ok(None),
+        key => key,
+    }
+}
