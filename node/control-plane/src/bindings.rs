@@ -151,7 +151,7 @@ mod tests {
         };
         assert_eq!(requested("[cdn]"), []);
         assert_eq!(requested("[db]\n[cache]"), [Role::Db, Role::Cache]);
-        assert_eq!(requested("[workers.mail]\ncommand = 'x'"), [Role::Queue]);
+        assert_eq!(requested("[worker.mail]\ncommand = 'x'"), [Role::Queue]);
     }
 
     #[test]
