@@ -80,7 +80,8 @@ impl Builder {
         self
     }
 
-    /// No other cluster of this test run runs meanwhile.
+    /// No other cluster of this process runs meanwhile. `scripts/test.sh` runs each test in its
+    /// own process and keeps CPU time in reserve instead; see `scripts/run_tests.py`.
     #[must_use]
     pub fn alone(mut self) -> Self {
         self.company = Company::Nobody;

@@ -9,7 +9,7 @@ use rung_tests::workload::{
     Doors, Mix, Records, Workload, make_tables, read_at_the_end, read_rows,
 };
 
-const MIX: Mix = Mix { is_rung: false, lists: 6, ..Mix::ALL };
+const MIX: Mix = Mix { is_rung: false, is_throttled: false, lists: 6, ..Mix::ALL };
 
 fn server(settings: &[&str]) -> Option<(Postgres, Doors)> {
     if skipped(missing()) {

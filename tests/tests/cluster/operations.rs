@@ -8,7 +8,8 @@ use rung_proto::api::{NodeState, Operation, OperationState, StepState};
 use rung_proto::{OperationId, Role};
 use rung_tests::app::Hello;
 use rung_tests::cluster::SOON;
-use rung_tests::{Cluster, eventually, run, until};
+use rung_tests::wait::watch;
+use rung_tests::{Cluster, eventually, run};
 
 const SLOW: &str = "sleep 1; exec ./hello";
 const NAMES: [&str; 5] = ["n1", "n2", "n3", "n4", "n5"];
@@ -57,7 +58,7 @@ fn with_leaders_killed(cluster: &mut Cluster, end: OperationState, change: &[&st
     let mut command = cluster.ctl_command("n1", change);
     let ctl = std::thread::spawn(move || run(&mut command, PATIENCE));
     let (mut killed_at, mut ids) = (BTreeSet::new(), BTreeSet::new());
-    let ended = until("the operation ends", PATIENCE, || {
+    let ended = watch("the operation ends", PATIENCE, || {
         let operation = newest(cluster, before)?;
         ids.insert(operation.id);
         if operation.state.is_finished() {

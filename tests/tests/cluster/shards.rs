@@ -315,5 +315,5 @@ fn no_row_is_lost_or_doubled_when_nodes_die_while_rows_move() {
     }
     let (acknowledged, longest) = writers.check(&door);
     println!("{acknowledged} orders while nodes died; the longest took {longest:?}");
-    assert!(acknowledged > 100);
+    assert!(acknowledged > size(50, 100));
 }

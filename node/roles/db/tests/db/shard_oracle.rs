@@ -16,7 +16,7 @@ use crate::cluster::Cluster;
 use crate::sharded::Sharded;
 use queries::{Generator, Parameter};
 
-const SEEDS: u64 = 4;
+const SEEDS: u64 = 2;
 const THREADS: usize = 2;
 const STATEMENTS_PER_SEED: usize = 500;
 

@@ -1,12 +1,15 @@
-//! Programs that others wrote. Those that are not installed are passed over here;
-//! the tests of whole clusters require them.
+//! PostgreSQL's own client programs, and psycopg.
 
 use std::process::{Command, Output};
 
+use rung_test_support::{skip, skipped};
+
 use crate::cluster::{Cluster, PASSWORD};
 
+/// Reports a skip if the program is not installed.
 pub fn is_installed(program: &str) -> bool {
-    Command::new(program).arg("--version").output().is_ok()
+    let error = Command::new(program).arg("--version").output().err();
+    !skipped(error.map(|error| format!("{program}: {error}")))
 }
 
 pub fn command(cluster: &Cluster, program: &str) -> Command {
@@ -123,10 +126,12 @@ with psycopg.connect("") as connection:
 
 #[test]
 fn psycopg_works() {
-    let python = std::env::var("RUNG_TEST_PYTHON").unwrap_or_else(|_| "python3".to_owned());
+    let installed = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../target/test-clients/python");
+    let python =
+        std::env::var("RUNG_TEST_PYTHON").unwrap_or_else(|_| format!("{installed}/bin/python"));
     let found = Command::new(&python).args(["-c", "import psycopg"]).output();
     if !found.is_ok_and(|output| output.status.success()) {
-        return;
+        return skip("psycopg is not installed; scripts/test.sh installs it");
     }
     let cluster = Cluster::single();
     succeed(command(&cluster, &python).args(["-c", PSYCOPG]));

@@ -55,8 +55,7 @@ async fn each_start_has_a_fresh_folder_of_its_own_to_write_in() {
 #[tokio::test]
 async fn an_app_has_a_named_user_with_a_home() {
     if rustix::process::geteuid().is_root() && !may_mount() {
-        eprintln!("not run: this process may not mount");
-        return;
+        return rung_test_support::skip("this process may not mount");
     }
     let bench = Bench::start(policy()).await;
     let test = "import os, pwd, grp, pathlib, tempfile; me = pwd.getpwuid(os.getuid()); \
@@ -150,8 +149,7 @@ async fn one_that_opens_a_port_to_others_later_is_ended() {
 async fn what_runs_as_an_apps_own_user_ends_with_the_app() {
     let bench = Bench::start(policy()).await;
     let UserPolicy::PerApp { .. } = bench.user else {
-        eprintln!("not run: only root gives apps users of their own");
-        return;
+        return rung_test_support::skip("only root gives apps users of their own");
     };
     bench.reconcile(&[&bench.spec(1, &[])]);
     let (_, address) = bench.healthy(1).await;

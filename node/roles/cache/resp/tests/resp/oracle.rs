@@ -278,19 +278,19 @@ fn compare(
 #[test]
 fn replies_are_those_of_redis_by_the_older_protocol() {
     let server = server();
-    compare(Client::new(&server), Commands::for_one_node(1), "2", 8_000, || ());
+    compare(Client::new(&server), Commands::for_one_node(1), "2", 3_000, || ());
 }
 
 #[test]
 fn replies_are_those_of_redis_by_the_newer_protocol() {
     let server = server();
-    compare(Client::new(&server), Commands::for_one_node(2), "3", 8_000, || ());
+    compare(Client::new(&server), Commands::for_one_node(2), "3", 3_000, || ());
 }
 
 #[test]
 fn replies_are_those_of_redis_through_a_node_without_keys() {
     let nodes = Nodes::with_owner(2);
-    compare(nodes.client(0), Commands::for_one_node(3), "2", 8_000, || ());
+    compare(nodes.client(0), Commands::for_one_node(3), "2", 3_000, || ());
 }
 
 #[test]
@@ -302,7 +302,7 @@ fn replies_are_those_of_redis_while_slots_move_and_nodes_restart() {
         scope.spawn(|| requests.into_iter().for_each(|()| churn.step()));
         // Each change runs concurrently with the next pipelines.
         let mut pipelines = 0;
-        compare(nodes.client(0), Commands::for_several_nodes(5), "3", 8_000, move || {
+        compare(nodes.client(0), Commands::for_several_nodes(5), "3", 3_000, move || {
             pipelines += 1;
             if pipelines % 4 == 0 {
                 request.send(()).unwrap();

@@ -1,14 +1,18 @@
-//! Clients that others wrote, as `scripts/test.sh` installs them. Those that are not
-//! installed are passed over here; the tests of whole clusters require them.
+//! Clients that others wrote, as `scripts/test.sh` installs them.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use crate::cluster::{Cluster, until};
 
+/// Reports a skip if the client is not installed.
 fn installed(path: &str) -> Option<PathBuf> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../../target/test-clients");
-    Some(root.join(path)).filter(|path| path.exists())
+    if !root.join(path).exists() {
+        rung_test_support::skip(format!("{path} is not installed; scripts/test.sh installs it"));
+        return None;
+    }
+    Some(root.join(path))
 }
 
 fn script(name: &str) -> PathBuf {
