@@ -1,0 +1,115 @@
+#!/usr/bin/env bash
+# Installs what scripts/test.sh needs and is missing: Debian packages (as root), and clients and
+# linters from PyPI and npm, which go to target/test-clients.
+#
+#   scripts/install-test-tools.sh [compiler]      with `compiler`, only what the build needs
+set -euo pipefail
+cd "$(dirname "$0")/.."
+
+die() { printf 'test: %s\n' "$*" >&2; exit 1; }
+have() { command -v "$1" >/dev/null 2>&1; }
+
+install_packages() {
+    [ $# -gt 0 ] || return 0
+    have apt-get || die "missing: $*; install them with your package manager"
+    [ "$(id -u)" = 0 ] || die "missing: $*; run: sudo apt-get install $*"
+    DEBIAN_FRONTEND=noninteractive apt-get update -qq
+    DEBIAN_FRONTEND=noninteractive apt-get install -y -qq "$@"
+}
+
+# For the newest PostgreSQL, which nodes make databases with.
+install_extensions() {
+    local major module missing=()
+    major=$(printf '%s\n' /usr/lib/postgresql/*/bin/postgres | cut -d / -f 5 | sort -n | tail -n 1)
+    [ "$major" != '*' ] || die "there is no server in /usr/lib/postgresql; install postgresql"
+    for module in pgextwlist postgis-3; do
+        [ -e "/usr/lib/postgresql/$major/lib/$module.so" ] || missing+=("postgresql-$major-$module")
+    done
+    install_packages "${missing[@]}"
+}
+
+# The tools that the tests use as a user does, by the names of Debian's packages.
+install_tools() {
+    local missing=()
+    have curl || missing+=(curl)
+    have dig || missing+=(bind9-dnsutils)
+    have python3 || missing+=(python3)
+    have setpriv || missing+=(util-linux)
+    have openssl || missing+=(openssl)
+    have shellcheck || missing+=(shellcheck)
+    # Debian's /usr/bin/psql and pgbench are there before the programs are.
+    psql --version >/dev/null 2>&1 || missing+=(postgresql-client)
+    # With the server, whose answers are compared with.
+    pgbench --version >/dev/null 2>&1 || missing+=(postgresql)
+    # Its replies are compared with those of the cache.
+    have redis-server || missing+=(redis-server)
+    # Its responses are compared with those of the queues.
+    [ -x /usr/lib/rabbitmq/bin/rabbitmq-server ] || missing+=(rabbitmq-server)
+    # For the data of earlier releases.
+    have xz || missing+=(xz-utils)
+    have jq || missing+=(jq)
+    have zstd || missing+=(zstd)
+    have node || missing+=(nodejs)
+    have npm || missing+=(npm)
+    have javac || missing+=(default-jdk-headless)
+    [ -e /usr/share/java/postgresql.jar ] || missing+=(libpostgresql-jdbc-java)
+    ruby -e 'require "active_record"; require "pg"' 2>/dev/null ||
+        missing+=(ruby-activerecord ruby-pg)
+    # An authority that gives certificates.
+    have pebble || missing+=(pebble)
+    # For the example in Python, which Rung starts as another user.
+    /usr/bin/python3 -c 'import psycopg' 2>/dev/null || missing+=(python3-psycopg)
+    # Debian's python3 comes without.
+    python3 -c 'import venv, ensurepip' 2>/dev/null || missing+=(python3-venv)
+    # For cutting networks. Without root those tests are skipped.
+    if [ "$(id -u)" = 0 ]; then
+        have ip || missing+=(iproute2)
+        have nft || missing+=(nftables)
+        have iptables || missing+=(iptables)
+    fi
+    install_packages "${missing[@]}"
+    # The service that the package has just started would hold port 5672 on every address.
+    if [[ " ${missing[*]} " = *" rabbitmq-server "* && -d /run/systemd/system ]]; then
+        systemctl disable --now rabbitmq-server
+    fi
+    install_extensions
+}
+
+# Clients and an application that are not Debian's, once for each version asked for.
+clients_dir=target/test-clients
+python_clients=('psycopg[binary]==3.3.*' 'asyncpg==0.*' 'SQLAlchemy==2.*' 'Django==5.2.*' 'pika==1.3.*' 'celery==5.*' 'redis==7.*' 'pymemcache==4.*')
+node_clients=('pg@8' 'sequelize@6' 'typeorm@0.3' 'amqplib@2' 'ioredis@5' 'redis@5' 'connect-redis@9')
+linters=('ruff==0.17.*' 'mypy==2.5.*')
+# An application for Debian's Python, which starts it on nodes.
+site=('wagtail==7.*' 'gunicorn==23.*' 'psycopg[binary]==3.3.*')
+install_clients() {
+    local wanted="${python_clients[*]} ${node_clients[*]} ${site[*]} ${linters[*]}"
+    if [ "$(cat "$clients_dir/installed" 2>/dev/null)" = "$wanted" ] &&
+        "$clients_dir/python/bin/python" -c 'import psycopg, asyncpg, sqlalchemy, django, pika, celery, redis, pymemcache' 2>/dev/null; then
+        printf '%s are there\n' "$wanted"
+        return
+    fi
+    rm -rf "$clients_dir"
+    mkdir -p "$clients_dir/node"
+    python3 -m venv "$clients_dir/python" &&
+        "$clients_dir/python/bin/pip" install --quiet --disable-pip-version-check \
+            "${python_clients[@]}" "${linters[@]}" &&
+        "$clients_dir/python/bin/pip" --python /usr/bin/python3 install --quiet --disable-pip-version-check \
+            --only-binary :all: --target "$clients_dir/wagtail" "${site[@]}" &&
+        npm install --silent --no-audit --no-fund --prefix "$clients_dir/node" "${node_clients[@]}" &&
+        printf '%s\n' "$wanted" >"$clients_dir/installed"
+}
+
+install_compiler() {
+    have cc || install_packages gcc
+    have cargo || die "cargo is not installed; install Rust 1.91 or newer, for example with rustup"
+    cargo fmt --version >/dev/null 2>&1 || die "rustfmt is missing: rustup component add rustfmt"
+    cargo clippy --version >/dev/null 2>&1 || die "clippy is missing: rustup component add clippy"
+}
+
+if [ "${1:-}" = compiler ]; then
+    install_compiler
+else
+    install_tools
+    install_clients
+fi

@@ -1,0 +1,32 @@
+#!/usr/bin/env bash
+# Runs rustfmt, clippy, shellcheck, ruff and mypy.
+#
+#   scripts/lint.sh [scripts]      with `scripts`, only the checks of shell and Python files
+set -euo pipefail
+cd "$(dirname "$0")/.."
+PATH=$PWD/target/test-clients/python/bin:$PATH
+
+# The files with this extension, except those that .ci/lint-exempt lists.
+files() {
+    find . \( -name target -o -name '.?*' ! -name .ci \) -prune -o -type f -name "*.$1" -printf '%P\n' |
+        grep -vxFf .ci/lint-exempt | sort
+}
+
+status=0
+mapfile -t shell < <(files sh)
+mapfile -t python < <(files py)
+shellcheck .ci/run "${shell[@]}" || status=1
+ruff check --quiet --no-cache "${python[@]}" || status=1
+for file in "${python[@]}"; do
+    case /$file in */tests/* | */test_*.py) continue ;; esac
+    # One at a time, because programs in different folders may have the same name.
+    mypy --strict --follow-imports silent --no-error-summary --cache-dir target/mypy "$file" ||
+        status=1
+done
+
+if [ "${1:-}" != scripts ]; then
+    cargo fmt --all --check || status=1
+    cargo clippy --workspace --all-targets --test cluster --quiet \
+        -- -D warnings || status=1
+fi
+exit "$status"

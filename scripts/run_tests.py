@@ -1,0 +1,267 @@
+"""Runs the test programs that cargo built, as many at once as the CPUs allow.
+
+Most tests of Rung wait for timeouts and elections, and some compute. `cargo test` runs one
+program after the other with a fixed number of threads, which leaves the CPUs idle most of the
+time. This runner starts another job whenever CPU time is free, so a slow machine automatically
+runs fewer at once. scripts/test.sh calls it.
+"""
+
+import argparse
+import contextlib
+import json
+import os
+import re
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parent.parent
+LOGS = ROOT / "target/test-logs"
+IS_LONG = os.environ.get("RUNG_TEST_LONG") == "1"
+JOB_TIMEOUT_SECONDS = 3600 if IS_LONG else 900
+CPUS = os.sched_getaffinity(0)
+MAX_JOBS = 3 * len(CPUS)
+# Above this share of the CPUs, no job starts. The rest absorbs the bursts of running jobs.
+MAX_CPU_SHARE = 0.65
+SAMPLE_SECONDS = 0.5
+# Only the order depends on this: these jobs take longest, so they start first.
+SLOWEST = re.compile(r"journey|copies|wagtail|autoscaling|was_paused|under_load|cluster shard")
+# These jobs saturate the CPUs on purpose, so nothing runs beside them.
+EXCLUSIVE = re.compile(r"shard test simulation|busy_processes|no_request_fails_when_a_process")
+MIN_FREE_MEMORY = 8 << 30
+
+
+@dataclass
+class Job:
+    name: str
+    command: list[str]
+    folder: Path = ROOT
+    environment: dict[str, str] = field(default_factory=dict)
+
+    @property
+    def log(self) -> Path:
+        return LOGS / (re.sub(r"\W+", "-", self.name) + ".log")
+
+    @property
+    def is_exclusive(self) -> bool:
+        return bool(EXCLUSIVE.search(self.name))
+
+    def output(self) -> str:
+        return self.log.read_text(errors="replace")
+
+
+class Run:
+    """A job that has started, in a process group of its own."""
+
+    def __init__(self, job: Job) -> None:
+        self.job = job
+        self.started = time.monotonic()
+        self.seconds = 0.0
+        with job.log.open("wb") as log:
+            self.process = subprocess.Popen(
+                job.command,
+                cwd=job.folder,
+                env=os.environ | job.environment,
+                stdout=log,
+                stderr=log,
+                # Not a new session: the kernel would give it a CPU share of its own.
+                process_group=0,
+            )
+
+    def kill(self) -> None:
+        with contextlib.suppress(ProcessLookupError):
+            os.killpg(self.process.pid, signal.SIGKILL)
+        self.process.wait()
+
+    def has_finished(self, timeout: float) -> bool:
+        self.seconds = time.monotonic() - self.started
+        if self.process.poll() is None and self.seconds > timeout:
+            self.kill()
+            with self.job.log.open("a") as log:
+                log.write(f"\nkilled after {timeout} s\n")
+        return self.process.returncode is not None
+
+
+class CpuMeter:
+    """The share of the CPUs that is in use, not counting one background process group."""
+
+    def __init__(self, background: int | None) -> None:
+        self.background = background
+        self.last = self.ticks()
+        self.share = 0.0
+
+    def ticks(self) -> tuple[int, int]:
+        free = total = 0
+        for line in Path("/proc/stat").read_text().splitlines():
+            name, *fields = line.split()
+            if re.fullmatch(r"cpu\d+", name) and int(name[3:]) in CPUS:
+                free += int(fields[3]) + int(fields[4])  # idle, iowait
+                total += sum(map(int, fields[:8]))
+        for stat in Path("/proc").glob("[0-9]*/stat") if self.background else []:
+            with contextlib.suppress(OSError):
+                fields = stat.read_text().rpartition(") ")[2].split()
+                if fields and int(fields[2]) == self.background:
+                    free += sum(map(int, fields[11:15]))  # its own time and its children's
+        return free, total
+
+    def sample(self) -> float:
+        free, total = self.ticks()
+        share = 1 - (free - self.last[0]) / max(total - self.last[1], 1)
+        self.last = free, total
+        # Rises at once and decays slowly, so that a pause between two bursts starts nothing.
+        share = min(max(share, 0), 1)
+        self.share = max(share, (share + self.share) / 2)
+        return self.share
+
+
+@contextlib.contextmanager
+def cluster_environment() -> Iterator[dict[str, str]]:
+    """Puts the nodes' data in memory if there is enough, except in a long run.
+
+    Tests kill processes, not machines, so this loses nothing. On a shared disk, each node that
+    starts and preallocates its log delays the syncs of all other clusters.
+    """
+    memory = Path("/dev/shm")
+    available = re.findall(r"MemAvailable: +(\d+)", Path("/proc/meminfo").read_text())
+    if (
+        IS_LONG
+        or not os.access(memory, os.W_OK)
+        or os.statvfs(memory).f_flag & os.ST_NOEXEC
+        or min(shutil.disk_usage(memory).free, int(available[0]) << 10) < MIN_FREE_MEMORY
+    ):
+        yield {}
+        return
+    with tempfile.TemporaryDirectory(prefix="rung-", dir=memory, ignore_cleanup_errors=True) as top:
+        # Apps and PostgreSQL run as other users.
+        os.chmod(top, 0o755)
+        # Clusters hard-link these. Without symbols, the examples are smaller to deploy.
+        for name in ("rungd", "ctl"):
+            shutil.copy(ROOT / "target/debug" / name, top)
+        for name in ("hello", "photos"):
+            subprocess.check_call(["strip", "-o", f"{top}/{name}", ROOT / "target/debug" / name])
+        yield {"TMPDIR": top, "RUNG_BIN": top}
+
+
+def cluster_jobs(program: str, folder: Path, environment: dict[str, str]) -> list[Job]:
+    """One job for each test."""
+    flags = ["--include-ignored"] if IS_LONG else []
+    listed = subprocess.check_output([program, "--list", "--format=terse"], text=True)
+    names = [line.removesuffix(": test") for line in listed.splitlines()]
+    command = [program, *flags, "--exact"]
+    return [Job(f"cluster {name}", [*command, name], folder, environment) for name in names]
+
+
+def find_jobs(artifacts: Path, environment: dict[str, str]) -> list[Job]:
+    clusters: list[Job] = []
+    units: list[Job] = []
+    for line in artifacts.read_text().splitlines():
+        artifact = json.loads(line)
+        program = artifact.get("executable")
+        if not program or not artifact["profile"]["test"]:
+            continue
+        folder, target = Path(artifact["manifest_path"]).parent, artifact["target"]
+        if (folder, target["name"]) == (ROOT / "tests", "cluster"):
+            clusters += cluster_jobs(program, folder, environment)
+        else:
+            name = f"{folder.relative_to(ROOT)} {target['kind'][0]} {target['name']}"
+            units.append(Job(name, [program], folder))
+    if not clusters or not units:
+        sys.exit(f"{artifacts} lists no test programs; run scripts/test.sh")
+    python = str(ROOT / "target/test-clients/python/bin/python")
+    journey = ["scripts/journey.sh", "--short", "--page", "target/journey.html"]
+    others = [
+        Job("journey", journey, environment={"RUNG_BIN": "target/debug"} | environment),
+        Job("documentation", [python, "tests/documentation.py"]),
+        Job("notes-python", [python, "-m", "unittest"], ROOT / "examples/notes-python"),
+    ]
+    # Programs that compute are spread evenly between the clusters, which mostly wait.
+    units.sort(key=lambda job: job.name)
+    groups = (others, clusters, units)
+    places = {job.name: index / len(jobs) for jobs in groups for index, job in enumerate(jobs)}
+    jobs = others + clusters + units
+    jobs.sort(key=lambda job: (not job.is_exclusive, not SLOWEST.search(job.name), places[job.name]))
+    return jobs
+
+
+def run_all(waiting: list[Job], background: Job | None, fixed_jobs: int | None) -> list[Run]:
+    running = [Run(background)] if background else []
+    meter = CpuMeter(running[0].process.pid if running else None)
+    finished: list[Run] = []
+    try:
+        while waiting or running:
+            count = sum(run.job is not background for run in running)
+            share = meter.sample()
+            if any(job.is_exclusive for job in waiting[:1] + [run.job for run in running]):
+                room = int(count == 0)
+            elif fixed_jobs:
+                room = fixed_jobs - count
+            else:
+                spare_cpus = (MAX_CPU_SHARE - share) * len(CPUS)
+                room = min(int(spare_cpus / 2) + 1, MAX_JOBS - count) if spare_cpus > 0 else 0
+                room = max(room, 1 - count)
+            running += [Run(job) for job in waiting[:room]]
+            del waiting[:room]
+            time.sleep(SAMPLE_SECONDS)
+            for run in list(running):
+                # The background job may get no CPU time until all others have finished.
+                if run.has_finished(JOB_TIMEOUT_SECONDS * (8 if run.job is background else 1)):
+                    running.remove(run)
+                    finished.append(run)
+                    result = "FAILED" if run.process.returncode else "ok"
+                    print(f"{result:6} {run.seconds:6.1f} s  {run.job.name}", flush=True)
+    finally:
+        for run in running:
+            run.kill()
+    return finished
+
+
+def summarize(runs: list[Run]) -> bool:
+    """Prints failures and totals, the essentials last because CI logs may be cut at the top."""
+    failed = [run.job for run in runs if run.process.returncode]
+    for job in failed:
+        print(f"\n== {job.name} ({job.log})", *job.output().splitlines()[-150:], sep="\n")
+    for job in failed:
+        panics = re.findall(r"^thread .* panicked at .*(?:\n.*){0,8}", job.output(), re.MULTILINE)
+        print(f"\n== FAILED: {job.name}", *(panic[:1500] for panic in panics[:3]), sep="\n")
+    output = "\n".join(run.job.output() for run in runs)
+    ignored = re.findall(r"^test (\S+) \.\.\. ignored(.*)", output, re.MULTILINE)
+    skips = sorted(set(re.findall(r"^SKIPPED (.*)", output, re.MULTILINE)))
+    passed = sum(map(int, re.findall(r"^test result: \w+\. (\d+) passed", output, re.MULTILINE)))
+    print()
+    for name, reason in ignored:
+        print(f"not part of this run: {name}{reason}")
+    for skip in skips:
+        print(f"skipped: {skip}")
+    print(
+        f"{passed - len(skips)} Rust tests passed, {len(skips)} skipped; "
+        f"{len(failed)} of {len(runs)} jobs failed"
+    )
+    return not failed
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("artifacts", type=Path, help="the JSON messages of cargo build")
+    parser.add_argument("--only", default="", help="a regular expression for the jobs' names")
+    options = parser.parse_args()
+    signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
+    LOGS.mkdir(exist_ok=True)
+    # Both need cargo's lock on the target directory. They get only CPU time that no test wants.
+    script = "cargo test --workspace --doc --quiet && scripts/lint.sh"
+    lints = Job("lints and doc tests", ["chrt", "--idle", "0", "sh", "-c", script])
+    background = lints if re.search(options.only, lints.name) else None
+    fixed_jobs = int(os.environ.get("RUNG_TEST_JOBS", "0")) or None
+    with cluster_environment() as environment:
+        jobs = find_jobs(options.artifacts, environment)
+        jobs = [job for job in jobs if re.search(options.only, job.name)]
+        return 0 if summarize(run_all(jobs, background, fixed_jobs)) else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())
