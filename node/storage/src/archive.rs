@@ -8,130 +8,126 @@
 mod archiver;
 mod restore;
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use rung_control_plane::{State, View};
-use rung_host::observe;
 use rung_pages::archive::ArchiveId;
-use rung_proto::GroupId;
 use rung_proto::api::ArchiveSetting;
-use rung_runtime::TaskResult;
+use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 use rung_shard::Shard;
-use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep};
 
-use self::archiver::Archiver;
-use crate::copies::{LocalCopy, Storage};
+use self::archiver::{Archiver, StepError};
+use crate::replicas::{ReplicaRecord, Storage};
+use crate::work::Uninterrupted;
 
 pub use restore::{content, restore};
 
-/// How often what is new is archived: what a disaster may cost at most.
-const LOOK: Duration = Duration::from_millis(500);
-/// A directory that failed is tried again after this.
-const AGAIN: Duration = Duration::from_secs(10);
+/// How often new entries are archived. It bounds what a disaster can lose.
+const INTERVAL: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// Where the files of a shard are in the directory of its database's archive.
 fn shard_dir(dir: &Path, shard: u32) -> PathBuf {
     dir.join(format!("shard-{shard}"))
 }
 
-/// What this node does for the archive of a shard.
-#[derive(Default)]
-struct Work {
-    setting: Option<ArchiveSetting>,
+/// The actor that writes the archive of an open replica.
+pub fn spec(
+    storage: &Storage,
+    record: &ReplicaRecord,
+    shard: &Shard,
+    setting: &ArchiveSetting,
+) -> ChildSpec {
+    let (storage, record) = (storage.clone(), record.clone());
+    let (shard, setting) = (shard.clone(), setting.clone());
+    let create = move |cx: &Context<ArchiveMessage>| {
+        cx.notify(ArchiveMessage::Step);
+        ArchiveActor {
+            storage: storage.clone(),
+            record: record.clone(),
+            shard: shard.clone(),
+            setting: setting.clone(),
+            archiver: None,
+            work: Uninterrupted::default(),
+            next_step: cx.timer(|| ArchiveMessage::Step),
+        }
+    };
+    ChildSpec::actor("archiver", create).never_give_up()
+}
+
+enum ArchiveMessage {
+    Step,
+}
+
+struct ArchiveActor {
+    storage: Storage,
+    record: ReplicaRecord,
+    shard: Shard,
+    setting: ArchiveSetting,
+    /// `None` before the first step and after an error.
     archiver: Option<Archiver>,
-    step: Option<JoinHandle<Result<Archiver, String>>>,
-    again: Option<Instant>,
+    /// Keeps a successor from writing the same files as a step that is still running.
+    work: Uninterrupted,
+    next_step: Timer,
 }
 
-/// Runs for as long as the node does.
-pub async fn run(storage: Storage) -> TaskResult {
-    let mut works: BTreeMap<GroupId, Work> = BTreeMap::new();
-    loop {
-        let state = storage.host.control.state();
-        let leadership = storage.host.control.leadership();
-        let view =
-            observe::view(&state, &storage.host.membership.view(), &storage.host.soft, &leadership);
-        for copy in storage.copies() {
-            let Some(shard) = copy.shard.clone() else { continue };
-            let work = works.entry(copy.record.group).or_default();
-            work.look(&storage, &copy, shard, &state, &view).await;
-        }
-        let has = |group: &GroupId| storage.copy(*group).is_some();
-        works.retain(|group, _| has(group));
-        sleep(LOOK).await;
-    }
-}
+impl Actor for ArchiveActor {
+    type Message = ArchiveMessage;
 
-impl Work {
-    /// Takes in what a step has come to, and begins the next if this node writes.
-    async fn look(
+    async fn handle(
         &mut self,
-        storage: &Storage,
-        copy: &LocalCopy,
-        shard: Shard,
-        state: &State,
-        view: &View,
-    ) {
-        let group = copy.record.group;
-        let record = state.databases.get(&copy.record.database);
-        let setting = record.and_then(|record| record.archive.clone());
-        let told = view.archive(group).map_or(0, |(_, archive)| archive.log_index);
-        shard.keep_log_after(setting.as_ref().map(|_| told));
-        if self.step.as_ref().is_some_and(|step| !step.is_finished()) {
-            return;
-        }
-        if let Some(step) = self.step.take() {
-            match step.await.unwrap_or_else(|error| Err(error.to_string())) {
-                Ok(archiver) => {
-                    storage.archives().insert(group, archiver.status());
-                    self.archiver = Some(archiver);
-                }
-                Err(problem) => self.failed(storage, copy, problem),
+        ArchiveMessage::Step: ArchiveMessage,
+        _: &Context<ArchiveMessage>,
+    ) -> TaskResult {
+        let (host, ReplicaRecord { group, shard: number, .. }) = (&self.storage.host, &self.record);
+        let id = ArchiveId::of(&format!("{:?} {group} {number}", host.control.state().cluster.id));
+        let writer = format!("{}x{}", host.name(), host.incarnation.0);
+        let (archiver, shard) = (self.archiver.take(), self.shard.clone());
+        let (setting, group, number) = (self.setting.clone(), *group, *number);
+        let step = self.work.run(async move {
+            let archiver = match archiver {
+                Some(archiver) => archiver,
+                None => Archiver::open(setting, number, id, writer).await?,
+            };
+            archiver.step(&shard).await
+        });
+        match step.await? {
+            Ok(archiver) => {
+                self.storage.archives.send_modify(|all| drop(all.insert(group, archiver.status())));
+                self.archiver = Some(archiver);
+                self.next_step.set(INTERVAL);
+            }
+            Err(error) => {
+                self.report(&error);
+                self.next_step.set(RETRY_DELAY);
             }
         }
-        let writes = setting.is_some() && view.archiver(group) == Some(storage.host.id);
-        if !writes || self.setting != setting {
-            if let Some(archiver) = self.archiver.take() {
-                archiver.end();
-            }
-            storage.archives().remove(&group);
-            self.setting = setting.filter(|_| writes);
-            self.again = None;
-        }
-        let Some(setting) = &self.setting else { return };
-        if self.again.is_none_or(|again| again <= Instant::now()) {
-            let writer = format!("{}x{}", storage.host.name(), storage.host.incarnation.0);
-            let id = identity(copy, state);
-            let (archiver, setting) = (self.archiver.take(), setting.clone());
-            let number = copy.record.shard;
-            self.step = Some(tokio::spawn(async move {
-                let archiver = match archiver {
-                    Some(archiver) => archiver,
-                    None => Archiver::open(setting, number, id, writer).await?,
-                };
-                archiver.step(&shard).await
-            }));
-        }
+        Ok(())
     }
 
-    fn failed(&mut self, storage: &Storage, copy: &LocalCopy, problem: String) {
-        self.again = Some(Instant::now() + AGAIN);
-        let dir = self.setting.as_ref().map(|setting| setting.dir.clone()).unwrap_or_default();
-        let mut archives = storage.archives();
-        let status = archives.entry(copy.record.group).or_default();
-        if status.problem.as_ref() != Some(&problem) {
-            let database = &copy.record.database;
-            tracing::error!(role = "db", database, problem, "an archive cannot be written");
+    async fn stopping(&mut self, _: &Context<ArchiveMessage>) {
+        self.work.finish().await;
+        if let Some(archiver) = self.archiver.take() {
+            archiver.end().await;
         }
-        (status.dir, status.problem) = (dir, Some(problem));
     }
 }
 
-/// Whose archive it is.
-fn identity(copy: &LocalCopy, state: &State) -> ArchiveId {
-    let record = &copy.record;
-    ArchiveId::of(&format!("{:?} {} {}", state.cluster.id, record.group, record.shard))
+impl ArchiveActor {
+    fn report(&self, error: &StepError) {
+        let (database, problem) = (&self.record.database, Some(error.to_string()));
+        self.storage.archives.send_modify(|all| {
+            let status = all.entry(self.record.group).or_default();
+            if status.problem != problem {
+                tracing::error!(role = "db", database, problem, "an archive cannot be written");
+            }
+            (status.dir, status.problem) = (self.setting.dir.clone(), problem);
+        });
+    }
+}
+
+impl Drop for ArchiveActor {
+    fn drop(&mut self) {
+        self.storage.archives.send_modify(|all| drop(all.remove(&self.record.group)));
+    }
 }

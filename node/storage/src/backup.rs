@@ -18,7 +18,8 @@ use rung_sql::sharding::{JoinError, join_shards};
 use rusqlite::backup::{Backup, StepResult};
 use rusqlite::{Connection, OpenFlags};
 
-use crate::copies::Storage;
+use crate::replicas::Storage;
+use crate::work::{ScratchDir, blocking};
 
 pub const BACKUPS: &str = "backups";
 /// Pages that are copied before others may have their turn: 16 MiB.
@@ -44,7 +45,7 @@ pub fn local_shard(storage: &Storage, database: &str) -> Result<Shard, Failure> 
 fn local_copy(storage: &Storage, database: &str, number: u32) -> Result<Shard, Failure> {
     let state = storage.host.control.state();
     let group = group_of(database, number, &state)?;
-    if let Some(shard) = storage.copy(group).and_then(|copy| copy.shard) {
+    if let Some(shard) = storage.replica(group).and_then(|copy| copy.shard) {
         return Ok(shard);
     }
     let holders = storage
@@ -81,7 +82,7 @@ pub async fn back_up(
     let path = match path {
         Some(path) => path,
         None => {
-            let dir = storage.host.data.make_private_dir(BACKUPS)?;
+            let dir = storage.private_dir(BACKUPS).await?;
             let position = shard.position();
             dir.join(format!("{database}-{}-{}.db", position.epoch, position.sequence))
         }
@@ -98,12 +99,16 @@ pub async fn back_up(
         0 | 1 => write_shard(&shard, &unfinished).await,
         _ => write_shards(storage, database, &shards, &unfinished).await,
     };
-    let named = written.and_then(|token| {
-        let named = std::fs::rename(&unfinished, &path).map(|()| token);
-        named.map_err(|error| failed("the backup could not be named", error))
-    });
-    let token = named.inspect_err(|_| drop(std::fs::remove_file(&unfinished)))?;
-    let bytes = std::fs::metadata(&path).map_or(0, |file| file.len());
+    let target = path.clone();
+    let (token, bytes) = blocking(move || {
+        let named = written.and_then(|token| {
+            let named = std::fs::rename(&unfinished, &target).map(|()| token);
+            named.map_err(|error| failed("the backup could not be named", error))
+        });
+        let token = named.inspect_err(|_| drop(std::fs::remove_file(&unfinished)))?;
+        Ok((token, std::fs::metadata(&target).map_or(0, |file| file.len())))
+    })
+    .await?;
     tracing::info!(database, path = %path.display(), bytes, position = %token, "wrote a backup");
     let path = path.to_string_lossy().into_owned();
     Ok(BackupDone { path, bytes, position: token.to_string() })
@@ -139,9 +144,9 @@ async fn write_shards(
     // Rows that move go to the newest shard, or away from one that is given up: one of both
     // directions misses none.
     for _ in 0..2 {
-        let dir = path.parent().unwrap_or(Path::new("/"));
-        let scratch = tempfile::tempdir_in(dir)
-            .map_err(|error| failed("the backup was not written", error))?;
+        let dir = path.parent().unwrap_or(Path::new("/")).to_owned();
+        let scratch = ScratchDir::new_in(dir).await;
+        let scratch = scratch.map_err(|error| failed("the backup was not written", error))?;
         let (mut read, mut token) = (Vec::new(), None);
         for (number, shard) in &copies {
             let target = match *number {
@@ -200,7 +205,7 @@ pub async fn restore(
     path: PathBuf,
 ) -> Result<RestoreDone, Failure> {
     let shard = local_shard(storage, database)?;
-    let dir = storage.host.data.make_private_dir(BACKUPS)?;
+    let dir = storage.private_dir(BACKUPS).await?;
     let last_shard = sharded::last_shard(storage, database)?;
     let cancel = Cancel::new();
     let work = shard.alone(PATIENCE, &cancel, move |executor| {

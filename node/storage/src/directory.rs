@@ -11,7 +11,7 @@ use rung_shard::{Copy, Database, Directory, ShardPlace};
 use rung_sql::sharding::SlotSet;
 use tokio::sync::watch;
 
-use crate::copies::{LocalCopy, Storage};
+use crate::replicas::{LocalReplica, Storage};
 
 /// Where the stores of each kind are.
 #[derive(Debug, Default)]
@@ -82,7 +82,7 @@ impl Storage {
                 .filter(|(_, copy)| copy.state == CopyState::Serving)
                 .map(|(node, _)| node),
             copies: copies.collect(),
-            local: self.copy(shard.group).as_ref().and_then(LocalCopy::usable),
+            local: self.replica(shard.group).as_ref().and_then(LocalReplica::usable),
         }
     }
 }
@@ -102,7 +102,7 @@ fn slots(record: &DatabaseRecord, view: &View) -> BTreeMap<u16, SlotSet> {
     numbers.map(|number| (number, slots(u32::from(number)))).collect()
 }
 
-impl LocalCopy {
+impl LocalReplica {
     fn usable(&self) -> Option<rung_shard::Shard> {
         self.shard.clone().filter(|_| self.problem.is_none())
     }

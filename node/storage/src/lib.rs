@@ -9,41 +9,47 @@
 //! Whoever executes something on a shard finds it by the [`Directory`]: the copy here, and
 //! the node that has the primary. What this node says of its copies is in its soft state.
 //!
+//! The actor `storage` (`manager.rs`) supervises a `replica:NAME` for each replica (`replica.rs`).
+//!
 //! This crate serves no clients, and does not decide where copies belong.
 
 mod archive;
 mod backup;
-mod copies;
 mod directory;
 pub mod findings;
 mod group;
+mod lifecycle;
+mod manager;
 pub mod metrics;
 mod reconcile;
 mod recover;
+mod replica;
+mod replicas;
 mod room;
 mod scrub;
 pub mod status;
 mod suspicion;
 mod tail;
 mod tell;
+mod work;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use rung_host::Host;
 use rung_host::protocol::service;
-use rung_host::tasks::endless;
 use rung_proto::{Code, Failure, encoding};
 use rung_runtime::{ChildSpec, service as handler};
 use rung_transport::{CallRefusal, IncomingCall};
 
 pub use archive::{content as archive_content, restore as restore_archive};
 pub use backup::{back_up, local_shard, restore};
-pub use copies::{CopyRecord, LocalCopy, Storage};
+pub use replicas::{LocalReplica, ReplicaRecord, Storage};
 pub use rung_shard::Directory;
 pub use scrub::start as start_scrub;
 pub use suspicion::is_gone;
 pub use tail::everywhere as tails;
+pub use work::{Panicked, Uninterrupted, blocking};
 
 impl Storage {
     /// The storage of a node. Nothing is opened before its [`Storage::tasks`] run.
@@ -70,15 +76,10 @@ impl Storage {
         Ok(storage)
     }
 
-    /// What keeps the copies, for as long as the node runs.
+    /// The actors that manage the replicas. They serve both `db` and `queue`, so they start before
+    /// the roles and stop after them.
     pub fn tasks(&self) -> Vec<ChildSpec> {
-        let [copies, archives, scrubs, primaries] = std::array::from_fn(|_| self.clone());
-        vec![
-            endless("databases", move || reconcile::run(copies.clone())),
-            endless("archives", move || archive::run(archives.clone())),
-            endless("scrubs", move || scrub::run(scrubs.clone())),
-            endless("primaries", move || suspicion::run(primaries.clone())),
-        ]
+        vec![manager::spec(self), suspicion::spec(self)]
     }
 }
 

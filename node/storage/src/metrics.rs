@@ -4,7 +4,7 @@ use rung_admin::prometheus::{counter, gauge};
 use rung_proto::soft::{ArchiveStatus, CopyKind, CopyState, CopyStatus, ScrubStatus};
 use rung_shard::ShardStatus;
 
-use crate::copies::Storage;
+use crate::replicas::Storage;
 
 const KINDS: [(CopyKind, &str); 3] = [
     (CopyKind::Primary, "primary"),
@@ -159,7 +159,7 @@ const SERIES: [Series; 11] = [
 ];
 
 fn open_copies(storage: &Storage, out: &mut String) {
-    let copies = storage.copies();
+    let copies = storage.replicas();
     let open = copies.iter().filter_map(|copy| {
         let status = copy.shard.as_ref()?.status();
         Some((copy.record.database.clone(), copy.record.shard.to_string(), status))

@@ -15,12 +15,14 @@ use rung_control_plane::state::{RecoveryRecord, RetiredGroup, ShardRecord};
 use rung_pages::Position;
 use rung_proto::soft::{CopyPosition, CopyState, LogPlace, NodeSoftState, SealedCopy};
 use rung_proto::{Code, Digest, Failure, GroupId, NodeId};
-use rung_shard::{First, Former, FormerError};
+use rung_shard::{Former, FormerError};
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 
-use crate::copies::{CopyRecord, LocalCopy, OPEN_AGAIN, Storage};
+use crate::reconcile::Observed;
+use crate::replicas::{LocalReplica, ReplicaRecord, Storage};
 use crate::tail;
+use crate::work::blocking;
 
 /// That a copy has accepted another generation; kept with its record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -32,7 +34,7 @@ pub struct Acceptance {
 
 /// What a copy has to do about generations.
 #[derive(Clone, PartialEq, Debug)]
-enum Task {
+pub(crate) enum Task {
     /// Another generation has begun.
     Seal(u64),
     /// This node makes it.
@@ -41,30 +43,15 @@ enum Task {
     GiveUp(Option<Box<RetiredGroup>>),
 }
 
-/// Looks at every copy here, and begins what is to be done, each in a task of its own.
-pub(crate) fn look(databases: &Storage, state: &State, others: &[NodeSoftState]) {
-    for copy in databases.copies() {
-        let Some(task) = task(databases.host.id, &copy, state, others) else { continue };
-        if matches!(&task, Task::Found(recovery) if databases.copy(recovery.group).is_some()) {
-            continue;
-        }
-        if !databases.begin_work(copy.record.group) {
-            continue;
-        }
-        let databases = databases.clone();
-        tokio::spawn(async move {
-            let group = copy.record.group;
-            if let Err(failure) = databases.carry_out(copy, task).await {
-                tracing::error!(%group, %failure, "a copy did not get to its new generation");
-                tokio::time::sleep(OPEN_AGAIN).await;
-            }
-            databases.end_work(group);
-        });
-    }
+/// The step of a recovery that is due for a replica.
+pub(crate) fn due(storage: &Storage, replica: &LocalReplica, now: &Observed) -> Option<Task> {
+    let task = task(storage.host.id, replica, &now.state, &now.reports)?;
+    let is_done = matches!(&task, Task::Found(recovery) if storage.has_replica(recovery.group));
+    (!is_done).then_some(task)
 }
 
 /// Pure: what is to be done with a copy.
-fn task(me: NodeId, copy: &LocalCopy, state: &State, others: &[NodeSoftState]) -> Option<Task> {
+fn task(me: NodeId, copy: &LocalReplica, state: &State, others: &[NodeSoftState]) -> Option<Task> {
     let record = &copy.record;
     let shard = state.databases.get(&record.database)?.shards.get(&record.shard)?;
     let newest = newest_generation(record, shard, others)?;
@@ -92,12 +79,12 @@ fn task(me: NodeId, copy: &LocalCopy, state: &State, others: &[NodeSoftState]) -
     }
 }
 
-fn is_broken(copy: &LocalCopy) -> bool {
+fn is_broken(copy: &LocalReplica) -> bool {
     matches!(copy.problem, Some((CopyState::Broken, _)))
 }
 
 /// Whether another generation than that of a copy has begun.
-pub(crate) fn is_over(record: &CopyRecord, state: &State, others: &[NodeSoftState]) -> bool {
+pub(crate) fn is_over(record: &ReplicaRecord, state: &State, others: &[NodeSoftState]) -> bool {
     let database = state.databases.get(&record.database);
     let shard = database.and_then(|database| database.shards.get(&record.shard));
     let newer = shard.and_then(|shard| newest_generation(record, shard, others));
@@ -106,7 +93,7 @@ pub(crate) fn is_over(record: &CopyRecord, state: &State, others: &[NodeSoftStat
 
 /// The generation that ends this copy's, if one does.
 fn newest_generation(
-    record: &CopyRecord,
+    record: &ReplicaRecord,
     shard: &ShardRecord,
     others: &[NodeSoftState],
 ) -> Option<u64> {
@@ -126,27 +113,8 @@ fn failed(error: &FormerError) -> Failure {
     Failure::new(Code::DataCorrupt, "a copy of a former generation cannot be read").because(error)
 }
 
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce(Handle) -> Result<T, Failure> + Send + 'static,
-) -> Result<T, Failure> {
-    let runtime = Handle::current();
-    let done = tokio::task::spawn_blocking(move || work(runtime)).await;
-    done.unwrap_or_else(|error| {
-        Err(Failure::new(Code::Internal, "the work on a copy ended early").because(error))
-    })
-}
-
 impl Storage {
-    fn begin_work(&self, group: GroupId) -> bool {
-        self.at_work().insert(group)
-    }
-
-    fn end_work(&self, group: GroupId) {
-        self.at_work().remove(&group);
-        self.changed.notify_one();
-    }
-
-    async fn carry_out(&self, copy: LocalCopy, task: Task) -> Result<(), Failure> {
+    pub(crate) async fn carry_out(&self, copy: LocalReplica, task: Task) -> Result<(), Failure> {
         match task {
             Task::Seal(generation) => self.seal(copy, generation).await,
             Task::Found(recovery) => self.found_generation(&copy, &recovery).await,
@@ -155,7 +123,10 @@ impl Storage {
                     (Some(retired), Some(sealed)) => {
                         self.keep_tail(&copy.record, sealed, *retired).await?;
                     }
-                    (Some(_), None) => self.put_aside(&copy.record)?,
+                    (Some(_), None) => {
+                        let (storage, record) = (self.clone(), copy.record.clone());
+                        blocking(move || storage.put_aside(&record)).await?;
+                    }
                     (None, _) => {}
                 }
                 self.leave(copy.record.group).await
@@ -164,8 +135,8 @@ impl Storage {
     }
 
     /// Stops a copy, remembers that, and sees what it has.
-    async fn seal(&self, copy: LocalCopy, generation: u64) -> Result<(), Failure> {
-        let LocalCopy { mut record, shard, .. } = copy;
+    async fn seal(&self, copy: LocalReplica, generation: u64) -> Result<(), Failure> {
+        let LocalReplica { mut record, shard, .. } = copy;
         let known = self.host.consensus.group(record.group);
         let committed = known.and_then(|group| group.status().borrow().committed);
         let before = record.accepted.and_then(|accepted| accepted.committed);
@@ -173,26 +144,27 @@ impl Storage {
         let why = format!("generation {generation} of the database has begun");
         tracing::warn!(database = record.database, generation, "a copy is stopped: {why}");
         // From here on nothing opens it again.
-        let closed = |sealed| LocalCopy {
+        let closed = |sealed| LocalReplica {
             record: record.clone(),
             shard: None,
             problem: Some((CopyState::Stopped, why.clone())),
-            again: None,
+            open_at: None,
             sealed,
         };
         self.put(closed(None));
         if let Some(shard) = shard {
             shard.close().await;
         }
-        self.keep_record(&record)?;
+        self.store_record(&record).await?;
         let (files, consensus, sealing) =
             (self.files(record.group), self.host.consensus.clone(), record.clone());
-        let sealed = blocking(move |runtime| sealed_copy(&files, &consensus, &sealing, runtime));
+        let runtime = Handle::current();
+        let sealed = blocking(move || sealed_copy(&files, &consensus, &sealing, runtime));
         match sealed.await {
             Ok(sealed) => self.put(closed(Some(sealed))),
             Err(failure) => {
                 let problem = Some((CopyState::Broken, failure.to_string()));
-                self.put(LocalCopy { problem, ..closed(None) });
+                self.put(LocalReplica { problem, ..closed(None) });
             }
         }
         Ok(())
@@ -201,11 +173,11 @@ impl Storage {
     /// Makes the group of a new generation from the sealed copy of the old one.
     async fn found_generation(
         &self,
-        copy: &LocalCopy,
+        copy: &LocalReplica,
         recovery: &RecoveryRecord,
     ) -> Result<(), Failure> {
         let Some((_, fork)) = recovery.chosen else { return Ok(()) };
-        let record = CopyRecord {
+        let record = ReplicaRecord {
             group: recovery.group,
             generation: recovery.generation,
             accepted: None,
@@ -215,7 +187,8 @@ impl Storage {
         let old = copy.record.group;
         let files = self.files(old);
         let (target, consensus) = (self.files(record.group), self.host.consensus.clone());
-        let copied = blocking(move |runtime| {
+        let runtime = Handle::current();
+        let copied = blocking(move || {
             let mut former =
                 Former::open(&files, &consensus, old, runtime).map_err(|error| failed(&error))?;
             while former.advance().map_err(|error| failed(&error))?.is_some() {}
@@ -232,21 +205,22 @@ impl Storage {
             Failure::new(Code::DiskFailed, "the group of the new generation was not made")
                 .because(error)
         })?;
-        self.keep_record(&record)?;
+        self.store_record(&record).await?;
         tracing::warn!(
             database = record.database,
             generation = record.generation,
             position = %fork.end,
             "made a new generation from the copy here"
         );
-        self.open(record, First::Open).await;
+        // The manager starts an actor for it, which opens it.
+        self.put(LocalReplica::unopened(record));
         Ok(())
     }
 
     /// Keeps what a copy of a former generation has beyond where that ended.
     async fn keep_tail(
         &self,
-        record: &CopyRecord,
+        record: &ReplicaRecord,
         sealed: SealedCopy,
         retired: RetiredGroup,
     ) -> Result<(), Failure> {
@@ -255,7 +229,7 @@ impl Storage {
         if is_empty || is_known || is_prefix(sealed.last, retired.fork.last) {
             return Ok(());
         }
-        let dir = self.host.data.make_private_dir(tail::DIRECTORY)?;
+        let dir = self.private_dir(tail::DIRECTORY).await?;
         let log = self.host.consensus.closed_log(record.group).await;
         let noted = log.map_err(|error| failed(&error.into()))?.committed;
         let source = tail::Source {
@@ -269,15 +243,16 @@ impl Storage {
             retired,
         };
         let consensus = self.host.consensus.clone();
-        let kept = blocking(move |runtime| tail::extract(&source, &consensus, runtime)).await?;
+        let runtime = Handle::current();
+        let kept = blocking(move || tail::extract(&source, &consensus, runtime)).await?;
         tracing::warn!(database = record.database, file = kept, "kept the tail of a copy");
         Ok(())
     }
 
     /// Keeps the files of a copy that cannot be read, for whoever wants to try.
-    fn put_aside(&self, record: &CopyRecord) -> Result<(), Failure> {
+    fn put_aside(&self, record: &ReplicaRecord) -> Result<(), Failure> {
         let dir = self.host.data.make_private_dir(tail::DIRECTORY)?;
-        let CopyRecord { database, shard, generation, .. } = record;
+        let ReplicaRecord { database, shard, generation, .. } = record;
         let aside = dir.join(format!("{database}-{shard}-g{generation}-unreadable"));
         match std::fs::rename(self.files(record.group), &aside) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
@@ -307,7 +282,7 @@ fn is_prefix(last: LogPlace, longer: LogPlace) -> bool {
 fn sealed_copy(
     files: &Path,
     consensus: &Consensus,
-    record: &CopyRecord,
+    record: &ReplicaRecord,
     runtime: Handle,
 ) -> Result<SealedCopy, Failure> {
     let accepted = record.accepted.ok_or_else(|| Failure::new(Code::Internal, "not accepted"))?;

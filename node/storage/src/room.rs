@@ -7,7 +7,7 @@
 use rung_consensus::Consensus;
 use rung_proto::GroupId;
 
-use crate::copies::Storage;
+use crate::replicas::Storage;
 
 /// An only copy takes no more writes when its disk has less room than this, in bytes: a
 /// checkpoint, the next segment of the node's log, and what a start needs, fit in it.
@@ -24,7 +24,7 @@ impl Storage {
             }
         };
         let left = disk.f_bavail.saturating_mul(disk.f_frsize);
-        for copy in self.copies() {
+        for copy in self.replicas() {
             let Some(shard) = &copy.shard else { continue };
             let keep = left < ROOM && is_only(&self.host.consensus, copy.record.group);
             if shard.keep_room(keep) {

@@ -9,19 +9,17 @@ mod compare;
 mod judge;
 mod service;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use rung_host::clock::now_ms;
-use rung_proto::soft::ScrubStatus;
 use rung_proto::{Code, Failure, GroupId};
-use rung_runtime::TaskResult;
+use rung_runtime::{Actor, ChildSpec, Context, Inbox, TaskResult};
 use rung_shard::{CopyState, Shard};
-use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep};
+use tokio::task::AbortHandle;
+use tokio::time::Instant;
 
 use self::compare::Scrub;
-use crate::copies::{LocalCopy, Storage};
+use crate::replicas::{LocalReplica, Storage};
 
 pub use service::{serve, start};
 
@@ -29,6 +27,8 @@ const LOOK: Duration = Duration::from_millis(250);
 /// A primary that knows of no scrub begins one so long after it came to lead, or sooner
 /// where they are made more often.
 const FIRST: Duration = Duration::from_secs(600);
+const INBOX_CAPACITY: usize = 4;
+
 /// A scrub that somebody asked for.
 #[derive(Clone, Copy, Debug)]
 pub struct Asked {
@@ -37,36 +37,74 @@ pub struct Asked {
     pub rate: u64,
 }
 
-/// What is known of scrubs on this node.
-#[derive(Default)]
-pub struct Scrubs {
-    pub asked: BTreeMap<GroupId, Asked>,
-    pub status: BTreeMap<GroupId, ScrubStatus>,
+/// The actor that runs the scrubs of a replica while it is the primary.
+pub fn spec(storage: &Storage, group: GroupId) -> ChildSpec {
+    let (storage, inbox) = (storage.clone(), Inbox::new(INBOX_CAPACITY));
+    let address = inbox.clone();
+    let create = move |cx: &Context<ScrubMessage>| {
+        storage.scrubbers.send_modify(|all| drop(all.insert(group, address.clone())));
+        cx.every(LOOK, || ScrubMessage::Tick);
+        Scrubber {
+            storage: storage.clone(),
+            group,
+            requested: None,
+            running: None,
+            primary_since: None,
+        }
+    };
+    ChildSpec::actor_with_inbox("scrubber", &inbox, create).never_give_up()
 }
 
-/// Runs for as long as the node does.
-pub async fn run(storage: Storage) -> TaskResult {
-    let mut running: BTreeMap<GroupId, JoinHandle<()>> = BTreeMap::new();
-    let mut leads_since: BTreeMap<GroupId, Instant> = BTreeMap::new();
-    loop {
-        running.retain(|_, task| !task.is_finished());
-        let mut leads = BTreeSet::new();
-        for copy in storage.copies() {
-            let group = copy.record.group;
-            let is_primary = |shard: &Shard| shard.state().borrow().is_primary();
-            let Some(shard) = copy.shard.clone().filter(is_primary) else { continue };
-            leads.insert(group);
-            let since = *leads_since.entry(group).or_insert_with(Instant::now);
-            if running.contains_key(&group) {
-                continue;
-            }
-            let asked = storage.scrubs().asked.remove(&group);
-            let Some(asked) = asked.or_else(|| due(&storage, group, since)) else { continue };
-            let scrub = Scrub::new(storage.clone(), copy, shard, asked);
-            running.insert(group, tokio::spawn(scrub.run()));
+pub enum ScrubMessage {
+    Tick,
+    /// Starts a scrub after the running one, replacing any earlier request.
+    Start(Asked),
+}
+
+struct Scrubber {
+    storage: Storage,
+    group: GroupId,
+    requested: Option<Asked>,
+    running: Option<AbortHandle>,
+    primary_since: Option<Instant>,
+}
+
+impl Actor for Scrubber {
+    type Message = ScrubMessage;
+
+    async fn handle(&mut self, message: ScrubMessage, cx: &Context<ScrubMessage>) -> TaskResult {
+        if let ScrubMessage::Start(asked) = message {
+            self.requested = Some(asked);
         }
-        leads_since.retain(|group, _| leads.contains(group));
-        sleep(LOOK).await;
+        let replica = self.storage.replica(self.group);
+        let shard = replica.as_ref().and_then(|replica| replica.shard.clone());
+        let primary = shard.filter(|shard| shard.state().borrow().is_primary());
+        let Some((replica, shard)) = replica.zip(primary) else {
+            self.primary_since = None;
+            return Ok(());
+        };
+        let since = *self.primary_since.get_or_insert_with(Instant::now);
+        if self.running.as_ref().is_none_or(AbortHandle::is_finished)
+            && let Some(asked) =
+                self.requested.take().or_else(|| due(&self.storage, self.group, since))
+        {
+            let scrub = Scrub::new(self.storage.clone(), replica, shard, asked);
+            self.running = Some(cx.spawn(scrub.run()));
+        }
+        Ok(())
+    }
+}
+
+/// Runs after the scrub's task has been aborted, so that no scrub is reported as running forever.
+impl Drop for Scrubber {
+    fn drop(&mut self) {
+        self.storage.scrubbers.send_modify(|all| drop(all.remove(&self.group)));
+        self.storage.scrubs.send_modify(|all| {
+            if let Some(status) = all.get_mut(&self.group).filter(|status| status.running) {
+                status.running = false;
+                status.problem = Some("it was interrupted by a restart".to_owned());
+            }
+        });
     }
 }
 
@@ -89,7 +127,7 @@ fn bytes_per_second(storage: &Storage) -> u64 {
 }
 
 /// Whether this copy is what a scrub of another primary speaks of.
-fn stops(copy: &LocalCopy) -> bool {
+fn stops(copy: &LocalReplica) -> bool {
     let state = |shard: &Shard| matches!(*shard.state().borrow(), CopyState::Stopped(_));
     copy.shard.as_ref().is_none_or(state)
 }

@@ -19,12 +19,12 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use rung_consensus::Group;
 use rung_host::Host;
 use rung_proto::{GroupId, NodeId};
-use rung_runtime::TaskResult;
+use rung_runtime::{Actor, ChildSpec, Context, TaskResult};
 use tokio::net::{TcpStream, UdpSocket};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
-use crate::copies::Storage;
 use crate::reconcile::shard_of;
+use crate::replicas::Storage;
 
 /// How often silence is looked for.
 const LOOK: Duration = Duration::from_millis(25);
@@ -37,35 +37,56 @@ struct Silent {
     rank: u32,
 }
 
-/// Runs for as long as the node does.
-pub async fn run(storage: Storage) -> TaskResult {
-    let timing = storage.timing;
-    // Since when it is known of which groups.
-    let mut suspected: BTreeMap<GroupId, (NodeId, Instant)> = BTreeMap::new();
-    loop {
-        sleep(LOOK).await;
-        let silent = silent_groups(&storage);
+pub fn spec(storage: &Storage) -> ChildSpec {
+    let storage = storage.clone();
+    ChildSpec::actor("failure-detector", move |cx| {
+        cx.every(LOOK, || DetectorMessage::Probe);
+        FailureDetector { storage: storage.clone(), suspected: BTreeMap::new() }
+    })
+}
+
+enum DetectorMessage {
+    Probe,
+}
+
+struct FailureDetector {
+    storage: Storage,
+    /// For each group, the leader whose ports are refused, and since when.
+    suspected: BTreeMap<GroupId, (NodeId, Instant)>,
+}
+
+impl Actor for FailureDetector {
+    type Message = DetectorMessage;
+
+    const INTERRUPTIBLE: bool = true;
+
+    async fn handle(
+        &mut self,
+        DetectorMessage::Probe: DetectorMessage,
+        _: &Context<DetectorMessage>,
+    ) -> TaskResult {
+        let (host, silent) = (&self.storage.host, silent_groups(&self.storage));
         let leaders: BTreeSet<NodeId> = silent.iter().map(|group| group.leader).collect();
-        let asked =
-            leaders.into_iter().map(|it| is_gone(&storage.host, it).map(move |is| (it, is)));
-        let gone: BTreeMap<NodeId, bool> = join_all(asked).await.into_iter().collect();
+        let probes = leaders.into_iter().map(|it| is_gone(host, it).map(move |is| (it, is)));
+        let gone: BTreeMap<NodeId, bool> = join_all(probes).await.into_iter().collect();
         let is_gone = |leader: &NodeId| gone.get(leader) == Some(&true);
-        suspected.retain(|_, (leader, _)| is_gone(leader));
+        self.suspected.retain(|_, (leader, _)| is_gone(leader));
         for Silent { group, leader, rank } in silent {
-            // Whoever was heard of in the meantime lives.
+            // A leader that was heard from during the probe is alive.
             if silent_leader(&group).is_none() || !is_gone(&leader) {
                 continue;
             }
             let now = Instant::now();
-            let (_, since) = *suspected.entry(group.id()).or_insert_with(|| {
+            let (_, since) = *self.suspected.entry(group.id()).or_insert_with(|| {
                 tracing::warn!(group = %group.id(), %leader, "the process of the leader is gone");
-                // What it has not answered it will not answer.
-                storage.host.mesh.disconnect(leader);
+                // Pending calls to it fail now instead of timing out.
+                host.mesh.disconnect(leader);
                 (leader, now)
             });
-            let stands = now.duration_since(since) >= timing.apart() * rank;
-            group.suspect_leader(leader, stands).await;
+            let campaigns = now.duration_since(since) >= host.settings.timing().apart() * rank;
+            group.suspect_leader(leader, campaigns).await;
         }
+        Ok(())
     }
 }
 
@@ -77,8 +98,8 @@ fn silent_leader(group: &Group) -> Option<NodeId> {
 
 /// The groups of this node that have not heard of their leader.
 fn silent_groups(storage: &Storage) -> Vec<Silent> {
-    let copies = storage.copies().into_iter().map(|copy| (copy.record.group, Some(copy.record)));
-    let others = storage.told_also().into_iter().map(|copy| (copy.group, None));
+    let copies = storage.replicas().into_iter().map(|copy| (copy.record.group, Some(copy.record)));
+    let others = storage.external().into_iter().map(|copy| (copy.group, None));
     // Clients of a cache wait until it has given the slots of a dead node to others.
     let control = storage.host.control.group().map(|group| (group.id(), None));
     let silent = copies.chain(others).chain(control).filter_map(|(group, record)| {

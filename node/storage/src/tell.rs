@@ -12,8 +12,8 @@ use rung_proto::{GroupId, NodeId};
 use rung_shard::{CopyState as ShardState, Stop};
 use tokio::time::Instant;
 
-use crate::copies::{LocalCopy, Storage};
 use crate::reconcile::shard_of;
+use crate::replicas::{LocalReplica, Storage};
 
 /// Positions are told to the others this often; what matters for routing at once.
 const TELL: Duration = Duration::from_millis(250);
@@ -72,21 +72,22 @@ fn matters(now: &CopyStatus, before: &CopyStatus) -> bool {
 }
 
 fn statuses(storage: &Storage, state: &State, view: &View) -> Vec<CopyStatus> {
-    let status = |copy: &LocalCopy| {
+    let status = |copy: &LocalReplica| {
         let shard = shard_of(&copy.record, state);
         let is_witness = shard.is_some_and(|shard| shard.witness == Some(storage.host.id));
         let primary =
             view.primary(copy.record.group).filter(|(primary, _)| *primary != storage.host.id);
         let primary = primary.map(|(_, primary)| primary);
-        let archive = storage.archives().get(&copy.record.group).cloned();
-        let scrub = storage.scrubs().status.get(&copy.record.group).cloned();
+        let archive = storage.archives.borrow().get(&copy.record.group).cloned();
+        let scrub = storage.scrubs.borrow().get(&copy.record.group).cloned();
         CopyStatus {
             archive,
             scrub,
             ..copy_status(copy, &storage.host.consensus, is_witness, primary)
         }
     };
-    storage.copies().iter().map(status).chain(storage.told_also()).collect()
+    let replicas = storage.replicas();
+    replicas.iter().filter(|it| !it.is_unopened()).map(status).chain(storage.external()).collect()
 }
 
 /// Whether this node does its part of every store of a kind.
@@ -113,7 +114,7 @@ fn serves(me: NodeId, kind: StoreKind, state: &State, mine: &[CopyStatus], view:
 /// What is said of a copy: `is_witness` as the control state says, `primary` as its
 /// primary says of itself.
 fn copy_status(
-    copy: &LocalCopy,
+    copy: &LocalReplica,
     consensus: &Consensus,
     is_witness: bool,
     primary: Option<&CopyStatus>,

@@ -8,8 +8,8 @@ use rung_pages::Snapshot;
 use rung_pages::archive::{ArchiveError, ArchiveId, ArchiveWriter, Intake, WriterOptions};
 use rung_proto::api::ArchiveSetting;
 use rung_proto::soft::ArchiveStatus;
-use rung_shard::{LoggedEntries, LoggedEntry, Shard, Token};
-use tokio::task::{JoinHandle, spawn_blocking};
+use rung_shard::{LoggedEntries, LoggedEntry, Shard, ShardError, Token};
+use tokio::task::{JoinError, JoinHandle, spawn_blocking};
 use tokio::time::{Instant, sleep};
 
 use super::shard_dir;
@@ -26,6 +26,17 @@ const TOLD_AGAIN: Duration = Duration::from_millis(10);
 /// What cannot be read after so long, in milliseconds, does not come any more.
 const OTHER_MS: u64 = 10_000;
 
+/// Why a step of archiving failed.
+#[derive(Debug, thiserror::Error)]
+pub enum StepError {
+    #[error(transparent)]
+    Archive(#[from] ArchiveError),
+    #[error(transparent)]
+    Shard(#[from] ShardError),
+    #[error(transparent)]
+    Thread(#[from] JoinError),
+}
+
 /// The size of a base and when it was taken.
 type Base = Result<(u64, u64), ArchiveError>;
 
@@ -41,9 +52,9 @@ pub struct Archiver {
 
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, ArchiveError> + Send + 'static,
-) -> Result<T, String> {
-    let done = spawn_blocking(work).await.map_err(|error| error.to_string())?;
-    done.map_err(|error| error.to_string())
+) -> Result<T, StepError> {
+    let done = spawn_blocking(work).await?;
+    Ok(done?)
 }
 
 impl Archiver {
@@ -56,7 +67,7 @@ impl Archiver {
         shard: u32,
         id: ArchiveId,
         writer: String,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, StepError> {
         let options = WriterOptions {
             keep_ms: setting.keep_ms,
             base_ms: setting.base_ms,
@@ -93,8 +104,8 @@ impl Archiver {
     ///
     /// # Errors
     /// Why it could not; it must be opened again.
-    pub async fn step(mut self, shard: &Shard) -> Result<Self, String> {
-        self.finish_base().await?;
+    pub async fn step(mut self, shard: &Shard) -> Result<Self, StepError> {
+        self = self.finish_base().await?;
         if self.base.is_none()
             && self.writer.is_base_due(now_ms())
             && now_ms() >= self.base_again_ms
@@ -104,13 +115,13 @@ impl Archiver {
         for _ in 0..PIECES {
             let Some(from) = self.writer.next_index() else { return Ok(self) };
             let (settled, asked_ms) = (shard.position(), now_ms());
-            match shard.read_log(from, PIECE).await.map_err(|error| error.to_string())? {
+            match shard.read_log(from, PIECE).await? {
                 LoggedEntries::Purged => {
                     self.status.gaps += 1;
-                    self.writer.end_chain().map_err(|error| error.to_string())?;
+                    self = self.end_chain().await?;
                 }
                 LoggedEntries::Next(entries, next) if entries.is_empty() && next == from => {
-                    self.compare(settled, asked_ms)?;
+                    self = self.compare(settled, asked_ms).await?;
                     break;
                 }
                 LoggedEntries::Next(entries, next) => self = self.take(entries, next).await?,
@@ -128,25 +139,29 @@ impl Archiver {
     /// Looks whether the archive has what the copy shows, when there was nothing to read.
     /// What the group tells of itself may be a moment older. A copy of another history,
     /// after a recovery, never comes to what is archived: it needs a base of its own.
-    fn compare(&mut self, settled: Token, asked_ms: u64) -> Result<(), String> {
-        let Some((last, _)) = self.writer.last() else { return Ok(()) };
+    async fn compare(mut self, settled: Token, asked_ms: u64) -> Result<Self, StepError> {
+        let Some((last, _)) = self.writer.last() else { return Ok(self) };
         let has = |seen: &Token| last.sequence >= seen.sequence && last.epoch >= seen.epoch;
         if let Some((_, at_ms)) = self.lacks.take_if(|(seen, _)| has(seen)) {
             self.status.complete_ms = at_ms;
         }
         if has(&settled) {
             (self.status.complete_ms, self.lacks) = (asked_ms, None);
-            return Ok(());
+            return Ok(self);
         }
         let (_, since_ms) = *self.lacks.get_or_insert((settled, asked_ms));
         if asked_ms.saturating_sub(since_ms) < OTHER_MS {
-            return Ok(());
+            return Ok(self);
         }
         (self.lacks, self.status.gaps) = (None, self.status.gaps + 1);
-        self.writer.end_chain().map_err(|error| error.to_string())
+        self.end_chain().await
     }
 
-    async fn take(mut self, entries: Vec<LoggedEntry>, next: u64) -> Result<Self, String> {
+    async fn end_chain(mut self) -> Result<Self, StepError> {
+        blocking(move || self.writer.end_chain().map(|()| self)).await
+    }
+
+    async fn take(mut self, entries: Vec<LoggedEntry>, next: u64) -> Result<Self, StepError> {
         blocking(move || {
             let entries = entries.iter().map(|one| (one.index, one.at_ms, &one.entry[..]));
             if self.writer.take(entries, next)? == Intake::Gap {
@@ -159,13 +174,13 @@ impl Archiver {
 
     /// Takes the pages as they are now, after everything that they have, and writes them
     /// while entries go on.
-    async fn begin_base(mut self, shard: &Shard) -> Result<Self, String> {
+    async fn begin_base(mut self, shard: &Shard) -> Result<Self, StepError> {
         self.base_again_ms = now_ms().saturating_add(BASE_AGAIN_MS);
-        let snapshot = shard.snapshot().await.map_err(|error| error.to_string())?;
+        let snapshot = shard.snapshot().await?;
         let header = *snapshot.header();
         let until = Instant::now() + TOLD;
         while let Some(from) = self.writer.next_index().filter(|next| *next <= header.log_index) {
-            let piece = shard.read_log(from, PIECE).await.map_err(|error| error.to_string())?;
+            let piece = shard.read_log(from, PIECE).await?;
             match piece {
                 LoggedEntries::Next(mut entries, next) if next > from => {
                     entries.retain(|entry| entry.index <= header.log_index);
@@ -176,7 +191,7 @@ impl Archiver {
                 // The base closes the gap.
                 LoggedEntries::Next(..) | LoggedEntries::Purged => {
                     self.status.gaps += 1;
-                    self.writer.end_chain().map_err(|error| error.to_string())?;
+                    self = self.end_chain().await?;
                 }
             }
         }
@@ -184,7 +199,9 @@ impl Archiver {
             0 => now_ms(),
             newest => newest,
         };
-        let job = self.writer.begin_base(&header, newest_ms).map_err(|error| error.to_string())?;
+        let begun = blocking(move || Ok((self.writer.begin_base(&header, newest_ms)?, self)));
+        let job;
+        (job, self) = begun.await?;
         match job {
             // In the middle of a large commit: it is over in a moment.
             None => self.base_again_ms = 0,
@@ -199,20 +216,12 @@ impl Archiver {
         Ok(self)
     }
 
-    async fn finish_base(&mut self) -> Result<(), String> {
-        let Some(base) = self.base.take_if(|base| base.is_finished()) else { return Ok(()) };
-        let done = base.await.map_err(|error| error.to_string())?;
-        match done {
-            Ok((bytes, taken_ms)) => {
-                tracing::info!(bytes, "an archive has a new base");
-                let noted = self.writer.note_base(bytes, taken_ms, now_ms());
-                noted.map_err(|error| error.to_string())
-            }
-            Err(error) => {
-                // What follows is worth nothing without a base.
-                Err(error.to_string())
-            }
-        }
+    async fn finish_base(mut self) -> Result<Self, StepError> {
+        let Some(base) = self.base.take_if(|base| base.is_finished()) else { return Ok(self) };
+        // What follows is worth nothing without a base.
+        let (bytes, taken_ms) = base.await??;
+        tracing::info!(bytes, "an archive has a new base");
+        blocking(move || self.writer.note_base(bytes, taken_ms, now_ms()).map(|()| self)).await
     }
 
     fn note(&mut self) {
@@ -229,11 +238,9 @@ impl Archiver {
     }
 
     /// Leaves a whole file to who goes on.
-    pub fn end(mut self) {
-        spawn_blocking(move || {
-            if let Err(error) = self.writer.end_chain() {
-                tracing::warn!(%error, "a file of an archive could not be finished");
-            }
-        });
+    pub async fn end(self) {
+        if let Err(error) = self.end_chain().await {
+            tracing::warn!(%error, "a file of an archive could not be finished");
+        }
     }
 }

@@ -12,7 +12,8 @@ use tokio::task::spawn_blocking;
 
 use super::shard_dir;
 use crate::backup::{self, BACKUPS, write_backup};
-use crate::copies::Storage;
+use crate::replicas::Storage;
+use crate::work::ScratchDir;
 
 /// The first shard, which holds a whole database for as long as there are no more.
 const SHARD: u32 = 0;
@@ -79,13 +80,13 @@ pub async fn restore(
     dir: PathBuf,
     at: ArchiveMoment,
 ) -> Result<RestoreDone, Failure> {
-    let backups = storage.host.data.make_private_dir(BACKUPS)?;
+    let backups = storage.private_dir(BACKUPS).await?;
     let target = match at {
         ArchiveMoment::Latest => Target::Latest,
         ArchiveMoment::Time(at_ms) => Target::At(at_ms),
         ArchiveMoment::Position(sequence) => Target::Sequence(sequence),
     };
-    let scratch = tempfile::tempdir_in(backups).map_err(|error| unwritable(&error))?;
+    let scratch = ScratchDir::new_in(backups).await.map_err(|error| unwritable(&error))?;
     let work = scratch.path().to_path_buf();
     let made = spawn_blocking(move || make(&dir, &work, target));
     let (path, position, at_ms) =

@@ -7,7 +7,7 @@ use rung_proto::{Code, Failure};
 use rung_shard::{Cancel, ReadLevel, Shard};
 use rung_sql::Executor;
 
-use crate::copies::Storage;
+use crate::replicas::Storage;
 
 /// The format from which keepers finish a restore.
 const SINCE_FORMAT: u32 = 8;

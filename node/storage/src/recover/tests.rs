@@ -18,15 +18,15 @@ fn sealed(generation: u64) -> SealedCopy {
 }
 
 /// A copy of generation 1, or one that has accepted another.
-fn copy(accepted: Option<u64>) -> LocalCopy {
-    let record = CopyRecord {
+fn copy(accepted: Option<u64>) -> LocalReplica {
+    let record = ReplicaRecord {
         database: "photos".to_owned(),
         shard: 0,
         group: OLD,
         generation: 1,
         accepted: accepted.map(|generation| Acceptance { generation, committed: None }),
     };
-    LocalCopy { record, shard: None, problem: None, again: None, sealed: accepted.map(sealed) }
+    LocalReplica { record, shard: None, problem: None, open_at: None, sealed: accepted.map(sealed) }
 }
 
 fn state(edit: impl FnOnce(&mut ShardRecord)) -> State {
@@ -115,7 +115,7 @@ fn what_was_accepted_once_is_not_accepted_again_and_a_higher_one_is() {
     assert_eq!(task(ME, &copy(Some(2)), &begun, &[]), None);
     assert_eq!(task(ME, &copy(Some(2)), &begun, &[peer(3, GroupId(11))]), Some(Task::Seal(3)));
     // After a start it is to be seen again what the copy has.
-    let started = LocalCopy { sealed: None, ..copy(Some(2)) };
+    let started = LocalReplica { sealed: None, ..copy(Some(2)) };
     assert_eq!(task(ME, &started, &begun, &[]), Some(Task::Seal(2)));
 }
 

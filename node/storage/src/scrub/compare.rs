@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 use super::judge::{Found, Verdict, judge, judge_checked};
 use super::service::{self, ScrubReply, ScrubRequest};
 use super::{Asked, stops};
-use crate::copies::{LocalCopy, Storage};
+use crate::replicas::{LocalReplica, Storage};
 
 /// Pages that are compared at once: 1 MiB.
 const PART: u32 = 256;
@@ -27,7 +27,7 @@ const MOST_LINES: usize = 8;
 
 pub struct Scrub {
     storage: Storage,
-    copy: LocalCopy,
+    copy: LocalReplica,
     shard: Shard,
     asked: Asked,
     status: ScrubStatus,
@@ -36,8 +36,8 @@ pub struct Scrub {
 }
 
 impl Scrub {
-    pub fn new(storage: Storage, copy: LocalCopy, shard: Shard, asked: Asked) -> Self {
-        let before = storage.scrubs().status.remove(&copy.record.group);
+    pub fn new(storage: Storage, copy: LocalReplica, shard: Shard, asked: Asked) -> Self {
+        let before = storage.scrubs.borrow().get(&copy.record.group).cloned();
         let before = before.unwrap_or_default();
         let status = ScrubStatus {
             id: asked.id,
@@ -54,7 +54,7 @@ impl Scrub {
 
     fn tell(&self) {
         let (group, status) = (self.copy.record.group, self.status.clone());
-        self.storage.scrubs().status.insert(group, status);
+        self.storage.scrubs.send_modify(|all| drop(all.insert(group, status)));
     }
 
     pub async fn run(mut self) {

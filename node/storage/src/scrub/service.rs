@@ -12,8 +12,8 @@ use rung_transport::{CallRefusal, IncomingCall, Lane};
 use serde::{Deserialize, Serialize};
 
 use super::judge::Found;
-use super::{Asked, bytes_per_second, group_of};
-use crate::copies::Storage;
+use super::{Asked, ScrubMessage, bytes_per_second, group_of};
+use crate::replicas::Storage;
 
 /// How long a check of a whole copy may take.
 pub const CHECK: Duration = Duration::from_secs(120);
@@ -144,7 +144,7 @@ async fn answer(
         | ScrubRequest::Check { group }
         | ScrubRequest::Condemn { group, .. } => *group,
     };
-    let shard = storage.copy(group).and_then(|copy| copy.shard);
+    let shard = storage.replica(group).and_then(|copy| copy.shard);
     let shard = shard.ok_or_else(|| Failure::new(Code::Precondition, "there is no copy here"))?;
     Ok(match request {
         ScrubRequest::Start { rate, .. } => {
@@ -152,7 +152,12 @@ async fn answer(
                 return Err(Failure::new(Code::Precondition, "this node is not the primary"));
             }
             let id = now_ms();
-            storage.scrubs().asked.insert(group, Asked { id, rate });
+            let scrubber = storage.scrubbers.borrow().get(&group).cloned();
+            let start = ScrubMessage::Start(Asked { id, rate });
+            if scrubber.is_none_or(|scrubber| scrubber.try_send(start).is_err()) {
+                let what = "the scrubber is busy or restarting";
+                return Err(Failure::new(Code::Unreachable, what).next("try again"));
+            }
             ScrubReply::Started(id)
         }
         ScrubRequest::Part { scrub, first, .. } => {

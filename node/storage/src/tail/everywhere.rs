@@ -11,7 +11,7 @@ use rung_transport::Lane;
 use serde::{Deserialize, Serialize};
 
 use super::{DIRECTORY, list, page, replay};
-use crate::copies::Storage;
+use crate::replicas::Storage;
 
 const ASK: Duration = Duration::from_secs(5);
 /// Lines that are shown.

@@ -15,7 +15,8 @@ use rusqlite::{Connection, params_from_iter};
 use super::diff::{Table, find, tables};
 use super::row::{Change, Line, Row, from_json, quoted};
 use super::{header, path_of, replayed};
-use crate::copies::Storage;
+use crate::replicas::Storage;
+use crate::work::blocking;
 
 const PATIENCE: Duration = Duration::from_secs(3600);
 /// Conflicts that are told one by one.
@@ -45,10 +46,11 @@ pub async fn replay(
     database: &str,
     name: &str,
 ) -> Result<TailReplayed, Failure> {
-    let dir = storage.host.data.make_private_dir(super::DIRECTORY)?;
+    let dir = storage.private_dir(super::DIRECTORY).await?;
     let path =
         if Path::new(name).is_absolute() { PathBuf::from(name) } else { path_of(&dir, name)? };
-    let tail = check(&path, database)?;
+    let (file, owner) = (path.clone(), database.to_owned());
+    let tail = blocking(move || check(&file, &owner)).await?;
     let cancel = Cancel::new();
     let from = path.clone();
     let work =
@@ -69,8 +71,11 @@ pub async fn replay(
     }?;
     tracing::warn!(database, tail.file, done.applied, done.conflicts, "replayed a tail");
     // Without it a table without a key would get its rows twice.
-    fs::write(replayed(&path), now_ms().to_string())
-        .map_err(|error| failed("the tail was replayed, which could not be noted", error))?;
+    blocking(move || {
+        fs::write(replayed(&path), now_ms().to_string())
+            .map_err(|error| failed("the tail was replayed, which could not be noted", error))
+    })
+    .await?;
     Ok(done)
 }
 

@@ -1,15 +1,16 @@
 //! What apps count with queries of their own databases: `[metrics]` in `rung.toml`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use rung_admin::prometheus::gauge;
 use rung_control_plane::State;
 use rung_proto::api::{AppMetric, MetricValue};
 use rung_proto::{Failure, Role};
-use rung_runtime::TaskResult;
-use tokio::time::{Instant, timeout, timeout_at};
+use rung_runtime::{Actor, ChildSpec, Context, Task, TaskResult};
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
 use tokio_postgres::{Client, NoTls, SimpleQueryMessage, SimpleQueryRow};
 
 use crate::{DbRole, url};
@@ -26,29 +27,54 @@ type Queries = BTreeMap<String, String>;
 
 /// The last answers, by app, on the node that asks.
 #[derive(Default)]
-pub struct Kept(Mutex<BTreeMap<String, Vec<AppMetric>>>);
+pub struct Kept(watch::Sender<BTreeMap<String, Vec<AppMetric>>>);
 
-/// Asks for the metrics of all apps every minute, and at once when an app has others. Of all
-/// nodes only one does, so that nobody counts twice.
-///
-/// # Errors
-/// When the node ends.
-pub async fn run(role: Arc<DbRole>) -> TaskResult {
-    let mut states = role.host.control.watch_state();
-    loop {
-        let wanted = queries(&states.borrow_and_update());
-        let first = role.host.membership.view().active().map(|member| member.node).min();
-        let mut answers = BTreeMap::new();
-        if first == Some(role.host.id) {
-            for (app, queries) in &wanted {
-                answers.insert(app.clone(), ask(&role, app, queries).await);
+/// The actor that collects the metrics of all apps every minute, and when their queries change.
+/// Only one node collects, so that nothing is counted twice.
+pub fn spec(role: &Arc<DbRole>) -> ChildSpec {
+    let role = Arc::clone(role);
+    ChildSpec::actor("app-metrics", move |cx| {
+        cx.watch(role.host.control.watch_state(), || CollectorMessage::StateChanged);
+        cx.every(EVERY, || CollectorMessage::Collect);
+        Collector { role: Arc::clone(&role), queries: BTreeMap::new() }
+    })
+}
+
+enum CollectorMessage {
+    Collect,
+    StateChanged,
+}
+
+struct Collector {
+    role: Arc<DbRole>,
+    /// The queries of the last collection, by app.
+    queries: BTreeMap<String, Queries>,
+}
+
+impl Actor for Collector {
+    type Message = CollectorMessage;
+
+    const INTERRUPTIBLE: bool = true;
+
+    async fn handle(
+        &mut self,
+        message: CollectorMessage,
+        _: &Context<CollectorMessage>,
+    ) -> TaskResult {
+        let (host, wanted) = (&self.role.host, queries(&self.role.host.control.state()));
+        if matches!(message, CollectorMessage::StateChanged) && wanted == self.queries {
+            return Ok(());
+        }
+        self.queries = wanted;
+        let first = host.membership.view().active().map(|member| member.node).min();
+        let mut results = BTreeMap::new();
+        if first == Some(host.id) {
+            for (app, queries) in &self.queries {
+                results.insert(app.clone(), ask(&self.role, app, queries).await);
             }
         }
-        *role.app_metrics.0.lock().unwrap_or_else(PoisonError::into_inner) = answers;
-        if let Ok(changed) = timeout(EVERY, states.wait_for(|state| queries(state) != wanted)).await
-        {
-            changed?;
-        }
+        self.role.app_metrics.0.send_replace(results);
+        Ok(())
     }
 }
 
@@ -76,7 +102,7 @@ async fn ask(role: &DbRole, app: &str, queries: &Queries) -> Vec<AppMetric> {
     let mut metrics = Vec::new();
     for (name, query) in queries {
         let answer = match &client {
-            Ok(client) => {
+            Ok((client, _connection)) => {
                 timeout_at(until, values(client, query)).await.unwrap_or_else(|_| Err(late()))
             }
             Err(why) => Err(why.clone()),
@@ -93,22 +119,20 @@ async fn ask(role: &DbRole, app: &str, queries: &Queries) -> Vec<AppMetric> {
     metrics
 }
 
-/// A session like those of the app that only read. It ends when the client is dropped.
-async fn connect(role: &DbRole, app: &str) -> Result<Client, String> {
+/// A session like those of the app that only read. It ends when its task is dropped.
+async fn connect(role: &DbRole, app: &str) -> Result<(Client, Task<()>), String> {
     let password =
         role.host.password(Role::Db, app).await.map_err(|failure: Failure| failure.what)?;
     let (_, url) = url::urls(app, &password, url::local_address(&role.host));
     let mut config: tokio_postgres::Config = url.parse().map_err(|error| described(&error))?;
     config.application_name("rung metrics");
     let (client, connection) = config.connect(NoTls).await.map_err(|error| described(&error))?;
-    tokio::spawn(async move {
-        // Whoever asks next is told.
-        let _ = connection.await;
-    });
+    // The next query reports a failed connection.
+    let connection = rung_runtime::spawn(async move { drop(connection.await) });
     // What nobody waits for any more should not go on.
     let limit = format!("SET statement_timeout = {}", PATIENCE.as_millis());
     client.simple_query(&limit).await.map_err(|error| described(&error))?;
-    Ok(client)
+    Ok((client, connection))
 }
 
 async fn values(client: &Client, query: &str) -> Result<Vec<MetricValue>, String> {
@@ -165,7 +189,7 @@ fn described(error: &tokio_postgres::Error) -> String {
 
 /// Appends what the app's queries gave last, if this node asks them.
 pub fn write(kept: &Kept, out: &mut String) {
-    let kept = kept.0.lock().unwrap_or_else(PoisonError::into_inner);
+    let kept = kept.0.borrow();
     if kept.is_empty() {
         return;
     }
@@ -207,7 +231,7 @@ mod tests {
             metric("revenue", vec![value("pro", 12.5), value("\"free\"\n", 0.0)], None),
             metric("users", Vec::new(), Some("no such table".to_owned())),
         ];
-        let kept = Kept(Mutex::new(BTreeMap::from([("shop".to_owned(), metrics)])));
+        let kept = Kept(watch::Sender::new(BTreeMap::from([("shop".to_owned(), metrics)])));
         let mut out = String::new();
         write(&kept, &mut out);
         let lines: Vec<&str> = out.lines().filter(|line| !line.starts_with('#')).collect();

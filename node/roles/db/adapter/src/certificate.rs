@@ -3,7 +3,7 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::sync::PoisonError;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use base64::Engine;
@@ -15,10 +15,11 @@ use rung_host::clock::now_ms;
 use rung_host::protocol::{LeaderAnswer, LeaderRequest};
 use rung_host::{Host, renewal_ms};
 use rung_proto::{Code, Failure};
+use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
+use rung_storage::blocking;
 use rung_transport::{KeyPair, ServerCertificate};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
-use tokio::time::sleep;
 
 use crate::DbRole;
 
@@ -52,18 +53,51 @@ pub fn pem(der: &[u8]) -> String {
     pem + "-----END CERTIFICATE-----\n"
 }
 
-/// Keeps the server's certificate the right one. Never ends.
-pub async fn keep(role: &DbRole, server: &Server) {
-    let mut keeper = Keeper { role, server, files: None, own: false, issued: None, due_ms: 0 };
-    keeper.begin();
-    loop {
-        keeper.look_at_files().await;
-        if !keeper.own {
-            keeper.renew().await;
+/// The actor that loads and renews a server's certificate.
+pub fn spec(role: &Arc<DbRole>, server: &Arc<Server>) -> ChildSpec {
+    let (role, server) = (Arc::clone(role), Arc::clone(server));
+    let create = move |cx: &Context<CertificateMessage>| {
+        cx.notify(CertificateMessage::Check);
+        Keeper {
+            role: Arc::clone(&role),
+            server: Arc::clone(&server),
+            files: None,
+            own: false,
+            issued: None,
+            due_ms: 0,
+            next_check: cx.timer(|| CertificateMessage::Check),
         }
-        let shown = keeper.shown();
-        *role.shown.lock().unwrap_or_else(PoisonError::into_inner) = shown;
-        sleep(if shown == Shown::Nothing { ASK_AGAIN } else { LOOK_AGAIN }).await;
+    };
+    ChildSpec::actor("sql-certificate", create).never_give_up()
+}
+
+enum CertificateMessage {
+    Check,
+}
+
+impl Actor for Keeper {
+    type Message = CertificateMessage;
+
+    const INTERRUPTIBLE: bool = true;
+
+    async fn started(&mut self, _: &Context<CertificateMessage>) -> TaskResult {
+        self.begin().await;
+        Ok(())
+    }
+
+    async fn handle(
+        &mut self,
+        CertificateMessage::Check: CertificateMessage,
+        _: &Context<CertificateMessage>,
+    ) -> TaskResult {
+        self.look_at_files().await;
+        if !self.own {
+            self.renew().await;
+        }
+        let shown = self.shown();
+        self.role.shown.send_replace(shown);
+        self.next_check.set(if shown == Shown::Nothing { ASK_AGAIN } else { LOOK_AGAIN });
+        Ok(())
     }
 }
 
@@ -71,9 +105,9 @@ pub async fn keep(role: &DbRole, server: &Server) {
 /// there.
 type Fingerprint = [Option<(SystemTime, u64)>; 2];
 
-struct Keeper<'a> {
-    role: &'a DbRole,
-    server: &'a Server,
+struct Keeper {
+    role: Arc<DbRole>,
+    server: Arc<Server>,
     /// The operator's files as they were last looked at.
     files: Option<Fingerprint>,
     /// Whether they are shown.
@@ -81,9 +115,10 @@ struct Keeper<'a> {
     issued: Option<ServerCertificate>,
     /// When the issued one is to be renewed, milliseconds since 1970.
     due_ms: u64,
+    next_check: Timer,
 }
 
-impl Keeper<'_> {
+impl Keeper {
     fn shown(&self) -> Shown {
         match &self.issued {
             _ if self.own => Shown::Own,
@@ -93,8 +128,9 @@ impl Keeper<'_> {
     }
 
     /// Takes what a former start was given.
-    fn begin(&mut self) {
-        let Ok(bytes) = fs::read(self.role.host.data.join(ISSUED)) else { return };
+    async fn begin(&mut self) {
+        let path = self.role.host.data.join(ISSUED);
+        let Ok(Ok(bytes)) = blocking(move || Ok(fs::read(path))).await else { return };
         match ServerCertificate::from_secret_bytes(&bytes) {
             Ok(stored) => self.take(stored),
             // The leader gives another.
@@ -158,7 +194,8 @@ impl Keeper<'_> {
         }
         match ask(&self.role.host).await {
             Ok(issued) => {
-                let stored = self.role.host.data.write_private(ISSUED, &issued.to_secret_bytes());
+                let (data, bytes) = (Arc::clone(&self.role.host.data), issued.to_secret_bytes());
+                let stored = blocking(move || data.write_private(ISSUED, &bytes)).await;
                 if let Err(failure) = stored {
                     tracing::warn!(%failure, "the certificate is kept in memory only");
                 }

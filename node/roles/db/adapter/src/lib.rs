@@ -1,19 +1,18 @@
 //! The role `db` on a node: the SQL port, open as soon as there is a database, whether or
 //! not a copy is here, and what `ctl` asks of databases. The copies themselves are in the
-//! care of `rung_storage`.
+//! care of `rung_storage` and `rung_postgres_replicas`.
 
 mod app_metrics;
 mod certificate;
 mod metrics;
 mod port;
-mod postgres;
 mod requests;
 mod shard_findings;
 mod shards;
 mod top;
 mod url;
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use rung_admin::{Answer, RoleRequest};
@@ -23,21 +22,29 @@ use rung_db::Server;
 use rung_host::doctor::finding;
 use rung_host::protocol::{STREAM_POSTGRES, STREAM_SQL, service};
 use rung_host::role_log::LogTargets;
-use rung_host::tasks::endless;
 use rung_host::{Host, NodeRole, Port, open_files};
+use rung_postgres_replicas::Replicas;
 use rung_proto::api::{Finding, Severity, Status};
 use rung_proto::{Failure, Role, encoding};
 use rung_runtime::{ChildSpec, service as handler};
 use rung_storage::Storage;
 use rung_transport::IncomingCall;
+use tokio::sync::watch;
 
 use crate::certificate::Shown;
-use crate::postgres::Servers;
 
 /// Whose log lines are those of the role.
 pub const LOGS: LogTargets = (
     Role::Db,
-    &["rung_db", "rung_db_role", "rung_postgres", "rung_storage", "rung_shard", "rung_pages"],
+    &[
+        "rung_db",
+        "rung_db_role",
+        "rung_postgres",
+        "rung_postgres_replicas",
+        "rung_storage",
+        "rung_shard",
+        "rung_pages",
+    ],
 );
 
 /// A peer that knows of no server here opened a stream for statements.
@@ -49,8 +56,8 @@ pub struct DbRole {
     storage: Storage,
     port: Port<Server>,
     /// Whose certificate clients see.
-    shown: Mutex<Shown>,
-    servers: Servers,
+    shown: watch::Sender<Shown>,
+    postgres: Replicas,
     app_metrics: app_metrics::Kept,
 }
 
@@ -62,8 +69,8 @@ impl DbRole {
             host: Arc::clone(host),
             storage: storage.clone(),
             port: Port::new(Role::Db, "databases"),
-            shown: Mutex::new(Shown::Nothing),
-            servers: Servers::default(),
+            shown: watch::Sender::new(Shown::Nothing),
+            postgres: Replicas::new(host, storage)?,
             app_metrics: app_metrics::Kept::default(),
         });
         let here = Arc::clone(&role);
@@ -87,12 +94,6 @@ impl DbRole {
                 async move { Ok(Bytes::from(encoding::encode(&top::here(&here, most)))) }
             }),
         )?;
-        let here = Arc::clone(&role);
-        host.serve_calls(
-            service::POSTGRES,
-            "postgres",
-            handler(move |call: IncomingCall| postgres::answer(Arc::clone(&here), call)),
-        )?;
         let sql = url::local_address(host);
         host.bindings.provide(Role::Db, move |process| {
             let Some(password) = process.password else { return Vec::new() };
@@ -109,21 +110,10 @@ impl NodeRole for DbRole {
     }
 
     fn everywhere(self: Arc<Self>) -> Vec<ChildSpec> {
-        let here = Arc::clone(&self);
-        let sql = ChildSpec::task("sql", move |shutdown| port::run(Arc::clone(&here), shutdown));
-        let here = Arc::clone(&self);
-        let shards = endless("shards", move || shards::run(Arc::clone(&here)));
-        let here = Arc::clone(&self);
-        let metrics = endless("app-metrics", move || app_metrics::run(Arc::clone(&here)));
-        let here = Arc::clone(&self);
-        let archives =
-            endless("postgres-archives", move || postgres::archives::run(Arc::clone(&here)));
-        let postgres = endless("postgres", move || postgres::run(Arc::clone(&self)));
-        let mut tasks: Vec<ChildSpec> =
-            [sql, shards, archives, postgres].map(|task| task.role(Role::Db)).into();
-        // Databases do well without it.
-        tasks.push(metrics);
-        tasks
+        // They stop in reverse order, so clients are notified before their servers stop.
+        let actors = [self.postgres.actor(), port::spec(&self), shards::spec(&self)];
+        let metrics = app_metrics::spec(&self).never_give_up();
+        actors.map(|actor| actor.role(Role::Db)).into_iter().chain([metrics]).collect()
     }
 
     fn request(&self, request: RoleRequest) -> Answer<'_, Bytes> {
@@ -141,7 +131,7 @@ impl NodeRole for DbRole {
     fn findings(&self, state: &State, view: &View) -> Vec<Finding> {
         let mut findings = rung_storage::findings::stores(StoreKind::Database, state, view);
         findings.extend(rung_storage::findings::stores(StoreKind::Postgres, state, view));
-        findings.extend(postgres::findings(state, view));
+        findings.extend(rung_postgres_replicas::findings(state, view));
         findings.extend(shard_findings::findings(state, view));
         if let Some(why) = self.port.problem() {
             let next = "stop what listens there; it is tried again every two seconds";

@@ -9,7 +9,7 @@ use rung_control_plane::state::StoreKind;
 use rung_db::{Limits, ScramVerifier, Server, ServerConfig, ServerError, UserRecord};
 use rung_host::open_files;
 use rung_host::protocol::{STREAM_POSTGRES, STREAM_SQL};
-use rung_runtime::{Shutdown, TaskResult};
+use rung_runtime::{Actor, Child, ChildSpec, Context, TaskResult, Timer};
 
 use crate::DbRole;
 use crate::certificate::{self};
@@ -21,50 +21,66 @@ const FINISH: Duration = Duration::from_secs(5);
 /// Where results go that do not fit into memory, under the data directory.
 const SPOOL: &str = "db-spool";
 
-/// Serves clients until told to stop.
-///
-/// # Errors
-/// When the server cannot be started for a reason that does not pass.
-pub async fn run(role: Arc<DbRole>, mut shutdown: Shutdown) -> TaskResult {
-    tokio::select! {
-        result = serve(&role) => result,
-        () = shutdown.requested() => {
-            if let Some(server) = role.port.keep(None).and_then(Arc::into_inner) {
-                server.stop(FINISH).await;
-            }
-            // Only now, so that nobody who is told first is cut off.
-            role.servers.stop().await;
-            Ok(())
+/// The actor that owns the SQL server. Sessions run on the server's own threads.
+pub fn spec(role: &Arc<DbRole>) -> ChildSpec {
+    let role = Arc::clone(role);
+    ChildSpec::actor("sql", move |cx| {
+        cx.watch(role.host.control.watch_state(), || PortMessage::Reconcile);
+        cx.notify(PortMessage::Reconcile);
+        let retry = cx.timer(|| PortMessage::Reconcile);
+        SqlPort { role: Arc::clone(&role), server: None, certificate: None, retry }
+    })
+}
+
+enum PortMessage {
+    Reconcile,
+}
+
+struct SqlPort {
+    role: Arc<DbRole>,
+    server: Option<Arc<Server>>,
+    certificate: Option<Child>,
+    /// Set while another process has the port.
+    retry: Timer,
+}
+
+impl Actor for SqlPort {
+    type Message = PortMessage;
+
+    async fn handle(
+        &mut self,
+        PortMessage::Reconcile: PortMessage,
+        cx: &Context<PortMessage>,
+    ) -> TaskResult {
+        let has_databases = self.role.host.control.state().sql_databases().next().is_some();
+        if self.server.is_none() && has_databases && !self.retry.is_set() {
+            self.listen(cx).await?;
+        }
+        if let Some(server) = &self.server {
+            let state = self.role.host.control.state();
+            server.speak(state.format);
+            server.set_users(users(&state));
+        }
+        Ok(())
+    }
+
+    /// Releases the port, which a successor needs.
+    async fn stopping(&mut self, _: &Context<PortMessage>) {
+        self.role.port.keep(None);
+        if let Some(certificate) = self.certificate.take() {
+            certificate.stop(FINISH).await;
+        }
+        // If a request still uses the server, the server stops when that request ends.
+        if let Some(server) = self.server.take().and_then(Arc::into_inner) {
+            server.stop(FINISH).await;
         }
     }
 }
 
-async fn serve(role: &Arc<DbRole>) -> TaskResult {
-    let mut state = role.host.control.watch_state();
-    state.wait_for(|state| state.sql_databases().next().is_some()).await?;
-    let server = Arc::new(start(role).await?);
-    // A former life of this task may have left one.
-    role.port.keep(Some(Arc::clone(&server)));
-    let users = async {
-        loop {
-            let now = state.borrow_and_update().clone();
-            server.speak(now.format);
-            server.set_users(users(&now));
-            if let Err(error) = state.changed().await {
-                return Err(error.into());
-            }
-        }
-    };
-    tokio::select! {
-        ended = users => ended,
-        () = certificate::keep(role, &server) => Ok(()),
-    }
-}
-
-/// Starts the server. While something else has its port, it tries again.
-async fn start(role: &DbRole) -> Result<Server, Box<dyn std::error::Error + Send + Sync>> {
-    role.host.data.make_private_dir(SPOOL)?;
-    loop {
+impl SqlPort {
+    async fn listen(&mut self, cx: &Context<PortMessage>) -> TaskResult {
+        let (role, data) = (&self.role, Arc::clone(&self.role.host.data));
+        rung_storage::blocking(move || data.make_private_dir(SPOOL)).await?;
         let config = ServerConfig {
             listen: crate::url::local_address(&role.host),
             listen_private: crate::url::private_address(&role.host),
@@ -75,7 +91,7 @@ async fn start(role: &DbRole) -> Result<Server, Box<dyn std::error::Error + Send
             directory: role.storage.directory(StoreKind::Database),
             mesh: Some(role.host.mesh.clone()),
             stream_kind: STREAM_SQL,
-            postgres: role.servers.places(),
+            postgres: role.postgres.places(),
             postgres_streams: STREAM_POSTGRES,
             spool: role.host.data.join(SPOOL),
             limits: Limits {
@@ -87,14 +103,19 @@ async fn start(role: &DbRole) -> Result<Server, Box<dyn std::error::Error + Send
                 ..Limits::default()
             },
         };
-        match Server::start(config) {
-            Ok(server) => return Ok(server),
+        match Server::start(config).map(Arc::new) {
+            Ok(server) => {
+                role.port.keep(Some(Arc::clone(&server)));
+                self.certificate = Some(cx.child(certificate::spec(role, &server)));
+                self.server = Some(server);
+            }
             Err(error @ ServerError::Listen { .. }) => {
                 role.port.complain(error.to_string());
-                tokio::time::sleep(LISTEN_AGAIN).await;
+                self.retry.set(LISTEN_AGAIN);
             }
-            Err(error) => return Err(error.to_string().into()),
+            Err(error) => return Err(error.into()),
         }
+        Ok(())
     }
 }
 

@@ -7,13 +7,13 @@ use rung_admin::{RoleRequest, Verb};
 use rung_control_plane::databases::postgres;
 use rung_control_plane::state::StoreKind;
 use rung_host::role::{json, unknown_request};
+use rung_postgres_replicas::{archives, backup, migrate, settings};
 use rung_proto::api::{
     ArchiveRequest, ArchiveRestore, BackupRequest, MoveRequest, ScrubRequested, TailRequest,
 };
 use rung_proto::{Code, Failure, Role};
 use rung_storage::tails;
 
-use crate::postgres::{archives, backup, moving, settings};
 use crate::{DbRole, app_metrics, shards, top, url};
 
 /// Answers a request; see `rung_proto::api` for what each is about.
@@ -21,7 +21,7 @@ use crate::{DbRole, app_metrics, shards, top, url};
 /// # Errors
 /// When it cannot be answered here, or is none.
 pub async fn answer(role: &DbRole, request: RoleRequest) -> Result<Bytes, Failure> {
-    let storage = &role.storage;
+    let (storage, replicas) = (&role.storage, &role.postgres);
     refuse_servers(role, &request)?;
     match request.parts() {
         (Verb::Get, path) => match path[..] {
@@ -39,7 +39,7 @@ pub async fn answer(role: &DbRole, request: RoleRequest) -> Result<Bytes, Failur
             }
             [database, "shards", "hot"] => json(&Box::pin(shards::hot(role, database)).await?),
             [database, "url"] => json(&database_url(role, database).await?),
-            [database, "settings"] => json(&Box::pin(settings::list(role, database)).await?),
+            [database, "settings"] => json(&Box::pin(settings::list(replicas, database)).await?),
             [database, "metrics"] => json(&app_metrics::now(role, database).await),
             [database, "tails"] => json(&tails::of_database(storage, database).await?),
             [database, "tails", file] => json(&tails::show(storage, database, file).await?),
@@ -55,7 +55,7 @@ pub async fn answer(role: &DbRole, request: RoleRequest) -> Result<Bytes, Failur
             [database, "backup"] => {
                 let path = request.json::<BackupRequest>()?.path.map(absolute).transpose()?;
                 json(&match is_server(role, database) {
-                    true => Box::pin(backup::back_up(role, database, path)).await?,
+                    true => Box::pin(backup::back_up(replicas, database, path)).await?,
                     false => rung_storage::back_up(storage, database, path).await?,
                 })
             }
@@ -64,19 +64,19 @@ pub async fn answer(role: &DbRole, request: RoleRequest) -> Result<Bytes, Failur
                 let path = path.ok_or_else(|| Failure::new(Code::Usage, "which backup?"))?;
                 let path = absolute(path)?;
                 match is_server(role, database) {
-                    true => json(&Box::pin(backup::put_back(role, database, path)).await?),
+                    true => json(&Box::pin(backup::restore(replicas, database, path)).await?),
                     false => json(&rung_storage::restore(storage, database, path).await?),
                 }
             }
             [database, "move"] => {
                 let to = request.json::<MoveRequest>()?.to;
-                json(&Box::pin(moving::to_server(role, database, &to)).await?)
+                json(&Box::pin(migrate::to_postgres(replicas, database, &to)).await?)
             }
             [database, "restore-archive"] => {
                 let ArchiveRestore { dir, at } = request.json()?;
                 let dir = absolute(dir)?;
                 match is_server(role, database) {
-                    true => json(&Box::pin(archives::put_back(role, database, dir, at)).await?),
+                    true => json(&Box::pin(archives::restore(replicas, database, dir, at)).await?),
                     false => {
                         json(&rung_storage::restore_archive(storage, database, dir, at).await?)
                     }

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -16,11 +16,10 @@ use rung_proto::api::{
 };
 use rung_proto::soft::ShardStatus;
 use rung_proto::{Code, Failure, GroupId};
-use rung_runtime::TaskResult;
+use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 use rung_shard::{Cancel, ReadLevel};
 use rung_sql::sharding::{Advice, Fate, Seen, ShardKey, SlotSet, Spread};
 use rung_sql::{SqlError, SqlState};
-use tokio::time::sleep;
 
 use crate::{DbRole, top};
 
@@ -35,24 +34,58 @@ const HOTTEST: usize = 20;
 
 type Keepers = BTreeMap<(String, u32), ShardKeeper>;
 
-/// Takes care of the shards that are led here. Never ends.
-pub async fn run(role: Arc<DbRole>) -> TaskResult {
-    let mut keepers = Keepers::new();
-    loop {
-        let statuses = match role.port.server() {
-            Some(server) => step(&role, &server, &mut keepers).await,
-            None => Vec::new(),
-        };
+/// The actor that rebalances the shards whose primary is on this node.
+pub fn spec(role: &Arc<DbRole>) -> ChildSpec {
+    let role = Arc::clone(role);
+    ChildSpec::actor("shards", move |cx| {
+        cx.notify(RebalanceMessage::Step);
+        Rebalancer {
+            role: Arc::clone(&role),
+            server: Weak::new(),
+            keepers: Keepers::new(),
+            next_step: cx.timer(|| RebalanceMessage::Step),
+        }
+    })
+}
+
+enum RebalanceMessage {
+    Step,
+}
+
+struct Rebalancer {
+    role: Arc<DbRole>,
+    /// The server that the keepers use. The actor `sql` replaces it when it restarts.
+    server: Weak<Server>,
+    keepers: Keepers,
+    next_step: Timer,
+}
+
+impl Actor for Rebalancer {
+    type Message = RebalanceMessage;
+
+    /// A step consists of transactions, and the next keeper continues from what they committed.
+    const INTERRUPTIBLE: bool = true;
+
+    async fn handle(
+        &mut self,
+        RebalanceMessage::Step: RebalanceMessage,
+        _: &Context<RebalanceMessage>,
+    ) -> TaskResult {
+        let server = self.role.port.server().as_ref().map(Arc::downgrade).unwrap_or_default();
+        if !server.ptr_eq(&self.server) {
+            (self.server, self.keepers) = (server, Keepers::new());
+        }
+        let statuses = step(&self.role, &self.server, &mut self.keepers).await;
         let is_busy =
             statuses.iter().any(|status| status.misplaced > 0 && status.problem.is_none());
-        role.host.soft.update(|mine| mine.shards = statuses);
-        if !is_busy {
-            sleep(LOOK).await;
-        }
+        self.role.host.soft.update(|mine| mine.shards = statuses);
+        self.next_step.set(if is_busy { Duration::ZERO } else { LOOK });
+        Ok(())
     }
 }
 
-async fn step(role: &DbRole, server: &Server, keepers: &mut Keepers) -> Vec<ShardStatus> {
+async fn step(role: &DbRole, server: &Weak<Server>, keepers: &mut Keepers) -> Vec<ShardStatus> {
+    let Some(server) = server.upgrade() else { return Vec::new() };
     let (state, view) = (role.host.control.state(), role.host.view());
     let mut led = Vec::new();
     let spread = state.stores(StoreKind::Database).filter(|database| database.shards.len() > 1);
@@ -68,8 +101,10 @@ async fn step(role: &DbRole, server: &Server, keepers: &mut Keepers) -> Vec<Shar
     for (database, number) in &led {
         let key = (database.name.clone(), *number);
         let shard = u16::try_from(*number).unwrap_or(u16::MAX);
-        keepers.entry(key).or_insert_with(|| ShardKeeper::new(server, &database.name, shard));
+        keepers.entry(key).or_insert_with(|| ShardKeeper::new(&server, &database.name, shard));
     }
+    // A step must not keep a stopping server listening.
+    drop(server);
     let steps = keepers.iter_mut().map(|((name, number), keeper)| async {
         let wanted = state.databases.get(name).map(wanted).unwrap_or_default();
         let kept = keeper.step(&wanted).await;
@@ -118,7 +153,7 @@ async fn data_bytes(role: &DbRole, group: GroupId) -> u64 {
     const QUERY: &str = "SELECT (page_count - freelist_count) * page_size
         FROM pragma_page_count, pragma_freelist_count, pragma_page_size";
     let in_use = async {
-        let (shard, cancel) = (role.storage.copy(group)?.shard?, Cancel::new());
+        let (shard, cancel) = (role.storage.replica(group)?.shard?, Cancel::new());
         let read = shard.read(ReadLevel::Any, LOOK, &cancel, |executor, _| {
             executor.connection().query_row(QUERY, [], |row| row.get::<_, i64>(0)).ok()
         });

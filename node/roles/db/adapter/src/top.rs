@@ -7,12 +7,12 @@ use futures_util::future::join_all;
 use rung_control_plane::state::DatabaseRecord;
 use rung_db::Server;
 use rung_host::protocol::service;
+use rung_postgres_replicas::statements;
 use rung_proto::api::{DatabaseTop, HotKey, HotKeys, SlowStatement, SqlNode, StatementTop};
 use rung_proto::{NodeId, encoding};
 use rung_transport::Lane;
 
 use crate::DbRole;
-use crate::postgres::statements;
 
 /// Statements that each node tells.
 const MOST: usize = 20;
@@ -92,7 +92,7 @@ fn hot(server: &Server, database: &DatabaseRecord) -> Option<HotKeys> {
 /// What all nodes that answer have served. One that is silent is left out.
 pub async fn everywhere(role: &DbRole) -> DatabaseTop {
     let (top, postgres) =
-        tokio::join!(gather(role, MOST), Box::pin(statements::everywhere(role, MOST)));
+        tokio::join!(gather(role, MOST), Box::pin(statements::everywhere(&role.postgres, MOST)));
     DatabaseTop { postgres, ..top }
 }
 

@@ -1,7 +1,5 @@
 //! How programs reach their databases.
 
-use std::sync::PoisonError;
-
 use std::net::SocketAddr;
 
 use rung_host::{Host, PortSpec};
@@ -36,7 +34,7 @@ pub fn access(role: &DbRole, database: &str, password: &str) -> DatabaseUrl {
     let (url, replica_url) = urls(database, password, local_address(&role.host));
     let remote = private_address(&role.host).map(|at| urls(database, password, at));
     let (remote_url, remote_replica_url) = remote.unzip();
-    let shown = *role.shown.lock().unwrap_or_else(PoisonError::into_inner);
+    let shown = *role.shown.borrow();
     let ca_certificate = match shown {
         Shown::Issued => Some(certificate::pem(role.host.identity().ca_certificate())),
         Shown::Own | Shown::Nothing => None,

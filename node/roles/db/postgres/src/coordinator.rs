@@ -3,17 +3,20 @@
 //! Before another copy is appointed, a majority has promised to take nothing more from the
 //! old primary. Every acknowledged commit is on a majority, so one of those has it.
 
+mod actor;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use rung_proto::NodeId;
-use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
-use crate::copy::{Answer, Doing, Question, Report, Sealed};
 use crate::ledger::{Entry, Ledger, Place, Term};
+use crate::protocol::{Answer, Doing, Question, Report, RequestError, Sealed};
+
+pub use actor::{CoordinatorConfig, coordinator};
 
 /// How often the primary is looked at, and one that is being promoted, for which clients wait.
 const LOOK: Duration = Duration::from_millis(50);
@@ -42,93 +45,13 @@ pub trait Group: Send + Sync + 'static {
     fn voters(&self) -> BTreeSet<NodeId>;
 
     /// Adds an entry to the ledger, and says whether it was in time.
-    fn propose(&self, entry: Entry) -> BoxFuture<'_, Result<bool, String>>;
+    fn propose(&self, entry: Entry) -> BoxFuture<'_, Result<bool, RequestError>>;
 
     /// Asks the copy on a node.
-    fn ask(&self, node: NodeId, question: Question) -> BoxFuture<'_, Result<Answer, String>>;
+    fn ask(&self, node: NodeId, question: Question) -> BoxFuture<'_, Result<Answer, RequestError>>;
 
     /// Whether a node's machine says that its process has ended.
     fn is_gone(&self, node: NodeId) -> BoxFuture<'_, bool>;
-}
-
-/// Sees to it that there is a primary, and that it is the one that somebody wishes for; tells
-/// what it says of itself. To be run while this node leads the group; it may be given up at
-/// any point.
-pub async fn coordinate(
-    group: &dyn Group,
-    mut ledger: watch::Receiver<Ledger>,
-    wish: watch::Receiver<Option<NodeId>>,
-    primary: &watch::Sender<Report>,
-) {
-    let mut well = Instant::now();
-    // The last hand-over, if it did not end with the copy that it was for.
-    let mut missed: Option<(NodeId, Instant)> = None;
-    // Whoever led the group before may have asked for promises and appointed nobody.
-    let mut recall = Some(Instant::now() + RECALL);
-    loop {
-        let now = ledger.borrow_and_update().clone();
-        let Some(term) = now.current().cloned() else {
-            if ledger.changed().await.is_err() {
-                return;
-            }
-            continue;
-        };
-        let (report, is_gone) = look_at(group, term.node).await;
-        primary.send_replace(report.clone().unwrap_or_default());
-        match report.as_ref().map(|report| &report.doing) {
-            Some(Doing::Promoted { term: number, fork }) if *number == term.number => {
-                well = Instant::now();
-                let began = Entry::Began { number: term.number, fork: *fork };
-                if term.fork.is_none() && group.propose(began).await.is_ok() {
-                    let _ = timeout(ANSWER, ledger.changed()).await;
-                    continue;
-                }
-            }
-            Some(Doing::Leads { term: number, .. }) if *number == term.number => {
-                let rests =
-                    |node| missed.is_some_and(|(it, at)| it == node && at.elapsed() < RESPITE);
-                let wished = wish.borrow().filter(|node| *node != term.node && !rests(*node));
-                let is_full = report.as_ref().is_some_and(|report| report.is_full);
-                let spare = if is_full { with_room(group, &term).await } else { None };
-                if let Some(to) = spare.or(wished)
-                    && ask_report(group, to).await.is_some_and(|it| can_lead(&it, &term, is_full))
-                {
-                    let next = hand_over(group, &now, &term, to).await;
-                    well = Instant::now();
-                    missed = (next != to).then_some((to, well));
-                    continue;
-                }
-                well = Instant::now();
-            }
-            // Another one would have to wait for the same copies.
-            Some(Doing::Waits { term: number }) if *number == term.number => well = Instant::now(),
-            _ => {}
-        }
-        if well.elapsed() < LOOK && recall.is_some_and(|at| at < Instant::now()) {
-            let is_done = recall_copies(group, &term).await;
-            recall = (!is_done).then(|| Instant::now() + RECALL);
-        }
-        let patience = match &report {
-            // It has promised not to go on in this term.
-            Some(report) if report.promise > Some(term.number) => Duration::ZERO,
-            Some(_) => WORKS,
-            None if is_gone => Duration::ZERO,
-            None => SILENT,
-        };
-        let holds = report.is_some_and(|report| report.doing == Doing::Holds);
-        // A primary that is alone goes on by itself, unless it has promised not to.
-        let is_alone = group.voters().iter().eq([&term.node]) && !holds;
-        if well.elapsed() > patience && !is_alone {
-            tracing::warn!(role = "db", node = %term.node, term = term.number, "a primary is lost");
-            let wished = *wish.borrow();
-            if replace(group, &now, &term, wished, is_gone).await {
-                well = Instant::now();
-            }
-            recall = Some(Instant::now() + RECALL);
-        }
-        let pause = if term.fork.is_some() { LOOK } else { LOOK_SOON };
-        let _ = timeout(pause, ledger.changed()).await;
-    }
 }
 
 /// What the primary says. If it says nothing, whether it is gone for certain.
@@ -274,7 +197,7 @@ async fn seal(
             Ok(Some((node, Ok(Answer::Sealed(it))))) => sealed.push((node, it)),
             Ok(Some((_, Ok(Answer::Rewinding { floor })))) => floors.push(floor),
             Ok(Some((node, Err(why)))) => {
-                tracing::debug!(role = "db", %node, why, "a copy does not say what it has");
+                tracing::debug!(role = "db", %node, %why, "a copy does not say what it has");
             }
             Ok(Some(_)) => {}
             Ok(None) | Err(_) => return seals,
@@ -327,6 +250,11 @@ fn keep(sealed: &[(NodeId, Sealed)], term: &Term) -> Option<Entry> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use rung_runtime::{Actors, Supervisor};
+    use tokio::sync::watch;
+
     use super::*;
 
     const A: NodeId = NodeId(1);
@@ -344,11 +272,15 @@ mod tests {
             [A, B].into()
         }
 
-        fn propose(&self, entry: Entry) -> BoxFuture<'_, Result<bool, String>> {
+        fn propose(&self, entry: Entry) -> BoxFuture<'_, Result<bool, RequestError>> {
             Box::pin(async move { Ok(self.ledger.send_if_modified(|it| it.apply(&entry))) })
         }
 
-        fn ask(&self, node: NodeId, question: Question) -> BoxFuture<'_, Result<Answer, String>> {
+        fn ask(
+            &self,
+            node: NodeId,
+            question: Question,
+        ) -> BoxFuture<'_, Result<Answer, RequestError>> {
             assert_eq!(question, Question::Report, "the primary is well");
             let term = self.ledger.borrow().current().unwrap().number;
             let doing = match node {
@@ -367,18 +299,20 @@ mod tests {
     #[tokio::test]
     async fn a_copy_that_has_promised_itself_to_a_term_that_never_came_follows_again() {
         let (ledger, _) = ledger(false);
-        let group = Promised { ledger: watch::Sender::new(ledger), promise: 2 };
-        let (wish, primary) = (watch::Sender::new(None), watch::Sender::new(Report::default()));
-        let mut terms = group.ledger.subscribe();
+        let group = Arc::new(Promised { ledger: watch::Sender::new(ledger), promise: 2 });
+        let (is_leader, mut terms) = (watch::Sender::new(true), group.ledger.subscribe());
+        let spec = coordinator(CoordinatorConfig {
+            group: group.clone(),
+            is_leader: is_leader.subscribe(),
+            ledger: terms.clone(),
+            first_entry: None,
+            preferred: watch::channel(None).1,
+            primary: watch::Sender::default(),
+        });
+        let _coordinator = Supervisor::root(Actors::new()).spawn(spec, |_| {});
         let follows = terms.wait_for(|it| it.current().unwrap().number == group.promise);
-        tokio::select! {
-            () = coordinate(&group, group.ledger.subscribe(), wish.subscribe(), &primary) => {
-                panic!("it goes on")
-            }
-            follows = timeout(WORKS, follows) => {
-                assert_eq!(follows.unwrap().unwrap().current().unwrap().node, A);
-            }
-        }
+        let follows = timeout(WORKS, follows).await;
+        assert_eq!(follows.unwrap().unwrap().current().unwrap().node, A);
     }
 
     fn place(timeline: u32, position: u64) -> Place {

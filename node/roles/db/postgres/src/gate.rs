@@ -10,10 +10,11 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use rung_proto::NodeId;
+use rung_runtime::Task;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::watch;
-use tokio::task::{JoinHandle, JoinSet};
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::Cluster;
@@ -46,20 +47,14 @@ struct State {
 #[derive(Debug)]
 pub struct Gate {
     state: watch::Sender<State>,
-    accepts: JoinHandle<()>,
-}
-
-impl Drop for Gate {
-    fn drop(&mut self) {
-        self.accepts.abort();
-    }
+    _accepts: Task<()>,
 }
 
 impl Gate {
     pub fn new(listener: UnixListener, cluster: Arc<dyn Cluster>) -> Self {
         let state = watch::Sender::new(State::default());
-        let accepts = tokio::spawn(accept(listener, state.clone(), cluster));
-        Self { state, accepts }
+        let accepts = rung_runtime::spawn(accept(listener, state.clone(), cluster));
+        Self { state, _accepts: accepts }
     }
 
     /// From now on the log of that node's term comes through.

@@ -1,7 +1,7 @@
 //! Servers of PostgreSQL as children of a node.
 //!
 //! Which versions the machine has ([`installed`]), the files of one server ([`Home`]), its
-//! life from `initdb` to its end ([`Server`]), and the sessions of clients on it
+//! life from `initdb` to its end ([`ServerHandle`]), and the sessions of clients on it
 //! ([`log_in`], [`Relay`]). A server listens on a socket that only its own user and root
 //! reach. The node has checked an app's password before, and relays its session over a
 //! connection that cannot log in as the superuser ([`connect_as_app`]).
@@ -11,9 +11,9 @@
 mod access;
 mod account;
 mod archive;
+mod backoff;
 mod cluster;
 mod coordinator;
-mod copy;
 mod dump;
 mod extensions;
 mod former;
@@ -29,10 +29,12 @@ mod mistakes;
 mod moment;
 mod probe;
 mod process;
+mod protocol;
 mod rejoin;
 mod relay;
 mod running;
 mod sealed;
+mod server;
 mod session;
 mod settings;
 mod spared;
@@ -47,8 +49,7 @@ mod wire;
 pub use access::connect_as_app;
 pub use archive::{ArchiveOptions, Archived, archive};
 pub use cluster::{Cluster, Connection};
-pub use coordinator::{Group, coordinate};
-pub use copy::{Answer, Copy, CopyConfig, Doing, NewDatabase, Question, Report, Sealed};
+pub use coordinator::{CoordinatorConfig, Group, coordinator};
 pub use dump::{dump, found, restore};
 pub use home::Home;
 pub use install::{Installation, OLDEST, installed};
@@ -58,8 +59,10 @@ pub use ledger::{Entry, Ledger, Place, Term};
 pub use mistakes::{Mistake, mistake};
 pub use moment::{Moments, moments, restore_moment};
 pub use probe::Probe;
+pub use protocol::{Answer, Doing, Question, Report, RequestError, Sealed};
 pub use relay::{End, Relay, Turn};
 pub use sealed::Acceptance;
+pub use server::{NewDatabase, ServerConfig, ServerHandle};
 pub use session::{Begun, cancel, go_on, log_in, may_cancel};
 pub use settings::tuning::ServerSettings;
 pub use spared::{Found, Keep, Shelf};

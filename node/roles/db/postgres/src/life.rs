@@ -12,11 +12,12 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::Problem;
-use crate::copy::{Answer, CopyConfig, Doing, Report, Sealed};
 use crate::gate::Gate;
 use crate::home::Home;
 use crate::ledger::{Ledger, Place, Term};
+use crate::protocol::{Answer, Doing, Report, Sealed};
 use crate::running::{Exit, Mode, Running};
+use crate::server::ServerConfig;
 use crate::settings::tuning::Tuning;
 use crate::settings::{FOR_ANY, synchronous};
 use crate::sql::Admin;
@@ -35,7 +36,7 @@ const TOLD: Duration = Duration::from_millis(200);
 const LAST_CHANCE: Duration = Duration::from_secs(1);
 
 pub struct Life {
-    config: CopyConfig,
+    config: ServerConfig,
     report: watch::Sender<Report>,
     running: Option<Running>,
     gate: Option<Gate>,
@@ -45,8 +46,15 @@ pub struct Life {
     resigned: Option<Instant>,
 }
 
+/// The report outlives a panic, and must not advertise a server that has gone with it.
+impl Drop for Life {
+    fn drop(&mut self) {
+        self.say(Doing::Changes);
+    }
+}
+
 impl Life {
-    pub fn new(config: CopyConfig, report: watch::Sender<Report>) -> Self {
+    pub fn new(config: ServerConfig, report: watch::Sender<Report>) -> Self {
         Self {
             health: Health::new(config.stall_timeout),
             tuning: Tuning::new(config.settings.clone()),
@@ -112,7 +120,10 @@ impl Life {
     async fn gate(&mut self) -> Result<&Gate, Problem> {
         let gate = match self.gate.take() {
             Some(gate) => gate,
-            None => Gate::new(self.config.home.listen()?, Arc::clone(&self.config.cluster)),
+            None => {
+                let _relay = self.config.relay_runtime.enter();
+                Gate::new(self.config.home.listen()?, Arc::clone(&self.config.cluster))
+            }
         };
         Ok(self.gate.insert(gate))
     }
@@ -137,7 +148,7 @@ impl Life {
     }
 
     async fn start(&self, mode: Mode) -> Result<Running, Problem> {
-        let CopyConfig { home, database, .. } = &self.config;
+        let ServerConfig { home, database, .. } = &self.config;
         let settings = self.tuning.prepare(home, mode).await?;
         // Crash recovery of a primary ends with a checkpoint, which shows no progress.
         let stall_timeout = self.health.timeout() * if mode == Mode::Primary { 15 } else { 3 };
@@ -191,7 +202,8 @@ impl Life {
         }
     }
 
-    pub async fn end_in_order(mut self) {
+    pub async fn shut_down(&mut self) {
+        self.say(Doing::Changes);
         self.end(Signal::INT).await;
     }
 

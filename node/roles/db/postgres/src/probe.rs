@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use rung_runtime::Task;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_postgres::{Client, NoTls, SimpleQueryMessage};
 
@@ -37,13 +37,7 @@ pub(crate) const STATEFUL_FUNCTIONS: &str = r"SELECT (EXISTS (
 #[derive(Debug)]
 pub struct Probe {
     client: Client,
-    connection: JoinHandle<()>,
-}
-
-impl Drop for Probe {
-    fn drop(&mut self) {
-        self.connection.abort();
-    }
+    _connection: Task<()>,
 }
 
 impl Probe {
@@ -61,8 +55,8 @@ impl Probe {
         let begun = begun.map_err(|_| Problem::new("it does not answer"))?;
         let (client, connection) = begun.map_err(|error| Problem::new(error.to_string()))?;
         // Whoever asks next is told that it has ended.
-        let connection = tokio::spawn(async move { drop(connection.await) });
-        Ok(Self { client, connection })
+        let connection = rung_runtime::spawn(async move { drop(connection.await) });
+        Ok(Self { client, _connection: connection })
     }
 
     /// How many bytes of its log a primary has written, or a copy has replayed.

@@ -8,11 +8,11 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use crate::account::account;
-use crate::copy::NewDatabase;
 use crate::home::Home;
 use crate::install::{installed, newest, version_of};
 use crate::ledger::Term;
 use crate::process::{command, described, run, run_with};
+use crate::server::NewDatabase;
 use crate::sql::Admin;
 use crate::{Problem, SUPERUSER};
 

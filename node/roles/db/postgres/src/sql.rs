@@ -5,7 +5,7 @@ use std::str::FromStr;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-use tokio::task::JoinHandle;
+use rung_runtime::Task;
 use tokio::time::{sleep, timeout};
 use tokio_postgres::{Client, NoTls, SimpleQueryMessage};
 
@@ -24,15 +24,9 @@ const CLIENTS: &str = "backend_type = 'client backend' AND application_name <> '
 #[derive(Debug)]
 pub struct Admin {
     client: Client,
-    connection: JoinHandle<()>,
+    _connection: Task<()>,
     /// Questions without an answer, also those that nobody waits for any more.
     open: AtomicU32,
-}
-
-impl Drop for Admin {
-    fn drop(&mut self) {
-        self.connection.abort();
-    }
 }
 
 impl Admin {
@@ -54,11 +48,11 @@ impl Admin {
         config.options("-c session_preload_libraries= -c statement_timeout=0 -c lock_timeout=0");
         let connected = timeout(PATIENCE, config.connect(NoTls)).await.map_err(|_| hangs())?;
         let (client, connection) = connected.map_err(|error| described(&error))?;
-        let connection = tokio::spawn(async move {
+        let connection = rung_runtime::spawn(async move {
             // Whoever asks next is told.
             let _ = connection.await;
         });
-        Ok(Self { client, connection, open: AtomicU32::new(0) })
+        Ok(Self { client, _connection: connection, open: AtomicU32::new(0) })
     }
 
     /// Whether the next question is answered at once.

@@ -46,6 +46,23 @@ async fn primaries_die_and_change_and_nothing_that_was_acknowledged_is_lost() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn actors_that_crash_during_a_switchover_lose_no_acknowledged_commit() {
+    let (lab, load) = at_work(2, 20).await;
+    lab.crash_actor("server:1").await;
+    load.go_on_for(20).await;
+    for (step, actor) in [(Step::Appoint, "coordinator"), (Step::Begin, "server")] {
+        lab.until_all_serve().await;
+        let target = lab.primary().await % 3 + 1;
+        lab.promote_until(target, step).await;
+        lab.crash_actor(&actor.replace("server", &format!("server:{target}"))).await;
+        lab.go_on();
+        load.go_on_for(20).await;
+    }
+    let told = load.stop().await;
+    lab.check(&told).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn copies_come_back_whatever_a_kill_left_of_their_files() {
     let (lab, load) = at_work(2, 20).await;
     lab.wish(2);

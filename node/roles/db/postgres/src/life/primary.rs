@@ -6,9 +6,9 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{LOOK, Life, goes_on, say};
-use crate::copy::{Doing, Report};
 use crate::home::Home;
 use crate::ledger::{Ledger, Term};
+use crate::protocol::{Doing, Report};
 use crate::running::Mode;
 use crate::settings::synchronous;
 use crate::sql::Admin;

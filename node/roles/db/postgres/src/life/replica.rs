@@ -9,9 +9,9 @@ use rustix::process::Signal;
 use tokio::time::{sleep, timeout};
 
 use super::{LOOK, Life, REPLAY, goes_on, say};
-use crate::copy::{Doing, Report};
 use crate::home::Home;
 use crate::ledger::{Ledger, Place, Term};
+use crate::protocol::{Doing, Report};
 use crate::running::{Mode, wake};
 use crate::sql::Admin;
 use crate::{Problem, extensions, rejoin};

@@ -9,14 +9,15 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
 use rung_postgres::{
-    Answer, Cluster, Connection, Copy, CopyConfig, Doing, Entry, Group, Home, Ledger, Mistake,
-    NewDatabase, Place, Question, ServerSettings, coordinate, mistake,
+    Answer, Cluster, Connection, CoordinatorConfig, Doing, Entry, Group, Home, Ledger, Mistake,
+    NewDatabase, Place, Question, RequestError, ServerConfig, ServerHandle, ServerSettings,
+    coordinator, mistake,
 };
 use rung_proto::NodeId;
+use rung_runtime::{Actors, Child, Supervisor, TaskSet};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::net::UnixStream;
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 mod asleep;
@@ -38,7 +39,7 @@ pub struct Shared {
     ledger: watch::Sender<Ledger>,
     entries: Mutex<Vec<Entry>>,
     voters: watch::Sender<BTreeSet<NodeId>>,
-    copies: Mutex<BTreeMap<NodeId, Arc<Copy>>>,
+    copies: Mutex<BTreeMap<NodeId, ServerHandle>>,
     /// Nodes that nobody reaches, and that reach nobody.
     cut: watch::Sender<BTreeSet<NodeId>>,
     halt: watch::Sender<halts::Halt>,
@@ -53,10 +54,10 @@ impl Shared {
         Home::new(self.top.path().join(node.0.to_string()))
     }
 
-    fn copy(&self, node: NodeId) -> Result<Arc<Copy>, String> {
+    fn copy(&self, node: NodeId) -> Result<ServerHandle, RequestError> {
         let is_cut = self.cut.borrow().contains(&node);
         let copy = self.copies.lock().unwrap().get(&node).cloned();
-        copy.filter(|_| !is_cut).ok_or_else(|| "nobody answers".to_owned())
+        copy.filter(|_| !is_cut).ok_or(RequestError::NotRunning)
     }
 }
 
@@ -83,7 +84,7 @@ impl Group for Shared {
         self.voters.borrow().clone()
     }
 
-    fn propose(&self, entry: Entry) -> BoxFuture<'_, Result<bool, String>> {
+    fn propose(&self, entry: Entry) -> BoxFuture<'_, Result<bool, RequestError>> {
         Box::pin(async move {
             match entry {
                 Entry::Appoint { .. } => self.pass(Step::Appoint).await,
@@ -97,7 +98,7 @@ impl Group for Shared {
         })
     }
 
-    fn ask(&self, node: NodeId, question: Question) -> BoxFuture<'_, Result<Answer, String>> {
+    fn ask(&self, node: NodeId, question: Question) -> BoxFuture<'_, Result<Answer, RequestError>> {
         Box::pin(async move {
             if matches!(question, Question::Seal { .. }) {
                 self.pass(Step::Seal).await;
@@ -115,13 +116,12 @@ impl Group for Shared {
 pub struct Lab {
     shared: Arc<Shared>,
     wish: watch::Sender<Option<NodeId>>,
-    coordinator: JoinHandle<()>,
-}
-
-impl Drop for Lab {
-    fn drop(&mut self) {
-        self.coordinator.abort();
-    }
+    actors: Arc<Actors>,
+    supervisor: Supervisor,
+    servers: Mutex<BTreeMap<u64, Child>>,
+    tasks: TaskSet,
+    _coordinator: Child,
+    _is_leader: watch::Sender<bool>,
 }
 
 impl Lab {
@@ -148,12 +148,26 @@ impl Lab {
         let entry = Entry::Appoint { number: 1, node: NodeId(1), from: Place::default() };
         shared.propose(entry).await.unwrap();
         let wish = watch::Sender::new(None);
-        let (group, ledger, wished) =
-            (Arc::clone(&shared), shared.ledger.subscribe(), wish.subscribe());
-        let coordinator = tokio::spawn(async move {
-            coordinate(&*group, ledger, wished, &watch::Sender::default()).await;
+        let (actors, is_leader) = (Actors::new(), watch::Sender::new(true));
+        let supervisor = Supervisor::root(Arc::clone(&actors));
+        let spec = coordinator(CoordinatorConfig {
+            group: shared.clone(),
+            is_leader: is_leader.subscribe(),
+            ledger: shared.ledger.subscribe(),
+            first_entry: None,
+            preferred: wish.subscribe(),
+            primary: watch::Sender::default(),
         });
-        let lab = Self { shared, wish, coordinator };
+        let lab = Self {
+            shared,
+            wish,
+            actors,
+            servers: Mutex::default(),
+            tasks: TaskSet::new(),
+            _coordinator: supervisor.spawn(spec, |_| {}),
+            _is_leader: is_leader,
+            supervisor,
+        };
         lab.start_node(1).await;
         lab.until(1, |doing| matches!(doing, Doing::Leads { .. })).await;
         lab
@@ -168,7 +182,7 @@ impl Lab {
     /// From now on a node hears what the group decides, while it is not cut off.
     fn tell(&self, number: u64, known: watch::Sender<Ledger>) {
         let (mut ledger, mut cut) = (self.shared.ledger.subscribe(), self.shared.cut.subscribe());
-        tokio::spawn(async move {
+        self.tasks.spawn(async move {
             loop {
                 if !cut.borrow_and_update().contains(&NodeId(number)) {
                     known.send_replace(ledger.borrow_and_update().clone());
@@ -205,7 +219,7 @@ impl Lab {
 
     fn start_with(&self, number: u64, ledger: watch::Receiver<Ledger>) {
         let me = NodeId(number);
-        let config = CopyConfig {
+        let config = ServerConfig {
             home: self.shared.home(me),
             database: DATABASE.to_owned(),
             me,
@@ -215,8 +229,25 @@ impl Lab {
             ledger,
             voters: self.shared.voters.subscribe(),
             cluster: Arc::new(Others(Arc::clone(&self.shared), me)),
+            relay_runtime: tokio::runtime::Handle::current(),
         };
-        self.shared.copies.lock().unwrap().insert(me, Arc::new(Copy::start(config)));
+        let (handle, spec) = ServerHandle::new(&format!("server:{number}"), config);
+        self.shared.copies.lock().unwrap().insert(me, handle);
+        self.servers.lock().unwrap().insert(number, self.supervisor.spawn(spec, |_| {}));
+    }
+
+    /// Makes an actor panic, and waits until its supervisor has noticed.
+    pub async fn crash_actor(&self, name: &str) {
+        let restarts = || self.actors.status().iter().find(|it| it.path == name).unwrap().restarts;
+        let (before, until) = (restarts(), Instant::now() + PATIENCE);
+        while self.actors.crash(name).is_err() {
+            assert!(Instant::now() < until, "{name} does not run");
+            sleep(Duration::from_millis(5)).await;
+        }
+        while restarts() == before {
+            assert!(Instant::now() < until, "{name} is not restarted");
+            sleep(Duration::from_millis(5)).await;
+        }
     }
 
     /// One more copy, which counts once it follows.
@@ -296,6 +327,7 @@ impl Lab {
     pub fn stop_copy(&self, number: u64) {
         let server = self.server(number);
         drop(self.shared.copies.lock().unwrap().remove(&NodeId(number)));
+        drop(self.servers.lock().unwrap().remove(&number));
         // It may have none just now, or one that is ending.
         let _ = server.map(|server| kill_process(server, Signal::KILL));
     }

@@ -8,18 +8,20 @@ use rung_postgres::{Entry, Ledger};
 use rung_proto::encoding;
 use tokio::sync::watch;
 
-/// More than any ledger takes, in bytes.
-const MAX_SNAPSHOT: u64 = 1 << 20;
+use crate::member::set_if_different;
 
-/// Keeps the ledger, and tells it.
-pub struct Machine(pub watch::Sender<Ledger>);
+/// Larger than any ledger.
+const MAX_SNAPSHOT_BYTES: u64 = 1 << 20;
 
-/// The answer to a proposal: whether it was in time.
-pub fn was_in_time(answer: &[u8]) -> bool {
+/// Applies committed entries, and publishes the resulting ledger.
+pub struct LedgerMachine(pub watch::Sender<Ledger>);
+
+/// Decodes the result of a proposal: false if a competing entry came first.
+pub fn was_applied(answer: &[u8]) -> bool {
     answer == [1]
 }
 
-impl StateMachine for Machine {
+impl StateMachine for LedgerMachine {
     fn apply(&mut self, entries: &[Committed]) -> io::Result<Vec<Bytes>> {
         let mut ledger = self.0.borrow().clone();
         let mut answers = Vec::with_capacity(entries.len());
@@ -27,7 +29,7 @@ impl StateMachine for Machine {
             let entry: Entry = encoding::decode(&entry.payload).map_err(io::Error::other)?;
             answers.push(Bytes::copy_from_slice(&[u8::from(ledger.apply(&entry))]));
         }
-        self.tell(ledger);
+        set_if_different(&self.0, ledger);
         Ok(answers)
     }
 
@@ -37,19 +39,9 @@ impl StateMachine for Machine {
 
     fn restore(&mut self, source: &mut dyn Read) -> io::Result<()> {
         let mut bytes = Vec::new();
-        source.take(MAX_SNAPSHOT).read_to_end(&mut bytes)?;
-        self.tell(encoding::decode(&bytes).map_err(io::Error::other)?);
+        source.take(MAX_SNAPSHOT_BYTES).read_to_end(&mut bytes)?;
+        set_if_different(&self.0, encoding::decode(&bytes).map_err(io::Error::other)?);
         Ok(())
-    }
-}
-
-impl Machine {
-    fn tell(&self, ledger: Ledger) {
-        self.0.send_if_modified(|known| {
-            let differs = *known != ledger;
-            *known = ledger;
-            differs
-        });
     }
 }
 
@@ -62,13 +54,13 @@ mod tests {
 
     #[test]
     fn a_snapshot_gives_the_same_ledger_back() {
-        let mut machine = Machine(watch::Sender::default());
+        let mut machine = LedgerMachine(watch::Sender::default());
         let entry = Entry::Appoint { number: 1, node: NodeId(1), from: Place::default() };
         let payload = Bytes::from(encoding::encode(&entry));
         let committed = Committed { index: 1, term: 1, payload };
         let answers = machine.apply(&[committed.clone(), committed]).unwrap();
-        assert_eq!(answers.iter().map(|it| was_in_time(it)).collect::<Vec<_>>(), [true, false]);
-        let mut other = Machine(watch::Sender::default());
+        assert_eq!(answers.iter().map(|it| was_applied(it)).collect::<Vec<_>>(), [true, false]);
+        let mut other = LedgerMachine(watch::Sender::default());
         other.restore(&mut machine.snapshot().unwrap()).unwrap();
         assert_eq!(*other.0.borrow(), *machine.0.borrow());
         assert!(other.restore(&mut &b"junk"[..]).is_err());

@@ -7,12 +7,12 @@ use rung_postgres::{ServerSettings, current_settings};
 use rung_proto::api::DatabaseSetting;
 use rung_proto::{Code, Failure, NodeId};
 
-use super::backup::copy;
-use crate::DbRole;
+use crate::Replicas;
+use crate::backup::local_replica;
 
 /// The settings for this node's server. Only entries that pass this version's allow-list reach
 /// the configuration file.
-pub fn wanted(me: NodeId, database: &DatabaseRecord, view: &View) -> ServerSettings {
+pub(crate) fn wanted(me: NodeId, database: &DatabaseRecord, view: &View) -> ServerSettings {
     let mut wanted = ServerSettings {
         revision: database.postgres.revision,
         may_restart: rollout::may_restart(me, database, view),
@@ -28,8 +28,11 @@ pub fn wanted(me: NodeId, database: &DatabaseRecord, view: &View) -> ServerSetti
 }
 
 /// Lists every setting that can be changed.
-pub async fn list(role: &DbRole, name: &str) -> Result<Vec<DatabaseSetting>, Failure> {
-    let state = role.host.control.state();
+///
+/// # Errors
+/// When there is no such PostgreSQL database.
+pub async fn list(replicas: &Replicas, name: &str) -> Result<Vec<DatabaseSetting>, Failure> {
+    let state = replicas.host.control.state();
     let database = state.database(name).ok_or_else(|| {
         Failure::new(Code::NotFound, format!("there is no database {name}"))
             .next("`ctl db ls` lists them")
@@ -39,8 +42,8 @@ pub async fn list(role: &DbRole, name: &str) -> Result<Vec<DatabaseSetting>, Fai
             .because("it uses the embedded engine"));
     }
     // A node without a running server can still list the configured values.
-    let current = match copy(role, name) {
-        Ok((_, home)) => current_settings(&home).await.unwrap_or_default(),
+    let current = match local_replica(replicas, name) {
+        Ok(member) => current_settings(&member.home).await.unwrap_or_default(),
         Err(_) => Default::default(),
     };
     let row = |setting: &settings::Setting| DatabaseSetting {

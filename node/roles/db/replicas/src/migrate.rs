@@ -1,4 +1,4 @@
-//! Databases of the embedded engine that go to PostgreSQL.
+//! Migrates a database from the embedded engine to PostgreSQL.
 
 use std::fs::File;
 use std::io::{BufWriter, Seek};
@@ -9,51 +9,58 @@ use rung_proto::api::MoveDone;
 use rung_proto::{Code, Failure};
 use rung_shard::{Cancel, ShardError};
 use rung_sql::Executor;
+use rung_storage::blocking;
 use tokio::runtime::Handle;
 
-use super::backup::{BACKUPS, copy, failed, leads};
-use crate::DbRole;
+use crate::Replicas;
+use crate::backup::{failed, local_replica, scratch_file};
 
-/// How long everybody may wait for a large database.
-const PATIENCE: Duration = Duration::from_secs(3600);
+/// How long clients may be paused for a large database.
+const TIMEOUT: Duration = Duration::from_secs(3600);
 const FAILED: &str = "the database was not moved";
 
-/// Copies what a database holds to the server that was made for another one, and lets nobody
-/// read or write it here any more. Both happen while all others wait. It may be done again, also
-/// to another server: what is here stays as it was.
-pub async fn to_server(role: &DbRole, database: &str, to: &str) -> Result<MoveDone, Failure> {
-    let state = role.host.control.state();
+/// Loads an embedded database into the PostgreSQL database `to`, and closes the source to clients,
+/// who wait meanwhile. The source keeps its data, so the migration can be repeated.
+///
+/// # Errors
+/// When this node is not the source's primary, or PostgreSQL rejects the data.
+#[tracing::instrument(skip(replicas))]
+pub async fn to_postgres(
+    replicas: &Replicas,
+    database: &str,
+    to: &str,
+) -> Result<MoveDone, Failure> {
+    let state = replicas.host.control.state();
     if state.database(database).is_some_and(|database| database.shards.len() > 1) {
         let failure = Failure::new(Code::Precondition, format!("{database} has several shards"));
         return Err(failure.next(format!("`ctl shard merge {database}` until there is one")));
     }
-    let shard = rung_storage::local_shard(&role.storage, database)?;
-    let (member, home) = copy(role, to)?;
-    let leads = leads(&member);
-    let dir = role.host.data.make_private_dir(BACKUPS)?;
-    let script = tempfile::tempfile_in(dir).map_err(|error| failed(FAILED, error))?;
+    let shard = rung_storage::local_shard(&replicas.storage, database)?;
+    let (member, host) = (local_replica(replicas, to)?, replicas.host.clone());
+    let (is_primary, home) = (member.is_primary(), member.home);
+    let script = blocking(move || scratch_file(&host, FAILED)).await?;
     let (runtime, names) = (Handle::current(), (database.to_owned(), to.to_owned()));
     let move_all = move |executor: &mut Executor| -> Result<MoveDone, Failure> {
         let began = Instant::now();
         if executor.catalog().map_err(|error| failed(FAILED, error))?.has_moved {
-            // Nobody was given the copy, or this database would be gone.
+            // An earlier attempt was never switched to, or the source would be gone.
             executor.set_moved(false).map_err(|error| failed(FAILED, error))?;
         }
-        let (script, bytes) = written(executor, script)?;
-        let loading = load(&home, leads, &names, script);
+        let (script, bytes) = write_script(executor, script)?;
+        let loading = load(&home, is_primary, &names, script);
         runtime.block_on(loading)?;
         executor.set_moved(true).map_err(|error| failed(FAILED, error))?;
         let paused_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
         Ok(MoveDone { bytes, paused_ms })
     };
-    match shard.alone(PATIENCE, &Cancel::new(), move_all).await {
+    match shard.alone(TIMEOUT, &Cancel::new(), move_all).await {
         Ok((Ok(done), _)) => {
             tracing::warn!(role = "db", database, bytes = done.bytes, "moved to PostgreSQL");
             Ok(done)
         }
         Ok((Err(failure), _)) => Err(failure),
         Err(ShardError::NotPrimary { .. }) => {
-            let next = format!("`ctl promote {}`, or ask that node", role.host.name());
+            let next = format!("`ctl promote {}`, or ask that node", replicas.host.name());
             Err(Failure::new(Code::Precondition, "a move begins at the primary").next(next))
         }
         Err(ShardError::OutcomeUnknown) => {
@@ -64,8 +71,8 @@ pub async fn to_server(role: &DbRole, database: &str, to: &str) -> Result<MoveDo
     }
 }
 
-/// The database as a script that its owner executes, and how long that is.
-fn written(executor: &mut Executor, script: File) -> Result<(File, u64), Failure> {
+/// Writes the database as an SQL script. Returns the file and its length.
+fn write_script(executor: &mut Executor, script: File) -> Result<(File, u64), Failure> {
     let mut out = BufWriter::with_capacity(1 << 20, script);
     executor.write_script(&mut out).map_err(|error| failed(FAILED, error))?;
     let mut script = out.into_inner().map_err(|error| failed(FAILED, error.error()))?;
@@ -75,11 +82,11 @@ fn written(executor: &mut Executor, script: File) -> Result<(File, u64), Failure
 
 async fn load(
     home: &Home,
-    leads: bool,
+    is_primary: bool,
     (database, to): &(String, String),
     script: File,
 ) -> Result<(), Failure> {
-    let loaded = found(home, leads, (database, to), script).await;
+    let loaded = found(home, is_primary, (database, to), script).await;
     loaded.map_err(|error| {
         Failure::new(Code::Precondition, FAILED)
             .because(error)

@@ -12,47 +12,50 @@ use rung_transport::Lane;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-use super::{home, shards};
-use crate::DbRole;
+use crate::{Replicas, databases};
 
 const QUERY: Duration = Duration::from_secs(2);
 const CALL: Duration = Duration::from_secs(3);
 
 /// Requests this many statements of each server on another node. An older node rejects it.
 #[derive(Serialize, Deserialize)]
-pub struct Request {
+pub(crate) struct Request {
     pub statements: usize,
 }
 
 /// The top statements of this node's servers. A server that does not respond is omitted.
-pub async fn here(role: &DbRole, limit: usize) -> Vec<PostgresStatement> {
-    let state = role.host.control.state();
-    let servers: Vec<(String, Home)> = shards(&state)
-        .filter(|(_, shard)| role.servers.member(shard.group).is_some())
-        .map(|(database, shard)| (database.name.clone(), home(&role.host, shard.group)))
+pub(crate) async fn here(replicas: &Replicas, limit: usize) -> Vec<PostgresStatement> {
+    let state = replicas.host.control.state();
+    let servers: Vec<(String, Home)> = databases(&state)
+        .filter(|(_, shard)| replicas.member(shard.group).is_some())
+        .map(|(database, shard)| (database.name.clone(), replicas.home(shard.group)))
         .collect();
     let mut queries = Vec::new();
     for (database, home) in &servers {
-        queries.push(timeout(QUERY, top_statements(home, role.host.name(), database, limit)));
+        queries.push(timeout(QUERY, top_statements(home, replicas.host.name(), database, limit)));
     }
     join_all(queries).await.into_iter().flatten().flatten().flatten().collect()
 }
 
 /// The same from every node that responds, by total time, highest first.
-pub async fn everywhere(role: &DbRole, limit: usize) -> Vec<PostgresStatement> {
-    let view = role.host.view();
+pub async fn everywhere(replicas: &Replicas, limit: usize) -> Vec<PostgresStatement> {
+    let view = replicas.host.view();
     let others = view.soft.values().filter(|soft| !soft.postgres_servers.is_empty());
     let others =
-        others.map(|soft| soft.node).filter(|node| *node != role.host.id && view.is_up(*node));
-    let calls: Vec<_> = others.map(|node| request(role, node, limit)).collect();
-    let (mut all, remote) = tokio::join!(here(role, limit), join_all(calls));
+        others.map(|soft| soft.node).filter(|node| *node != replicas.host.id && view.is_up(*node));
+    let calls: Vec<_> = others.map(|node| request(replicas, node, limit)).collect();
+    let (mut all, remote) = tokio::join!(here(replicas, limit), join_all(calls));
     all.extend(remote.into_iter().flatten().flatten());
     all.sort_by(|a, b| b.total_ms.total_cmp(&a.total_ms));
     all
 }
 
-async fn request(role: &DbRole, node: NodeId, limit: usize) -> Option<Vec<PostgresStatement>> {
+async fn request(
+    replicas: &Replicas,
+    node: NodeId,
+    limit: usize,
+) -> Option<Vec<PostgresStatement>> {
     let body = Bytes::from(encoding::encode(&Request { statements: limit }));
-    let response = role.host.mesh.call(node, Lane::Calls, service::POSTGRES, body, CALL).await;
+    let response = replicas.host.mesh.call(node, Lane::Calls, service::POSTGRES, body, CALL).await;
     encoding::decode(&response.ok()?).ok()
 }

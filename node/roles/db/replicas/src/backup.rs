@@ -1,0 +1,136 @@
+//! Backups of PostgreSQL databases, in the format of `pg_dump`.
+
+use std::fs::{File, OpenOptions};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+use rung_host::Host;
+use rung_proto::api::{BackupDone, RestoreDone, RestoreReport};
+use rung_proto::{Code, Failure};
+
+use crate::Replicas;
+use crate::member::Member;
+use crate::thread::on_own_thread;
+
+const BACKUPS: &str = "backups";
+const NOT_WRITTEN: &str = "the backup was not written";
+pub(crate) const NOT_RESTORED: &str = "the database was not restored";
+
+pub(crate) fn failed(what: &str, why: impl std::fmt::Display) -> Failure {
+    Failure::new(Code::Precondition, what).because(why).next("see `ctl db show`, then try again")
+}
+
+pub(crate) fn local_replica(replicas: &Replicas, database: &str) -> Result<Member, Failure> {
+    let state = replicas.host.control.state();
+    let shard = state.database(database).and_then(|record| record.shards.get(&0));
+    let group = shard.map(|shard| shard.group).ok_or_else(|| {
+        Failure::new(Code::NotFound, format!("there is no database {database}"))
+            .next("`ctl db ls` lists them")
+    })?;
+    replicas.member(group).ok_or_else(|| {
+        let what = format!("{} has no replica of {database}", replicas.host.name());
+        Failure::new(Code::Precondition, what).next("`ctl db show` lists the nodes that have one")
+    })
+}
+
+/// The replica to restore into.
+pub(crate) fn local_primary(replicas: &Replicas, database: &str) -> Result<Member, Failure> {
+    Some(local_replica(replicas, database)?).filter(Member::is_primary).ok_or_else(|| {
+        let next = format!("`ctl promote {}`, or ask that node", replicas.host.name());
+        Failure::new(Code::Precondition, "a restore begins at the primary").next(next)
+    })
+}
+
+/// An unnamed file in the directory of backups. Blocks.
+pub(crate) fn scratch_file(host: &Host, what: &str) -> Result<File, Failure> {
+    tempfile::tempfile_in(host.data.make_private_dir(BACKUPS)?).map_err(|error| failed(what, error))
+}
+
+fn position(member: &Member) -> String {
+    format!("{}.{}", member.term_number(), member.report().position)
+}
+
+pub(crate) fn restored(member: &Member, skipped: Vec<String>) -> RestoreReport {
+    RestoreReport { done: RestoreDone { position: position(member), from_archive: None }, skipped }
+}
+
+/// Writes a backup to `path`, by default into the node's directory of backups.
+///
+/// # Errors
+/// When this node has no replica, the file exists, or `pg_dump` fails.
+#[tracing::instrument(skip(replicas, path))]
+pub async fn back_up(
+    replicas: &Replicas,
+    database: &str,
+    path: Option<PathBuf>,
+) -> Result<BackupDone, Failure> {
+    let member = local_replica(replicas, database)?;
+    let (host, database, position) =
+        (replicas.host.clone(), database.to_owned(), position(&member));
+    on_own_thread(async move {
+        let name = format!("{database}-{}.dump", position.replace('.', "-"));
+        let path = match path {
+            Some(path) => path,
+            None => host.data.make_private_dir(BACKUPS)?.join(name),
+        };
+        if path.exists() {
+            let what = format!("{} exists already", path.display());
+            return Err(
+                Failure::new(Code::AlreadyExists, what).next("specify another path with --to")
+            );
+        }
+        let unfinished = path.with_extension("unfinished");
+        let written = write(&member, &database, &unfinished, &path).await;
+        written.inspect_err(|_| drop(std::fs::remove_file(&unfinished)))?;
+        let bytes = std::fs::metadata(&path).map_or(0, |file| file.len());
+        tracing::info!(role = "db", database, path = %path.display(), bytes, "wrote a backup");
+        Ok(BackupDone { path: path.to_string_lossy().into_owned(), bytes, position })
+    })
+    .await
+}
+
+async fn write(
+    member: &Member,
+    database: &str,
+    unfinished: &Path,
+    path: &Path,
+) -> Result<(), Failure> {
+    let not_written = |error: std::io::Error| failed(NOT_WRITTEN, error);
+    let mut options = OpenOptions::new();
+    options.read(true).write(true).create(true).truncate(true).mode(0o600);
+    let file = options.open(unfinished).map_err(not_written)?;
+    let output = file.try_clone().map_err(not_written)?;
+    let dumped = rung_postgres::dump(&member.home, member.is_primary(), database, output).await;
+    dumped.map_err(|error| failed(NOT_WRITTEN, error))?;
+    file.sync_all().and_then(|()| std::fs::rename(unfinished, path)).map_err(not_written)
+}
+
+/// Replaces the content of a database with a backup.
+///
+/// # Errors
+/// When this node is not the primary or the backup is unusable. The database is then unchanged.
+#[tracing::instrument(skip(replicas, path))]
+pub async fn restore(
+    replicas: &Replicas,
+    database: &str,
+    path: PathBuf,
+) -> Result<RestoreReport, Failure> {
+    let member = local_primary(replicas, database)?;
+    let (host, database) = (replicas.host.clone(), database.to_owned());
+    on_own_thread(async move {
+        let backup = File::open(&path).map_err(|error| {
+            Failure::new(Code::Usage, format!("{} is no usable backup", path.display()))
+                .because(error)
+        })?;
+        let script = scratch_file(&host, NOT_RESTORED)?;
+        let result = rung_postgres::restore(&member.home, &database, backup, &script).await;
+        let skipped = result.map_err(|error| {
+            Failure::new(Code::Precondition, NOT_RESTORED)
+                .because(error)
+                .next("the database is unchanged; correct the cause, then try again")
+        })?;
+        tracing::warn!(role = "db", database, ?skipped, "restored a database from a backup");
+        Ok(restored(&member, skipped))
+    })
+    .await
+}

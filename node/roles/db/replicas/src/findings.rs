@@ -1,0 +1,37 @@
+//! What `ctl doctor` reports about PostgreSQL installations.
+
+use rung_control_plane::databases::postgres as plan;
+use rung_control_plane::{State, View};
+use rung_host::doctor::finding;
+use rung_proto::Role;
+use rung_proto::api::{Finding, Severity};
+
+use crate::databases;
+
+/// Nodes that have or should have a replica, and lack its major version of PostgreSQL.
+pub fn findings(state: &State, view: &View) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for (database, shard) in databases(state) {
+        let (name, major) = (&database.name, plan::major(shard.group, view));
+        let version = major.map_or_else(String::new, |major| format!(" {major}"));
+        let package = major.map_or_else(String::new, |major| format!("-{major}"));
+        let next = format!("there, as root: {}{package}", plan::INSTALL);
+        for record in state.nodes.values().filter(|node| view.is_up(node.id)) {
+            let (node, soft) = (&record.name, view.soft.get(&record.id));
+            let Some(soft) = soft.filter(|_| !plan::can_run(record.id, shard, view)) else {
+                continue;
+            };
+            if view.copy(record.id, shard.group).is_some() {
+                let what = format!(
+                    "{node} has a replica of {name} and no PostgreSQL{version} to serve it"
+                );
+                findings.push(finding(Severity::Problem, "databases", what, &next));
+            } else if state.owns(record.id, Role::Db) && !soft.postgres.is_empty() {
+                let what =
+                    format!("{node} gets no replica of {name}: it lacks PostgreSQL{version}");
+                findings.push(finding(Severity::Warning, "databases", what, &next));
+            }
+        }
+    }
+    findings
+}

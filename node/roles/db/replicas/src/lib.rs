@@ -1,0 +1,135 @@
+//! The PostgreSQL replicas of a node.
+//!
+//! `rung_postgres` runs one server and knows nothing of the cluster. This crate connects it to
+//! the node: it runs the replicas that the control state places here, gives each a Raft group, a
+//! lease and an archiver, and publishes where every database is. `DESIGN.md` has the reasons.
+
+mod archiver;
+pub mod archives;
+pub mod backup;
+mod error;
+mod findings;
+mod lease;
+mod manager;
+mod member;
+pub mod migrate;
+mod peers;
+mod placement;
+mod recover;
+mod replica;
+pub mod settings;
+mod state_machine;
+pub mod statements;
+mod status;
+mod thread;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use rung_control_plane::State;
+use rung_control_plane::state::{DatabaseRecord, ShardRecord, StoreKind};
+use rung_db::PostgresPlaces;
+use rung_host::Host;
+use rung_host::protocol::service;
+use rung_postgres::{Acceptance, Home};
+use rung_proto::soft::CopyStatus;
+use rung_proto::{Failure, GroupId};
+use rung_runtime::ChildSpec;
+use rung_storage::Storage;
+use tokio::sync::watch;
+
+pub use findings::findings;
+
+use crate::member::Member;
+
+/// The parent of all replicas' directories, under the data directory.
+const DIRECTORY: &str = "pg";
+
+/// A handle to this node's PostgreSQL replicas.
+#[derive(Clone)]
+pub struct Replicas {
+    host: Arc<Host>,
+    storage: Storage,
+    /// By database. Each entry is written by that database's actor. The map is also marked as
+    /// changed when a replica's report, ledger or lease changes.
+    snapshots: watch::Sender<BTreeMap<String, Snapshot>>,
+    places: watch::Sender<Arc<PostgresPlaces>>,
+}
+
+/// What the actor of a database publishes.
+#[derive(Clone, Default)]
+struct Snapshot {
+    /// Present while the replica is open.
+    member: Option<Member>,
+    /// Present while it is sealed for a recovery.
+    accepted: Option<Acceptance>,
+    /// Reported from the actor's crash until its successor has reopened the replica.
+    restarting: Option<CopyStatus>,
+}
+
+impl Replicas {
+    /// Registers the mesh service. No replica runs before [`Replicas::actor`] is started.
+    ///
+    /// # Errors
+    /// When the service is registered already.
+    pub fn new(host: &Arc<Host>, storage: &Storage) -> Result<Self, Failure> {
+        let replicas = Self {
+            host: Arc::clone(host),
+            storage: storage.clone(),
+            snapshots: watch::Sender::default(),
+            places: watch::Sender::default(),
+        };
+        let here = replicas.clone();
+        let handler = rung_runtime::service(move |call| peers::serve(here.clone(), call));
+        host.serve_calls(service::POSTGRES, "postgres", handler)?;
+        Ok(replicas)
+    }
+
+    /// The actor `postgres`, which supervises the replicas.
+    pub fn actor(&self) -> ChildSpec {
+        manager::spec(self)
+    }
+
+    /// The locations of all PostgreSQL databases.
+    pub fn places(&self) -> watch::Receiver<Arc<PostgresPlaces>> {
+        self.places.subscribe()
+    }
+
+    /// The open replica of a group.
+    fn member(&self, group: GroupId) -> Option<Member> {
+        let snapshots = self.snapshots.borrow();
+        let mut members = snapshots.values().filter_map(|snapshot| snapshot.member.as_ref());
+        members.find(|member| member.group.id() == group).cloned()
+    }
+
+    fn snapshot(&self, database: &str) -> Snapshot {
+        self.snapshots.borrow().get(database).cloned().unwrap_or_default()
+    }
+
+    /// Edits a snapshot. `edit` returns whether it changed anything.
+    fn publish(&self, database: &str, edit: impl FnOnce(&mut Snapshot) -> bool) {
+        self.snapshots.send_if_modified(|all| {
+            let mut snapshot = all.remove(database).unwrap_or_default();
+            let is_changed = edit(&mut snapshot);
+            if !matches!(snapshot, Snapshot { member: None, accepted: None, restarting: None }) {
+                all.insert(database.to_owned(), snapshot);
+            }
+            is_changed
+        });
+    }
+
+    /// Has the manager publish the replicas' state again.
+    fn mark_changed(&self) {
+        self.snapshots.send_modify(|_| {});
+    }
+
+    fn home(&self, group: GroupId) -> Home {
+        Home::new(self.host.data.join(DIRECTORY).join(group.0.to_string()))
+    }
+}
+
+/// Every PostgreSQL database with its only shard.
+fn databases(state: &State) -> impl Iterator<Item = (&DatabaseRecord, &ShardRecord)> {
+    let databases = state.stores(StoreKind::Postgres);
+    databases.filter_map(|database| Some((database, database.shards.get(&0)?)))
+}

@@ -1,0 +1,343 @@
+//! An open replica: its Raft group and the actors that run beside it.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use rung_consensus::{Group, GroupConfig, OpenError};
+use rung_control_plane::databases::{MemberStep, postgres as plan};
+use rung_control_plane::state::{DatabaseRecord, ShardRecord};
+use rung_host::Host;
+use rung_postgres::{
+    CoordinatorConfig, Doing, Entry, Home, Lease, Ledger, NewDatabase, Place, Report, ServerConfig,
+    ServerHandle, ServerSettings, Term, coordinator,
+};
+use rung_proto::api::ArchiveSetting;
+use rung_proto::soft::{ArchiveStatus, CopyKind, CopyState, CopyStatus};
+use rung_proto::{GroupId, NodeId};
+use rung_runtime::{Child, Context};
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio::task::{AbortHandle, spawn_blocking};
+use tokio::time::timeout;
+
+use crate::manager::Observed;
+use crate::peers::{Peers, WalSource};
+use crate::replica::ReplicaMessage;
+use crate::state_machine::LedgerMachine;
+use crate::thread::Thread;
+use crate::{Replicas, archiver, lease, settings};
+
+const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a replica may replay nothing while its primary is ahead.
+const STALL_TIMEOUT: Duration = Duration::from_secs(20);
+const CHILD_STOP_TIMEOUT: Duration = Duration::from_secs(25);
+/// How often the files are inspected while the server's report does not change.
+const INSPECT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How this node creates a group.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Begin {
+    /// With a new database.
+    Create(NewDatabase),
+    /// With the database that is here, and the ledger of its previous generation.
+    Resume(Ledger),
+}
+
+/// The state of a replica's data directory.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Files {
+    pub is_complete: bool,
+    pub major: Option<u32>,
+}
+
+/// A handle to an open replica.
+#[derive(Clone)]
+pub struct Member {
+    pub group: Group,
+    pub home: Home,
+    pub server: ServerHandle,
+    pub ledger: watch::Receiver<Ledger>,
+    /// While it holds, no other replica can have become the primary.
+    pub lease: Arc<Lease>,
+    pub files: watch::Receiver<Files>,
+    /// Present while this node writes the archive.
+    pub archive: watch::Receiver<Option<ArchiveStatus>>,
+}
+
+impl Member {
+    pub fn report(&self) -> Report {
+        self.server.report().borrow().clone()
+    }
+
+    pub fn is_primary(&self) -> bool {
+        matches!(self.report().doing, Doing::Leads { .. })
+    }
+
+    pub fn term(&self) -> Option<Term> {
+        self.ledger.borrow().current().cloned()
+    }
+
+    /// 0 before the first term.
+    pub fn term_number(&self) -> u64 {
+        self.term().map_or(0, |term| term.number)
+    }
+}
+
+/// Opens the Raft group of a database, or creates it. Not cancel safe.
+pub async fn open_group(
+    host: Arc<Host>,
+    database: String,
+    id: GroupId,
+    may_create: bool,
+) -> Result<(Group, watch::Receiver<Ledger>), OpenError> {
+    // An actor that was killed during its stop has left it open.
+    host.consensus.close(id).await;
+    let timing = host.settings.timing();
+    let mut config = GroupConfig::new(id, format!("postgres/{database}"));
+    (config.heartbeat, config.election) = (timing.heartbeat(), timing.election());
+    let (sender, ledger) = watch::channel(Ledger::default());
+    let group = match may_create && !host.consensus.has_replica(id) {
+        true => host.consensus.create(config, LedgerMachine(sender), &[host.id].into()).await?,
+        false => host.consensus.open(config, LedgerMachine(sender)).await?,
+    };
+    Ok((group, ledger))
+}
+
+/// What the replica's actor owns while the replica is open.
+pub struct OpenReplica {
+    pub member: Member,
+    host: Arc<Host>,
+    settings: watch::Sender<ServerSettings>,
+    /// The node that the coordinator should switch over to.
+    preferred: watch::Sender<Option<NodeId>>,
+    /// The primary's report, while this node leads the group.
+    primary: watch::Receiver<Report>,
+    archive: watch::Sender<Option<ArchiveStatus>>,
+    /// The membership change in progress.
+    step: Option<AbortHandle>,
+    forwarders: [AbortHandle; 3],
+    archiver: Option<(ArchiveSetting, Child)>,
+    coordinator: Child,
+    lease: Child,
+    server: Child,
+    /// Runs the server's actor and the archiver.
+    thread: Thread,
+}
+
+impl OpenReplica {
+    pub fn start(
+        replicas: &Replicas,
+        database: &str,
+        (group, ledger): (Group, watch::Receiver<Ledger>),
+        begin: Option<Begin>,
+        settings: ServerSettings,
+        thread: Thread,
+        cx: &Context<ReplicaMessage>,
+    ) -> Self {
+        let (host, home) = (Arc::clone(&replicas.host), replicas.home(group.id()));
+        let (create, first_entry) = match begin {
+            Some(Begin::Create(new)) => (
+                Some(new),
+                Some(Entry::Appoint { number: 1, node: host.id, from: Place::default() }),
+            ),
+            Some(Begin::Resume(ledger)) => (None, Some(Entry::Resume { ledger })),
+            None => (None, None),
+        };
+        let voters = watch::Sender::new(group.status().borrow().voters.clone());
+        let (settings, is_leader) = (watch::Sender::new(settings), watch::Sender::new(false));
+        let config = ServerConfig {
+            home: home.clone(),
+            database: database.to_owned(),
+            me: host.id,
+            create,
+            settings: settings.subscribe(),
+            stall_timeout: STALL_TIMEOUT,
+            ledger: ledger.clone(),
+            voters: voters.subscribe(),
+            cluster: Arc::new(WalSource { host: Arc::clone(&host), group: group.id() }),
+            relay_runtime: Handle::current(),
+        };
+        let (server, server_spec) = ServerHandle::new("server", config);
+        let (files, archive) = (watch::Sender::default(), watch::Sender::default());
+        let member = Member {
+            group,
+            home,
+            server,
+            ledger,
+            lease: Arc::default(),
+            files: files.subscribe(),
+            archive: archive.subscribe(),
+        };
+        let (preferred, primary) = (watch::Sender::default(), watch::Sender::default());
+        let coordinator = coordinator(CoordinatorConfig {
+            group: Arc::new(Peers { host: Arc::clone(&host), member: member.clone() }),
+            is_leader: is_leader.subscribe(),
+            ledger: member.ledger.clone(),
+            first_entry,
+            preferred: preferred.subscribe(),
+            primary: primary.clone(),
+        });
+        Self {
+            forwarders: [
+                cx.spawn(forward_status(member.group.clone(), voters, is_leader)),
+                cx.spawn(forward_changes(replicas.clone(), member.clone())),
+                cx.spawn(inspect_files(replicas.clone(), member.clone(), files)),
+            ],
+            server: cx.child(server_spec.on(thread.handle())),
+            lease: cx.child(lease::spec(replicas, &member)),
+            coordinator: cx.child(coordinator),
+            archiver: None,
+            step: None,
+            primary: primary.subscribe(),
+            member,
+            host,
+            settings,
+            preferred,
+            archive,
+            thread,
+        }
+    }
+
+    /// Applies the control state: settings, members, the preferred primary and the archive.
+    pub fn follow(
+        &mut self,
+        database: &DatabaseRecord,
+        shard: &ShardRecord,
+        now: &Observed,
+        cx: &Context<ReplicaMessage>,
+    ) {
+        self.settings.send_replace(settings::wanted(self.host.id, database, &now.view));
+        let preferred = self.change_members(shard, now, cx).or(shard.preferred);
+        self.preferred.send_replace(preferred);
+        let setting = database.archive.as_ref().filter(|_| self.member.is_primary());
+        if self.archiver.as_ref().map(|(running, _)| running) != setting {
+            self.archiver = setting.map(|setting| {
+                let spec = archiver::spec(&database.name, &self.member, setting, &self.archive);
+                (setting.clone(), cx.child(spec.on(self.thread.handle())))
+            });
+        }
+    }
+
+    /// As the group's leader, takes one step at a time toward the wanted members. Returns the node
+    /// that must become the primary before the next step.
+    fn change_members(
+        &mut self,
+        shard: &ShardRecord,
+        Observed { state, view, .. }: &Observed,
+        cx: &Context<ReplicaMessage>,
+    ) -> Option<NodeId> {
+        let status = self.member.group.status().borrow().clone();
+        if !status.is_leader() || self.step.as_ref().is_some_and(|step| !step.is_finished()) {
+            return None;
+        }
+        let nodes_where = |test: &dyn Fn(&CopyStatus) -> bool| -> BTreeSet<NodeId> {
+            let up = state.nodes.keys().copied().filter(|node| view.is_up(*node));
+            up.filter(|node| view.copy(*node, shard.group).is_some_and(test)).collect()
+        };
+        let streaming = (CopyKind::Replica, CopyState::Serving, self.member.term_number());
+        let primary = self.primary.borrow().doing.clone();
+        let group = plan::Group {
+            primary: self.member.term().map(|term| term.node),
+            voters: status.voters,
+            learners: status.learners,
+            changing: status.changing,
+            waited_for: match primary {
+                Doing::Leads { voters, .. } => voters,
+                _ => BTreeSet::new(),
+            },
+            open: nodes_where(&|_| true),
+            following: nodes_where(&|it| (it.kind, it.state, it.epoch) == streaming),
+        };
+        match plan::next_step(&plan::copies(shard, state, view), &group)? {
+            MemberStep::HandOver(node) => Some(node),
+            step => {
+                self.step = Some(cx.spawn(take_step(step, self.member.group.clone())));
+                None
+            }
+        }
+    }
+
+    /// Stops the children and closes the group. Not cancel safe.
+    pub async fn close(self) {
+        self.forwarders.iter().chain(&self.step).for_each(AbortHandle::abort);
+        let archiver = self.archiver.map(|(_, archiver)| archiver);
+        let others = [self.coordinator, self.lease].into_iter().chain(archiver);
+        join_all(others.map(|child| child.stop(CHILD_STOP_TIMEOUT))).await;
+        self.server.stop(CHILD_STOP_TIMEOUT).await;
+        self.host.consensus.close(self.member.group.id()).await;
+        drop(self.thread);
+    }
+}
+
+/// Errors are only logged, because the next reconcile pass plans a new step.
+async fn take_step(step: MemberStep, group: Group) {
+    let result = match &step {
+        MemberStep::AddLearner(node) => group.add_learner(*node, MEMBERSHIP_TIMEOUT).await,
+        MemberStep::RemoveLearner(node) => group.remove_learner(*node, MEMBERSHIP_TIMEOUT).await,
+        MemberStep::ChangeVoters(voters) => group.change_voters(voters, MEMBERSHIP_TIMEOUT).await,
+        MemberStep::HandOver(_) => Ok(()),
+    };
+    let name = &group.config().name;
+    match result {
+        Ok(()) => tracing::info!(role = "db", name, ?step, "the replicas of a database changed"),
+        Err(error) => {
+            tracing::warn!(role = "db", name, ?step, %error, "a membership change failed")
+        }
+    }
+}
+
+/// Extracts the voters and the leadership from a status that changes with every heartbeat.
+async fn forward_status(
+    group: Group,
+    voters: watch::Sender<BTreeSet<NodeId>>,
+    is_leader: watch::Sender<bool>,
+) {
+    let mut status = group.status();
+    status.mark_changed();
+    while status.changed().await.is_ok() {
+        let now = status.borrow_and_update();
+        set_if_different(&voters, now.voters.clone());
+        set_if_different(&is_leader, now.is_leader());
+    }
+    is_leader.send_replace(false);
+}
+
+/// Clients find a new primary through the manager, so this never waits for the replica's actor.
+async fn forward_changes(replicas: Replicas, Member { server, mut ledger, .. }: Member) {
+    let mut report = server.report();
+    loop {
+        replicas.mark_changed();
+        tokio::select! {
+            Ok(()) = report.changed() => {}
+            Ok(()) = ledger.changed() => {}
+            else => return,
+        }
+    }
+}
+
+async fn inspect_files(replicas: Replicas, member: Member, files: watch::Sender<Files>) {
+    let mut report = member.server.report();
+    loop {
+        let home = member.home.clone();
+        let inspect = move || Files { is_complete: home.is_whole(), major: home.major().ok() };
+        if spawn_blocking(inspect).await.is_ok_and(|now| set_if_different(&files, now)) {
+            replicas.mark_changed();
+        }
+        if matches!(timeout(INSPECT_INTERVAL, report.changed()).await, Ok(Err(_))) {
+            return;
+        }
+    }
+}
+
+/// Returns whether the value has changed.
+pub fn set_if_different<T: PartialEq>(sender: &watch::Sender<T>, value: T) -> bool {
+    sender.send_if_modified(|known| {
+        let differs = *known != value;
+        if differs {
+            *known = value;
+        }
+        differs
+    })
+}

@@ -1,0 +1,111 @@
+//! How the replicas of a database reach each other over the mesh.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use rung_db::server_header;
+use rung_host::Host;
+use rung_host::protocol::{STREAM_POSTGRES, service};
+use rung_postgres::{Answer, Cluster, Connection, Entry, Group, Problem, Question, RequestError};
+use rung_proto::{Code, Failure, GroupId, NodeId, encoding};
+use rung_transport::{CallRefusal, IncomingCall, Lane};
+use serde::{Deserialize, Serialize};
+
+use crate::member::Member;
+use crate::state_machine::was_applied;
+use crate::{Replicas, statements};
+
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Longer than a server takes to shut down or to replay its WAL.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+struct Request {
+    group: GroupId,
+    question: Question,
+}
+
+/// On the wire an error is its message.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(transparent)]
+struct RemoteError(String);
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+struct Response(Result<Answer, RemoteError>);
+
+/// Serves another node's coordinator or lease, or its request for statistics.
+pub async fn serve(replicas: Replicas, call: IncomingCall) -> Result<Bytes, CallRefusal> {
+    if let Ok(statements::Request { statements: limit }) = encoding::decode(&call.body) {
+        return Ok(Bytes::from(encoding::encode(&statements::here(&replicas, limit).await)));
+    }
+    let Request { group, question } = encoding::decode(&call.body).map_err(|error| {
+        Failure::new(Code::Usage, "a call of another node cannot be read").because(error)
+    })?;
+    let result = match replicas.member(group) {
+        Some(member) => member.server.answer(question).await,
+        None => Err(RequestError::NotRunning),
+    };
+    let response = Response(result.map_err(|error| RemoteError(error.to_string())));
+    Ok(Bytes::from(encoding::encode(&response)))
+}
+
+/// Opens the streams on which a replica receives WAL.
+pub struct WalSource {
+    pub host: Arc<Host>,
+    pub group: GroupId,
+}
+
+impl Cluster for WalSource {
+    fn connect(&self, node: NodeId, term: u64) -> BoxFuture<'_, io::Result<Connection>> {
+        Box::pin(async move {
+            let header = server_header(self.group, term);
+            let opened = self.host.mesh.open_stream(node, STREAM_POSTGRES, header, CONNECT_TIMEOUT);
+            opened.await.map(|stream| Box::new(stream) as Connection).map_err(io::Error::other)
+        })
+    }
+}
+
+/// All replicas of a database, as one of them reaches them.
+#[derive(Clone)]
+pub struct Peers {
+    pub host: Arc<Host>,
+    pub member: Member,
+}
+
+impl Group for Peers {
+    fn voters(&self) -> BTreeSet<NodeId> {
+        self.member.group.status().borrow().voters.clone()
+    }
+
+    fn propose(&self, entry: Entry) -> BoxFuture<'_, Result<bool, RequestError>> {
+        Box::pin(async move {
+            let payload = Bytes::from(encoding::encode(&entry));
+            let committed = self.member.group.propose(payload, PROPOSE_TIMEOUT).await;
+            committed.map(|it| was_applied(&it.answer)).map_err(RequestError::no_response)
+        })
+    }
+
+    fn ask(&self, node: NodeId, question: Question) -> BoxFuture<'_, Result<Answer, RequestError>> {
+        Box::pin(async move {
+            if node == self.host.id {
+                return self.member.server.answer(question).await;
+            }
+            let request = Request { group: self.member.group.id(), question };
+            let body = Bytes::from(encoding::encode(&request));
+            let call =
+                self.host.mesh.call(node, Lane::Calls, service::POSTGRES, body, REQUEST_TIMEOUT);
+            let body = call.await.map_err(RequestError::no_response)?;
+            let Response(result) = encoding::decode(&body).map_err(RequestError::no_response)?;
+            result.map_err(|RemoteError(message)| Problem(message).into())
+        })
+    }
+
+    fn is_gone(&self, node: NodeId) -> BoxFuture<'_, bool> {
+        Box::pin(rung_storage::is_gone(&self.host, node))
+    }
+}

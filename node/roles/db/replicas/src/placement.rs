@@ -1,0 +1,116 @@
+//! Decides whether this node opens, keeps or deletes its replica of a database.
+
+use rung_control_plane::databases::postgres as plan;
+use rung_control_plane::state::ShardRecord;
+use rung_control_plane::{State, View};
+use rung_host::Host;
+use rung_proto::NodeId;
+
+use crate::manager::Observed;
+use crate::member::Member;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Action {
+    /// With `founds`, this node initializes the database.
+    Open {
+        founds: bool,
+    },
+    TakePart,
+    Leave,
+    Nothing,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+struct Facts {
+    is_open: bool,
+    /// See [`is_current`].
+    is_current: bool,
+    has_log: bool,
+    is_wanted: bool,
+    may_leave: bool,
+}
+
+/// Whether a control state includes this start of the node. An older one may not show that a
+/// database has been initialized, or that a generation has ended.
+pub fn is_current(host: &Host, state: &State) -> bool {
+    state.nodes.get(&host.id).is_some_and(|me| me.incarnation >= host.incarnation)
+}
+
+/// `member` is the replica, if it is open.
+pub fn action(host: &Host, shard: &ShardRecord, member: Option<&Member>, now: &Observed) -> Action {
+    let facts = Facts {
+        is_open: member.is_some(),
+        is_current: is_current(host, &now.state),
+        has_log: host.consensus.has_replica(shard.group),
+        is_wanted: plan::copies(shard, &now.state, &now.view).contains(&host.id),
+        may_leave: member.is_some_and(|member| may_leave(host.id, member, &now.view)),
+    };
+    decide(host.id, shard, facts)
+}
+
+fn decide(me: NodeId, shard: &ShardRecord, facts: Facts) -> Action {
+    let founds = shard.founder == Some(me) && !shard.founded;
+    match (facts.is_open, shard.founded) {
+        // Once there is a Raft log, the log decides what the replica is.
+        (false, _) if facts.has_log => Action::Open { founds },
+        (false, false) if founds && facts.is_current => Action::Open { founds },
+        (false, true) if facts.is_wanted && facts.is_current => Action::Open { founds },
+        (true, false) if !founds && facts.is_current => Action::Leave,
+        (true, true) if !facts.is_wanted && facts.may_leave => Action::Leave,
+        (true, _) => Action::TakePart,
+        (false, _) => Action::Nothing,
+    }
+}
+
+/// A replica is deleted only when the primary, in a term at least as recent as the replica's,
+/// reports that this node is not a member.
+fn may_leave(me: NodeId, member: &Member, view: &View) -> bool {
+    let term = member.term_number();
+    view.primary(member.group.id()).is_some_and(|(node, primary)| {
+        let is_member = primary.voters.contains(&me) || primary.learners.contains(&me);
+        node != me && !is_member && primary.epoch >= term && term > 0
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use rung_proto::GroupId;
+
+    use super::*;
+
+    const ME: NodeId = NodeId(1);
+
+    fn shard(founder: u64, founded: bool) -> ShardRecord {
+        ShardRecord {
+            group: GroupId(7),
+            founder: Some(NodeId(founder)),
+            founded,
+            witness: None,
+            preferred: None,
+            generation: 1,
+            recovery: None,
+            retired: Vec::new(),
+            slots: Vec::new(),
+        }
+    }
+
+    #[test]
+    fn a_database_is_made_only_by_whom_the_newest_state_says_and_once() {
+        let decide = |founder, founded, facts| decide(ME, &shard(founder, founded), facts);
+        let nothing = Facts::default();
+        let current = Facts { is_current: true, ..nothing };
+        assert_eq!(decide(1, false, current), Action::Open { founds: true });
+        assert_eq!(decide(1, false, nothing), Action::Nothing, "it may have been made long ago");
+        assert_eq!(decide(1, true, current), Action::Nothing, "it is no longer a replica");
+        let wanted = Facts { is_wanted: true, ..current };
+        assert_eq!(decide(1, true, wanted), Action::Open { founds: false });
+        let has_log = Facts { has_log: true, ..nothing };
+        assert_eq!(decide(2, true, has_log), Action::Open { founds: false });
+        let member = Facts { is_open: true, ..current };
+        assert_eq!(decide(2, false, member), Action::Leave, "another node initializes it");
+        assert_eq!(decide(2, true, member), Action::TakePart);
+        assert_eq!(decide(2, true, Facts { may_leave: true, ..member }), Action::Leave);
+        let stays = Facts { may_leave: true, is_wanted: true, ..member };
+        assert_eq!(decide(2, true, stays), Action::TakePart);
+    }
+}

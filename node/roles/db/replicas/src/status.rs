@@ -1,0 +1,137 @@
+//! Publishes the replicas' state: to other nodes as soft state, and to this node's SQL port.
+
+use std::sync::Arc;
+
+use rung_control_plane::state::ShardRecord;
+use rung_control_plane::{State, View};
+use rung_db::PostgresPlace;
+use rung_postgres::Doing;
+use rung_proto::soft::{CopyKind, CopyState, CopyStatus, LogPlace, PostgresServer};
+use rung_proto::{GroupId, NodeId};
+
+use crate::member::{Member, set_if_different};
+use crate::{Replicas, databases, recover};
+
+pub fn publish(replicas: &Replicas, state: &State) {
+    let (mut servers, mut statuses) = (Vec::new(), Vec::new());
+    for (database, shard) in databases(state) {
+        let snapshot = replicas.snapshot(&database.name);
+        let sealed = snapshot.accepted.and_then(|it| recover::status(&database.name, shard, &it));
+        let open = snapshot.member.as_ref().and_then(|it| status(&database.name, shard, it));
+        let restarting = snapshot.restarting.filter(|it| generation(shard, it.group).is_some());
+        statuses.extend(sealed.or(open).or(restarting));
+        servers.extend(snapshot.member.filter(|it| it.group.id() == shard.group).and_then(server));
+    }
+    replicas.host.soft.update(|mine| mine.postgres_servers = servers);
+    replicas.storage.report_external(statuses);
+    let view = replicas.host.view();
+    let places = databases(state)
+        .map(|(database, shard)| (database.name.clone(), place(replicas, shard, state, &view)));
+    set_if_different(&replicas.places, Arc::new(places.collect()));
+}
+
+/// The status of a replica whose actor is stopping. A recovery must still wait for it, so it is
+/// not simply omitted.
+pub fn restarting(state: &State, member: &Member) -> Option<CopyStatus> {
+    let last =
+        databases(state).find_map(|(database, shard)| status(&database.name, shard, member))?;
+    Some(CopyStatus {
+        kind: CopyKind::Replica,
+        state: CopyState::Stopped,
+        lag_ms: None,
+        problem: Some("it is restarting".to_owned()),
+        archive: None,
+        ..last
+    })
+}
+
+fn server(member: Member) -> Option<PostgresServer> {
+    let major = member.files.borrow().major?;
+    Some(PostgresServer { group: member.group.id(), major, settings: member.report().settings })
+}
+
+/// The generation of a group, unless it has ended.
+fn generation(shard: &ShardRecord, group: GroupId) -> Option<u64> {
+    let next = shard.recovery.as_ref().filter(|next| next.group == group);
+    next.map(|next| next.generation).or((shard.group == group).then_some(shard.generation))
+}
+
+fn status(database: &str, shard: &ShardRecord, member: &Member) -> Option<CopyStatus> {
+    let generation = generation(shard, member.group.id())?;
+    let (report, raft) = (member.report(), member.group.status().borrow().clone());
+    let (kind, state) = match (&report.doing, &report.problem) {
+        (Doing::Leads { .. }, _) => (CopyKind::Primary, CopyState::Serving),
+        (Doing::Follows { .. }, _) => (CopyKind::Replica, CopyState::Serving),
+        (_, None) => (CopyKind::Replica, CopyState::CatchingUp),
+        (_, Some(_)) => (CopyKind::Replica, CopyState::Stopped),
+    };
+    let term = member.term();
+    let last = term.as_ref().filter(|_| member.files.borrow().is_complete);
+    Some(CopyStatus {
+        database: database.to_owned(),
+        shard: 0,
+        group: member.group.id(),
+        kind,
+        state,
+        generation,
+        epoch: term.as_ref().map_or(0, |term| term.number),
+        sequence: report.position,
+        lag_ms: (kind == CopyKind::Primary).then_some(0),
+        voters: raft.voters.into_iter().collect(),
+        learners: raft.learners.into_iter().collect(),
+        problem: report.problem,
+        snapshot_bytes: 0,
+        last: last.map(|it| LogPlace { term: it.timeline.into(), index: report.position }),
+        sealed: None,
+        archive: member.archive.borrow().clone(),
+        scrub: None,
+    })
+}
+
+/// Where the SQL port sends the clients of a database.
+fn place(replicas: &Replicas, shard: &ShardRecord, state: &State, view: &View) -> PostgresPlace {
+    let (me, member) = (replicas.host.id, replicas.member(shard.group));
+    let socket = || replicas.home(shard.group).socket();
+    let term = member.as_ref().and_then(Member::term);
+    let term = term.filter(|term| term.node == me && term.fork.is_some());
+    let doing = member.as_ref().map(|member| member.report().doing);
+    let leads = matches!(doing, Some(Doing::Leads { .. }));
+    let follows = matches!(doing, Some(Doing::Follows { .. })) && shard.founded;
+    let lease = member.map(|member| member.lease);
+    let primary = view.primary(shard.group).filter(|_| shard.founded);
+    let problem = match (shard.founded, primary) {
+        (false, _) => Some("it is being made"),
+        (true, None) => Some("it has no primary"),
+        (true, Some(_)) => None,
+    };
+    PostgresPlace {
+        group: shard.group,
+        node: primary.map(|(node, _)| node),
+        socket: term.as_ref().map(|_| socket()),
+        term: term.map_or(0, |term| term.number),
+        // A partitioned primary would serve stale reads.
+        serves: leads && shard.founded && lease.as_ref().is_some_and(|lease| lease.holds()),
+        lease,
+        problem: problem.map(str::to_owned),
+        reads_at: match follows {
+            true => Some(me),
+            false if leads => None,
+            false => nearby_replica(me, shard.group, state, view),
+        },
+        copy: follows.then(socket),
+    }
+}
+
+/// The replica that a node without one reads from: in its own data center if possible, and
+/// spread over the replicas.
+fn nearby_replica(me: NodeId, group: GroupId, state: &State, view: &View) -> Option<NodeId> {
+    let (_, primary) = view.primary(group)?;
+    let dc = |node: NodeId| state.nodes.get(&node).map(|node| &node.dc);
+    let streaming = (CopyKind::Replica, CopyState::Serving, primary.epoch);
+    let is_streaming = |node: &NodeId| {
+        view.is_up(*node)
+            && view.copy(*node, group).is_some_and(|it| (it.kind, it.state, it.epoch) == streaming)
+    };
+    let candidates = state.nodes.keys().copied().filter(is_streaming);
+    candidates.min_by_key(|node| (dc(*node) != dc(me), node.0 ^ me.0))
+}

@@ -1,0 +1,228 @@
+//! The actor of one replica: it opens, closes, recovers and deletes the replica, changes the
+//! members of the group while it is the primary, and supervises its archiver and scrubber.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use rung_proto::Failure;
+use rung_proto::api::ArchiveSetting;
+use rung_runtime::{Actor, Child, ChildSpec, Context, Task, TaskResult};
+use rung_shard::{CopyState, Shard};
+use tokio::sync::watch;
+use tokio::task::AbortHandle;
+use tokio::time::Instant;
+use tracing::Instrument;
+
+use crate::lifecycle::RETRY_DELAY;
+use crate::reconcile::{Observed, Placement, placement, shard_of};
+use crate::replicas::{LocalReplica, ReplicaRecord, Storage};
+use crate::work::Uninterrupted;
+use crate::{archive, group, recover, scrub};
+
+/// A recovery may be copying the whole database, and no successor may start before it has ended.
+pub const STOP_TIMEOUT: Duration = Duration::from_secs(600);
+
+pub fn spec(
+    name: &str,
+    storage: &Storage,
+    record: ReplicaRecord,
+    observed: watch::Receiver<Arc<Observed>>,
+) -> ChildSpec {
+    let storage = storage.clone();
+    let create = move |cx: &Context<ReplicaMessage>| {
+        cx.watch(observed.clone(), || ReplicaMessage::Reconcile);
+        cx.notify(ReplicaMessage::Reconcile);
+        cx.child(scrub::spec(&storage, record.group)).keep();
+        ReplicaActor {
+            storage: storage.clone(),
+            record: record.clone(),
+            observed: observed.clone(),
+            work: Uninterrupted::default(),
+            failure: None,
+            open: None,
+        }
+    };
+    ChildSpec::actor(name, create).transient().never_give_up()
+}
+
+enum ReplicaMessage {
+    Reconcile,
+}
+
+struct ReplicaActor {
+    storage: Storage,
+    record: ReplicaRecord,
+    observed: watch::Receiver<Arc<Observed>>,
+    work: Uninterrupted,
+    /// Why the last operation failed, and when to retry.
+    failure: Option<(Failure, Instant)>,
+    open: Option<OpenShard>,
+}
+
+/// The background work of an open replica.
+struct OpenShard {
+    shard: Shard,
+    /// The membership change in progress.
+    step: Option<AbortHandle>,
+    archiver: Option<(ArchiveSetting, Child)>,
+    _role_changes: Task<()>,
+}
+
+enum Operation {
+    Close,
+    Reopen(ReplicaRecord),
+    Place(Placement),
+    Recover(Box<LocalReplica>, recover::Task),
+}
+
+impl Actor for ReplicaActor {
+    type Message = ReplicaMessage;
+
+    const CLEANUP_TIMEOUT: Duration = STOP_TIMEOUT;
+
+    async fn handle(
+        &mut self,
+        ReplicaMessage::Reconcile: ReplicaMessage,
+        cx: &Context<ReplicaMessage>,
+    ) -> TaskResult {
+        let mut now = Arc::clone(&self.observed.borrow());
+        if let Some(operation) = self.next_operation(&now) {
+            self.run(operation).await?;
+            now = Arc::clone(&self.observed.borrow());
+        }
+        let replica = self.storage.replica(self.record.group);
+        if replica.is_none() && !self.awaits_retry() {
+            cx.finish();
+        }
+        let shard = replica.and_then(|replica| replica.shard);
+        if self.open.as_ref().map(|open| &open.shard) != shard.as_ref() {
+            self.open = shard.map(|shard| OpenShard::new(&self.storage, shard));
+        }
+        if let Some(open) = &mut self.open {
+            open.change_members(&self.storage, &self.record, &now, cx);
+            open.follow_archive_setting(&self.storage, &self.record, &now, cx);
+        }
+        Ok(())
+    }
+
+    async fn stopping(&mut self, _: &Context<ReplicaMessage>) {
+        self.open = None;
+        self.work.finish().await;
+        self.storage.close_replica(self.record.group).await;
+    }
+}
+
+impl ReplicaActor {
+    fn awaits_retry(&self) -> bool {
+        self.failure.as_ref().is_some_and(|(_, retry_at)| Instant::now() < *retry_at)
+    }
+
+    fn next_operation(&self, now: &Observed) -> Option<Operation> {
+        if self.awaits_retry() {
+            return None;
+        }
+        if let Some(replica) = self.storage.replica(self.record.group) {
+            if let Some(task) = recover::due(&self.storage, &replica, now) {
+                return Some(Operation::Recover(Box::new(replica), task));
+            }
+            let has_stopped = |it: &Shard| matches!(*it.state().borrow(), CopyState::Stopped(_));
+            if replica.shard.as_ref().is_some_and(has_stopped) {
+                return Some(Operation::Close);
+            }
+            if replica.open_at.is_some_and(|at| at <= Instant::now()) {
+                return Some(Operation::Reopen(replica.record));
+            }
+        }
+        placement(&self.storage, &self.record, now).map(Operation::Place)
+    }
+
+    async fn run(&mut self, operation: Operation) -> TaskResult {
+        let (storage, record) = (self.storage.clone(), self.record.clone());
+        let (database, group) = (&self.record.database, self.record.group);
+        let operation = Box::pin(operation.run(storage, record));
+        let span = tracing::info_span!("replica", database, %group);
+        let failure = self.work.run(operation.instrument(span)).await?.err();
+        if let Some(failure) = &failure
+            && self.failure.as_ref().is_none_or(|(former, _)| former != failure)
+        {
+            tracing::error!(role = "db", database, %group, %failure, "a replica operation failed");
+        }
+        self.failure = failure.map(|failure| (failure, Instant::now() + RETRY_DELAY));
+        Ok(())
+    }
+}
+
+impl Operation {
+    async fn run(self, storage: Storage, record: ReplicaRecord) -> Result<(), Failure> {
+        let group = record.group;
+        match self {
+            Self::Close => storage.close_replica(group).await,
+            Self::Reopen(stored) => storage.reopen(stored).await?,
+            Self::Place(Placement::Found) => storage.found(record).await?,
+            Self::Place(Placement::Join) => storage.join(record).await,
+            Self::Place(Placement::Leave) => {
+                storage.leave(group).await?;
+                tracing::info!(role = "db", database = record.database, "deleted a replica");
+            }
+            Self::Recover(replica, task) => storage.carry_out(*replica, task).await?,
+        }
+        Ok(())
+    }
+}
+
+impl OpenShard {
+    fn new(storage: &Storage, shard: Shard) -> Self {
+        let (mut state, replicas) = (shard.state(), storage.replicas.clone());
+        // Clients find a new primary through the manager, so this never waits for the actor.
+        let role_changes = rung_runtime::spawn(async move {
+            state.mark_changed();
+            while state.changed().await.is_ok() {
+                replicas.send_modify(|_| {});
+            }
+        });
+        Self { shard, step: None, archiver: None, _role_changes: role_changes }
+    }
+
+    /// As the primary, takes one step at a time toward the wanted members.
+    fn change_members(
+        &mut self,
+        storage: &Storage,
+        record: &ReplicaRecord,
+        now: &Observed,
+        cx: &Context<ReplicaMessage>,
+    ) {
+        let Some(wanted) = shard_of(record, &now.state) else { return };
+        let is_current = wanted.founded && wanted.group == record.group;
+        let is_busy = self.step.as_ref().is_some_and(|step| !step.is_finished());
+        // A replica that has only just been elected is not the primary yet.
+        let is_primary = self.shard.state().borrow().is_primary();
+        if !is_current || wanted.recovery.is_some() || is_busy || !is_primary {
+            return;
+        }
+        let raft = self.shard.group();
+        if let Some(step) = group::next_step(storage.host.id, wanted, raft, &now.state, &now.view) {
+            let name = format!("{}/{}", record.database, record.shard);
+            self.step = Some(cx.spawn(group::take(step, name, self.shard.clone(), raft.clone())));
+        }
+    }
+
+    /// Retains the log that is not archived yet, and runs an archiver if this node is the writer.
+    fn follow_archive_setting(
+        &mut self,
+        storage: &Storage,
+        record: &ReplicaRecord,
+        now: &Observed,
+        cx: &Context<ReplicaMessage>,
+    ) {
+        let setting = now.state.databases.get(&record.database).and_then(|it| it.archive.as_ref());
+        let archived = now.view.archive(record.group).map_or(0, |(_, archive)| archive.log_index);
+        self.shard.keep_log_after(setting.map(|_| archived));
+        let setting = setting.filter(|_| now.view.archiver(record.group) == Some(storage.host.id));
+        if self.archiver.as_ref().map(|(running, _)| running) != setting {
+            self.archiver = setting.map(|setting| {
+                let spec = archive::spec(storage, record, &self.shard, setting);
+                (setting.clone(), cx.child(spec))
+            });
+        }
+    }
+}

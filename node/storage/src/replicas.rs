@@ -1,0 +1,146 @@
+//! Snapshots of this node's replicas. Each entry is written by the actor of its replica, and read
+//! by everyone else.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use rung_control_plane::state::StoreKind;
+use rung_host::Host;
+use rung_proto::GroupId;
+use rung_proto::soft::{
+    ArchiveStatus, CopyState, CopyStatus, ScrubStatus, SealedCopy, first_generation,
+};
+use rung_runtime::Inbox;
+use rung_shard::{Directory, Shard};
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::directory::Directories;
+use crate::recover::Acceptance;
+use crate::scrub::ScrubMessage;
+
+/// Identifies a replica. It is stored beside the replica's files.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ReplicaRecord {
+    pub database: String,
+    pub shard: u32,
+    pub group: GroupId,
+    #[serde(default = "first_generation")]
+    pub generation: u64,
+    /// Set once a later generation has begun. The replica never joins its group again.
+    #[serde(default)]
+    pub accepted: Option<Acceptance>,
+}
+
+/// A replica on this node.
+#[derive(Clone)]
+pub struct LocalReplica {
+    pub record: ReplicaRecord,
+    /// `None` while it is closed.
+    pub shard: Option<Shard>,
+    /// Why it is closed, unless it has not been opened yet.
+    pub problem: Option<(CopyState, String)>,
+    /// When a closed replica is due to be opened.
+    pub(crate) open_at: Option<Instant>,
+    /// Its final position, once it has been sealed for a later generation.
+    pub sealed: Option<SealedCopy>,
+}
+
+impl LocalReplica {
+    /// A replica on disk that its actor has yet to open.
+    pub(crate) fn unopened(record: ReplicaRecord) -> Self {
+        Self { record, shard: None, problem: None, open_at: Some(Instant::now()), sealed: None }
+    }
+
+    pub(crate) fn is_unopened(&self) -> bool {
+        self.shard.is_none() && self.problem.is_none()
+    }
+}
+
+type ByGroup<T> = watch::Sender<BTreeMap<GroupId, T>>;
+
+/// A handle to this node's replicas of embedded databases and queue stores.
+#[derive(Clone)]
+pub struct Storage {
+    pub(crate) host: Arc<Host>,
+    /// Also marked as changed when a replica changes its role.
+    pub(crate) replicas: ByGroup<LocalReplica>,
+    pub(crate) directories: Arc<Directories>,
+    /// The archives that this node writes.
+    pub(crate) archives: ByGroup<ArchiveStatus>,
+    /// The latest scrub that this node ran of each group.
+    pub(crate) scrubs: ByGroup<ScrubStatus>,
+    pub(crate) scrubbers: ByGroup<Inbox<ScrubMessage>>,
+    /// Replicas that another crate manages.
+    pub(crate) external: watch::Sender<Vec<CopyStatus>>,
+}
+
+impl Storage {
+    pub(crate) fn new(host: &Arc<Host>) -> Self {
+        Self {
+            host: Arc::clone(host),
+            replicas: ByGroup::default(),
+            directories: Arc::default(),
+            archives: ByGroup::default(),
+            scrubs: ByGroup::default(),
+            scrubbers: ByGroup::default(),
+            external: watch::Sender::default(),
+        }
+    }
+
+    /// Adds replicas that the caller manages to this node's soft state and failure detection.
+    pub fn report_external(&self, replicas: Vec<CopyStatus>) {
+        self.external.send_if_modified(|known| {
+            let differs = *known != replicas;
+            *known = replicas;
+            differs
+        });
+    }
+
+    pub(crate) fn external(&self) -> Vec<CopyStatus> {
+        self.external.borrow().clone()
+    }
+
+    /// The locations of all stores of a kind.
+    pub fn directory(&self, kind: StoreKind) -> watch::Receiver<Arc<Directory>> {
+        self.directories.of(kind).subscribe()
+    }
+
+    pub(crate) fn put(&self, replica: LocalReplica) {
+        self.replicas.send_modify(|all| drop(all.insert(replica.record.group, replica)));
+    }
+
+    pub fn replicas(&self) -> Vec<LocalReplica> {
+        self.replicas.borrow().values().cloned().collect()
+    }
+
+    pub fn replica(&self, group: GroupId) -> Option<LocalReplica> {
+        self.replicas.borrow().get(&group).cloned()
+    }
+
+    pub(crate) fn has_replica(&self, group: GroupId) -> bool {
+        self.replicas.borrow().contains_key(&group)
+    }
+
+    /// Whether this node has a replica of the same shard in another group.
+    pub(crate) fn has_other_generation(&self, record: &ReplicaRecord) -> bool {
+        self.replicas.borrow().values().map(|replica| &replica.record).any(|other| {
+            (&other.database, other.shard) == (&record.database, record.shard)
+                && other.group != record.group
+        })
+    }
+
+    /// The directory with the files of an open replica.
+    pub fn directory_of(&self, group: GroupId) -> Option<PathBuf> {
+        Some(self.replica(group)?.shard?.dir().to_owned())
+    }
+
+    /// Closes the replicas whose actors were killed before they could, when the node stops.
+    pub async fn close(&self) {
+        let open: Vec<Shard> = self.replicas().into_iter().filter_map(|it| it.shard).collect();
+        join_all(open.iter().map(Shard::close)).await;
+    }
+}
