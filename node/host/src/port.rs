@@ -5,7 +5,10 @@ use std::time::Duration;
 
 use rung_proto::Role;
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
+
+/// How long [`Port::take`] waits for requests that still use the server.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Has the server while it runs, and otherwise the reason why it does not.
 pub struct Port<S> {
@@ -43,6 +46,19 @@ impl<S> Port<S> {
     pub fn keep(&self, server: Option<Arc<S>>) -> Option<Arc<S>> {
         *self.problem.lock().unwrap_or_else(PoisonError::into_inner) = None;
         self.server.send_replace(server)
+    }
+
+    /// Withdraws the server and returns it, so that the caller can stop it. `None` if there is
+    /// none, or if a request still holds it after a timeout; then it stops when that ends.
+    pub async fn take(&self) -> Option<S> {
+        let server = self.keep(None)?;
+        let released = async {
+            while Arc::strong_count(&server) > 1 {
+                sleep(Duration::from_millis(1)).await;
+            }
+        };
+        let _ = timeout(RELEASE_TIMEOUT, released).await;
+        Arc::into_inner(server)
     }
 
     /// Says why there is no server, if that is news.

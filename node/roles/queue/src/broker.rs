@@ -1,4 +1,8 @@
-//! The broker as its node sees it.
+//! The broker's actor, and its handle.
+//!
+//! The actor owns leadership: it starts a term when its replica becomes the primary, restarts a
+//! term that has failed, and routes each new link. Jobs never pass through its mailbox. A term is
+//! one task ([`lead`]) that reads the links in batches.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -6,14 +10,22 @@ use std::sync::atomic::AtomicU32;
 use std::time::Duration;
 
 use rung_proto::format::FORMAT;
-use rung_shard::{CopyState, Shard};
+use rung_runtime::{Actor, Actors, ChildSpec, Context, Inbox, Supervisor, TaskResult, Timer};
+use rung_shard::{CopyState, Shard, ShardError};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::sync::{Mutex, mpsc, watch};
-use tokio::task::JoinHandle;
+use tokio::sync::{mpsc, watch};
+use tracing::Instrument;
 
 use crate::link::{self, BrokerEnd, FromBroker, Link};
-use crate::serve::{Links, lead};
+use crate::serve::lead;
 use crate::status::BrokerStatus;
+
+const INBOX_CAPACITY: usize = 64;
+/// Links that may wait for a term. Further ones are closed, and their sessions retry.
+const MAX_WAITING_LINKS: usize = 4096;
+/// The pause after a term has failed.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How a broker behaves.
 #[derive(Clone, Debug)]
@@ -35,94 +47,181 @@ impl BrokerConfig {
     }
 }
 
-/// The broker of one app's queues on one node. Clones are the same.
-#[derive(Clone, Debug)]
+/// The broker of one app's queues on one node. Clones are the same broker, and stay valid when its
+/// actor restarts.
+#[derive(Clone)]
 pub struct Broker {
-    links: mpsc::Sender<BrokerEnd>,
+    inbox: Inbox<BrokerMessage>,
     status: watch::Receiver<BrokerStatus>,
-    task: Arc<Mutex<Option<JoinHandle<()>>>>,
+    /// Set by [`Broker::start`].
+    own_supervisor: Option<Supervisor>,
 }
 
-/// After something failed it is tried again so much later.
-const AGAIN: Duration = Duration::from_millis(200);
+impl std::fmt::Debug for Broker {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Broker").field("inbox", &self.inbox).finish_non_exhaustive()
+    }
+}
 
 impl Broker {
-    /// Leads the queues whenever this copy of their store is the primary.
-    pub fn start(shard: Shard, config: BrokerConfig) -> Self {
-        let (links, opened) = mpsc::channel(64);
-        let (told, status) = watch::channel(BrokerStatus::default());
-        let task = tokio::spawn(run(shard, config, opened, told));
-        Self { links, status, task: Arc::new(Mutex::new(Some(task))) }
+    /// A broker and its actor, `broker:APP`, for the caller to supervise. It leads the queues
+    /// whenever `shard` is the primary replica of their store.
+    pub fn supervised(app: &str, shard: Shard, config: BrokerConfig) -> (Self, ChildSpec) {
+        let inbox = Inbox::new(INBOX_CAPACITY);
+        let (publisher, status) = watch::channel(BrokerStatus::default());
+        let actor = ChildSpec::actor_with_inbox(format!("broker:{app}"), &inbox, move |cx| {
+            cx.watch(shard.state(), || BrokerMessage::Reconcile);
+            cx.notify(BrokerMessage::Reconcile);
+            BrokerActor {
+                shard: shard.clone(),
+                config: config.clone(),
+                status: publisher.clone(),
+                term: None,
+                retry: cx.timer(|| BrokerMessage::Reconcile),
+                waiting: Vec::new(),
+            }
+        });
+        (Self { inbox, status, own_supervisor: None }, actor.never_give_up())
     }
 
-    /// A link for a session on this node. If the node does not lead, the link says who does
-    /// and ends.
+    /// Starts a broker outside a node, in a supervision tree of its own.
+    pub fn start(shard: Shard, config: BrokerConfig) -> Self {
+        let (broker, actor) = Self::supervised("standalone", shard, config);
+        let supervisor = Supervisor::root(Actors::new());
+        supervisor.spawn(actor, drop).keep();
+        Self { own_supervisor: Some(supervisor), ..broker }
+    }
+
+    /// Stops a broker from [`Broker::start`]. Its store stays open.
+    pub async fn close(&self) {
+        if let Some(supervisor) = &self.own_supervisor {
+            supervisor.stop(STOP_TIMEOUT).await;
+        }
+    }
+
+    /// A link for a session on this node. If the node does not lead, the link reports the leader
+    /// and closes.
     pub async fn connect(&self) -> Link {
         let (link, end) = Link::pair();
-        // A broker that was closed lets the link end at once.
-        let _ = self.links.send(end).await;
+        self.attach(end).await;
         link
     }
 
-    /// Serves a link that a session has opened from another node, with
-    /// [`link::connect`](crate::link::connect) at its end.
+    /// Serves a link that a session has opened from another node with
+    /// [`link::connect`](crate::link::connect). Returns when the link closes.
     pub async fn serve_stream(
         &self,
         receive: impl AsyncRead + Unpin + Send + 'static,
         send: impl AsyncWrite + Unpin + Send + 'static,
     ) {
-        // A broker that was closed lets the link end at once.
-        let _ = self.links.send(link::accept(receive, send)).await;
+        let (end, transfer) = link::accept(receive, send);
+        self.attach(end).await;
+        transfer.await;
     }
 
-    /// How the queues are, a moment after each change. What they are now is no news.
+    async fn attach(&self, end: BrokerEnd) {
+        // A stopped broker drops the link, which closes it.
+        let _ = self.inbox.send(BrokerMessage::Attach(end)).await;
+    }
+
+    /// The state of the queues, shortly after each change. The current value counts as seen.
     pub fn status(&self) -> watch::Receiver<BrokerStatus> {
         let mut status = self.status.clone();
         status.mark_unchanged();
         status
     }
+}
 
-    /// Ends the broker. Its store stays open.
-    pub async fn close(&self) {
-        let task = self.task.lock().await.take();
-        if let Some(task) = task {
-            task.abort();
-            // It was aborted, which is what is wanted.
-            let _ = task.await;
+enum BrokerMessage {
+    /// The replica's state has changed, or the pause after a failure is over.
+    Reconcile,
+    /// A session has opened a link.
+    Attach(BrokerEnd),
+    TermEnded(Result<(), ShardError>),
+}
+
+struct BrokerActor {
+    shard: Shard,
+    config: BrokerConfig,
+    status: watch::Sender<BrokerStatus>,
+    term: Option<Term>,
+    /// Set during the pause after a failed term.
+    retry: Timer,
+    /// Links that arrived during an election or between two terms.
+    waiting: Vec<BrokerEnd>,
+}
+
+/// One period of leadership. Its task ends when the epoch does, or when a write fails.
+struct Term {
+    epoch: u64,
+    links: mpsc::Sender<BrokerEnd>,
+    task: tokio::task::AbortHandle,
+}
+
+impl Actor for BrokerActor {
+    type Message = BrokerMessage;
+
+    async fn handle(&mut self, message: BrokerMessage, cx: &Context<BrokerMessage>) -> TaskResult {
+        match message {
+            BrokerMessage::Attach(end) if self.waiting.len() < MAX_WAITING_LINKS => {
+                self.waiting.push(end);
+            }
+            BrokerMessage::Attach(_) | BrokerMessage::Reconcile => {}
+            BrokerMessage::TermEnded(result) => {
+                self.term = None;
+                self.status.send_replace(BrokerStatus::default());
+                if let Err(error) = result {
+                    tracing::warn!(%error, "the broker reloads its queues from the store");
+                    self.retry.set(RETRY_DELAY);
+                }
+            }
         }
+        self.reconcile(cx);
+        Ok(())
+    }
+
+    async fn stopping(&mut self, _: &Context<BrokerMessage>) {
+        // The term must not publish a status after the last one.
+        if let Some(term) = self.term.take() {
+            term.task.abort();
+            term.links.closed().await;
+        }
+        self.status.send_replace(BrokerStatus::default());
     }
 }
 
-async fn run(
-    shard: Shard,
-    config: BrokerConfig,
-    mut links: Links,
-    status: watch::Sender<BrokerStatus>,
-) {
-    let mut state = shard.state();
-    loop {
-        let now = state.borrow_and_update().clone();
-        if let CopyState::Primary { epoch } = now {
-            let led = lead(&shard, epoch, &config, &mut links, &status).await;
-            status.send_replace(BrokerStatus::default());
-            if let Err(error) = led {
-                tracing::warn!(%error, "the broker of queues begins anew");
-                tokio::time::sleep(AGAIN).await;
+impl BrokerActor {
+    fn reconcile(&mut self, cx: &Context<BrokerMessage>) {
+        let state = self.shard.state().borrow().clone();
+        match state {
+            CopyState::Primary { epoch } => {
+                if self.term.is_none() && !self.retry.is_set() {
+                    self.term = Some(self.start_term(epoch, cx));
+                }
+                if let Some(term) = self.term.as_ref().filter(|term| term.epoch == epoch) {
+                    // A link that the term cannot take is closed, and its session retries.
+                    self.waiting.drain(..).for_each(|end| drop(term.links.try_send(end)));
+                }
             }
-            continue;
-        }
-        // Who was elected will know in a moment whether it leads: links wait for that.
-        let is_decided = !matches!(now, CopyState::Taking { .. });
-        tokio::select! {
-            changed = state.changed() => if changed.is_err() { return },
-            end = links.recv(), if is_decided => match end {
-                Some(end) => {
-                    let leader = shard.group().status().borrow().leader;
-                    // The session may have gone.
+            // An elected replica knows in a moment whether it leads.
+            CopyState::Taking { .. } => {}
+            _ => {
+                let leader = self.shard.group().status().borrow().leader;
+                for end in self.waiting.drain(..) {
+                    // The session may have closed the link.
                     let _ = end.to_session.try_send(FromBroker::NotLeader { leader });
                 }
-                None => return,
-            },
+            }
         }
+    }
+
+    fn start_term(&self, epoch: u64, cx: &Context<BrokerMessage>) -> Term {
+        let (links, mut opened) = mpsc::channel(MAX_WAITING_LINKS);
+        let (shard, config, status) =
+            (self.shard.clone(), self.config.clone(), self.status.clone());
+        let term = async move {
+            BrokerMessage::TermEnded(lead(&shard, epoch, &config, &mut opened, &status).await)
+        };
+        Term { epoch, links, task: cx.pipe(term.instrument(tracing::info_span!("term", epoch))) }
     }
 }

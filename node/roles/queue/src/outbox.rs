@@ -6,6 +6,7 @@
 
 use std::collections::VecDeque;
 
+use rung_runtime::Task;
 use tokio::sync::mpsc;
 
 use crate::link::{FromBroker, WAITING};
@@ -26,8 +27,8 @@ pub(crate) struct Outbox {
     /// The sizes of what was sent last, and their sum.
     sizes: VecDeque<usize>,
     bytes: usize,
-    /// Room was asked for.
-    asked: bool,
+    /// Waits for free space in the link, and then sends [`Event::Room`].
+    asked: Option<Task<()>>,
     events: mpsc::Sender<Event>,
 }
 
@@ -38,7 +39,7 @@ impl Outbox {
         events: mpsc::Sender<Event>,
     ) -> Self {
         let (waiting, sizes) = (VecDeque::new(), VecDeque::new());
-        Self { link, session, to_session, waiting, sizes, bytes: 0, asked: false, events }
+        Self { link, session, to_session, waiting, sizes, bytes: 0, asked: None, events }
     }
 
     pub fn send(&mut self, message: FromBroker) {
@@ -91,22 +92,22 @@ impl Outbox {
     }
 
     fn ask(&mut self, room: usize) {
-        if std::mem::replace(&mut self.asked, true) {
+        if self.asked.is_some() {
             return;
         }
         let (to_session, events) = (self.to_session.clone(), self.events.clone());
         let (session, link) = (self.session, self.link);
-        tokio::spawn(async move {
+        self.asked = Some(rung_runtime::spawn(async move {
             // If the session or the broker has gone, nobody needs to know of any room.
             if to_session.reserve_many(room).await.is_ok() {
                 let _ = events.send(Event::Room { session, link }).await;
             }
-        });
+        }));
     }
 
     /// There is room.
     pub fn has_room(&mut self) {
-        self.asked = false;
+        self.asked = None;
         self.flush();
     }
 }

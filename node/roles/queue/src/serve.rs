@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::StreamExt;
 use futures_util::stream::{FuturesOrdered, FuturesUnordered};
+use rung_runtime::TaskSet;
 use rung_shard::{Cancel, CopyState, Length, ReadLevel, Shard, ShardError, Turn, Verdict};
 use rung_sql::Executor;
 use tokio::sync::{mpsc, watch};
@@ -75,7 +76,9 @@ pub(crate) async fn lead(
     let mut state = shard.state();
     let (events, heard) = mpsc::channel(64);
     let mut leader = Leader::new(epoch, load(shard).await?, Arc::clone(&config.format));
-    let mut led = Led { shard, config, events, heard, links, links_opened: 0, look: None };
+    let listeners = TaskSet::new();
+    let mut led =
+        Led { shard, config, events, heard, links, links_opened: 0, listeners, look: None };
     status.send_replace(leader.status());
     let done = tokio::select! {
         done = led.serve(&mut leader, status) => done,
@@ -95,6 +98,8 @@ struct Led<'a> {
     heard: mpsc::Receiver<Event>,
     links: &'a mut Links,
     links_opened: u64,
+    /// One task for each link.
+    listeners: TaskSet,
     look: Option<Instant>,
 }
 
@@ -137,7 +142,7 @@ impl Led<'_> {
                 },
                 Some(end) = self.links.recv() => {
                     self.links_opened += 1;
-                    tokio::spawn(listen(end, self.links_opened, self.events.clone()));
+                    self.listeners.spawn(listen(end, self.links_opened, self.events.clone()));
                 }
                 _ = self.heard.recv_many(&mut events, 16), if has_room => {
                     events.drain(..).for_each(|event| self.hear(leader, event));

@@ -3,6 +3,7 @@
 //! `rung_storage`.
 
 mod admin;
+mod broker_set;
 mod brokers;
 mod metrics;
 mod port;
@@ -82,10 +83,8 @@ impl NodeRole for QueueRole {
     }
 
     fn everywhere(self: Arc<Self>) -> Vec<ChildSpec> {
-        let [brokers, port] = std::array::from_fn(|_| Arc::clone(&self));
-        let brokers = ChildSpec::task("queues", move |end| brokers::run(Arc::clone(&brokers), end));
-        let port = ChildSpec::task("amqp", move |end| port::run(Arc::clone(&port), end));
-        vec![brokers.role(Role::Queue), port.role(Role::Queue)]
+        let brokers = broker_set::spec(Arc::clone(&self));
+        vec![brokers.role(Role::Queue), port::spec(self).role(Role::Queue)]
     }
 
     fn request(&self, request: RoleRequest) -> Answer<'_, Bytes> {

@@ -1,5 +1,5 @@
-//! The AMQP port of this node: open as soon as an app has queues, whether or not a copy of
-//! their store is here.
+//! The actor that owns this node's AMQP server. The port opens as soon as any app has queues,
+//! whether or not a replica of their store is here.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,64 +8,79 @@ use rung_amqp::{Limits, Server, ServerConfig, ServerError, UserRecord};
 use rung_control_plane::State;
 use rung_control_plane::state::StoreKind;
 use rung_host::protocol::STREAM_QUEUE;
-use rung_runtime::{Shutdown, TaskResult};
+use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 
 use crate::QueueRole;
 use crate::brokers::app_of;
 
-/// How soon a port that is taken is tried again.
-const LISTEN_AGAIN: Duration = Duration::from_secs(2);
-/// How long what clients said may take to reach a quorum when the node stops.
-const FINISH: Duration = Duration::from_secs(5);
+/// How soon a port that is in use is tried again.
+const RETRY_DELAY: Duration = Duration::from_secs(2);
+/// How long the clients' last requests may take to reach a quorum when the server stops.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+/// The same after a crash, when new clients are waiting for the next server.
+const CRASH_STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Serves clients until told to stop.
-///
-/// # Errors
-/// When the server cannot be started for a reason that does not pass.
-pub async fn run(role: Arc<QueueRole>, mut shutdown: Shutdown) -> TaskResult {
-    tokio::select! {
-        result = serve(&role) => result,
-        () = shutdown.requested() => {
-            if let Some(server) = role.port.keep(None).and_then(Arc::into_inner) {
-                server.stop(FINISH).await;
+enum AmqpMessage {
+    /// The control state has changed, or a retry is due.
+    Reconcile,
+}
+
+struct AmqpPort {
+    role: Arc<QueueRole>,
+    retry: Timer,
+}
+
+pub fn spec(role: Arc<QueueRole>) -> ChildSpec {
+    ChildSpec::actor("amqp", move |cx| {
+        cx.watch(role.host.control.watch_state(), || AmqpMessage::Reconcile);
+        cx.notify(AmqpMessage::Reconcile);
+        AmqpPort { role: Arc::clone(&role), retry: cx.timer(|| AmqpMessage::Reconcile) }
+    })
+}
+
+impl Actor for AmqpPort {
+    type Message = AmqpMessage;
+
+    async fn handle(
+        &mut self,
+        AmqpMessage::Reconcile: AmqpMessage,
+        _: &Context<AmqpMessage>,
+    ) -> TaskResult {
+        let (state, port) = (self.role.host.control.state(), &self.role.port);
+        if let Some(server) = port.server() {
+            server.set_users(users(&state));
+        } else if state.stores(StoreKind::Queue).next().is_some() && !self.retry.is_set() {
+            match Server::start(config(&self.role)) {
+                Ok(server) => {
+                    server.set_users(users(&state));
+                    port.keep(Some(Arc::new(server)));
+                }
+                Err(error @ ServerError::Listen { .. }) => {
+                    port.complain(error.to_string());
+                    self.retry.set(RETRY_DELAY);
+                }
+                Err(error) => return Err(error.into()),
             }
-            Ok(())
+        }
+        Ok(())
+    }
+
+    async fn stopping(&mut self, cx: &Context<AmqpMessage>) {
+        if let Some(server) = self.role.port.take().await {
+            server.stop(if cx.is_stopping() { STOP_TIMEOUT } else { CRASH_STOP_TIMEOUT }).await;
         }
     }
 }
 
-async fn serve(role: &QueueRole) -> TaskResult {
-    let mut state = role.host.control.watch_state();
-    state.wait_for(|state| state.stores(StoreKind::Queue).next().is_some()).await?;
-    let server = Arc::new(start(role).await?);
-    // A former life of this task may have left one.
-    role.port.keep(Some(Arc::clone(&server)));
-    loop {
-        server.set_users(users(&state.borrow_and_update().clone()));
-        state.changed().await?;
-    }
-}
-
-/// Starts the server. While something else has its port, it tries again.
-async fn start(role: &QueueRole) -> Result<Server, Box<dyn std::error::Error + Send + Sync>> {
-    loop {
-        let config = ServerConfig {
-            listen: crate::AMQP_PORT.address(&role.host.settings),
-            threads: 0,
-            node: role.host.id,
-            directory: role.brokers.directory(),
-            mesh: Some(role.host.mesh.clone()),
-            stream_kind: STREAM_QUEUE,
-            limits: Limits::default(),
-        };
-        match Server::start(config) {
-            Ok(server) => return Ok(server),
-            Err(error @ ServerError::Listen { .. }) => {
-                role.port.complain(error.to_string());
-                tokio::time::sleep(LISTEN_AGAIN).await;
-            }
-            Err(error) => return Err(error.to_string().into()),
-        }
+fn config(role: &QueueRole) -> ServerConfig {
+    ServerConfig {
+        listen: crate::AMQP_PORT.address(&role.host.settings),
+        threads: 0,
+        node: role.host.id,
+        directory: role.brokers.directory(),
+        mesh: Some(role.host.mesh.clone()),
+        stream_kind: STREAM_QUEUE,
+        limits: Limits::default(),
     }
 }
 

@@ -24,7 +24,10 @@ pub async fn open(mesh: &Mesh, kind: StreamKind, node: NodeId, app: &str) -> Res
     let header = encoding::encode(&Header { app: app.to_owned() });
     let stream = mesh.open_stream(node, kind, header.into(), OPEN).await;
     let (send, receive) = stream.map_err(|error| error.to_string())?.into_parts();
-    Ok(link::connect(receive, send))
+    let (link, transfer) = link::connect(receive, send);
+    // It ends with the link, or with this thread of the server.
+    tokio::spawn(transfer);
+    Ok(link)
 }
 
 /// Whose broker a stream asks for.

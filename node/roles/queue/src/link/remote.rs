@@ -19,24 +19,23 @@ const MAX_WORD: usize = MAX_BODY + MAX_PROPERTIES + (4 << 20);
 const TOGETHER: usize = 256;
 const TOGETHER_BYTES: usize = 64 << 10;
 
-/// A session's link over a stream to the node that leads.
+/// A session's link over a stream to the node that leads, and the future that transfers its
+/// messages. The caller runs that future, which outlives the link to flush the last messages.
 pub fn connect(
     receive: impl AsyncRead + Unpin + Send + 'static,
     send: impl AsyncWrite + Unpin + Send + 'static,
-) -> Link {
+) -> (Link, impl Future<Output = ()> + Send + 'static) {
     let (link, end) = Link::pair();
-    tokio::spawn(carry(receive, send, end.to_session, end.from_session));
-    link
+    (link, carry(receive, send, end.to_session, end.from_session))
 }
 
-/// The broker's end of a link that a session has opened from another node.
+/// The broker's end of a link that a session has opened from another node; see [`connect`].
 pub(crate) fn accept(
     receive: impl AsyncRead + Unpin + Send + 'static,
     send: impl AsyncWrite + Unpin + Send + 'static,
-) -> BrokerEnd {
+) -> (BrokerEnd, impl Future<Output = ()> + Send + 'static) {
     let (link, end) = Link::pair();
-    tokio::spawn(carry(receive, send, link.to_broker, link.from_broker));
-    end
+    (end, carry(receive, send, link.to_broker, link.from_broker))
 }
 
 /// Carries words both ways until either way ends.
@@ -159,7 +158,10 @@ mod tests {
     fn link() -> (Link, BrokerEnd) {
         let (ours, theirs) = tokio::io::duplex(4 << 10);
         let ((receive, send), (to, from)) = (tokio::io::split(ours), tokio::io::split(theirs));
-        (connect(receive, send), accept(to, from))
+        let ((link, outgoing), (end, incoming)) = (connect(receive, send), accept(to, from));
+        tokio::spawn(outgoing);
+        tokio::spawn(incoming);
+        (link, end)
     }
 
     #[tokio::test]

@@ -1,0 +1,119 @@
+//! The actor that supervises one broker for each local replica of a queue store, publishes the
+//! directory, and reports the queues to the other nodes.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+use rung_amqp::{Directory, Place};
+use rung_control_plane::state::StoreKind;
+use rung_queue::{Broker, BrokerConfig};
+use rung_runtime::{Actor, Child, ChildSpec, Context, TaskResult};
+use rung_shard::Shard;
+use tokio::sync::watch;
+
+use crate::QueueRole;
+use crate::brokers::app_of;
+use crate::tell::Told;
+
+const REPORT_INTERVAL: Duration = Duration::from_millis(500);
+
+enum BrokerSetMessage {
+    StoresChanged,
+    BrokerStatusChanged,
+    ReportDue,
+}
+
+struct BrokerSet {
+    role: Arc<QueueRole>,
+    stores: watch::Receiver<Arc<rung_shard::Directory>>,
+    /// By app.
+    members: BTreeMap<String, Member>,
+    /// The cluster's format, shared with every broker.
+    format: Arc<AtomicU32>,
+    told: Told,
+}
+
+struct Member {
+    shard: Shard,
+    broker: Broker,
+    /// Stops the broker when dropped. A successor for the same app starts only after that.
+    _actor: Child,
+}
+
+pub fn spec(role: Arc<QueueRole>) -> ChildSpec {
+    ChildSpec::actor("queues", move |cx| {
+        let stores = role.storage.directory(StoreKind::Queue);
+        cx.watch(stores.clone(), || BrokerSetMessage::StoresChanged);
+        cx.notify(BrokerSetMessage::StoresChanged);
+        cx.every(REPORT_INTERVAL, || BrokerSetMessage::ReportDue);
+        let (role, members) = (Arc::clone(&role), BTreeMap::new());
+        BrokerSet { role, stores, members, format: Arc::default(), told: Told::default() }
+    })
+}
+
+impl Actor for BrokerSet {
+    type Message = BrokerSetMessage;
+
+    async fn handle(
+        &mut self,
+        message: BrokerSetMessage,
+        cx: &Context<BrokerSetMessage>,
+    ) -> TaskResult {
+        self.format.store(self.role.host.control.state().format, Ordering::Relaxed);
+        let with_figures = match message {
+            BrokerSetMessage::StoresChanged => {
+                self.reconcile(cx);
+                true
+            }
+            BrokerSetMessage::BrokerStatusChanged => false,
+            BrokerSetMessage::ReportDue => true,
+        };
+        self.told.tell(&self.role, with_figures);
+        Ok(())
+    }
+
+    async fn stopping(&mut self, _: &Context<BrokerSetMessage>) {
+        self.members.clear();
+        self.publish();
+        self.role.host.soft.update(|mine| mine.queues.clear());
+    }
+}
+
+impl BrokerSet {
+    fn reconcile(&mut self, cx: &Context<BrokerSetMessage>) {
+        let stores = self.stores.borrow().clone();
+        // Queue stores are not sharded.
+        let replicas = stores.databases.iter().filter_map(|(name, store)| {
+            Some((app_of(name), store.shards.get(&0)?.local.as_ref()?))
+        });
+        let replicas: HashMap<&str, &Shard> = replicas.collect();
+        self.members.retain(|app, member| replicas.get(app.as_str()) == Some(&&member.shard));
+        for (app, shard) in replicas {
+            if !self.members.contains_key(app) {
+                self.members.insert(app.to_owned(), self.start(app, shard.clone(), cx));
+            }
+        }
+        self.publish();
+    }
+
+    fn start(&self, app: &str, shard: Shard, cx: &Context<BrokerSetMessage>) -> Member {
+        let format = Arc::clone(&self.format);
+        let config = BrokerConfig { format, ..BrokerConfig::new(shard.dir().to_owned()) };
+        let (broker, actor) = Broker::supervised(app, shard.clone(), config);
+        cx.watch(broker.status(), || BrokerSetMessage::BrokerStatusChanged);
+        let actor = cx.child(actor.on(self.role.brokers.runtime().clone()));
+        Member { shard, broker, _actor: actor }
+    }
+
+    fn publish(&self) {
+        let stores = self.stores.borrow().clone();
+        let queues = stores.databases.iter().filter_map(|(name, store)| {
+            let (app, leader) = (app_of(name), store.shards.get(&0)?.primary);
+            let local = self.members.get(app).map(|member| member.broker.clone());
+            Some((app.to_owned(), Place { leader, local }))
+        });
+        self.role.brokers.publish(Directory { queues: queues.collect() });
+    }
+}
