@@ -9,9 +9,9 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use rung_bundle::Owner;
 use rung_proto::InstanceId;
+use rung_runtime::Task;
 use rustix::process::Signal;
 use tokio::process::Child;
-use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use crate::cause::LastWords;
@@ -21,6 +21,7 @@ use crate::folders;
 use crate::hostname::Hostname;
 use crate::instance::InstanceSpec;
 use crate::logs::{self, AppLog, Source};
+use crate::ports::PortLease;
 use crate::procfs;
 use crate::role::Shared;
 use crate::view::{self, Means, View};
@@ -36,7 +37,7 @@ const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/s
 pub(crate) struct Running {
     pub family: Arc<Family>,
     /// None for a worker.
-    pub port: Option<u16>,
+    pub port: Option<PortLease>,
     /// Taken by whoever waits for its end.
     pub child: Option<Child>,
 }
@@ -55,24 +56,17 @@ impl Launch {
     /// Starts the process on a fresh port, after the test command of a release
     /// that is new on this node.
     pub async fn run(self) -> Result<Running, String> {
-        let port = self.shared.take_port().ok_or("no port of the range is free")?;
-        let result = self.run_on(port).await;
-        if result.as_ref().map_or(true, |running| running.port.is_none()) {
-            self.shared.release_port(port);
-        }
-        result
-    }
-
-    async fn run_on(&self, port: u16) -> Result<Running, String> {
+        let lease = self.shared.take_port().ok_or("no port of the range is free")?;
         let web = &self.spec.manifest.web;
         if let Some(test) = &web.test
             && !self.shared.has_passed(self.spec.digest)
         {
-            self.test(test, Some(port)).await?;
+            self.test(test, Some(lease.port)).await?;
             self.shared.set_passed(self.spec.digest);
         }
-        let port = self.spec.process.is_none().then_some(port);
-        let (family, child) = self.start(self.spec.command(), port).await?;
+        let port = self.spec.process.is_none().then_some(lease);
+        let number = port.as_ref().map(|lease| lease.port);
+        let (family, child) = self.start(self.spec.command(), number).await?;
         Ok(Running { family, port, child: Some(child) })
     }
 
@@ -171,12 +165,12 @@ pub(crate) fn capture(
     id: InstanceId,
     log: &Arc<AppLog>,
     last: &LastWords,
-) -> Vec<JoinHandle<()>> {
+) -> Vec<Task<()>> {
     let out = child.stdout.take().map(|pipe| {
-        tokio::spawn(logs::capture(pipe, Source::Stdout, id, Arc::clone(log), last.clone()))
+        rung_runtime::spawn(logs::capture(pipe, Source::Stdout, id, Arc::clone(log), last.clone()))
     });
     let err = child.stderr.take().map(|pipe| {
-        tokio::spawn(logs::capture(pipe, Source::Stderr, id, Arc::clone(log), last.clone()))
+        rung_runtime::spawn(logs::capture(pipe, Source::Stderr, id, Arc::clone(log), last.clone()))
     });
     out.into_iter().chain(err).collect()
 }

@@ -22,6 +22,7 @@ mod gate;
 pub mod health;
 mod hostname;
 mod instance;
+mod instance_set;
 mod launch;
 pub mod lifecycle;
 pub mod logs;

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, TcpListener};
 use std::ops::RangeInclusive;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// How long a port rests after its instance is gone, so that a balancer that did
@@ -47,6 +48,28 @@ impl Ports {
         if self.held.remove(&port) {
             self.resting.insert(port, now + REST);
         }
+    }
+}
+
+/// A port that is released when this is dropped, so that a crash cannot leak it.
+#[derive(Debug)]
+pub struct PortLease {
+    pub port: u16,
+    ports: Arc<Mutex<Ports>>,
+}
+
+impl PortLease {
+    pub fn take(ports: &Arc<Mutex<Ports>>, host: IpAddr) -> Option<Self> {
+        let mut locked = ports.lock().unwrap_or_else(PoisonError::into_inner);
+        let port = locked.take(Instant::now(), |port| is_free(host, port))?;
+        Some(Self { port, ports: Arc::clone(ports) })
+    }
+}
+
+impl Drop for PortLease {
+    fn drop(&mut self) {
+        let mut ports = self.ports.lock().unwrap_or_else(PoisonError::into_inner);
+        ports.release(self.port, Instant::now());
     }
 }
 

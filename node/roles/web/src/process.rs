@@ -124,6 +124,11 @@ impl SessionFile {
         }
     }
 
+    /// The processes that were last started for an instance.
+    pub fn get(&self, id: InstanceId) -> Option<Family> {
+        self.record.lock().unwrap_or_else(PoisonError::into_inner).sessions.get(&id.0).cloned()
+    }
+
     /// Ends the processes of one instance, or of all.
     pub fn kill(&self, id: Option<InstanceId>) {
         let families: Vec<Family> = {

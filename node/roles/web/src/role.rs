@@ -5,27 +5,26 @@ use std::fs;
 use std::io;
 use std::net::SocketAddr;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
-use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
-use std::time::{Duration, Instant};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::FutureExt;
 use rung_bundle::{Owner, Store};
 use rung_proto::soft::{InstanceState, InstanceStatus};
 use rung_proto::{Code, Digest, Failure, InstanceId};
+use rung_runtime::{ChildSpec, TaskSet};
 use rung_transport::MeshStream;
 use tokio::sync::watch;
-use tokio::task::AbortHandle;
-use tracing::{error, warn};
+use tracing::warn;
 
 use crate::cgroups::Cgroups;
 use crate::gate::{Door, Gate};
-use crate::instance::{self, Goal, InstanceSpec};
-use crate::logs::{AppLog, Logs, now_ms};
-use crate::ports::{self, Ports};
+use crate::instance::{InstanceSpec, off_thread};
+use crate::instance_set::{self, Desired};
+use crate::logs::{AppLog, Logs};
+use crate::ports::{PortLease, Ports};
 use crate::process::{self, SessionFile, Spawner};
 use crate::relay::{self, RelayCounters};
 use crate::releases::Releases;
@@ -81,7 +80,7 @@ pub struct Metrics {
     pub instances: u64,
 }
 
-/// What all instances share.
+/// The resources that all instances share. They outlive the actors.
 pub(crate) struct Shared {
     pub config: WebConfig,
     pub drained: Drained,
@@ -94,26 +93,13 @@ pub(crate) struct Shared {
     /// How apps see their folders.
     pub means: Means,
     pub counters: Counters,
-    ports: Mutex<Ports>,
+    ports: Arc<Mutex<Ports>>,
     /// Releases whose test command succeeded since this start.
     passed: Mutex<BTreeSet<Digest>>,
-    status: watch::Sender<Vec<InstanceStatus>>,
-    held: RwLock<BTreeMap<InstanceId, Held>>,
-    /// Set, with `held` locked, when everything is to stop: nothing starts then.
-    stopping: AtomicBool,
-}
-
-/// An instance as the role holds it.
-struct Held {
-    app: String,
-    digest: Digest,
-    gate: Arc<Gate>,
-    goal: watch::Sender<Goal>,
-    /// Whether it was in the last list of wanted ones.
-    listed: bool,
-    /// Whether its task has ended.
-    ended: bool,
-    task: AbortHandle,
+    /// Each instance writes its own entry, and the instance set adds and removes entries.
+    pub status: watch::Sender<Vec<InstanceStatus>>,
+    /// The data path's snapshot of the instance set.
+    pub gates: watch::Sender<BTreeMap<InstanceId, Arc<Gate>>>,
 }
 
 impl Shared {
@@ -151,15 +137,8 @@ impl Shared {
         let _ = tokio::task::spawn_blocking(work).await;
     }
 
-    pub fn take_port(&self) -> Option<u16> {
-        let host = self.config.host;
-        let mut ports = self.ports.lock().unwrap_or_else(PoisonError::into_inner);
-        ports.take(Instant::now(), |port| ports::is_free(host, port))
-    }
-
-    pub fn release_port(&self, port: u16) {
-        let mut ports = self.ports.lock().unwrap_or_else(PoisonError::into_inner);
-        ports.release(port, Instant::now());
+    pub fn take_port(&self) -> Option<PortLease> {
+        PortLease::take(&self.ports, self.config.host)
     }
 
     pub fn has_passed(&self, digest: Digest) -> bool {
@@ -181,7 +160,7 @@ impl Shared {
         });
     }
 
-    fn forget(&self, id: InstanceId) {
+    pub fn forget(&self, id: InstanceId) {
         self.status.send_if_modified(|all| {
             let before = all.len();
             all.retain(|status| status.id != id);
@@ -189,72 +168,22 @@ impl Shared {
         });
     }
 
-    fn held(&self) -> RwLockReadGuard<'_, BTreeMap<InstanceId, Held>> {
-        self.held.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn held_mut(&self) -> RwLockWriteGuard<'_, BTreeMap<InstanceId, Held>> {
-        self.held.write().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// The task of an instance has ended: after it stopped, or because it broke.
-    /// One that is still listed stays visible until it is not.
-    fn ended(&self, spec: &InstanceSpec, problem: Option<String>) {
-        if let Some(problem) = problem {
-            self.fail(spec, problem);
-        }
-        let (listed, user) = {
-            let mut held = self.held_mut();
-            let Some(instance) = held.get_mut(&spec.id) else {
-                return;
-            };
-            instance.ended = true;
-            instance.gate.set(Door::Closed);
-            let listed = instance.listed;
-            if !listed {
-                held.remove(&spec.id);
-            }
-            let last = !held.values().any(|other| other.app == spec.app && !other.ended);
-            // Whatever starts from here on waits until all that is left has ended.
-            (listed, last.then(|| self.users.suspend(&spec.app)).flatten())
-        };
-        if let Some(uid) = user {
-            self.users.end(&spec.app, uid);
-        }
-        if !listed {
-            self.forget(spec.id);
-        }
-        self.collect_releases();
-    }
-
-    /// Ends what a broken task left running, and says so.
-    fn fail(&self, spec: &InstanceSpec, problem: String) {
-        error!(app = %spec.app, id = %spec.id, problem, "instance");
-        let before = self.status.borrow().iter().find(|status| status.id == spec.id).cloned();
-        self.sessions.kill(Some(spec.id));
-        self.publish(InstanceStatus {
-            restarts: before.map_or(0, |status| status.restarts),
-            since_ms: now_ms(),
-            problem: Some(problem),
-            process: spec.process.clone(),
-            ..InstanceStatus::new(spec.id, &spec.app, spec.release, InstanceState::Failed)
-        });
-    }
-
-    /// Removes unpacked releases that no instance uses.
-    fn collect_releases(&self) {
-        let keep: BTreeSet<Digest> = self.held().values().map(|held| held.digest).collect();
+    /// Removes unpacked releases other than `keep`. Blocks on the disk.
+    pub fn collect_releases(&self, keep: &BTreeSet<Digest>) {
         self.passed.lock().unwrap_or_else(PoisonError::into_inner).retain(|d| keep.contains(d));
-        if let Err(error) = self.releases.gc(&keep) {
+        if let Err(error) = self.releases.gc(keep) {
             warn!(%error, "old releases could not be removed");
         }
     }
 }
 
-/// A handle on the web role. Clones share it. It runs until [`WebRole::stop`].
+/// A handle on the web role. Clones share it. It starts instances only while its
+/// [`WebRole::actor`] runs.
 #[derive(Clone)]
 pub struct WebRole {
     shared: Arc<Shared>,
+    desired: watch::Sender<Desired>,
+    relays: TaskSet,
     runtime: tokio::runtime::Handle,
 }
 
@@ -278,7 +207,7 @@ impl WebRole {
         let Opened { config, releases, users, sessions, means } = opened?;
         let spawner = Spawner::start().map_err(web_error("cannot start processes for", &dir))?;
         let shared = Shared {
-            ports: Mutex::new(Ports::new(config.port_range.clone(), config.node.0)),
+            ports: Arc::new(Mutex::new(Ports::new(config.port_range.clone(), config.node.0))),
             logs: Logs::new(config.data_dir.join("logs")),
             drained,
             releases,
@@ -290,66 +219,34 @@ impl WebRole {
             counters: Counters::default(),
             passed: Mutex::default(),
             status: watch::channel(Vec::new()).0,
-            held: RwLock::default(),
-            stopping: AtomicBool::new(false),
+            gates: watch::Sender::default(),
             config,
         };
-        Ok(Self { shared: Arc::new(shared), runtime: tokio::runtime::Handle::current() })
+        Ok(Self {
+            shared: Arc::new(shared),
+            desired: watch::Sender::default(),
+            relays: TaskSet::new(),
+            runtime: tokio::runtime::Handle::current(),
+        })
+    }
+
+    /// The actor `instances`, which supervises one actor for each instance. Stopping it kills
+    /// their processes; call [`WebRole::stop`] first to drain them.
+    pub fn actor(&self) -> ChildSpec {
+        instance_set::spec(Arc::clone(&self.shared), self.desired.subscribe())
     }
 
     /// Makes the instances of this node those of `wanted`: new ones start, those
     /// that are absent or marked are drained and stopped. Returns at once. Does
     /// nothing after [`WebRole::stop`] was called.
     pub fn reconcile(&self, wanted: Vec<InstanceSpec>) {
-        let mut held = self.shared.held_mut();
-        if !self.shared.stopping.load(Ordering::Relaxed) {
-            self.make(&mut held, wanted);
-        }
+        self.desired.send_if_modified(|desired| desired.replace(wanted));
     }
 
-    fn make(&self, held: &mut BTreeMap<InstanceId, Held>, wanted: Vec<InstanceSpec>) {
-        let ids: BTreeSet<InstanceId> = wanted.iter().map(|spec| spec.id).collect();
-        let absent: Vec<InstanceId> = held.keys().filter(|id| !ids.contains(id)).copied().collect();
-        for id in absent {
-            let over = held.get_mut(&id).is_some_and(|instance| {
-                instance.listed = false;
-                instance.goal.send_replace(Goal::Drain);
-                instance.ended
-            });
-            if over {
-                held.remove(&id);
-                self.shared.forget(id);
-            }
-        }
-        for spec in wanted {
-            match held.get_mut(&spec.id) {
-                Some(instance) => {
-                    instance.listed = true;
-                    instance.goal.send_modify(|goal| *goal = spec.goal().max(*goal));
-                }
-                None => {
-                    held.insert(spec.id, self.begin(spec));
-                }
-            }
-        }
-    }
-
-    fn begin(&self, spec: InstanceSpec) -> Held {
-        let gate = Arc::new(Gate::new());
-        let (goal, goals) = watch::channel(spec.goal());
-        let (app, digest) = (spec.app.clone(), spec.digest);
-        let (shared, spec, door) = (Arc::clone(&self.shared), Arc::new(spec), Arc::clone(&gate));
-        let task = self.runtime.spawn(async move {
-            let running = instance::run(Arc::clone(&shared), Arc::clone(&spec), door, goals);
-            let problem = match AssertUnwindSafe(running).catch_unwind().await {
-                Ok(Ok(())) => None,
-                Ok(Err(error)) => Some(format!("its log cannot be opened: {error}")),
-                Err(_) => Some("the task that runs it panicked; see the node's log".to_owned()),
-            };
-            // Removes directories, which blocks.
-            let _ = tokio::task::spawn_blocking(move || shared.ended(&spec, problem)).await;
-        });
-        Held { app, digest, gate, goal, listed: true, ended: false, task: task.abort_handle() }
+    /// Whether the last call of [`WebRole::reconcile`] listed the instance. It keeps the
+    /// specification that it was first listed with.
+    pub fn is_listed(&self, id: InstanceId) -> bool {
+        self.desired.borrow().contains(id)
     }
 
     /// What every instance does, by id.
@@ -361,7 +258,7 @@ impl WebRole {
     /// node connects there itself, and closes idle connections when it lets go:
     /// an instance that drains waits for every connection to end.
     pub fn local_address(&self, id: InstanceId) -> Option<SocketAddr> {
-        let door = self.shared.held().get(&id)?.gate.door();
+        let door = self.shared.gates.borrow().get(&id)?.door();
         match door {
             Door::Open(address) => Some(address),
             Door::Closed | Door::Draining => None,
@@ -372,7 +269,7 @@ impl WebRole {
     /// [`crate::relay`] for its header and its codes. Returns at once.
     pub fn serve_stream(&self, header: &Bytes, mut stream: MeshStream) {
         let found = relay::parse_stream_header(header).and_then(|(id, long_lived)| {
-            let gate = Arc::clone(&self.shared.held().get(&id)?.gate);
+            let gate = Arc::clone(self.shared.gates.borrow().get(&id)?);
             Some((gate, long_lived))
         });
         let Some((gate, long_lived)) = found else {
@@ -381,9 +278,10 @@ impl WebRole {
             return;
         };
         let shared = Arc::clone(&self.shared);
-        self.runtime.spawn(async move {
+        let relay = async move {
             relay::relay(stream, &gate, long_lived, &shared.counters.relay).await;
-        });
+        };
+        self.relays.spawn_on(relay, &self.runtime);
     }
 
     /// The log of an app that ran on this node.
@@ -395,7 +293,7 @@ impl WebRole {
     pub fn metrics(&self) -> Metrics {
         let counters = &self.shared.counters;
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        let held = self.shared.held();
+        let gates = self.shared.gates.borrow().clone();
         let is_healthy = |status: &&InstanceStatus| status.state == InstanceState::Healthy;
         let healthy = self.shared.status.borrow().iter().filter(is_healthy).count();
         Metrics {
@@ -407,29 +305,23 @@ impl WebRole {
             streams_unreachable: read(&counters.relay.unreachable),
             bytes_to_instances: read(&counters.relay.to_instances),
             bytes_from_instances: read(&counters.relay.from_instances),
-            streams_open: held.values().map(|held| held.gate.streams() as u64).sum(),
+            streams_open: gates.values().map(|gate| gate.streams() as u64).sum(),
             instances_healthy: healthy as u64,
-            instances: held.len() as u64,
+            instances: gates.len() as u64,
         }
     }
 
     /// Drains and stops every instance, and starts none any more. What still
     /// runs after `within` is killed.
     pub async fn stop(&self, within: Duration) {
-        {
-            let mut held = self.shared.held_mut();
-            self.shared.stopping.store(true, Ordering::Relaxed);
-            self.make(&mut held, Vec::new());
-        }
+        self.desired.send_modify(Desired::close);
         let mut status = self.status();
         let all_gone = status.wait_for(|all| all.is_empty());
         if tokio::time::timeout(within, all_gone).await.is_ok() {
             return;
         }
-        for held in self.shared.held().values() {
-            held.task.abort();
-        }
-        self.shared.sessions.kill(None);
+        let shared = Arc::clone(&self.shared);
+        off_thread(move || shared.sessions.kill(None)).await;
     }
 }
 

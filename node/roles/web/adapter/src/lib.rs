@@ -2,10 +2,10 @@
 //! tells the others how they are.
 
 mod metrics;
+mod reconciler;
 mod status;
 mod worker;
 
-use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{Arc, Weak};
@@ -13,7 +13,6 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt, stream};
-use rung_control_plane::command::Environment;
 use rung_control_plane::{State, View};
 use rung_host::clock::now_ms;
 use rung_host::protocol::STREAM_HTTP;
@@ -26,16 +25,13 @@ use rung_proto::api::Status;
 use rung_proto::soft::NodeSoftState;
 use rung_proto::{Code, Failure, InstanceId, NodeId, Role};
 use rung_runtime::{ChildSpec, TaskResult};
-use rung_web::{Followed, InstanceSpec, UserPolicy, WebConfig};
-use tokio::time::timeout;
+use rung_web::{Followed, UserPolicy, WebConfig};
 
 pub use crate::worker::WorkerRole;
 
 /// Whose log lines are those of the role.
 pub const LOGS: LogTargets = (Role::Web, &["rung_web", "rung_web_role"]);
 
-/// How soon missing variables are asked for again.
-const ASK_AGAIN: Duration = Duration::from_secs(1);
 /// How long a silent balancer is waited for before a drained instance ends.
 const SILENT_BALANCER: Duration = Duration::from_secs(10);
 /// How long processes may take to end when the node stops.
@@ -53,10 +49,12 @@ impl NodeRole for WebRole {
     }
 
     fn everywhere(self: Arc<Self>) -> Vec<ChildSpec> {
-        let (runner, publisher) = (Arc::clone(&self), self);
+        let publisher = Arc::clone(&self);
+        // They stop in reverse order, so the publisher reports the last change.
         vec![
-            endless("web", move || Arc::clone(&runner).run()).role(Role::Web),
             endless("web-status", move || Arc::clone(&publisher).publish()),
+            self.web.actor().role(Role::Web),
+            reconciler::spec(self).role(Role::Web),
         ]
     }
 
@@ -156,23 +154,6 @@ impl WebRole {
         Ok(role)
     }
 
-    /// Follows the state and makes this node run its instances. Never ends.
-    async fn run(self: Arc<Self>) -> TaskResult {
-        let mut state = self.host.control.watch_state();
-        loop {
-            let now = state.borrow_and_update().clone();
-            let complete = self.reconcile(&now).await;
-            if complete {
-                if state.changed().await.is_err() {
-                    return Ok(());
-                }
-            } else {
-                // Whichever comes first is a reason to look again.
-                let _ = timeout(ASK_AGAIN, state.changed()).await;
-            }
-        }
-    }
-
     /// Publishes what the instances do. Never ends.
     async fn publish(self: Arc<Self>) -> TaskResult {
         let mut status = self.web.status();
@@ -184,60 +165,6 @@ impl WebRole {
                 return Ok(());
             }
         }
-    }
-
-    /// Hands the wanted instances over. False when the variables of an app could
-    /// not be had; its new instances wait for them, what runs goes on.
-    async fn reconcile(&self, state: &State) -> bool {
-        let mut specs = Vec::new();
-        let mut complete = true;
-        let mut environments = BTreeMap::new();
-        let running: Vec<_> = self.web.status().borrow().iter().map(|status| status.id).collect();
-        for record in state.instances.values().filter(|record| record.node == self.host.id) {
-            let Some(app) = state.apps.get(&record.app) else { continue };
-            let Some(release) = app.releases.get(&record.release) else { continue };
-            // A spec never changes, and a rollback makes an older version current again. So an
-            // instance starts with its own version of the variables or not at all, and the leader
-            // replaces it.
-            let is_new = !record.drain && !running.contains(&record.id);
-            if is_new && record.env_version != app.env_version {
-                continue;
-            }
-            let environment = match environments.entry(&record.app) {
-                Entry::Occupied(known) => known.into_mut(),
-                Entry::Vacant(new) => {
-                    new.insert(self.host.app_environment(state, &record.app).await.ok())
-                }
-            };
-            let env = match environment {
-                Some(environment) => environment.for_process(record.id),
-                // One that runs has its variables already.
-                None if !is_new => Environment::new(),
-                None => {
-                    complete = false;
-                    continue;
-                }
-            };
-            specs.push(InstanceSpec {
-                id: record.id,
-                app: record.app.clone(),
-                release: record.release,
-                digest: release.digest,
-                manifest: release.manifest.clone(),
-                process: record.process.clone(),
-                env,
-                drain: record.drain,
-                retiring: record.retiring,
-            });
-        }
-        self.web.reconcile(specs);
-        // Said only now: a drained instance that the node does not list any more,
-        // although it has applied the drain, counts as gone.
-        self.host.soft.update(|mine| {
-            mine.applied_index = state.index;
-            self.tell_instances(mine);
-        });
-        complete
     }
 
     /// Says how the instances are. What jobs they hold is said by who gave them.

@@ -12,6 +12,7 @@ use futures_util::FutureExt;
 use rung_bundle::{Limits, Store, pack_to_vec, parse_manifest};
 use rung_proto::soft::{InstanceState, InstanceStatus};
 use rung_proto::{Digest, InstanceId, NodeId};
+use rung_runtime::{Actors, Supervisor};
 use rung_web::{Drained, InstanceSpec, Policy, UserPolicy, WebConfig, WebRole};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -36,6 +37,7 @@ pub fn policy() -> Policy {
 pub struct Bench {
     pub root: PathBuf,
     pub role: WebRole,
+    pub actors: Arc<Actors>,
     pub store: Store,
     /// Balancers let go while this has no permits missing.
     pub let_go: Arc<tokio::sync::Semaphore>,
@@ -55,7 +57,9 @@ impl Bench {
         let store = Store::open(&root.join("bundles"), Limits::default()).unwrap();
         let let_go = Arc::new(tokio::sync::Semaphore::new(1));
         let role = open_role(&root, &store, &let_go, policy, user).await;
-        Bench { root, role, store, let_go, user, _keep: keep }
+        let actors = Actors::new();
+        Supervisor::root(Arc::clone(&actors)).spawn(role.actor(), drop).keep();
+        Bench { root, role, actors, store, let_go, user, _keep: keep }
     }
 
     /// Another role with what the first one recorded, as after a restart of the

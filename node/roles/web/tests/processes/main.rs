@@ -1,5 +1,6 @@
 //! The web role with real processes.
 
+mod actors;
 mod bench;
 mod examples;
 mod lives;

@@ -1,0 +1,154 @@
+//! The side effects of an instance: starting, checking and signaling its processes.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::join_all;
+use rung_proto::soft::InstanceState;
+use rung_runtime::Context;
+use rustix::process::Signal;
+
+use super::operation::Operation;
+use super::probe::{self, Check};
+use super::{Instance, InstanceMessage, Outcome, off_thread};
+use crate::launch::{LAST_WORDS, Launch, Running, capture};
+use crate::lifecycle::{Action, Event};
+use crate::view::Means;
+
+/// One in this many checks of a healthy instance also inspects its listeners and disk usage.
+const INSPECT_EVERY: u32 = 10;
+const KILL_POLL: Duration = Duration::from_millis(10);
+
+impl Instance {
+    pub(super) async fn act(&mut self, action: Action, cx: &Context<InstanceMessage>) {
+        match action {
+            Action::Prepare => self.work = Some(self.prepare(cx)),
+            Action::Launch => self.launch = self.launch(cx),
+            Action::Check => self.check = self.check(cx),
+            Action::AskBalancers => {
+                self.check = None;
+                let drained = (self.shared.drained)(&self.spec);
+                let drained = drained.map(|()| Outcome::Event(Event::LetGo));
+                self.work = Some(Operation::start(cx, drained));
+            }
+            Action::AwaitRequests => {
+                let idle = probe::idle(Arc::clone(&self.gate), self.address());
+                let idle = idle.map(|()| Outcome::Event(Event::Finished));
+                self.work = Some(Operation::start(cx, idle));
+            }
+            Action::Terminate => self.signal(Signal::TERM).await,
+            Action::Kill => self.signal(Signal::KILL).await,
+        }
+    }
+
+    /// The address of the running web process.
+    pub(super) fn address(&self) -> Option<SocketAddr> {
+        let lease = self.running.as_ref()?.port.as_ref()?;
+        Some(SocketAddr::new(self.shared.config.host, lease.port))
+    }
+
+    fn prepare(&self, cx: &Context<InstanceMessage>) -> Operation {
+        let (shared, spec) = (Arc::clone(&self.shared), Arc::clone(&self.spec));
+        let release = async move {
+            let owner = shared.user_of(&spec.app).await?;
+            shared.releases.ready(spec.digest, owner).await
+        };
+        let outcome = release.map(|release| match release {
+            Ok(dir) => Outcome::Prepared(dir),
+            Err(problem) => Outcome::Event(Event::Prepared(Err(problem))),
+        });
+        Operation::start(cx, outcome)
+    }
+
+    fn launch(&self, cx: &Context<InstanceMessage>) -> Option<Operation> {
+        self.shared.counters.starts.fetch_add(1, Ordering::Relaxed);
+        let launch = Launch {
+            shared: Arc::clone(&self.shared),
+            spec: Arc::clone(&self.spec),
+            dir: self.release_dir.clone(),
+            log: self.log.clone()?,
+            last: self.last.clone(),
+        };
+        let outcome = launch.run().map(|launched| match launched {
+            Ok(running) => Outcome::Launched(Box::new(running)),
+            Err(problem) => Outcome::Event(Event::Launched(Err(problem))),
+        });
+        Some(Operation::start(cx, outcome))
+    }
+
+    fn check(&mut self, cx: &Context<InstanceMessage>) -> Option<Operation> {
+        let is_serving = self.lifecycle.state() == InstanceState::Healthy;
+        let is_due = self.checks.is_multiple_of(INSPECT_EVERY);
+        self.checks = self.checks.wrapping_add(1);
+        let check = Check {
+            spec: Arc::clone(&self.spec),
+            family: Arc::clone(&self.running.as_ref()?.family),
+            address: self.address(),
+            is_serving,
+            inspect: !is_serving || self.has_forbidden_listener || is_due,
+            private_dir: self.shared.private_dir(self.spec.id),
+            copied_release: (self.shared.means != Means::Overlay).then(|| self.release_dir.clone()),
+        };
+        Some(Operation::start(cx, check.run().map(Outcome::Checked)))
+    }
+
+    /// Captures the output of a new process, and waits for its exit.
+    pub(super) fn watch_process(&mut self, mut running: Running, cx: &Context<InstanceMessage>) {
+        if let (Some(mut child), Some(log)) = (running.child.take(), &self.log) {
+            self.captures = capture(&mut child, self.spec.id, log, &self.last);
+            let exit = probe::exit(child, Arc::clone(&running.family));
+            self.exit = Some(Operation::start(cx, exit.map(Outcome::Exited)));
+        }
+        self.running = Some(running);
+    }
+
+    /// Reports [`Event::Gone`] when the children of the first process have exited too.
+    pub(super) fn await_remaining_processes(&mut self, cx: &Context<InstanceMessage>) {
+        let family = self.running.as_ref().map(|running| Arc::clone(&running.family));
+        let captures = std::mem::take(&mut self.captures);
+        let (shared, id) = (Arc::clone(&self.shared), self.spec.id);
+        let gone = async move {
+            if let Some(family) = family {
+                family.gone().await;
+            }
+            // The last lines are part of the reported problem. A process that escaped may keep
+            // a pipe open forever.
+            let _ = tokio::time::timeout(LAST_WORDS, join_all(captures)).await;
+            shared.tidy(id).await;
+            Outcome::Event(Event::Gone)
+        };
+        self.exit = Some(Operation::start(cx, gone));
+    }
+
+    pub(super) async fn signal(&mut self, signal: Signal) {
+        (self.check, self.work) = (None, None);
+        let Some(running) = &self.running else { return };
+        let (family, is_worker) = (Arc::clone(&running.family), self.spec.process.is_some());
+        off_thread(move || {
+            if is_worker && signal == Signal::TERM {
+                // Some workers run jobs in child processes, which would exit at once on SIGTERM.
+                family.signal_command(signal);
+            } else {
+                family.signal(signal);
+            }
+        })
+        .await;
+    }
+
+    /// Kills every recorded process of the instance, and removes its control group.
+    pub(super) async fn kill_processes(&mut self) {
+        loop {
+            // A launch records each process that it starts, and ends when its test is killed.
+            let is_launching = self.launch.as_ref().is_some_and(|launch| !launch.is_finished());
+            let (shared, id) = (Arc::clone(&self.shared), self.spec.id);
+            let kill = move || shared.sessions.get(id).is_some_and(|family| family.end());
+            if !off_thread(kill).await && !is_launching {
+                return;
+            }
+            tokio::time::sleep(KILL_POLL).await;
+        }
+    }
+}

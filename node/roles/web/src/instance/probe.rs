@@ -1,0 +1,104 @@
+//! What an instance observes of its processes: health, exit, and open requests.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::process::Child;
+
+use super::{InstanceSpec, off_thread};
+use crate::family::Family;
+use crate::gate::Gate;
+use crate::{disk, health, procfs};
+
+/// Why a health check failed. The text becomes the instance's `problem`.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum CheckError {
+    #[error("{0}")]
+    Unhealthy(String),
+    /// It listens on an address that it must not use.
+    #[error("{0}")]
+    ForbiddenListener(String),
+    /// It is filling the disk, and is killed at once.
+    #[error("{0}")]
+    DiskUsage(String),
+}
+
+/// One health check.
+pub(super) struct Check {
+    pub spec: Arc<InstanceSpec>,
+    pub family: Arc<Family>,
+    /// `None` for a worker.
+    pub address: Option<SocketAddr>,
+    pub is_serving: bool,
+    /// Whether to inspect its listeners and its disk usage too.
+    pub inspect: bool,
+    pub private_dir: PathBuf,
+    /// The release that was copied into `private_dir`, where there is no overlay.
+    pub copied_release: Option<PathBuf>,
+}
+
+impl Check {
+    pub async fn run(self) -> Result<(), CheckError> {
+        let Self { spec, family, private_dir, copied_release, .. } = self;
+        if self.inspect {
+            let usage = move || disk::check(&private_dir, copied_release.as_deref()).err();
+            if let Some(problem) = off_thread(usage).await {
+                return Err(CheckError::DiskUsage(problem));
+            }
+        }
+        let Some(address) = self.address else { return Ok(()) };
+        let web = &spec.manifest.web;
+        let public = web.allow_public_listen;
+        let own_sockets = move || procfs::socket_inodes(&family.processes());
+        match health::check(address, &spec.manifest.domain, web.health.as_deref()).await {
+            Ok(()) if self.inspect => {
+                let listeners = off_thread(move || {
+                    let own = own_sockets();
+                    procfs::check_listeners(&procfs::sockets(), &own, address, public).err()
+                });
+                listeners.await.map(CheckError::ForbiddenListener).map_or(Ok(()), Err)
+            }
+            Ok(()) => Ok(()),
+            Err(problem) if self.is_serving => Err(CheckError::Unhealthy(problem)),
+            Err(problem) => {
+                let elsewhere = off_thread(move || {
+                    let own = own_sockets();
+                    procfs::listens_elsewhere(&procfs::sockets(), &own, address)
+                });
+                Err(CheckError::Unhealthy(elsewhere.await.unwrap_or(problem)))
+            }
+        }
+    }
+}
+
+/// Waits for the first process to exit, and describes how it did.
+pub(super) async fn exit(mut child: Child, family: Arc<Family>) -> String {
+    let pid = family.pid;
+    match child.wait().await {
+        Ok(status) if status.success() && off_thread(move || family.runs()).await => format!(
+            "process {pid} ended and left others in the background; the command must stay in the \
+             foreground (no `&`, no --daemon)"
+        ),
+        Ok(status) => format!("process {pid} ended: {status}"),
+        Err(error) => format!("process {pid} was lost: {error}"),
+    }
+}
+
+/// Waits until there is no stream from the mesh and no direct connection, which balancers on
+/// this node use.
+pub(super) async fn idle(gate: Arc<Gate>, address: Option<SocketAddr>) {
+    let is_open = move |socket: &procfs::Socket| {
+        Some(socket.local) == address && socket.state == procfs::ESTABLISHED
+    };
+    let mut pause = Duration::from_millis(10);
+    loop {
+        gate.empty().await;
+        if address.is_none() || !off_thread(move || procfs::sockets().iter().any(is_open)).await {
+            return;
+        }
+        tokio::time::sleep(pause).await;
+        pause = (pause * 2).min(Duration::from_millis(200));
+    }
+}

@@ -1,0 +1,178 @@
+//! The actor that keeps one instance actor running for each desired instance.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use rung_proto::InstanceId;
+use rung_proto::soft::InstanceState;
+use rung_runtime::{Actor, Child, ChildSpec, Context, TaskResult};
+use tokio::sync::watch;
+
+use crate::gate::Gate;
+use crate::instance::{self, Goal, InstanceSpec, off_thread};
+use crate::role::Shared;
+
+/// How long an instance may take to kill its processes when the set stops or crashes.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The instances that the node must run. It is the set's input, so it survives a crash of the set.
+#[derive(Default)]
+pub(crate) struct Desired {
+    instances: BTreeMap<InstanceId, (Arc<InstanceSpec>, Goal)>,
+    /// The node is stopping.
+    is_closed: bool,
+}
+
+impl Desired {
+    /// Returns whether anything has changed. A listed instance keeps its first specification.
+    pub fn replace(&mut self, specs: Vec<InstanceSpec>) -> bool {
+        if self.is_closed {
+            return false;
+        }
+        let mut before = std::mem::take(&mut self.instances);
+        let mut changed = false;
+        for spec in specs {
+            let (id, goal, known) = (spec.id, spec.goal(), before.remove(&spec.id));
+            changed |= known.as_ref().is_none_or(|(_, known)| goal > *known);
+            let (spec, known) = known.unwrap_or_else(|| (Arc::new(spec), goal));
+            self.instances.insert(id, (spec, goal.max(known)));
+        }
+        changed || !before.is_empty()
+    }
+
+    /// Lists nothing from now on.
+    pub fn close(&mut self) {
+        self.instances.clear();
+        self.is_closed = true;
+    }
+
+    pub fn contains(&self, id: InstanceId) -> bool {
+        self.instances.contains_key(&id)
+    }
+}
+
+enum InstanceSetMessage {
+    DesiredChanged,
+    InstanceFinished(InstanceId),
+}
+
+struct InstanceSet {
+    shared: Arc<Shared>,
+    desired: watch::Receiver<Desired>,
+    members: BTreeMap<InstanceId, Member>,
+}
+
+struct Member {
+    spec: Arc<InstanceSpec>,
+    goal: watch::Sender<Goal>,
+    /// `None` once it has finished. Its last status stays visible while it is listed.
+    actor: Option<Child>,
+}
+
+pub(crate) fn spec(shared: Arc<Shared>, desired: watch::Receiver<Desired>) -> ChildSpec {
+    ChildSpec::actor("instances", move |cx| {
+        cx.watch(desired.clone(), || InstanceSetMessage::DesiredChanged);
+        cx.notify(InstanceSetMessage::DesiredChanged);
+        let (shared, desired) = (Arc::clone(&shared), desired.clone());
+        InstanceSet { shared, desired, members: BTreeMap::new() }
+    })
+}
+
+impl Actor for InstanceSet {
+    type Message = InstanceSetMessage;
+
+    async fn handle(
+        &mut self,
+        message: InstanceSetMessage,
+        cx: &Context<InstanceSetMessage>,
+    ) -> TaskResult {
+        match message {
+            InstanceSetMessage::DesiredChanged => self.reconcile(cx),
+            InstanceSetMessage::InstanceFinished(id) => {
+                self.finish(id).await;
+                self.reconcile(cx);
+                let keep: BTreeSet<_> =
+                    self.members.values().map(|member| member.spec.digest).collect();
+                let shared = Arc::clone(&self.shared);
+                cx.spawn(off_thread(move || shared.collect_releases(&keep)));
+            }
+        }
+        Ok(())
+    }
+
+    async fn stopping(&mut self, _: &Context<InstanceSetMessage>) {
+        let actors = self.members.values_mut().filter_map(|member| member.actor.take());
+        let stops: Vec<_> = actors.map(|actor| actor.stop(STOP_TIMEOUT)).collect();
+        join_all(stops).await;
+        // For instances that were killed before they could clean up.
+        let shared = Arc::clone(&self.shared);
+        off_thread(move || shared.sessions.kill(None)).await;
+        self.shared.gates.send_replace(BTreeMap::new());
+        self.shared.status.send_replace(Vec::new());
+        let apps: BTreeSet<_> = self.members.values().map(|member| &member.spec.app).collect();
+        for app in apps {
+            self.release_user(app.clone()).await;
+        }
+    }
+}
+
+impl InstanceSet {
+    fn reconcile(&mut self, cx: &Context<InstanceSetMessage>) {
+        let desired = self.desired.borrow().instances.clone();
+        self.members.retain(|id, member| {
+            let goal = desired.get(id).map_or(Goal::Drain, |(_, goal)| *goal);
+            member.goal.send_if_modified(|current| {
+                let before = *current;
+                *current = goal.max(before);
+                *current != before
+            });
+            let is_kept = member.actor.is_some() || desired.contains_key(id);
+            if !is_kept {
+                self.shared.gates.send_modify(|gates| drop(gates.remove(id)));
+                self.shared.forget(*id);
+            }
+            is_kept
+        });
+        for (id, (spec, goal)) in desired {
+            self.members.entry(id).or_insert_with(|| start(&self.shared, spec, goal, cx));
+        }
+    }
+
+    async fn finish(&mut self, id: InstanceId) {
+        let Some(member) = self.members.get_mut(&id) else { return };
+        member.actor = None;
+        let app = member.spec.app.clone();
+        if !self.members.values().any(|other| other.spec.app == app && other.actor.is_some()) {
+            self.release_user(app).await;
+        }
+    }
+
+    /// Kills whatever still runs as the user of an app that has no instance left.
+    fn release_user(&self, app: String) -> impl Future<Output = ()> + use<> {
+        let shared = Arc::clone(&self.shared);
+        off_thread(move || {
+            if let Some(uid) = shared.users.suspend(&app) {
+                shared.users.end(&app, uid);
+            }
+        })
+    }
+}
+
+fn start(
+    shared: &Arc<Shared>,
+    spec: Arc<InstanceSpec>,
+    goal: Goal,
+    cx: &Context<InstanceSetMessage>,
+) -> Member {
+    let (id, gate) = (spec.id, Arc::new(Gate::new()));
+    shared.gates.send_modify(|gates| drop(gates.insert(id, Arc::clone(&gate))));
+    // The leader counts a drained instance without a status as gone.
+    let state = if goal == Goal::Run { InstanceState::Starting } else { InstanceState::Draining };
+    shared.publish(spec.status(state));
+    let (goal, goals) = watch::channel(goal);
+    let actor = instance::actor(Arc::clone(shared), Arc::clone(&spec), gate, goals);
+    let actor = cx.monitored_child(actor, move |_| InstanceSetMessage::InstanceFinished(id));
+    Member { spec, goal, actor: Some(actor) }
+}
