@@ -7,7 +7,7 @@ use rung_proto::Role;
 use tokio::time::{Instant, sleep};
 
 use crate::CacheRole;
-use crate::port::HANDOVER_SINCE;
+use crate::slots::HANDOVER_SINCE;
 
 /// How long the leader may take to place the role elsewhere. It never does without a quorum.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);

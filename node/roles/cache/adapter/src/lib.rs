@@ -1,6 +1,7 @@
 //! The role `cache` on a node: the port for the apps of this node, which nodes have which keys,
 //! and what `ctl` asks of caches. What an app keeps in it is on no disk.
 
+mod apps;
 mod drain;
 mod members;
 mod messages;
@@ -8,6 +9,7 @@ mod metrics;
 mod peers;
 mod port;
 mod requests;
+mod slots;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +25,7 @@ use rung_host::{Host, NodeRole, Port, PortSpec};
 use rung_proto::api::{Finding, Severity};
 use rung_proto::{Failure, Role};
 use rung_resp::{CODE_REFUSED, Server};
-use rung_runtime::ChildSpec;
+use rung_runtime::{ChildSpec, TaskSet};
 
 /// Whose log lines are those of the role.
 pub const LOGS: LogTargets = (Role::Cache, &["rung_cache", "rung_cache_role", "rung_resp"]);
@@ -51,6 +53,7 @@ impl CacheRole {
     pub fn new(host: &Arc<Host>) -> Result<Arc<Self>, Failure> {
         let role = Arc::new(Self { host: Arc::clone(host), port: Port::new(Role::Cache, "cache") });
         let here = Arc::clone(&role);
+        let waiting = TaskSet::new();
         host.serve_streams(STREAM_CACHE, move |_, header, mut stream| {
             if let Some(server) = here.port.server() {
                 return server.serve_stream(&header, stream);
@@ -60,7 +63,7 @@ impl CacheRole {
                 return stream.abort(CODE_REFUSED);
             }
             let here = Arc::clone(&here);
-            tokio::spawn(async move {
+            waiting.spawn(async move {
                 match here.port.coming(START).await {
                     Some(server) => server.serve_stream(&header, stream),
                     None => stream.abort(CODE_REFUSED),
@@ -84,10 +87,7 @@ impl NodeRole for CacheRole {
     }
 
     fn everywhere(self: Arc<Self>) -> Vec<ChildSpec> {
-        let [port, tell] = std::array::from_fn(|_| Arc::clone(&self));
-        let port = ChildSpec::task("cache", move |end| port::run(Arc::clone(&port), end));
-        let tell = ChildSpec::task("cache-status", move |end| port::tell(Arc::clone(&tell), end));
-        vec![port.role(Role::Cache), tell.role(Role::Cache)]
+        vec![port::spec(self).role(Role::Cache)]
     }
 
     fn request(&self, request: RoleRequest) -> Answer<'_, Bytes> {

@@ -11,7 +11,7 @@ use rung_control_plane::{State, View};
 use rung_proto::{Epoch, NodeId, Role};
 use rung_resp::{Directories, Directory, Member};
 
-use crate::port::HANDOVER_SINCE;
+use crate::slots::HANDOVER_SINCE;
 
 /// The nodes with the role in a data center, or all of them if it has none.
 pub fn of_dc(dc: &str, state: &State) -> Vec<Member> {

@@ -12,7 +12,7 @@ use rung_runtime::ServiceHandler;
 use rung_transport::{CallRefusal, IncomingCall, Lane};
 use serde::{Deserialize, Serialize};
 
-use crate::port::scope;
+use crate::apps::scope;
 use crate::{CacheRole, members};
 
 #[derive(Serialize, Deserialize)]

@@ -1,0 +1,113 @@
+//! The slot owner: the actor that tells the server which slots and apps it has, and follows the
+//! handover of keys.
+//!
+//! The server and its keys belong to the parent, so they survive a crash of this actor. Until it
+//! is restarted the server is like one on a node whose control state lags, and the handover
+//! protocol makes a new owner wait for that.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use rung_control_plane::State;
+use rung_proto::Role;
+use rung_resp::Server;
+use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
+use tokio::task::{AbortHandle, JoinError};
+
+use crate::{CacheRole, apps, members};
+
+/// The first format in which nodes send keys to their new owner.
+const MOVES_SINCE: u32 = 6;
+/// The first format in which a new owner fetches keys before it serves them.
+pub const HANDOVER_SINCE: u32 = 8;
+const HANDOVER_POLL: Duration = Duration::from_millis(50);
+
+enum SlotsMessage {
+    StateChanged,
+    PollHandover,
+    /// A move below [`HANDOVER_SINCE`] has ended.
+    Moved(Result<(), JoinError>),
+}
+
+struct SlotOwner {
+    role: Arc<CacheRole>,
+    server: Arc<Server>,
+    poll: Timer,
+    /// The running move below [`HANDOVER_SINCE`]. Two moves must never overlap.
+    moving: Option<AbortHandle>,
+}
+
+pub fn spec(role: Arc<CacheRole>, server: Arc<Server>) -> ChildSpec {
+    ChildSpec::actor("slots", move |cx| {
+        cx.watch(role.host.control.watch_state(), || SlotsMessage::StateChanged);
+        cx.notify(SlotsMessage::StateChanged);
+        let poll = cx.timer(|| SlotsMessage::PollHandover);
+        SlotOwner { role: Arc::clone(&role), server: Arc::clone(&server), poll, moving: None }
+    })
+}
+
+impl Actor for SlotOwner {
+    type Message = SlotsMessage;
+
+    async fn handle(&mut self, message: SlotsMessage, cx: &Context<SlotsMessage>) -> TaskResult {
+        match message {
+            SlotsMessage::StateChanged => self.reconcile(cx),
+            SlotsMessage::PollHandover => self.report_serving(),
+            SlotsMessage::Moved(result) => {
+                self.moving = None;
+                result?;
+                self.reconcile(cx);
+            }
+        }
+        Ok(())
+    }
+
+    async fn stopping(&mut self, _: &Context<SlotsMessage>) {
+        while self.moving.as_ref().is_some_and(|moving| !moving.is_finished()) {
+            self.server.hurry();
+            tokio::time::sleep(HANDOVER_POLL).await;
+        }
+    }
+}
+
+impl SlotOwner {
+    fn reconcile(&mut self, cx: &Context<SlotsMessage>) {
+        let (host, state) = (&self.role.host, self.role.host.control.state());
+        let directories = members::directories(host.id, host.dc(), &state);
+        if self.moving.is_some() {
+            if self.server.directories() != directories {
+                self.server.hurry();
+            }
+        } else if state.format >= HANDOVER_SINCE {
+            self.server.hand_over(&directories, state.index);
+            self.serve(&state);
+        } else if self.server.directories() == directories {
+            self.serve(&state);
+        } else {
+            let (server, moves) = (Arc::clone(&self.server), state.format >= MOVES_SINCE);
+            let work = tokio::task::spawn_blocking(move || {
+                server.set_directories(&directories, moves);
+            });
+            self.poll.cancel();
+            self.moving = Some(cx.pipe(async move { SlotsMessage::Moved(work.await) }));
+        }
+    }
+
+    /// Lets clients and peers in, now that the server knows its slots.
+    fn serve(&self, state: &State) {
+        self.server.set_apps(apps::records(self.role.host.id, state));
+        self.role.port.keep(Some(Arc::clone(&self.server)));
+        self.report_serving();
+    }
+
+    /// Reports the role as served for as long as this node has keys, so that a drain or the
+    /// removal of the node waits for the handover.
+    fn report_serving(&self) {
+        let is_member = self.server.directories().everywhere.here().is_some();
+        if !is_member && self.server.is_handing_over() {
+            self.poll.set(HANDOVER_POLL);
+        } else {
+            self.role.host.soft.set_serving(Role::Cache, is_member);
+        }
+    }
+}
