@@ -21,8 +21,9 @@ use rung_control_plane::State;
 use rung_control_plane::state::AppRecord;
 use rung_host::Host;
 use rung_proto::{Digest, InstanceId};
+use rung_runtime::TaskSet;
 use tokio::runtime::Handle;
-use tokio::sync::OnceCell;
+use tokio::sync::{OnceCell, oneshot};
 
 /// Files up to this size are held in memory, while all of them take no more than `MEMORY`.
 const SMALL: u64 = 256 * 1024;
@@ -76,6 +77,8 @@ pub struct Files {
     memory: Arc<AtomicU64>,
     /// That of the node. Balancers have one for each thread, which has other things to do.
     runtime: Handle,
+    /// Unpacking continues when the request that started it is canceled.
+    unpacking: TaskSet,
 }
 
 /// Those of one app.
@@ -121,7 +124,8 @@ impl Files {
     /// Within the node's runtime.
     pub fn new(host: &Arc<Host>) -> Arc<Files> {
         let (host, runtime) = (Arc::clone(host), Handle::current());
-        Arc::new(Files { host, sites: ArcSwap::default(), memory: Arc::default(), runtime })
+        let (sites, memory, unpacking) = Default::default();
+        Arc::new(Files { host, sites, memory, runtime, unpacking })
     }
 
     /// Looks for what a request is about.
@@ -237,24 +241,26 @@ impl Files {
     fn unpacked(&self, shelf: &Arc<Shelf>) -> BoxFuture<'static, ()> {
         let (host, shelf) = (Arc::clone(&self.host), Arc::clone(shelf));
         let memory = Arc::clone(&self.memory);
-        let work = self.runtime.spawn(async move {
+        let (done, finished) = oneshot::channel::<()>();
+        let work = async move {
+            let _done = done;
             let files = shelf.files.get_or_try_init(|| unpack(&host, &shelf, memory)).await;
             if let Err(why) = files {
                 let digest = shelf.digest;
                 tracing::warn!(%digest, why, "a release's files are not here; the app is asked");
             }
-        });
-        // A panic was reported by its thread.
-        work.map(drop).boxed()
+        };
+        self.unpacking.spawn_on(work, &self.runtime);
+        finished.map(drop).boxed()
     }
 }
 
 async fn unpack(host: &Host, shelf: &Shelf, memory: Arc<AtomicU64>) -> Result<Unpacked, String> {
     let digest = shelf.digest;
     host.bundles.fetch(digest).await?;
-    let parent = host.data.make_private_dir(DIRECTORY).map_err(|error| error.to_string())?;
-    let (store, dir) = (host.bundles.store(), shelf.dir.clone());
+    let (data, store, dir) = (Arc::clone(&host.data), host.bundles.store(), shelf.dir.clone());
     let done = tokio::task::spawn_blocking(move || {
+        let parent = data.make_private_dir(DIRECTORY).map_err(|error| error.to_string())?;
         let target = parent.join(digest.to_string());
         if !target.is_dir() {
             store.unpack(digest, &target, None).map_err(|error| error.to_string())?;

@@ -95,13 +95,9 @@ impl NodeRole for CdnRole {
     }
 
     fn everywhere(self: Arc<Self>) -> Vec<ChildSpec> {
-        let role = Arc::clone(&self);
-        let purges = move |shutdown| purges::follow(Arc::clone(&role), shutdown);
+        let purges = purges::spec(Arc::clone(&self));
         let files = move |shutdown| Arc::clone(&self).follow_files(shutdown);
-        vec![
-            ChildSpec::task("cdn-purges", purges).role(Role::Cdn),
-            ChildSpec::task("cdn-files", files).role(Role::Cdn),
-        ]
+        vec![purges.role(Role::Cdn), ChildSpec::task("cdn-files", files).role(Role::Cdn)]
     }
 
     fn routes_by(

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use rung_control_plane::state::{MAX_PURGES, PurgeRecord};
 use rung_proto::api::Purge;
-use rung_runtime::{Shutdown, TaskResult};
+use rung_runtime::{Actor, ChildSpec, Context, TaskResult};
 
 use crate::CdnRole;
 
@@ -36,34 +36,51 @@ fn due(done: Done, generation: u64, purges: &VecDeque<PurgeRecord>) -> Due {
     Due::These(new.map(|record| record.purge.clone()).collect())
 }
 
-/// Does purges until told to stop.
-pub async fn follow(role: Arc<CdnRole>, mut shutdown: Shutdown) -> TaskResult {
-    let mut state = role.host.control.watch_state();
-    let mut done = Done::default();
-    loop {
-        let (due, now) = {
-            let state = state.borrow_and_update();
-            let index = state.purges.back().map_or(0, |last| last.index);
-            let now = Done { generation: state.generation, index };
-            (due(done, state.generation, &state.purges), now)
-        };
-        if now != done {
-            match due {
-                Due::Everything => drop(role.cache.clear()),
-                Due::These(purges) => {
-                    for purge in purges {
-                        let removed = role.cache.purge(&purge);
-                        tracing::info!(%purge, removed, "purged");
-                    }
+enum PurgesMessage {
+    StateChanged,
+}
+
+/// After a crash it does not know what it has applied, and purges again or clears the cache.
+struct Purges {
+    role: Arc<CdnRole>,
+    done: Done,
+}
+
+pub fn spec(role: Arc<CdnRole>) -> ChildSpec {
+    ChildSpec::actor("cdn-purges", move |cx| {
+        cx.watch(role.host.control.watch_state(), || PurgesMessage::StateChanged);
+        cx.notify(PurgesMessage::StateChanged);
+        Purges { role: Arc::clone(&role), done: Done::default() }
+    })
+}
+
+impl Actor for Purges {
+    type Message = PurgesMessage;
+
+    async fn handle(
+        &mut self,
+        PurgesMessage::StateChanged: PurgesMessage,
+        _: &Context<PurgesMessage>,
+    ) -> TaskResult {
+        let CdnRole { host, cache, .. } = &*self.role;
+        let state = host.control.state();
+        let index = state.purges.back().map_or(0, |last| last.index);
+        let latest = Done { generation: state.generation, index };
+        if latest == self.done {
+            return Ok(());
+        }
+        match due(self.done, state.generation, &state.purges) {
+            Due::Everything => drop(cache.clear()),
+            Due::These(purges) => {
+                for purge in purges {
+                    let removed = cache.purge(&purge);
+                    tracing::info!(%purge, removed, "purged");
                 }
             }
-            done = now;
-            role.host.soft.update(|mine| mine.purged = done.index);
         }
-        tokio::select! {
-            _ = state.changed() => {}
-            () = shutdown.requested() => return Ok(()),
-        }
+        self.done = latest;
+        host.soft.update(|mine| mine.purged = index);
+        Ok(())
     }
 }
 

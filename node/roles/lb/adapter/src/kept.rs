@@ -1,76 +1,114 @@
-//! Certificates that the cluster keeps, as files beside the operator's own: a balancer shows
-//! them also when it starts while nobody leads.
+//! The actor that stores the cluster's certificates as files beside the operator's own, so that a
+//! balancer has them even if it starts while there is no control leader.
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::sync::Arc;
 use std::time::Duration;
 
-use rung_control_plane::State;
 use rung_host::Host;
+use rung_host::data_dir::DataDir;
 use rung_host::protocol::{LeaderAnswer, LeaderRequest};
 use rung_proto::{Code, Failure};
-use tokio::sync::Notify;
-use tokio::time::sleep;
+use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
+use tokio::sync::watch;
 
 use crate::certificates::KEPT;
 
-/// How soon the leader is asked again for a key that it did not give.
-const ASK_AGAIN: Duration = Duration::from_secs(2);
+/// How soon a key that the leader did not return is requested again.
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 
-/// Keeps the files as the state has them, and rings when they have changed. Never ends.
-pub async fn keep(host: &Host, changed: &Notify) {
-    let mut state = host.control.watch_state();
-    loop {
-        let now = state.borrow_and_update().clone();
-        let complete = match follow(host, &now).await {
-            Ok(true) => {
-                changed.notify_one();
-                true
-            }
-            Ok(false) => true,
-            Err(failure) => {
-                tracing::warn!(role = "lb", %failure, "a certificate of the cluster's is missing");
-                false
-            }
-        };
-        tokio::select! {
-            _ = state.changed() => {}
-            () = sleep(ASK_AGAIN), if !complete => {}
+enum FilesMessage {
+    /// The control state has changed, or a retry is due.
+    Reconcile,
+}
+
+struct CertificateFiles {
+    host: Arc<Host>,
+    /// Signaled when the files have changed.
+    changed: watch::Sender<()>,
+    retry: Timer,
+}
+
+pub fn spec(host: Arc<Host>, changed: watch::Sender<()>) -> ChildSpec {
+    ChildSpec::actor("certificate-files", move |cx| {
+        cx.watch(host.control.watch_state(), || FilesMessage::Reconcile);
+        cx.notify(FilesMessage::Reconcile);
+        let retry = cx.timer(|| FilesMessage::Reconcile);
+        CertificateFiles { host: Arc::clone(&host), changed: changed.clone(), retry }
+    })
+}
+
+impl Actor for CertificateFiles {
+    type Message = FilesMessage;
+    const INTERRUPTIBLE: bool = true;
+
+    async fn handle(
+        &mut self,
+        FilesMessage::Reconcile: FilesMessage,
+        _: &Context<FilesMessage>,
+    ) -> TaskResult {
+        if let Err(failure) = self.reconcile().await {
+            tracing::warn!(role = "lb", %failure, "a certificate of the cluster's is missing");
+            self.retry.set(RETRY_DELAY);
         }
+        Ok(())
     }
 }
 
-/// The versions whose files are here; a key without its certificate does not count.
-fn here(host: &Host) -> BTreeSet<u64> {
-    let entries = fs::read_dir(host.data.join(KEPT)).into_iter().flatten().flatten();
+impl CertificateFiles {
+    async fn reconcile(&self) -> Result<(), Failure> {
+        let state = self.host.control.state();
+        let issued = state.certificates.iter().filter(|(_, record)| record.issued.is_some());
+        let wanted: BTreeSet<u64> = issued.clone().map(|(_, record)| record.version).collect();
+        let stored = self.on_disk(|data| Ok(stored_versions(data))).await?;
+        if stored == wanted {
+            return Ok(());
+        }
+        for (domain, record) in issued.filter(|(_, record)| !stored.contains(&record.version)) {
+            let request = LeaderRequest::CertificateKey { domain: domain.clone() };
+            let response = self.host.ask_leader(&request).await?;
+            let LeaderAnswer::CertificateKey { key, version } = response else {
+                return Err(Failure::new(Code::Internal, "the leader did not return a key"));
+            };
+            // With another version, a newer certificate is about to arrive in the state.
+            if let Some(issued) = record.issued.as_ref().filter(|_| version == record.version) {
+                let chain = issued.chain.clone();
+                self.on_disk(move |data| store(data, version, &key, &chain)).await?;
+            }
+        }
+        let changed = self.changed.clone();
+        self.on_disk(move |data| {
+            for version in stored.difference(&wanted) {
+                data.remove(&format!("{KEPT}/{version}.crt"))?;
+                data.remove(&format!("{KEPT}/{version}.key"))?;
+            }
+            changed.send_replace(());
+            Ok(())
+        })
+        .await
+    }
+
+    async fn on_disk<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&DataDir) -> Result<T, Failure> + Send + 'static,
+    ) -> Result<T, Failure> {
+        let data = Arc::clone(&self.host.data);
+        tokio::task::spawn_blocking(move || work(&data)).await.map_err(|error| {
+            Failure::new(Code::Internal, "the certificate files were not updated").because(error)
+        })?
+    }
+}
+
+/// The key is written first, because only the certificate marks a version as stored.
+fn store(data: &DataDir, version: u64, key: &str, chain: &str) -> Result<(), Failure> {
+    data.make_private_dir(KEPT)?;
+    data.write_private(&format!("{KEPT}/{version}.key"), key.as_bytes())?;
+    data.write_private(&format!("{KEPT}/{version}.crt"), chain.as_bytes())
+}
+
+fn stored_versions(data: &DataDir) -> BTreeSet<u64> {
+    let entries = fs::read_dir(data.join(KEPT)).into_iter().flatten().flatten();
     let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
     names.filter_map(|name| name.strip_suffix(".crt")?.parse().ok()).collect()
-}
-
-/// Whether anything was changed.
-async fn follow(host: &Host, state: &State) -> Result<bool, Failure> {
-    let issued = state.certificates.iter().filter(|(_, record)| record.issued.is_some());
-    let wanted: BTreeSet<u64> = issued.clone().map(|(_, record)| record.version).collect();
-    let here = here(host);
-    if here == wanted {
-        return Ok(false);
-    }
-    host.data.make_private_dir(KEPT)?;
-    for (domain, record) in issued.filter(|(_, record)| !here.contains(&record.version)) {
-        let request = LeaderRequest::CertificateKey { domain: domain.clone() };
-        let LeaderAnswer::CertificateKey { key, version } = host.ask_leader(&request).await? else {
-            return Err(Failure::new(Code::Internal, "the leader gave another answer"));
-        };
-        let chain = record.issued.as_ref().map(|issued| issued.chain.as_str());
-        // Otherwise a newer one is on its way here.
-        if let Some(chain) = chain.filter(|_| version == record.version) {
-            host.data.write_private(&format!("{KEPT}/{version}.key"), key.as_bytes())?;
-            host.data.write_private(&format!("{KEPT}/{version}.crt"), chain.as_bytes())?;
-        }
-    }
-    for version in here.difference(&wanted) {
-        host.data.remove(&format!("{KEPT}/{version}.crt"))?;
-        host.data.remove(&format!("{KEPT}/{version}.key"))?;
-    }
-    Ok(true)
 }

@@ -1,4 +1,5 @@
-//! Asks the authority for certificates, on the node that leads the control group.
+//! The actor that orders certificates from the certificate authority (CA). It runs on every
+//! node, and orders only on the control leader. An order that a crash interrupts starts over.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -11,11 +12,11 @@ use rung_host::Host;
 use rung_host::clock::now_ms;
 use rung_proto::api::IssuedCertificate;
 use rung_proto::{Failure, Role};
-use rung_runtime::{Shutdown, TaskResult};
+use rung_runtime::{Actor, ChildSpec, Context, TaskResult};
 use tokio::time::{sleep, timeout};
 
-/// Certificates come of age while nothing else happens.
-const LOOK_AGAIN: Duration = Duration::from_secs(30);
+/// How often renewals are checked for while the control state does not change.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(30);
 /// A whole order, from the first question to the certificate.
 const ORDER: Duration = Duration::from_secs(300);
 /// How long balancers may take to know a proof.
@@ -32,31 +33,38 @@ struct Orders {
     nowhere: HashMap<String, Instant>,
 }
 
-/// Runs on every node, and orders where the control group is led.
-pub async fn run(host: Arc<Host>, mut shutdown: Shutdown) -> TaskResult {
-    let mut state = host.control.watch_state();
-    let mut orders = Orders { host, account: None, nowhere: HashMap::new() };
-    loop {
-        let now = state.borrow_and_update().clone();
-        let done = async {
-            if orders.host.leads() {
-                orders.look(&now).await;
-            }
-            tokio::select! {
-                _ = state.changed() => {}
-                () = sleep(LOOK_AGAIN) => {}
-            }
-        };
-        tokio::select! {
-            () = done => {}
-            () = shutdown.requested() => return Ok(()),
+enum OrdersMessage {
+    /// The control state has changed, or a renewal may be due.
+    Reconcile,
+}
+
+pub fn spec(host: Arc<Host>) -> ChildSpec {
+    ChildSpec::actor("certificates", move |cx| {
+        cx.watch(host.control.watch_state(), || OrdersMessage::Reconcile);
+        cx.every(RENEWAL_INTERVAL, || OrdersMessage::Reconcile);
+        Orders { host: Arc::clone(&host), account: None, nowhere: HashMap::new() }
+    })
+}
+
+impl Actor for Orders {
+    type Message = OrdersMessage;
+    const INTERRUPTIBLE: bool = true;
+
+    async fn handle(
+        &mut self,
+        OrdersMessage::Reconcile: OrdersMessage,
+        _: &Context<OrdersMessage>,
+    ) -> TaskResult {
+        if self.host.leads() {
+            self.order_due(&self.host.control.state()).await;
         }
+        Ok(())
     }
 }
 
 impl Orders {
     /// Orders what is due, one after the other.
-    async fn look(&mut self, state: &State) {
+    async fn order_due(&mut self, state: &State) {
         for name in due(state, now_ms()) {
             let is_asked_for = state.certificates.get(&name).is_some_and(|it| it.wanted);
             if !is_asked_for && name.starts_with("www.") && !self.has_address(&name).await {
@@ -95,6 +103,7 @@ impl Orders {
         found
     }
 
+    #[tracing::instrument(skip(self, state))]
     async fn order(&mut self, name: &str, state: &State) -> Result<(), AcmeError> {
         let host = Arc::clone(&self.host);
         let account = self.open(state).await?;

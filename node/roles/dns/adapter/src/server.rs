@@ -1,0 +1,79 @@
+//! The actor that owns the name server and keeps its zones current.
+
+use std::sync::Arc;
+
+use rung_dns::DnsServer;
+use rung_proto::Role;
+use rung_runtime::{Actor, ChildSpec, Context, TaskResult};
+use tokio::task::AbortHandle;
+
+use crate::{DnsRole, zones};
+
+enum DnsMessage {
+    /// The control state or the membership has changed.
+    InputChanged,
+    /// A thread of the server has exited, for this reason.
+    Failed(String),
+}
+
+struct NameServer {
+    role: Arc<DnsRole>,
+    /// Holds the server while it waits for a failure.
+    failure: Option<AbortHandle>,
+}
+
+pub fn spec(role: Arc<DnsRole>) -> ChildSpec {
+    ChildSpec::actor("dns", move |cx| {
+        cx.watch(role.host.control.watch_state(), || DnsMessage::InputChanged);
+        cx.watch(role.host.membership.watch(), || DnsMessage::InputChanged);
+        NameServer { role: Arc::clone(&role), failure: None }
+    })
+}
+
+impl Actor for NameServer {
+    type Message = DnsMessage;
+
+    async fn started(&mut self, cx: &Context<DnsMessage>) -> TaskResult {
+        let server = Arc::new(DnsServer::start(self.role.config())?);
+        self.role.port.keep(Some(Arc::clone(&server)));
+        self.failure = Some(cx.pipe(async move { DnsMessage::Failed(server.failed().await) }));
+        self.update_zones();
+        self.role.host.soft.set_serving(Role::Dns, true);
+        Ok(())
+    }
+
+    async fn handle(&mut self, message: DnsMessage, _: &Context<DnsMessage>) -> TaskResult {
+        match message {
+            DnsMessage::InputChanged => self.update_zones(),
+            DnsMessage::Failed(reason) => return Err(reason.into()),
+        }
+        Ok(())
+    }
+
+    async fn stopping(&mut self, _: &Context<DnsMessage>) {
+        self.failure.iter().for_each(AbortHandle::abort);
+        if let Some(server) = self.role.port.take().await {
+            server.stop().await;
+        }
+    }
+}
+
+impl NameServer {
+    fn update_zones(&self) {
+        let (host, Some(server)) = (&self.role.host, self.role.port.server()) else { return };
+        let state = host.control.state();
+        if let Err(error) = server.update(zones::zones(host.id, &state, &host.membership.view())) {
+            tracing::warn!(%error, "the zones could not be replaced; the last ones are served");
+        } else if let Some(last) = state.proofs.values().map(|proof| proof.index).max() {
+            host.soft.update(|mine| mine.proves_names = last);
+        }
+    }
+}
+
+/// Also runs when the actor is killed.
+impl Drop for NameServer {
+    fn drop(&mut self) {
+        self.role.port.keep(None);
+        self.role.host.soft.set_serving(Role::Dns, false);
+    }
+}

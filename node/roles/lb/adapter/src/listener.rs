@@ -1,0 +1,109 @@
+//! The actor that owns a balancer and reports its load. Its children update the routing table and
+//! the certificate files, so a crash of one of them interrupts no request.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use rung_host::clock::now_ms;
+use rung_lb::Balancer;
+use rung_proto::Role;
+use rung_runtime::{Actor, Child, ChildSpec, Context, TaskResult};
+use tokio::sync::watch;
+use tokio::task::AbortHandle;
+
+use crate::{LbRole, Routed, kept, load, routes};
+
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+/// How long open requests may take when the balancer stops.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// The same after a crash, when new clients are waiting for the next balancer.
+const CRASH_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+const ROUTES_STOP_TIMEOUT: Duration = Duration::from_secs(1);
+
+enum ListenerMessage {
+    ReportDue,
+    /// A data-plane thread has exited, for this reason.
+    Failed(String),
+}
+
+struct Listener {
+    role: Arc<LbRole>,
+    /// When the balancer's counters started.
+    since_ms: u64,
+    /// The child and the task that hold the balancer.
+    users: Option<(Child, AbortHandle)>,
+}
+
+pub fn spec(role: Arc<LbRole>) -> ChildSpec {
+    ChildSpec::actor(role.role.name(), move |_| Listener {
+        role: Arc::clone(&role),
+        since_ms: now_ms(),
+        users: None,
+    })
+}
+
+impl Actor for Listener {
+    type Message = ListenerMessage;
+
+    async fn started(&mut self, cx: &Context<ListenerMessage>) -> TaskResult {
+        let (role, host) = (&self.role, &self.role.host);
+        // From here on, only what the balancer routes by is acknowledged.
+        role.routed.send_replace(Some(Routed::new()));
+        let (config, mesh) = (role.config(), host.mesh.clone());
+        let started = tokio::task::spawn_blocking(move || Balancer::start(config, Some(mesh)));
+        let balancer = Arc::new(started.await?.map_err(|error| error.failure())?);
+        role.port.keep(Some(Arc::clone(&balancer)));
+        host.soft.set_serving(role.role, true);
+        let (files_changed, files) = watch::channel(());
+        let routes = cx.child(routes::spec(Arc::clone(role), Arc::clone(&balancer), files));
+        let failure = cx.pipe(async move { ListenerMessage::Failed(balancer.failed().await) });
+        self.users = Some((routes, failure));
+        if role.role == Role::Lb {
+            cx.child(kept::spec(Arc::clone(host), files_changed)).keep();
+            cx.every(REPORT_INTERVAL, || ListenerMessage::ReportDue);
+        }
+        Ok(())
+    }
+
+    async fn handle(
+        &mut self,
+        message: ListenerMessage,
+        _: &Context<ListenerMessage>,
+    ) -> TaskResult {
+        match message {
+            ListenerMessage::Failed(reason) => return Err(reason.into()),
+            ListenerMessage::ReportDue => {
+                let state = self.role.host.control.state();
+                let balancer = self.role.port.server().filter(|_| load::is_asked_for(&state));
+                let loads = balancer.map(|it| load::loads(&it.metrics(), self.since_ms, &state));
+                self.role.host.soft.update(|mine| mine.loads = loads.unwrap_or_default());
+            }
+        }
+        Ok(())
+    }
+
+    async fn stopping(&mut self, cx: &Context<ListenerMessage>) {
+        if let Some((routes, failure)) = self.users.take() {
+            failure.abort();
+            routes.stop(ROUTES_STOP_TIMEOUT).await;
+        }
+        self.role.host.soft.set_serving(self.role.role, false);
+        if let Some(balancer) = self.role.port.take().await {
+            balancer.stop(if cx.is_stopping() { DRAIN_TIMEOUT } else { CRASH_DRAIN_TIMEOUT }).await;
+        }
+    }
+}
+
+/// Even after a kill, no node may wait for acknowledgements of a balancer that is gone.
+impl Drop for Listener {
+    fn drop(&mut self) {
+        let LbRole { host, role, routed, port, .. } = &*self.role;
+        routed.send_replace(None);
+        port.keep(None);
+        host.soft.set_serving(*role, false);
+        host.soft.acknowledge_here(*role, None);
+        if *role == Role::Lb {
+            host.soft.update(|mine| mine.loads.clear());
+        }
+    }
+}

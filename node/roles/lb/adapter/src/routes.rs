@@ -1,0 +1,144 @@
+//! The actor that updates a balancer's routing table and certificates, and acknowledges the
+//! versions of the soft state that the balancer routes by.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rung_control_plane::State;
+use rung_lb::Balancer;
+use rung_membership::{MemberState, MembershipView};
+use rung_proto::{NodeId, Role};
+use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
+use tokio::sync::watch;
+
+use crate::certificates::{self, Fingerprint};
+use crate::{LbRole, Routed, table};
+
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// How often the certificate files are checked for changes by the operator.
+const CERTIFICATE_POLL: Duration = Duration::from_secs(20);
+
+enum RoutesMessage {
+    /// The control state, the membership or the soft state has changed.
+    InputChanged,
+    /// Queued behind the changes that arrived together, so that they cost one update.
+    Update,
+    CheckCertificates,
+}
+
+struct Routes {
+    role: Arc<LbRole>,
+    balancer: Arc<Balancer>,
+    is_update_queued: bool,
+    retry: Timer,
+    /// Whether the balancer avoids each node.
+    avoided: BTreeMap<NodeId, bool>,
+    /// The domains and files of the installed certificates.
+    installed: Option<(Vec<String>, Fingerprint)>,
+}
+
+pub fn spec(role: Arc<LbRole>, balancer: Arc<Balancer>, files: watch::Receiver<()>) -> ChildSpec {
+    ChildSpec::actor(format!("{}-routes", role.role.name()), move |cx| {
+        let (host, changed) = (&role.host, || RoutesMessage::InputChanged);
+        cx.watch(host.control.watch_state(), changed);
+        cx.watch(host.membership.watch(), changed);
+        cx.watch(host.soft.watch_mine(), changed);
+        cx.watch(host.soft.watch_others(), changed);
+        cx.watch(files.clone(), || RoutesMessage::CheckCertificates);
+        cx.notify(RoutesMessage::Update);
+        cx.every(CERTIFICATE_POLL, || RoutesMessage::CheckCertificates);
+        Routes {
+            role: Arc::clone(&role),
+            balancer: Arc::clone(&balancer),
+            is_update_queued: true,
+            retry: cx.timer(changed),
+            avoided: BTreeMap::new(),
+            installed: None,
+        }
+    })
+}
+
+impl Actor for Routes {
+    type Message = RoutesMessage;
+    const INTERRUPTIBLE: bool = true;
+
+    async fn handle(&mut self, message: RoutesMessage, cx: &Context<RoutesMessage>) -> TaskResult {
+        match message {
+            RoutesMessage::InputChanged if self.is_update_queued => {}
+            RoutesMessage::InputChanged => {
+                self.is_update_queued = true;
+                cx.notify(RoutesMessage::Update);
+            }
+            RoutesMessage::Update => {
+                self.is_update_queued = false;
+                self.update().await;
+            }
+            RoutesMessage::CheckCertificates => {
+                if let Some((domains, _)) = &self.installed {
+                    self.install_certificates(domains.clone()).await;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Routes {
+    async fn update(&mut self) {
+        let (host, role) = (Arc::clone(&self.role.host), self.role.role);
+        let (state, members, soft) =
+            (host.control.state(), host.membership.view(), host.soft.all());
+        self.avoid_suspects(&members);
+        let local = |id| host.offers.instance_address(id);
+        let mut table = table::routing_table(host.id, &state, &members, &soft, local);
+        if role == Role::Cdn {
+            table.apps.iter_mut().for_each(|app| app.cached = true);
+        }
+        let domains: Vec<_> = table.apps.iter().flat_map(|app| app.domains.clone()).collect();
+        if !self.balancer.update(table).await {
+            tracing::error!("a data-plane thread did not take the routing table");
+            return self.retry.set(RETRY_DELAY);
+        }
+        self.serve_challenges(&state);
+        if self.installed.as_ref().is_none_or(|(installed, _)| *installed != domains) {
+            self.install_certificates(domains).await;
+        }
+        let routed: Routed =
+            soft.values().map(|it| (it.node, (it.incarnation, it.version))).collect();
+        if let Some((_, version)) = routed.get(&host.id) {
+            host.soft.acknowledge_here(role, Some(*version));
+        }
+        self.role.routed.send_replace(Some(routed));
+    }
+
+    fn avoid_suspects(&mut self, members: &MembershipView) {
+        for member in members.members.values() {
+            let avoid = member.state != MemberState::Alive;
+            if self.avoided.insert(member.node, avoid) != Some(avoid) {
+                self.balancer.avoid_node(member.node, avoid);
+            }
+        }
+    }
+
+    /// Installs the responses to ACME challenges, and reports that to the control leader.
+    fn serve_challenges(&self, state: &State) {
+        let responses = state.proofs.iter().map(|(token, it)| (token.clone(), it.answer.clone()));
+        self.balancer.set_proofs(responses.collect());
+        if let Some(last) = state.proofs.values().map(|proof| proof.index).max()
+            && self.role.role == Role::Lb
+        {
+            self.role.host.soft.update(|mine| mine.proves = last);
+        }
+    }
+
+    /// Does nothing unless the domains or the files have changed.
+    async fn install_certificates(&mut self, domains: Vec<String>) {
+        let data = &self.role.host.data;
+        let wanted = (domains, certificates::fingerprint(data).await);
+        if self.installed.as_ref() != Some(&wanted) {
+            certificates::install(data, &wanted.0, &self.balancer).await;
+            self.installed = Some(wanted);
+        }
+    }
+}
