@@ -32,8 +32,9 @@ wait_for() {
 build() {
     [ -n "${RUNG_BIN:-}" ] && return
     command -v cargo >/dev/null || die "cargo is not installed; install Rust from your distribution or rustup"
-    say "building (the first time takes some minutes) ..."
-    (cd "$root" && cargo build --release --quiet -p rung-node -p rung-control -p photos -p hello)
+    say "building (the first build compiles about 350 crates and takes several minutes) ..."
+    # Cargo reports each crate on standard error, with a progress bar on a terminal.
+    (cd "$root" && cargo build --release -p rung-node -p rung-control -p photos -p hello)
 }
 
 alive() { # DIR NODE
