@@ -1,10 +1,8 @@
 //! Thumbnails: made by workers, one job for each photo.
 
-use std::io::Cursor;
 use std::time::Duration;
 
-use image::codecs::jpeg::JpegEncoder;
-use image::{ImageReader, Limits};
+use photos_thumbnail::thumbnail;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Mutex;
 use tokio::time::sleep;
@@ -13,12 +11,6 @@ use crate::database::{Database, Error};
 use crate::jobs::{Job, Jobs, Work};
 use crate::{photos, trace};
 
-/// The longest side, in pixels.
-const SIDE: u32 = 320;
-const QUALITY: u8 = 80;
-/// Larger images are not unpacked.
-const MAX_SIDE: u32 = 12_000;
-const MAX_MEMORY: u64 = 256 << 20;
 const PAUSE: Duration = Duration::from_millis(500);
 /// How often somebody looks for photos that were forgotten.
 const LOOK: Duration = Duration::from_secs(10);
@@ -98,7 +90,7 @@ async fn finish(database: &Database, job: Job) -> Result<(), String> {
 async fn make(database: &Database, id: &str) -> Result<(), Error> {
     // The photo may have been deleted meanwhile.
     let Some((_, whole)) = photos::image(database, id).await? else { return Ok(()) };
-    let small = tokio::task::spawn_blocking(move || shrink(&whole)).await;
+    let small = tokio::task::spawn_blocking(move || thumbnail(&whole)).await;
     match small {
         Ok(Ok(small)) => photos::put_thumbnail(database, id, &small).await,
         Ok(Err(error)) => {
@@ -109,41 +101,5 @@ async fn make(database: &Database, id: &str) -> Result<(), Error> {
             println!("{id} has no thumbnail: {error}");
             Ok(())
         }
-    }
-}
-
-/// A small JPEG of an image.
-fn shrink(whole: &[u8]) -> Result<Vec<u8>, image::ImageError> {
-    let mut reader = ImageReader::new(Cursor::new(whole)).with_guessed_format()?;
-    let mut limits = Limits::default();
-    limits.max_image_width = Some(MAX_SIDE);
-    limits.max_image_height = Some(MAX_SIDE);
-    limits.max_alloc = Some(MAX_MEMORY);
-    reader.limits(limits);
-    let small = reader.decode()?.thumbnail(SIDE, SIDE).into_rgb8();
-    let mut jpeg = Vec::new();
-    JpegEncoder::new_with_quality(&mut jpeg, QUALITY).encode_image(&small)?;
-    Ok(jpeg)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_thumbnail_is_small_and_keeps_the_shape() {
-        let whole = image::RgbImage::from_fn(1000, 500, |x, _| image::Rgb([(x / 4) as u8, 90, 9]));
-        let mut png = Vec::new();
-        let format = image::ImageFormat::Png;
-        whole.write_to(&mut Cursor::new(&mut png), format).expect("an image can be written");
-        let small = shrink(&png).expect("a thumbnail");
-        assert_eq!(photos::media_type(&small), Some("image/jpeg"));
-        let small = image::load_from_memory(&small).expect("an image");
-        assert_eq!((small.width(), small.height()), (SIDE, SIDE / 2));
-    }
-
-    #[test]
-    fn what_is_no_image_has_none() {
-        assert!(shrink(b"\x89PNG\r\n\x1a\n and nothing else").is_err());
     }
 }

@@ -51,6 +51,8 @@ mod undo;
 mod wal_file;
 mod write;
 
+use rung_sqlite as _;
+
 pub use apply::Outcome;
 pub use capture::{Captured, Parts};
 pub use checkpoint::Checkpoint;

@@ -35,6 +35,8 @@ mod tape;
 mod values;
 mod walk;
 
+use rung_sqlite as _;
+
 pub use catalog::{
     Catalog, Column, Constraint, ConstraintKind, Identity, Index, Relation, RelationKind, Sequence,
     TypeUse,

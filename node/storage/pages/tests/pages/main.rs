@@ -1,7 +1,6 @@
 //! Copies of a database, driven as a replicated log would drive them.
 
 mod archive;
-mod build_check;
 mod crashes;
 mod drafts;
 mod examples;
