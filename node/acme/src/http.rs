@@ -91,12 +91,17 @@ async fn send(
     let stream = connector.connect(ServerName::try_from(host)?, stream).await?;
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    // It ends with the sender.
-    tokio::spawn(connection);
     let path = uri.path_and_query().map_or("/", |path| path.as_str());
     *request.uri_mut() = path.parse::<Uri>()?;
     request.headers_mut().insert(HOST, HeaderValue::from_str(authority.as_str())?);
-    let (parts, body) = sender.send_request(request).await?.into_parts();
-    let body = Limited::new(body, MAX_ANSWER).collect().await?.to_bytes();
-    Ok(BytesResponse { parts, body: Box::new(body) })
+    let exchange = async {
+        let (parts, body) = sender.send_request(request).await?.into_parts();
+        let body = Limited::new(body, MAX_ANSWER).collect().await?.to_bytes();
+        Ok(BytesResponse { parts, body: Box::new(body) })
+    };
+    tokio::select! {
+        biased;
+        response = exchange => response,
+        Err(error) = connection => Err(error.into()),
+    }
 }

@@ -205,12 +205,14 @@ where
             .next("wait for some to finish, then try again")
     })?;
     let work = make(Arc::clone(&shared.backend));
-    let task = tokio::spawn(async move {
+    let (done, outcome) = tokio::sync::oneshot::channel();
+    shared.tasks.spawn(async move {
         let result = work.await;
         drop(permit);
-        result
+        // The client may be gone.
+        let _ = done.send(result);
     });
-    match tokio::time::timeout(deadline, task).await {
+    match tokio::time::timeout(deadline, outcome).await {
         Ok(Ok(result)) => result,
         Ok(Err(_)) => Err(unknown("the node failed while it worked on it")),
         Err(_) => Err(unknown(&format!("no answer within {} s", deadline.as_secs()))),
@@ -322,7 +324,7 @@ async fn logs(shared: &Arc<Shared>, query: &str) -> Result<Reply, Failure> {
     }
     let (writer, reply) = shared.streams.open()?;
     let lines = ask(shared, shared.backend.logs(wanted)).await?;
-    tokio::spawn(follow::logs(lines, writer));
+    shared.tasks.spawn(follow::logs(lines, writer));
     Ok(reply)
 }
 

@@ -93,7 +93,7 @@ async fn operation(
     }
     let (writer, reply) = shared.streams.open()?;
     let backend = Arc::clone(&shared.backend);
-    tokio::spawn(follow::operation(backend, deadline, changed, first, writer));
+    shared.tasks.spawn(follow::operation(backend, deadline, changed, first, writer));
     Ok(reply)
 }
 
@@ -106,6 +106,6 @@ async fn events(shared: &Arc<Shared>, asker: Asker, query: &str) -> Result<Reply
         return Ok(respond::json_lines(&events));
     }
     let (writer, reply) = shared.streams.open()?;
-    tokio::spawn(follow::events(Arc::clone(&shared.backend), deadline, since, writer));
+    shared.tasks.spawn(follow::events(Arc::clone(&shared.backend), deadline, since, writer));
     Ok(reply)
 }

@@ -15,11 +15,12 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use rung_proto::{Code, Failure};
+use rung_runtime::{Task, TaskSet, spawn};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
-use tokio::task::{JoinHandle, JoinSet};
+use tokio::task::JoinSet;
 
 use crate::backend::Backend;
 use crate::client_format::ClientFormat;
@@ -153,6 +154,8 @@ pub struct Shared {
     /// The TCP address as it was bound.
     pub tcp: SocketAddr,
     pub streams: Streams,
+    /// Streams and changes, which outlive the request that began them.
+    pub tasks: TaskSet,
     pub changes: Arc<Semaphore>,
     pub uploads: Semaphore,
     sessions: Mutex<Sessions>,
@@ -174,7 +177,7 @@ pub struct AdminServer {
     metrics: Option<SocketAddr>,
     socket_dir: PathBuf,
     stop: watch::Sender<bool>,
-    listeners: Vec<JoinHandle<()>>,
+    listeners: Vec<Task<()>>,
 }
 
 impl AdminServer {
@@ -207,6 +210,7 @@ impl AdminServer {
             tcp,
             streams: Streams::new(limits.streams, limits.stalled, stopped.clone()),
             changes: Arc::new(Semaphore::new(limits.changes)),
+            tasks: TaskSet::new(),
             uploads: Semaphore::new(limits.uploads),
             sessions: Mutex::new(Sessions::new()),
             local_requests: AtomicU64::new(0),
@@ -214,11 +218,11 @@ impl AdminServer {
             config: config.clone(),
         });
         let mut listeners = vec![
-            tokio::spawn(serve_unix(unix_listener, Arc::clone(&shared), stopped.clone())),
-            tokio::spawn(serve_tcp(tcp_listener, Arc::clone(&shared), false, stopped.clone())),
+            spawn(serve_unix(unix_listener, Arc::clone(&shared), stopped.clone())),
+            spawn(serve_tcp(tcp_listener, Arc::clone(&shared), false, stopped.clone())),
         ];
         let metrics = metrics_listener.map(|(address, listener)| {
-            listeners.push(tokio::spawn(serve_tcp(listener, shared, true, stopped)));
+            listeners.push(spawn(serve_tcp(listener, shared, true, stopped)));
             address
         });
         tracing::info!(%tcp, socket = %config.socket_dir.display(), "admin API listens");

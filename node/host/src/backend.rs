@@ -17,7 +17,7 @@ use tokio::sync::{mpsc, watch};
 
 use crate::node::Node;
 use crate::protocol::{LeaderAnswer, LeaderRequest};
-use crate::{chaos, control_recovery, doctor, logs, metrics, traces};
+use crate::{chaos, control_recovery, doctor, logs, metrics, top, traces};
 
 /// A node as the admin API's backend.
 pub struct NodeBackend {
@@ -30,7 +30,7 @@ impl NodeBackend {
     pub fn new(node: Node) -> Self {
         let (sender, changed) = watch::channel(0);
         let mut state = node.host.control.watch_state();
-        tokio::spawn(async move {
+        node.host.tasks.spawn(async move {
             while state.changed().await.is_ok() {
                 sender.send_modify(|count| *count += 1);
             }
@@ -145,19 +145,12 @@ impl Backend for NodeBackend {
     fn top(&self) -> Answer<'_, Top> {
         Box::pin(async {
             let state = self.node.host.control.state();
-            let mut told = self.node.host.soft.all();
-            // Its own inboxes as they are, not as they were last measured.
-            if let Some(mine) = told.get_mut(&self.node.host.id) {
-                mine.actors = self.node.host.actors.status();
-            }
-            let nodes = told
-                .into_values()
-                .map(|told| NodeTop {
-                    name: state.node_name(told.node),
-                    host: told.host,
-                    actors: told.actors,
-                })
-                .collect();
+            let nodes = self.node.host.soft.all().into_values().map(async |told| NodeTop {
+                name: state.node_name(told.node),
+                actors: top::tree_of(&self.node.host, told.node).await.unwrap_or(told.actors),
+                host: told.host,
+            });
+            let nodes = futures_util::future::join_all(nodes).await;
             Ok(Top { nodes })
         })
     }

@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use rung_control_plane::state::{NodeRecord, State};
 use rung_proto::api::{ChaosDone, Fault, FaultRequest};
 use rung_proto::{Code, Failure, NodeId, encoding};
-use rung_runtime::{CrashError, Task, TaskSet};
+use rung_runtime::{CrashError, Task};
 use rung_transport::{CallError, CallRefusal, Lane, LinkShape};
 use rustix::process::Signal;
 
@@ -30,12 +30,11 @@ pub struct Chaos {
     allowed: bool,
     /// What ends the shape of the links to a data center.
     ends: Mutex<BTreeMap<String, Task<()>>>,
-    kills: TaskSet,
 }
 
 impl Chaos {
     pub fn new(allowed: bool) -> Self {
-        Self { allowed, ..Self::default() }
+        Self { allowed, ends: Mutex::default() }
     }
 
     /// Does on this node what a fault takes.
@@ -70,7 +69,7 @@ impl Chaos {
                 Ok(())
             }
             Fault::Kill { .. } => {
-                self.kills.spawn(async {
+                host.tasks.spawn(async {
                     tokio::time::sleep(LAST_WORDS).await;
                     let _ = rustix::process::kill_process(rustix::process::getpid(), Signal::KILL);
                 });

@@ -11,7 +11,7 @@ use rung_control_plane::sealed::ClusterKey;
 use rung_control_plane::{Answer, Command, Outcome, Proposal, State, formats};
 use rung_membership::{MemberState, Membership};
 use rung_proto::{Code, Failure, GroupId, NodeId, encoding};
-use rung_runtime::{ActorAddress, CallOptions, RemoteError, Retry};
+use rung_runtime::{ActorAddress, CallOptions, RemoteError, Retry, TaskSet};
 use rung_transport::{CallError, Lane, Mesh};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -54,6 +54,7 @@ pub struct Control {
     /// Held while the replica is opened or given up.
     replica: Arc<Mutex<()>>,
     generations: watch::Sender<Generations>,
+    tasks: TaskSet,
 }
 
 fn group_config() -> GroupConfig {
@@ -104,6 +105,7 @@ impl Control {
             key,
             replica: Arc::default(),
             generations: watch::Sender::new(generations),
+            tasks: TaskSet::new(),
         })
     }
 
@@ -143,6 +145,11 @@ impl Control {
     /// This node's replica, if it has one that works.
     pub fn group(&self) -> Option<Group> {
         self.consensus.group(GROUP)
+    }
+
+    /// This node's replica, if it is the leader.
+    pub(crate) fn led_group(&self) -> Option<Group> {
+        self.group().filter(|group| group.status().borrow().is_leader())
     }
 
     pub fn cluster_key(&self) -> Option<ClusterKey> {
@@ -261,7 +268,7 @@ impl Control {
         let leadership = self.leadership.clone();
         let generation = self.generation();
         let mut status = group.status();
-        tokio::spawn(async move {
+        self.tasks.spawn(async move {
             loop {
                 let now = leadership_of(&status.borrow_and_update(), generation);
                 leadership.send_if_modified(|known| {

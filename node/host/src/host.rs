@@ -14,7 +14,7 @@ use rung_control_plane::{State, View};
 use rung_membership::{Membership, MembershipConfig, Seed};
 use rung_proto::{Code, Failure, Generation, Incarnation, NodeId, Role, encoding};
 use rung_runtime::{
-    ActorRouter, Actors, ChildSpec, Exit, ServiceHandler, ServiceTable, Supervisor,
+    ActorRouter, Actors, ChildSpec, Exit, ServiceHandler, ServiceTable, Supervisor, TaskSet,
 };
 use rung_transport::{
     Handlers, Mesh, MeshConfig, MeshLimits, MeshStream, NodeIdentity, PeerIdentity, StreamKind,
@@ -77,7 +77,9 @@ pub struct Host {
     /// The last lines of others.
     pub(crate) kept_logs: KeptLogs,
     pub actors: Arc<Actors>,
-    pub supervisor: Supervisor,
+    pub(crate) supervisor: Supervisor,
+    /// Short tasks that serve one request or stream.
+    pub tasks: TaskSet,
     pub(crate) leader_requests: LeaderRequests,
     pub(crate) request_actors: RequestActors,
     pub(crate) router: Arc<ActorRouter>,
@@ -229,7 +231,7 @@ impl Host {
         let parts =
             start_mesh(&beginning, addresses.mesh, incarnation, &published, generation, &cell)?;
         let mesh = parts.mesh;
-        let membership = start_membership(
+        let (membership, membership_actor) = start_membership(
             &beginning,
             &addresses,
             incarnation,
@@ -254,7 +256,7 @@ impl Host {
             published,
             generations,
         )?;
-        let soft = SoftState::new(beginning.node, incarnation, mesh.clone());
+        let soft = SoftState::new(beginning.node, incarnation);
         let store = rung_bundle::Store::open(&data.join("bundles"), Default::default())
             .map_err(|error| start_failure("the store of bundles could not be opened", &error))?;
         let bundles = Bundles::new(
@@ -279,6 +281,7 @@ impl Host {
             .route(&router)
             .map_err(|error| start_failure("an actor of the node is there twice", &error))?;
         let supervisor = Supervisor::root(Arc::clone(&actors));
+        supervise(&supervisor, membership_actor);
         let host = Arc::new(Self {
             id: beginning.node,
             settings: beginning.settings.clone(),
@@ -301,6 +304,7 @@ impl Host {
             kept_logs: KeptLogs::default(),
             actors,
             supervisor,
+            tasks: TaskSet::new(),
             leader_requests,
             request_actors,
             router,
@@ -452,7 +456,7 @@ fn start_membership(
         mpsc::Receiver<rung_transport::Datagram>,
         mpsc::Receiver<rung_transport::PeerIdentity>,
     ),
-) -> Result<Membership, Failure> {
+) -> Result<(Membership, ChildSpec), Failure> {
     let seeds = contacts
         .into_iter()
         .map(|contact| Seed { node: contact.node, address: contact.mesh })
@@ -468,6 +472,6 @@ fn start_membership(
         service: service::MEMBERSHIP,
         random_seed: rand::rng().random(),
     };
-    Membership::start(config, mesh.clone(), datagrams, closed)
+    Membership::new(config, mesh.clone(), datagrams, closed)
         .map_err(|error| start_failure("membership could not start", &error))
 }

@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use rung_proto::NodeId;
 use rung_proto::api::LogLine;
-use rung_runtime::TaskResult;
+use rung_runtime::{Actor, ChildSpec, Context, TaskResult};
 use tokio::sync::mpsc;
-use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep};
+use tokio::task::AbortHandle;
+use tokio::time::Instant;
 
 use crate::host::Host;
 use crate::logs::{LINES, Piece, remote, size};
@@ -78,33 +78,46 @@ pub fn keepers(of: NodeId, alive: &BTreeSet<NodeId>) -> impl Iterator<Item = Nod
     after.chain(alive.range(..of)).copied().take(KEEPERS)
 }
 
-/// Follows those whose lines this node keeps.
-pub async fn run(host: Arc<Host>) -> TaskResult {
-    let mut members = host.membership.watch();
-    let mut followed: BTreeMap<NodeId, JoinHandle<()>> = BTreeMap::new();
-    loop {
+/// The actor that follows the nodes whose lines this node retains.
+pub(crate) fn spec(host: &Arc<Host>) -> ChildSpec {
+    let host = Arc::clone(host);
+    ChildSpec::actor("kept-logs", move |cx| {
+        cx.watch(host.membership.watch(), || Reconcile);
+        cx.every(AGAIN, || Reconcile);
+        LogFollower { host: Arc::clone(&host), followed: BTreeMap::new() }
+    })
+}
+
+struct Reconcile;
+
+struct LogFollower {
+    host: Arc<Host>,
+    followed: BTreeMap<NodeId, AbortHandle>,
+}
+
+impl Actor for LogFollower {
+    type Message = Reconcile;
+
+    async fn handle(&mut self, _: Reconcile, cx: &Context<Reconcile>) -> TaskResult {
+        let host = &self.host;
         let alive: BTreeSet<NodeId> =
-            members.borrow_and_update().active().map(|member| member.node).collect();
+            host.membership.view().active().map(|member| member.node).collect();
         let mine = |node: &NodeId| {
             *node != host.id && keepers(*node, &alive).any(|keeper| keeper == host.id)
         };
-        followed.retain(|node, following| {
-            let goes_on = alive.contains(node) && mine(node) && !following.is_finished();
-            if !goes_on {
+        self.followed.retain(|node, following| {
+            let keep = alive.contains(node) && mine(node) && !following.is_finished();
+            if !keep {
                 following.abort();
             }
-            goes_on
+            keep
         });
         for node in alive.iter().copied().filter(mine) {
-            let follows = || tokio::spawn(follow(Arc::clone(&host), node));
-            followed.entry(node).or_insert_with(follows);
+            self.followed.entry(node).or_insert_with(|| cx.spawn(follow(Arc::clone(host), node)));
         }
         let state = host.control.state();
         host.kept_logs.lock().retain(|node, _| state.index == 0 || state.nodes.contains_key(node));
-        tokio::select! {
-            changed = members.changed() => changed?,
-            () = sleep(AGAIN) => {}
-        }
+        Ok(())
     }
 }
 

@@ -99,11 +99,12 @@ impl LeaderRequests {
                 let key = self.key().map_err(ProposeFailure::Refused)?;
                 Ok(LeaderAnswer::Password(access::password(&key, &credential)))
             }
-            LeaderRequest::Scaling => {
-                let (state, leadership) = (self.control.state(), self.control.leadership());
-                let view = observe::view(&state, &self.membership.view(), &self.soft, &leadership);
-                Ok(LeaderAnswer::Scaling(self.scaling.explain(&state, &view)))
-            }
+            LeaderRequest::Scaling => self
+                .scaling
+                .explain()
+                .await
+                .map(LeaderAnswer::Scaling)
+                .map_err(ProposeFailure::Refused),
             LeaderRequest::CertificateKey { domain } => {
                 self.certificate_key(&domain).map_err(ProposeFailure::Refused)
             }

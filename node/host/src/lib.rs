@@ -49,6 +49,7 @@ mod status;
 mod streams;
 pub mod tasks;
 pub mod timing;
+mod top;
 pub mod traces;
 
 pub use addresses::{Addresses, PortSpec};

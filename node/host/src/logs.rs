@@ -45,7 +45,7 @@ const CODE_TOO_SLOW: u32 = 2;
 /// of time, then new ones as they come.
 pub fn collect(node: Node, query: LogQuery) -> mpsc::Receiver<LogLine> {
     let (sender, receiver) = mpsc::channel(LINES);
-    tokio::spawn(async move {
+    node.host.tasks.clone().spawn(async move {
         let request = LogRequest {
             app: query.app,
             role: query.role,
@@ -65,13 +65,13 @@ pub fn collect(node: Node, query: LogQuery) -> mpsc::Receiver<LogLine> {
             let request = LogRequest { of: Some(*id), follow: false, ..request.clone() };
             Some((keepers(*id, &alive).next()?, request))
         });
-        let mut sources = Vec::new();
+        let (mut sources, mut readers) = (Vec::new(), JoinSet::new());
         for (id, request) in asked.chain(gone) {
             let (lines, source) = mpsc::channel(LINES);
             if id == node.host.id {
-                tokio::spawn(local(node.clone(), request, lines));
+                readers.spawn(local(node.clone(), request, lines));
             } else {
-                tokio::spawn(remote(Arc::clone(&node.host), id, request, lines));
+                readers.spawn(remote(Arc::clone(&node.host), id, request, lines));
             }
             sources.push(source);
         }
@@ -161,9 +161,9 @@ async fn merge(
             return;
         }
     }
-    for mut source in following {
-        let out = out.clone();
-        tokio::spawn(async move {
+    let forwarding = following.into_iter().map(|mut source| {
+        let out = &out;
+        async move {
             loop {
                 tokio::select! {
                     piece = source.recv() => match piece {
@@ -178,8 +178,9 @@ async fn merge(
                     () = out.closed() => return,
                 }
             }
-        });
-    }
+        }
+    });
+    join_all(forwarding).await;
 }
 
 pub(crate) async fn remote(
@@ -226,7 +227,7 @@ pub async fn serve(node: &Node, header: &[u8], mut stream: MeshStream) {
     };
     let (sender, mut lines) = mpsc::channel(LINES);
     let follow = request.follow;
-    tokio::spawn(local(node.clone(), request, sender));
+    let _reader = rung_runtime::spawn(local(node.clone(), request, sender));
     loop {
         let piece = tokio::select! {
             piece = lines.recv() => piece,

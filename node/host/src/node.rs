@@ -11,7 +11,7 @@ use rung_runtime::ChildSpec;
 
 use crate::host::{Host, Opening};
 use crate::role::{AppLog, NodeRole};
-use crate::{bootstrap, opening, role_actor, services, status, tasks};
+use crate::{bootstrap, opening, role_actor, services, soft_state, status, tasks};
 
 /// Clones are the same node.
 #[derive(Clone)]
@@ -32,6 +32,7 @@ impl Node {
         roles: Vec<Arc<dyn NodeRole>>,
     ) -> Result<Self, Failure> {
         let node = Self { host, roles: roles.into() };
+        node.host.supervise(soft_state::actor::spec(&node.host));
         services::register(&node)?;
         opening::open(&node.host, &opening.beginning, &opening.recovery).await?;
         // Only now may a leader open or close this node's replica.

@@ -40,6 +40,8 @@ pub mod service {
     pub const CDN_STORED: u16 = 15;
     /// What a node did for a request that is traced.
     pub const TRACE: u16 = 16;
+    /// A node's supervision tree.
+    pub const ACTOR_TREE: u16 = 17;
 }
 
 /// Names of the actors that other nodes may call; both have the role control.

@@ -1,40 +1,102 @@
-//! What the leader of the control group has learnt of the load of apps, by which it chooses
-//! how many processes they have.
+//! The actor that owns the autoscaler. It acts only on the leader of the control group.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rung_control_plane::autoscale::Autoscaler;
-use rung_control_plane::{Command, State, View};
-use rung_proto::api;
+use rung_proto::{Code, Failure, api};
+use rung_runtime::{Actor, ChildSpec, Context, Inbox, Reply, TaskResult, Timer};
 
-/// Clones share it.
+use crate::host::Host;
+use crate::leader::propose;
+
+/// The longest time between two evaluations.
+const INTERVAL: Duration = Duration::from_millis(500);
+/// Load reports arrive in bursts; one evaluation serves them all.
+const DEBOUNCE: Duration = Duration::from_millis(50);
+const EXPLAIN_TIMEOUT: Duration = Duration::from_secs(10);
+const INBOX_CAPACITY: usize = 16;
+
+enum Message {
+    Changed,
+    Evaluate,
+    Explain(Reply<Vec<api::Scaling>>),
+}
+
+/// The address of the autoscaler.
 #[derive(Clone)]
 pub struct Scaling {
-    /// Where its clock begins, which never goes back.
-    began: Instant,
-    learnt: Arc<Mutex<Autoscaler>>,
+    inbox: Inbox<Message>,
+    scale_down_window: Duration,
 }
 
 impl Scaling {
-    /// Nothing is taken away that was needed within `window`.
-    pub fn new(window: Duration) -> Self {
-        let window_ms = u64::try_from(window.as_millis()).unwrap_or(u64::MAX);
-        Self { began: Instant::now(), learnt: Arc::new(Mutex::new(Autoscaler::new(window_ms))) }
+    /// No process is removed that was needed within `scale_down_window`.
+    pub fn new(scale_down_window: Duration) -> Self {
+        Self { inbox: Inbox::new(INBOX_CAPACITY), scale_down_window }
     }
 
-    fn learnt(&self) -> MutexGuard<'_, Autoscaler> {
-        self.learnt.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn spec(&self, host: &Arc<Host>) -> ChildSpec {
+        let window_ms = u64::try_from(self.scale_down_window.as_millis()).unwrap_or(u64::MAX);
+        let host = Arc::clone(host);
+        ChildSpec::actor_with_inbox("autoscaler", &self.inbox, move |cx| {
+            cx.watch(host.control.watch_state(), || Message::Changed);
+            cx.watch(host.soft.watch_mine(), || Message::Changed);
+            cx.watch(host.soft.watch_others(), || Message::Changed);
+            cx.notify(Message::Evaluate);
+            AutoscalerActor {
+                host: Arc::clone(&host),
+                autoscaler: Autoscaler::new(window_ms),
+                started: Instant::now(),
+                timer: cx.timer(|| Message::Evaluate),
+            }
+        })
     }
 
-    /// One look of the leader; what to change now.
-    pub fn look(&self, state: &State, view: &View) -> Vec<Command> {
-        let now_ms = u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX);
-        self.learnt().look(now_ms, state, view)
+    /// The reason for the current number of each kind of process.
+    ///
+    /// # Errors
+    /// When the autoscaler is restarting or busy.
+    pub async fn explain(&self) -> Result<Vec<api::Scaling>, Failure> {
+        self.inbox.call(Message::Explain, EXPLAIN_TIMEOUT).await.map_err(|error| {
+            Failure::new(Code::Unreachable, "the autoscaler did not respond")
+                .because(error)
+                .next("try again in a moment")
+        })
     }
+}
 
-    /// Why each kind of processes has the number that it has.
-    pub fn explain(&self, state: &State, view: &View) -> Vec<api::Scaling> {
-        self.learnt().explain(state, view)
+struct AutoscalerActor {
+    host: Arc<Host>,
+    autoscaler: Autoscaler,
+    /// The origin of the autoscaler's monotonic clock.
+    started: Instant,
+    timer: Timer,
+}
+
+impl Actor for AutoscalerActor {
+    type Message = Message;
+    const INTERRUPTIBLE: bool = true;
+
+    async fn handle(&mut self, message: Message, _: &Context<Message>) -> TaskResult {
+        let control = &self.host.control;
+        match message {
+            Message::Changed if control.led_group().is_some() => self.timer.set_at_most(DEBOUNCE),
+            Message::Changed => {}
+            Message::Explain(reply) => {
+                reply.send(self.autoscaler.explain(&control.state(), &self.host.view()));
+            }
+            Message::Evaluate => {
+                let state = control.state();
+                if control.led_group().is_some() && state.generation >= control.generation() {
+                    let now_ms = u64::try_from(self.started.elapsed().as_millis())?;
+                    for change in self.autoscaler.look(now_ms, &state, &self.host.view()) {
+                        propose(control, change, None).await;
+                    }
+                }
+                self.timer.set_at_most(INTERVAL);
+            }
+        }
+        Ok(())
     }
 }

@@ -27,7 +27,7 @@ pub async fn run(node: Arc<Host>) -> TaskResult {
         }
         match identify(&node, address).await {
             Ok(seed) if is_active(seed.node) => return Ok(()),
-            Ok(seed) => node.membership.introduce(seed),
+            Ok(seed) => node.membership.introduce(seed).await,
             Err(error @ JoinError::WrongCluster(_)) => {
                 tracing::warn!(address, %error, "--join names a node of another cluster");
                 return Ok(());

@@ -62,8 +62,9 @@ pub fn register(running: &Node) -> Result<(), Failure> {
         service::MEMBERSHIP,
         "membership",
         handler(move |call: IncomingCall| {
-            let answer = membership.exchange(&call.from, &call.body);
+            let membership = membership.clone();
             async move {
+                let answer = membership.exchange(call.from.node, call.body).await;
                 answer.map_err(|error| Failure::new(Code::Usage, error.to_string()).into())
             }
         }),
@@ -103,34 +104,40 @@ pub fn register(running: &Node) -> Result<(), Failure> {
             async move { Ok(Bytes::from(encoding::encode(&steps))) }
         }),
     )?;
+    let actors = Arc::clone(&node.actors);
+    node.serve_calls(
+        service::ACTOR_TREE,
+        "actor-tree",
+        handler(move |_| std::future::ready(Ok(encode(&actors.status())))),
+    )?;
     register_streams(running)
 }
 
 fn register_streams(running: &Node) -> Result<(), Failure> {
     let node = &running.host;
-    let consensus = node.consensus.clone();
+    let (consensus, tasks) = (node.consensus.clone(), node.tasks.clone());
     node.serve_streams(STREAM_SNAPSHOT, move |peer, header, stream| {
         let consensus = consensus.clone();
-        tokio::spawn(async move {
+        tasks.spawn(async move {
             let served = consensus.serve_stream(peer.node, header, ByteStream::from(stream)).await;
             if let Err(refusal) = served {
                 tracing::warn!(peer = %peer.node, %refusal, "a snapshot was not taken");
             }
         });
     })?;
-    let bundles = node.bundles.clone();
+    let (bundles, tasks) = (node.bundles.clone(), node.tasks.clone());
     node.serve_streams(STREAM_BUNDLE, move |_, header, stream| {
         let bundles = bundles.clone();
-        tokio::spawn(async move { bundles.serve(header, stream).await });
+        tasks.spawn(async move { bundles.serve(header, stream).await });
     })?;
-    let control = node.control.clone();
+    let (control, tasks) = (node.control.clone(), node.tasks.clone());
     node.serve_streams(STREAM_FOLLOW, move |_, _, stream| {
-        tokio::spawn(follow::serve(control.clone(), stream));
+        tasks.spawn(follow::serve(control.clone(), stream));
     })?;
-    let here = running.clone();
+    let (here, tasks) = (running.clone(), node.tasks.clone());
     node.serve_streams(STREAM_LOGS, move |_, header, stream| {
         let here = here.clone();
-        tokio::spawn(async move { logs::serve(&here, &header, stream).await });
+        tasks.spawn(async move { logs::serve(&here, &header, stream).await });
     })
 }
 
@@ -157,7 +164,12 @@ async fn soft_state(node: Node, call: IncomingCall) -> Result<Bytes, CallRefusal
         return Err(Failure::new(Code::Usage, "the state is of another start of that node").into());
     }
     let from = call.from.node;
-    node.host.soft.learn(from, told);
+    if told.node != from {
+        return Err(Failure::new(Code::Usage, "the state is of another node").into());
+    }
+    node.host.soft.learn(told).await.map_err(|error| {
+        Failure::new(Code::Overloaded, "the node has not recorded the state").because(error)
+    })?;
     let each = node.roles.iter().map(|role| role.routes_by(from, incarnation, version));
     if join_all(each).await.into_iter().all(|routes| routes) {
         return Ok(Bytes::new());

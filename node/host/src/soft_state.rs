@@ -5,67 +5,46 @@
 //! balancer acknowledges only when it routes by it, which is what makes an
 //! acknowledged removal mean that no new request comes.
 
+pub(crate) mod actor;
+
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use rung_membership::MembershipView;
-use rung_proto::format::first_format;
 use rung_proto::soft::{InstanceState, NodeSoftState};
-use rung_proto::{Incarnation, InstanceId, NodeId, Role, encoding};
-use rung_transport::{Lane, Mesh};
+use rung_proto::{Incarnation, InstanceId, NodeId, Role};
+use rung_runtime::{CallError, Inbox};
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use crate::protocol::service;
+use actor::{Message, PUSH_DEADLINE};
 
-/// How long a peer may take to acknowledge before it is told again.
-const PUSH: Duration = Duration::from_secs(3);
 const RETRY: Duration = Duration::from_millis(200);
+/// Each peer has at most one push in flight.
+const INBOX_CAPACITY: usize = 1024;
 
-/// What this node knows by soft state. Clones are the same.
+/// The published soft state, and the address of the actor that exchanges it. Clones are the same.
 #[derive(Clone)]
 pub struct SoftState {
-    shared: Arc<Shared>,
+    node: NodeId,
+    inbox: Inbox<Message>,
     mine: watch::Sender<Arc<NodeSoftState>>,
     others: watch::Sender<Arc<BTreeMap<NodeId, NodeSoftState>>>,
     /// Which version of ours each peer has acknowledged.
     acknowledged: watch::Sender<BTreeMap<NodeId, (Incarnation, u64)>>,
-}
-
-struct Shared {
-    node: NodeId,
-    mesh: Mesh,
-    /// The format that the cluster speaks.
-    format: AtomicU32,
-    pushers: Mutex<BTreeMap<NodeId, (Incarnation, JoinHandle<()>)>>,
     /// By which version each of this node's own balancers routes.
-    here: Mutex<BTreeMap<Role, u64>>,
-}
-
-impl Shared {
-    fn pushers(&self) -> MutexGuard<'_, BTreeMap<NodeId, (Incarnation, JoinHandle<()>)>> {
-        self.pushers.lock().unwrap_or_else(PoisonError::into_inner)
-    }
+    routed_here: watch::Sender<BTreeMap<Role, u64>>,
 }
 
 impl SoftState {
-    pub fn new(node: NodeId, incarnation: Incarnation, mesh: Mesh) -> Self {
-        let mine = NodeSoftState::new(node, incarnation);
+    pub fn new(node: NodeId, incarnation: Incarnation) -> Self {
         Self {
-            shared: Arc::new(Shared {
-                node,
-                mesh,
-                format: AtomicU32::new(first_format()),
-                pushers: Mutex::default(),
-                here: Mutex::default(),
-            }),
-            mine: watch::Sender::new(Arc::new(mine)),
-            others: watch::Sender::new(Arc::default()),
-            acknowledged: watch::Sender::new(BTreeMap::new()),
+            node,
+            inbox: Inbox::new(INBOX_CAPACITY),
+            mine: watch::Sender::new(Arc::new(NodeSoftState::new(node, incarnation))),
+            others: watch::Sender::default(),
+            acknowledged: watch::Sender::default(),
+            routed_here: watch::Sender::default(),
         }
     }
 
@@ -82,16 +61,6 @@ impl SoftState {
             *mine = Arc::new(next);
             true
         });
-    }
-
-    /// What peers are told in, so that none has to refuse it for a word that it does not
-    /// know. They are told again when that changes.
-    pub fn speak(&self, format: u32) {
-        if self.shared.format.swap(format, Ordering::AcqRel) != format {
-            self.mine.send_modify(|mine| {
-                *mine = Arc::new(NodeSoftState { version: mine.version + 1, ..(**mine).clone() });
-            });
-        }
     }
 
     /// Says whether a role that listens does so here.
@@ -120,101 +89,26 @@ impl SoftState {
     /// What every node says of itself, this one included.
     pub fn all(&self) -> BTreeMap<NodeId, NodeSoftState> {
         let mut all = (**self.others.borrow()).clone();
-        all.insert(self.shared.node, (*self.mine()).clone());
+        all.insert(self.node, (*self.mine()).clone());
         all
     }
 
-    /// Takes in what a peer says of itself. Returns whether it was news.
-    pub fn learn(&self, from: NodeId, told: NodeSoftState) -> bool {
-        if told.node != from {
-            return false;
-        }
-        self.others.send_if_modified(|others| {
-            let known = others.get(&from).map(|known| (known.incarnation, known.version));
-            if known.is_some_and(|known| known >= (told.incarnation, told.version)) {
-                return false;
-            }
-            let mut next = (**others).clone();
-            next.insert(from, told);
-            *others = Arc::new(next);
-            true
-        })
-    }
-
-    /// Pushes to exactly the members that are up, and forgets the removed.
-    pub fn follow_membership(&self, view: &MembershipView) {
-        let mut pushers = self.shared.pushers();
-        pushers.retain(|node, (incarnation, task)| {
-            let same = view
-                .members
-                .get(node)
-                .is_some_and(|m| m.state.is_active() && m.incarnation == *incarnation);
-            if !same {
-                task.abort();
-            }
-            same
-        });
-        for member in view.active().filter(|member| member.node != self.shared.node) {
-            pushers.entry(member.node).or_insert_with(|| {
-                let pusher = self.clone().push_to(member.node, member.incarnation);
-                (member.incarnation, tokio::spawn(pusher))
-            });
-        }
-        drop(pushers);
-        self.others.send_if_modified(|others| {
-            if others.keys().all(|node| view.members.contains_key(node)) {
-                return false;
-            }
-            let mut next = (**others).clone();
-            next.retain(|node, _| view.members.contains_key(node));
-            *others = Arc::new(next);
-            true
-        });
-    }
-
-    async fn push_to(self, peer: NodeId, incarnation: Incarnation) {
-        let mut mine = self.mine.subscribe();
-        let mut told = 0;
-        loop {
-            let current = mine.borrow_and_update().clone();
-            if current.version > told {
-                let mut telling = (*current).clone();
-                telling.limit_to(self.shared.format.load(Ordering::Acquire));
-                let body = Bytes::from(encoding::encode(&telling));
-                let call =
-                    self.shared.mesh.call(peer, Lane::Control, service::SOFT_STATE, body, PUSH);
-                match call.await {
-                    Ok(_) => {
-                        told = current.version;
-                        self.acknowledged.send_modify(|acknowledged| {
-                            acknowledged.insert(peer, (incarnation, told));
-                        });
-                    }
-                    Err(error) => {
-                        tracing::debug!(%peer, %error, "a peer did not take this node's state");
-                        // A newer version is as good a reason to try as a pause.
-                        let _ = timeout(RETRY, mine.changed()).await;
-                    }
-                }
-            } else if mine.changed().await.is_err() {
-                return;
-            }
-        }
+    /// Records the state that a peer has pushed. Returns once watchers can see it.
+    pub(crate) async fn learn(&self, state: NodeSoftState) -> Result<(), CallError> {
+        self.inbox.call(|reply| Message::Received(Box::new(state), reply), PUSH_DEADLINE).await
     }
 
     /// This node's own balancer of a role routes by this version, or by none any more.
     /// Where there are several, the one that is behind counts.
     pub fn acknowledge_here(&self, role: Role, version: Option<u64>) {
-        let mut here = self.shared.here.lock().unwrap_or_else(PoisonError::into_inner);
-        match version {
-            Some(version) => here.insert(role, version),
-            None => here.remove(&role),
-        };
-        let Some(version) = here.values().min().copied() else { return };
-        let incarnation = self.mine().incarnation;
-        let node = self.shared.node;
-        self.acknowledged.send_if_modified(|acknowledged| {
-            acknowledged.insert(node, (incarnation, version)) != Some((incarnation, version))
+        let me = (self.node, self.mine().incarnation);
+        self.routed_here.send_modify(|here| {
+            match version {
+                Some(version) => here.insert(role, version),
+                None => here.remove(&role),
+            };
+            let Some(oldest) = here.values().min().map(|version| (me.1, *version)) else { return };
+            self.acknowledged.send_if_modified(|all| all.insert(me.0, oldest) != Some(oldest));
         });
     }
 

@@ -17,6 +17,7 @@
 //! data. It does not authenticate either: the mesh does, and says who sent each
 //! datagram.
 
+mod actor;
 mod codec;
 mod driver;
 mod health;
@@ -28,9 +29,9 @@ mod timers;
 mod view;
 
 pub use codec::{DecodeError, Packet, decode_packet, decode_state};
-pub use driver::{Membership, MembershipConfig, MembershipError};
+pub use driver::{ExchangeError, Membership, MembershipConfig, MembershipError};
 pub use health::{Health, Symptom};
 pub use identity::{Identity, InvalidText, MAX_TEXT, Text};
 pub use settings::{MAX_PACKET, Settings};
-pub use swim::{Counters, Output, Seed, Swim};
+pub use swim::{Checkpoint, Counters, Output, Seed, Swim};
 pub use view::{Event, Member, MemberState, MembershipView};

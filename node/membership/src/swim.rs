@@ -1,5 +1,6 @@
 //! The protocol as a state machine without I/O.
 
+mod checkpoint;
 mod exchange;
 mod output;
 mod suspicion;
@@ -20,6 +21,7 @@ use crate::identity::Identity;
 use crate::settings::Settings;
 use crate::timers::Timers;
 use crate::view::{Event, Member, MemberState, MembershipView};
+pub use checkpoint::Checkpoint;
 pub use output::{Counters, Output, Seed};
 use suspicion::{Hint, Suspicion};
 

@@ -1,5 +1,6 @@
 //! What a user sees of real clusters, also when parts of them die.
 
+mod actors;
 mod app_metrics;
 mod autoscaling;
 mod caches;

@@ -1,14 +1,17 @@
 //! Nodes over real meshes on the loopback.
 
 use std::sync::OnceLock;
+use std::time::{Duration, SystemTime};
 
 use futures_util::FutureExt;
 use rung_proto::{ClusterId, Code, Failure, Generation};
+use rung_runtime::{Actors, Child, Supervisor};
 use rung_transport::{
     CallRefusal, CertificateAuthority, Handlers, KeyPair, MeshConfig, MeshLimits, NodeIdentity,
 };
 
 use super::*;
+use crate::view::MemberState;
 
 const SERVICE: u16 = 7;
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -16,6 +19,8 @@ const PATIENCE: Duration = Duration::from_secs(30);
 struct Node {
     mesh: Mesh,
     membership: Membership,
+    actors: Arc<Actors>,
+    _actor: Child,
 }
 
 fn identity(authority: &CertificateAuthority, node: NodeId) -> NodeIdentity {
@@ -35,10 +40,9 @@ fn start(authority: &CertificateAuthority, node: u64, incarnation: u64, seeds: V
     let handlers = Handlers {
         call: Arc::new(move |call| {
             let refused = || CallRefusal::Failed(Failure::new(Code::Internal, "refused"));
-            let answer = answering.get().ok_or_else(refused).and_then(|membership| {
-                membership.exchange(&call.from, &call.body).map_err(|_| refused())
-            });
-            async move { answer }.boxed()
+            let membership = answering.get().cloned().ok_or_else(refused);
+            async move { membership?.exchange(call.from.node, call.body).await.map_err(|_| refused()) }
+                .boxed()
         }),
         stream: Arc::new(|_, _, _, _| {}),
         datagram,
@@ -67,9 +71,12 @@ fn start(authority: &CertificateAuthority, node: u64, incarnation: u64, seeds: V
         service: SERVICE,
         random_seed: node.0,
     };
-    let started = Membership::start(config, mesh.clone(), datagrams, closed_receiver).unwrap();
+    let (started, spec) =
+        Membership::new(config, mesh.clone(), datagrams, closed_receiver).unwrap();
     membership.set(started.clone()).ok().expect("set once");
-    Node { mesh, membership: started }
+    let actors = Actors::new();
+    let _actor = Supervisor::root(Arc::clone(&actors)).spawn(spec, drop);
+    Node { mesh, membership: started, actors, _actor }
 }
 
 impl Node {
@@ -103,6 +110,13 @@ async fn nodes_join_leave_crash_and_come_back_over_a_real_mesh() {
             node.sees(other, 1, MemberState::Alive).await;
         }
     }
+
+    // A restarted actor continues from the last view and notices what follows.
+    first.actors.crash("membership").unwrap();
+    while first.actors.status()[0].restarts == 0 {
+        tokio::task::yield_now().await;
+    }
+    assert_eq!(first.membership.view().active().count(), 3);
 
     second.membership.leave().await;
     second.mesh.close().await;

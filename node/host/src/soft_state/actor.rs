@@ -1,0 +1,125 @@
+//! The actor that pushes this node's soft state to its peers and records theirs.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use rung_proto::soft::NodeSoftState;
+use rung_proto::{Incarnation, NodeId, encoding};
+use rung_runtime::{Actor, ChildSpec, Context, Reply, TaskResult};
+use rung_transport::Lane;
+use tokio::task::AbortHandle;
+use tokio::time::timeout;
+
+use super::RETRY;
+use crate::host::Host;
+use crate::protocol::service;
+
+/// How long a peer may take to acknowledge a push.
+pub(super) const PUSH_DEADLINE: Duration = Duration::from_secs(3);
+
+pub(super) enum Message {
+    /// Membership or the cluster's format has changed.
+    ClusterChanged,
+    /// A peer has pushed its state. The reply is sent once watchers can see it.
+    Received(Box<NodeSoftState>, Reply<()>),
+}
+
+pub(crate) fn spec(host: &Arc<Host>) -> ChildSpec {
+    let (inbox, host) = (host.soft.inbox.clone(), Arc::clone(host));
+    ChildSpec::actor_with_inbox("soft-state", &inbox, move |cx| {
+        cx.watch(host.membership.watch(), || Message::ClusterChanged);
+        cx.watch(host.control.watch_state(), || Message::ClusterChanged);
+        cx.notify(Message::ClusterChanged);
+        SoftStateActor { host: Arc::clone(&host), format: None, pushers: BTreeMap::new() }
+    })
+}
+
+struct SoftStateActor {
+    host: Arc<Host>,
+    /// The format that the pushers use, so that no peer rejects a field it does not know.
+    format: Option<u32>,
+    /// A task for each active peer.
+    pushers: BTreeMap<(NodeId, Incarnation), AbortHandle>,
+}
+
+impl Actor for SoftStateActor {
+    type Message = Message;
+
+    async fn handle(&mut self, message: Message, cx: &Context<Message>) -> TaskResult {
+        match message {
+            Message::ClusterChanged => self.follow_cluster(cx),
+            Message::Received(state, reply) => {
+                self.record(*state);
+                reply.send(());
+            }
+        }
+        Ok(())
+    }
+}
+
+impl SoftStateActor {
+    fn follow_cluster(&mut self, cx: &Context<Message>) {
+        let (host, format) = (&self.host, self.host.control.state().format);
+        let view = host.membership.view();
+        let reformatted = self.format.replace(format) != Some(format);
+        self.pushers.retain(|(node, incarnation), pusher| {
+            let member = view.members.get(node).filter(|member| member.state.is_active());
+            let keep = !reformatted && member.is_some_and(|it| it.incarnation == *incarnation);
+            if !keep {
+                pusher.abort();
+            }
+            keep
+        });
+        if reformatted {
+            // Peers ignore a version that they already have.
+            host.soft.mine.send_modify(|mine| Arc::make_mut(mine).version += 1);
+        }
+        for peer in view.active().filter(|member| member.node != host.id) {
+            let start = || cx.spawn(push(Arc::clone(host), peer.node, peer.incarnation, format));
+            self.pushers.entry((peer.node, peer.incarnation)).or_insert_with(start);
+        }
+        host.soft.others.send_if_modified(|others| {
+            let forgotten = others.keys().any(|node| !view.members.contains_key(node));
+            if forgotten {
+                Arc::make_mut(others).retain(|node, _| view.members.contains_key(node));
+            }
+            forgotten
+        });
+    }
+
+    fn record(&self, state: NodeSoftState) {
+        self.host.soft.others.send_if_modified(|others| {
+            let age = |state: &NodeSoftState| (state.incarnation, state.version);
+            let newer = others.get(&state.node).is_none_or(|known| age(known) < age(&state));
+            if newer {
+                Arc::make_mut(others).insert(state.node, state);
+            }
+            newer
+        });
+    }
+}
+
+/// Pushes each new version to a peer until it is acknowledged.
+async fn push(host: Arc<Host>, peer: NodeId, incarnation: Incarnation, format: u32) {
+    let mut mine = host.soft.watch_mine();
+    loop {
+        let mut state = (**mine.borrow_and_update()).clone();
+        state.limit_to(format);
+        let body = Bytes::from(encoding::encode(&state));
+        match host.mesh.call(peer, Lane::Control, service::SOFT_STATE, body, PUSH_DEADLINE).await {
+            Ok(_) => {
+                host.soft.acknowledged.send_modify(|acknowledged| {
+                    acknowledged.insert(peer, (incarnation, state.version));
+                });
+                // The host holds the sender.
+                let _ = mine.changed().await;
+            }
+            Err(error) => {
+                tracing::debug!(%peer, %error, "a peer did not take this node's state");
+                let _ = timeout(RETRY, mine.changed()).await;
+            }
+        }
+    }
+}

@@ -1,0 +1,47 @@
+//! Publishes the machine's CPU, memory, disk and network figures as soft state.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use rung_admin::host::Sampler;
+use rung_runtime::{Actor, ChildSpec, Context, TaskResult};
+
+use crate::host::Host;
+
+const INTERVAL: Duration = Duration::from_secs(5);
+/// Soft state lists only actors that have restarted, and at most this many. `ctl top` queries
+/// each node for its whole tree.
+const MAX_PUBLISHED_ACTORS: usize = 32;
+
+pub(super) fn spec(host: &Arc<Host>) -> ChildSpec {
+    let host = Arc::clone(host);
+    ChildSpec::actor("host", move |cx| {
+        cx.every(INTERVAL, || Sample);
+        HostSampler { host: Arc::clone(&host), sampler: Sampler::new(host.data.path()) }
+    })
+}
+
+struct Sample;
+
+struct HostSampler {
+    host: Arc<Host>,
+    sampler: Sampler,
+}
+
+impl Actor for HostSampler {
+    type Message = Sample;
+
+    async fn handle(&mut self, _: Sample, _: &Context<Sample>) -> TaskResult {
+        let sample = self.sampler.sample();
+        let restarted = self.host.actors.status().into_iter().filter(|actor| actor.restarts > 0);
+        let restarted = restarted.take(MAX_PUBLISHED_ACTORS).collect();
+        self.host.soft.update(|mine| {
+            match sample {
+                Ok(sample) => mine.host = sample,
+                Err(error) => tracing::debug!(%error, "the machine could not be measured"),
+            }
+            mine.actors = restarted;
+        });
+        Ok(())
+    }
+}

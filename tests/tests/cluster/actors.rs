@@ -1,0 +1,137 @@
+//! Every kind of actor crashes in turn on a cluster under load.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::process::Command;
+
+use rung_proto::api::Top;
+use rung_proto::soft::ActorStatus;
+use rung_tests::app::Hello;
+use rung_tests::check::rows;
+use rung_tests::cluster::SOON;
+use rung_tests::jobs::JobLoad;
+use rung_tests::workload::{Doors, Mix, Workload, make_tables, read_rows};
+use rung_tests::{Cluster, eventually, http, run, until};
+
+const APP: &str = "hello";
+const EMBEDDED: &str = "ledger";
+const POSTGRES: &str = "shop";
+const MANIFEST: &str = "\n[queue]\n[cache]\n[cdn]\n[worker.idle]\ncommand = \"sleep 3600\"";
+
+/// Kinds that must be in the tree. Whatever else is found there is crashed too.
+const REQUIRED: [&str; 7] =
+    ["membership", "soft-state", "leader", "leader-requests", "autoscaler", "certificates", "role"];
+
+fn trees(cluster: &Cluster) -> BTreeMap<String, Vec<ActorStatus>> {
+    let top = cluster.ctl(&["top", "-o", "json"]).expect(0);
+    let top: Top = serde_json::from_str(&top.stdout).expect("JSON");
+    top.nodes.into_iter().map(|node| (node.name, node.actors)).collect()
+}
+
+/// A path without the numbers that distinguish the actors of one kind.
+fn kind(actor: &ActorStatus) -> String {
+    actor.path.replace(|character: char| character.is_ascii_digit(), "")
+}
+
+/// The node on which a crash of this kind does the most damage.
+fn leading_node(cluster: &Cluster, kind: &str) -> Option<String> {
+    if kind.starts_with("role:control") {
+        Some(cluster.leader())
+    } else if kind.contains(EMBEDDED) {
+        Some(cluster.primary(EMBEDDED, &[]))
+    } else if kind.starts_with("role:db") {
+        Some(cluster.primary(POSTGRES, &[]))
+    } else if kind.contains("queue") {
+        Some(cluster.queue_leader(APP, &[]))
+    } else {
+        None
+    }
+}
+
+/// Crashes one actor of the kind and waits for its restart. Returns its node.
+fn crash(cluster: &Cluster, wanted: &str) -> String {
+    let preferred = leading_node(cluster, wanted);
+    let (node, actor) = until(&format!("{wanted} runs"), SOON, || {
+        let all = trees(cluster).into_iter().flat_map(|(node, actors)| {
+            actors.into_iter().filter(|it| kind(it) == wanted).map(move |it| (node.clone(), it))
+        });
+        all.min_by_key(|(node, _)| Some(node) != preferred.as_ref())
+    });
+    println!("crashing {} on {node}", actor.path);
+    cluster.ctl(&["chaos", "crash", &node, &actor.path]).expect(0);
+    eventually(&format!("{} restarts on {node}", actor.path), SOON, || {
+        trees(cluster)[&node].iter().any(|it| it.path == actor.path && it.restarts > actor.restarts)
+    });
+    node
+}
+
+fn panics(cluster: &Cluster, node: &str) -> usize {
+    let admin = SocketAddr::from((cluster.ip(node), 7401));
+    let metrics = http::get(admin, &admin.to_string(), "/metrics").expect("metrics").text();
+    let count = metrics.lines().find_map(|line| line.strip_prefix("rung_panics_total "));
+    count.expect("the counter").parse().expect("a number")
+}
+
+fn cache_accepts_writes(url: &str) -> bool {
+    let mut set = Command::new("redis-cli");
+    set.args(["--no-auth-warning", "-u", url, "SET", "key", "value"]);
+    run(&mut set, SOON).stdout.trim() == "OK"
+}
+
+#[test]
+fn every_kind_of_actor_is_restarted_after_a_crash_and_no_acknowledged_write_is_lost() {
+    let mut cluster = Cluster::builder().nodes(3).argument("--simulate-links").start();
+    cluster.deploy_hello(&Hello { web: MANIFEST, ..Hello::default() });
+    cluster.create_database_on("embedded", EMBEDDED, 2);
+    cluster.create_database_on("postgres", POSTGRES, 2);
+    let nodes = cluster.running();
+    let databases = [(EMBEDDED, true), (POSTGRES, false)].map(|(database, is_rung)| {
+        let mix = Mix { writers: 1, is_rung, ..Mix::WRITERS };
+        let doors: Vec<Doors> = nodes.iter().map(|node| cluster.doors(node, database)).collect();
+        make_tables(&doors[0].write, &mix);
+        (Workload::start(&doors, mix), doors)
+    });
+    let queues: Vec<String> = nodes.iter().map(|node| cluster.queue_url(node, APP)).collect();
+    let jobs = JobLoad::start(&queues);
+    let cache = cluster.cache_url("n1", APP);
+    let everything_serves = || {
+        databases.iter().for_each(|(writes, _)| writes.go_on_for(5));
+        jobs.go_on_for(5);
+        eventually("the cache accepts writes", SOON, || cache_accepts_writes(&cache));
+        eventually("the site responds", SOON, || {
+            http::get(cluster.http("n1"), "hello.test", "/").is_ok_and(|page| page.status == 200)
+        });
+    };
+    everything_serves();
+
+    let actors: Vec<ActorStatus> = trees(&cluster).into_values().flatten().collect();
+    for required in REQUIRED {
+        let found = actors.iter().any(|actor| actor.name.split(':').next() == Some(required));
+        assert!(found, "no {required} among {actors:#?}");
+    }
+    cluster.ctl(&["chaos", "crash", "n2", "nobody"]).expect(5).saying("ctl top");
+    let kinds: BTreeSet<String> = actors.iter().map(kind).collect();
+    let mut crashes: BTreeMap<String, usize> = BTreeMap::new();
+    for kind in kinds.iter().rev() {
+        *crashes.entry(crash(&cluster, kind)).or_default() += 1;
+        everything_serves();
+    }
+
+    for node in &nodes {
+        let injected = crashes.get(node).copied().unwrap_or(0);
+        assert_eq!(panics(&cluster, node), injected, "no other panic follows on {node}");
+    }
+    // The control plane still carries out operations, and all replicas are back.
+    cluster.ctl(&["scale", "web", "3"]).expect(0);
+    cluster.wait_healthy(APP, 3);
+    cluster.wait_serving(EMBEDDED, 2);
+    cluster.wait_serving(POSTGRES, 2);
+    jobs.end().expect_sound();
+    for (writes, doors) in databases {
+        let attempted = writes.stop().rows;
+        let verdict = rows::check(&attempted, &read_rows(&doors[0].write).expect("the rows"));
+        println!("{verdict}");
+        assert_eq!(verdict.faults, []);
+    }
+    println!("{} kinds of actors crashed", kinds.len());
+}
