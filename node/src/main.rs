@@ -122,17 +122,16 @@ fn run(options: &Options, role_log: Arc<RoleLog>) -> Result<(), Failure> {
     };
     let data = Arc::new(DataDir::open(&options.data)?);
     reserve::make_room(&data);
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(core_threads())
-        .thread_name("rung-core")
-        .enable_all()
-        .build()
+    let is_prioritized = std::env::var_os("RUNG_PRIORITY").is_none_or(|value| value != "off");
+    let _priority = is_prioritized.then(rung_sched::Priority::acquire);
+    let runtime = rung_sched::core_runtime(core_threads())
         .map_err(|error| internal("the core runtime could not start", &error))?;
     let watchdog = Watchdog::start(WatchdogConfig::default(), |stall| {
         tracing::error!(?stall, "an event loop stood still");
     })
     .map_err(|error| internal("the watchdog could not start", &error))?;
     let _watch = watchdog.watch("core", runtime.handle(), true);
+    let _monitor = runtime.spawn(rung_sched::monitor());
     let result = runtime.block_on(serve(options, data, role_log));
     runtime.shutdown_timeout(Duration::from_secs(1));
     result
@@ -212,6 +211,7 @@ async fn start(
         addresses::present(&start.settings).await?;
     }
     let (host, opening) = Host::start(&start, data, role_log).await?;
+    host.consensus.adapt_elections();
     let storage = Storage::start(&host)?;
     let roles = roles(&host, &storage).await?;
     Ok((Node::open(host, opening, roles).await?, storage))

@@ -33,7 +33,7 @@ impl Upload {
 impl Drop for Upload {
     fn drop(&mut self) {
         // It may have been moved to where bundles are stored.
-        let _ = std::fs::remove_file(&self.path);
+        let _ = rung_sched::blocking(|| std::fs::remove_file(&self.path));
     }
 }
 

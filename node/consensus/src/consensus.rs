@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -21,6 +21,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::sync::{Notify, Semaphore, watch};
 
 use crate::config::GroupConfig;
+use crate::election_timer::SharedTimer;
 use crate::error::{OpenError, Refusal};
 use crate::group::{Group, GroupInner};
 use crate::log::{GroupLog, drop_log, is_without_replica};
@@ -30,11 +31,11 @@ use crate::peer::{Peers, stream_answer};
 use crate::raft_types::Types;
 use crate::receive;
 use crate::replica::{InUse, Replica, Unused};
-use crate::report::{keep_beating, status_of, watch_group};
+use crate::report::{keep_beating, release_followers, status_of, watch_group};
 use crate::returning::{Return, Returning};
 use crate::snapshot_store::SnapshotStore;
 use crate::state_machine::StateMachine;
-use crate::turns::keep_turns;
+use crate::turns::Turns;
 
 /// How many snapshots a node writes, and receives, at once.
 const SNAPSHOTS_AT_ONCE: usize = 2;
@@ -67,6 +68,7 @@ struct Inner {
     groups: Mutex<BTreeMap<GroupId, Slot>>,
     writers: Arc<Semaphore>,
     receivers: Semaphore,
+    is_adaptive: AtomicBool,
 }
 
 enum Slot {
@@ -120,7 +122,15 @@ impl Consensus {
             groups: Mutex::default(),
             writers: Arc::new(Semaphore::new(SNAPSHOTS_AT_ONCE)),
             receivers: Semaphore::new(SNAPSHOTS_AT_ONCE),
+            is_adaptive: AtomicBool::new(false),
         }))
+    }
+
+    /// Makes the groups that are opened from now on extend their election timeouts under
+    /// overload and after repeated elections. Report exited leaders with
+    /// [`Group::suspect_leader`], which is never delayed.
+    pub fn adapt_elections(&self) {
+        self.0.is_adaptive.store(true, Ordering::Relaxed);
     }
 
     /// Opens a group and, if it has no log yet, makes `voters` its first voters.
@@ -249,8 +259,14 @@ impl Consensus {
         let (sender, status) = watch::channel(now);
         let returns = Return::new(log.clone(), returning.clone());
         tokio::spawn(keep_beating(raft.clone(), status.clone(), config.heartbeat));
-        let (me, longest) = (shared.node, config.election_max());
-        tokio::spawn(keep_turns(raft.clone(), status.clone(), returning.clone(), me, longest));
+        let is_adaptive = self.0.is_adaptive.load(Ordering::Relaxed);
+        let timer = is_adaptive.then(|| SharedTimer::new(config.election));
+        let turns = Turns::new(shared.node, &config, returning.clone(), timer.clone());
+        tokio::spawn(turns.run(raft.clone(), status.clone()));
+        if is_adaptive {
+            let lease = config.election_max();
+            tokio::spawn(release_followers(raft.clone(), status.clone(), peers.clone(), lease));
+        }
         tokio::spawn(watch_group(raft.clone(), returns, sender, snapshot_due));
         if may_campaign && membership.voter_ids().eq([shared.node.0]) {
             // Nobody else could lead, so there is nothing to wait for.
@@ -268,6 +284,7 @@ impl Consensus {
             status,
             returning,
             heard: Mutex::default(),
+            timer,
             landing,
             machine_in_use,
             machine_unused: unused.0,

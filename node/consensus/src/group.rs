@@ -22,6 +22,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::config::GroupConfig;
+use crate::election_timer::{ElectionTimer, SharedTimer};
 use crate::entry;
 use crate::error::{ChangeError, ProposeError, ReadError, Refusal};
 use crate::log::GroupLog;
@@ -61,6 +62,8 @@ pub(crate) struct GroupInner {
     pub(crate) returning: Returning,
     /// When the leader last sent something.
     pub(crate) heard: Mutex<Option<Instant>>,
+    /// Present if elections are adaptive.
+    pub(crate) timer: Option<SharedTimer>,
     /// Where snapshots land, if not in files.
     pub(crate) landing: Option<Arc<dyn Landing>>,
     pub(crate) machine_in_use: Weak<watch::Sender<()>>,
@@ -368,7 +371,14 @@ impl Group {
         self.0.store.handled()
     }
 
-    fn hear(&self) {
+    fn update_timer(&self, update: impl FnOnce(&mut ElectionTimer, Duration)) {
+        if let Some(timer) = &self.0.timer {
+            timer.with(update);
+        }
+    }
+
+    fn hear(&self, term: u64) {
+        self.update_timer(|timer, now| timer.hear_leader(now, term));
         *self.0.heard.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
     }
 
@@ -395,6 +405,7 @@ impl Group {
             }
             metrics.vote
         };
+        self.update_timer(ElectionTimer::waive);
         // Sent to ourselves and naming another: its only effect is that the lease of
         // this leader is over here.
         let lets_go = TransferLeaderRequest::new(vote, leader.0, None);
@@ -445,7 +456,7 @@ impl Group {
             }
             Request::Append { ballot, previous, commit, .. } => {
                 speaks_for_itself(from, &ballot)?;
-                self.hear();
+                self.hear(ballot.term);
                 let rpc = AppendEntriesRequest {
                     vote: ballot.into(),
                     prev_log_id: previous.map(log_id),
@@ -466,6 +477,7 @@ impl Group {
             }
             Request::Transfer { ballot, to, last } => {
                 speaks_for_itself(from, &ballot)?;
+                self.update_timer(ElectionTimer::waive);
                 let rpc = TransferLeaderRequest::new(ballot.into(), to.0, last.map(log_id));
                 let answer = raft.handle_transfer_leader(rpc).await;
                 let answer = answer.map_err(|fatal| Refusal::Stopped(fatal.to_string()))?;

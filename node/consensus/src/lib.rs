@@ -14,6 +14,7 @@ mod applied_log;
 mod closed;
 mod config;
 mod consensus;
+mod election_timer;
 mod entry;
 mod error;
 mod group;

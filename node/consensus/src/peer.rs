@@ -28,7 +28,7 @@ use rung_proto::{Generation, GroupId, NodeId};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Sleep, sleep};
 
-use crate::message::{Answer, Header, Request, SnapshotHeader, encode_request};
+use crate::message::{Answer, Ballot, Header, Request, SnapshotHeader, encode_request};
 use crate::network::{ByteStream, Network, NetworkError};
 use crate::raft_types::{RaftEntry, RaftLogId, RaftVote, Types, log_id, position};
 use crate::replica::{LiveSnapshot, RaftSnapshot, SnapshotData};
@@ -98,6 +98,11 @@ impl Peers {
         entries: &[RaftEntry],
         deadline: Duration,
     ) -> BoxFuture<'static, Rpc<Answer>> {
+        let deadline = match request {
+            // These carry the deadline of a caller.
+            Request::ReadIndex { .. } | Request::IsComplete { .. } => deadline,
+            _ => deadline + rung_sched::allowance(),
+        };
         let header = Header { generation: self.generation(), group: self.group, request };
         let body = encode_request(&header, entries);
         let answer = self.network.call(to, body, deadline);
@@ -118,6 +123,14 @@ impl Peers {
         self.call(leader, Request::ReadIndex { deadline_ms }, &[], deadline)
             .await
             .map_err(|error| error.to_string())
+    }
+
+    /// Ends this leader's lease on a follower. It is a transfer to the leader itself, so it
+    /// starts no election.
+    pub(crate) async fn release(&self, follower: NodeId, ballot: Ballot, deadline: Duration) {
+        let request = Request::Transfer { to: ballot.node, ballot, last: None };
+        // No response is expected by a leader that has lost its quorum.
+        let _ = self.call(follower, request, &[], deadline).await;
     }
 
     /// Asks a replica whether it takes part in elections, and lets it wait for that

@@ -30,7 +30,7 @@ pub(crate) async fn snapshot(
     let refused = |error: io::Error| Refusal::Snapshot(error.to_string());
     let inner = &group.0;
     let Some(landing) = &inner.landing else {
-        let file = inner.store.create().map_err(refused)?;
+        let file = blocking(|| inner.store.create()).map_err(refused)?;
         let path = file.path().to_owned();
         let installed = to_file(group, file, header, stream).await;
         inner.store.discard(&path);
@@ -55,9 +55,10 @@ async fn to_file(
     stream: &mut ByteStream,
 ) -> Result<Answer, Refusal> {
     let refused = |error: io::Error| Refusal::Snapshot(error.to_string());
-    let received = receive(group, stream, header.bytes, |piece| file.write_all(piece)).await;
+    let write = |piece: &[u8]| blocking(|| file.write_all(piece));
+    let received = receive(group, stream, header.bytes, write).await;
     received.map_err(refused)?;
-    let file: SnapshotFile = file.finish().map_err(refused)?;
+    let file: SnapshotFile = blocking(|| file.finish()).map_err(refused)?;
     let meta = group.0.store.verify(&file).map_err(refused)?;
     install(group, header, meta, SnapshotData::File(file)).await
 }

@@ -59,7 +59,9 @@ impl AsyncRuntime for Runtime {
         duration: Duration,
         future: F,
     ) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout(duration, future)
+        // The protocol uses this for responses to heartbeats and votes. A late response is safe
+        // to accept: the leader's lease counts from when the request was sent.
+        TokioRuntime::timeout(duration + rung_sched::allowance(), future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(

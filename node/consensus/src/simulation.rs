@@ -21,6 +21,8 @@ mod links;
 #[cfg(test)]
 mod machine;
 #[cfg(test)]
+mod overload;
+#[cfg(test)]
 mod run;
 #[cfg(test)]
 mod suspicion;

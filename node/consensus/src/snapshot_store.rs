@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use rung_proto::GroupId;
+pub(crate) use rung_sched::blocking;
 use rung_wal::disk::{Disk, DiskFile};
 
 use crate::raft_types::RaftSnapshotMeta;
@@ -47,16 +48,6 @@ pub(crate) struct SnapshotStore {
     temporary: Arc<AtomicU64>,
     /// Bytes of snapshots that were written or read through, since the start.
     handled: Arc<AtomicU64>,
-}
-
-/// Runs what waits for a disk without stopping the other tasks, where there are
-/// other threads to run them.
-pub(crate) fn blocking<T>(work: impl FnOnce() -> T) -> T {
-    use tokio::runtime::{Handle, RuntimeFlavor};
-    match Handle::try_current().map(|handle| handle.runtime_flavor()) {
-        Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
-        _ => work(),
-    }
 }
 
 fn naming(path: &Path, error: &io::Error) -> io::Error {

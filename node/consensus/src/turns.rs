@@ -7,6 +7,7 @@
 //! or lacks entries.
 
 use std::collections::BTreeSet;
+use std::pin::pin;
 use std::time::Duration;
 
 use openraft::Raft;
@@ -14,10 +15,15 @@ use rung_proto::NodeId;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
+use crate::config::GroupConfig;
+use crate::election_timer::SharedTimer;
 use crate::raft_types::Types;
 use crate::replica::Replica;
 use crate::returning::Returning;
 use crate::status::{GroupRole, GroupStatus};
+
+/// How long the task sleeps when only a change of the status can concern it.
+const IDLE: Duration = Duration::from_secs(3600);
 
 /// How long a voter lets others ask first. `longest` is the longest election timeout: the
 /// first asks within that, and its request, after a round of pre-votes, comes to the next
@@ -42,52 +48,107 @@ fn waits(
     }
 }
 
-/// Has this voter keep to its turns until the group ends.
-pub(crate) async fn keep_turns(
-    raft: Raft<Types, Replica>,
-    mut status: watch::Receiver<GroupStatus>,
-    returning: Returning,
+/// Decides when this voter may campaign: in its turn, and not before its election timer allows.
+pub(crate) struct Turns {
     me: NodeId,
-    longest: Duration,
-) {
-    let mut term = status.borrow().term;
-    let mut leader = None;
-    let mut turn: Option<Instant> = None;
-    loop {
-        {
-            let now = status.borrow_and_update();
-            if matches!(now.role, GroupRole::Stopped(_)) {
-                return;
-            }
-            // One that has yet to return stays out of elections altogether.
-            if !returning.is_true() {
-                if now.leader.is_some() {
-                    leader = now.leader;
-                    if turn.take().is_some() {
-                        raft.runtime_config().elect(true);
-                    }
-                } else if now.term > term {
-                    let waits = waits(&now.voters, leader, me, now.term, longest);
-                    raft.runtime_config().elect(waits.is_zero());
-                    turn = (!waits.is_zero()).then(|| Instant::now() + waits);
+    config: GroupConfig,
+    returning: Returning,
+    timer: Option<SharedTimer>,
+    term: u64,
+    last_leader: Option<NodeId>,
+    /// The last term in which this node was elected.
+    led_term: Option<u64>,
+    turn: Option<Instant>,
+}
+
+impl Turns {
+    pub(crate) fn new(
+        me: NodeId,
+        config: &GroupConfig,
+        returning: Returning,
+        timer: Option<SharedTimer>,
+    ) -> Self {
+        Self {
+            me,
+            config: config.clone(),
+            returning,
+            timer,
+            term: 0,
+            last_leader: None,
+            led_term: None,
+            turn: None,
+        }
+    }
+
+    /// Enables and disables elections until the group stops.
+    pub(crate) async fn run(
+        mut self,
+        raft: Raft<Types, Replica>,
+        mut status: watch::Receiver<GroupStatus>,
+    ) {
+        self.term = status.borrow().term;
+        let mut wake = pin!(sleep_until(Instant::now()));
+        loop {
+            let now = Instant::now();
+            let hold = {
+                let status = status.borrow_and_update();
+                if matches!(status.role, GroupRole::Stopped(_)) {
+                    return;
                 }
+                self.update_turn(now, &status);
+                self.hold(&status, now.saturating_duration_since(wake.deadline()))
+            };
+            // A replica that has yet to return stays out of elections altogether.
+            if !self.returning.is_true() {
+                raft.runtime_config().elect(self.turn.is_none() && hold.is_zero());
             }
-            term = now.term;
+            // Heartbeats and waivers change the timer without waking this task.
+            let poll = if self.timer.is_some() { self.config.election.0 } else { IDLE };
+            let next = now + if hold.is_zero() { poll } else { hold.min(poll) };
+            let next = self.turn.map_or(next, |turn| turn.min(next));
+            if wake.deadline() <= now || next < wake.deadline() {
+                wake.as_mut().reset(next);
+            }
+            tokio::select! {
+                biased;
+                changed = status.changed() => if changed.is_err() { return },
+                () = &mut wake => {}
+            }
         }
-        let my_turn = async {
-            match turn {
-                Some(at) => sleep_until(at).await,
-                None => std::future::pending().await,
+    }
+
+    fn update_turn(&mut self, now: Instant, status: &GroupStatus) {
+        if status.leader.is_some() {
+            if status.is_leader() && self.led_term.replace(status.term) != Some(status.term) {
+                tracing::info!(group = self.config.name, term = status.term, "elected leader");
             }
-        };
-        tokio::select! {
-            biased;
-            changed = status.changed() => if changed.is_err() { return },
-            () = my_turn => {
-                turn = None;
-                raft.runtime_config().elect(true);
-            }
+            (self.last_leader, self.turn) = (status.leader, None);
+        } else if status.term > self.term && !self.returning.is_true() {
+            let longest = self.config.election_max();
+            let wait = waits(&status.voters, self.last_leader, self.me, status.term, longest);
+            // Under overload the votes of this term may still be on their way.
+            self.turn = Some(now + wait + rung_sched::allowance());
         }
+        self.turn = self.turn.filter(|turn| *turn > now);
+        self.term = status.term;
+    }
+
+    /// How long the election timer forbids a campaign. `late` is how late this task woke.
+    fn hold(&self, status: &GroupStatus, late: Duration) -> Duration {
+        let Some(timer) = &self.timer else { return Duration::ZERO };
+        timer.with(|timer, now| {
+            timer.see_term(now, status.term);
+            if status.is_leader() {
+                if let Some(acknowledged) = status.quorum_acknowledged {
+                    timer.hear_quorum(now.saturating_sub(acknowledged.elapsed()));
+                }
+                return Duration::ZERO;
+            }
+            if late > self.config.heartbeat {
+                timer.discount(now, late);
+            }
+            timer.remaining(now, rung_sched::allowance())
+        })
     }
 }
 

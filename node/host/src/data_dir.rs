@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use rung_proto::format::{FORMAT, first_format};
 use rung_proto::{Code, Failure, Incarnation, NodeId};
+use rung_sched::blocking;
 use rustix::fs::{FlockOperation, flock};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -143,7 +144,7 @@ impl DataDir {
     pub fn make_private_dir(&self, name: &str) -> Result<PathBuf, Failure> {
         let path = self.join(name);
         let mut builder = fs::DirBuilder::new();
-        let made = builder.recursive(true).mode(0o700).create(&path);
+        let made = blocking(|| builder.recursive(true).mode(0o700).create(&path));
         made.map_err(|error| disk_failure("making a directory", &path, &error))?;
         Ok(path)
     }
@@ -188,7 +189,7 @@ impl DataDir {
     /// When the disk fails.
     pub fn write_private(&self, name: &str, bytes: &[u8]) -> Result<(), Failure> {
         let path = self.join(name);
-        let replaced = replace_file(&path, bytes);
+        let replaced = blocking(|| replace_file(&path, bytes));
         replaced.map_err(|error| disk_failure("writing", &path, &error))
     }
 
@@ -198,7 +199,7 @@ impl DataDir {
     /// When the disk fails.
     pub fn remove(&self, name: &str) -> Result<(), Failure> {
         let path = self.join(name);
-        match fs::remove_file(&path) {
+        match blocking(|| fs::remove_file(&path)) {
             Ok(()) => Ok(()),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             Err(error) => Err(disk_failure("removing", &path, &error)),

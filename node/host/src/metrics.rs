@@ -28,6 +28,8 @@ fn host(node: &Host, out: &mut String) {
         .count(&[("direction", "sent")], host.network_sent);
     gauge(out, "rung_process_resident_bytes", "Memory of rungd itself.")
         .count(&[], host.process_memory);
+    gauge(out, "rung_process_scheduling_delay_seconds", "Expected wait of a core task for a CPU.")
+        .value(&[], rung_sched::scheduling_delay().as_secs_f64());
 }
 
 fn cluster(node: &Host, view: &View, out: &mut String) {

@@ -14,6 +14,7 @@ use foca::{
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use rung_proto::{Incarnation, NodeId};
+use rung_sched::DelayEstimate;
 
 use crate::codec::{DecodeError, Packet, WireCodec, decode_packet};
 use crate::health::{Health, Symptom};
@@ -31,6 +32,8 @@ struct Known {
     swim_incarnation: foca::Incarnation,
     state: MemberState,
     since: Duration,
+    /// How long this process has taken to refute suspicions.
+    stalls: DelayEstimate,
 }
 
 #[derive(Debug)]
@@ -62,6 +65,8 @@ pub struct Swim {
     exchanges_done: u32,
     join_delay: Duration,
     health: Health,
+    /// How late this node's own timers run.
+    lateness: DelayEstimate,
     /// Whom foca probes now.
     probed: Option<NodeId>,
     /// The last member that did not answer, if none did since.
@@ -113,6 +118,7 @@ impl Swim {
             exchanges_done: 0,
             join_delay: settings.announce_period,
             health: Health::default(),
+            lateness: DelayEstimate::default(),
             probed: None,
             unanswered: None,
             suspected_at: None,
@@ -174,9 +180,9 @@ impl Swim {
         if self.notice_pause(now) {
             return;
         }
-        if let Some(due) = self.timers.next()
-            && now.saturating_sub(due) >= self.settings.late
-        {
+        let late = self.timers.next().map_or(Duration::ZERO, |due| now.saturating_sub(due));
+        self.lateness.observe(now, late);
+        if late >= self.settings.late {
             self.observe(Symptom::Late);
         }
         while let Some(job) = self.timers.take_due(now) {
@@ -305,6 +311,7 @@ impl Swim {
         }
         tracing::info!(node = %self.node(), ?late, "this process stood still, its timers wait");
         self.observe(Symptom::Paused);
+        self.lateness.observe(now, late);
         // A moment longer than the pause, so that datagrams which arrived during
         // it are read before anybody is judged.
         let shift = late + self.settings.probe_period;
@@ -496,7 +503,10 @@ impl Swim {
         });
         let since = if visible { now } else { before.map_or(now, |known| known.since) };
         let state_before = before.map(|known| known.state);
-        let known = Known { identity, swim_incarnation, state, since };
+        let same_process = before.filter(|it| it.identity.incarnation == identity.incarnation);
+        let stalls = same_process.map(|known| known.stalls_after(now, state, &self.settings));
+        let stalls = stalls.unwrap_or_default();
+        let known = Known { identity, swim_incarnation, state, since, stalls };
         let member = known.public();
         self.known.insert(node, known);
         if state == MemberState::Suspect {
@@ -566,6 +576,26 @@ impl Swim {
 }
 
 impl Known {
+    /// The estimate of the member's stalls once it has changed to `state`. A quick refutation
+    /// indicates a lost packet rather than a stall.
+    fn stalls_after(
+        &self,
+        now: Duration,
+        state: MemberState,
+        settings: &Settings,
+    ) -> DelayEstimate {
+        let silence = match self.state {
+            MemberState::Suspect => now.saturating_sub(self.since),
+            MemberState::Down => now.saturating_sub(self.since) + settings.suspicion,
+            MemberState::Alive | MemberState::Left => Duration::ZERO,
+        };
+        let mut stalls = self.stalls;
+        if state == MemberState::Alive && silence > settings.suspicion / 2 {
+            stalls.observe(now, silence);
+        }
+        stalls
+    }
+
     fn public(&self) -> Member {
         Member::new(&self.identity, self.state, millis(self.since))
     }

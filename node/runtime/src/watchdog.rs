@@ -168,6 +168,7 @@ fn watch(
     report: &Report,
     stopped: &Receiver<()>,
 ) {
+    rung_sched::raise_thread();
     let began = Instant::now();
     let mut last = Duration::ZERO;
     while stopped.recv_timeout(config.interval) == Err(RecvTimeoutError::Timeout) {
@@ -178,6 +179,8 @@ fn watch(
             counters.pauses.fetch_add(1, Ordering::Relaxed);
             tracing::info!(?length, "the process stood still, or the machine is overloaded");
         }
+        // Aborting a node that is merely short of CPU would add to the overload.
+        let config = WatchdogConfig { fatal: rung_sched::stretch(config.fatal), ..config };
         for stall in look(&config, loops, now, pause) {
             if stall.fatal {
                 tracing::error!(

@@ -7,6 +7,7 @@ mod caches;
 mod cdn;
 mod certificates;
 mod clocks;
+mod core_threads;
 mod data_centers;
 mod db_archive;
 mod db_attack;

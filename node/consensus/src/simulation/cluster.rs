@@ -68,6 +68,7 @@ pub(super) struct Cluster {
     rng: Mutex<SmallRng>,
     bug: Bug,
     config: GroupConfig,
+    is_adaptive: AtomicBool,
 }
 
 pub(super) fn config() -> GroupConfig {
@@ -100,7 +101,13 @@ impl Cluster {
             rng: Mutex::new(SmallRng::seed_from_u64(seed ^ 0x6e6f_6465)),
             bug,
             config,
+            is_adaptive: AtomicBool::new(false),
         })
+    }
+
+    /// Whether nodes that start from now on adapt their election timeouts.
+    pub(super) fn set_adaptive(&self, is_adaptive: bool) {
+        self.is_adaptive.store(is_adaptive, Ordering::Relaxed);
     }
 
     /// From the beginning the state machines keep their states by themselves.
@@ -192,6 +199,9 @@ impl Cluster {
             wal: wal.clone(),
             network: Arc::new(self.links.link(id, number)),
         });
+        if self.is_adaptive.load(Ordering::Relaxed) {
+            consensus.adapt_elections();
+        }
         let bug = self.bug;
         let saved = self.nodes()[&id].saved.clone();
         let state = saved.as_ref().map(|saved| saved.lock().unwrap().0.clone());

@@ -32,6 +32,8 @@ pub(super) struct Suspicion {
     incarnation: foca::Incarnation,
     /// What foca wants to be told when the time is up.
     timer: Timer<Identity>,
+    /// The suspect's machine reports that its process has exited.
+    has_exited: bool,
 }
 
 #[derive(Debug)]
@@ -48,6 +50,28 @@ impl Swim {
         if !self.left {
             self.look_into(now, node, now);
         }
+    }
+
+    /// Records that a suspect's machine refuses connections to its ports. The suspect is then
+    /// not slow, and gets no allowance for overload; it can still refute the suspicion.
+    pub fn process_exited(&mut self, now: Duration, node: NodeId) {
+        // Without a suspicion of our own, the verdict would depend on a node that may not know.
+        self.hint(now, node);
+        if let Some(suspicion) = self.suspicions.get_mut(&node) {
+            suspicion.has_exited = true;
+        }
+    }
+
+    /// How long a suspect has to refute the suspicion: longer if this node is unhealthy or
+    /// overloaded, or if the suspect has recently been slow rather than dead.
+    fn suspicion_timeout(&self, now: Duration, suspicion: &Suspicion) -> Duration {
+        let timeout = self.settings.suspicion * self.factor();
+        if suspicion.has_exited || !self.settings.damping {
+            return timeout;
+        }
+        let stalls = self.known.get(&suspicion.identity.node).map(|known| known.stalls);
+        let allowance = self.lateness.allowance(now).max(stalls.unwrap_or_default().allowance(now));
+        timeout.max(self.settings.suspicion + allowance)
     }
 
     /// Others suspect a member. Usually they settle it; should their verdict not
@@ -116,7 +140,8 @@ impl Swim {
             self.suspicions.entry(node).and_modify(|suspicion| suspicion.timer = timer);
             return;
         }
-        let suspicion = Suspicion { started: now, next: now, identity, incarnation, timer };
+        let suspicion =
+            Suspicion { started: now, next: now, identity, incarnation, timer, has_exited: false };
         self.suspicions.insert(node, suspicion);
         self.timers.add(now, Job::Suspicion(node));
     }
@@ -135,7 +160,7 @@ impl Swim {
         }
         // Health is asked anew each time: a node that got worse since it raised
         // the suspicion waits longer.
-        let deadline = suspicion.started + self.settings.suspicion * self.factor();
+        let deadline = suspicion.started + self.suspicion_timeout(now, suspicion);
         if now >= deadline {
             self.declare_down(now, node);
             return;

@@ -126,6 +126,48 @@ fn short_stalls_of_many_nodes_make_nobody_look_dead() {
     assert!(cluster.agrees());
 }
 
+/// Stalls node 0 for 1.8 s in every three, which is twice the suspicion timeout.
+fn stall_repeatedly(cluster: &mut Cluster, rounds: u32) {
+    for _ in 0..rounds {
+        cluster.pause(0, Duration::from_millis(1800));
+        cluster.run_for(seconds(3));
+    }
+}
+
+#[test]
+fn a_node_that_stalls_repeatedly_is_soon_no_longer_declared_down() {
+    for seed in 0..10 {
+        let mut cluster = Cluster::settled(5, Settings::lan(), Network::lan(0.0), seed);
+        stall_repeatedly(&mut cluster, 4);
+        let while_learning = downs(&cluster).len();
+        stall_repeatedly(&mut cluster, 40);
+        assert_eq!(downs(&cluster)[while_learning..], [], "seed {seed}");
+    }
+}
+
+#[test]
+fn a_slow_node_whose_process_exits_gets_no_allowance() {
+    let detection = |is_reported: bool| {
+        let mut cluster = Cluster::settled(5, Settings::lan(), Network::lan(0.0), 1);
+        stall_repeatedly(&mut cluster, 10);
+        cluster.run_for(seconds(2));
+        let crashed = cluster.now();
+        cluster.crash(0);
+        while detections(&cluster, 0, crashed).len() < 4 {
+            assert!(cluster.now() < crashed + seconds(15), "the crash is never detected");
+            cluster.run_for(Duration::from_millis(100));
+            cluster.command(1, |swim, now| {
+                if is_reported && swim.state(node_id(0)) == Some(MemberState::Suspect) {
+                    swim.process_exited(now, node_id(0));
+                }
+            });
+        }
+        cluster.now() - crashed
+    };
+    assert!(detection(true) < Duration::from_millis(2500), "{:?}", detection(true));
+    assert!(detection(false) > seconds(4), "{:?}", detection(false));
+}
+
 #[test]
 fn a_partition_heals_by_itself() {
     let mut cluster = Cluster::settled(40, Settings::lan(), Network::lan(0.01), 8);

@@ -51,6 +51,9 @@ pub(crate) struct ExecSpec {
     /// The control group to move into.
     #[serde(default)]
     pub group: Option<PathBuf>,
+    /// Whether the node runs at a raised priority, which the app must not share.
+    #[serde(default)]
+    pub below_node: bool,
     /// A line for `/bin/sh -c`.
     pub command: String,
     /// The whole environment.
@@ -99,6 +102,9 @@ fn prepare(spec: &ExecSpec) -> Result<(), String> {
     };
     rustix::process::setsid().map_err(failed("start a session"))?;
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
+    if spec.below_node {
+        rung_sched::enter_app_class(spec.parent);
+    }
     if let Some(group) = &spec.group {
         cgroups::enter(group).map_err(|e| format!("cannot enter the control group: {e}"))?;
     }

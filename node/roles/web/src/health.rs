@@ -7,7 +7,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-/// How long one check may take.
+/// How long one check may take on a machine that is not overloaded.
 pub const TIMEOUT: Duration = Duration::from_secs(5);
 /// Most bytes of an answer that are read.
 const MAX_ANSWER: usize = 64 * 1024;
@@ -27,10 +27,10 @@ pub async fn check(address: SocketAddr, host: &str, path: Option<&str>) -> Resul
             None => Ok(()),
         }
     };
-    let limit = TIMEOUT.as_secs();
-    timeout(TIMEOUT, whole)
+    let limit = rung_sched::stretch(TIMEOUT);
+    timeout(limit, whole)
         .await
-        .unwrap_or_else(|_| Err(format!("no answer from {address} within {limit} s")))
+        .unwrap_or_else(|_| Err(format!("no answer from {address} within {} s", limit.as_secs())))
 }
 
 async fn get(mut stream: TcpStream, host: &str, path: &str) -> Result<(), String> {

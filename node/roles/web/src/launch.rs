@@ -113,6 +113,7 @@ impl Launch {
             view,
             hostname,
             group: group.clone(),
+            below_node: rung_sched::is_prioritized(),
             command: command.to_owned(),
             env,
             open_files: shared.config.open_files,

@@ -222,13 +222,13 @@ impl Logs {
 
     /// The log of an app whose name is valid, created if need be.
     pub fn open(&self, app: &str) -> io::Result<Arc<AppLog>> {
-        let mut apps = self.apps.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(log) = apps.get(app) {
-            return Ok(Arc::clone(log));
+        let apps = || self.apps.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = apps().get(app).cloned();
+        if let Some(log) = known {
+            return Ok(log);
         }
-        let log = Arc::new(AppLog::open(self.dir.join(app))?);
-        apps.insert(app.to_owned(), Arc::clone(&log));
-        Ok(log)
+        let log = rung_sched::blocking(|| AppLog::open(self.dir.join(app)))?;
+        Ok(Arc::clone(apps().entry(app.to_owned()).or_insert_with(|| Arc::new(log))))
     }
 
     /// The log of an app that has one.

@@ -58,6 +58,7 @@ impl Drop for DeadIfPanicking<'_> {
 
 /// One of the threads that write: while one syncs the other can write.
 fn run_writer(shared: &Shared) {
+    rung_sched::raise_io_thread();
     loop {
         // What is to be done is asked for and waited for under the same lock,
         // so that nothing queued in between is slept over.

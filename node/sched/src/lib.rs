@@ -1,0 +1,21 @@
+//! Scheduling under overload: CPU and I/O priorities, and timeouts that adapt to the delay
+//! that remains. `docs/design/overload.md` explains the design.
+//!
+//! [`DelayEstimate`] and [`Backoff`] are pure. Priorities and [`allowance`] are process-wide,
+//! and have no effect until the program calls [`Priority::acquire`] and runs [`monitor`], so
+//! simulations and library tests are not influenced by the load of the machine.
+
+mod backoff;
+mod cgroup;
+mod delay;
+mod monitor;
+mod priority;
+mod sys;
+mod threads;
+
+pub use backoff::Backoff;
+pub use cgroup::unified_cgroup;
+pub use delay::{DelayEstimate, MAX_ALLOWANCE};
+pub use monitor::{allowance, monitor, scheduling_delay, stretch};
+pub use priority::{Priority, enter_app_class, is_prioritized};
+pub use threads::{blocking, core_runtime, raise_io_thread, raise_thread};
