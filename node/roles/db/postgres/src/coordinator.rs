@@ -74,7 +74,7 @@ async fn look_at(group: &dyn Group, node: NodeId) -> (Option<Report>, bool) {
 }
 
 async fn ask_report(group: &dyn Group, node: NodeId) -> Option<Report> {
-    match timeout(ANSWER, group.ask(node, Question::Report)).await {
+    match timeout(ANSWER + rung_sched::allowance(), group.ask(node, Question::Report)).await {
         Ok(Ok(Answer::Report(report))) => Some(report),
         _ => None,
     }

@@ -51,7 +51,7 @@ impl Probe {
     {
         let mut config = tokio_postgres::Config::new();
         config.user(database).dbname(database).application_name(PROBE);
-        let begun = timeout(PATIENCE, config.connect_raw(server, NoTls)).await;
+        let begun = timeout(rung_sched::stretch(PATIENCE), config.connect_raw(server, NoTls)).await;
         let begun = begun.map_err(|_| Problem::new("it does not answer"))?;
         let (client, connection) = begun.map_err(|error| Problem::new(error.to_string()))?;
         // Whoever asks next is told that it has ended.
@@ -76,7 +76,7 @@ impl Probe {
     }
 
     async fn number(&self, query: &str) -> Result<u64, Problem> {
-        let asked = timeout(PATIENCE, self.client.simple_query(query)).await;
+        let asked = timeout(rung_sched::stretch(PATIENCE), self.client.simple_query(query)).await;
         let asked = asked.map_err(|_| Problem::new("it does not answer"))?;
         let said = asked.map_err(|error| Problem::new(error.to_string()))?;
         let row = said.iter().find_map(|message| match message {

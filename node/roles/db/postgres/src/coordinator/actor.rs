@@ -179,7 +179,9 @@ impl Coordinator {
             None if is_gone => None,
             None => Some(SILENT),
         };
-        let grace = grace.map(|grace| grace + self.backoff.delay(Instant::now()));
+        // Waiting longer is safe: the primary's lease is not extended and still ends first.
+        let extra = rung_sched::allowance() + self.backoff.delay(Instant::now());
+        let grace = grace.map(|grace| grace + extra);
         let is_fenced = report.is_some_and(|report| report.doing == Doing::Holds);
         // A primary without replicas restarts in place, unless it has been sealed.
         let is_alone = group.voters().iter().eq([&term.node]) && !is_fenced;

@@ -151,7 +151,9 @@ impl CommitWatch {
 }
 
 async fn unless_hung<T>(query: impl Future<Output = Result<T, Problem>>) -> Result<T, Problem> {
-    timeout(HANGS, query).await.map_err(|_| Problem::new("its server hangs"))?
+    timeout(rung_sched::stretch(HANGS), query)
+        .await
+        .map_err(|_| Problem::new("its server hangs"))?
 }
 
 /// Returns when the server stops responding. It uses a connection of its own, since the main one
