@@ -38,6 +38,8 @@ pub(crate) enum Message {
     /// An exchange that this node began has ended, with or without a response.
     Exchanged(NodeId, Option<Bytes>),
     Introduce(Seed),
+    /// The machine of a suspect refuses connections to its ports.
+    ProcessExited(NodeId),
     Remove(NodeId),
     Leave(Reply<()>),
 }
@@ -145,6 +147,7 @@ impl Actor for MembershipActor {
                 }
             }
             Message::Introduce(seed) => self.swim.introduce(now, seed),
+            Message::ProcessExited(node) => self.swim.process_exited(now, node),
             Message::Remove(node) => self.swim.remove(now, node),
             Message::Leave(reply) => {
                 self.swim.leave(now);

@@ -132,6 +132,12 @@ impl Membership {
         let _ = self.inbox.send(Message::Introduce(seed)).await;
     }
 
+    /// Reports that a suspect's process has exited, so that it gets no allowance for overload.
+    pub async fn process_exited(&self, node: NodeId) {
+        // As above.
+        let _ = self.inbox.send(Message::ProcessExited(node)).await;
+    }
+
     /// Spreads that a node was removed from the cluster.
     pub async fn remove(&self, node: NodeId) {
         // As above.

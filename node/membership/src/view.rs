@@ -91,6 +91,11 @@ impl MembershipView {
     pub fn active(&self) -> impl Iterator<Item = &Member> {
         self.members.values().filter(|member| member.state.is_active())
     }
+
+    /// The members that are suspected.
+    pub fn suspects(&self) -> impl Iterator<Item = &Member> {
+        self.members.values().filter(|member| member.state == MemberState::Suspect)
+    }
 }
 
 /// Something changed.

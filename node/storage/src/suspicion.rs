@@ -28,6 +28,9 @@ use crate::replicas::Storage;
 
 /// How often silence is looked for.
 const LOOK: Duration = Duration::from_millis(25);
+/// How often the ports of suspected members are probed, and of how many at once.
+const SUSPECT_PROBE_PERIOD: Duration = Duration::from_millis(200);
+const MAX_SUSPECT_PROBES: usize = 16;
 
 /// A group whose leader says nothing.
 struct Silent {
@@ -41,8 +44,25 @@ pub fn spec(storage: &Storage) -> ChildSpec {
     let storage = storage.clone();
     ChildSpec::actor("failure-detector", move |cx| {
         cx.every(LOOK, || DetectorMessage::Probe);
+        cx.spawn(probe_suspects(storage.clone()));
         FailureDetector { storage: storage.clone(), suspected: BTreeMap::new() }
     })
+}
+
+/// Tells membership which of its suspects have exited rather than stalled.
+async fn probe_suspects(storage: Storage) {
+    let host = &storage.host;
+    loop {
+        tokio::time::sleep(SUSPECT_PROBE_PERIOD).await;
+        let view = host.membership.view();
+        let suspects: Vec<NodeId> = view.suspects().map(|member| member.node).collect();
+        let probes = suspects.into_iter().take(MAX_SUSPECT_PROBES).map(|node| async move {
+            if is_gone(host, node).await {
+                host.membership.process_exited(node).await;
+            }
+        });
+        join_all(probes).await;
+    }
 }
 
 enum DetectorMessage {
