@@ -131,7 +131,8 @@ fn run(options: &Options, role_log: Arc<RoleLog>) -> Result<(), Failure> {
     })
     .map_err(|error| internal("the watchdog could not start", &error))?;
     let _watch = watchdog.watch("core", runtime.handle(), true);
-    let _monitor = runtime.spawn(rung_sched::monitor());
+    let tasks = rung_runtime::TaskSet::new();
+    tasks.spawn_on(rung_sched::monitor(), runtime.handle());
     let result = runtime.block_on(serve(options, data, role_log));
     runtime.shutdown_timeout(Duration::from_secs(1));
     result

@@ -2,6 +2,8 @@
 //! files, and what idle groups cost: `cargo bench -p rung-consensus`. It takes
 //! about fifteen seconds.
 
+#![allow(clippy::disallowed_methods, reason = "tests and benchmarks await their own tasks")]
+
 #[path = "../tests/consensus/support.rs"]
 #[allow(dead_code)]
 mod support;

@@ -10,6 +10,8 @@
 //! This crate does not decide who should be a voter, does not know addresses,
 //! and does not forward proposals to the leader: its callers do.
 
+#![allow(clippy::disallowed_methods, reason = "a data plane, whose tasks move bytes")]
+
 mod applied_log;
 mod closed;
 mod config;

@@ -1,6 +1,8 @@
 //! The parts that the TCP servers of roles share: a [`Listener`], a [`WorkerPool`] that accepts
 //! connections and distributes them over its threads, and the [`Stream`] of a connection.
 
+#![allow(clippy::disallowed_methods, reason = "a data plane, whose tasks move bytes")]
+
 mod listener;
 mod pool;
 mod stream;

@@ -90,6 +90,7 @@ pub fn raise_io_thread() {
 }
 
 #[cfg(test)]
+#[allow(clippy::disallowed_methods, reason = "tests await their own tasks")]
 mod tests {
     use std::sync::mpsc;
     use std::time::Duration;

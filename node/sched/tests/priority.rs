@@ -1,6 +1,8 @@
 //! Checks the priorities of a node, its children and an app against the running kernel, with
 //! whatever privileges and cgroups this machine provides.
 
+#![allow(clippy::disallowed_methods, reason = "tests and benchmarks await their own tasks")]
+
 use std::process::Command;
 use std::time::Duration;
 use std::{env, fs};

@@ -1,6 +1,8 @@
 //! Calls a second between two nodes, and how long calls take beside a bulk
 //! transfer: `cargo bench -p rung-transport`. It takes about ten seconds.
 
+#![allow(clippy::disallowed_methods, reason = "tests and benchmarks await their own tasks")]
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};

@@ -11,6 +11,8 @@
 //! and a connection that ends is a hint to others, never a verdict. It does not
 //! retry: a call is made at most once.
 
+#![allow(clippy::disallowed_methods, reason = "a data plane, whose tasks move bytes")]
+
 mod authority;
 mod endpoint;
 mod error;

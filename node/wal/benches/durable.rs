@@ -4,6 +4,8 @@
 //! `cargo bench -p rung-wal`, about 10 seconds, in the system's directory for
 //! temporary files (`TMPDIR`), which must be on a real disk to mean anything.
 
+#![allow(clippy::disallowed_methods, reason = "tests and benchmarks await their own tasks")]
+
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 

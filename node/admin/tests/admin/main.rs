@@ -1,5 +1,7 @@
 //! The server over real sockets, with a fake cluster behind it.
 
+#![allow(clippy::disallowed_methods, reason = "tests and benchmarks await their own tasks")]
+
 mod fake;
 mod local;
 mod public;

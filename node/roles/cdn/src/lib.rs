@@ -7,6 +7,8 @@
 //! It is *not* a proxy, it transforms nothing, and it never gives one person what was made
 //! for another.
 
+#![allow(clippy::disallowed_methods, reason = "a data plane, whose tasks move bytes")]
+
 mod cache;
 mod conditional;
 mod directives;

@@ -12,6 +12,8 @@
 //! which is also the oracle in the tests of the hot path. [`respond`] is the whole
 //! of it as a pure function.
 
+#![allow(clippy::disallowed_methods, reason = "a data plane, whose tasks move bytes")]
+
 mod choice;
 mod cookie;
 mod edns;

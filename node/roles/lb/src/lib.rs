@@ -9,6 +9,8 @@
 //! instances there are or whether they are healthy: the table says so. What it sees
 //! of them while forwarding only moves requests from one to another.
 
+#![allow(clippy::disallowed_methods, reason = "a data plane, whose tasks move bytes")]
+
 mod access_log;
 mod balance;
 mod balancer;

@@ -1,5 +1,7 @@
 //! Figures of one shard with a single voter, on real files: `cargo bench -p rung-shard`.
 
+#![allow(clippy::disallowed_methods, reason = "tests and benchmarks await their own tasks")]
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};

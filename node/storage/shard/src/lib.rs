@@ -14,6 +14,8 @@
 //! This crate does not speak the wire protocol, does not translate SQL, does not
 //! send statements to other nodes, and does not decide who holds copies.
 
+#![allow(clippy::disallowed_methods, reason = "a data plane, whose tasks move bytes")]
+
 mod alone;
 mod archive;
 mod batch;

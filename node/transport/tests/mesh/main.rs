@@ -1,5 +1,7 @@
 //! Whole meshes over real sockets on the loopback interface.
 
+#![allow(clippy::disallowed_methods, reason = "tests and benchmarks await their own tasks")]
+
 mod calls;
 mod failures;
 mod identity;

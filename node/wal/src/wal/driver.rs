@@ -1,5 +1,7 @@
 //! Who does the I/O of a log.
 
+#![allow(clippy::disallowed_methods, reason = "simulations drive the log with a task")]
+
 use std::path::PathBuf;
 use std::sync::{Arc, PoisonError};
 use std::thread;

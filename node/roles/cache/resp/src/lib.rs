@@ -9,6 +9,8 @@
 //! [`session`] carries them out.
 //! Replies and errors are those of Redis 7, which the tests compare with.
 
+#![allow(clippy::disallowed_methods, reason = "a data plane, whose tasks move bytes")]
+
 mod app;
 mod arrivals;
 mod call;

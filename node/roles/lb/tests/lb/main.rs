@@ -1,5 +1,7 @@
 //! The balancer between raw clients and raw instances, over real sockets.
 
+#![allow(clippy::disallowed_methods, reason = "tests and benchmarks await their own tasks")]
+
 mod bodies;
 mod caching;
 mod failures;

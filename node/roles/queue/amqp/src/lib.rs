@@ -8,6 +8,8 @@
 //! This crate keeps no jobs and does not decide who leads; it is told by a
 //! [`Directory`], and speaks with brokers over a [link](rung_queue::link).
 
+#![allow(clippy::disallowed_methods, reason = "a data plane, whose tasks move bytes")]
+
 mod connection;
 mod directory;
 mod instances;

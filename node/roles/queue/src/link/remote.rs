@@ -144,6 +144,7 @@ pub fn parse_link(bytes: &[u8]) {
 }
 
 #[cfg(test)]
+#[allow(clippy::disallowed_methods, reason = "tests await their own tasks")]
 mod tests {
     use bytes::Bytes;
 

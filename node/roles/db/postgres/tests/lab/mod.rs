@@ -1,5 +1,7 @@
 //! Three copies, and clients that remember what they were told.
 
+#![allow(clippy::disallowed_methods, reason = "tests and benchmarks await their own tasks")]
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::os::unix::fs::PermissionsExt;
