@@ -25,6 +25,7 @@ mod formation;
 mod full_disk;
 mod https;
 mod inspection;
+mod lost_responses;
 mod name_server;
 mod nodes;
 mod operations;
