@@ -97,7 +97,7 @@ fn core_threads_do_no_file_work() {
     cluster.deploy_hello(&Hello::default());
     cluster.ctl(&["env", "set", "hello", "COLOR=green"]).expect(0);
     for engine in ["embedded", "postgres"] {
-        let database = format!("on_{engine}");
+        let database = format!("on{engine}");
         cluster.create_database_on(engine, &database, 1);
         cluster.ctl(&["db", "rm", &database, "--without-backup"]).expect(0);
     }
@@ -159,7 +159,7 @@ fn an_app_with_sixty_busy_processes_destabilises_nothing() {
         let raised = threads(node).into_iter().filter(|(_, nice)| *nice < 0);
         let raised: BTreeSet<String> = raised.map(|(name, _)| name).collect();
         let expected = [CORE, "rung-wal-0", "rung-wal-1", "rung-watchdog"];
-        assert_eq!(raised, expected.map(String::from).into());
+        assert_eq!(raised, BTreeSet::from(expected.map(String::from)));
     }
     cluster.ctl(&["app", "rm", "spin"]).expect(0);
 }
