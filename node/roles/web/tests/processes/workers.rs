@@ -26,7 +26,7 @@ async fn ready(bench: &Bench) -> InstanceStatus {
 }
 
 fn printed(bench: &Bench) -> Vec<String> {
-    let lines = bench.role.logs("app").unwrap().tail(100, None);
+    let lines = bench.role.logs("app").map(|log| log.tail(100, None)).unwrap_or_default();
     lines.into_iter().map(|line| line.text).collect()
 }
 
