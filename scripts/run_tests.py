@@ -231,13 +231,13 @@ def summarize(runs: list[Run]) -> bool:
         print(f"\n== FAILED: {job.name}", *(panic[:1500] for panic in panics[:3]), sep="\n")
     output = "\n".join(run.job.output() for run in runs)
     ignored = re.findall(r"^test (\S+) \.\.\. ignored(.*)", output, re.MULTILINE)
-    skips = sorted(set(re.findall(r"^SKIPPED (.*)", output, re.MULTILINE)))
+    skips = dict(re.findall(r"^SKIPPED (.*?): (.*)", output, re.MULTILINE))
     passed = sum(map(int, re.findall(r"^test result: \w+\. (\d+) passed", output, re.MULTILINE)))
     print()
     for name, reason in ignored:
         print(f"not part of this run: {name}{reason}")
-    for skip in skips:
-        print(f"skipped: {skip}")
+    for name, reason in sorted(skips.items()):
+        print(f"skipped: {name}: {reason}")
     print(
         f"{passed - len(skips)} Rust tests passed, {len(skips)} skipped; "
         f"{len(failed)} of {len(runs)} jobs failed"
