@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs rustfmt, clippy, shellcheck, ruff and mypy.
+# Runs rustfmt, clippy, shellcheck, ruff and mypy, and checks that the fuzz targets compile.
 #
 #   scripts/lint.sh [scripts]      with `scripts`, only the checks of shell and Python files
 set -euo pipefail
@@ -28,5 +28,6 @@ if [ "${1:-}" != scripts ]; then
     cargo fmt --all --check || status=1
     cargo clippy --workspace --all-targets --test cluster --quiet \
         -- -D warnings || status=1
+    cargo check --manifest-path fuzz/Cargo.toml --target-dir target --quiet || status=1
 fi
 exit "$status"

@@ -6,7 +6,7 @@
 use std::cell::RefCell;
 
 use libfuzzer_sys::fuzz_target;
-use rung_sql::sharding::{Given, gathers, route};
+use rung_sql::sharding::{Given, gathering, route};
 use rung_sql::{Context, Executor, Formats, Parameters, ResultColumn, RowSink, parse};
 
 struct Nobody;
@@ -50,7 +50,8 @@ fuzz_target!(|text: &str| {
         for statement in &statements {
             // Where it belongs if the database is spread over shards.
             let _ = route(statement, &given, &catalog);
-            for gather in gathers(statement, &given, &catalog).unwrap_or_default() {
+            let plan = gathering(statement, &given, &catalog);
+            for gather in plan.map(|plan| plan.tables).unwrap_or_default() {
                 parse(&gather.text).expect("what is read of a shard is a statement");
             }
             let described = executor.borrow_mut().describe(statement, &[], context);

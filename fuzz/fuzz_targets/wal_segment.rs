@@ -24,7 +24,7 @@ fuzz_target!(|input: &[u8]| {
     check(rest, find_batch(rest, from, seed), from, seed);
 
     let mut segment = rest.to_vec();
-    let at = usize::from(u16::from_be_bytes([*high, *low])) % 4096 & !7;
+    let at = (usize::from(u16::from_be_bytes([*high, *low])) % 4096) & !7;
     let batch = wal_record(7, 9, at as u64, 3, b"\x01rungwal\0\0\0\0\0\0\0\0");
     segment.resize(segment.len().max(at + batch.len()), 0);
     segment[at..at + batch.len()].copy_from_slice(&batch);
