@@ -38,9 +38,10 @@ scripts/install-test-tools.sh >target/install.log 2>&1 &
 installer=$!
 # Always for the whole workspace: for fewer crates, cargo would select other features of the
 # dependencies and compile those again.
+build() { cargo build --workspace --quiet --message-format json-render-diagnostics "$@"; }
 status=0
-cargo build --workspace --bins --tests --test cluster --quiet \
-    --message-format json-render-diagnostics >target/test-artifacts.json || status=$?
+# `--tests` leaves out the cluster tests, and overrides `--test`.
+{ build --bins --tests && build --test cluster; } >target/test-artifacts.json || status=$?
 wait "$installer" || { cat target/install.log; exit 1; }
 [ "$status" = 0 ] || exit "$status"
 
