@@ -17,7 +17,7 @@ use rung_cdn_role::files::Files;
 use rung_host::data_dir::DataDir;
 use rung_host::role_log::{self, LogTargets, RoleLog};
 use rung_host::traces;
-use rung_host::{Host, Node, NodeBackend, NodeRole, open_files};
+use rung_host::{Host, Node, NodeBackend, NodeRole, RoleActors, open_files};
 use rung_lb_role::LbRole;
 use rung_proto::{Code, Failure};
 use rung_runtime::{Watchdog, WatchdogConfig};
@@ -163,7 +163,7 @@ async fn serve(
         _ = terminate.recv() => return Ok(()),
         _ = interrupt.recv() => return Ok(()),
     };
-    node.run(storage.tasks());
+    let roles = node.run(storage.tasks());
     let host = &node.host;
     let config = AdminConfig {
         socket_dir: host.data.path().to_owned(),
@@ -194,7 +194,7 @@ async fn serve(
             .next("check the disk, then start the node again"));
     }
     tracing::info!(node = name, "stopping");
-    if tokio::time::timeout(STOP, stop(&node, &storage, admin)).await.is_err() {
+    if tokio::time::timeout(STOP, stop(&node, roles, &storage, admin)).await.is_err() {
         tracing::warn!("stopping took too long; the rest ends with the process");
     }
     Ok(())
@@ -218,8 +218,8 @@ async fn start(
     Ok((Node::open(host, opening, roles).await?, storage))
 }
 
-async fn stop(node: &Node, storage: &Storage, admin: AdminServer) {
-    node.leave().await;
+async fn stop(node: &Node, roles: RoleActors, storage: &Storage, admin: AdminServer) {
+    node.leave(roles).await;
     storage.close().await;
     admin.stop().await;
     node.close().await;

@@ -14,7 +14,7 @@ use rung_control_plane::{State, View};
 use rung_membership::{Membership, MembershipConfig, Seed};
 use rung_proto::{Code, Failure, Generation, Incarnation, NodeId, Role, encoding};
 use rung_runtime::{
-    ActorRouter, Actors, ChildSpec, Exit, ServiceHandler, ServiceTable, Supervisor, TaskSet,
+    ActorRouter, Actors, Child, ChildSpec, Exit, ServiceHandler, ServiceTable, Supervisor, TaskSet,
 };
 use rung_transport::{
     Handlers, Mesh, MeshConfig, MeshLimits, MeshStream, NodeIdentity, PeerIdentity, StreamKind,
@@ -281,7 +281,7 @@ impl Host {
             .route(&router)
             .map_err(|error| start_failure("an actor of the node is there twice", &error))?;
         let supervisor = Supervisor::root(Arc::clone(&actors));
-        supervise(&supervisor, membership_actor);
+        supervise(&supervisor, membership_actor).keep();
         let host = Arc::new(Self {
             id: beginning.node,
             settings: beginning.settings.clone(),
@@ -346,8 +346,8 @@ impl Host {
     }
 
     /// Adds a child to the root of the supervision tree. If it keeps crashing, the process exits.
-    pub(crate) fn supervise(&self, spec: ChildSpec) {
-        supervise(&self.supervisor, spec);
+    pub(crate) fn supervise(&self, spec: ChildSpec) -> Child {
+        supervise(&self.supervisor, spec)
     }
 
     /// One look at everything that this node observes.
@@ -430,13 +430,13 @@ impl Host {
     }
 }
 
-fn supervise(root: &Supervisor, spec: ChildSpec) {
+fn supervise(root: &Supervisor, spec: ChildSpec) -> Child {
     let name = spec.name().to_owned();
     let exited = move |exit| match exit {
         Exit::Failed(reason) => exit_without(&name, &reason),
         Exit::Finished => {}
     };
-    root.spawn(spec, exited).keep();
+    root.spawn(spec, exited)
 }
 
 /// Exits because an essential actor keeps crashing. A node without it would appear healthy and

@@ -57,6 +57,6 @@ pub use backend::NodeBackend;
 pub use bootstrap::Start;
 pub use certificates::renewal_ms;
 pub use host::{Host, Opening};
-pub use node::Node;
+pub use node::{Node, RoleActors};
 pub use port::Port;
 pub use role::NodeRole;

@@ -7,11 +7,19 @@ use futures_util::future::join_all;
 use rung_control_plane::View;
 use rung_proto::api::Status;
 use rung_proto::{Failure, Role};
-use rung_runtime::ChildSpec;
+use rung_runtime::{Child, ChildSpec};
 
 use crate::host::{Host, Opening};
 use crate::role::{AppLog, NodeRole};
 use crate::{bootstrap, opening, role_actor, services, soft_state, status, tasks};
+
+const ROLE_STOP_TIMEOUT: Duration = Duration::from_secs(6);
+/// For the actors that remain after the roles have stopped.
+const NODE_STOP_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The running roles of a node; see [`Node::leave`].
+#[must_use = "dropping it stops the roles"]
+pub struct RoleActors(Vec<Child>);
 
 /// Clones are the same node.
 #[derive(Clone)]
@@ -32,7 +40,7 @@ impl Node {
         roles: Vec<Arc<dyn NodeRole>>,
     ) -> Result<Self, Failure> {
         let node = Self { host, roles: roles.into() };
-        node.host.supervise(soft_state::actor::spec(&node.host));
+        node.host.supervise(soft_state::actor::spec(&node.host)).keep();
         services::register(&node)?;
         opening::open(&node.host, &opening.beginning, &opening.recovery).await?;
         // Only now may a leader open or close this node's replica.
@@ -42,12 +50,12 @@ impl Node {
     }
 
     /// Starts the supervision tree: the node's own actors, `others`, and an actor for each role.
-    /// They stop in the opposite order, the first role first.
-    pub fn run(&self, others: Vec<ChildSpec>) {
-        let roles = self.roles.iter().rev().map(|role| role_actor::spec(&self.host, role));
-        for spec in tasks::specs(&self.host).into_iter().chain(others).chain(roles) {
-            self.host.supervise(spec);
+    pub fn run(&self, others: Vec<ChildSpec>) -> RoleActors {
+        for spec in tasks::specs(&self.host).into_iter().chain(others) {
+            self.host.supervise(spec).keep();
         }
+        let roles = self.roles.iter().map(|role| role_actor::spec(&self.host, role));
+        RoleActors(roles.map(|spec| self.host.supervise(spec)).collect())
     }
 
     /// The role of that name, if this program knows it.
@@ -73,13 +81,15 @@ impl Node {
     /// Lets go in the order in which others notice least: apps first, while the balancers
     /// still hear of it, then membership, so that no name server gives this node's balancer
     /// out while it serves its last requests.
-    pub async fn leave(&self) {
+    pub async fn leave(&self, roles: RoleActors) {
         join_all(self.roles.iter().map(|role| role.drain())).await;
         // Most of them watch the members.
         self.host.actors.wind_down();
         self.host.membership.leave().await;
         self.host.control.step_down().await;
-        self.host.supervisor.stop(Duration::from_secs(6)).await;
+        // Concurrently, so that a role with slow clients does not use up the time of the others.
+        join_all(roles.0.into_iter().map(|role| role.stop(ROLE_STOP_TIMEOUT))).await;
+        self.host.supervisor.stop(NODE_STOP_TIMEOUT).await;
     }
 
     /// Ends the rest, when nobody writes or asks any more.

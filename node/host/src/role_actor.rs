@@ -44,6 +44,8 @@ impl Actor for RoleActor {
     type Message = RoleMessage;
 
     async fn started(&mut self, cx: &Context<RoleMessage>) -> TaskResult {
+        // Children that an earlier life gave up start again.
+        self.host.report_mended(self.role.role());
         for spec in Arc::clone(&self.role).everywhere() {
             supervise(spec, cx).keep();
         }
@@ -86,5 +88,9 @@ impl RoleActor {
 
 fn supervise(spec: ChildSpec, cx: &Context<RoleMessage>) -> Child {
     let (name, breaks) = (spec.name().to_owned(), spec.served_role());
-    cx.monitored_child(spec, move |exit| RoleMessage::ChildExited { name, breaks, exit })
+    cx.monitored_child(spec.with_long_window(), move |exit| RoleMessage::ChildExited {
+        name,
+        breaks,
+        exit,
+    })
 }

@@ -13,7 +13,6 @@
 //! holds copies; it is told by a [`Directory`].
 
 #![allow(clippy::disallowed_methods, reason = "a data plane, whose tasks move bytes")]
-
 // An error is told to a client: its size does not matter beside that.
 #![allow(clippy::result_large_err)]
 

@@ -24,8 +24,9 @@ use crate::panics::panic_text;
 use crate::supervisor::Supervisor;
 use crate::task::TaskSet;
 
-/// How long the children of a stopped or crashed actor may take to stop.
-const CHILDREN_STOP_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long an actor's children may take to stop. In a requested stop, the caller's timeout
+/// usually ends the wait sooner.
+const CHILDREN_STOP_TIMEOUT: Duration = Duration::from_secs(120);
 
 type AnyMessage = Box<dyn Any + Send>;
 type LazyMessage = Box<dyn FnOnce() -> Option<AnyMessage> + Send>;

@@ -89,6 +89,15 @@ struct Supervised {
     child: NewChild,
 }
 
+impl Drop for Supervised {
+    /// When a supervisor is killed, ractor spares those of its children that are stopping already.
+    fn drop(&mut self) {
+        if let Phase::Running(life) | Phase::Stopping(life) = &self.phase {
+            life.kill();
+        }
+    }
+}
+
 pub(super) struct SupervisorActor;
 
 pub(super) struct Children {

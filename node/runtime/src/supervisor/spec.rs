@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -66,6 +67,7 @@ impl ChildSpec {
             children.iter().for_each(|child| cx.child(child.clone()).keep());
             Group
         })
+        .with_long_window()
     }
 
     fn boxed_task(name: String, run: RunTask) -> Self {
@@ -112,6 +114,14 @@ impl ChildSpec {
     #[must_use]
     pub fn never_give_up(mut self) -> Self {
         self.policy.intensity = u32::MAX;
+        self
+    }
+
+    /// Counts crashes over ten minutes rather than one. Use it for an actor with children: each
+    /// of its crashes may stand for a whole series of a child's.
+    #[must_use]
+    pub fn with_long_window(mut self) -> Self {
+        self.policy.window = Duration::from_secs(600);
         self
     }
 

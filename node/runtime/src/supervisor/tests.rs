@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
 use super::*;
-use crate::{CrashError, RestartPolicy, TaskResult};
+use crate::{Actor, Context, CrashError, RestartPolicy, TaskResult};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -112,6 +112,35 @@ async fn children_stop_youngest_first_and_are_killed_at_the_deadline() {
     assert!(actors.status().is_empty());
     supervisor.spawn(logged("late", &log, SECOND), drop).finished().await;
     assert_eq!(log_after(&log, SECOND).await, "");
+}
+
+/// Never finishes its cleanup.
+struct Lingering(#[allow(dead_code, reason = "held to observe the drop")] Arc<()>);
+
+impl Actor for Lingering {
+    type Message = ();
+
+    async fn handle(&mut self, (): (), _: &Context<()>) -> TaskResult {
+        Ok(())
+    }
+
+    async fn stopping(&mut self, _: &Context<()>) {
+        std::future::pending().await
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn killing_a_parent_kills_the_children_that_are_stopping() {
+    let (_, supervisor, _) = setup();
+    let held = Arc::new(());
+    let weak = Arc::downgrade(&held);
+    let child = ChildSpec::actor("child", move |_| Lingering(weak.upgrade().unwrap()));
+    let parent = supervisor.spawn(ChildSpec::group("parent", vec![child]), drop);
+    sleep(SECOND).await;
+    assert_eq!(Arc::strong_count(&held), 2);
+    parent.stop(SECOND).await;
+    sleep(SECOND).await;
+    assert_eq!(Arc::strong_count(&held), 1);
 }
 
 #[tokio::test(start_paused = true)]
