@@ -83,7 +83,7 @@ fn node_cgroup(pid: u32) -> Option<String> {
 
 #[test]
 fn core_threads_do_no_file_work() {
-    let mut cluster = Cluster::builder().nodes(2).start();
+    let mut cluster = Cluster::builder().nodes(3).start();
     let recorder = preload::build(cluster.dir(), "recorder", RECORDER);
     let calls = cluster.dir().join("file-calls");
     let variables =
@@ -98,12 +98,13 @@ fn core_threads_do_no_file_work() {
     cluster.ctl(&["env", "set", "hello", "COLOR=green"]).expect(0);
     for engine in ["embedded", "postgres"] {
         let database = format!("on{engine}");
-        cluster.create_database_on(engine, &database, 1);
+        cluster.create_database_on(engine, &database, 2);
         cluster.ctl(&["db", "rm", &database, "--without-backup"]).expect(0);
     }
     cluster.ctl(&["app", "rm", "hello"]).expect(0);
     eventually("the databases' files are removed", SOON, || {
-        let dirs = ["n1", "n2"].map(|node| ["db", "pg"].map(|dir| cluster.data(node).join(dir)));
+        let dirs =
+            ["n1", "n2", "n3"].map(|node| ["db", "pg"].map(|dir| cluster.data(node).join(dir)));
         dirs.iter().flatten().all(|dir| fs::read_dir(dir).into_iter().flatten().next().is_none())
     });
 
@@ -134,7 +135,8 @@ fn an_app_with_sixty_busy_processes_destabilises_nothing() {
     let before = (incidents(&cluster), epoch(&cluster));
     assert!(!before.0.is_empty(), "the first elections are logged");
 
-    let command = "for i in $(seq 60); do while :; do :; done & done; exec ./hello";
+    // The loops end with the app, also if this test fails and the nodes are killed.
+    let command = "for i in $(seq 60); do while kill -0 $$; do :; done & done; exec ./hello";
     let spinner = cluster.hello(&Hello { name: "spin", command, instances: 1, ..Hello::default() });
     let load = cluster.load(4);
     cluster.deploy(&spinner).expect(0);
