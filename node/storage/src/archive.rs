@@ -74,6 +74,8 @@ struct ArchiveActor {
 impl Actor for ArchiveActor {
     type Message = ArchiveMessage;
 
+    const CLEANUP_TIMEOUT: Duration = crate::replica::STOP_TIMEOUT;
+
     async fn handle(
         &mut self,
         ArchiveMessage::Step: ArchiveMessage,

@@ -1,6 +1,7 @@
 //! The `storage` actor: it starts an actor for each replica, and publishes their state.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -105,7 +106,12 @@ impl Actor for Manager {
 
     async fn stopping(&mut self, _: &Context<ManagerMessage>) {
         let children = std::mem::take(&mut self.children).into_values();
-        join_all(children.map(|(_, child)| child.stop(replica::STOP_TIMEOUT))).await;
+        let stops = children.map(|(_, child)| child.stop(replica::STOP_TIMEOUT));
+        let mut stopped = pin!(join_all(stops));
+        // One slow replica must not freeze the routes of the others.
+        while timeout(INTERVAL, &mut stopped).await.is_err() {
+            self.publish();
+        }
         self.publish();
     }
 }

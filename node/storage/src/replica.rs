@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use rung_proto::Failure;
 use rung_proto::api::ArchiveSetting;
 use rung_runtime::{Actor, Child, ChildSpec, Context, Task, TaskResult};
@@ -96,6 +97,9 @@ impl Actor for ReplicaActor {
         }
         let shard = replica.and_then(|replica| replica.shard);
         if self.open.as_ref().map(|open| &open.shard) != shard.as_ref() {
+            if let Some(open) = &mut self.open {
+                cx.spawn(open.stop_archiver());
+            }
             self.open = shard.map(|shard| OpenShard::new(&self.storage, shard));
         }
         if let Some(open) = &mut self.open {
@@ -106,9 +110,12 @@ impl Actor for ReplicaActor {
     }
 
     async fn stopping(&mut self, _: &Context<ReplicaMessage>) {
-        self.open = None;
-        self.work.finish().await;
-        self.storage.close_replica(self.record.group).await;
+        let archiver = self.open.take().map(|mut open| open.stop_archiver());
+        let close = async {
+            self.work.finish().await;
+            self.storage.close_replica(self.record.group).await;
+        };
+        tokio::join!(OptionFuture::from(archiver), close);
     }
 }
 
@@ -183,6 +190,16 @@ impl OpenShard {
         Self { shard, step: None, archiver: None, _role_changes: role_changes }
     }
 
+    /// Waits for a write in progress. A killed archiver's write would overlap its successor's.
+    fn stop_archiver(&mut self) -> impl Future<Output = ()> + Send + use<> {
+        let archiver = self.archiver.take();
+        async move {
+            if let Some((_, archiver)) = archiver {
+                archiver.stop(STOP_TIMEOUT).await;
+            }
+        }
+    }
+
     /// As the primary, takes one step at a time toward the wanted members.
     fn change_members(
         &mut self,
@@ -219,6 +236,7 @@ impl OpenShard {
         self.shard.keep_log_after(setting.map(|_| archived));
         let setting = setting.filter(|_| now.view.archiver(record.group) == Some(storage.host.id));
         if self.archiver.as_ref().map(|(running, _)| running) != setting {
+            cx.spawn(self.stop_archiver());
             self.archiver = setting.map(|setting| {
                 let spec = archive::spec(storage, record, &self.shard, setting);
                 (setting.clone(), cx.child(spec))

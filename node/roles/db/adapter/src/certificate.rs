@@ -3,7 +3,7 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime};
 
 use base64::Engine;
@@ -55,12 +55,12 @@ pub fn pem(der: &[u8]) -> String {
 
 /// The actor that loads and renews a server's certificate.
 pub fn spec(role: &Arc<DbRole>, server: &Arc<Server>) -> ChildSpec {
-    let (role, server) = (Arc::clone(role), Arc::clone(server));
+    let (role, server) = (Arc::clone(role), Arc::downgrade(server));
     let create = move |cx: &Context<CertificateMessage>| {
         cx.notify(CertificateMessage::Check);
         Keeper {
             role: Arc::clone(&role),
-            server: Arc::clone(&server),
+            server: Weak::clone(&server),
             files: None,
             own: false,
             issued: None,
@@ -107,7 +107,8 @@ type Fingerprint = [Option<(SystemTime, u64)>; 2];
 
 struct Keeper {
     role: Arc<DbRole>,
-    server: Arc<Server>,
+    /// Weak, because only the sole owner can stop a server gracefully.
+    server: Weak<Server>,
     /// The operator's files as they were last looked at.
     files: Option<Fingerprint>,
     /// Whether they are shown.
@@ -119,6 +120,12 @@ struct Keeper {
 }
 
 impl Keeper {
+    fn set_tls(&self, tls: ServerTls) {
+        if let Some(server) = self.server.upgrade() {
+            server.set_tls(tls);
+        }
+    }
+
     fn shown(&self) -> Shown {
         match &self.issued {
             _ if self.own => Shown::Own,
@@ -148,7 +155,7 @@ impl Keeper {
         match loaded.unwrap_or(Ok(None)) {
             Ok(Some(tls)) => {
                 tracing::info!(role = "db", "the port shows the certificate in tls/postgres.crt");
-                self.server.set_tls(tls);
+                self.set_tls(tls);
                 self.own = true;
             }
             Ok(None) => self.show_issued(),
@@ -167,7 +174,7 @@ impl Keeper {
         self.own = false;
         let Some(issued) = &self.issued else { return };
         match ServerTls::new(issued.chain(), issued.private_key()) {
-            Ok(tls) => self.server.set_tls(tls),
+            Ok(tls) => self.set_tls(tls),
             Err(error) => {
                 tracing::error!(role = "db", %error, "the issued certificate cannot be used");
                 self.issued = None;

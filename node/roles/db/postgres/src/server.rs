@@ -13,14 +13,14 @@ use rung_proto::api::Locale;
 use rung_runtime::{Actor, ChildSpec, Context, Inbox, Reply, TaskResult, Timer};
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use crate::Problem;
 use crate::cluster::Cluster;
 use crate::home::Home;
 use crate::ledger::Ledger;
 use crate::life::Life;
-use crate::protocol::{Answer, Question, Report, RequestError};
+use crate::protocol::{Answer, Doing, Question, Report, RequestError};
 use crate::settings::tuning::ServerSettings;
 
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -30,6 +30,9 @@ const STABLE_AFTER: Duration = Duration::from_secs(30);
 /// Longer than a server takes to shut down or to replay its WAL.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 const INBOX_CAPACITY: usize = 8;
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
+/// Without a heartbeat for this long, the actor's thread is blocked, probably by its disk.
+const BLOCKED_AFTER: Duration = Duration::from_secs(2);
 
 /// The parameters of `initdb`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -65,6 +68,7 @@ pub struct ServerConfig {
 #[derive(Clone, Debug)]
 pub struct ServerHandle {
     report: watch::Receiver<Report>,
+    heartbeat: watch::Receiver<Instant>,
     inbox: Inbox<ServerMessage>,
 }
 
@@ -73,8 +77,10 @@ impl ServerHandle {
     /// operations, so give it a runtime of its own with [`ChildSpec::on`].
     pub fn new(name: &str, config: ServerConfig) -> (Self, ChildSpec) {
         let (report, inbox) = (watch::Sender::new(Report::default()), Inbox::new(INBOX_CAPACITY));
-        let handle = Self { report: report.subscribe(), inbox };
+        let heartbeat = watch::Sender::new(Instant::now());
+        let handle = Self { report: report.subscribe(), heartbeat: heartbeat.subscribe(), inbox };
         let spec = ChildSpec::actor_with_inbox(name, &handle.inbox, move |cx| {
+            cx.spawn(beat(heartbeat.clone(), report.clone()));
             ServerActor::new(config.clone(), report.clone(), cx)
         });
         (handle, spec.never_give_up())
@@ -84,6 +90,14 @@ impl ServerHandle {
         self.report.clone()
     }
 
+    /// The latest report. A blocked actor can neither check its server nor follow the ledger, so
+    /// its replica does not count as serving. Its promise still holds.
+    pub fn current_report(&self) -> Report {
+        let report = self.report.borrow().clone();
+        let is_blocked = self.heartbeat.borrow().elapsed() > rung_sched::stretch(BLOCKED_AFTER);
+        if is_blocked { Report { doing: Doing::Changes, ..report } } else { report }
+    }
+
     /// Handles a request of the coordinator. A report never waits for the actor.
     ///
     /// # Errors
@@ -91,11 +105,23 @@ impl ServerHandle {
     pub async fn answer(&self, question: Question) -> Result<Answer, RequestError> {
         if question == Question::Report {
             self.report.has_changed().map_err(|_| RequestError::NotRunning)?;
-            return Ok(Answer::Report(self.report.borrow().clone()));
+            return Ok(Answer::Report(self.current_report()));
         }
         let call =
             self.inbox.call(|reply| ServerMessage::Request(question, reply), REQUEST_TIMEOUT);
         Ok(call.await.map_err(RequestError::no_response)??)
+    }
+}
+
+/// Proves that the actor's thread is running.
+async fn beat(heartbeat: watch::Sender<Instant>, report: watch::Sender<Report>) {
+    loop {
+        let previous = heartbeat.send_replace(Instant::now());
+        if previous.elapsed() > BLOCKED_AFTER {
+            // Watchers may have seen the replica as blocked.
+            report.send_modify(|_| {});
+        }
+        sleep(HEARTBEAT_INTERVAL).await;
     }
 }
 

@@ -60,6 +60,8 @@ impl Actor for LeaseActor {
     type Message = LeaseMessage;
 
     async fn handle(&mut self, message: LeaseMessage, cx: &Context<LeaseMessage>) -> TaskResult {
+        // The manager may have seen the lease expire since the last message.
+        let held_until_now = self.peers.member.lease.holds();
         match message {
             LeaseMessage::Renew => {}
             LeaseMessage::Poll => self.poll(cx),
@@ -71,13 +73,13 @@ impl Actor for LeaseActor {
                 self.next_poll.set(POLL_INTERVAL);
             }
         }
-        self.renew();
+        self.renew(held_until_now);
         Ok(())
     }
 }
 
 impl LeaseActor {
-    fn renew(&mut self) {
+    fn renew(&mut self, held_until_now: bool) {
         let member = &self.peers.member;
         let status = member.group.status();
         let (voters, acknowledged) = {
@@ -89,7 +91,7 @@ impl LeaseActor {
         }
         member.lease.set_suspended(member.report().commits_stall);
         let holds = member.lease.holds();
-        if std::mem::replace(&mut self.held, holds) != holds {
+        if std::mem::replace(&mut self.held, holds) != holds || held_until_now != holds {
             self.replicas.mark_changed();
         }
     }

@@ -2,6 +2,7 @@
 //! node, and publishes their state.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +20,7 @@ use crate::{DIRECTORY, Replicas, databases, replica, status};
 
 /// How soon a newly installed version of PostgreSQL is noticed.
 const SCAN_INTERVAL: Duration = Duration::from_secs(2);
+const PUBLISH_WHILE_STOPPING: Duration = Duration::from_millis(100);
 /// How long a starting node waits for a current control state.
 const STATE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -114,8 +116,13 @@ impl Actor for Manager {
 
     async fn stopping(&mut self, _: &Context<ManagerMessage>) {
         let children = std::mem::take(&mut self.children).into_values();
-        join_all(children.map(|child| child.stop(replica::STOP_TIMEOUT))).await;
-        status::publish(&self.replicas, &self.replicas.host.control.state());
+        let mut stopped = pin!(join_all(children.map(|child| child.stop(replica::STOP_TIMEOUT))));
+        let mut is_done = false;
+        // One slow replica must not freeze the routes of the others.
+        while !is_done {
+            is_done = timeout(PUBLISH_WHILE_STOPPING, &mut stopped).await.is_ok();
+            status::publish(&self.replicas, &self.replicas.host.control.state());
+        }
     }
 }
 

@@ -68,7 +68,7 @@ pub struct Member {
 
 impl Member {
     pub fn report(&self) -> Report {
-        self.server.report().borrow().clone()
+        self.server.current_report()
     }
 
     pub fn is_primary(&self) -> bool {
@@ -211,13 +211,22 @@ impl OpenReplica {
         self.settings.send_replace(settings::wanted(self.host.id, database, &now.view));
         let preferred = self.change_members(shard, now, cx).or(shard.preferred);
         self.preferred.send_replace(preferred);
-        let setting = database.archive.as_ref().filter(|_| self.member.is_primary());
+        let setting = database.archive.as_ref().filter(|_| self.should_archive());
         if self.archiver.as_ref().map(|(running, _)| running) != setting {
             self.archiver = setting.map(|setting| {
                 let spec = archiver::spec(&database.name, &self.member, setting, &self.archive);
                 (setting.clone(), cx.child(spec.on(self.thread.handle())))
             });
         }
+    }
+
+    /// An archiver starts on a serving primary. It continues through a new term on the same
+    /// server, and through the last commits before a switchover.
+    fn should_archive(&self) -> bool {
+        let report = self.member.report();
+        let is_appointed = self.member.term().is_some_and(|term| term.node == self.host.id);
+        let may_continue = is_appointed && report.problem.is_none() && report.doing != Doing::Holds;
+        matches!(report.doing, Doing::Leads { .. }) || self.archiver.is_some() && may_continue
     }
 
     /// As the group's leader, takes one step at a time toward the wanted members. Returns the node
