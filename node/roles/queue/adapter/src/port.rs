@@ -8,6 +8,7 @@ use rung_amqp::{Limits, Server, ServerConfig, ServerError, UserRecord};
 use rung_control_plane::State;
 use rung_control_plane::state::StoreKind;
 use rung_host::protocol::STREAM_QUEUE;
+use rung_proto::soft::InstanceState;
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 
 use crate::QueueRole;
@@ -52,8 +53,10 @@ impl Actor for AmqpPort {
         } else if state.stores(StoreKind::Queue).next().is_some() && !self.retry.is_set() {
             match Server::start(config(&self.role)) {
                 Ok(server) => {
+                    let server = Arc::new(server);
+                    port.keep(Some(Arc::clone(&server)));
+                    hold_draining_workers(&self.role, &server);
                     server.set_users(users(&state));
-                    port.keep(Some(Arc::new(server)));
                 }
                 Err(error @ ServerError::Listen { .. }) => {
                     port.complain(error.to_string());
@@ -70,6 +73,13 @@ impl Actor for AmqpPort {
             server.stop(if cx.is_stopping() { STOP_TIMEOUT } else { CRASH_STOP_TIMEOUT }).await;
         }
     }
+}
+
+/// A server that replaces a crashed one must not resume deliveries to workers that are stopping.
+fn hold_draining_workers(role: &QueueRole, server: &Server) {
+    let mine = role.host.soft.mine();
+    let workers = mine.instances.iter().filter(|it| it.process.is_some());
+    workers.filter(|it| it.state == InstanceState::Draining).for_each(|it| server.hold(it.id));
 }
 
 fn config(role: &QueueRole) -> ServerConfig {
