@@ -14,9 +14,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use rung_proto::soft::{InstanceState, InstanceStatus};
-use rung_runtime::{Actor, ChildSpec, Context, Task, TaskResult, Timer};
+use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 use rustix::process::Signal;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 use tracing::{error, info, warn};
 
@@ -65,7 +65,7 @@ struct Instance {
     last: LastWords,
     release_dir: PathBuf,
     running: Option<Running>,
-    captures: Vec<Task<()>>,
+    captures: Vec<oneshot::Receiver<()>>,
     checks: u32,
     /// While this is set every check inspects the listeners, so that the instance is restarted
     /// like an unhealthy one.

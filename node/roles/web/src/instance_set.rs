@@ -4,11 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use futures_util::future::join_all;
 use rung_proto::InstanceId;
 use rung_proto::soft::InstanceState;
 use rung_runtime::{Actor, Child, ChildSpec, Context, TaskResult};
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
+use tokio::task::JoinHandle;
 
 use crate::gate::Gate;
 use crate::instance::{self, Goal, InstanceSpec, off_thread};
@@ -56,6 +58,8 @@ impl Desired {
 enum InstanceSetMessage {
     DesiredChanged,
     InstanceFinished(InstanceId),
+    /// Nothing runs any more as the user of the app whose last instance this was.
+    UserReleased(InstanceId),
 }
 
 struct InstanceSet {
@@ -69,6 +73,8 @@ struct Member {
     goal: watch::Sender<Goal>,
     /// `None` once it has finished. Its last status stays visible while it is listed.
     actor: Option<Child>,
+    /// Its status also stays visible until [`InstanceSetMessage::UserReleased`].
+    is_releasing_user: bool,
 }
 
 pub(crate) fn spec(shared: Arc<Shared>, desired: watch::Receiver<Desired>) -> ChildSpec {
@@ -91,12 +97,13 @@ impl Actor for InstanceSet {
         match message {
             InstanceSetMessage::DesiredChanged => self.reconcile(cx),
             InstanceSetMessage::InstanceFinished(id) => {
-                self.finish(id).await;
+                self.finish(id, cx).await;
                 self.reconcile(cx);
-                let keep: BTreeSet<_> =
-                    self.members.values().map(|member| member.spec.digest).collect();
-                let shared = Arc::clone(&self.shared);
-                cx.spawn(off_thread(move || shared.collect_releases(&keep)));
+                self.collect_releases(cx);
+            }
+            InstanceSetMessage::UserReleased(id) => {
+                self.members.entry(id).and_modify(|member| member.is_releasing_user = false);
+                self.reconcile(cx);
             }
         }
         Ok(())
@@ -113,7 +120,7 @@ impl Actor for InstanceSet {
         self.shared.status.send_replace(Vec::new());
         let apps: BTreeSet<_> = self.members.values().map(|member| &member.spec.app).collect();
         for app in apps {
-            self.release_user(app.clone()).await;
+            let _ = self.release_user(app.clone()).1.await;
         }
     }
 }
@@ -128,7 +135,8 @@ impl InstanceSet {
                 *current = goal.max(before);
                 *current != before
             });
-            let is_kept = member.actor.is_some() || desired.contains_key(id);
+            let is_kept =
+                member.actor.is_some() || member.is_releasing_user || desired.contains_key(id);
             if !is_kept {
                 self.shared.gates.send_modify(|gates| drop(gates.remove(id)));
                 self.shared.forget(*id);
@@ -140,23 +148,41 @@ impl InstanceSet {
         }
     }
 
-    async fn finish(&mut self, id: InstanceId) {
+    async fn finish(&mut self, id: InstanceId, cx: &Context<InstanceSetMessage>) {
         let Some(member) = self.members.get_mut(&id) else { return };
         member.actor = None;
         let app = member.spec.app.clone();
-        if !self.members.values().any(|other| other.spec.app == app && other.actor.is_some()) {
-            self.release_user(app).await;
+        if self.members.values().any(|other| other.spec.app == app && other.actor.is_some()) {
+            return;
         }
+        self.members.entry(id).and_modify(|member| member.is_releasing_user = true);
+        let (suspended, released) = self.release_user(app);
+        cx.pipe(released.map(move |_| InstanceSetMessage::UserReleased(id)));
+        // An instance that started before this would be killed with the leftovers.
+        let _ = suspended.await;
     }
 
-    /// Kills whatever still runs as the user of an app that has no instance left.
-    fn release_user(&self, app: String) -> impl Future<Output = ()> + use<> {
-        let shared = Arc::clone(&self.shared);
-        off_thread(move || {
-            if let Some(uid) = shared.users.suspend(&app) {
+    /// Kills whatever still runs as the user of an app that has no instance left. The first
+    /// result is ready when new instances of the app wait for that, the second when it is done.
+    fn release_user(&self, app: String) -> (oneshot::Receiver<()>, JoinHandle<()>) {
+        let (shared, (signal, suspended)) = (Arc::clone(&self.shared), oneshot::channel());
+        let released = tokio::task::spawn_blocking(move || {
+            let uid = shared.users.suspend(&app);
+            let _ = signal.send(());
+            if let Some(uid) = uid {
                 shared.users.end(&app, uid);
             }
-        })
+        });
+        (suspended, released)
+    }
+
+    fn collect_releases(&self, cx: &Context<InstanceSetMessage>) {
+        let desired = self.desired.borrow();
+        let in_use =
+            self.members.iter().filter(|(id, it)| it.actor.is_some() || desired.contains(**id));
+        let keep: BTreeSet<_> = in_use.map(|(_, member)| member.spec.digest).collect();
+        let shared = Arc::clone(&self.shared);
+        cx.spawn(off_thread(move || shared.collect_releases(&keep)));
     }
 }
 
@@ -174,5 +200,5 @@ fn start(
     let (goal, goals) = watch::channel(goal);
     let actor = instance::actor(Arc::clone(shared), Arc::clone(&spec), gate, goals);
     let actor = cx.monitored_child(actor, move |_| InstanceSetMessage::InstanceFinished(id));
-    Member { spec, goal, actor: Some(actor) }
+    Member { spec, goal, actor: Some(actor), is_releasing_user: false }
 }

@@ -9,9 +9,9 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use rung_bundle::Owner;
 use rung_proto::InstanceId;
-use rung_runtime::Task;
 use rustix::process::Signal;
 use tokio::process::Child;
+use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use crate::cause::LastWords;
@@ -72,7 +72,7 @@ impl Launch {
 
     async fn test(&self, command: &str, port: Option<u16>) -> Result<(), String> {
         let (family, mut child) = self.start(command, port).await?;
-        let captures = capture(&mut child, self.spec.id, &self.log, &self.last);
+        let captures = capture(&self.shared, &mut child, self.spec.id, &self.log, &self.last);
         let ended = timeout(TEST, child.wait()).await;
         family.signal(Signal::KILL);
         family.gone().await;
@@ -160,20 +160,33 @@ impl Launch {
     }
 }
 
-/// Copies what a process prints into the log, until its pipes end.
+/// Copies what a process prints into the log. Each result is ready when one pipe has ended.
 pub(crate) fn capture(
+    shared: &Shared,
     child: &mut Child,
     id: InstanceId,
     log: &Arc<AppLog>,
     last: &LastWords,
-) -> Vec<Task<()>> {
+) -> Vec<oneshot::Receiver<()>> {
     let out = child.stdout.take().map(|pipe| {
-        rung_runtime::spawn(logs::capture(pipe, Source::Stdout, id, Arc::clone(log), last.clone()))
+        run_capture(shared, logs::capture(pipe, Source::Stdout, id, Arc::clone(log), last.clone()))
     });
     let err = child.stderr.take().map(|pipe| {
-        rung_runtime::spawn(logs::capture(pipe, Source::Stderr, id, Arc::clone(log), last.clone()))
+        run_capture(shared, logs::capture(pipe, Source::Stderr, id, Arc::clone(log), last.clone()))
     });
     out.into_iter().chain(err).collect()
+}
+
+fn run_capture(
+    shared: &Shared,
+    copy: impl Future<Output = ()> + Send + 'static,
+) -> oneshot::Receiver<()> {
+    let (done, ended) = oneshot::channel();
+    shared.captures.spawn(async move {
+        copy.await;
+        let _ = done.send(());
+    });
+    ended
 }
 
 /// The whole environment of a process. What Rung sets cannot be overridden.

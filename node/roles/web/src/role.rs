@@ -93,6 +93,8 @@ pub(crate) struct Shared {
     /// How apps see their folders.
     pub means: Means,
     pub counters: Counters,
+    /// Read the output of processes to its end, even if their instance is gone by then.
+    pub captures: TaskSet,
     ports: Arc<Mutex<Ports>>,
     /// Releases whose test command succeeded since this start.
     passed: Mutex<BTreeSet<Digest>>,
@@ -217,6 +219,7 @@ impl WebRole {
             cgroups: Cgroups::open(),
             means,
             counters: Counters::default(),
+            captures: TaskSet::new(),
             passed: Mutex::default(),
             status: watch::channel(Vec::new()).0,
             gates: watch::Sender::default(),

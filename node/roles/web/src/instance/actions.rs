@@ -98,7 +98,7 @@ impl Instance {
     /// Captures the output of a new process, and waits for its exit.
     pub(super) fn watch_process(&mut self, mut running: Running, cx: &Context<InstanceMessage>) {
         if let (Some(mut child), Some(log)) = (running.child.take(), &self.log) {
-            self.captures = capture(&mut child, self.spec.id, log, &self.last);
+            self.captures = capture(&self.shared, &mut child, self.spec.id, log, &self.last);
             let exit = probe::exit(child, Arc::clone(&running.family));
             self.exit = Some(Operation::start(cx, exit.map(Outcome::Exited)));
         }
