@@ -83,6 +83,10 @@ pub struct Manifest {
     /// Queries of its database that give numbers, by their names.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub metrics: BTreeMap<String, String>,
+    /// Whether a duration is written in `min`, `h` or `d`. Nodes parse `rung.toml` again when
+    /// they unpack a bundle, and those older than format 8 reject these units.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_new_units: bool,
 }
 
 impl Manifest {
@@ -114,6 +118,7 @@ impl Manifest {
             self.cache.is_some() || on_postgres || self.cdn.is_some() || self.files.is_some();
         let is_new_cache = |cache: Cache| cache.scope == CacheScope::Cluster || cache.headroom > 0;
         match (is_newest, is_new) {
+            _ if self.has_new_units => 8,
             _ if self.db.is_some_and(|db| db.locale.is_some()) => 8,
             _ if self.workers.values().any(|worker| !worker.queues.is_empty()) => 8,
             _ if self.cache.is_some_and(is_new_cache) || !self.metrics.is_empty() => 7,
@@ -407,6 +412,11 @@ pub fn parse_manifest(text: &str) -> Result<Manifest, ManifestError> {
     let duration = |raw: &Spanned<String>| {
         parse_duration(raw.get_ref()).map_err(|why| at(raw.span().start, why.to_string()))
     };
+    let has_new_units = [&web.drain_timeout, &web.start_timeout, &web.idle_timeout]
+        .into_iter()
+        .chain(raw.worker.values().flat_map(workers::RawWorker::durations))
+        .flatten()
+        .any(|duration| !duration.get_ref().ends_with(['s', 'm']));
     let drain = web.drain_timeout.as_ref().map_or(Ok(DEFAULT_DRAIN), duration)?;
     let start = web.start_timeout.as_ref().map(duration).transpose()?;
     let idle = web.idle_timeout.as_ref().map(|raw| match duration(raw)? {
@@ -437,6 +447,7 @@ pub fn parse_manifest(text: &str) -> Result<Manifest, ManifestError> {
     let metrics = metrics::metrics(text, raw.metrics, raw.db.is_some())?;
     let db = raw.db.map(|db| db_of(&db).map_err(|(offset, message)| at(offset, message)));
     Ok(Manifest {
+        has_new_units,
         name: raw.name.into_inner(),
         domain,
         aliases,

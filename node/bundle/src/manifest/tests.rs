@@ -234,7 +234,10 @@ fn durations_have_a_unit_and_a_bound() {
     assert_eq!(parse_duration("500ms"), Ok(Duration::from_millis(500)));
     assert_eq!(parse_duration("5m"), Ok(Duration::from_secs(300)));
     let manifest = parse_manifest(&HELLO.replace("instances = 2", "drain_timeout = \"1h\""));
-    assert_eq!(manifest.unwrap().web.drain_timeout_ms, 3_600_000);
+    let manifest = manifest.unwrap();
+    assert_eq!((manifest.web.drain_timeout_ms, manifest.format()), (3_600_000, 8));
+    let portable = parse_manifest(&HELLO.replace("instances = 2", "drain_timeout = \"60m\""));
+    assert_eq!(portable.unwrap().format(), 1, "older nodes can read it");
     for wrong in ["", "5", "5h", "s", "-1s", "99999999999999999999s", "2000m", "1 s"] {
         assert!(parse_duration(wrong).is_err(), "{wrong}");
     }

@@ -83,6 +83,12 @@ pub(super) struct RawWorker {
     drain_timeout: Option<Spanned<String>>,
 }
 
+impl RawWorker {
+    pub(super) fn durations(&self) -> [&Option<Spanned<String>>; 2] {
+        [&self.target_wait, &self.drain_timeout]
+    }
+}
+
 /// Sections as they are written, by their names.
 pub(super) type RawWorkers = BTreeMap<Spanned<String>, RawWorker>;
 
