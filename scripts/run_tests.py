@@ -31,9 +31,11 @@ MAX_JOBS = 3 * len(CPUS)
 MAX_CPU_SHARE = 0.65
 SAMPLE_SECONDS = 0.5
 # Only the order depends on this: these jobs take longest, so they start first.
-SLOWEST = re.compile(r"journey|copies|wagtail|autoscaling|was_paused|under_load|cluster shard")
+SLOWEST = re.compile(r"actors::|copies|wagtail|autoscaling|was_paused|under_load|cluster shard")
 # These jobs saturate the CPUs on purpose, so nothing runs beside them.
-EXCLUSIVE = re.compile(r"shard test simulation|busy_processes|no_request_fails_when_a_process")
+EXCLUSIVE = re.compile(
+    r"journey|shard test simulation|busy_processes|no_request_fails_when_a_process"
+)
 MIN_FREE_MEMORY = 8 << 30
 
 

@@ -19,8 +19,23 @@ const POSTGRES: &str = "shop";
 const MANIFEST: &str = "\n[queue]\n[cache]\n[cdn]\n[worker.idle]\ncommand = \"sleep 3600\"";
 
 /// Kinds that must be in the tree. Whatever else is found there is crashed too.
-const REQUIRED: [&str; 7] =
-    ["membership", "soft-state", "leader", "leader-requests", "autoscaler", "certificates", "role"];
+const REQUIRED: [&str; 15] = [
+    "archiver",
+    "autoscaler",
+    "broker",
+    "cdn-routes",
+    "certificates",
+    "coordinator",
+    "instance",
+    "leader",
+    "leader-requests",
+    "lease",
+    "membership",
+    "replica",
+    "role",
+    "slots",
+    "soft-state",
+];
 
 fn trees(cluster: &Cluster) -> BTreeMap<String, Vec<ActorStatus>> {
     let top = cluster.ctl(&["top", "-o", "json"]).expect(0);
@@ -84,6 +99,12 @@ fn every_kind_of_actor_is_restarted_after_a_crash_and_no_acknowledged_write_is_l
     cluster.deploy_hello(&Hello { web: MANIFEST, ..Hello::default() });
     cluster.create_database_on("embedded", EMBEDDED, 2);
     cluster.create_database_on("postgres", POSTGRES, 2);
+    cluster.ctl(&["scale", "cdn", "1"]).expect(0);
+    for database in [EMBEDDED, POSTGRES] {
+        let archive = cluster.dir().join(database);
+        std::fs::create_dir(&archive).expect("a directory");
+        cluster.ctl(&["db", "archive", database, "--to", archive.to_str().unwrap()]).expect(0);
+    }
     let nodes = cluster.running();
     let databases = [(EMBEDDED, true), (POSTGRES, false)].map(|(database, is_rung)| {
         let mix = Mix { writers: 1, is_rung, ..Mix::WRITERS };
@@ -104,11 +125,11 @@ fn every_kind_of_actor_is_restarted_after_a_crash_and_no_acknowledged_write_is_l
     };
     everything_serves();
 
-    let actors: Vec<ActorStatus> = trees(&cluster).into_values().flatten().collect();
-    for required in REQUIRED {
-        let found = actors.iter().any(|actor| actor.name.split(':').next() == Some(required));
-        assert!(found, "no {required} among {actors:#?}");
-    }
+    let actors = until("all required kinds run", SOON, || {
+        let actors: Vec<ActorStatus> = trees(&cluster).into_values().flatten().collect();
+        let runs = |kind| actors.iter().any(|actor| actor.name.split(':').next() == Some(kind));
+        REQUIRED.into_iter().all(runs).then_some(actors)
+    });
     cluster.ctl(&["chaos", "crash", "n2", "nobody"]).expect(5).saying("ctl top");
     let kinds: BTreeSet<String> = actors.iter().map(kind).collect();
     let mut crashes: BTreeMap<String, usize> = BTreeMap::new();
