@@ -58,6 +58,8 @@ async fn roles(host: &Arc<Host>, storage: &Storage) -> Result<Vec<Arc<dyn NodeRo
     ])
 }
 
+/// The first cluster format in which every node supports adaptive elections.
+const ADAPTIVE_ELECTIONS_SINCE: u32 = 8;
 /// What stopping in order may take before the process ends anyway.
 const STOP: Duration = Duration::from_secs(25);
 /// The libraries below say much about nothing, and strangers can make the DNS
@@ -212,7 +214,8 @@ async fn start(
         addresses::present(&start.settings).await?;
     }
     let (host, opening) = Host::start(&start, data, role_log).await?;
-    host.consensus.adapt_elections();
+    let state = host.control.watch_state();
+    host.consensus.adapt_elections(move || state.borrow().format >= ADAPTIVE_ELECTIONS_SINCE);
     let storage = Storage::start(&host)?;
     let roles = roles(&host, &storage).await?;
     Ok((Node::open(host, opening, roles).await?, storage))

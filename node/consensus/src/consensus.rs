@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,7 +21,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::sync::{Notify, Semaphore, watch};
 
 use crate::config::GroupConfig;
-use crate::election_timer::SharedTimer;
+use crate::election_timer::{IsEnabled, SharedTimer};
 use crate::error::{OpenError, Refusal};
 use crate::group::{Group, GroupInner};
 use crate::log::{GroupLog, drop_log, is_without_replica};
@@ -68,7 +68,7 @@ struct Inner {
     groups: Mutex<BTreeMap<GroupId, Slot>>,
     writers: Arc<Semaphore>,
     receivers: Semaphore,
-    is_adaptive: AtomicBool,
+    adaptive: OnceLock<IsEnabled>,
 }
 
 enum Slot {
@@ -122,15 +122,19 @@ impl Consensus {
             groups: Mutex::default(),
             writers: Arc::new(Semaphore::new(SNAPSHOTS_AT_ONCE)),
             receivers: Semaphore::new(SNAPSHOTS_AT_ONCE),
-            is_adaptive: AtomicBool::new(false),
+            adaptive: OnceLock::new(),
         }))
     }
 
     /// Makes the groups that are opened from now on extend their election timeouts under
     /// overload and after repeated elections. Report exited leaders with
     /// [`Group::suspect_leader`], which is never delayed.
-    pub fn adapt_elections(&self) {
-        self.0.is_adaptive.store(true, Ordering::Relaxed);
+    ///
+    /// `is_enabled` must be false while any voter may run a version without adaptive elections:
+    /// such a leader cannot ask to be replaced when it receives nothing.
+    pub fn adapt_elections(&self, is_enabled: impl Fn() -> bool + Send + Sync + 'static) {
+        let is_enabled: IsEnabled = Arc::new(is_enabled);
+        self.0.adaptive.get_or_init(|| is_enabled);
     }
 
     /// Opens a group and, if it has no log yet, makes `voters` its first voters.
@@ -259,11 +263,11 @@ impl Consensus {
         let (sender, status) = watch::channel(now);
         let returns = Return::new(log.clone(), returning.clone());
         tokio::spawn(keep_beating(raft.clone(), status.clone(), config.heartbeat));
-        let is_adaptive = self.0.is_adaptive.load(Ordering::Relaxed);
-        let timer = is_adaptive.then(|| SharedTimer::new(config.election));
+        let adaptive = self.0.adaptive.get().cloned();
+        let timer = adaptive.map(|is_enabled| SharedTimer::new(config.election, is_enabled));
         let turns = Turns::new(shared.node, &config, returning.clone(), timer.clone());
         tokio::spawn(turns.run(raft.clone(), status.clone()));
-        if is_adaptive {
+        if timer.is_some() {
             let lease = config.election_max();
             tokio::spawn(release_followers(raft.clone(), status.clone(), peers.clone(), lease));
         }

@@ -44,15 +44,19 @@ impl ElectionTimer {
             return;
         }
         let timed_out = self.contact.is_some_and(|at| now.saturating_sub(at) >= self.election.1);
-        if timed_out && now >= self.waived_until {
+        if timed_out && !self.is_waived(now) {
             self.elections.record(now);
         }
-        *self = Self { term, elections: self.elections, ..Self::new(self.election) };
+        // A waiver outlives terms that nobody wins.
+        (self.term, self.contact, self.gaps) = (term, None, DelayEstimate::default());
     }
 
     /// Records a message from the leader of `term`.
     pub(crate) fn hear_leader(&mut self, now: Duration, term: u64) {
         self.see_term(now, term);
+        if term == self.term && self.contact.is_none() {
+            self.waived_until = Duration::ZERO;
+        }
         if term == self.term
             && let Some(last) = self.contact.replace(now)
             && let Some(late) = now.saturating_sub(last).checked_sub(self.election.0)
@@ -77,9 +81,13 @@ impl ElectionTimer {
         self.waived_until = now + self.election.1 * WAIVER;
     }
 
+    pub(crate) fn is_waived(&self, now: Duration) -> bool {
+        now < self.waived_until
+    }
+
     /// How much longer a follower must not campaign. `allowance` is that of this process.
     pub(crate) fn remaining(&self, now: Duration, allowance: Duration) -> Duration {
-        let Some(contact) = self.contact.filter(|_| now >= self.waived_until) else {
+        let Some(contact) = self.contact.filter(|_| !self.is_waived(now)) else {
             return Duration::ZERO;
         };
         // The earliest that the protocol campaigns: the leader's lease, then the timeout.
@@ -89,16 +97,24 @@ impl ElectionTimer {
     }
 }
 
+/// Whether timeouts may currently be extended.
+pub(crate) type IsEnabled = Arc<dyn Fn() -> bool + Send + Sync>;
+
 /// An [`ElectionTimer`] and its clock, shared by the tasks of a group.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct SharedTimer {
+    pub(crate) is_enabled: IsEnabled,
     timer: Arc<Mutex<ElectionTimer>>,
     started: Instant,
 }
 
 impl SharedTimer {
-    pub(crate) fn new(election: (Duration, Duration)) -> Self {
-        Self { timer: Arc::new(Mutex::new(ElectionTimer::new(election))), started: Instant::now() }
+    pub(crate) fn new(election: (Duration, Duration), is_enabled: IsEnabled) -> Self {
+        Self {
+            is_enabled,
+            timer: Arc::new(Mutex::new(ElectionTimer::new(election))),
+            started: Instant::now(),
+        }
     }
 
     /// Calls `action` with the timer and the current time.
@@ -142,6 +158,16 @@ mod tests {
         assert_eq!(timer.remaining(ms(500), CALM), ms(1320));
         timer.waive(ms(600));
         assert_eq!(timer.remaining(ms(600), MAX_ALLOWANCE), Duration::ZERO);
+    }
+
+    #[test]
+    fn a_waiver_lasts_until_there_is_a_new_leader() {
+        let mut timer = following();
+        timer.waive(ms(100));
+        timer.see_term(ms(200), 2);
+        assert!(timer.is_waived(ms(200)));
+        timer.hear_leader(ms(300), 3);
+        assert!(!timer.is_waived(ms(300)));
     }
 
     #[test]

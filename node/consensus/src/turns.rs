@@ -127,7 +127,10 @@ impl Turns {
             let longest = self.config.election_max();
             let wait = waits(&status.voters, self.last_leader, self.me, status.term, longest);
             // Under overload the votes of this term may still be on their way.
-            self.turn = Some(now + wait + rung_sched::allowance());
+            let is_waived = |timer: &SharedTimer| timer.with(|timer, now| timer.is_waived(now));
+            let is_urgent = self.timer.as_ref().is_some_and(is_waived);
+            let allowance = if is_urgent { Duration::ZERO } else { rung_sched::allowance() };
+            self.turn = Some(now + wait + allowance);
         }
         self.turn = self.turn.filter(|turn| *turn > now);
         self.term = status.term;
@@ -135,7 +138,9 @@ impl Turns {
 
     /// How long the election timer forbids a campaign. `late` is how late this task woke.
     fn hold(&self, status: &GroupStatus, late: Duration) -> Duration {
-        let Some(timer) = &self.timer else { return Duration::ZERO };
+        let Some(timer) = self.timer.as_ref().filter(|timer| (timer.is_enabled)()) else {
+            return Duration::ZERO;
+        };
         timer.with(|timer, now| {
             timer.see_term(now, status.term);
             if status.is_leader() {

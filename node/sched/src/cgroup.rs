@@ -82,11 +82,11 @@ impl Drop for NodeGroup {
 
 /// Takes a new app process out of the weighted cgroup of `node`. Returns false if the node has
 /// none or the process remains in it.
-pub(crate) fn leave_node_group(node: u32) -> bool {
+pub(crate) fn leave_node_group(node: u32, has_cgroup: bool) -> bool {
     let Some((version, own)) = cpu_cgroup() else { return false };
     let Some(parent) = parent_of_node_group(&own, node) else { return false };
     if version == Version::V2 {
-        return true;
+        return has_cgroup;
     }
     remove_unused(parent);
     create(parent, APP_PREFIX).and_then(|group| version.enter(&group)).is_ok()

@@ -53,12 +53,13 @@ impl Priority {
 
 /// Places the calling process below the node with process id `node`. Call it between `setsid`
 /// and `exec` of an app, before it enters its own cgroup and changes its user.
-pub fn enter_app_class(node: u32) {
+/// `has_cgroup` is whether it will enter a version 2 cgroup.
+pub fn enter_app_class(node: u32, has_cgroup: bool) {
     sys::set_io_level(APP_IO_LEVEL);
     // An app must not use the limit that lets the node raise its threads.
     let _ =
         rustix::process::setrlimit(Resource::Nice, Rlimit { current: Some(0), maximum: Some(0) });
-    if !cgroup::leave_node_group(node) {
+    if !cgroup::leave_node_group(node, has_cgroup) {
         // The nice value counts within a scheduling group, the autogroup's between sessions.
         // The app is alone in its session, so only one of the two takes effect.
         let _ = rustix::process::nice(NICE_STEP);

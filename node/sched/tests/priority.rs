@@ -22,11 +22,11 @@ fn app() {
     let (normal, node_cgroups) = (nice(), cgroups());
     assert!(normal >= 0, "the app inherited the priority of the core");
     rustix::process::setsid().unwrap();
-    enter_app_class(std::os::unix::process::parent_id());
+    enter_app_class(std::os::unix::process::parent_id(), false);
     // In version 2 the web role moves the app.
     if node_cgroups.lines().any(|line| line.contains("rung-node-") && !line.starts_with("0::")) {
         assert!(cgroups().contains("rung-app-") && nice() == normal, "{}", cgroups());
-    } else if !node_cgroups.contains("rung-node-") {
+    } else {
         assert_eq!(nice(), (normal + 3).min(19));
     }
 }

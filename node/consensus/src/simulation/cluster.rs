@@ -200,7 +200,7 @@ impl Cluster {
             network: Arc::new(self.links.link(id, number)),
         });
         if self.is_adaptive.load(Ordering::Relaxed) {
-            consensus.adapt_elections();
+            consensus.adapt_elections(|| true);
         }
         let bug = self.bug;
         let saved = self.nodes()[&id].saved.clone();

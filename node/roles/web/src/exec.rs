@@ -103,7 +103,7 @@ fn prepare(spec: &ExecSpec) -> Result<(), String> {
     rustix::process::setsid().map_err(failed("start a session"))?;
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
     if spec.below_node {
-        rung_sched::enter_app_class(spec.parent);
+        rung_sched::enter_app_class(spec.parent, spec.group.is_some());
     }
     if let Some(group) = &spec.group {
         cgroups::enter(group).map_err(|e| format!("cannot enter the control group: {e}"))?;
