@@ -28,10 +28,11 @@ use crate::log::{GroupLog, drop_log, is_without_replica};
 use crate::message::{SnapshotHeader, decode_request};
 use crate::network::{ByteStream, Network};
 use crate::peer::{Peers, stream_answer};
+use crate::quorum_loss::yield_without_quorum;
 use crate::raft_types::Types;
 use crate::receive;
 use crate::replica::{InUse, Replica, Unused};
-use crate::report::{keep_beating, release_followers, status_of, watch_group};
+use crate::report::{keep_beating, status_of, watch_group};
 use crate::returning::{Return, Returning};
 use crate::snapshot_store::SnapshotStore;
 use crate::state_machine::StateMachine;
@@ -204,7 +205,13 @@ impl Consensus {
         wrap: impl FnOnce(GroupLog) -> L,
     ) -> Result<Group, OpenError> {
         let id = config.group;
-        let raft_config = config.to_raft().map_err(|what| OpenError::Config { group: id, what })?;
+        let adaptive = self.0.adaptive.get().cloned();
+        let mut raft_config =
+            config.to_raft().map_err(|what| OpenError::Config { group: id, what })?;
+        if adaptive.is_some() {
+            // `yield_without_quorum` pauses the heartbeats instead.
+            raft_config.quorum_loss_probe_interval = None;
+        }
         let mut claim = self.0.claim(id).ok_or(OpenError::AlreadyOpen(id))?;
         let shared = &self.0.config;
         let failed = |error: io::Error| open_error(id, &error);
@@ -234,6 +241,7 @@ impl Consensus {
             group: id,
             window: config.append_window,
             append_deadline: 4 * config.election_max(),
+            is_muted: Arc::default(),
         };
         let raft = Raft::new(
             shared.node.0,
@@ -263,13 +271,12 @@ impl Consensus {
         let (sender, status) = watch::channel(now);
         let returns = Return::new(log.clone(), returning.clone());
         tokio::spawn(keep_beating(raft.clone(), status.clone(), config.heartbeat));
-        let adaptive = self.0.adaptive.get().cloned();
         let timer = adaptive.map(|is_enabled| SharedTimer::new(config.election, is_enabled));
         let turns = Turns::new(shared.node, &config, returning.clone(), timer.clone());
         tokio::spawn(turns.run(raft.clone(), status.clone()));
         if timer.is_some() {
             let lease = config.election_max();
-            tokio::spawn(release_followers(raft.clone(), status.clone(), peers.clone(), lease));
+            tokio::spawn(yield_without_quorum(raft.clone(), status.clone(), peers.clone(), lease));
         }
         tokio::spawn(watch_group(raft.clone(), returns, sender, snapshot_due));
         if may_campaign && membership.voter_ids().eq([shared.node.0]) {

@@ -10,7 +10,7 @@ use rung_sched::{Backoff, DelayEstimate, MAX_ALLOWANCE};
 use tokio::time::Instant;
 
 /// How long a waiver lasts, in maximum election timeouts. A leader without a quorum renews it
-/// every two.
+/// every four.
 const WAIVER: u32 = 6;
 
 /// The pure policy. `now` is any monotonic time.

@@ -26,6 +26,7 @@ mod mesh;
 mod message;
 mod network;
 mod peer;
+mod quorum_loss;
 mod raft_types;
 mod receive;
 mod replica;

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -48,6 +48,8 @@ pub(crate) struct Peers {
     pub window: usize,
     /// How long a message with entries may take, the follower's disk included.
     pub append_deadline: Duration,
+    /// Whether heartbeats are paused, so that the followers can elect another leader.
+    pub is_muted: Arc<AtomicBool>,
 }
 
 /// One replica's connection to another.
@@ -98,6 +100,11 @@ impl Peers {
         entries: &[RaftEntry],
         deadline: Duration,
     ) -> BoxFuture<'static, Rpc<Answer>> {
+        let is_heartbeat = matches!(request, Request::Append { entries: 0, .. });
+        if is_heartbeat && self.is_muted.load(Ordering::Relaxed) {
+            let error = NetworkError::Unreachable(to, "heartbeats are paused".to_owned());
+            return std::future::ready(Err(rpc_error(&error))).boxed();
+        }
         let deadline = match request {
             // These carry the deadline of a caller.
             Request::ReadIndex { .. } | Request::IsComplete { .. } => deadline,

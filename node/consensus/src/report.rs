@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::Fatal;
 use openraft::{Instant as _, Raft, RaftMetrics, ServerState};
@@ -13,7 +12,6 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use crate::group::known_leader;
-use crate::peer::Peers;
 use crate::raft_types::{Types, position};
 use crate::replica::Replica;
 use crate::returning::Return;
@@ -79,39 +77,6 @@ pub(crate) async fn keep_beating(
             return;
         }
         tokio::time::sleep(every).await;
-    }
-}
-
-/// Tells the followers of a leader that has lost its quorum not to extend their timeouts.
-///
-/// Such a leader pauses its heartbeats periodically so that it can be replaced, but only for
-/// the fixed election timeout. If it can send and not receive, its followers would otherwise
-/// take the pauses for overload and follow it forever.
-pub(crate) async fn release_followers(
-    raft: Raft<Types, Replica>,
-    mut status: watch::Receiver<GroupStatus>,
-    peers: Peers,
-    lease: Duration,
-) {
-    let is_stopped = |status: &GroupStatus| matches!(status.role, GroupRole::Stopped(_));
-    let mut leads_since = (0, Instant::now());
-    loop {
-        let next = tokio::time::sleep(lease * 2);
-        let now = status.borrow_and_update().clone();
-        if is_stopped(&now) || status.has_changed().is_err() {
-            return;
-        }
-        if !now.is_leader() || now.term != leads_since.0 {
-            leads_since = (now.term, Instant::now());
-        }
-        // The lease, a pause and a period of heartbeats have all passed without a quorum.
-        let contact = now.quorum_acknowledged.unwrap_or(leads_since.1);
-        if now.is_leader() && contact.elapsed() > lease * 5 + rung_sched::allowance() {
-            let vote = raft.metrics().borrow_watched().vote;
-            let followers = now.voters.iter().filter(|voter| Some(**voter) != now.leader);
-            join_all(followers.map(|node| peers.release(*node, (&vote).into(), lease))).await;
-        }
-        next.await;
     }
 }
 
