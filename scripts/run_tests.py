@@ -26,12 +26,13 @@ LOGS = ROOT / "target/test-logs"
 IS_LONG = os.environ.get("RUNG_TEST_LONG") == "1"
 JOB_TIMEOUT_SECONDS = 3600 if IS_LONG else 900
 CPUS = os.sched_getaffinity(0)
-MAX_JOBS = 3 * len(CPUS)
+# A cluster needs little CPU time until its load begins, so the measurement alone admits too many.
+MAX_JOBS = 2 * len(CPUS)
 # Above this share of the CPUs, no job starts. The rest absorbs the bursts of running jobs.
 MAX_CPU_SHARE = 0.65
 SAMPLE_SECONDS = 0.5
 # Only the order depends on this: these jobs take longest, so they start first.
-SLOWEST = re.compile(r"actors::|copies|wagtail|autoscaling|was_paused|under_load|cluster shard")
+SLOWEST = re.compile(r"actors::|test copies|wagtail|autoscaling|was_paused|under_load|cluster shard")
 # These jobs saturate the CPUs on purpose, so nothing runs beside them.
 EXCLUSIVE = re.compile(
     r"journey|shard test simulation|busy_processes|no_request_fails_when_a_process"
