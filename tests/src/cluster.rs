@@ -59,6 +59,7 @@ pub struct Builder {
     company: Company,
     arguments: Vec<String>,
     on_machines: bool,
+    is_prioritized: bool,
 }
 
 impl Default for Builder {
@@ -69,6 +70,7 @@ impl Default for Builder {
             company: Company::Others,
             arguments: Vec::new(),
             on_machines: false,
+            is_prioritized: false,
         }
     }
 }
@@ -93,6 +95,18 @@ impl Builder {
     pub fn beside(mut self) -> Self {
         self.company = Company::Same;
         self
+    }
+
+    /// The nodes raise their priority, as they do outside tests. It is off by default because
+    /// the weights of several clusters add up and starve the tests' own clients.
+    #[must_use]
+    pub fn prioritized(mut self) -> Self {
+        self.is_prioritized = true;
+        self
+    }
+
+    fn priority(&self) -> &'static str {
+        if self.is_prioritized { "on" } else { "off" }
     }
 
     /// Given to every start of every node.
@@ -258,7 +272,7 @@ impl Cluster {
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "KILL"]).arg(self.program("rungd"));
         command.args(arguments).args(&self.builder.arguments);
-        command.env_remove("RUNG_LOG");
+        command.env_remove("RUNG_LOG").env("RUNG_PRIORITY", self.builder.priority());
         command
     }
 
@@ -278,6 +292,7 @@ impl Cluster {
         if let Some(machines) = &self.machines {
             let mut on_machine = machines.command(node, command.get_program());
             on_machine.args(command.get_args()).env_remove("RUNG_LOG");
+            on_machine.env("RUNG_PRIORITY", self.builder.priority());
             command = on_machine;
         }
         let log = OpenOptions::new().create(true).append(true).open(self.log(node));

@@ -119,7 +119,7 @@ fn core_threads_do_no_file_work() {
 
 #[test]
 fn an_app_with_sixty_busy_processes_destabilises_nothing() {
-    let mut cluster = Cluster::builder().nodes(3).alone().start();
+    let mut cluster = Cluster::builder().nodes(3).alone().prioritized().start();
     cluster.create_database_on("postgres", "shop", 2);
     cluster.deploy_hello(&Hello::default());
     let incidents = |cluster: &Cluster| -> Vec<String> {
