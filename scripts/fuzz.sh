@@ -46,10 +46,14 @@ fi
 # safe Rust. The variable lets a stable compiler take the flags for it.
 export RUSTC_BOOTSTRAP=1
 built=target/$(rustc -vV | sed -n 's/^host: //p')/release
+# Debug assertions and overflow checks come from cargo-fuzz.
+export CARGO_PROFILE_RELEASE_OPT_LEVEL=2 CARGO_PROFILE_RELEASE_PANIC=abort
+export CARGO_PROFILE_RELEASE_DEBUG=line-tables-only
+build() { cargo fuzz build --sanitizer none --features libfuzzer --target-dir "$PWD/target" "$@"; }
 if [ $# -gt 0 ]; then
-    for target in $targets; do cargo fuzz build --sanitizer none "$target"; done
+    for target in $targets; do build "$target"; done
 else
-    cargo fuzz build --sanitizer none
+    build
 fi
 
 # For bundles, which are unpacked; in memory where there is such a place.

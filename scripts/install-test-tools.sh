@@ -36,8 +36,6 @@ install_tools() {
     have python3 || missing+=(python3)
     have setpriv || missing+=(util-linux)
     have openssl || missing+=(openssl)
-    # For libFuzzer.
-    have c++ || missing+=(g++)
     have shellcheck || missing+=(shellcheck)
     # Debian's /usr/bin/psql and pgbench are there before the programs are.
     psql --version >/dev/null 2>&1 || missing+=(postgresql-client)

@@ -26,9 +26,9 @@ done
 
 if [ "${1:-}" != scripts ]; then
     cargo fmt --all --check || status=1
-    cargo clippy --workspace --all-targets --quiet -- -D warnings || status=1
+    cargo clippy --workspace --all-targets --features rung-fuzz/targets --quiet -- -D warnings ||
+        status=1
     # `--all-targets` leaves this one out.
     cargo clippy --workspace --test cluster --quiet -- -D warnings || status=1
-    cargo check --manifest-path fuzz/Cargo.toml --target-dir target --quiet || status=1
 fi
 exit "$status"
