@@ -37,7 +37,12 @@ SLOWEST = re.compile(r"actors::|test copies|wagtail|autoscaling|was_paused|under
 EXCLUSIVE = re.compile(
     r"journey|shard test simulation|busy_processes|no_request_fails_when_a_process"
 )
+# A job that missed a deadline may only have lacked CPU time, so it runs once more, alone. No
+# other failure is retried.
+MISSED_DEADLINE = re.compile(r"panicked at .*\n.*(gave up after|cannot connect within)")
 MIN_FREE_MEMORY = 8 << 30
+# Many nodes on one machine, each with a raised CPU weight, would starve the tests' clients.
+NO_PRIORITY = {"RUNG_PRIORITY": "off"}
 
 
 @dataclass
@@ -156,8 +161,11 @@ def cluster_jobs(program: str, folder: Path, environment: dict[str, str]) -> lis
     flags = ["--include-ignored"] if IS_LONG else []
     listed = subprocess.check_output([program, "--list", "--format=terse"], text=True)
     names = [line.removesuffix(": test") for line in listed.splitlines()]
-    command = [program, *flags, "--exact"]
-    return [Job(f"cluster {name}", [*command, name], folder, environment) for name in names]
+    jobs = []
+    for name in names:
+        variables = environment | ({} if name.startswith("core_threads::") else NO_PRIORITY)
+        jobs.append(Job(f"cluster {name}", [program, *flags, "--exact", name], folder, variables))
+    return jobs
 
 
 def find_jobs(artifacts: Path, environment: dict[str, str]) -> list[Job]:
@@ -179,7 +187,7 @@ def find_jobs(artifacts: Path, environment: dict[str, str]) -> list[Job]:
     python = str(ROOT / "target/test-clients/python/bin/python")
     journey = ["scripts/journey.sh", "--short", "--page", "target/journey.html"]
     others = [
-        Job("journey", journey, environment={"RUNG_BIN": "target/debug"} | environment),
+        Job("journey", journey, ROOT, {"RUNG_BIN": "target/debug"} | environment | NO_PRIORITY),
         Job("documentation", [python, "tests/documentation.py"]),
         Job("notes-python", [python, "-m", "unittest"], ROOT / "examples/notes-python"),
     ]
