@@ -154,6 +154,9 @@ def cluster_environment() -> Iterator[dict[str, str]]:
         for name in ("hello", "photos"):
             subprocess.check_call(["strip", "-o", f"{top}/{name}", ROOT / "target/debug" / name])
         yield {"TMPDIR": top, "RUNG_BIN": top}
+        # A failed journey leaves the logs of its nodes here.
+        for log in Path(top).glob("rung-journey-*/*.log"):
+            shutil.copy(log, LOGS / f"journey-{log.name}")
 
 
 def cluster_jobs(program: str, folder: Path, environment: dict[str, str]) -> list[Job]:
