@@ -18,7 +18,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -40,6 +40,8 @@ EXCLUSIVE = re.compile(
 # A job that missed a deadline may only have lacked CPU time, so it runs once more, alone. No
 # other failure is retried.
 MISSED_DEADLINE = re.compile(r"panicked at .*\n.*(gave up after|cannot connect within)")
+MAX_RETRIES = 8
+RETRIED = "(retried alone)"
 MIN_FREE_MEMORY = 8 << 30
 # Many nodes on one machine, each with a raised CPU weight, would starve the tests' clients.
 NO_PRIORITY = {"RUNG_PRIORITY": "off"}
@@ -235,6 +237,17 @@ def run_all(waiting: list[Job], background: Job | None, fixed_jobs: int | None) 
     return finished
 
 
+def retry_missed_deadlines(runs: list[Run]) -> list[Run]:
+    """Replaces those runs by a second attempt. The first attempt's log is retained."""
+    late = [
+        run for run in runs if run.process.returncode and MISSED_DEADLINE.search(run.job.output())
+    ]
+    if len(late) > MAX_RETRIES:
+        return runs
+    again = [replace(run.job, name=f"{run.job.name} {RETRIED}") for run in late]
+    return [run for run in runs if run not in late] + run_all(again, None, 1)
+
+
 def summarize(runs: list[Run]) -> bool:
     """Prints failures and totals, the essentials last because CI logs may be cut at the top."""
     failed = [run.job for run in runs if run.process.returncode]
@@ -250,6 +263,9 @@ def summarize(runs: list[Run]) -> bool:
     print()
     for name, reason in ignored:
         print(f"not part of this run: {name}{reason}")
+    for run in runs:
+        if run.job.name.endswith(RETRIED):
+            print(f"missed a deadline at first: {run.job.name}")
     for name, reason in sorted(skips.items()):
         print(f"skipped: {name}: {reason}")
     print(
@@ -274,7 +290,8 @@ def main() -> int:
     with cluster_environment() as environment:
         jobs = find_jobs(options.artifacts, environment)
         jobs = [job for job in jobs if re.search(options.only, job.name)]
-        return 0 if summarize(run_all(jobs, background, fixed_jobs)) else 1
+        runs = retry_missed_deadlines(run_all(jobs, background, fixed_jobs))
+        return 0 if summarize(runs) else 1
 
 
 if __name__ == "__main__":
