@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from itertools import pairwise
 from typing import Any
 
+import visitors
 from journey_page import write_page
 from photographer import Photographer
 from visitors import SITE, Names, Visit, Visitors
@@ -65,6 +66,7 @@ class Cluster:
         self.nodes: dict[str, subprocess.Popen[bytes]] = {}
         self.dcs: dict[str, str] = {}
         self.asked = "n1"
+        self.options: list[str] = []
         self.commands: list[str] = []
 
     def address(self, node: str) -> str:
@@ -75,7 +77,7 @@ class Cluster:
 
     def start(self, node: str, dc: str) -> None:
         command = [os.path.join(self.binaries, "rungd"), "--data", self.data(node), "--name", node, "--dc", dc]
-        command += ["--bind", self.address(node), "--simulate-links"]
+        command += ["--bind", self.address(node), "--simulate-links", *self.options]
         if self.nodes:
             token = os.path.join(self.folder, "token")
             command += ["--join", f"{self.address('n1')}:7400", "--token-file", token]
@@ -116,7 +118,7 @@ class Cluster:
         while not ask():
             if time.monotonic() > end:
                 raise SystemExit(f"journey: gave up after {patience} s waiting until {what}")
-            time.sleep(0.1)
+            time.sleep(0.3)
 
     def can_lose(self, what: str) -> bool:
         return self.run("can-lose", what).returncode == 0
@@ -298,7 +300,7 @@ STORY = [
 def main() -> None:
     parser = argparse.ArgumentParser(prog="journey.sh")
     parser.add_argument("--rung", required=True, help=argparse.SUPPRESS)
-    parser.add_argument("--short", action="store_true", help="rest for a second after each step, and half the visitors")
+    parser.add_argument("--short", action="store_true", help="rest for a second after each step, half the visitors, and longer timeouts")
     parser.add_argument("--apart", type=int, default=0, metavar="MS", help="round trip between data centers")
     parser.add_argument("--page", default="journey.html", help="where the page is written")
     parser.add_argument("--picture", default="", help="where a picture of it is written, if anywhere")
@@ -308,6 +310,9 @@ def main() -> None:
     journey = Journey(cluster, 1 if options.short else 5, options.apart)
     if options.short:
         journey.visitors.readers //= 2
+        # Fewer heartbeats and longer leases, so that seven debug builds fit on two slow cores.
+        cluster.options = ["--round-trip", "400ms"]
+        visitors.ANSWER, visitors.PATIENCE = 3 * visitors.ANSWER, 3 * visitors.PATIENCE
     sound = False
     try:
         for title, climb in STORY:
