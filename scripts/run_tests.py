@@ -37,9 +37,13 @@ SLOWEST = re.compile(r"actors::|test copies|wagtail|autoscaling|was_paused|under
 EXCLUSIVE = re.compile(
     r"journey|shard test simulation|busy_processes|no_request_fails_when_a_process"
 )
-# A job that missed a deadline may only have lacked CPU time, so it runs once more, alone. No
-# other failure is retried.
-MISSED_DEADLINE = re.compile(r"panicked at .*\n.*(gave up after|cannot connect within)")
+# A job that missed a deadline, or whose primary did and refused a write, may only have lacked CPU
+# time, so it runs once more, alone. No other failure is retried.
+MISSED_DEADLINE = re.compile(
+    r"panicked at .*\n.*(gave up after|cannot connect within)"
+    r"|^standard error: .*nothing was changed",
+    re.MULTILINE,
+)
 MAX_RETRIES = 8
 RETRIED = "(retried alone)"
 MIN_FREE_MEMORY = 8 << 30
