@@ -41,7 +41,7 @@ EXCLUSIVE = re.compile(
 # time, so it runs once more, alone. No other failure is retried.
 MISSED_DEADLINE = re.compile(
     r"panicked at .*\n.*(gave up after|cannot connect within)"
-    r"|^standard error: .*nothing was changed",
+    r"|^standard error: .*(nothing was changed|nothing of it was done|it does not answer)",
     re.MULTILINE,
 )
 MAX_RETRIES = 8

@@ -434,11 +434,13 @@ mod tests {
             sources.push(source);
         }
         let (out, mut lines) = mpsc::channel(LINES);
-        merge(sources, out, 6, Instant::now() + Duration::from_millis(200)).await;
+        let deadline = Instant::now() + Duration::from_millis(200);
+        let _merging = rung_runtime::spawn(merge(sources, out, 6, deadline));
+        // The first line arrives after the deadline.
+        let mut times = vec![lines.recv().await.unwrap().at_ms];
         senders[2].send(Piece::Line(line(8, "new"))).await.unwrap();
         assert!(senders[1].send(Piece::Line(line(9, "late"))).await.is_err());
         drop(senders);
-        let mut times = Vec::new();
         while let Some(line) = lines.recv().await {
             times.push(line.at_ms);
         }

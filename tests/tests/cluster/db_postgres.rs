@@ -272,6 +272,11 @@ fn the_last_copy_on_postgresql_goes_on_when_it_is_told_to() {
     let sql = |cluster: &Cluster, node: &str, sql| psql(&cluster.url(node, DATABASE), sql);
     let first = "CREATE TABLE item (n int PRIMARY KEY); INSERT INTO item VALUES (1), (2)";
     sql(&cluster, &primary, first).expect(0);
+    // A commit needs only one standby, which may have been the other one.
+    let standby = format!("{}?options=-c%20rung.role%3Dreplica", cluster.url(&survivor, DATABASE));
+    eventually("the survivor has the rows", PATIENCE, || {
+        psql(&standby, "SELECT count(*) FROM item").stdout == "2\n"
+    });
     cluster.kill(&survivor);
     sql(&cluster, &primary, "INSERT INTO item VALUES (3)").expect(0);
     cluster.kill_all(&[primary.clone(), replica.clone()]);
