@@ -7,6 +7,7 @@
 mod archiver;
 pub mod archives;
 pub mod backup;
+mod claims;
 mod error;
 mod findings;
 mod lease;
@@ -48,6 +49,7 @@ const DIRECTORY: &str = "pg";
 /// A handle to this node's PostgreSQL replicas.
 #[derive(Clone)]
 pub struct Replicas {
+    claims: claims::Claims,
     host: Arc<Host>,
     storage: Storage,
     /// By database. Each entry is written by that database's actor. The map is also marked as
@@ -74,6 +76,7 @@ impl Replicas {
     /// When the service is registered already.
     pub fn new(host: &Arc<Host>, storage: &Storage) -> Result<Self, Failure> {
         let replicas = Self {
+            claims: claims::Claims::default(),
             host: Arc::clone(host),
             storage: storage.clone(),
             snapshots: watch::Sender::default(),

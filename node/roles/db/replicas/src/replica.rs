@@ -12,6 +12,7 @@ use rung_runtime::{Actor, ChildSpec, Context, TaskResult};
 use rung_storage::Uninterrupted;
 use tokio::sync::watch;
 
+use crate::claims::Claim;
 use crate::error::{ReplicaError, blocking};
 use crate::manager::Observed;
 use crate::member::{Begin, Member, OpenReplica, open_group};
@@ -37,6 +38,7 @@ pub fn spec(
             observed: observed.clone(),
             work: Uninterrupted::default(),
             group: None,
+            claim: None,
             open: None,
             last_error: None,
         }
@@ -56,6 +58,8 @@ pub struct ReplicaActor {
     pub work: Uninterrupted,
     /// The group that this actor last began to open.
     group: Option<GroupId>,
+    /// Held for as long as `group` is set.
+    claim: Option<Claim>,
     open: Option<OpenReplica>,
     /// Suppresses repetitions in the log.
     last_error: Option<String>,
@@ -106,6 +110,11 @@ impl ReplicaActor {
         let live = [current.map(|(_, shard)| shard.group), recovery.map(|it| it.group)];
         if self.group.is_some() && !live.contains(&self.group) {
             self.close().await?;
+            // After a rename, another actor takes the group over.
+            let is_renamed = |(_, shard): (_, &ShardRecord)| Some(shard.group) == self.group;
+            if databases(&now.state).any(is_renamed) {
+                (self.group, self.claim) = (None, None);
+            }
         }
         let deleted = self.delete_dropped(now).await;
         if recovery.is_none() {
@@ -171,6 +180,8 @@ impl ReplicaActor {
         self.close().await?;
         let thread = Thread::start().map_err(ReplicaError::Thread)?;
         let host = &self.replicas.host;
+        (self.group, self.claim) = (None, None);
+        self.claim = Some(self.replicas.claims.claim(group).await);
         self.group = Some(group);
         let opening = open_group(Arc::clone(host), self.name.clone(), group, begin.is_some());
         let opened = self.work.run(opening).await??;
@@ -206,7 +217,7 @@ impl ReplicaActor {
     pub async fn delete(&mut self, group: GroupId) -> Result<(), ReplicaError> {
         if self.group == Some(group) {
             self.close().await?;
-            self.group = None;
+            (self.group, self.claim) = (None, None);
         }
         let (consensus, home) = (self.replicas.host.consensus.clone(), self.replicas.home(group));
         let deletion = async move {
