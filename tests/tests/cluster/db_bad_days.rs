@@ -14,7 +14,7 @@ use rung_tests::small_disk::SmallDisk;
 use rung_tests::workload::{on_door, read_rows};
 use rung_tests::{Cluster, eventually, run, until};
 
-use crate::db_operations::{Busy, DATABASE};
+use crate::db_operations::{Busy, DATABASE, wait_promotable};
 
 /// A busy machine may take longer than the second that it should take.
 const FAILOVER: Duration = Duration::from_secs(5);
@@ -229,7 +229,11 @@ fn a_copy_without_room_stops_says_so_and_goes_on_when_there_is_room() {
         let mut replicas = shard.replicas.iter();
         replicas.any(|copy| copy.node == "n3" && copy.problem.as_deref().is_some_and(full))
     });
-    busy.cluster.ctl(&["doctor"]).expect(1).saying("n3");
+    // The status above may be another node's, and n3 keeps trying to reopen its replica.
+    eventually("doctor reports a problem with n3", SOON, || {
+        let doctor = busy.cluster.ctl(&["doctor"]);
+        doctor.code == 1 && doctor.says("n3")
+    });
     busy.go_on();
     disk.free();
     busy.wait_serving(2);
@@ -286,6 +290,7 @@ fn a_sync_that_fails_ends_the_process_and_the_others_go_on() {
     busy.cluster.restart_with(&node, &disk.variables());
     busy.wait_serving(2);
     sync_fails(&mut busy, &node, &disk);
+    wait_promotable(&busy.cluster, &node, DATABASE);
     busy.cluster.ctl(&["promote", &node]).expect(0);
     busy.wait_serving(2);
     sync_fails(&mut busy, &node, &disk);

@@ -3,8 +3,10 @@
 
 use rung_test_support::skipped;
 use rung_tests::check::{list_append, registers, rows, session_reads};
+use rung_tests::cluster::SOON;
+use rung_tests::eventually;
 use rung_tests::postgres::{Postgres, missing};
-use rung_tests::sql::SqlClient;
+use rung_tests::sql::{SqlClient, texts};
 use rung_tests::workload::{
     Doors, Mix, Records, Workload, make_tables, read_at_the_end, read_rows,
 };
@@ -28,6 +30,23 @@ fn end(load: Workload, doors: &Doors) -> Records {
     records
 }
 
+/// Kills the server while an autocommit INSERT waits for a lock, so that its outcome is unknown.
+/// A kill at a random time may find every writer between two statements.
+fn kill_during_a_write(server: &mut Postgres, doors: &Doors) {
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let session = runtime.block_on(doors.write.connect()).expect("a session");
+    let query = |text: &str| {
+        let messages = runtime.block_on(session.client.simple_query(text));
+        texts(&messages.expect("a result"))
+    };
+    query("BEGIN; LOCK TABLE numbered");
+    // Only two of the writers use explicit transactions.
+    let waiting = "SELECT count(*) > 2 FROM pg_locks \
+                   WHERE relation = 'numbered'::regclass AND NOT granted";
+    eventually("writers wait for the lock", SOON, || query(waiting) == [["t"]]);
+    server.kill();
+}
+
 #[test]
 fn a_server_that_keeps_its_promises_is_found_to_keep_them() {
     let settings = ["default_transaction_isolation = 'serializable'"];
@@ -40,6 +59,8 @@ fn a_server_that_keeps_its_promises_is_found_to_keep_them() {
         server.restart();
         load.next_acknowledged(since);
     }
+    kill_during_a_write(&mut server, &doors);
+    server.restart();
     load.go_on_for(100);
     let records = end(load, &doors);
     let verdict = rows::check(&records.rows, &read_rows(&doors.write).unwrap());

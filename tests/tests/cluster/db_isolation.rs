@@ -10,6 +10,8 @@ use tokio::runtime::Runtime;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Config, NoTls};
 
+use crate::db_operations::wait_promotable;
+
 const DATABASE: &str = "shop";
 const IDENTITY: &str = "SELECT session_user, current_user, current_database(), \
                         current_setting('is_superuser')";
@@ -226,6 +228,7 @@ fn switch_tenants(cluster: &Cluster, runtime: &Runtime, node: &str) {
         cluster.wait_serving(DATABASE, 2);
         let primary = cluster.primary(DATABASE, &[]);
         let next = cluster.running().into_iter().find(|node| *node != primary).expect("a replica");
+        wait_promotable(cluster, &next, DATABASE);
         cluster.ctl(&["promote", &next, "--database", DATABASE]).expect(0);
     };
     let known = session_with("SET search_path = a");

@@ -17,6 +17,15 @@ pub const DATABASE: &str = "orders";
 const STALL: Duration = Duration::from_secs(3);
 const MIX: Mix = Mix { writers: 1, ..Mix::WRITERS };
 
+/// Waits until the control leader accepts a promotion of `node`, or sees it as the primary.
+///
+/// `wait_serving` may use another node's view, or a status from before a restart or failover.
+#[track_caller]
+pub fn wait_promotable(cluster: &Cluster, node: &str, database: &str) {
+    let dry_run = ["promote", node, "--database", database, "--dry-run"];
+    eventually("the replica can be promoted", SOON, || matches!(cluster.ctl(&dry_run).code, 0 | 3));
+}
+
 /// A cluster whose database is written to through every node.
 pub struct Busy {
     pub cluster: Cluster,
@@ -123,8 +132,13 @@ impl Busy {
         let doors = |node: &str| self.doors.iter().find(|doors| doors.write.node == node);
         for node in nodes {
             let doors = doors(&node).expect("a node with doors");
+            let linearizable = "SET rung.read = 'linearizable'";
+            if node != primary {
+                // Gossiped positions can be equal and stale. This read waits for the replica.
+                read_rows(&doors.read.with_settings(linearizable)).expect("a current replica");
+            }
             let (door, level) = match node == primary {
-                true => (&doors.write, "SET rung.read = 'linearizable'"),
+                true => (&doors.write, linearizable),
                 false => (&doors.read, "SET rung.read = 'any'"),
             };
             let there = read_rows(&door.with_settings(level)).expect("the rows of a copy");
@@ -141,6 +155,7 @@ fn promotions_make_writers_wait_and_nobody_fail() {
     let mut stalls = Vec::new();
     for _ in 0..3 {
         let target = busy.replicas().remove(0);
+        wait_promotable(&busy.cluster, &target, DATABASE);
         stalls.push(busy.unharmed("promote", |cluster| {
             cluster.ctl(&["promote", &target]).expect(0);
         }));
@@ -215,8 +230,10 @@ fn the_number_of_replicas_goes_up_and_down_while_clients_write() {
             });
             // Of four copies one does not vote, which is then said.
             cluster.wait_serving(DATABASE, replicas);
-            let asked = cluster.ctl(&["db", "ls"]);
-            assert_eq!(asked.stdout.contains("(no vote)"), replicas == 3, "{}", asked.stdout);
+            // n1 may still list a removed replica, or the former witness.
+            eventually("n1 lists a replica without a vote only if there are three", SOON, || {
+                cluster.ctl(&["db", "ls"]).expect(0).stdout.contains("(no vote)") == (replicas == 3)
+            });
             // Nothing is archived, so nothing is said of archives.
             let shown = cluster.ctl(&["db", "show", DATABASE]).stdout;
             assert!(shown.contains("VOTES") && !shown.contains("ARCHIVE"), "{shown}");
@@ -233,7 +250,11 @@ fn copies_move_between_nodes_while_clients_write() {
         cluster.ctl(&["move", "db", &to, "--from", &from]).expect(0);
     });
     busy.wait_serving(2);
-    assert!(busy.replicas().contains(&to) && !busy.replicas().contains(&from));
+    // The operation ended in the control leader's view, which other nodes may not share yet.
+    eventually("the status shows the moved replica", SOON, || {
+        let replicas = busy.replicas();
+        replicas.contains(&to) && !replicas.contains(&from)
+    });
 
     let added = busy.spare();
     busy.unharmed("role add", |cluster| {

@@ -1,6 +1,7 @@
 //! Databases on PostgreSQL: an app's own, reached from every node, with what the embedded
 //! engine does not have.
 
+use std::process::Stdio;
 use std::time::Duration;
 
 use rung_test_support::{size, skipped};
@@ -11,7 +12,9 @@ use rung_tests::process::{is_running, signal};
 use rung_tests::small_disk::SmallDisk;
 use rung_tests::sql::{Connection, texts};
 use rung_tests::workload::{Doors, Mix, Workload, make_tables, read_rows};
-use rung_tests::{Cluster, Run, eventually, run};
+use rung_tests::{Cluster, Run, eventually, run, until};
+
+use crate::db_operations::wait_promotable;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 const DATABASE: &str = "shop";
@@ -21,6 +24,19 @@ const MIX: Mix = Mix { writers: 2, is_rung: false, ..Mix::WRITERS };
 
 fn psql(url: &str, sql: &str) -> Run {
     run(std::process::Command::new("psql").args(["-X", "-At", "-c", sql, url]), PATIENCE)
+}
+
+/// Interrupts psql once its statement runs. Before that, SIGINT only ends the process.
+fn cancel_a_statement(url: &str) {
+    let mut command = std::process::Command::new("psql");
+    command.args(["-X", "-c", "SELECT pg_sleep(50)", url]);
+    let client = command.stdin(Stdio::null()).stderr(Stdio::piped()).spawn().expect("psql");
+    let sleeping = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
+    eventually("the statement runs", PATIENCE, || psql(url, sleeping).stdout == "1\n");
+    signal(client.id(), "INT");
+    let output = client.wait_with_output().expect("psql exits");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && stderr.contains("canceling statement"), "{stderr}");
 }
 
 #[test]
@@ -53,16 +69,17 @@ fn a_database_on_postgresql_has_what_apps_need_and_outlives_its_primary() {
 
     // An answer is given again for as long as its query says.
     let now = "SELECT clock_timestamp() /* cache 1h */";
-    let kept = psql(&far, now).expect(0).stdout;
+    // The node bypasses the cache when its search for stateful functions times out.
+    let kept = until("the result is cached", PATIENCE, || {
+        let first = psql(&far, now).expect(0).stdout;
+        (psql(&far, now).expect(0).stdout == first).then_some(first)
+    });
     assert_eq!(psql(&far, now).expect(0).stdout, kept);
     assert_ne!(psql(&far, "SELECT clock_timestamp()").expect(0).stdout, kept);
 
     // A cancel request finds its way to the server from either node.
     for url in [&near, &far] {
-        let script = format!("timeout -s INT 1 psql -X -c 'SELECT pg_sleep(50)' '{url}'");
-        run(std::process::Command::new("sh").args(["-c", &script]), PATIENCE)
-            .expect(124)
-            .saying("canceling statement");
+        cancel_a_statement(url);
     }
 
     // Backups, from a copy and from the primary; a restore is whole, or nothing of it is there.
@@ -134,6 +151,7 @@ fn sessions_go_on_with_the_next_primary_unless_something_ties_them() {
         assert_eq!(user, "ada");
     };
     goes_on(1);
+    wait_promotable(&cluster, &next, DATABASE);
     cluster.ctl(&["promote", &next, "--database", DATABASE]).expect(0);
     goes_on(2);
     ask(&tied, "SELECT 1").expect_err("somebody who listens may have missed something");
@@ -145,11 +163,13 @@ fn sessions_go_on_with_the_next_primary_unless_something_ties_them() {
     goes_on(3);
 
     cluster.wait_serving(DATABASE, 2);
+    wait_promotable(&cluster, &next, DATABASE);
     cluster.ctl(&["promote", &next, "--database", DATABASE]).expect(0);
     cluster.wait_serving(DATABASE, 2);
     cluster.kill(&next);
     // Until its node hears of the new primary, nobody knows what becomes of a statement.
-    psql(&cluster.url(&near, DATABASE), "SELECT 1").expect(0);
+    let url = cluster.url(&near, DATABASE);
+    eventually("the node reaches the new primary", PATIENCE, || psql(&url, "SELECT 1").code == 0);
     goes_on(4);
     let rows = ask(&session, "SELECT string_agg(n::text, ' ' ORDER BY n) FROM item");
     assert_eq!(rows.expect("the rows"), [["1 2 3 4"]]);
@@ -425,6 +445,7 @@ fn any_moment_of_an_archive_comes_back_also_from_before_another_primary() {
     insert(2);
     cluster.wait_serving(DATABASE, 2);
     let second = cluster.running().into_iter().find(|node| *node != first).expect("another");
+    wait_promotable(&cluster, &second, DATABASE);
     cluster.ctl(&["promote", &second, "--database", DATABASE]).expect(0);
     is_written_by(&second);
     let three = insert(3);

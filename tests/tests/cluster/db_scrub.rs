@@ -27,8 +27,9 @@ fn pages(cluster: &Cluster, node: &str) -> Option<PathBuf> {
     paths.find(|path| path.extension().is_some_and(|it| it == "db"))
 }
 
+/// The last scrub in n1's view, which `ctl db scrub` polls. Other nodes may learn its end later.
 fn scrub(cluster: &Cluster) -> Option<ScrubStatus> {
-    cluster.shard(DATABASE, &[])?.scrub
+    cluster.status().db.into_iter().find(|shard| shard.database == DATABASE)?.scrub
 }
 
 fn begin(replicas: usize) -> Cluster {

@@ -101,7 +101,9 @@ fn pgbench_runs_in_all_its_modes() {
     }
     let sums = "SELECT (SELECT count(*) FROM pgbench_history),
         (SELECT sum(abalance) FROM pgbench_accounts) = (SELECT sum(delta) FROM pgbench_history)";
-    let counted = psql(&cluster.url(&other, "bench"), &["-Atc", sums]).expect(0);
+    // The last writes went through another node, so this node's replica may not have them yet.
+    let words = ["-qAt", "-c", "SET rung.read = 'linearizable'", "-c", sums];
+    let counted = psql(&cluster.url(&other, "bench"), &words).expect(0);
     assert_eq!(counted.stdout, "120|t\n");
 }
 
