@@ -5,18 +5,25 @@ use std::collections::BTreeSet;
 use rung_proto::Role;
 use rung_proto::api::{ControlRole, NodeState};
 use rung_tests::app::Hello;
-use rung_tests::{Cluster, http};
+use rung_tests::cluster::SOON;
+use rung_tests::{Cluster, http, until};
 use serde_json::Value;
+
+use crate::voters::start_with_final_voters;
 
 #[test]
 fn five_nodes_form_a_cluster_spread_their_roles_and_serve_a_site() {
-    let mut cluster = Cluster::builder().start();
+    let mut cluster = start_with_final_voters(Cluster::builder());
     cluster.deploy_hello(&Hello::default());
-    let status = cluster.status();
+    // On a busy machine, a node may be suspected or an election may run at any moment.
+    let status = until("all nodes are alive and one leads", SOON, || {
+        let status = cluster.status();
+        let are_alive = status.nodes.iter().all(|node| node.state == NodeState::Alive);
+        (are_alive && status.cluster.leader.is_some()).then_some(status)
+    });
     // The others join in any order.
     let names: BTreeSet<&str> = status.nodes.iter().map(|node| node.name.as_str()).collect();
     assert_eq!(names, BTreeSet::from(["n1", "n2", "n3", "n4", "n5"]));
-    assert!(status.nodes.iter().all(|node| node.state == NodeState::Alive));
     let voters: Vec<_> =
         status.nodes.iter().filter(|node| node.control != ControlRole::Follower).collect();
     assert_eq!(voters.len(), 3);

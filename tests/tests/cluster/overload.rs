@@ -12,6 +12,8 @@ use rung_tests::process::signal;
 use rung_tests::{Cluster, eventually, http, until};
 use serde_json::Value;
 
+use crate::voters::start_with_final_voters;
+
 const ACTOR: &str = "leader-requests";
 /// What the leader works on at once, and what then may wait.
 const AT_ONCE: u64 = 16;
@@ -68,7 +70,7 @@ fn number(actor: &Value, field: &str) -> u64 {
 
 #[test]
 fn a_storm_of_requests_is_refused_by_the_leader_beyond_its_inbox_and_harms_no_node() {
-    let cluster = Cluster::builder().start();
+    let cluster = start_with_final_voters(Cluster::builder());
     let (leader, voters) = (cluster.leader(), cluster.voters());
     let names = ["n1", "n2", "n3", "n4", "n5"];
     let follower = names.iter().find(|name| voters.iter().all(|voter| voter != *name));

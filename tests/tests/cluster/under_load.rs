@@ -138,7 +138,10 @@ fn no_request_fails_during_deploys_scaling_and_moves() {
         let free = names.into_iter().find(|name| !voters.iter().any(|node| node == name));
         let free = free.expect("a node that does not vote");
         cluster.ctl(&["move", "control", free]).expect(0);
-        assert!(cluster.voters().iter().any(|voter| voter == free));
-        assert_eq!(cluster.voters().len(), 3);
+        // A node learns of the voters separately from the end of the operation.
+        eventually("it is one of three voters", SOON, || {
+            let voters = cluster.voters();
+            voters.len() == 3 && voters.iter().any(|voter| voter == free)
+        });
     });
 }

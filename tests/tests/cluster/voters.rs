@@ -3,20 +3,34 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use rung_proto::api::{NodeState, OperationState};
+use rung_proto::Role;
+use rung_proto::api::{ControlRole, NodeState, OperationState};
 use rung_test_support::size;
 use rung_tests::app::Hello;
 use rung_tests::cluster::SOON;
 use rung_tests::process::signal;
-use rung_tests::{Cluster, eventually, run};
+use rung_tests::{Builder, Cluster, eventually, run};
 
 /// A voter that is lost is replaced within this, a grace of 3 s included.
 const REPLACED: Duration = Duration::from_secs(20);
 const PAUSE_OF_LEADER: Duration = Duration::from_secs(30);
 
+/// Starts five nodes and waits for their final voters. If a node joins late, the cluster looks
+/// settled while a load balancer still votes and is about to be replaced by that node.
+#[track_caller]
+pub fn start_with_final_voters(builder: Builder) -> Cluster {
+    let cluster = builder.start();
+    eventually("three nodes vote, and none is a load balancer", SOON, || {
+        let mut voters = cluster.status().nodes;
+        voters.retain(|node| node.control != ControlRole::Follower);
+        voters.len() == 3 && voters.iter().all(|node| !node.roles.contains(&Role::Lb))
+    });
+    cluster
+}
+
 #[test]
 fn the_site_goes_on_without_any_voter_and_changes_work_once_they_are_back() {
-    let mut cluster = Cluster::builder().alone().start();
+    let mut cluster = start_with_final_voters(Cluster::builder().alone());
     cluster.deploy_hello(&Hello { instances: 4, ..Hello::default() });
     let voters = cluster.voters();
     assert_eq!(voters.len(), 3);
@@ -51,7 +65,7 @@ fn the_site_goes_on_without_any_voter_and_changes_work_once_they_are_back() {
 
 #[test]
 fn a_voter_that_is_lost_for_good_is_replaced_within_seconds() {
-    let mut cluster = Cluster::builder().start();
+    let mut cluster = start_with_final_voters(Cluster::builder());
     let leader = cluster.leader();
     let lost = cluster.voters().into_iter().find(|voter| *voter != leader).expect("a voter");
     cluster.kill(&lost);
@@ -65,6 +79,7 @@ fn a_voter_that_is_lost_for_good_is_replaced_within_seconds() {
         cluster.voters().iter().map(|voter| cluster.node(voter).dc).collect();
     assert_eq!(dcs.len(), 2, "they are spread again");
     // The new one counts: without another of the three there still is a majority.
+    let leader = cluster.leader();
     let next = cluster.voters().into_iter().find(|voter| *voter != leader && voter != "n1");
     cluster.kill(&next.expect("a voter"));
     cluster.ctl(&["token", "create"]).expect(0);
@@ -72,7 +87,7 @@ fn a_voter_that_is_lost_for_good_is_replaced_within_seconds() {
 
 #[test]
 fn a_leader_that_was_paused_takes_no_decision_when_it_wakes() {
-    let mut cluster = Cluster::builder().start();
+    let mut cluster = start_with_final_voters(Cluster::builder());
     cluster.deploy_hello(&Hello::default());
     let old = cluster.leader();
     // It falls asleep over a change, which others finish meanwhile.
@@ -147,11 +162,15 @@ fn a_leader_that_was_paused_takes_no_decision_when_it_wakes() {
 /// believe that it still is.
 #[test]
 fn the_first_node_leaves_the_control_group_and_votes_again() {
-    let mut cluster = Cluster::builder().start();
+    let mut cluster = start_with_final_voters(Cluster::builder());
     cluster.deploy_hello(&Hello::default());
     for round in 0..size(2, 5) {
         cluster.ctl(&["move", "control", "n1"]).expect(0);
-        assert!(cluster.voters().iter().any(|voter| voter == "n1"));
+        // A node learns of the voters separately from the end of the operation.
+        eventually("n1 is one of three voters", SOON, || {
+            let voters = cluster.voters();
+            voters.len() == 3 && voters.iter().any(|voter| voter == "n1")
+        });
         let mut free = ["n2", "n3", "n4", "n5"].into_iter();
         let free = free.find(|name| !cluster.voters().iter().any(|voter| voter == name));
         let free = free.expect("a node that does not vote");
