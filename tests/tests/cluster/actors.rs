@@ -70,10 +70,16 @@ fn crash(cluster: &Cluster, wanted: &str) -> String {
         let all = trees(cluster).into_iter().flat_map(|(node, actors)| {
             actors.into_iter().filter(|it| kind(it) == wanted).map(move |it| (node.clone(), it))
         });
-        all.min_by_key(|(node, _)| Some(node) != preferred.as_ref())
+        let (node, actor) = all.min_by_key(|(node, _)| Some(node) != preferred.as_ref())?;
+        println!("crashing {} on {node}", actor.path);
+        let crashed = cluster.ctl(&["chaos", "crash", &node, &actor.path]);
+        // After a failover, the actor may have stopped since it was listed.
+        if crashed.code == 5 && crashed.says("no actor was crashed") {
+            return None;
+        }
+        crashed.expect(0);
+        Some((node, actor))
     });
-    println!("crashing {} on {node}", actor.path);
-    cluster.ctl(&["chaos", "crash", &node, &actor.path]).expect(0);
     eventually(&format!("{} restarts on {node}", actor.path), SOON, || {
         trees(cluster)[&node].iter().any(|it| it.path == actor.path && it.restarts > actor.restarts)
     });

@@ -73,11 +73,15 @@ fn instances_follow_a_step_of_load_up_and_down_and_no_request_fails() {
     let crowd = load(&cluster, 16, None);
     eventually("there are more instances", SOON, || cluster.healthy("counter").len() == 4);
     crowd.go_on_for(500);
-    let explained = cluster.ctl(&["explain", "counter/web"]).expect(0).stdout;
-    // Where its lines break depends on the figures.
-    let explained = explained.replace('\n', " ");
-    assert!(explained.contains("4 is the maximum"), "{explained}");
-    assert!(explained.contains("most requests go to 2 of them"), "{explained}");
+    // The figures are averages, and a new leader starts without samples.
+    eventually("the autoscaler explains the count", SOON, || {
+        let explained = cluster.ctl(&["explain", "counter/web"]).expect(0).stdout;
+        // Where its lines break depends on the figures.
+        let explained = explained.replace('\n', " ");
+        println!("{explained}");
+        explained.contains("4 is the maximum")
+            && explained.contains("most requests go to 2 of them")
+    });
     crowd.stop().expect_no_failure("a step up");
 
     eventually("one instance is left", SOON, || {
@@ -97,6 +101,8 @@ fn workers_are_as_many_as_somebody_says_from_none_and_back() {
     let resizers = |cluster: &Cluster| cluster.app("counter").workers.remove(0);
     assert_eq!(resizers(&cluster).instances, []);
     cluster.ctl(&["scale", "workers", "3"]).expect(0);
+    // The leader may receive a worker's state before n1 does.
+    eventually("n1 reports three healthy workers", SOON, || resizers(&cluster).healthy == 3);
     let three = resizers(&cluster);
     assert_eq!((three.want, three.healthy), (3, 3));
     assert!(three.instances.iter().all(|worker| worker.port.is_none()), "{three:?}");

@@ -51,8 +51,11 @@ fn logs_of_an_app_come_from_all_nodes_and_are_followed() {
         }
     });
     let mut seen: BTreeSet<String> = BTreeSet::new();
-    cluster.ctl(&["env", "set", "hello", "COLOR=red"]).expect(0);
+    let mut round = 0;
     let all = eventually("new lines of every node are followed", SOON, || {
+        // `ctl logs` misses lines written before it connects, so each poll restarts the app.
+        round += 1;
+        cluster.ctl(&["env", "set", "hello", &format!("ROUND={round}")]).expect(0);
         for line in lines.try_iter() {
             seen.extend(
                 on.iter().find(|node| line.contains(&format!("started on {node}"))).cloned(),
@@ -112,7 +115,12 @@ fn events_top_audit_and_doctor_tell_what_there_is() {
         assert!(node["host"]["process_memory"].as_u64() > Some(0), "{node}");
         assert!(!node["actors"].as_array().expect("actors").is_empty(), "{node}");
     }
-    assert_eq!(cluster.problems("n1"), [""; 0]);
+    // A node that is briefly suspected counts as a problem.
+    eventually("the doctor finds no problem", SOON, || {
+        let problems = cluster.problems("n1");
+        println!("problems: {problems:?}");
+        problems.is_empty()
+    });
     for words in [&["status"][..], &["top"], &["node", "ls"], &["app", "ls"], &["op", "ls"]] {
         let table = cluster.ctl(words).expect(0).stdout;
         let widest = table.lines().map(|line| line.chars().count()).max().unwrap_or(0);
@@ -138,7 +146,10 @@ fn eventually_top(cluster: &Cluster) -> Vec<Value> {
     rung_tests::until("top shows every node", SOON, || {
         let top = cluster.ctl(&["top", "-o", "json"]).expect(0).json();
         let nodes = top["nodes"].as_array().cloned().unwrap_or_default();
-        let full = |node: &Value| node["host"]["memory_total"].as_u64() > Some(0);
+        // A node that responds late is listed without its actors.
+        let full = |node: &Value| {
+            node["host"]["memory_total"].as_u64() > Some(0) && node["actors"][0].is_object()
+        };
         (nodes.len() == 3 && nodes.iter().all(full)).then_some(nodes)
     })
 }

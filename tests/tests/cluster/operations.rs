@@ -83,6 +83,13 @@ fn with_leaders_killed(cluster: &mut Cluster, end: OperationState, change: &[&st
         let nodes = cluster.status().nodes;
         cluster.running().iter().all(|name| nodes.iter().any(|node| node.name == *name))
     });
+    // n1 may still list the previous process of a killed leader as alive.
+    eventually("every node reports all nodes as alive", SOON, || {
+        cluster.running().iter().all(|name| {
+            let status = cluster.status_of(name);
+            status.is_some_and(|it| it.nodes.iter().all(|node| node.state == NodeState::Alive))
+        })
+    });
     cluster.wait_settled();
     assert!(!killed_at.is_empty(), "{change:?} was over before the leader could be killed");
 }

@@ -27,6 +27,9 @@ fn a_node_that_was_killed_comes_back_as_itself_with_its_instances() {
         eventually("the site answers", SOON, || {
             http::get(cluster.http("n1"), "hello.test", "/").is_ok_and(|a| a.status == 200)
         });
+        eventually("its start is committed", SOON, || {
+            cluster.node("n1").incarnation >= incarnation
+        });
         let after = cluster.node("n1");
         assert_eq!((after.id, after.incarnation), (before.id, incarnation));
     }
@@ -41,6 +44,10 @@ fn a_node_of_several_comes_back_as_itself_and_takes_part_again() {
     cluster.wait_state("n3", NodeState::Down);
     cluster.restart("n3");
     cluster.wait_settled();
+    // Membership reports it as alive before the leader has committed its new incarnation.
+    eventually("its start is committed", SOON, || {
+        cluster.node("n3").incarnation > before.incarnation
+    });
     let after = cluster.node("n3");
     assert_eq!((after.id, after.incarnation), (before.id, before.incarnation + 1));
     cluster.wait_healthy("hello", 3);

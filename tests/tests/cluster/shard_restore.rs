@@ -49,8 +49,10 @@ fn a_backup_and_an_archive_replace_the_contents_of_all_shards() {
     }
     cluster.ctl(&["promote", &primary, "--database", "shop", "--shard", "0"]).expect(0);
     cluster.ctl(&["promote", &other, "--database", "shop", "--shard", "1"]).expect(0);
-    let primaries: BTreeSet<_> = shards(&cluster).shards.into_iter().map(|it| it.primary).collect();
-    assert!(primaries.len() > 1);
+    eventually("n1 reports primaries on several nodes", TIMEOUT, || {
+        let primaries = shards(&cluster).shards.into_iter().filter_map(|it| it.primary);
+        primaries.collect::<BTreeSet<_>>().len() > 1
+    });
     copy_orders(&url);
     let expected = psql(&url, CONTENTS).expect(0).stdout;
     assert_eq!(expected, "300|300|45150\nde\n2\n");

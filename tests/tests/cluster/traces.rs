@@ -60,7 +60,8 @@ fn one_id_leads_from_the_name_to_the_database_and_the_worker() {
     let upload = known(&cluster, id, |steps| {
         let by_the_worker = |step: &TraceStep| step.what.starts_with("SELECT media_type");
         let all = BTreeSet::from(["db", "lb", "queue", "web"]);
-        roles(steps) == all && steps.iter().any(by_the_worker)
+        let is_insert = |step: &TraceStep| step.what.starts_with("INSERT INTO photos ");
+        roles(steps) == all && steps.iter().any(by_the_worker) && steps.iter().any(is_insert)
     });
     let primary = cluster.primary("photos", &[]);
     let insert = upload.iter().find(|step| step.what.starts_with("INSERT INTO photos "));
