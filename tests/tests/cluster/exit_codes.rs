@@ -58,9 +58,10 @@ fn exit_codes_tell_what_came_of_a_change() {
 #[test]
 fn a_change_that_takes_longer_than_one_waits_goes_on() {
     let mut cluster = Cluster::builder().nodes(1).start();
-    let folder = cluster.hello(&Hello { command: "sleep 4; exec ./hello", ..Hello::default() });
+    // The timeout must cover the submission, and the sleep the next two commands as well.
+    let folder = cluster.hello(&Hello { command: "sleep 10; exec ./hello", ..Hello::default() });
     let path = folder.path().to_str().expect("a plain path");
-    let said = cluster.ctl(&["deploy", path, "--timeout", "1s"]).expect(4);
+    let said = cluster.ctl(&["deploy", path, "--timeout", "4s"]).expect(4);
     let running = cluster.status().operations.pop().expect("an operation");
     assert_eq!(running.state, OperationState::Running);
     let id = running.id.to_string();

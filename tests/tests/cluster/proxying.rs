@@ -52,9 +52,9 @@ fn what_is_on_another_node_is_proxied_whole() {
 
     // A stream comes as it is made, not at its end.
     let words = ["-N", "-w", "%{time_starttransfer} %{time_total}", "-o", "/dev/null"];
-    let said = curl(&[&words[..], &[&url("/stream?chunks=5&ms=200")]].concat()).expect(0);
+    let said = curl(&[&words[..], &[&url("/stream?chunks=5&ms=800")]].concat()).expect(0);
     let times: Vec<f64> = said.stdout.split(' ').filter_map(|word| word.parse().ok()).collect();
-    assert!(times.len() == 2 && times[1] - times[0] > 0.5, "{said}");
+    assert!(times.len() == 2 && times[1] - times[0] > 2.0, "{said}");
     let said = curl(&["-N", &url("/stream?chunks=5&ms=1")]).expect(0);
     assert_eq!(said.stdout.lines().count(), 5, "{said}");
 

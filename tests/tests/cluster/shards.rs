@@ -1,7 +1,9 @@
 //! A database that outgrows its primary is split while it serves.
 
 use std::collections::BTreeSet;
+use std::io::{BufRead, BufReader};
 use std::path::Path;
+use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::thread::JoinHandle;
@@ -165,9 +167,11 @@ fn a_database_is_split_and_merged_under_load_and_every_row_is_there_once() {
     let writers = Writers::start(&cluster, 3);
     for shard in 2..=4 {
         cluster.ctl(&["shard", "split", "shop"]).expect(0);
-        let now = shards(&cluster).shards;
-        assert_eq!(now.len(), shard);
-        assert!(now.iter().all(|it| it.slots.abs_diff(16384 / shard as u32) <= 1), "{now:?}");
+        assert_eq!(shards(&cluster).shards.len(), shard);
+        // The slot counts are soft state, which the leader may receive before n1 does.
+        eventually("the shards have equal shares of the slots", Duration::from_secs(60), || {
+            shards(&cluster).shards.iter().all(|it| it.slots.abs_diff(16384 / shard as u32) <= 1)
+        });
     }
     let place = cluster.ctl(&["shard", "locate", "shop", "orders", "42", "-o", "json"]).expect(0);
     let before: KeyPlace = serde_json::from_str(&place.stdout).expect("a place");
@@ -280,6 +284,22 @@ fn comes_back(cluster: &Cluster, archive: &Path, orders: usize) {
     });
 }
 
+/// Submits a change, kills `ctl` once it is accepted, and returns the id of its operation.
+/// A short `--timeout` could expire before the leader has accepted it.
+fn start_operation(cluster: &Cluster, arguments: &[&str]) -> String {
+    let mut command = cluster.ctl_command("n1", arguments);
+    let mut ctl = command.stdin(Stdio::null()).stderr(Stdio::piped()).spawn().expect("ctl starts");
+    let stderr = BufReader::new(ctl.stderr.take().expect("a pipe"));
+    let id = stderr.lines().map_while(Result::ok).find_map(|line| {
+        println!("{line}");
+        let (id, _) = line.strip_prefix("operation ")?.split_once(':')?;
+        Some(id.to_owned())
+    });
+    ctl.kill().expect("a process to kill");
+    ctl.wait().expect("a process that exits");
+    id.expect("the change is accepted")
+}
+
 #[test]
 fn no_row_is_lost_or_doubled_when_nodes_die_while_rows_move() {
     let mut cluster = Cluster::builder().nodes(4).start();
@@ -298,10 +318,11 @@ fn no_row_is_lost_or_doubled_when_nodes_die_while_rows_move() {
         let last = all.last().map(|shard| shard.shard.to_string()).expect("a shard");
         // The operation goes on without whoever asked for it.
         let patience = format!("{}ms", 400 * (round + 1));
-        let change = match round % 2 {
-            0 => cluster.ctl(&["shard", "split", "shop", "--timeout", &patience]),
-            _ => cluster.ctl(&["shard", "merge", "shop", &last, "--timeout", &patience]),
+        let id = match round % 2 {
+            0 => start_operation(&cluster, &["shard", "split", "shop"]),
+            _ => start_operation(&cluster, &["shard", "merge", "shop", &last]),
         };
+        let change = cluster.ctl(&["op", "watch", &id, "--timeout", &patience]);
         assert!([0, 4].contains(&change.code), "{change}");
         for victim in ["n3", "n4"] {
             cluster.kill(victim);
