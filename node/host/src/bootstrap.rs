@@ -280,7 +280,8 @@ pub fn accept(welcome: &Welcome, keys: &KeyPair, data: &DataDir) -> Result<NodeI
     let identity =
         NodeIdentity::new(keys, welcome.certificate.clone(), welcome.ca_certificate.clone())
             .map_err(|error| identity_failure(&error))?;
-    identity.store(&data.join(IDENTITY_DIR)).map_err(|error| identity_failure(&error))?;
+    let stored = rung_sched::blocking(|| identity.store(&data.join(IDENTITY_DIR)));
+    stored.map_err(|error| identity_failure(&error))?;
     Ok(identity)
 }
 

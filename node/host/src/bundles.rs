@@ -16,6 +16,7 @@ use rung_proto::api::BundleStored;
 use rung_proto::{Code, Digest, Failure, NodeId, encoding};
 use rung_transport::{Lane, Mesh, MeshStream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
@@ -93,21 +94,28 @@ impl Bundles {
             .await
             .map_err(|error| error.to_string())?;
         let store = Arc::clone(&self.store);
-        let mut incoming = on_disk(move || store.begin()).await?;
-        loop {
-            let mut piece = vec![0; PIECE];
-            let count = fill(&mut stream, &mut piece).await?;
-            if count == 0 {
-                break;
+        let (pieces, mut received) = mpsc::channel::<Vec<u8>>(1);
+        // One blocking task owns the file, so it also removes it after a failed or cancelled pull.
+        let stored = on_disk(move || {
+            let mut incoming = store.begin()?;
+            while let Some(piece) = received.blocking_recv() {
+                incoming.write(&piece)?;
             }
-            incoming = on_disk(move || {
-                incoming.write(&piece[..count])?;
-                Ok(incoming)
-            })
-            .await?;
-        }
-        // The store checks the digest, so a cut or changed bundle goes nowhere.
-        on_disk(move || incoming.finish(digest)).await
+            // The store checks the digest, so a cut or changed bundle goes nowhere.
+            incoming.finish(digest)
+        });
+        let downloaded = async move {
+            loop {
+                let mut piece = vec![0; PIECE];
+                let count = fill(&mut stream, &mut piece).await?;
+                piece.truncate(count);
+                if count == 0 || pieces.send(piece).await.is_err() {
+                    return Ok(());
+                }
+            }
+        };
+        let (downloaded, stored) = tokio::join!(downloaded, stored);
+        downloaded.and(stored)
     }
 
     /// Serves a peer that pulls a bundle.

@@ -125,7 +125,8 @@ impl Drop for LandedFiles {
     fn drop(&mut self) {
         if !self.taken {
             // What could not be removed is removed by the next start.
-            let _ = remove_files(&self.dir, self.files.number, &self.options);
+            let remove = || remove_files(&self.dir, self.files.number, &self.options);
+            let _ = rung_sched::blocking(remove);
         }
     }
 }
