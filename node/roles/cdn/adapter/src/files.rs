@@ -16,6 +16,7 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use rung_bundle::store::remove_temporaries;
 use rung_cdn::{Field, Head};
 use rung_control_plane::State;
 use rung_control_plane::state::AppRecord;
@@ -123,6 +124,8 @@ fn version(digest: Digest) -> String {
 impl Files {
     /// Within the node's runtime.
     pub fn new(host: &Arc<Host>) -> Arc<Files> {
+        // Left by a crash. The directory may not exist yet.
+        let _ = rung_sched::blocking(|| remove_temporaries(&host.data.join(DIRECTORY)));
         let (host, runtime) = (Arc::clone(host), Handle::current());
         let (sites, memory, unpacking) = Default::default();
         Arc::new(Files { host, sites, memory, runtime, unpacking })
@@ -165,17 +168,9 @@ impl Files {
     /// Removes what was unpacked of releases that are gone.
     pub fn clean(&self) {
         let sites = self.sites.load_full();
-        let directory = self.host.data.join(DIRECTORY);
-        let kept = |name: &str| {
-            let mut shelves = sites.values().flat_map(|site| site.releases.values());
-            shelves.any(|shelf| shelf.digest.to_string() == name)
-        };
-        for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
-            if entry.file_name().to_str().is_none_or(|name| !kept(name)) {
-                // It is tried again when the next release goes.
-                let _ = fs::remove_dir_all(entry.path());
-            }
-        }
+        let shelves = sites.values().flat_map(|site| site.releases.values());
+        let retained: Vec<Digest> = shelves.map(|shelf| shelf.digest).collect();
+        remove_releases_except(&self.host.data.join(DIRECTORY), &retained);
     }
 
     /// Where the processes of an instance's release have their files.
@@ -185,6 +180,17 @@ impl Files {
         let release = state.apps.get(app)?.releases.get(&release)?;
         let files = release.manifest.files.as_ref()?;
         Some(format!("{}/@{}", files.path, version(release.digest)))
+    }
+}
+
+/// Skips temporary directories: a release is being unpacked into each.
+fn remove_releases_except(directory: &Path, retained: &[Digest]) {
+    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
+        let digest = entry.file_name().to_str().and_then(|name| name.parse().ok());
+        if digest.is_some_and(|digest| !retained.contains(&digest)) {
+            // It is tried again when the next release goes.
+            let _ = fs::remove_dir_all(entry.path());
+        }
     }
 }
 
@@ -367,6 +373,16 @@ mod tests {
         assert_eq!(range, 0..3);
         drop(unpacked);
         assert_eq!(memory.load(Relaxed), 0);
+    }
+
+    #[test]
+    fn cleaning_removes_old_releases_but_not_one_that_is_being_unpacked() {
+        let dir = tempfile::tempdir().unwrap();
+        let (old, current) = (Digest([1; 32]), Digest([2; 32]));
+        let names = [old.to_string(), current.to_string(), ".tmp-1-0".to_owned()];
+        names.iter().for_each(|name| text(&dir.path().join(name), "app.css", 3));
+        remove_releases_except(dir.path(), &[current]);
+        assert_eq!(names.map(|name| dir.path().join(name).exists()), [false, true, true]);
     }
 
     #[test]
