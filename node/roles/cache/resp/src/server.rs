@@ -417,6 +417,10 @@ impl Server {
 impl Drop for Server {
     fn drop(&mut self) {
         self.pool.join();
+        // The record of which nodes' clients cache which keys is lost with the server.
+        for app in self.shared.apps.load().keys() {
+            (self.shared.tell)(app, copies::CHANNEL, b"");
+        }
     }
 }
 

@@ -166,6 +166,18 @@ fn copies_are_known_to_be_old_wherever_the_key_is_and_whoever_changes_it(format:
     assert_eq!(keeper.hear(), all);
 }
 
+#[test]
+fn client_side_caches_are_invalidated_when_the_server_of_their_keys_stops() {
+    let nodes = Nodes::with_owner(2);
+    let mut client = nodes.client(0);
+    client.ask("HELLO 3");
+    assert_eq!(client.ask("CLIENT TRACKING ON"), Reply::text("OK"));
+    assert_eq!(client.ask("GET key"), Reply::Null);
+    // The members do not change, as when the cache actor restarts.
+    nodes.stop_node(1);
+    assert_eq!(client.hear(), Reply::Push(vec![Reply::text("invalidate"), Reply::Null]));
+}
+
 fn the_keys_that_stand_out_are_found_on_all_nodes(format: Format) {
     let nodes = Nodes::start(format);
     let mut client = nodes.client(1);
