@@ -22,6 +22,9 @@ pub enum ReplicaError {
     Seal(RequestError),
     #[error("it was chosen for a new generation that it has not accepted; run the recovery again")]
     NotAccepted,
+    /// Crashes the actor, whose restart reopens the group.
+    #[error("its Raft group has stopped: {0}")]
+    GroupStopped(String),
     /// Crashes the actor.
     #[error(transparent)]
     Panicked(#[from] Panicked),

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use rung_consensus::GroupRole;
 use rung_control_plane::databases::postgres as plan;
 use rung_control_plane::state::{DatabaseRecord, ShardRecord};
 use rung_postgres::NewDatabase;
@@ -75,6 +76,11 @@ impl Actor for ReplicaActor {
         ReplicaMessage::Reconcile: ReplicaMessage,
         cx: &Context<ReplicaMessage>,
     ) -> TaskResult {
+        // PostgreSQL would keep running and keep its place as the primary, but never serve again.
+        let role = self.open.as_ref().map(|it| it.member.group.status().borrow().role.clone());
+        if let Some(GroupRole::Stopped(reason)) = role {
+            return Err(ReplicaError::GroupStopped(reason).into());
+        }
         let now = Arc::clone(&self.observed.borrow());
         let error = match self.reconcile(&now, cx).await {
             Err(ReplicaError::Panicked(panic)) => return Err(panic.into()),

@@ -25,8 +25,9 @@ pub fn publish(replicas: &Replicas, state: &State) {
     replicas.host.soft.update(|mine| mine.postgres_servers = servers);
     replicas.storage.report_external(statuses);
     let view = replicas.host.view();
-    let places = databases(state)
-        .map(|(database, shard)| (database.name.clone(), place(replicas, shard, state, &view)));
+    let places = databases(state).map(|(database, shard)| {
+        (database.name.clone(), place(replicas, &database.name, shard, state, &view))
+    });
     set_if_different(&replicas.places, Arc::new(places.collect()));
 }
 
@@ -89,8 +90,16 @@ fn status(database: &str, shard: &ShardRecord, member: &Member) -> Option<CopySt
 }
 
 /// Where the SQL port sends the clients of a database.
-fn place(replicas: &Replicas, shard: &ShardRecord, state: &State, view: &View) -> PostgresPlace {
-    let (me, member) = (replicas.host.id, replicas.member(shard.group));
+fn place(
+    replicas: &Replicas,
+    database: &str,
+    shard: &ShardRecord,
+    state: &State,
+    view: &View,
+) -> PostgresPlace {
+    let me = replicas.host.id;
+    // By name: after a rename, the previous name's actor has the group open and is closing it.
+    let member = replicas.snapshot(database).member.filter(|it| it.group.id() == shard.group);
     let socket = || replicas.home(shard.group).socket();
     let term = member.as_ref().and_then(Member::term);
     let term = term.filter(|term| term.node == me && term.fork.is_some());
