@@ -99,9 +99,13 @@ async fn send(
         let body = Limited::new(body, MAX_ANSWER).collect().await?.to_bytes();
         Ok(BytesResponse { parts, body: Box::new(body) })
     };
+    // The connection can fail after a complete response. Errors that matter reach `exchange`.
+    let connection = async {
+        let _ = connection.await;
+        std::future::pending().await
+    };
     tokio::select! {
-        biased;
         response = exchange => response,
-        Err(error) = connection => Err(error.into()),
+        never = connection => never,
     }
 }
