@@ -2,6 +2,7 @@
 
 mod checkpoint;
 mod exchange;
+mod known;
 mod output;
 mod suspicion;
 
@@ -23,18 +24,9 @@ use crate::settings::Settings;
 use crate::timers::Timers;
 use crate::view::{Event, Member, MemberState, MembershipView};
 pub use checkpoint::Checkpoint;
+use known::Known;
 pub use output::{Counters, Output, Seed};
 use suspicion::{Hint, Suspicion};
-
-#[derive(Clone, Debug)]
-struct Known {
-    identity: Identity,
-    swim_incarnation: foca::Incarnation,
-    state: MemberState,
-    since: Duration,
-    /// How long this process has taken to refute suspicions.
-    stalls: DelayEstimate,
-}
 
 #[derive(Debug)]
 enum Job {
@@ -572,32 +564,6 @@ impl Swim {
         }
         let chosen = candidates[self.rng.random_range(0..candidates.len())];
         Some(Seed { node: chosen.identity.node, address: chosen.identity.address })
-    }
-}
-
-impl Known {
-    /// The estimate of the member's stalls once it has changed to `state`. A quick refutation
-    /// indicates a lost packet rather than a stall.
-    fn stalls_after(
-        &self,
-        now: Duration,
-        state: MemberState,
-        settings: &Settings,
-    ) -> DelayEstimate {
-        let silence = match self.state {
-            MemberState::Suspect => now.saturating_sub(self.since),
-            MemberState::Down => now.saturating_sub(self.since) + settings.suspicion,
-            MemberState::Alive | MemberState::Left => Duration::ZERO,
-        };
-        let mut stalls = self.stalls;
-        if state == MemberState::Alive && silence > settings.suspicion / 2 {
-            stalls.observe(now, silence);
-        }
-        stalls
-    }
-
-    fn public(&self) -> Member {
-        Member::new(&self.identity, self.state, millis(self.since))
     }
 }
 
