@@ -49,8 +49,10 @@ def main() -> None:
     """An editor and a visitor, one after the other."""
     address, word = sys.argv[1:]
     editor, visitor = Browser(address), Browser(address)
-    style = re.search(r'href="(/static/css/welcome[^"]+)"', visitor.ask("/"))
-    assert style and "{" in visitor.ask(style[1]), "the home page has no style"
+    home_page = visitor.ask("/")
+    style = re.search(r'href="(/static/css/welcome[^"]+)"', home_page)
+    assert style, f"the home page has no style: {home_page[:1000]}"
+    assert "{" in visitor.ask(style[1]), f"{style[1]} is not a style sheet"
     assert word not in visitor.ask(f"/search/?query={word}").replace(f'value="{word}"', "")
     editor.send("/admin/login/", {"username": "ann", "password": "correct horse"})
     home = re.search(r"/admin/pages/(\d+)/", editor.ask("/admin/"))

@@ -291,6 +291,8 @@ impl Attack {
         workload::read_at_the_end(&whole, &mut records, end).expect("the last reads");
         let mut copies = vec![(format!("{primary} (primary)"), whole)];
         copies.extend(replicas.into_iter().map(|node| {
+            // Gossiped positions can be equal and stale. This read waits for the replica.
+            read_rows(&writes(&node).read.with_settings(linearizable)).expect("a current replica");
             let door = writes(&node).read.with_settings("SET rung.read = 'any'");
             (node, door)
         }));

@@ -5,7 +5,7 @@ use std::fs;
 use std::process::Command;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use rung_proto::api::{ArchiveContent, DatabaseArchive};
+use rung_proto::api::{ArchiveContent, BackupDone, DatabaseArchive};
 use rung_tests::check::{Nanos, Outcome, Timed, rows};
 use rung_tests::cluster::SOON;
 use rung_tests::process::run;
@@ -56,13 +56,16 @@ fn archive(cluster: &Cluster) -> Option<DatabaseArchive> {
     cluster.shard(DATABASE, &[])?.archive
 }
 
+/// The position in `ctl db show` is gossiped and may be stale. That of a backup is exact.
 #[track_caller]
 fn wait_archived(cluster: &Cluster) {
+    let primary = cluster.primary(DATABASE, &[]);
+    let backup = cluster.ctl_of(&primary, &["db", "backup", DATABASE, "-o", "json"]).expect(0);
+    let backup: BackupDone = serde_json::from_str(&backup.stdout).expect("a backup");
+    let (_, sequence) = backup.position.rsplit_once('.').expect("a position");
+    let sequence: u64 = sequence.parse().expect("a sequence number");
     eventually("everything is archived", SOON, || {
-        let Some(shard) = cluster.shard(DATABASE, &[]) else { return false };
-        shard.archive.is_some_and(|archive| {
-            archive.problem.is_none() && shard.position > 0 && archive.position >= shard.position
-        })
+        archive(cluster).is_some_and(|it| it.problem.is_none() && it.position >= sequence)
     });
 }
 

@@ -56,6 +56,7 @@ fn a_site_is_deployed_and_its_editors_go_on_when_the_primary_dies() {
     make_site(&folder);
     let mut deploy = cluster.ctl_command("n1", &["deploy", &folder.display().to_string()]);
     run(&mut deploy, PATIENCE).expect(0);
+    run(&mut cluster.ctl_command("n1", &["scale", "web", "2"]), PATIENCE).expect(0);
     cluster.wait_healthy(SITE, 2);
     cluster.wait_serving(SITE, 2);
     let killed = cluster.primary(SITE, &[]);
