@@ -22,6 +22,7 @@ const DATABASE: &str = "orders";
 const MIX: Mix = Mix { writers: 1, pause: Duration::from_millis(50), ..Mix::WRITERS };
 const AROUND: u64 = 200;
 const FIRST: &str = "84f727e";
+const SECOND: &str = "a995d0c";
 
 /// The folder of a release in `RUNG_RELEASED`: its binaries, a large data set, and a script
 /// that checks the data.
@@ -50,7 +51,7 @@ fn programs(released: &Path, to: &Path) {
 #[ignore = "needs released binaries: RUNG_RELEASED=DIR scripts/test.sh long"]
 fn data_of_the_released_versions_opens() {
     // One after the other, since both use the same addresses.
-    [FIRST, "a995d0c"].into_iter().for_each(open_data_of);
+    [FIRST, SECOND].into_iter().for_each(open_data_of);
 }
 
 fn open_data_of(commit: &str) {
@@ -63,6 +64,20 @@ fn open_data_of(commit: &str) {
     let mut open = Command::new("bash");
     open.arg(released.join("open.sh")).arg(binaries());
     run(&mut open, 4 * SOON).expect(0).saying(&format!("all data of {commit} opens"));
+}
+
+/// Three nodes of a release, and the folder of its programs.
+fn start_released(released: &Path) -> (Cluster, PathBuf) {
+    let mut cluster = Cluster::empty(Cluster::builder().nodes(3).alone());
+    let old = cluster.new_folder();
+    fs::create_dir(&old).unwrap();
+    programs(released, &old);
+    cluster.install(&old);
+    cluster.found();
+    cluster.make_token(2);
+    (2..=3).for_each(|number| cluster.join(number));
+    cluster.wait_settled();
+    (cluster, old)
 }
 
 /// Stops a node, and starts it with the new programs.
@@ -79,15 +94,7 @@ fn upgrade(cluster: &mut Cluster, node: &str) {
 #[ignore = "needs released binaries: RUNG_RELEASED=DIR scripts/test.sh long"]
 fn old_nodes_are_replaced_one_by_one_under_load_and_none_comes_back() {
     let Some(released) = released(FIRST) else { return };
-    let mut cluster = Cluster::empty(Cluster::builder().nodes(3).alone());
-    let old = cluster.new_folder();
-    fs::create_dir(&old).unwrap();
-    programs(&released, &old);
-    cluster.install(&old);
-    cluster.found();
-    cluster.make_token(2);
-    (2..=3).for_each(|number| cluster.join(number));
-    cluster.wait_settled();
+    let (mut cluster, old) = start_released(&released);
     cluster.deploy_hello(&Hello { instances: 3, ..Hello::default() });
     cluster.create_database(DATABASE, 2);
     let nodes = ["n3", "n2", "n1"];
@@ -152,4 +159,40 @@ fn old_nodes_are_replaced_one_by_one_under_load_and_none_comes_back() {
     cluster.install(&binaries());
     cluster.restart("n3");
     cluster.wait_settled();
+}
+
+#[test]
+#[ignore = "needs released binaries: RUNG_RELEASED=DIR scripts/test.sh long"]
+fn both_engines_and_all_bindings_work_in_a_cluster_of_two_versions() {
+    let Some(released) = released(SECOND) else { return };
+    let (mut cluster, old) = start_released(&released);
+    let command = "psql $DATABASE_URL -c 'SELECT 1' && redis-cli -u $CACHE_URL PING | grep PONG \
+                   && echo $QUEUE_URL | grep -q ^amqp && exec ./hello";
+    let web = "[db]\nengine = \"postgres\"\n[cache]\n[queue]";
+    cluster.deploy_hello(&Hello { instances: 3, command, web, ..Hello::default() });
+    cluster.wait_serving("hello", 2);
+    cluster.ctl(&["db", "create", DATABASE]).expect(0);
+    cluster.wait_serving(DATABASE, 2);
+    let nodes = ["n3", "n2", "n1"];
+    let workloads = ["hello", DATABASE].map(|database| {
+        let doors = nodes.map(|node| cluster.doors(node, database));
+        make_tables(&doors[0].write, &MIX);
+        (Workload::start(&doors, MIX), doors)
+    });
+
+    for node in nodes {
+        upgrade(&mut cluster, node);
+        cluster.wait_serving("hello", 2);
+        // The released `ctl` restarts the instances, which check their bindings on every node.
+        let mut ctl = Command::new(old.join("ctl"));
+        ctl.arg("--data").arg(cluster.data(node));
+        run(ctl.args(["env", "set", "hello", &format!("UPGRADED={node}")]), 4 * SOON).expect(0);
+        workloads.iter().for_each(|(writers, _)| writers.go_on_for(20));
+    }
+    for (writers, doors) in workloads {
+        let records = writers.stop();
+        let verdict = rows::check(&records.rows, &read_rows(&doors[0].write).expect("the rows"));
+        println!("{verdict}");
+        assert_eq!(verdict.faults, []);
+    }
 }
