@@ -188,7 +188,10 @@ impl Storage {
         match opened {
             Ok(shard) => {
                 let closed = LocalReplica::unopened(record);
-                self.put(LocalReplica { shard: Some(shard), open_at: None, ..closed });
+                let replica = LocalReplica { shard: Some(shard), open_at: None, ..closed };
+                // Before clients find it: a write to a full disk would stop it again.
+                rung_sched::blocking(|| self.keep_room_for(std::slice::from_ref(&replica)));
+                self.put(replica);
             }
             Err(error @ OpenError::Damaged { .. }) => {
                 self.put_failed(record, CopyState::Broken, error.to_string());

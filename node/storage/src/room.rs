@@ -7,7 +7,7 @@
 use rung_consensus::Consensus;
 use rung_proto::GroupId;
 
-use crate::replicas::Storage;
+use crate::replicas::{LocalReplica, Storage};
 
 /// An only copy takes no more writes when its disk has less room than this, in bytes: a
 /// checkpoint, the next segment of the node's log, and what a start needs, fit in it.
@@ -16,6 +16,10 @@ const ROOM: u64 = 64 << 20;
 impl Storage {
     /// Looks how much room there is.
     pub(crate) fn keep_room(&self) {
+        self.keep_room_for(&self.replicas());
+    }
+
+    pub(crate) fn keep_room_for(&self, replicas: &[LocalReplica]) {
         let disk = match rustix::fs::statvfs(self.host.data.path()) {
             Ok(disk) => disk,
             Err(error) => {
@@ -24,7 +28,7 @@ impl Storage {
             }
         };
         let left = disk.f_bavail.saturating_mul(disk.f_frsize);
-        for copy in self.replicas() {
+        for copy in replicas {
             let Some(shard) = &copy.shard else { continue };
             let keep = left < ROOM && is_only(&self.host.consensus, copy.record.group);
             if shard.keep_room(keep) {
