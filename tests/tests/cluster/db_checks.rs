@@ -84,11 +84,14 @@ fn a_server_that_acknowledges_before_it_writes_is_caught() {
         return;
     };
     let load = Workload::start(std::slice::from_ref(&doors), MIX);
-    load.go_on_for(300);
-    let since = load.now();
-    server.kill();
-    server.restart();
-    load.next_acknowledged(since);
+    // A kill loses only the last, incomplete page of the WAL, which may have no row's commit.
+    for _ in 0..10 {
+        load.go_on_for(30);
+        server.kill();
+        let since = load.now();
+        server.restart();
+        load.next_acknowledged(since);
+    }
     let records = end(load, &doors);
     let verdict = rows::check(&records.rows, &read_rows(&doors.write).unwrap());
     println!("{verdict}");
