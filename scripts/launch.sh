@@ -32,7 +32,7 @@ wait_for() {
 build() {
     [ -n "${RUNG_BIN:-}" ] && return
     command -v cargo >/dev/null || die "cargo is not installed; install Rust from your distribution or rustup"
-    say "building (the first build compiles about 350 crates and takes several minutes) ..."
+    say "building (the first build compiles about 350 crates: 10 to 20 minutes on two cores) ..."
     # Cargo reports each crate on standard error, with a progress bar on a terminal.
     (cd "$root" && cargo build --release -p rung-node -p rung-control -p photos -p hello)
 }
