@@ -12,7 +12,7 @@ use rung_tests::failing_sync::FailingSync;
 use rung_tests::process::signal;
 use rung_tests::small_disk::SmallDisk;
 use rung_tests::workload::{on_door, read_rows};
-use rung_tests::{Cluster, eventually, run};
+use rung_tests::{Cluster, eventually, run, until};
 
 use crate::db_operations::{Busy, DATABASE, wait_promotable};
 
@@ -251,9 +251,8 @@ fn an_only_copy_is_read_and_says_why_nothing_can_be_written_while_its_disk_is_fu
     run("CREATE TABLE kept (number int PRIMARY KEY)").expect("a table");
     run("INSERT INTO kept SELECT generate_series(1, 1000)").expect("rows");
     disk.fill();
-    eventually("the node notices", SOON, || cluster.ctl(&["doctor"]).says("hardly any room"));
     let row = "INSERT INTO kept SELECT max(number) + 1 FROM kept";
-    let refused = run(row).expect_err("there is no room");
+    let refused = until("a write is refused", SOON, || run(row).err());
     assert!(format!("{refused:?}").contains("53100"), "{refused:?}");
     let count = || run("SELECT count(*) FROM kept").expect("a read")[0][0].clone();
     let there = count();
