@@ -76,8 +76,9 @@ impl Cluster {
         })
     }
 
-    /// Until every copy has all that the primary has, which nobody writes to any
-    /// more, and gives the nodes of the replicas.
+    /// Waits until every replica reports the primary's position, and returns their nodes.
+    /// Positions are gossiped and may all be stale: before checking a replica's rows, make a
+    /// linearizable read on it.
     #[track_caller]
     pub fn wait_level(&self, database: &str) -> Vec<String> {
         until("the replicas have all that the primary has", SOON, || {
