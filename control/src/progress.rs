@@ -68,6 +68,7 @@ mod tests {
             name: (*name).to_owned(),
             state: *state,
             note: (*note).to_owned(),
+            run: None,
         };
         Operation {
             id: OperationId(7),

@@ -5,6 +5,9 @@
 //! (`L`, `K`) where a path does not fit. Pax headers, hard links, devices,
 //! sparse files and everything else are refused, so there is one way to name an
 //! entry and no way to name it twice. A directory comes before what is in it.
+//!
+//! An archive that begins with [`crate::layer::MARKER`] is a layer. It has no manifest, and its
+//! links may point anywhere.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -13,6 +16,7 @@ use std::rc::Rc;
 
 use rung_proto::{Code, Failure};
 
+use crate::layer;
 use crate::manifest::{self, Manifest, ManifestError, read_manifest};
 
 /// Longest path of an entry, in bytes.
@@ -39,12 +43,7 @@ pub struct Limits {
 
 impl Default for Limits {
     fn default() -> Self {
-        Self {
-            compressed: 512 * 1024 * 1024,
-            decompressed: 2 * 1024 * 1024 * 1024,
-            entries: 500_000,
-            ratio: 500,
-        }
+        Self { compressed: 4 << 30, decompressed: 16 << 30, entries: 1_000_000, ratio: 500 }
     }
 }
 
@@ -96,7 +95,7 @@ pub enum Item<'a> {
         executable: bool,
         content: &'a mut dyn Read,
     },
-    /// The target stays inside the folder whatever links it passes.
+    /// Unless the archive is a layer, the target stays inside the folder whatever links it passes.
     Symlink {
         path: &'a str,
         target: &'a str,
@@ -106,7 +105,8 @@ pub enum Item<'a> {
 /// What an archive holds.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Summary {
-    pub manifest: Manifest,
+    /// `None` for a layer.
+    pub manifest: Option<Manifest>,
     /// Files, directories and links.
     pub entries: usize,
     /// Bytes of all files.
@@ -164,8 +164,10 @@ fn visit_metered<R: Read>(
         return Err(entry_error("", "a long name belongs to no entry"));
     }
     expect_only_zeros(&mut archive.into_inner())?;
-    let manifest = walk.manifest.ok_or(ArchiveError::NoManifest)?;
-    Ok(Summary { manifest, entries: walk.seen.len(), file_bytes: walk.file_bytes })
+    if walk.manifest.is_none() && !walk.is_layer {
+        return Err(ArchiveError::NoManifest);
+    }
+    Ok(Summary { manifest: walk.manifest, entries: walk.seen.len(), file_bytes: walk.file_bytes })
 }
 
 /// What follows the end marker is padding; anything else was hidden there.
@@ -197,6 +199,7 @@ struct Walk {
     long_path: Option<String>,
     long_target: Option<String>,
     manifest: Option<Manifest>,
+    is_layer: bool,
 }
 
 impl Walk {
@@ -208,6 +211,7 @@ impl Walk {
             long_path: None,
             long_target: None,
             manifest: None,
+            is_layer: false,
         }
     }
 
@@ -244,9 +248,13 @@ impl Walk {
                 Some(target) => target,
                 None => text(&entry.header().link_name_bytes().unwrap_or_default())?,
             };
-            check_link(&path, &target)?;
+            match self.is_layer {
+                true => check_target(&path, &target)?,
+                false => check_link(&path, &target)?,
+            }
             sink(Item::Symlink { path: &path, target: &target })
         } else if kind.is_file() {
+            self.is_layer |= self.seen.is_empty() && path == layer::MARKER;
             self.admit(&path, Kind::Leaf)?;
             self.file(&path, entry, sink)
         } else {
@@ -265,7 +273,7 @@ impl Walk {
         self.file_bytes = self.file_bytes.saturating_add(size);
         let executable = mode & 0o111 != 0;
         let mut held = Vec::new();
-        if path == manifest::FILE_NAME {
+        if path == manifest::FILE_NAME && !self.is_layer {
             if size > manifest::MAX_BYTES as u64 {
                 return Err(entry_error(path, "the manifest is longer than 64 KiB"));
             }
@@ -374,6 +382,17 @@ pub fn check_path(path: &str) -> Result<(), ArchiveError> {
         return Ok(());
     };
     Err(ArchiveError::Entry { path: path.to_owned(), why })
+}
+
+/// Checks the target of a link in a layer, which may point anywhere.
+///
+/// # Errors
+/// When it is empty, too long, or has control characters.
+pub fn check_target(path: &str, target: &str) -> Result<(), ArchiveError> {
+    if (1..=MAX_PATH_BYTES).contains(&target.len()) && !target.contains(char::is_control) {
+        return Ok(());
+    }
+    Err(entry_error(path, "the link's target is empty, too long or has control characters"))
 }
 
 /// Whether the link at `path` stays inside the folder.

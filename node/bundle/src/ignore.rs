@@ -16,8 +16,10 @@ pub const FILE_NAME: &str = ".rungignore";
 const MAX_BYTES: usize = 64 * 1024;
 const MAX_PATTERNS: usize = 1000;
 
-const ALWAYS: [&str; 8] =
-    [".git", ".hg", ".svn", ".rung", ".rungignore", ".DS_Store", "__pycache__", "*.pyc"];
+const ALWAYS: [&str; 7] =
+    [".git", ".hg", ".svn", ".rung", ".rungignore", ".DS_Store", crate::layer::MARKER];
+/// Excluded unless a pattern with `!` includes them.
+const DEFAULTS: [&str; 2] = ["__pycache__", "*.pyc"];
 
 /// A part of a name.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -69,7 +71,8 @@ impl IgnoreList {
     pub fn standard() -> Self {
         let simple = |letter| if letter == '*' { Token::Any } else { Token::Letter(letter) };
         let always = ALWAYS.iter().map(|name| name.chars().map(simple).collect()).collect();
-        Self { always, patterns: Vec::new() }
+        let patterns = DEFAULTS.iter().filter_map(|line| parse_line(line).ok().flatten());
+        Self { always, patterns: patterns.collect() }
     }
 
     /// Adds the patterns of a `.rungignore`.
@@ -82,7 +85,7 @@ impl IgnoreList {
         }
         for (index, line) in text.lines().enumerate() {
             let parsed = parse_line(line).map_err(|why| format!("line {}: {why}", index + 1))?;
-            if self.patterns.len() >= MAX_PATTERNS {
+            if self.patterns.len() >= MAX_PATTERNS + DEFAULTS.len() {
                 return Err(format!("it has more than {MAX_PATTERNS} patterns"));
             }
             self.patterns.extend(parsed);

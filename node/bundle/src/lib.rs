@@ -15,19 +15,22 @@
 pub mod archive;
 pub mod env_file;
 pub mod ignore;
+pub mod layer;
 pub mod manifest;
 pub mod pack;
+pub mod schedule;
 mod scripts;
 pub mod store;
 pub mod text;
 pub mod unpack;
+pub mod writer;
 
 pub use archive::{ArchiveError, Limits, Summary, inspect};
 pub use manifest::{
-    Balance, Cache, CacheScope, Cdn, Db, Eviction, Files, Instances, MAX_REPLICAS, Manifest,
-    ManifestError, Queue, Rate, Routing, Web, Worker, check_name, check_variable, parse_manifest,
-    parse_size,
+    Balance, Build, Cache, CacheScope, Cdn, CronJob, Db, EnvRef, Eviction, Files, Image, Instances,
+    MAX_REPLICAS, Manifest, ManifestError, Queue, Rate, ResourceLimits, Routing, RunLimits,
+    Strategy, Task, Web, Worker, check_name, check_variable, parse_manifest, parse_size,
 };
-pub use pack::{PackError, Packed, pack, pack_to_vec};
+pub use pack::{PackError, Packed, pack, pack_to_vec, pack_with};
 pub use store::{Incoming, Store, StoreError};
 pub use unpack::{Owner, unpack};

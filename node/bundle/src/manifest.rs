@@ -7,21 +7,33 @@ use std::time::Duration;
 
 use rung_proto::api::{Engine, Locale};
 use rung_proto::{Code, Failure, Role};
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 use toml::Spanned;
 
 use crate::text;
+use reader::Reader;
 
 mod cache;
+mod env;
 mod files;
+mod image;
+mod limits;
 mod metrics;
+mod reader;
 mod routing;
+mod runs;
+mod web;
 mod workers;
 
 pub use cache::{Cache, CacheScope, Eviction};
+pub use env::{EnvRef, MAX_VARIABLE_BYTES, MAX_VARIABLES, ResolveError, UrlPart, check_variable};
 pub use files::Files;
+pub use image::Image;
+pub use limits::ResourceLimits;
 pub use metrics::MAX_METRICS;
 pub use routing::{Balance, Rate, Routing};
+pub use runs::{Build, CronJob, RunLimits, Task};
+pub use web::{Strategy, Web};
 pub use workers::{MAX_WORKERS, Queue, Worker};
 
 /// Its name in an app's folder.
@@ -30,20 +42,12 @@ pub const FILE_NAME: &str = "rung.toml";
 pub const MAX_BYTES: usize = 64 * 1024;
 /// Most instances that one app may ask for.
 pub const MAX_INSTANCES: u32 = 1000;
-/// Most variables of one app.
-pub const MAX_VARIABLES: usize = 256;
-/// Longest value of a variable, in bytes.
-pub const MAX_VARIABLE_BYTES: usize = 16 * 1024;
 
 /// Most replicas of a database: a group has five voters at most.
 pub const MAX_REPLICAS: u32 = 4;
 const DEFAULT_REPLICAS: u32 = 2;
 const MAX_COMMAND_BYTES: usize = 4096;
-const MAX_HEALTH_BYTES: usize = 1024;
-const DEFAULT_DRAIN: Duration = Duration::from_secs(30);
-const SHORTEST_IDLE: Duration = Duration::from_secs(1);
 const MAX_BUFFER: u64 = 64 << 30;
-const DEFAULT_START: Duration = Duration::from_secs(120);
 
 /// What an app asks for, as it is stored in the control state. A field that is
 /// added later needs a serde default.
@@ -52,7 +56,7 @@ pub struct Manifest {
     /// Unique in the cluster: `[a-z0-9-]`, 1 to 63 bytes, no hyphen at either end.
     pub name: String,
     /// The host name whose requests go to this app, in lower case, without a
-    /// final dot.
+    /// final dot. Empty if the app has no web processes and names no domain.
     pub domain: String,
     /// Its other domains; `*.` stands for one label.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -87,9 +91,56 @@ pub struct Manifest {
     /// they unpack a bundle, and those older than format 8 reject these units.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_new_units: bool,
+    /// Variables that take their value from another variable.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub env_refs: BTreeMap<String, EnvRef>,
+    /// How the cluster builds the source. Without it, the bundle runs as it is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub build: Option<Build>,
+    /// The command that runs once per deploy, before any new process starts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub release: Option<Task>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub cron: BTreeMap<String, CronJob>,
+    /// The limits of `ctl run`, if the manifest sets any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub run: Option<RunLimits>,
+    /// The root file system that processes see instead of the node's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub image: Option<Image>,
 }
 
 impl Manifest {
+    /// Whether the app has web processes.
+    pub fn has_web(&self) -> bool {
+        !self.web.command.is_empty() || self.web.document_root.is_some()
+    }
+
+    /// How a deploy replaces the web processes (`None`) or the workers of a name.
+    pub fn strategy(&self, process: Option<&str>) -> Strategy {
+        match process {
+            None => self.web.strategy,
+            Some(name) => self.workers.get(name).map(|it| it.strategy).unwrap_or_default(),
+        }
+    }
+
+    /// The limits of `ctl run`.
+    pub fn console_limits(&self) -> RunLimits {
+        self.run.unwrap_or(runs::CONSOLE_DEFAULTS)
+    }
+
+    fn needs_format_9(&self) -> bool {
+        let is_new = |worker: &Worker| !worker.limits.is_empty() || !worker.strategy.is_rolling();
+        self.web.needs_format_9()
+            || self.workers.values().any(is_new)
+            || !self.env_refs.is_empty()
+            || !self.cron.is_empty()
+            || self.build.is_some()
+            || self.release.is_some()
+            || self.run.is_some()
+            || self.image.is_some()
+    }
+
     /// The queues that the app needs, if any.
     pub fn queues(&self) -> Option<Queue> {
         self.queue.or_else(|| (!self.workers.is_empty()).then(Queue::default))
@@ -118,6 +169,7 @@ impl Manifest {
             self.cache.is_some() || on_postgres || self.cdn.is_some() || self.files.is_some();
         let is_new_cache = |cache: Cache| cache.scope == CacheScope::Cluster || cache.headroom > 0;
         match (is_newest, is_new) {
+            _ if self.needs_format_9() => 9,
             _ if self.has_new_units => 8,
             _ if self.db.is_some_and(|db| db.locale.is_some()) => 8,
             _ if self.workers.values().any(|worker| !worker.queues.is_empty()) => 8,
@@ -145,63 +197,6 @@ pub struct Db {
     /// The locale that it is created with, on PostgreSQL.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub locale: Option<Locale>,
-}
-
-/// The web processes of an app.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Web {
-    /// A shell command that listens on `$PORT`, run in the app's folder.
-    pub command: String,
-    /// How many of them the cluster runs.
-    pub instances: Instances,
-    /// A path that answers 2xx or 3xx when the instance may take requests.
-    /// Without it, accepting a TCP connection is enough.
-    #[serde(default)]
-    pub health: Option<String>,
-    /// Whether an instance may listen on other addresses than `$HOST`.
-    #[serde(default)]
-    pub allow_public_listen: bool,
-    /// A shell command that must succeed in the new release before it gets any
-    /// request.
-    #[serde(default)]
-    pub test: Option<String>,
-    /// How long requests in progress may take once an instance drains.
-    pub drain_timeout_ms: u64,
-    /// How long neither client nor instance may say anything before a balancer ends
-    /// their exchange; its own default if absent.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub idle_timeout_ms: Option<u64>,
-    /// How much of a request or a response balancers keep for slow clients; their own
-    /// default if absent.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub buffer_bytes: Option<u64>,
-    /// How long an instance may take from its start until it is healthy; two minutes if
-    /// absent.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub start_timeout_ms: Option<u64>,
-    /// Whether plain HTTP is sent on to HTTPS, once there is a certificate.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub https_only: bool,
-    /// More of its requests, if it says more.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub routing: Option<Routing>,
-}
-
-impl Web {
-    /// [`Web::drain_timeout_ms`] as a duration.
-    pub fn drain_timeout(&self) -> Duration {
-        Duration::from_millis(self.drain_timeout_ms)
-    }
-
-    /// [`Web::idle_timeout_ms`] as a duration.
-    pub fn idle_timeout(&self) -> Option<Duration> {
-        self.idle_timeout_ms.map(Duration::from_millis)
-    }
-
-    /// [`Web::start_timeout_ms`] as a duration.
-    pub fn start_timeout(&self) -> Duration {
-        self.start_timeout_ms.map_or(DEFAULT_START, Duration::from_millis)
-    }
 }
 
 /// A fixed number of instances, or bounds for the autoscaler.
@@ -277,10 +272,16 @@ impl From<ManifestError> for Failure {
 #[serde(deny_unknown_fields)]
 struct RawManifest {
     name: Spanned<String>,
-    domain: Spanned<routing::Texts>,
-    web: Option<RawWeb>,
+    domain: Option<Spanned<routing::Texts>>,
+    web: Option<Spanned<web::RawWeb>>,
     #[serde(default)]
-    env: BTreeMap<Spanned<String>, Spanned<RawValue>>,
+    env: env::RawEnv,
+    build: Option<runs::RawBuild>,
+    release: Option<runs::RawRelease>,
+    #[serde(default)]
+    cron: runs::RawCronJobs,
+    run: Option<runs::RawRun>,
+    image: Option<image::RawImage>,
     db: Option<RawDb>,
     cache: Option<cache::RawCache>,
     #[serde(default)]
@@ -291,28 +292,6 @@ struct RawManifest {
     files: Option<files::RawFiles>,
     #[serde(default)]
     metrics: metrics::RawMetrics,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct RawWeb {
-    command: Spanned<String>,
-    instances: Option<Spanned<RawInstances>>,
-    health: Option<Spanned<String>>,
-    #[serde(default)]
-    allow_public_listen: bool,
-    test: Option<Spanned<String>>,
-    drain_timeout: Option<Spanned<String>>,
-    idle_timeout: Option<Spanned<String>>,
-    buffer: Option<Spanned<String>>,
-    start_timeout: Option<Spanned<String>>,
-    https: Option<Spanned<String>>,
-    path: Option<Spanned<routing::Texts>>,
-    balance: Option<Spanned<String>>,
-    #[serde(default)]
-    sticky: bool,
-    rate: Option<Spanned<String>>,
-    in_flight: Option<Spanned<u32>>,
 }
 
 #[derive(Deserialize)]
@@ -332,28 +311,6 @@ struct RawDb {
 enum RawInstances {
     Fixed(u32),
     Text(String),
-}
-
-/// The value of a variable; numbers and booleans are taken as they are written.
-struct RawValue(String);
-
-impl<'de> Deserialize<'de> for RawValue {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        #[derive(Deserialize)]
-        #[serde(untagged, expecting = "expected a string, an integer or a boolean")]
-        enum Scalar {
-            Boolean(bool),
-            Integer(i64),
-            Text(String),
-        }
-        Scalar::deserialize(deserializer).map(|scalar| {
-            RawValue(match scalar {
-                Scalar::Boolean(value) => value.to_string(),
-                Scalar::Integer(value) => value.to_string(),
-                Scalar::Text(value) => value,
-            })
-        })
-    }
 }
 
 /// Reads and checks the bytes of a `rung.toml`, as any editor saves it.
@@ -391,59 +348,26 @@ pub fn parse_manifest(text: &str) -> Result<Manifest, ManifestError> {
         line: Some(line_of(text, offset)),
         message,
     };
-    let checked = |value: &Spanned<String>, check: fn(&str) -> Result<(), String>| {
-        check(value.get_ref()).map_err(|message| at(value.span().start, message))
+    let reader = Reader(text);
+    reader.read(&raw.name, |name| check_name(name))?;
+    let whole = |message: &str| ManifestError { line: None, message: message.to_owned() };
+    let (domain, aliases) = match &raw.domain {
+        Some(domain) => routing::domains(text, domain)?,
+        None if raw.web.is_some() => return Err(whole("missing field `domain`")),
+        None => Default::default(),
     };
-    checked(&raw.name, check_name)?;
-    let (domain, aliases) = routing::domains(text, &raw.domain)?;
-    let Some(web) = raw.web else {
-        return Err(ManifestError {
-            line: None,
-            message: "the section [web] with a command is missing".into(),
-        });
-    };
-    checked(&web.command, check_command)?;
-    web.health.iter().try_for_each(|health| checked(health, check_health))?;
-    web.test.iter().try_for_each(|test| checked(test, check_command))?;
-    let instances = match &web.instances {
-        None => Instances::fixed(1),
-        Some(raw) => instances_of(raw.get_ref()).map_err(|why| at(raw.span().start, why))?,
-    };
-    let duration = |raw: &Spanned<String>| {
-        parse_duration(raw.get_ref()).map_err(|why| at(raw.span().start, why.to_string()))
-    };
-    let has_new_units = [&web.drain_timeout, &web.start_timeout, &web.idle_timeout]
-        .into_iter()
+    if raw.web.is_none() && raw.worker.is_empty() && raw.cron.is_empty() {
+        return Err(whole("the app runs nothing; add [web], [worker.NAME] or [cron.NAME]"));
+    }
+    if raw.image.is_some() && (raw.build.is_some() || raw.files.is_some()) {
+        return Err(whole("an image runs as it is; remove [build] and [static]"));
+    }
+    let has_new_units = (raw.web.iter().flat_map(|web| web.get_ref().durations()))
         .chain(raw.worker.values().flat_map(workers::RawWorker::durations))
         .flatten()
         .any(|duration| !duration.get_ref().ends_with(['s', 'm']));
-    let drain = web.drain_timeout.as_ref().map_or(Ok(DEFAULT_DRAIN), duration)?;
-    let start = web.start_timeout.as_ref().map(duration).transpose()?;
-    let idle = web.idle_timeout.as_ref().map(|raw| match duration(raw)? {
-        idle if idle < SHORTEST_IDLE => {
-            Err(at(raw.span().start, "an idle_timeout is at least \"1s\"".to_owned()))
-        }
-        idle => Ok(milliseconds(idle)),
-    });
-    let buffer = web
-        .buffer
-        .as_ref()
-        .map(|raw| parse_size(raw.get_ref()).map_err(|why| at(raw.span().start, why)));
-    let https = web.https.as_ref().map(|raw| match raw.get_ref().as_str() {
-        "redirect" => Ok(true),
-        "optional" => Ok(false),
-        _ => Err(at(raw.span().start, "expected \"redirect\" or \"optional\"".to_owned())),
-    });
-    if raw.env.len() > MAX_VARIABLES {
-        let message = format!("more than {MAX_VARIABLES} variables in [env]");
-        return Err(ManifestError { line: None, message });
-    }
-    let mut env = BTreeMap::new();
-    for (name, value) in raw.env {
-        check_variable(name.get_ref(), &value.get_ref().0)
-            .map_err(|message| at(name.span().start, message))?;
-        env.insert(name.into_inner(), value.into_inner().0);
-    }
+    let web = raw.web.map_or_else(|| Ok(Web::absent()), |web| web::web(reader, web))?;
+    let (env, env_refs) = env::env(reader, raw.env)?;
     let metrics = metrics::metrics(text, raw.metrics, raw.db.is_some())?;
     let db = raw.db.map(|db| db_of(&db).map_err(|(offset, message)| at(offset, message)));
     Ok(Manifest {
@@ -451,20 +375,9 @@ pub fn parse_manifest(text: &str) -> Result<Manifest, ManifestError> {
         name: raw.name.into_inner(),
         domain,
         aliases,
-        web: Web {
-            routing: routing::routing(text, &web)?,
-            command: web.command.into_inner(),
-            instances,
-            health: web.health.map(Spanned::into_inner),
-            allow_public_listen: web.allow_public_listen,
-            test: web.test.map(Spanned::into_inner),
-            drain_timeout_ms: milliseconds(drain),
-            start_timeout_ms: start.map(milliseconds),
-            idle_timeout_ms: idle.transpose()?,
-            buffer_bytes: buffer.transpose()?,
-            https_only: https.transpose()?.unwrap_or(false),
-        },
+        web,
         env,
+        env_refs,
         db: db.transpose()?,
         cache: raw.cache.map(|raw| cache::cache(text, raw)).transpose()?,
         queue: raw.queue.map(|raw| workers::queue(text, raw)).transpose()?,
@@ -472,6 +385,11 @@ pub fn parse_manifest(text: &str) -> Result<Manifest, ManifestError> {
         cdn: raw.cdn.map(|RawCdn {}| Cdn {}),
         files: raw.files.map(files::files).transpose().map_err(|(offset, why)| at(offset, why))?,
         metrics,
+        build: raw.build.map(|raw| runs::build(reader, raw)).transpose()?,
+        release: raw.release.map(|raw| runs::release(reader, raw)).transpose()?,
+        cron: runs::cron_jobs(reader, raw.cron)?,
+        run: raw.run.map(|raw| runs::run(reader, &raw)).transpose()?,
+        image: raw.image.map(|raw| image::image(reader, raw)).transpose()?,
     })
 }
 
@@ -565,45 +483,6 @@ fn check_command(command: &str) -> Result<(), String> {
     }
     if command.contains(|c: char| c.is_control()) {
         return Err("a command is one line without control characters".into());
-    }
-    Ok(())
-}
-
-/// An absolute path with an optional query, as it goes into a request line.
-fn check_health(path: &str) -> Result<(), String> {
-    let visible = path.bytes().all(|b| b.is_ascii_graphic() && b != b'#');
-    if path.starts_with('/') && visible && path.len() <= MAX_HEALTH_BYTES {
-        return Ok(());
-    }
-    Err(format!(
-        "expected a path such as \"/up\" of visible ASCII, got {:?}",
-        path.chars().take(80).collect::<String>()
-    ))
-}
-
-/// Whether an app may set this variable to this value.
-///
-/// # Errors
-/// Says what is wrong: a malformed name, one that Rung itself sets, a value too
-/// long or with a NUL.
-pub fn check_variable(name: &str, value: &str) -> Result<(), String> {
-    let shown: String = name.chars().take(80).collect();
-    let letters = name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_');
-    let first = name.bytes().next().is_some_and(|b| !b.is_ascii_digit());
-    if !letters || !first || name.len() > 128 {
-        return Err(format!(
-            "a variable's name has letters, digits and '_', no digit first, at most 128; got {shown:?}"
-        ));
-    }
-    let reserved = ["PORT", "HOST"].contains(&name) || name.starts_with("RUNG_");
-    if reserved {
-        return Err(format!("{shown} is set by Rung; choose another name"));
-    }
-    if value.len() > MAX_VARIABLE_BYTES {
-        return Err(format!("the value of {shown} is longer than {MAX_VARIABLE_BYTES} bytes"));
-    }
-    if value.contains('\0') {
-        return Err(format!("the value of {shown} contains a NUL byte"));
     }
     Ok(())
 }

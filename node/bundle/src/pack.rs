@@ -4,6 +4,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use rung_proto::{Code, Digest, Failure};
@@ -11,9 +12,9 @@ use rung_proto::{Code, Digest, Failure};
 use crate::archive::{self, ArchiveError, Limits};
 use crate::ignore::{self, IgnoreList};
 use crate::manifest::{self, Manifest, ManifestError, read_manifest};
+use crate::writer::Writer;
 use crate::{scripts, text};
 
-const LEVEL: i32 = 3;
 /// A folder with this file in it is a cache, by bford.info/cachedir.
 const CACHE_TAG: &str = "CACHEDIR.TAG";
 
@@ -42,7 +43,7 @@ pub enum PackError {
         "{folder} is a virtual environment of Python that works only on this machine: its \
          {link} is a link to {target}. Make it anew with `python3 -m venv --copies`, and start \
          programs in it as `{folder}/bin/python -m PROGRAM`; or name it in .rungignore, and \
-         let the app's command make it"
+         add [build] to rung.toml"
     )]
     VirtualEnvironment { folder: String, link: String, target: String },
     #[error("{0} changed while it was read; pack again")]
@@ -75,6 +76,8 @@ pub struct Packed {
     /// Files, directories and links.
     pub entries: usize,
     pub manifest: Manifest,
+    /// What is likely to fail on the nodes.
+    pub warnings: Vec<String>,
 }
 
 /// Packs `folder` into memory.
@@ -93,41 +96,69 @@ pub fn pack_to_vec(folder: &Path, limits: &Limits) -> Result<(Packed, Vec<u8>), 
 /// When the folder has no usable manifest, holds what a bundle cannot, or is
 /// larger than the limits.
 pub fn pack<W: Write>(folder: &Path, out: W, limits: &Limits) -> Result<Packed, PackError> {
+    pack_with(folder, out, limits, &[], &mut |_, _| {})
+}
+
+/// Like [`pack`], but leaves out the `excluded` files and reports the bytes that have been read
+/// and their total to `progress`.
+///
+/// # Errors
+/// See [`pack`].
+pub fn pack_with<W: Write>(
+    folder: &Path,
+    out: W,
+    limits: &Limits,
+    excluded: &[PathBuf],
+    progress: &mut dyn FnMut(u64, u64),
+) -> Result<Packed, PackError> {
     let manifest = manifest_of(folder)?;
     let ignore = read_ignore_list(folder)?;
     let mut found = Vec::new();
     collect(folder, "", &ignore, limits, &mut found)?;
+    for file in excluded {
+        // By inode, so that no other name of the file is packed either.
+        let Ok(file) = fs::metadata(file) else { continue };
+        let is_same = |other: fs::Metadata| (other.dev(), other.ino()) == (file.dev(), file.ino());
+        found.retain(|entry| !fs::metadata(folder.join(&entry.path)).is_ok_and(is_same));
+    }
     found.sort_by(|a, b| a.path.cmp(&b.path));
-    let hashing =
-        Hashing { inner: out, hasher: blake3::Hasher::new(), bytes: 0, limit: limits.compressed };
-    let encoder = zstd::Encoder::new(hashing, LEVEL).map_err(PackError::Write)?;
-    let mut builder = tar::Builder::new(encoder);
-    let mut total = 0u64;
+    let total = found.iter().map(|entry| entry.size).sum();
+    let (mut writer, mut done) = (Writer::new(out, limits)?, 0);
     for entry in &found {
-        total = total.saturating_add(entry.size).saturating_add(1024);
-        if total > limits.decompressed {
-            return Err(PackError::TooLarge { what: "bytes", limit: limits.decompressed });
+        match &entry.kind {
+            FoundKind::Directory => writer.directory(&entry.path)?,
+            FoundKind::Symlink { target } => writer.symlink(&entry.path, target)?,
+            FoundKind::File { executable } => {
+                writer.copy(&entry.path, *executable, entry.size, &folder.join(&entry.path))?;
+            }
         }
-        append(&mut builder, folder, entry)?;
+        done += entry.size;
+        progress(done, total);
     }
-    let finish = |builder: tar::Builder<zstd::Encoder<'_, Hashing<W>>>| {
-        let mut hashing = builder.into_inner()?.finish()?;
-        hashing.inner.flush()?;
-        Ok(hashing)
-    };
-    let hashing = finish(builder).map_err(PackError::Write)?;
-    if hashing.bytes > limits.compressed {
-        return Err(PackError::TooLarge { what: "compressed bytes", limit: limits.compressed });
-    }
-    let digest = Digest(*hashing.hasher.finalize().as_bytes());
-    Ok(Packed { digest, bytes: hashing.bytes, entries: found.len(), manifest })
+    let (digest, bytes) = writer.finish()?;
+    let warnings = found.iter().filter_map(|entry| foreign_environment(folder, entry)).collect();
+    Ok(Packed { digest, bytes, entries: found.len(), manifest, warnings })
+}
+
+/// Warns of a virtual environment, which names the interpreter and paths of this machine.
+fn foreign_environment(folder: &Path, entry: &Found) -> Option<String> {
+    let environment = entry.path.strip_suffix("/pyvenv.cfg")?;
+    let settings = read_small(&folder.join(&entry.path), 4096).ok()??;
+    let settings = String::from_utf8_lossy(&settings);
+    let home = settings.lines().find_map(|line| line.strip_prefix("home = "))?;
+    Some(format!(
+        "{environment} is a virtual environment that needs the Python in {home} on every node, \
+         and its scripts name this machine's paths; add it to .rungignore and use [build]"
+    ))
 }
 
 fn manifest_of(folder: &Path) -> Result<Manifest, PackError> {
     let path = folder.join(manifest::FILE_NAME);
     let bytes = read_small(&path, manifest::MAX_BYTES)?;
     let manifest = read_manifest(&bytes.ok_or_else(|| PackError::NoManifest(folder.to_owned()))?)?;
-    let commands = [Some(&manifest.web.command), manifest.web.test.as_ref()];
+    let release = manifest.release.as_ref().map(|task| &task.command);
+    let build = manifest.build.as_ref().and_then(|build| build.command.as_ref());
+    let commands = [Some(&manifest.web.command), manifest.web.test.as_ref(), release, build];
     for command in commands.into_iter().flatten() {
         if let Some(script) = scripts::with_windows_line_ends(folder, command) {
             return Err(PackError::LineEnds(script));
@@ -250,80 +281,6 @@ fn is_build_output(directory: &Path) -> bool {
     let is_target = directory.file_name().is_some_and(|name| name == "target")
         && directory.with_file_name("Cargo.toml").is_file();
     is_target || directory.join(CACHE_TAG).is_file()
-}
-
-fn append<W: Write>(
-    builder: &mut tar::Builder<W>,
-    folder: &Path,
-    entry: &Found,
-) -> Result<(), PackError> {
-    let mut header = tar::Header::new_gnu();
-    header.set_uid(0);
-    header.set_gid(0);
-    header.set_mtime(0);
-    header.set_size(entry.size);
-    match &entry.kind {
-        FoundKind::Directory => {
-            header.set_entry_type(tar::EntryType::Directory);
-            header.set_mode(0o755);
-            builder.append_data(&mut header, &entry.path, io::empty()).map_err(PackError::Write)
-        }
-        FoundKind::Symlink { target } => {
-            header.set_entry_type(tar::EntryType::Symlink);
-            header.set_mode(0o777);
-            builder.append_link(&mut header, &entry.path, target).map_err(PackError::Write)
-        }
-        FoundKind::File { executable } => {
-            header.set_entry_type(tar::EntryType::Regular);
-            header.set_mode(if *executable { 0o755 } else { 0o644 });
-            let full = folder.join(&entry.path);
-            let file = File::open(&full)
-                .map_err(|source| PackError::Read { path: full.clone(), source })?;
-            let mut content = Counted { inner: file.take(entry.size), bytes: 0 };
-            builder
-                .append_data(&mut header, &entry.path, &mut content)
-                .map_err(PackError::Write)?;
-            // The header promised a size. A file that shrank would shift all
-            // that follows it.
-            if content.bytes == entry.size { Ok(()) } else { Err(PackError::Changed(full)) }
-        }
-    }
-}
-
-struct Counted<R> {
-    inner: R,
-    bytes: u64,
-}
-
-impl<R: Read> Read for Counted<R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let count = self.inner.read(buffer)?;
-        self.bytes += count as u64;
-        Ok(count)
-    }
-}
-
-struct Hashing<W> {
-    inner: W,
-    hasher: blake3::Hasher,
-    bytes: u64,
-    limit: u64,
-}
-
-impl<W: Write> Write for Hashing<W> {
-    fn write(&mut self, buffer: &[u8]) -> io::Result<usize> {
-        if self.bytes > self.limit {
-            return Err(io::ErrorKind::FileTooLarge.into());
-        }
-        let count = self.inner.write(buffer)?;
-        self.hasher.update(&buffer[..count]);
-        self.bytes += count as u64;
-        Ok(count)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.inner.flush()
-    }
 }
 
 #[cfg(test)]

@@ -149,6 +149,7 @@ impl Backend for NodeBackend {
                 name: state.node_name(told.node),
                 actors: top::tree_of(&self.node.host, told.node).await.unwrap_or(told.actors),
                 host: told.host,
+                instances: told.instances,
             });
             let nodes = futures_util::future::join_all(nodes).await;
             Ok(Top { nodes })

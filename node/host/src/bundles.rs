@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use rung_bundle::store::StoreError;
-use rung_bundle::{Manifest, Store, inspect};
+use rung_bundle::{ArchiveError, Manifest, Store, inspect};
 use rung_membership::Membership;
 use rung_proto::api::BundleStored;
 use rung_proto::{Code, Digest, Failure, NodeId, encoding};
@@ -197,7 +197,8 @@ impl Bundles {
         let read = spawn_blocking(move || {
             let file = store.open_bundle(digest).map_err(|error| invalid(&error))?;
             let summary = inspect(file, store.limits()).map_err(Failure::from)?;
-            Ok((summary.manifest, store.size(digest).unwrap_or(0)))
+            let manifest = summary.manifest.ok_or(ArchiveError::NoManifest)?;
+            Ok((manifest, store.size(digest).unwrap_or(0)))
         });
         read.await.map_err(|error| {
             Failure::new(Code::Internal, "reading the bundle failed").because(error)

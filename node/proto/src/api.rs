@@ -36,6 +36,8 @@
 //! | `GET /api/v1/roles/dns` | a list of [`DnsZone`] |
 //! | `GET /api/v1/roles/dns/files/DOMAIN` | its zone file |
 //! | `POST /api/v1/roles/dns/read` with a [`DnsText`] | a [`DnsRead`] |
+//! | `GET /api/v1/roles/web/cron` | a list of [`CronJob`] |
+//! | `GET /api/v1/runs/N/attach` | an upgrade to the frames of [`crate::run`] |
 //! | `GET /api/v1/roles/worker/scaling` | a list of [`Scaling`] |
 //! | `GET`, `POST /api/v1/roles/ROLE/...` | what another role answers |
 //! | `GET /api/v1/tokens` | a list of [`Token`] |
@@ -59,6 +61,7 @@ mod cdn;
 mod certificates;
 mod changes;
 mod chaos;
+mod cron;
 mod databases;
 mod dns;
 mod metrics;
@@ -88,6 +91,7 @@ pub use certificates::{
 };
 pub use changes::{Change, ChangeAnswer, ChangeRequest, Consent};
 pub use chaos::{ChaosDone, Fault, FaultRequest};
+pub use cron::{CronJob, FinishedRun};
 pub use databases::{
     BackupDone, BackupRequest, DatabaseReplica, DatabaseShard, DatabaseTop, DatabaseUrl, Engine,
     HotKey, HotKeys, MoveDone, MoveRequest, RestoreDone, SlowStatement, SqlNode, StatementTop,
@@ -108,7 +112,8 @@ pub use tails::{Tail, TailPage, TailReplayed, TailRequest};
 pub use traces::{NameAnswer, TraceStep, Visit};
 pub use workers::{Range, Workers};
 
-use crate::soft::{ActorStatus, HostStatus, InstanceState};
+use crate::run::Usage;
+use crate::soft::{ActorStatus, HostStatus, InstanceState, InstanceStatus};
 use crate::{ClusterId, Digest, Failure, InstanceId, NodeId, OperationId, Role};
 
 /// The version of these types. It rises when a reader of the last one would
@@ -235,6 +240,8 @@ pub struct Instance {
     pub restarts: u32,
     #[serde(default)]
     pub problem: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub usage: Option<Usage>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -272,6 +279,9 @@ pub struct Step {
     /// What it waits for, or what was seen.
     #[serde(default)]
     pub note: String,
+    /// The run that it has created, whose output a client can attach to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub run: Option<InstanceId>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -368,6 +378,8 @@ pub struct NodeTop {
     pub name: String,
     pub host: HostStatus,
     pub actors: Vec<ActorStatus>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub instances: Vec<InstanceStatus>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -13,9 +13,10 @@
 //! | 6 | 0.2 | answers of queries that nodes keep, keys of caches that move, databases that move to PostgreSQL |
 //! | 7 | 0.2 | caches that all data centers share, limits of caches, clients that are near to a data center, metrics of apps |
 //! | 8 | 0.2 | locales and settings of PostgreSQL databases, queue lists of workers, composite shard keys, cache and queue handover messages |
+//! | 9 | 0.2 | builds, release commands, consoles, cron jobs, images, resource limits, canceled operations |
 
 /// The newest format that this program understands.
-pub const FORMAT: u32 = 8;
+pub const FORMAT: u32 = 9;
 
 /// The HTTP header in which `ctl` announces the newest format that it understands.
 pub const FORMAT_HEADER: &str = "rung-format";

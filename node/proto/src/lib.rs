@@ -14,6 +14,7 @@ pub mod format;
 pub mod ids;
 pub mod prefix;
 pub mod role;
+pub mod run;
 pub mod soft;
 pub mod trace;
 

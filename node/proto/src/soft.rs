@@ -6,6 +6,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::format::{FORMAT, first_format};
+use crate::run::{RunStatus, Usage};
 use crate::{Digest, GroupId, Incarnation, InstanceId, NodeId, Role};
 
 /// How far an instance is.
@@ -53,6 +54,8 @@ pub struct InstanceStatus {
     /// while another could be.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub held: u32,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub usage: Option<Usage>,
 }
 
 impl InstanceStatus {
@@ -70,6 +73,7 @@ impl InstanceStatus {
             since_ms: 0,
             problem: None,
             held: 0,
+            usage: None,
         }
     }
 }
@@ -458,6 +462,13 @@ pub struct NodeSoftState {
     /// The shards that are led here, of databases that have several.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub shards: Vec<ShardStatus>,
+    /// The runs that the control state assigns to this node.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub runs: Vec<RunStatus>,
+    /// The architecture and distribution, such as `x86_64-debian-12`. A build result runs only
+    /// on the platform that built it.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub platform: String,
 }
 
 impl NodeSoftState {
@@ -485,6 +496,8 @@ impl NodeSoftState {
             proves: 0,
             proves_names: 0,
             shards: Vec::new(),
+            runs: Vec::new(),
+            platform: String::new(),
         }
     }
 

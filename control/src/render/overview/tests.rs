@@ -98,6 +98,7 @@ fn an_operation_is_a_page_with_its_steps_and_its_failure() {
             name: "start an instance on n1".to_owned(),
             state: rung_proto::api::StepState::Failed,
             note: "exit code 1".to_owned(),
+            run: None,
         }],
         requested_by: "ada".to_owned(),
         created_ms: fake::NOW_MS,
@@ -141,7 +142,8 @@ fn top_shows_the_inboxes_of_actors_and_none_for_tasks() {
         restarts: 0,
     };
     let actors = vec![actor("leader-requests", 3, 64, 0), actor("peers", 0, 0, 0)];
-    let node = NodeTop { name: "n1".to_owned(), host: Default::default(), actors };
+    let node =
+        NodeTop { name: "n1".to_owned(), host: Default::default(), actors, instances: Vec::new() };
     let page = super::top(&Top { nodes: vec![node] }, Some(80), false);
     let words = |name: &str| -> Vec<String> {
         let line = page.lines().find(|line| line.contains(name)).expect("a line of the actor");

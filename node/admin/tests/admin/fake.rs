@@ -123,6 +123,7 @@ impl Fake {
             name: name.to_owned(),
             state,
             note: note.to_owned(),
+            run: None,
         };
         let operation = Operation {
             id: OperationId(state.operations.len() as u64 + 7),
@@ -192,6 +193,7 @@ fn instance(id: u64, node: &str, state: InstanceState) -> Instance {
         state,
         restarts: 0,
         problem: None,
+        usage: None,
     }
 }
 
@@ -348,7 +350,14 @@ impl Backend for Fake {
                 handled: 12_345,
                 restarts: 1,
             };
-            Ok(Top { nodes: vec![NodeTop { name: "n1".to_owned(), host, actors: vec![actor] }] })
+            Ok(Top {
+                nodes: vec![NodeTop {
+                    name: "n1".to_owned(),
+                    host,
+                    actors: vec![actor],
+                    instances: Vec::new(),
+                }],
+            })
         })
     }
 

@@ -102,7 +102,7 @@ fn an_honest_bundle_unpacks() {
     assert_eq!(mode(&app.join("rung.toml")), 0o600);
     assert_eq!(mode(&app), 0o700);
     let summary = inspect(forger_bytes().as_slice(), &Limits::default()).unwrap();
-    assert_eq!((summary.manifest.name.as_str(), summary.entries), ("a", 1));
+    assert_eq!((summary.manifest.unwrap().name.as_str(), summary.entries), ("a", 1));
 }
 
 fn forger_bytes() -> Vec<u8> {

@@ -3,7 +3,8 @@
 use serde::{Deserialize, Serialize};
 use toml::Spanned;
 
-use super::{Manifest, ManifestError, RawWeb, check_name, line_of};
+use super::web::RawWeb;
+use super::{Manifest, ManifestError, check_name, line_of};
 
 /// Most host names that an app has beside the first one, and most paths.
 const MAX_NAMES: usize = 100;
@@ -68,7 +69,7 @@ impl Texts {
 impl Manifest {
     /// The domains that it names.
     pub fn domains(&self) -> impl Iterator<Item = &String> {
-        std::iter::once(&self.domain).chain(&self.aliases)
+        std::iter::once(&self.domain).filter(|domain| !domain.is_empty()).chain(&self.aliases)
     }
 
     /// Every host name whose requests are for it. One such as `*.example.org` stands for all

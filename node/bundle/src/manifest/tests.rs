@@ -138,6 +138,8 @@ fn workers_are_read_with_their_defaults() {
         instances,
         target_wait_ms,
         drain_timeout_ms,
+        strategy: Strategy::Rolling,
+        limits: ResourceLimits::NONE,
     };
     let range = Instances { min: 0, max: 50 };
     assert_eq!(manifest.workers["resize"], worker("./resize", "thumbnails", range, 2000, 60_000));

@@ -6,10 +6,11 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use toml::Spanned;
 
+use super::limits::{ResourceLimits, limits};
 use super::routing::Texts;
 use super::{
-    Instances, MAX_REPLICAS, ManifestError, RawInstances, check_command, check_name, instances_of,
-    line_of, parse_duration,
+    Instances, MAX_REPLICAS, ManifestError, RawInstances, Reader, Strategy, check_command,
+    check_name, instances_of,
 };
 
 /// Most kinds of worker processes of one app.
@@ -54,6 +55,10 @@ pub struct Worker {
     pub target_wait_ms: u64,
     /// How long a job in progress may take once a process drains.
     pub drain_timeout_ms: u64,
+    #[serde(default, skip_serializing_if = "Strategy::is_rolling")]
+    pub strategy: Strategy,
+    #[serde(default, skip_serializing_if = "ResourceLimits::is_empty")]
+    pub limits: ResourceLimits,
 }
 
 impl Worker {
@@ -81,6 +86,10 @@ pub(super) struct RawWorker {
     instances: Option<Spanned<RawInstances>>,
     target_wait: Option<Spanned<String>>,
     drain_timeout: Option<Spanned<String>>,
+    strategy: Option<Strategy>,
+    memory: Option<Spanned<String>>,
+    cpu: Option<Spanned<f64>>,
+    processes: Option<Spanned<u32>>,
 }
 
 impl RawWorker {
@@ -92,35 +101,7 @@ impl RawWorker {
 /// Sections as they are written, by their names.
 pub(super) type RawWorkers = BTreeMap<Spanned<String>, RawWorker>;
 
-/// Says where in the file something is wrong.
-struct Text<'a>(&'a str);
-
-impl Text<'_> {
-    /// Gives what `read` makes of a value, or its error with the value's line.
-    fn read<T, R>(
-        &self,
-        value: &Spanned<T>,
-        read: impl FnOnce(&T) -> Result<R, String>,
-    ) -> Result<R, ManifestError> {
-        let line = || Some(line_of(self.0, value.span().start));
-        read(value.get_ref()).map_err(|message| ManifestError { line: line(), message })
-    }
-
-    /// The same for a duration, in milliseconds.
-    fn duration(
-        &self,
-        value: Option<&Spanned<String>>,
-        default: Duration,
-    ) -> Result<u64, ManifestError> {
-        let duration = match value {
-            Some(value) => {
-                self.read(value, |text| parse_duration(text).map_err(|why| why.to_string()))?
-            }
-            None => default,
-        };
-        Ok(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))
-    }
-
+impl Reader<'_> {
     fn worker(&self, name: &str, raw: RawWorker) -> Result<Worker, ManifestError> {
         self.read(&raw.command, |command| check_command(command))?;
         let (queue, queues) = match &raw.queue {
@@ -142,6 +123,8 @@ impl Text<'_> {
             instances,
             target_wait_ms,
             drain_timeout_ms: self.duration(raw.drain_timeout.as_ref(), DEFAULT_DRAIN)?,
+            strategy: raw.strategy.unwrap_or_default(),
+            limits: limits(*self, &raw.memory, &raw.cpu, &raw.processes)?,
             command: raw.command.into_inner(),
         })
     }
@@ -172,7 +155,7 @@ fn queue_setting(setting: &Texts) -> Result<(String, Vec<String>), String> {
 
 pub(super) fn queue(text: &str, raw: RawQueue) -> Result<Queue, ManifestError> {
     let Some(replicas) = raw.replicas else { return Ok(Queue::default()) };
-    let replicas = Text(text).read(&replicas, |replicas| match *replicas {
+    let replicas = Reader(text).read(&replicas, |replicas| match *replicas {
         more if more > MAX_REPLICAS => Err(format!("a queue has at most {MAX_REPLICAS} replicas")),
         replicas => Ok(replicas),
     })?;
@@ -187,7 +170,7 @@ pub(super) fn workers(
         let message = format!("more than {MAX_WORKERS} sections [worker.NAME]");
         return Err(ManifestError { line: None, message });
     }
-    let text = Text(text);
+    let text = Reader(text);
     let mut workers = BTreeMap::new();
     for (name, raw) in raw {
         text.read(&name, |name| match name.as_str() {

@@ -38,7 +38,7 @@ fn what_is_packed_unpacks_the_same() {
     assert_eq!(packed.bytes, bytes.len() as u64);
     assert_eq!(packed.digest.0, *blake3::hash(&bytes).as_bytes());
     let summary = inspect(bytes.as_slice(), &Limits::default()).unwrap();
-    assert_eq!(summary.manifest, packed.manifest);
+    assert_eq!(summary.manifest.as_ref(), Some(&packed.manifest));
     assert_eq!(summary.entries, packed.entries);
     let out = tempfile::tempdir().unwrap();
     let target = out.path().join("app");
@@ -111,7 +111,7 @@ fn a_folder_from_windows_is_packed_as_it_is_meant() {
         fs::write(at("rung.toml"), &bytes).unwrap();
         let (packed, bytes) = pack_to_vec(folder.path(), &Limits::default()).unwrap();
         assert_eq!(packed.manifest, plain);
-        assert_eq!(inspect(bytes.as_slice(), &Limits::default()).unwrap().manifest, plain);
+        assert_eq!(inspect(bytes.as_slice(), &Limits::default()).unwrap().manifest.unwrap(), plain);
     }
     assert!(!names(folder.path()).iter().any(|name| name == "secrets.json"));
     fs::write(at("run"), "#!/bin/sh\r\n").unwrap();

@@ -113,7 +113,7 @@ fn a_stored_bundle_unpacks_once_into_its_place() {
     let (dir, store) = store();
     let digest = store.put(&bundle("hello")).unwrap();
     let target = dir.path().join("app");
-    assert_eq!(store.unpack(digest, &target, None).unwrap().manifest.name, "a");
+    assert_eq!(store.unpack(digest, &target, None).unwrap().manifest.unwrap().name, "a");
     assert_eq!(fs::read_to_string(target.join("text")).unwrap(), "hello");
     assert!(matches!(store.unpack(digest, &target, None), Err(ArchiveError::Write { .. })));
     assert!(store.has(digest));

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     ArchiveSetting, CertificateChange, DnsChange, Engine, Locale, Operation, Purge, ShardChange,
 };
-use crate::{Digest, Prefix, Role};
+use crate::{Digest, OperationId, Prefix, Role};
 
 /// A change that somebody asks for.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -16,6 +16,28 @@ pub enum Change {
     /// Runs a stored bundle as the next release of the app that its manifest names.
     Deploy {
         bundle: Digest,
+    },
+    /// A deploy that also sets variables. Only the new release sees them, and they are discarded
+    /// if it fails. It is a separate change so that an older leader refuses it.
+    DeployWithEnv {
+        bundle: Digest,
+        set: BTreeMap<String, String>,
+    },
+    /// Creates a console in the app's current release. It starts when a client attaches.
+    Run {
+        app: String,
+        /// For the audit log. The client sends the command when it attaches.
+        program: String,
+    },
+    /// Runs a cron job now, without changing its schedule.
+    RunCron {
+        app: String,
+        name: String,
+    },
+    /// Stops a deploy, a rollback, a change of variables or a run, and waits until it is rolled
+    /// back.
+    CancelOperation {
+        id: OperationId,
     },
     /// Goes back to the given release, or to the one before the current.
     Rollback {

@@ -67,6 +67,7 @@ fn instances(app: &str, process: Option<&str>, state: &State, view: &View) -> (V
             state: shown,
             restarts: told.map_or(0, |told| told.restarts),
             problem: told.and_then(|told| told.problem.clone()),
+            usage: told.and_then(|told| told.usage),
         });
     }
     (instances, healthy)

@@ -1,0 +1,139 @@
+//! Layers: archives of build results and images.
+//!
+//! A build result has two layers. The dependencies rarely change, so their layer usually keeps
+//! its digest and is neither transferred nor unpacked again.
+
+use std::fs;
+use std::io::Write;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+use rung_proto::Digest;
+use serde::{Deserialize, Serialize};
+
+use crate::archive::Limits;
+use crate::pack::PackError;
+use crate::writer::Writer;
+
+/// The first entry of every layer.
+pub const MARKER: &str = ".rung-layer";
+
+/// The top-level directories into which package managers install. The builder caches those that
+/// are not part of the source.
+pub const DEPENDENCY_DIRS: [&str; 4] = [".gems", ".venv", "node_modules", "vendor"];
+
+/// One layer of a build result. Each top-level entry belongs to exactly one.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Part {
+    App,
+    Dependencies,
+}
+
+impl Part {
+    /// In the order in which a release lists them.
+    pub const ALL: [Part; 2] = [Part::App, Part::Dependencies];
+
+    /// The layer that contains a relative path.
+    pub fn of(path: &str) -> Part {
+        let top = path.split('/').next().unwrap_or(path);
+        if DEPENDENCY_DIRS.contains(&top) { Part::Dependencies } else { Part::App }
+    }
+}
+
+/// Packs one part of a built folder. Nothing is ignored, except sockets and pipes. Links are
+/// never followed.
+///
+/// # Errors
+/// When the folder cannot be read, has an invalid name, or exceeds the limits.
+pub fn pack<W: Write>(
+    folder: &Path,
+    app: &str,
+    part: Part,
+    out: W,
+    limits: &Limits,
+) -> Result<Digest, PackError> {
+    let mut writer = Writer::layer(out, app, limits)?;
+    for name in sorted_names(folder)? {
+        if name != MARKER && Part::of(&name) == part {
+            add(&mut writer, folder, &name)?;
+        }
+    }
+    Ok(writer.finish()?.0)
+}
+
+/// The writer's check of the path bounds the recursion.
+fn add<W: Write>(writer: &mut Writer<W>, folder: &Path, path: &str) -> Result<(), PackError> {
+    let full = folder.join(path);
+    let unread = |source| PackError::Read { path: full.clone(), source };
+    let metadata = fs::symlink_metadata(&full).map_err(unread)?;
+    if metadata.is_dir() {
+        writer.directory(path)?;
+        let mut names = sorted_names(&full)?.into_iter();
+        names.try_for_each(|name| add(writer, folder, &format!("{path}/{name}")))
+    } else if metadata.is_symlink() {
+        let target = fs::read_link(&full).map_err(unread)?;
+        writer.symlink(path, target.to_str().ok_or_else(|| PackError::Name(full.clone()))?)
+    } else if metadata.is_file() {
+        writer.copy(path, metadata.permissions().mode() & 0o111 != 0, metadata.len(), &full)
+    } else {
+        Ok(())
+    }
+}
+
+fn sorted_names(directory: &Path) -> Result<Vec<String>, PackError> {
+    let unread = |source| PackError::Read { path: directory.to_owned(), source };
+    let mut names = Vec::new();
+    for entry in fs::read_dir(directory).map_err(unread)? {
+        let entry = entry.map_err(unread)?;
+        names.push(entry.file_name().into_string().map_err(|_| PackError::Name(entry.path()))?);
+    }
+    names.sort_unstable();
+    Ok(names)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    fn packed(folder: &Path, app: &str, part: Part) -> (Digest, Vec<u8>) {
+        let mut bytes = Vec::new();
+        (pack(folder, app, part, &mut bytes, &Limits::default()).unwrap(), bytes)
+    }
+
+    #[test]
+    fn a_change_of_the_source_leaves_the_dependency_layer_as_it_was() {
+        let root = tempfile::tempdir().unwrap();
+        let folder = root.path().join("built");
+        fs::create_dir_all(folder.join(".venv/bin")).unwrap();
+        symlink("/usr/bin/python3", folder.join(".venv/bin/python")).unwrap();
+        fs::write(folder.join(".venv/a.pyc"), "compiled").unwrap();
+        fs::write(folder.join("app.py"), "one").unwrap();
+        let before = Part::ALL.map(|part| packed(&folder, "shop", part));
+        fs::write(folder.join("app.py"), "two").unwrap();
+        assert_ne!(packed(&folder, "shop", Part::App), before[0]);
+        assert_eq!(packed(&folder, "shop", Part::Dependencies), before[1]);
+        assert_ne!(packed(&folder, "blog", Part::Dependencies), before[1]);
+
+        let target = root.path().join("unpacked");
+        let summary = crate::unpack(&before[1].1[..], &target, &Limits::default()).unwrap();
+        assert_eq!(summary.manifest, None);
+        let link = fs::read_link(target.join(".venv/bin/python")).unwrap();
+        assert_eq!(link, Path::new("/usr/bin/python3"));
+        assert!(target.join(".venv/a.pyc").is_file() && !target.join("app.py").exists());
+    }
+
+    #[test]
+    fn a_layer_cannot_write_through_a_link() {
+        let root = tempfile::tempdir().unwrap();
+        let mut bytes = Vec::new();
+        let mut writer = Writer::layer(&mut bytes, "shop", &Limits::default()).unwrap();
+        writer.symlink("out", root.path().to_str().unwrap()).unwrap();
+        writer.file("out/escaped", false, 1, &b"x"[..]).unwrap();
+        writer.finish().unwrap();
+        let error = crate::unpack(&bytes[..], &root.path().join("a"), &Limits::default());
+        assert!(error.unwrap_err().to_string().contains("its parent is no directory"));
+        assert!(!root.path().join("escaped").exists());
+    }
+}

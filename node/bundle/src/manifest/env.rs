@@ -1,0 +1,211 @@
+//! `[env]`: plain variables, and variables that take their value from another one.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use toml::{Spanned, Value};
+
+use super::{ManifestError, Reader};
+
+/// Maximum number of variables in `[env]`.
+pub const MAX_VARIABLES: usize = 256;
+/// Maximum length of a variable's value, in bytes.
+pub const MAX_VARIABLE_BYTES: usize = 16 * 1024;
+const MAX_NAME_BYTES: usize = 128;
+
+/// `NAME = { from = "DATABASE_URL", part = "host" }`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct EnvRef {
+    pub from: String,
+    /// `None` for the whole value.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub part: Option<UrlPart>,
+}
+
+/// A part of `scheme://user:password@host:port/name?query`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum UrlPart {
+    Scheme,
+    User,
+    Password,
+    Host,
+    Port,
+    /// `host:port`.
+    Address,
+    /// The path without its leading slash: the database, or the virtual host.
+    #[serde(alias = "database", alias = "path")]
+    Name,
+}
+
+/// Why an [`EnvRef`] has no value. It never quotes the source, which may be a secret.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum ResolveError {
+    #[error("{0} is not set; add the section that provides it, or set it with `ctl env set`")]
+    Unset(String),
+    #[error("{0} is not a URL, so it has no parts")]
+    NotUrl(String),
+}
+
+impl EnvRef {
+    /// The value, given all other variables. A part that the URL lacks is empty.
+    ///
+    /// # Errors
+    /// When the source is not set, or a part is requested of a value that is no URL.
+    pub fn resolve(&self, variables: &BTreeMap<String, String>) -> Result<String, ResolveError> {
+        let value = variables.get(&self.from);
+        let value = value.ok_or_else(|| ResolveError::Unset(self.from.clone()))?;
+        let Some(part) = self.part else { return Ok(value.clone()) };
+        part.of(value).ok_or_else(|| ResolveError::NotUrl(self.from.clone()))
+    }
+}
+
+impl UrlPart {
+    fn of(self, url: &str) -> Option<String> {
+        let (scheme, rest) = url.split_once("://")?;
+        let rest = rest.split(['?', '#']).next()?;
+        let (authority, name) = rest.split_once('/').unwrap_or((rest, ""));
+        let (login, address) = authority.rsplit_once('@').unwrap_or(("", authority));
+        let (user, password) = login.split_once(':').unwrap_or((login, ""));
+        let with_port = address.rsplit_once(':').filter(|(_, port)| !port.contains(']'));
+        let (host, port) = with_port.unwrap_or((address, ""));
+        match self {
+            UrlPart::Scheme => Some(scheme.to_owned()),
+            UrlPart::User => percent_decode(user),
+            UrlPart::Password => percent_decode(password),
+            UrlPart::Host => Some(host.trim_matches(['[', ']']).to_owned()),
+            UrlPart::Port => Some(port.to_owned()),
+            UrlPart::Address => Some(address.to_owned()),
+            UrlPart::Name => percent_decode(name),
+        }
+    }
+}
+
+/// `None` if the result is not a valid value of a variable.
+fn percent_decode(text: &str) -> Option<String> {
+    let mut pieces = text.split('%');
+    let mut bytes = pieces.next()?.as_bytes().to_vec();
+    for piece in pieces {
+        let (digits, rest) = piece.split_at_checked(2)?;
+        bytes.push(u8::from_str_radix(digits, 16).ok().filter(|byte| *byte != 0)?);
+        bytes.extend_from_slice(rest.as_bytes());
+    }
+    String::from_utf8(bytes).ok()
+}
+
+pub(super) type RawEnv = BTreeMap<Spanned<String>, Value>;
+type Variables = (BTreeMap<String, String>, BTreeMap<String, EnvRef>);
+
+pub(super) fn env(reader: Reader<'_>, raw: RawEnv) -> Result<Variables, ManifestError> {
+    if raw.len() > MAX_VARIABLES {
+        let message = format!("more than {MAX_VARIABLES} variables in [env]");
+        return Err(ManifestError { line: None, message });
+    }
+    let (mut plain, mut references) = Variables::default();
+    for (name, value) in &raw {
+        reader.read(name, |name| {
+            let text = match value {
+                Value::String(text) => text.clone(),
+                Value::Integer(number) => number.to_string(),
+                Value::Boolean(flag) => flag.to_string(),
+                Value::Table(_) => {
+                    check_variable(name, "")?;
+                    references.insert(name.clone(), reference(value, &raw)?);
+                    return Ok(());
+                }
+                _ => return Err("expected a string, an integer or a boolean".to_owned()),
+            };
+            check_variable(name, &text)?;
+            plain.insert(name.clone(), text);
+            Ok(())
+        })?;
+    }
+    Ok((plain, references))
+}
+
+fn reference(table: &Value, all: &RawEnv) -> Result<EnvRef, String> {
+    let reference = EnvRef::deserialize(table.clone()).map_err(|it| it.message().to_owned())?;
+    check_variable_name(&reference.from)?;
+    if all.get(reference.from.as_str()).is_some_and(Value::is_table) {
+        return Err(format!("{} also uses `from`; name its source instead", reference.from));
+    }
+    Ok(reference)
+}
+
+pub(super) fn check_variable_name(name: &str) -> Result<(), String> {
+    let letters = name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_');
+    let first = name.bytes().next().is_some_and(|b| !b.is_ascii_digit());
+    if letters && first && name.len() <= MAX_NAME_BYTES {
+        return Ok(());
+    }
+    Err(format!(
+        "a variable's name has letters, digits and '_', no digit first, at most 128; got {:?}",
+        name.chars().take(80).collect::<String>()
+    ))
+}
+
+/// Checks that an app may set this variable to this value.
+///
+/// # Errors
+/// A malformed name, a name that Rung sets, or a value that is too long or contains a NUL.
+pub fn check_variable(name: &str, value: &str) -> Result<(), String> {
+    check_variable_name(name)?;
+    if ["PORT", "HOST"].contains(&name) || name.starts_with("RUNG_") {
+        return Err(format!("{name} is set by Rung; choose another name"));
+    }
+    if value.len() > MAX_VARIABLE_BYTES {
+        return Err(format!("the value of {name} is longer than {MAX_VARIABLE_BYTES} bytes"));
+    }
+    if value.contains('\0') {
+        return Err(format!("the value of {name} contains a NUL byte"));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::UrlPart::*;
+    use super::*;
+    use crate::parse_manifest;
+
+    #[test]
+    fn a_url_is_split_into_its_parts() {
+        let parts = |url: &str| {
+            [Scheme, User, Password, Host, Port, Address, Name].map(|part| part.of(url).unwrap())
+        };
+        assert_eq!(
+            parts("postgres://shop:p%40ss@127.0.0.1:5432/shop?sslmode=disable"),
+            ["postgres", "shop", "p@ss", "127.0.0.1", "5432", "127.0.0.1:5432", "shop"]
+        );
+        assert_eq!(parts("amqp://[::1]/%2F"), ["amqp", "", "", "::1", "", "[::1]", "/"]);
+        for bad in ["localhost", "a://b:%zz@c", "a://b:%00@c", "a://b:%é@c", "a://b:%f@c"] {
+            assert_eq!(Password.of(bad), None, "{bad}");
+        }
+    }
+
+    #[test]
+    fn a_reference_is_checked_when_it_is_read_and_when_it_is_resolved() {
+        let read = |line: &str| {
+            parse_manifest(&format!("name = 'a'\n[worker.w]\ncommand = 'x'\n[env]\n{line}"))
+        };
+        let manifest = read("H = { from = 'URL', part = 'host' }").unwrap();
+        let resolve = |pairs: &[(&str, &str)]| {
+            let pairs = pairs.iter().map(|(name, value)| (name.to_string(), value.to_string()));
+            manifest.env_refs["H"].resolve(&pairs.collect())
+        };
+        assert_eq!(resolve(&[("URL", "a://b:1")]).as_deref(), Ok("b"));
+        assert_eq!(resolve(&[("URL", "secret")]), Err(ResolveError::NotUrl("URL".into())));
+        assert_eq!(resolve(&[]), Err(ResolveError::Unset("URL".into())));
+        for (line, cause) in [
+            ("H = { from = 'URL', part = 'hots' }", "unknown variant `hots`"),
+            ("H = { form = 'URL' }", "unknown field `form`"),
+            ("H = { from = 'H' }", "also uses `from`"),
+            ("H = { from = '$URL' }", "a variable's name"),
+            ("PORT = { from = 'URL' }", "is set by Rung"),
+        ] {
+            let error = read(line).unwrap_err();
+            assert!(error.line == Some(5) && error.message.contains(cause), "{line}: {error}");
+        }
+    }
+}
