@@ -11,8 +11,9 @@ use rung_proto::api::{
     TokenCreated, TokenRequest, Top, TraceStep,
 };
 use rung_proto::trace::TraceId;
-use rung_proto::{Code, Failure, OperationId, Role};
+use rung_proto::{Code, Failure, InstanceId, OperationId, Role};
 use serde::de::DeserializeOwned;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{mpsc, watch};
 
 /// A future answer or refusal.
@@ -20,6 +21,11 @@ pub type Answer<'a, T> = Pin<Box<dyn Future<Output = Result<T, Failure>> + Send 
 
 /// The final outcome of a change with an idempotency key. Retrying does not alter it.
 pub type ChangeOutcome = Result<ChangeAnswer, Failure>;
+
+/// A byte stream in both directions. Dropping it closes both.
+pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
 
 /// Whether a request may change something.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -114,6 +120,12 @@ pub trait Backend: Send + Sync + 'static {
     /// Log lines. The stream ends when the sender is dropped, and the sender
     /// must stop when the receiver is.
     fn logs(&self, query: LogQuery) -> Answer<'_, mpsc::Receiver<LogLine>>;
+
+    /// Connects to a run on its node. The stream carries the frames of [`rung_proto::run`].
+    ///
+    /// Waits up to 8 seconds for the run to have a node, then fails with [`Code::Unreachable`] or
+    /// [`Code::NotFound`].
+    fn attach(&self, run: InstanceId) -> Answer<'_, Box<dyn Duplex>>;
 
     fn top(&self) -> Answer<'_, Top>;
     fn audit(&self) -> Answer<'_, Vec<AuditEntry>>;

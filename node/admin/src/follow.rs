@@ -46,18 +46,22 @@ impl Streams {
     /// # Errors
     /// [`Code::Overloaded`] when there are as many as there may be.
     pub fn open(&self) -> Result<(Writer, Reply), Failure> {
+        let (permit, stop) = self.reserve()?;
+        let (sender, receiver) = mpsc::channel(BUFFER);
+        let writer = Writer { lines: sender, stalled: self.stalled, stop, _permit: permit };
+        Ok((writer, respond::lines(receiver)))
+    }
+
+    /// Reserves one of the streams, and returns the signal that the server stops.
+    ///
+    /// # Errors
+    /// [`Code::Overloaded`] at the limit.
+    pub fn reserve(&self) -> Result<(OwnedSemaphorePermit, watch::Receiver<bool>), Failure> {
         let permit = Arc::clone(&self.permits).try_acquire_owned().map_err(|_| {
             Failure::new(Code::Overloaded, "this node streams to as many readers as it may")
                 .next("end some of the commands that follow, or ask another node")
         })?;
-        let (sender, receiver) = mpsc::channel(BUFFER);
-        let writer = Writer {
-            lines: sender,
-            stalled: self.stalled,
-            stop: self.stop.clone(),
-            _permit: permit,
-        };
-        Ok((writer, respond::lines(receiver)))
+        Ok((permit, self.stop.clone()))
     }
 }
 

@@ -15,6 +15,7 @@
 //! [`prometheus`] writes the text format that metrics are rendered in, and
 //! [`host`] reads the state of the machine from `/proc`.
 
+mod attach;
 pub mod backend;
 mod client_format;
 mod dashboard;
@@ -32,5 +33,5 @@ mod session;
 pub mod socket;
 mod upload;
 
-pub use backend::{Answer, Backend, ChangeOutcome, LogQuery, RoleRequest, Verb};
+pub use backend::{Answer, Backend, ChangeOutcome, Duplex, LogQuery, RoleRequest, Verb};
 pub use server::{AdminConfig, AdminServer, Limits, MetricsPort, StartError};

@@ -18,7 +18,7 @@ use crate::query::{Query, decode};
 use crate::respond::{self, Reply};
 use crate::server::{Shared, browser_address, within};
 use crate::upload::{self, Upload};
-use crate::{follow, peer, public, read, session};
+use crate::{attach, follow, peer, public, read, session};
 
 /// Lines of the past that `logs` gives when not told, and at most.
 const LOG_LINES: usize = 100;
@@ -42,7 +42,7 @@ pub async fn handle(
                 read::answer(shared, read::Asker::Operator(format), &method, &segments, query);
             let answered = match known.await {
                 Some(answered) => answered,
-                None => route(shared, user, &method, &segments, query, request.into_body()).await,
+                None => route(shared, user, &segments, query, request).await,
             };
             match answered {
                 Ok(reply) => reply,
@@ -59,16 +59,19 @@ pub async fn handle(
 async fn route(
     shared: &Arc<Shared>,
     user: &str,
-    method: &Method,
     path: &[&str],
     query: &str,
-    body: Incoming,
+    request: Request<Incoming>,
 ) -> Result<Reply, Failure> {
     // `logs` alone has a query here.
     if path != ["logs"] {
         Query::parse(query, &[])?;
     }
-    match (method.as_str(), path) {
+    if let (&Method::GET, ["runs", id, "attach"]) = (request.method(), path) {
+        return attach::upgrade(shared, id, request).await;
+    }
+    let (head, body) = request.into_parts();
+    match (head.method.as_str(), path) {
         ("POST", ["operations"]) => change(shared, user, body).await,
         ("GET", ["idempotency-key"]) => Ok(respond::json(&shared.backend.idempotency_key())),
         ("POST", ["changes", key]) => {
@@ -135,7 +138,7 @@ fn allowed(path: &[&str]) -> Option<&'static str> {
         | ["databases", _, "tails", "replay"]
         | ["databases", _, "shards", "tables" | "locate"]
         | ["archives" | "recover" | "chaos"] => "POST",
-        ["can-lose", _, ..] | ["traces", _] => "GET",
+        ["can-lose", _, ..] | ["traces", _] | ["runs", _, "attach"] => "GET",
         ["databases", _, "tails", _] | ["databases", _, "shards", "advice" | "hot"] => "GET",
         ["idempotency-key"] => "GET",
         ["changes", _] | ["changes", _, "retry"] => "POST",

@@ -54,7 +54,7 @@ pub struct Limits {
     pub read: Duration,
     /// A change; after it the outcome is unknown.
     pub change: Duration,
-    /// The checking and storing of a bundle that was received.
+    /// Checking, storing and replicating a received bundle. The backend detects stalls.
     pub store: Duration,
     /// A backup of a database, or a restore.
     pub backup: Duration,
@@ -69,14 +69,14 @@ impl Default for Limits {
             streams: 64,
             changes: 32,
             uploads: 2,
-            bundle_bytes: 512 * 1024 * 1024,
+            bundle_bytes: 4 << 30,
             body_bytes: 1024 * 1024,
             head: Duration::from_secs(10),
             lifetime: Duration::from_secs(60),
             stalled: Duration::from_secs(30),
             read: Duration::from_secs(10),
             change: Duration::from_secs(30),
-            store: Duration::from_secs(5 * 60),
+            store: Duration::from_secs(6 * 3600),
             backup: Duration::from_secs(2 * 3600),
             stop: Duration::from_secs(2),
         }
@@ -394,7 +394,8 @@ async fn serve<S, H, HF>(
         .header_read_timeout(limits.head)
         .max_headers(64)
         .max_buf_size(64 * 1024)
-        .serve_connection(TokioIo::new(stream), service);
+        .serve_connection(TokioIo::new(stream), service)
+        .with_upgrades();
     let mut connection = pin!(connection);
     let ended = tokio::select! {
         result = connection.as_mut() => Some(result),

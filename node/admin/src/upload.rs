@@ -15,7 +15,7 @@ use crate::session::random_text;
 const PREFIX: &str = "upload-";
 
 /// Twice the largest bundle; who sends more does not listen.
-const MAX_DISCARDED_BYTES: u64 = 1024 * 1024 * 1024;
+const MAX_DISCARDED_BYTES: u64 = 8 << 30;
 /// A client of this machine that is still sending does so without pauses.
 const DISCARD_PATIENCE: Duration = Duration::from_secs(1);
 

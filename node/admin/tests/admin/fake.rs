@@ -1,13 +1,13 @@
 //! A cluster that does as a test says, behind the real server.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use bytes::Bytes;
 use rung_admin::{
-    AdminConfig, AdminServer, Answer, Backend, Limits, LogQuery, MetricsPort, RoleRequest, Verb,
-    prometheus,
+    AdminConfig, AdminServer, Answer, Backend, Duplex, Limits, LogQuery, MetricsPort, RoleRequest,
+    Verb, prometheus,
 };
 use rung_proto::api::{
     App, ArchiveContent, ArchiveRange, ArchiveRequest, ArchiveRestore, AuditEntry, BackupDone,
@@ -22,6 +22,7 @@ use rung_proto::soft::{ActorStatus, HostStatus, InstanceState};
 use rung_proto::trace::TraceId;
 use rung_proto::{ClusterId, Code, Digest, Failure, InstanceId, NodeId, OperationId, Role};
 use serde_json::{Value, json};
+use tokio::io::DuplexStream;
 use tokio::sync::{mpsc, watch};
 
 /// What the fake does with the next changes.
@@ -51,6 +52,8 @@ pub struct State {
     pub log_sender: Option<mpsc::Sender<LogLine>>,
     pub findings: Vec<Finding>,
     pub not_ready: Vec<String>,
+    /// The results of the next attaches.
+    pub attaches: VecDeque<Result<DuplexStream, Failure>>,
 }
 
 pub struct Fake {
@@ -75,6 +78,7 @@ impl Fake {
             log_sender: None,
             findings: vec![finding(Severity::Ok, "clock", "within 3 ms", "")],
             not_ready: Vec::new(),
+            attaches: VecDeque::new(),
         };
         let changed = watch::Sender::new(0);
         Arc::new_cyclic(|own| Self { state: Mutex::new(state), changed, own: Weak::clone(own) })
@@ -91,6 +95,13 @@ impl Fake {
     pub fn add_event(&self, event: Event) {
         self.state().events.push(event);
         self.touch();
+    }
+
+    /// Lets one client attach to a run, and returns the node's end of the stream.
+    pub fn accept_attach(&self) -> DuplexStream {
+        let (client, node) = tokio::io::duplex(64 * 1024);
+        self.state().attaches.push_back(Ok(client));
+        node
     }
 
     /// How many streams wait on changes.
@@ -325,6 +336,14 @@ impl Backend for Fake {
             state.log_sender = query.follow.then_some(sender);
             state.log_queries.push(query);
             Ok(receiver)
+        })
+    }
+
+    fn attach(&self, run: InstanceId) -> Answer<'_, Box<dyn Duplex>> {
+        Box::pin(async move {
+            let missing = || Err(Failure::new(Code::NotFound, format!("there is no run {run}")));
+            let stream = self.state().attaches.pop_front().unwrap_or_else(missing)?;
+            Ok(Box::new(stream) as Box<dyn Duplex>)
         })
     }
 

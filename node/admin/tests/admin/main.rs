@@ -2,6 +2,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "tests and benchmarks await their own tasks")]
 
+mod attach;
 mod fake;
 mod local;
 mod public;
