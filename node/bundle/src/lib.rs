@@ -13,6 +13,7 @@
 //! it blocks on the disk: call it from a thread that may.
 
 pub mod archive;
+pub mod build;
 pub mod env_file;
 pub mod ignore;
 pub mod layer;

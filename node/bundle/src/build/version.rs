@@ -1,0 +1,218 @@
+//! Version requirements of all languages, reduced to numeric ranges that a shell can compare.
+
+use std::ops::Range;
+
+use super::{Phase, PlanError, Source, Step};
+
+/// The weights of the major, minor and patch numbers. `satisfies` in common.sh uses the same.
+const WEIGHTS: [u64; 3] = [1_000_000, 1_000, 1];
+const ANY: Range<u64> = 0..1_000_000_000;
+const MAX_TEXT_BYTES: usize = 256;
+const MAX_RANGES: usize = 64;
+
+type Ranges = Vec<Range<u64>>;
+
+/// Where package managers disagree about the same notation.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Dialect {
+    /// `~1.2` excludes 1.3, and `>1.2` excludes 1.2.1.
+    Npm,
+    /// PEP 440, RubyGems and Composer: both are included.
+    Other,
+}
+
+/// All requirements on one tool.
+pub(super) struct Wanted {
+    tool: &'static str,
+    ranges: Ranges,
+    /// Each requirement with its file, for messages.
+    origins: Vec<String>,
+}
+
+impl Wanted {
+    pub(super) fn any(tool: &'static str) -> Self {
+        Self { tool, ranges: vec![ANY], origins: Vec::new() }
+    }
+
+    /// Adds a constraint such as `>=3.10,<4` or `^18 || ^20`.
+    pub(super) fn constrain(
+        &mut self,
+        path: &str,
+        text: Option<&str>,
+        dialect: Dialect,
+    ) -> Result<(), PlanError> {
+        text.map_or(Ok(()), |text| self.add(path, text, constraint(text, dialect)))
+    }
+
+    /// Adds a pinned version, of which the first `significant` numbers must match. Distributions
+    /// ship one patch level, so an exact match would almost always fail.
+    pub(super) fn pin(
+        &mut self,
+        path: &str,
+        text: &str,
+        significant: usize,
+    ) -> Result<(), PlanError> {
+        let numbers = numbers(text).filter(|numbers| !numbers.is_empty());
+        self.add(path, text, numbers.map(|numbers| vec![series(&numbers, significant)]))
+    }
+
+    /// Adds the pin that asdf's `.tool-versions` has for `plugin`.
+    pub(super) fn pin_from_tool_versions(
+        &mut self,
+        source: &dyn Source,
+        plugin: &str,
+        significant: usize,
+    ) -> Result<(), PlanError> {
+        let text = source.text(".tool-versions")?.unwrap_or_default();
+        match directive(&text, plugin) {
+            None | Some("system" | "latest" | "lts") => Ok(()),
+            Some(version) => self.pin(".tool-versions", version, significant),
+        }
+    }
+
+    fn add(&mut self, path: &str, text: &str, ranges: Option<Ranges>) -> Result<(), PlanError> {
+        let tool = self.tool;
+        let ranges = ranges.and_then(|ranges| intersect(&self.ranges, &ranges));
+        self.ranges = ranges.filter(|_| text.len() <= MAX_TEXT_BYTES).ok_or_else(|| {
+            let text = text.chars().take(MAX_TEXT_BYTES).collect();
+            PlanError::UnknownVersion { path: path.to_owned(), tool, text }
+        })?;
+        self.origins.push(format!("{text} ({path})"));
+        if self.ranges.is_empty() {
+            let wanted = self.origins.join(" and ");
+            return Err(PlanError::ConflictingVersions { tool, wanted });
+        }
+        Ok(())
+    }
+
+    /// The step that calls `function` with a description and the ranges.
+    pub(super) fn check(&self, library: &'static str, function: &str) -> Step {
+        let wanted = format!("{} {}", self.tool, self.origins.join(" and "));
+        let ranges: Vec<_> = self.ranges.iter().map(|r| format!("{}:{}", r.start, r.end)).collect();
+        let words = [function, wanted.trim_end(), &ranges.join(" ")];
+        Step::call(Phase::Check, format!("check {}", self.tool), library, words)
+    }
+}
+
+/// The first word of a file such as `.nvmrc`, ignoring comments.
+pub(super) fn version_file(source: &dyn Source, path: &str) -> Result<Option<String>, PlanError> {
+    let text = source.text(path)?.unwrap_or_default();
+    let mut words = text.lines().filter_map(|l| l.split('#').next()?.split_whitespace().next());
+    Ok(words.next().map(str::to_owned))
+}
+
+/// The second word of the first line that starts with the word `name`.
+pub(super) fn directive<'a>(text: &'a str, name: &str) -> Option<&'a str> {
+    text.lines().find_map(|line| {
+        let mut words = line.split_whitespace();
+        words.next().filter(|word| *word == name).and_then(|_| words.next())
+    })
+}
+
+/// Up to three leading numbers. A wildcard or a suffix such as `rc1` ends them.
+fn numbers(text: &str) -> Option<Vec<u64>> {
+    let mut numbers = Vec::new();
+    for part in text.strip_prefix('v').unwrap_or(text).split('.').take(WEIGHTS.len()) {
+        if matches!(part, "*" | "x" | "X") {
+            break;
+        }
+        let digits = part.bytes().take_while(u8::is_ascii_digit).count();
+        numbers.push(part[..digits].parse::<u64>().ok()?.min(999));
+        if digits < part.len() {
+            break;
+        }
+    }
+    Some(numbers)
+}
+
+/// The versions that share the first `count` numbers.
+fn series(numbers: &[u64], count: usize) -> Range<u64> {
+    let weighted = || numbers.iter().zip(WEIGHTS).take(count);
+    let start = weighted().map(|(number, weight)| number * weight).sum();
+    weighted().next_back().map_or(ANY, |(_, weight)| start..start + weight)
+}
+
+fn constraint(text: &str, dialect: Dialect) -> Option<Ranges> {
+    if text.len() > MAX_TEXT_BYTES {
+        return None;
+    }
+    let mut union = Vec::new();
+    for alternative in text.replace("||", "|").split('|') {
+        let mut ranges = vec![ANY];
+        let alternative = match alternative.split_once(" - ") {
+            Some((low, high)) => format!(">={low} <={high}"),
+            None => alternative.replace(',', " "),
+        };
+        let mut rest = alternative.trim();
+        while !rest.is_empty() {
+            let (operator, tail) = rest.split_at(rest.find(|c| !"<>=!~^".contains(c))?);
+            let tail = tail.trim_start();
+            let (version, tail) = tail.split_once(' ').unwrap_or((tail, ""));
+            ranges = intersect(&ranges, &comparison(operator, version, dialect)?)?;
+            rest = tail.trim_start();
+        }
+        union.extend(ranges);
+    }
+    Some(union)
+}
+
+fn comparison(operator: &str, version: &str, dialect: Dialect) -> Option<Ranges> {
+    let numbers = numbers(version)?;
+    let Range { start, end } = series(&numbers, 3);
+    let after = if dialect == Dialect::Npm { end } else { start + 1 };
+    let range = match operator {
+        "" | "=" | "==" | "===" => start..end,
+        "!=" => return Some(vec![0..start, end..ANY.end]),
+        ">=" => start..ANY.end,
+        ">" => after..ANY.end,
+        "<" => 0..start,
+        "<=" => 0..end,
+        "^" => start..series(&numbers, 1).end,
+        "~" if dialect == Dialect::Npm => start..series(&numbers, 2).end,
+        "~" | "~=" | "~>" => start..series(&numbers, numbers.len().max(2) - 1).end,
+        _ => return None,
+    };
+    Some(vec![range])
+}
+
+/// `None` if the result is too fragmented for any real requirement.
+fn intersect(left: &[Range<u64>], right: &[Range<u64>]) -> Option<Ranges> {
+    let overlaps =
+        left.iter().flat_map(|a| right.iter().map(|b| a.start.max(b.start)..a.end.min(b.end)));
+    let ranges: Ranges = overlaps.filter(|range| !range.is_empty()).collect();
+    (ranges.len() <= MAX_RANGES).then_some(ranges)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Dialect::{Npm, Other};
+    use super::*;
+
+    #[test]
+    fn constraints_follow_their_package_managers() {
+        for (text, dialect, inside, outside) in [
+            (">=3.10,<4", Other, "3.10.0", "3.9.18"),
+            (">= 3.9, != 3.11.*", Other, "3.12.0", "3.11.2"),
+            ("~=3.11", Other, "3.13.1", "4.0.0"),
+            ("~> 3.1.2", Other, "3.1.9", "3.2.0"),
+            (">3.11", Other, "3.11.2", "3.11.0"),
+            ("^7.4|~8.1", Other, "8.3.0", "8.0.30"),
+            ("^18.17 || >=22", Npm, "18.20.1", "20.20.2"),
+            ("~20.1", Npm, "20.1.5", "20.2.0"),
+            (">20", Npm, "21.0.0", "20.20.2"),
+            ("20.x", Npm, "20.20.2", "21.0.0"),
+            ("18 - 20", Npm, "20.20.2", "21.0.0"),
+            (">=v18.0.0-0 <19", Npm, "18.0.0", "19.0.0"),
+        ] {
+            let ranges = constraint(text, dialect).unwrap();
+            let allows = |version| {
+                let version = series(&numbers(version).unwrap(), 3).start;
+                ranges.iter().any(|range| range.contains(&version))
+            };
+            assert!(allows(inside) && !allows(outside), "{text}: {ranges:?}");
+        }
+        for text in ["banana", ">=", "=>3", "3..1"] {
+            assert_eq!(constraint(text, Other), None, "{text}");
+        }
+    }
+}
