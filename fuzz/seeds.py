@@ -521,6 +521,23 @@ def cache_commands() -> Iterator[bytes]:
     yield b"INFO\r\nCOMMAND INFO get\r\nCLUSTER SLOTS\r\nCONFIG SET timeout 0\r\nSCAN 0 TYPE set\r\nBLPOP l 0.1\r\n"
 
 
+def images() -> Iterator[bytes]:
+    yield b"\0localhost:5000/acme/shop:1@sha256:" + b"0" * 64
+    yield b'\0Bearer realm="https://auth.test/token",service=registry.test'
+    yield b"\0name = 'a'\ndomain = 'a.test'\n[web]\nhealth = '/up'\n[env]\nA = 1\n"
+    yield b"\x015usr/bin\n2bin usr/bin\n0bin/a x\n1bin/b bin/a\n\n0bin/.wh.a\n0usr/.wh..wh..opq\n3../null"
+    layer = tarfile.TarInfo("file").tobuf()
+    digest = "sha256:" + hashlib.sha256(layer).hexdigest()
+    config = json.dumps({"os": "linux", "architecture": "amd64", "rootfs": {"diff_ids": [digest]}})
+    members = {"l": layer, "c": config.encode(), "manifest.json": b'[{"Config":"c","Layers":["l"]}]'}
+    archive = b"\2"
+    for name, content in members.items():
+        header = tarfile.TarInfo(name)
+        header.size = len(content)
+        archive += header.tobuf() + content + bytes(-len(content) % 512)
+    yield archive
+
+
 def main():
     seed("http_request_head", *(text.encode("latin-1") for text in request_heads()))
     seed("http_response_head", *response_heads())
@@ -554,6 +571,7 @@ def main():
     seed("actor_call", *calls())
     seed("manifest", *manifests())
     seed("bundle", *bundles())
+    seed("image", *images())
     seed("wal_record", *wal_bodies().values())
     batch = b"\1rungwal" + q(4096)
     seed("wal_segment", b"\1\0\x10" + bytes(64) + batch, b"\2\x01\x08" + b"rungwal" * 9, b"\0\0\0",

@@ -1,0 +1,100 @@
+//! Errors, and how `ctl` reports them.
+
+use std::io;
+use std::path::PathBuf;
+
+use rung_bundle::{ManifestError, PackError};
+use rung_proto::{Code, Failure};
+
+use crate::registry::RegistryError;
+
+/// Why an image cannot be deployed.
+#[derive(Debug, thiserror::Error)]
+pub enum ImageError {
+    #[error("{reference:?} is neither a file nor an image reference: {why}")]
+    Reference { reference: String, why: &'static str },
+    #[error("cannot read {path}: {source}")]
+    Read { path: PathBuf, source: io::Error },
+    #[error("{0} is not an image archive: it has neither index.json nor manifest.json")]
+    NotAnImage(PathBuf),
+    #[error("the archive does not contain {0:?}")]
+    Missing(String),
+    #[error("the image's {what} is invalid: {source}")]
+    Json { what: &'static str, source: serde_json::Error },
+    #[error("the image is not supported: {0}")]
+    Unsupported(&'static str),
+    #[error("there is no image for linux/{wanted}, only for {available:?}")]
+    Platform { wanted: String, available: Vec<String> },
+    #[error("the archive or index contains {0} images for this platform; export only one")]
+    Ambiguous(usize),
+    #[error("the image is damaged: expected the digest {expected}, got {actual}")]
+    Digest { expected: String, actual: String },
+    #[error("the image is damaged or incomplete: {}", .0.to_string().escape_debug())]
+    Damaged(#[source] io::Error),
+    #[error("the image's entry {path:?} is invalid: {why}")]
+    Entry { path: String, why: &'static str },
+    #[error("the image exceeds the limit of {limit} {what}")]
+    TooLarge { what: &'static str, limit: u64 },
+    #[error("cannot write a temporary file: {0}")]
+    Spool(#[source] io::Error),
+    #[error(transparent)]
+    Registry(#[from] RegistryError),
+    #[error(transparent)]
+    Manifest(#[from] ManifestError),
+    #[error("the image has neither ENTRYPOINT nor CMD")]
+    NoCommand,
+    #[error("the image's settings are not valid in rung.toml: {0}")]
+    Settings(String),
+    #[error(transparent)]
+    Pack(PackError),
+}
+
+impl ImageError {
+    /// Classifies an error of a reader, which may wrap a failed download or an exceeded limit.
+    pub(crate) fn from_read(error: io::Error) -> Self {
+        error.downcast().unwrap_or_else(ImageError::Damaged)
+    }
+}
+
+impl From<PackError> for ImageError {
+    fn from(error: PackError) -> Self {
+        match error {
+            PackError::TooLarge { what, limit } => ImageError::TooLarge { what, limit },
+            PackError::Write(error) => ImageError::Spool(error),
+            error => ImageError::Pack(error),
+        }
+    }
+}
+
+impl From<ImageError> for Failure {
+    fn from(error: ImageError) -> Self {
+        let (code, next) = match &error {
+            ImageError::Manifest(error) => return error.clone().into(),
+            ImageError::Reference { .. } | ImageError::Read { .. } => (
+                Code::Usage,
+                "specify an image archive, or a reference such as ghcr.io/acme/shop:1",
+            ),
+            ImageError::Registry(RegistryError::Denied { .. }) => (
+                Code::NotFound,
+                "check the name, and log in with `docker login`; credential helpers are not \
+                 supported, but an archive from `docker save` always works",
+            ),
+            ImageError::Registry(RegistryError::NotFound(_)) => {
+                (Code::NotFound, "check the image's name and tag")
+            }
+            ImageError::Registry(_) => {
+                (Code::Unreachable, "try again, or deploy an archive from `docker save`")
+            }
+            ImageError::Spool(_) => (Code::DiskFailed, "set TMPDIR to a folder with free space"),
+            ImageError::NoCommand | ImageError::Settings(_) => {
+                (Code::InvalidManifest, "set [web] command in rung.toml, or correct the image")
+            }
+            ImageError::Platform { .. } => {
+                (Code::InvalidBundle, "build the image for the platform of the nodes")
+            }
+            ImageError::TooLarge { .. } => (Code::InvalidBundle, "build a smaller image"),
+            _ => (Code::InvalidBundle, "export the image again with `docker save`"),
+        };
+        Failure::new(code, "the image cannot be deployed").because(error).next(next)
+    }
+}
