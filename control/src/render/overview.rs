@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use rung_proto::Role;
 use rung_proto::api::{
-    App, ControlRole, Event, LogLine, Node, NodeState, OperationState, RoleCount, Status, Top,
-    Workers,
+    App, ControlRole, Event, Instance, LogLine, Node, NodeState, OperationState, RoleCount, Status,
+    Top, Workers,
 };
+use rung_proto::run::Usage;
 use rung_proto::soft::InstanceState;
+use rung_proto::{InstanceId, Role};
 
 use super::table::{Cell, Table, Tone};
 use super::text::{bytes, clean, percent, words};
@@ -115,6 +116,34 @@ fn instance_state(state: InstanceState) -> Cell {
     }
 }
 
+/// The CPU is a number of CPUs, like the limit in `rung.toml`.
+fn usage_cells(usage: Usage) -> [Cell; 3] {
+    let cpus = format!("{:.2}", f64::from(usage.millicpus) / 1000.0);
+    [bytes(usage.memory_bytes).into(), cpus.into(), usage.processes.to_string().into()]
+}
+
+/// One row for each instance that has reported its usage.
+fn usage<'a>(
+    instances: impl Iterator<Item = (InstanceId, String, &'a str, Option<Usage>)>,
+) -> Table {
+    let mut table = Table::new(&["INSTANCE", "APP", "NODE", "MEMORY", "CPU", "PROCESSES"]);
+    for (id, name, node, usage) in instances {
+        let Some(usage) = usage else { continue };
+        let names = [id.to_string().into(), name.into(), node.into()];
+        table.row(names.into_iter().chain(usage_cells(usage)).collect());
+    }
+    table
+}
+
+/// The web instances and workers of an app, each with the name `APP` or `APP/WORKER`.
+fn named_instances(app: &App) -> impl Iterator<Item = (String, &Instance)> {
+    let workers = app.workers.iter().flat_map(|workers| {
+        let name = format!("{}/{}", app.name, workers.name);
+        workers.instances.iter().map(move |instance| (name.clone(), instance))
+    });
+    app.web.instances.iter().map(|instance| (app.name.clone(), instance)).chain(workers)
+}
+
 /// The instances of apps.
 pub fn instances<'a>(apps: impl IntoIterator<Item = &'a App>, wide: bool) -> Table {
     let mut headings = vec!["INSTANCE", "APP", "NODE", "STATE", "RELEASE", "RESTARTS"];
@@ -124,28 +153,21 @@ pub fn instances<'a>(apps: impl IntoIterator<Item = &'a App>, wide: bool) -> Tab
     headings.push("PROBLEM");
     let mut table = Table::new(&headings);
     let number = |n: Option<String>| n.unwrap_or_else(|| "-".to_owned());
-    for app in apps {
-        let workers = app.workers.iter().flat_map(|workers| {
-            let name = format!("{}/{}", app.name, workers.name);
-            workers.instances.iter().map(move |instance| (name.clone(), instance))
-        });
-        let web = app.web.instances.iter().map(|instance| (app.name.clone(), instance));
-        for (name, instance) in web.chain(workers) {
-            let mut row: Vec<Cell> = vec![
-                instance.id.to_string().into(),
-                name.into(),
-                instance.node.as_str().into(),
-                instance_state(instance.state),
-                instance.release.to_string().into(),
-                instance.restarts.to_string().into(),
-            ];
-            if wide {
-                row.push(number(instance.pid.map(|pid| pid.to_string())).into());
-                row.push(number(instance.port.map(|port| port.to_string())).into());
-            }
-            row.push(instance.problem.as_deref().unwrap_or("").into());
-            table.row(row);
+    for (name, instance) in apps.into_iter().flat_map(named_instances) {
+        let mut row: Vec<Cell> = vec![
+            instance.id.to_string().into(),
+            name.into(),
+            instance.node.as_str().into(),
+            instance_state(instance.state),
+            instance.release.to_string().into(),
+            instance.restarts.to_string().into(),
+        ];
+        if wide {
+            row.push(number(instance.pid.map(|pid| pid.to_string())).into());
+            row.push(number(instance.port.map(|port| port.to_string())).into());
         }
+        row.push(instance.problem.as_deref().unwrap_or("").into());
+        table.row(row);
     }
     table
 }
@@ -217,10 +239,10 @@ pub fn status(status: &Status, columns: Option<usize>, color: bool, now_ms: u64)
 /// The page of `ctl app show`.
 pub fn app(app: &App, columns: Option<usize>, color: bool) -> String {
     let mut out = apps(std::slice::from_ref(app)).render(columns, color);
-    let instances = instances([app], columns.is_none());
-    if !instances.is_empty() {
+    let usage = usage(named_instances(app).map(|(name, it)| (it.id, name, &*it.node, it.usage)));
+    for table in [instances([app], columns.is_none()), usage].iter().filter(|it| !it.is_empty()) {
         out.push('\n');
-        out.push_str(&instances.render(columns, color));
+        out.push_str(&table.render(columns, color));
     }
     let workers = app.workers.iter().flat_map(|workers| &workers.instances);
     for instance in app.web.instances.iter().chain(workers) {
@@ -232,6 +254,18 @@ pub fn app(app: &App, columns: Option<usize>, color: bool) -> String {
         }
     }
     out
+}
+
+fn node_usage(top: &Top) -> Table {
+    usage(top.nodes.iter().flat_map(|node| {
+        node.instances.iter().map(|instance| {
+            let name = match &instance.process {
+                Some(worker) => format!("{}/{worker}", instance.app),
+                None => instance.app.clone(),
+            };
+            (instance.id, name, node.name.as_str(), instance.usage)
+        })
+    }))
 }
 
 /// The page of `ctl top`.
@@ -275,9 +309,9 @@ pub fn top(top: &Top, columns: Option<usize>, color: bool) -> String {
         }
     }
     let mut out = nodes.render(columns, color);
-    if !actors.is_empty() {
+    for table in [node_usage(top), actors].iter().filter(|table| !table.is_empty()) {
         out.push('\n');
-        out.push_str(&actors.render(columns, color));
+        out.push_str(&table.render(columns, color));
     }
     out
 }

@@ -1,5 +1,5 @@
 use rung_proto::api::{NodeTop, OperationState};
-use rung_proto::soft::ActorStatus;
+use rung_proto::soft::{ActorStatus, InstanceStatus};
 
 use super::*;
 
@@ -128,6 +128,25 @@ error: photos 5 is bad
     let text = table.render(Some(80), false);
     assert!(text.lines().all(|line| line.chars().count() <= 80));
     assert!(text.contains("7   deploy  rolled-back  1m   ssss"), "{text}");
+}
+
+#[test]
+fn top_and_an_apps_page_show_the_usage_of_instances() {
+    let usage = Some(Usage { memory_bytes: 64_000_000, millicpus: 1250, processes: 7 });
+    let table = "\n\
+INSTANCE  APP     NODE  MEMORY  CPU   PROCESSES
+11        photos  n1    64 MB   1.25  7
+";
+    let mut photos = fake::status().apps.remove(0);
+    photos.web.instances[0].usage = usage;
+    let page = app(&photos, Some(80), false);
+    assert!(page.ends_with(table), "{page}");
+
+    let status = |id| InstanceStatus::new(InstanceId(id), "photos", 4, InstanceState::Healthy);
+    let instances = vec![InstanceStatus { usage, ..status(11) }, status(12)];
+    let node = NodeTop { name: "n1".into(), host: Default::default(), actors: vec![], instances };
+    let page = top(&Top { nodes: vec![node] }, Some(80), false);
+    assert!(page.ends_with(table), "{page}");
 }
 
 #[test]
