@@ -55,6 +55,7 @@ install_tools() {
     [ -e /usr/share/java/postgresql.jar ] || missing+=(libpostgresql-jdbc-java)
     ruby -e 'require "active_record"; require "pg"' 2>/dev/null ||
         missing+=(ruby-activerecord ruby-pg)
+    compgen -G '/usr/sbin/php-fpm*' >/dev/null || missing+=(php-fpm)
     # An authority that gives certificates.
     have pebble || missing+=(pebble)
     # For the example in Python, which Rung starts as another user.

@@ -1,0 +1,99 @@
+//! The web process of an app that sets `[web] document_root`.
+//!
+//! php-fpm speaks only FastCGI, so it needs an HTTP server in front. This crate is that server,
+//! with the behavior of the usual nginx configuration. It runs as the app's user and inside the
+//! app's limits, so it can read no file that the app could not. File access blocks its only
+//! thread, as in nginx.
+
+mod fastcgi;
+mod files;
+mod fpm;
+mod gateway;
+mod htaccess;
+mod route;
+mod server;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitStatus, Stdio};
+
+pub use fastcgi::parse_any;
+
+type Env = BTreeMap<String, String>;
+
+/// Why the server did not start, or stopped.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error(
+        "[web] document_root needs php-fpm or FrankenPHP, and this node has neither; \
+         install the package php-fpm on every web node"
+    )]
+    NotInstalled,
+    #[error("document_root {0:?} is not a folder of the app; check rung.toml and .rungignore")]
+    NoDocumentRoot(PathBuf),
+    #[error("{name} is {value:?}; set it to {expected}")]
+    Variable { name: &'static str, value: String, expected: &'static str },
+    #[error("php-fpm stopped ({0}); the lines above may show why")]
+    FpmExited(ExitStatus),
+    #[error("php-fpm did not accept connections within {0} s; the lines above may show why")]
+    FpmNotReady(u64),
+    #[error("cannot {action}: {source}")]
+    Io { action: &'static str, source: io::Error },
+}
+
+fn cannot(action: &'static str) -> impl FnOnce(io::Error) -> Error {
+    move |source| Error::Io { action, source }
+}
+
+/// Serves `document_root` on `HOST:PORT` until SIGTERM. `env` is the app's whole environment.
+///
+/// Without php-fpm, the process is replaced by FrankenPHP.
+///
+/// # Errors
+/// When the server cannot start, or php-fpm exits.
+pub fn serve(document_root: &Path, env: &BTreeMap<String, String>) -> Result<(), Error> {
+    let root = document_root.canonicalize().ok().filter(|root| root.is_dir());
+    let root = root.ok_or_else(|| Error::NoDocumentRoot(document_root.to_owned()))?;
+    let address = SocketAddr::new(
+        variable(env, "HOST", "", "an IP address", |host| host.parse().ok())?,
+        variable(env, "PORT", "", "a port number", |port| port.parse().ok())?,
+    );
+    let Some(program) = fpm::find(env) else {
+        return Err(exec_frankenphp(&root, address, env));
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime
+        .map_err(cannot("start the PHP server"))?
+        .block_on(server::run(&program, root, address, env))
+}
+
+/// Returns only on failure.
+fn exec_frankenphp(root: &Path, address: SocketAddr, env: &Env) -> Error {
+    let mut programs = fpm::search_path(env).into_iter().map(|dir| dir.join("frankenphp"));
+    let Some(program) = programs.find(|program| fpm::is_executable(program)) else {
+        return Error::NotInstalled;
+    };
+    if root.join("rung.toml").exists() {
+        eprintln!(
+            "rung: FrankenPHP serves every file of the document root, including rung.toml and \
+             dotfiles; use a subfolder as document_root, or install php-fpm"
+        );
+    }
+    let mut command = Command::new(program);
+    command.args(["php-server", "--listen", &address.to_string(), "--root"]).arg(root);
+    cannot("start FrankenPHP")(command.env_clear().envs(env).stdin(Stdio::null()).exec())
+}
+
+fn variable<T>(
+    env: &Env,
+    name: &'static str,
+    default: &str,
+    expected: &'static str,
+    parse: impl FnOnce(&str) -> Option<T>,
+) -> Result<T, Error> {
+    let value = env.get(name).map_or(default, |value| value.trim());
+    parse(value).ok_or_else(|| Error::Variable { name, value: value.to_owned(), expected })
+}

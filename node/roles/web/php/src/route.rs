@@ -1,0 +1,106 @@
+//! Maps a request path to a file or script, and decides which files are private.
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+use hyper::StatusCode;
+use percent_encoding::percent_decode_str;
+
+use crate::htaccess::Access;
+
+/// Extensions of PHP source, besides those that begin with `php`.
+const SOURCE_EXTENSIONS: [&str; 8] =
+    ["phtml", "pht", "phar", "inc", "module", "install", "theme", "engine"];
+
+pub(crate) enum Route {
+    File(PathBuf),
+    Script(Script),
+    /// A directory was requested without its trailing slash.
+    AddSlash,
+}
+
+pub(crate) struct Script {
+    /// Relative to the document root.
+    pub path: PathBuf,
+    /// The decoded rest of the request path: empty, or beginning with a slash.
+    pub path_info: Vec<u8>,
+}
+
+/// Walks down from `root`, one segment at a time. Only the segments that it looks up on disk
+/// can be private, so `/index.php/.NET` and `/wiki/.NET` reach the app.
+pub(crate) fn route(root: &Path, request_path: &str) -> Result<Route, StatusCode> {
+    let decoded: Vec<u8> = percent_decode_str(request_path).collect();
+    let is_slash = |byte: &u8| *byte == b'/';
+    let traverses = decoded.split(is_slash).any(|segment| segment == b"..");
+    if !decoded.starts_with(b"/") || decoded.contains(&0) || traverses {
+        return Err(StatusCode::BAD_REQUEST);
+    }
+    let (mut relative, mut access) = (PathBuf::new(), Access::default().enter(root));
+    let mut rest = decoded.as_slice();
+    while let Some(after_slash) = rest.strip_prefix(b"/") {
+        let name = after_slash.split(is_slash).next().unwrap_or_default();
+        rest = &after_slash[name.len()..];
+        if matches!(name, b"" | b".") {
+            continue;
+        }
+        relative.push(OsStr::from_bytes(name));
+        let path = root.join(&relative);
+        if is_private(&path, name) {
+            return Err(StatusCode::NOT_FOUND);
+        }
+        if path.is_dir() {
+            access = access.enter(&path);
+            continue;
+        }
+        return match (path.is_file(), name.ends_with(b".php")) {
+            _ if access.denied => Err(StatusCode::FORBIDDEN),
+            (true, true) => script(relative, rest, access),
+            (false, true) => Err(StatusCode::NOT_FOUND),
+            (true, false) if is_source(name) => Err(StatusCode::NOT_FOUND),
+            (true, false) if rest.is_empty() => Ok(Route::File(path)),
+            _ => front_controller(root),
+        };
+    }
+    let index = ["index.php", "index.html"].into_iter();
+    match index.map(|name| relative.join(name)).find(|index| root.join(index).is_file()) {
+        _ if access.denied => Err(StatusCode::FORBIDDEN),
+        None => front_controller(root),
+        Some(_) if !decoded.ends_with(b"/") => Ok(Route::AddSlash),
+        Some(index) if index.ends_with("index.php") => script(index, b"", access),
+        Some(index) => Ok(Route::File(root.join(index))),
+    }
+}
+
+fn script(path: PathBuf, path_info: &[u8], access: Access) -> Result<Route, StatusCode> {
+    if access.denied || access.no_scripts {
+        return Err(StatusCode::FORBIDDEN);
+    }
+    Ok(Route::Script(Script { path, path_info: path_info.to_vec() }))
+}
+
+fn front_controller(root: &Path) -> Result<Route, StatusCode> {
+    if !root.join("index.php").is_file() {
+        return Err(StatusCode::NOT_FOUND);
+    }
+    script("index.php".into(), b"", Access::default().enter(root))
+}
+
+/// Dotfiles, and the project files that are exposed when the app's folder is the document root.
+fn is_private(path: &Path, name: &[u8]) -> bool {
+    match name {
+        b".well-known" => false,
+        b"rung.toml" | b"Procfile" | b"composer.json" | b"composer.lock" => true,
+        // Composer's credentials and packages. Elsewhere these are ordinary names.
+        b"auth.json" => path.with_file_name("composer.json").exists(),
+        b"vendor" => path.join("autoload.php").exists(),
+        _ => name.starts_with(b"."),
+    }
+}
+
+/// Includes leftovers such as `config.php.bak` and `config.php~`.
+fn is_source(name: &[u8]) -> bool {
+    let name = String::from_utf8_lossy(name).to_ascii_lowercase();
+    let extension = name.rsplit_once('.').map_or("", |(_, extension)| extension);
+    name.contains(".php") || SOURCE_EXTENSIONS.contains(&extension)
+}

@@ -1,0 +1,146 @@
+//! The HTTP server: its life cycle, its connections, and the dispatch of requests.
+
+use std::convert::Infallible;
+use std::io;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body_util::combinators::UnsyncBoxBody;
+use http_body_util::{BodyExt, Full};
+use hyper::body::Incoming;
+use hyper::header::{CONTENT_TYPE, HeaderName, HeaderValue, LOCATION};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Request, StatusCode};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use crate::fpm::Fpm;
+use crate::gateway::{Gateway, Peers};
+use crate::route::{Route, route};
+use crate::{Env, Error, cannot, files};
+
+const MAX_CONNECTIONS: usize = 4096;
+/// Above the load balancer's limit, because it adds some.
+const MAX_HEADERS: usize = 512;
+const MAX_HEAD_BYTES: usize = 128 * 1024;
+/// Longer than the load balancer keeps an idle connection, so that it closes first.
+const KEEP_ALIVE: Duration = Duration::from_secs(120);
+/// With the time that php-fpm gets, this stays below the 10 s between SIGTERM and SIGKILL.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(crate) type Response = hyper::Response<UnsyncBoxBody<Bytes, io::Error>>;
+
+pub(crate) async fn run(
+    program: &Path,
+    root: PathBuf,
+    address: SocketAddr,
+    env: &Env,
+) -> Result<(), Error> {
+    let mut terminate = signal(SignalKind::terminate()).map_err(cannot("handle SIGTERM"))?;
+    let mut fpm = Fpm::start(program, env).await?;
+    let gateway = Arc::new(Gateway::new(root, &fpm));
+    let (stop, stopping) = watch::channel(());
+    let mut connections = JoinSet::new();
+    let result = tokio::select! {
+        biased;
+        _ = terminate.recv() => Ok(()),
+        status = fpm.child.wait() => {
+            Err(status.map_or_else(cannot("wait for php-fpm"), Error::FpmExited))
+        }
+        result = listen(address, &gateway, &stopping, &mut connections) => result,
+    };
+    drop(stop);
+    let _ = timeout(SHUTDOWN_TIMEOUT, connections.join_all()).await;
+    fpm.stop().await;
+    result
+}
+
+async fn listen(
+    address: SocketAddr,
+    gateway: &Arc<Gateway>,
+    stopping: &watch::Receiver<()>,
+    connections: &mut JoinSet<()>,
+) -> Result<(), Error> {
+    let listener = TcpListener::bind(address).await.map_err(cannot("listen on HOST:PORT"))?;
+    let local = listener.local_addr().map_err(cannot("listen on HOST:PORT"))?;
+    eprintln!("rung: serving {} with php-fpm on {local}", gateway.root.display());
+    loop {
+        tokio::select! {
+            Some(_) = connections.join_next() => {}
+            accepted = listener.accept(), if connections.len() < MAX_CONNECTIONS => match accepted {
+                Ok((stream, remote)) => {
+                    let peers = Peers { local, remote };
+                    connections.spawn(connection(stream, peers, gateway.clone(), stopping.clone()));
+                }
+                Err(error) => {
+                    eprintln!("rung: cannot accept a connection: {error}");
+                    sleep(Duration::from_millis(100)).await;
+                }
+            },
+        }
+    }
+}
+
+async fn connection(
+    stream: TcpStream,
+    peers: Peers,
+    gateway: Arc<Gateway>,
+    mut stopping: watch::Receiver<()>,
+) {
+    let _ = stream.set_nodelay(true);
+    let gateway = &*gateway;
+    let service =
+        service_fn(
+            |request| async move { Ok::<_, Infallible>(respond(gateway, peers, request).await) },
+        );
+    let mut builder = http1::Builder::new();
+    builder.timer(TokioTimer::new()).header_read_timeout(KEEP_ALIVE);
+    builder.max_headers(MAX_HEADERS).max_buf_size(MAX_HEAD_BYTES);
+    let mut serving = pin!(builder.serve_connection(TokioIo::new(stream), service));
+    tokio::select! {
+        _ = serving.as_mut() => return,
+        _ = stopping.changed() => serving.as_mut().graceful_shutdown(),
+    }
+    let _ = serving.await;
+}
+
+async fn respond(gateway: &Gateway, peers: Peers, request: Request<Incoming>) -> Response {
+    let uri = request.uri();
+    match route(&gateway.root, uri.path()) {
+        Ok(Route::Script(script)) => gateway.run(&script, peers, request).await,
+        Ok(Route::File(path)) => files::respond(&path, request.method(), request.headers()),
+        Ok(Route::AddSlash) => {
+            // Browsers would read `//name/` as another host.
+            let path = uri.path().trim_start_matches('/');
+            let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
+            let mut response = plain(StatusCode::MOVED_PERMANENTLY);
+            set(&mut response, LOCATION, &format!("/{path}/{query}"));
+            response
+        }
+        Err(status) => plain(status),
+    }
+}
+
+/// A response whose body only names its status.
+pub(crate) fn plain(status: StatusCode) -> Response {
+    let body = Full::from(format!("{status}\n")).map_err(|never| match never {});
+    let mut response = Response::new(body.boxed_unsync());
+    *response.status_mut() = status;
+    set(&mut response, CONTENT_TYPE, "text/plain");
+    response
+}
+
+pub(crate) fn set(response: &mut Response, name: HeaderName, value: &str) {
+    if let Ok(value) = HeaderValue::from_str(value) {
+        response.headers_mut().insert(name, value);
+    }
+}

@@ -1,0 +1,324 @@
+//! The server with the machine's php-fpm, and curl as the client.
+
+use std::fs;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::sync::mpsc::{Receiver, channel};
+use std::time::Duration;
+
+use rung_test_support::skip;
+use rustix::process::{Pid, Signal, kill_process};
+use tempfile::TempDir;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+const VARIABLES: &str =
+    r#"<?php foreach ($_SERVER as $k => $v) if (is_string($v)) echo "$k=$v\n";"#;
+/// Sends a line, waits for the file `go`, and sends another.
+const WAITS: &str = r#"<?php while (ob_get_level()) ob_end_flush(); echo "first\n"; flush();
+    while (!file_exists('go')) usleep(5000); echo "second\n";"#;
+
+struct Server {
+    child: Child,
+    dir: TempDir,
+    address: String,
+    log: Receiver<String>,
+}
+
+fn write(dir: &Path, name: &str, content: impl AsRef<[u8]>) {
+    let path = dir.join(name);
+    fs::create_dir_all(path.parent().unwrap()).unwrap();
+    fs::write(path, content).unwrap();
+}
+
+impl Server {
+    fn spawn(dir: TempDir, root: &str, env: &[(&str, &str)]) -> Server {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_rung-php-test-server"));
+        command.arg(root).current_dir(&dir).env_clear().stderr(Stdio::piped());
+        command.envs([("HOST", "127.0.0.1"), ("PORT", "0"), ("PATH", "/usr/local/bin:/usr/bin")]);
+        let mut child = command.envs(env.iter().copied()).spawn().unwrap();
+        let lines = BufReader::new(child.stderr.take().unwrap()).lines().map_while(Result::ok);
+        let (sender, log) = channel();
+        std::thread::spawn(move || lines.for_each(|line| _ = sender.send(line)));
+        Server { child, dir, address: String::new(), log }
+    }
+
+    fn start(files: &[(&str, &str)], env: &[(&str, &str)]) -> Option<Server> {
+        let dir = tempfile::tempdir().unwrap();
+        files.iter().for_each(|(name, content)| write(dir.path(), name, content));
+        let mut server = Server::spawn(dir, ".", env);
+        let line = server.logged("rung: ");
+        if line.contains("this node has neither") {
+            skip("php-fpm is not installed; scripts/test.sh installs it");
+            return None;
+        }
+        server.address = line.split_once("php-fpm on ").expect(&line).1.to_owned();
+        Some(server)
+    }
+
+    #[track_caller]
+    fn logged(&self, text: &str) -> String {
+        loop {
+            let line = self.log.recv_timeout(TIMEOUT).expect(text);
+            eprintln!("{line}");
+            if line.contains(text) {
+                return line;
+            }
+        }
+    }
+
+    /// The status and the output of curl.
+    fn curl(&self, path: &str, options: &[&str]) -> (u16, String) {
+        let mut curl = Command::new("curl");
+        curl.args(["-s", "--noproxy", "*", "--path-as-is", "-m", "60", "-w", "%{http_code}"]);
+        curl.args(options).arg(format!("http://{}{path}", self.address)).current_dir(&self.dir);
+        let mut text = String::from_utf8(curl.output().unwrap().stdout).unwrap();
+        (text.split_off(text.len() - 3).parse().unwrap(), text)
+    }
+
+    #[track_caller]
+    fn expect(&self, path: &str, options: &[&str], status: u16, lines: &[&str]) -> String {
+        let (actual, text) = self.curl(path, options);
+        assert_eq!(actual, status, "{path} {options:?}: {text}");
+        for line in lines {
+            assert!(text.lines().any(|actual| actual == *line), "{path}: no {line:?} in {text}");
+        }
+        text
+    }
+
+    fn terminate(&self) {
+        kill_process(Pid::from_child(&self.child), Signal::TERM).unwrap();
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        if self.child.try_wait().unwrap().is_none() {
+            self.terminate();
+            self.child.wait().unwrap();
+        }
+    }
+}
+
+#[test]
+fn paths_reach_scripts_as_with_nginx() {
+    let files = [
+        ("index.php", VARIABLES),
+        ("a b/index.php", VARIABLES),
+        ("docs/index.html", "manual"),
+        ("empty/file.txt", ""),
+    ];
+    let Some(server) = Server::start(&files, &[]) else { return };
+    server.expect("/", &[], 200, &["SCRIPT_NAME=/index.php", "REQUEST_URI=/"]);
+    server.expect("/a%20b/", &[], 200, &["SCRIPT_NAME=/a b/index.php"]);
+    let path_info = ["PATH_INFO=/.NET/é x.php", "PHP_SELF=/index.php/.NET/é x.php"];
+    server.expect("/index.php/.NET/%C3%A9%20x.php", &[], 200, &path_info);
+    let front = ["SCRIPT_NAME=/index.php", "REQUEST_URI=/wiki/.NET?a=%20", "QUERY_STRING=a=%20"];
+    assert!(!server.expect("/wiki/.NET?a=%20", &[], 200, &front).contains("PATH_INFO"));
+    for path in ["/empty/", "/empty/file.txt/x.php"] {
+        server.expect(path, &[], 200, &["SCRIPT_NAME=/index.php"]);
+    }
+    server.expect("/missing.php", &[], 404, &[]);
+    server.expect("/docs/", &[], 200, &["manual"]);
+    server.expect("//docs?a=b", &["-i"], 301, &["location: /docs/?a=b"]);
+}
+
+#[test]
+fn scripts_see_the_client_and_the_environment() {
+    let env = r#"<?php echo getenv('SECRET'), '|', $_ENV['SECRET'], "\n";
+        session_start(); echo $_SESSION['n'] = ($_SESSION['n'] ?? 0) + 1;"#;
+    let files = [("index.php", VARIABLES), ("env.php", env)];
+    let variables = [("SECRET", "a\"; ${b}"), ("TMPDIR", "/no such; folder")];
+    let Some(server) = Server::start(&files, &variables) else { return };
+    for count in ["1", "2"] {
+        server.expect(
+            "/env.php",
+            &["-b", "jar", "-c", "jar"],
+            200,
+            &["a\"; ${b}|a\"; ${b}", count],
+        );
+    }
+    let headers = [
+        "-HHost: shop.test",
+        "-HX-Forwarded-Proto: https",
+        "-HX-Forwarded-For: 2001:db8::1",
+        "-HCookie: a=1",
+        "-HCookie: b=2",
+        "-HProxy: dropped",
+        "-HX_Forwarded_For: dropped",
+        "-uann:secret",
+    ];
+    let expected = [
+        "HTTPS=on",
+        "SERVER_NAME=shop.test",
+        "SERVER_PORT=443",
+        "REMOTE_ADDR=2001:db8::1",
+        "HTTP_COOKIE=a=1; b=2",
+        "PHP_AUTH_USER=ann",
+    ];
+    assert!(!server.expect("/", &headers, 200, &expected).contains("dropped"));
+    let expected = ["SERVER_PORT=8080", "REMOTE_ADDR=127.0.0.1", "REQUEST_SCHEME=http"];
+    assert!(!server.expect("/", &["-HHost: shop.test:8080"], 200, &expected).contains("HTTPS="));
+    let [a, b] = ["A", "B"].map(|name| format!("-H{name}: {}", "x".repeat(40_000)));
+    server.expect("/", &[&a, &b], 200, &[&format!("HTTP_B={}", "x".repeat(40_000))]);
+    server.expect("/", &[&a, &a], 431, &[]);
+}
+
+#[test]
+fn private_files_are_not_served() {
+    let hidden = [
+        ".env",
+        ".git/config",
+        "rung.toml",
+        "composer.json",
+        "composer.lock",
+        "auth.json",
+        "vendor/autoload.php",
+        "vendor/composer/installed.json",
+        "config.php.bak",
+        "config.php~",
+        "config.PHP",
+        "config.inc",
+        "view.phtml",
+    ];
+    let denied = ["data/db.sqlite", "data/deep/run.php", "utf16/file.txt", "uploads/run.php"];
+    let public = [".well-known/security.txt", "js/vendor/a.js", "data/open/a.txt", "uploads/a.txt"];
+    let Some(server) = Server::start(&[("index.php", "front")], &[]) else { return };
+    let dir = server.dir.path();
+    hidden.iter().chain(&denied).chain(&public).for_each(|name| write(dir, name, "content"));
+    write(dir, "data/.htaccess", b"# Acc\xe8s\r\nRequire all denied\r\n");
+    write(dir, "data/open/.htaccess", "Require all granted");
+    write(dir, "uploads/.htaccess", "<IfModule php_module>\nphp_flag engine off\n</IfModule>");
+    let utf16 = "\u{feff}Deny from all\r\n".encode_utf16().flat_map(u16::to_le_bytes);
+    write(dir, "utf16/.htaccess", utf16.collect::<Vec<_>>());
+    for (names, status) in [(&hidden[..], 404), (&denied, 403), (&public, 200)] {
+        for name in names {
+            let text = server.expect(&format!("/{name}"), &[], status, &[]);
+            assert_eq!(text == "content", status == 200, "{name}");
+        }
+    }
+    for path in ["/js/../.env", "/js/%2e%2e/rung.toml", "/js%2f..%2f.env", "/index.php%00.txt"] {
+        server.expect(path, &[], 400, &[]);
+    }
+    server.expect("/%2eenv", &[], 404, &[]);
+    server.expect("/.//data/./db.sqlite", &[], 403, &[]);
+}
+
+#[test]
+fn static_files_support_validators_and_ranges() {
+    let large = "0123456789".repeat(20_000);
+    let Some(server) = Server::start(&[("a.css", &large), ("empty", "")], &[]) else { return };
+    assert_eq!(server.curl("/a.css", &[]), (200, large.clone()));
+    assert_eq!(server.curl("/empty", &[]), (200, String::new()));
+    let head = ["content-type: text/css", "content-length: 200000"];
+    let head = server.expect("/a.css", &["-I"], 200, &head);
+    let value = |name| head.lines().find_map(|line| line.strip_prefix(name)).unwrap();
+    let (etag, modified) = (value("etag: "), value("last-modified: "));
+    for condition in
+        [format!("If-None-Match: \"x\", W/{etag}"), format!("If-Modified-Since: {modified}")]
+    {
+        assert_eq!(server.curl("/a.css", &["-H", &condition]), (304, String::new()));
+    }
+    for (range, part) in [("3-70000", 3..70_001), ("-4", 199_996..200_000), ("7-", 7..200_000)] {
+        let options = ["-r", range, "-H", &format!("If-Range: {etag}")];
+        assert_eq!(server.curl("/a.css", &options), (206, large[part].to_owned()));
+    }
+    server.expect("/a.css", &["-i", "-r2-4"], 206, &["content-range: bytes 2-4/200000"]);
+    server.expect("/a.css", &["-i", "-r200000-"], 416, &["content-range: bytes */200000"]);
+    server.expect("/a.css", &["-r0-1", "-HIf-Range: \"old\""], 200, &[]);
+    server.expect("/a.css", &["-dx"], 405, &[]);
+    server.expect("/other", &[], 404, &[]);
+}
+
+#[test]
+fn request_bodies_arrive_within_the_upload_limit() {
+    let upload = "<?php echo isset($_FILES['f']) ? $_FILES['f']['size'] : 'too large';";
+    let body: String = (0..500_000).map(|number| format!("{number},")).collect();
+    let files = [
+        ("echo.php", "<?php readfile('php://input');"),
+        ("ignores.php", "ignored"),
+        ("upload.php", upload),
+        ("more/upload.php", upload),
+        ("more/.user.ini", "upload_max_filesize = 20M\npost_max_size = 20M"),
+        ("3mb", &body),
+        ("6mb", &body.repeat(2)),
+    ];
+    let Some(server) = Server::start(&files, &[("PHP_UPLOAD_LIMIT", "4M")]) else { return };
+    let chunked = "-HTransfer-Encoding: chunked";
+    for framing in ["-HA: b", chunked] {
+        assert_eq!(server.curl("/echo.php", &[framing, "-da=b"]), (200, "a=b".to_owned()));
+        assert!(server.curl("/echo.php", &[framing, "-T3mb"]) == (200, body.clone()));
+        server.expect("/ignores.php", &[framing, "-T3mb"], 200, &["ignored"]);
+        server.expect("/upload.php", &[framing, "-Ff=@3mb"], 200, &[&body.len().to_string()]);
+    }
+    server.expect("/upload.php", &["-Ff=@6mb"], 200, &["too large"]);
+    server.expect("/more/upload.php", &["-Ff=@6mb"], 200, &[&(2 * body.len()).to_string()]);
+    server.expect("/echo.php", &[chunked, "-T6mb"], 413, &[]);
+}
+
+#[test]
+fn errors_are_logged_once_and_a_dead_master_stops_the_server() {
+    let headers = "<?php http_response_code(201); setcookie('a', '1'); setcookie('b', '2');";
+    let files = [
+        ("headers.php", headers),
+        ("throws.php", "<?php throw new Exception('broken');"),
+        ("logs.php", "<?php error_log('one'); file_put_contents('php://stdout', \"two\\n\");"),
+        ("crashes.php", "<?php posix_kill(getmypid(), 9);"),
+        ("stops.php", "<?php posix_kill(posix_getppid(), 15);"),
+    ];
+    let Some(mut server) = Server::start(&files, &[("WEB_CONCURRENCY", "1")]) else { return };
+    server.expect("/headers.php", &["-i"], 201, &["set-cookie: a=1", "set-cookie: b=2"]);
+    assert_eq!(server.curl("/throws.php", &[]), (500, String::new()));
+    server.logged("Uncaught Exception: broken");
+    server.expect("/logs.php", &[], 200, &[]);
+    assert!(server.logged("PHP message").ends_with("one"));
+    assert_eq!(server.log.recv_timeout(TIMEOUT).unwrap(), "two");
+    server.expect("/crashes.php", &[], 502, &[]);
+    server.expect("/headers.php", &[], 201, &[]);
+    server.curl("/stops.php", &[]);
+    server.logged("rung: php-fpm stopped");
+    assert!(!server.child.wait().unwrap().success());
+}
+
+#[test]
+fn a_streamed_response_finishes_after_sigterm() {
+    let files = [("index.php", WAITS), ("master.php", "<?php echo posix_getppid();")];
+    let Some(mut server) = Server::start(&files, &[]) else { return };
+    let mut client = TcpStream::connect(&server.address).unwrap();
+    client.set_read_timeout(Some(TIMEOUT)).unwrap();
+    client.write_all(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n").unwrap();
+    let mut response = BufReader::new(client);
+    assert!(response.by_ref().lines().any(|line| line.unwrap() == "first"));
+    let master = server.expect("/master.php", &[], 200, &[]);
+    server.terminate();
+    while TcpStream::connect(&server.address).is_ok() {
+        std::thread::yield_now();
+    }
+    write(server.dir.path(), "go", "");
+    let rest = std::io::read_to_string(response).unwrap();
+    assert!(rest.ends_with("second\n\r\n0\r\n\r\n"), "{rest:?}");
+    assert!(server.child.wait().unwrap().success());
+    assert!(!Path::new("/proc").join(master).exists());
+}
+
+#[test]
+fn start_errors_name_their_cause() {
+    let start = |program: &str, script: &str, root: &str, variable: (&str, &str)| {
+        let dir = tempfile::tempdir().unwrap();
+        // Written by a child: a file that this process has open while it forks cannot be run.
+        write(dir.path(), "source", format!("#!/bin/sh\n{script}"));
+        let mut copy = Command::new("install");
+        assert!(copy.args(["-D", "source", program]).current_dir(&dir).status().unwrap().success());
+        let path = dir.path().join("bin").display().to_string();
+        Server::spawn(dir, root, &[("PATH", &path), variable]).logged("rung: ")
+    };
+    let (fpm, none) = ("sbin/php-fpm8.4", ("A", "b"));
+    assert!(start("bin/other", "", ".", none).contains("install the package php-fpm"));
+    assert!(start(fpm, "", "public", none).contains("\"public\" is not a folder"));
+    assert!(start(fpm, "exit 78", ".", none).contains("php-fpm stopped (exit status: 78)"));
+    assert!(start(fpm, "", ".", ("WEB_CONCURRENCY", "0")).contains("from 1 to 1000"));
+    assert!(start(fpm, "", ".", ("PHP_UPLOAD_LIMIT", "1X")).contains("such as 512M"));
+    let arguments = start("bin/frankenphp", "echo rung: $A \"$@\" >&2", ".", none);
+    assert!(arguments.starts_with("rung: b php-server --listen 127.0.0.1:0 --root /"));
+}
