@@ -170,7 +170,7 @@ async fn a_deploy_packs_uploads_and_asks_for_what_was_stored() {
     assert_eq!(state.changes[0].change, Change::Deploy { bundle: Digest([7; 32]) });
     let limits = rung_bundle::Limits::default();
     let summary = rung_bundle::inspect(state.bundle.as_slice(), &limits).unwrap();
-    assert_eq!(summary.manifest.name, "photos");
+    assert_eq!(summary.manifest.unwrap().name, "photos");
     drop(state);
     assert_eq!(std::fs::read_dir(world.data().join("uploads")).unwrap().count(), 0);
 }

@@ -6,6 +6,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use rung_proto::api::{Engine, Locale};
+use rung_proto::run::RunKind;
 use rung_proto::{Code, Failure, Role};
 use serde::{Deserialize, Serialize};
 use toml::Spanned;
@@ -124,9 +125,14 @@ impl Manifest {
         }
     }
 
-    /// The limits of `ctl run`.
-    pub fn console_limits(&self) -> RunLimits {
-        self.run.unwrap_or(runs::CONSOLE_DEFAULTS)
+    /// The limits of a run, or `None` if the manifest has no such run.
+    pub fn run_limits(&self, kind: &RunKind) -> Option<RunLimits> {
+        Some(match kind {
+            RunKind::Build { .. } => self.build.as_ref()?.limits,
+            RunKind::Release => self.release.as_ref()?.limits,
+            RunKind::Cron { name } => self.cron.get(name)?.task.limits,
+            RunKind::Console => self.run.unwrap_or(runs::CONSOLE_DEFAULTS),
+        })
     }
 
     fn needs_format_9(&self) -> bool {

@@ -284,7 +284,7 @@ impl<R: Read> Read for HashingReader<R> {
 
 /// A name beside `target` that no other writer of this process has and that
 /// [`remove_temporaries`] recognises.
-pub(crate) fn temporary_beside(target: &Path) -> PathBuf {
+pub fn temporary_beside(target: &Path) -> PathBuf {
     static NEXT: AtomicU64 = AtomicU64::new(0);
     let number = NEXT.fetch_add(1, Ordering::Relaxed);
     target.with_file_name(format!("{TEMPORARY}{}-{number}", std::process::id()))

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// Most of the disk that apps leave to the node.
 const MOST_KEPT: u64 = 1 << 30;
@@ -15,7 +15,7 @@ const MEBIBYTE: u64 = 1 << 20;
 ///
 /// # Errors
 /// Says how much it has written.
-pub(crate) fn check(folders: &Path, release: Option<&Path>) -> Result<(), String> {
+pub(crate) fn check(folders: &Path, release: &[PathBuf]) -> Result<(), String> {
     // Without an answer there is nothing to say.
     let Ok(disk) = rustix::fs::statvfs(folders) else { return Ok(()) };
     let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
@@ -23,7 +23,7 @@ pub(crate) fn check(folders: &Path, release: Option<&Path>) -> Result<(), String
     if free >= kept {
         return Ok(());
     }
-    let written = size(folders).saturating_sub(release.map_or(0, size));
+    let written = size(folders).saturating_sub(release.iter().map(|layer| size(layer)).sum());
     if written < kept {
         return Ok(());
     }
@@ -32,7 +32,7 @@ pub(crate) fn check(folders: &Path, release: Option<&Path>) -> Result<(), String
 }
 
 /// What the files below a folder take. Links are not followed.
-fn size(folder: &Path) -> u64 {
+pub(crate) fn size(folder: &Path) -> u64 {
     let mut folders = vec![folder.to_owned()];
     let (mut files, mut blocks) = (0, 0u64);
     while let Some(folder) = folders.pop() {

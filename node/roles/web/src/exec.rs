@@ -8,30 +8,28 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::{self, Read};
-use std::os::unix::process::CommandExt;
+use std::io;
 use std::path::PathBuf;
-use std::process::{Command, Stdio, exit};
+use std::process::exit;
 
 use rustix::process::{Resource, Rlimit, Signal};
 use rustix::thread::{Gid, Uid};
 use serde::{Deserialize, Serialize};
 
 use crate::hostname::Hostname;
+use crate::program::{self, Program};
 use crate::view::{self, View};
-use crate::{cgroups, descriptors};
+use crate::{cgroups, descriptors, terminal};
 
 /// The argument that stands for this step.
 pub const EXEC_ARGUMENT: &str = "exec-app";
 
 /// Longest spec, in bytes.
-const MAX_SPEC: u64 = 8 * 1024 * 1024;
+const MAX_SPEC: usize = 8 * 1024 * 1024;
 /// Processes and threads that the user of an app may have.
 const MAX_PROCESSES: u64 = 4096;
 /// When memory runs out, an app ends before the node that can start it again.
 const OOM_SCORE: &str = "200";
-/// The status of a process that could not become the app, as shells have it.
-const CANNOT_EXECUTE: i32 = 126;
 
 /// What the process is to become.
 #[derive(Serialize, Deserialize, Debug)]
@@ -54,8 +52,13 @@ pub(crate) struct ExecSpec {
     /// Whether the node runs at a raised priority, which the app must not share.
     #[serde(default)]
     pub below_node: bool,
-    /// A line for `/bin/sh -c`.
+    /// A line for `/bin/sh -c`, unless there is a `program`.
     pub command: String,
+    #[serde(default)]
+    pub program: Option<Program>,
+    /// The pseudo-terminal that replaces the standard streams.
+    #[serde(default)]
+    pub terminal: Option<PathBuf>,
     /// The whole environment.
     pub env: BTreeMap<String, String>,
     /// Soft and hard limit of open files, if the hard limit allows it.
@@ -66,33 +69,27 @@ pub(crate) struct ExecSpec {
 /// else in `main`, while the process has one thread. If it fails, it says why on
 /// standard error, which is the app's log, and ends with status 126.
 pub fn exec_app() -> ! {
-    let error = match read_spec() {
-        Ok(spec) => become_app(&spec),
-        Err(error) => format!("cannot read the description of the app: {error}"),
-    };
-    eprintln!("rung: {error}");
-    exit(CANNOT_EXECUTE)
-}
-
-fn read_spec() -> Result<ExecSpec, String> {
-    let mut bytes = Vec::new();
-    io::stdin().lock().take(MAX_SPEC).read_to_end(&mut bytes).map_err(|e| e.to_string())?;
-    serde_json::from_slice(&bytes).map_err(|e| e.to_string())
-}
-
-/// Returns only if it fails, with the reason.
-fn become_app(spec: &ExecSpec) -> String {
-    if let Err(error) = prepare(spec) {
-        return error;
+    let spec = read_spec();
+    let spec = spec.map_err(|error| format!("cannot read the description of the app: {error}"));
+    match spec.and_then(|spec| prepare(&spec).map(|()| spec)) {
+        Ok(spec) => exit(program::execute(&spec)),
+        Err(error) => {
+            eprintln!("rung: {error}");
+            exit(program::CANNOT_EXECUTE)
+        }
     }
-    let error = Command::new("/bin/sh")
-        .arg("-c")
-        .arg(shell_line(&spec.command))
-        .env_clear()
-        .envs(&spec.env)
-        .stdin(Stdio::null())
-        .exec();
-    format!("cannot start /bin/sh: {error}")
+}
+
+/// Reads one line, byte by byte: what follows it is the standard input of a console.
+fn read_spec() -> io::Result<ExecSpec> {
+    let (mut bytes, mut byte) = (Vec::new(), [0]);
+    while bytes.len() < MAX_SPEC && rustix::io::read(io::stdin(), &mut byte)? == 1 {
+        match byte {
+            [b'\n'] => break,
+            [byte] => bytes.push(byte),
+        }
+    }
+    Ok(serde_json::from_slice(&bytes)?)
 }
 
 fn prepare(spec: &ExecSpec) -> Result<(), String> {
@@ -101,6 +98,9 @@ fn prepare(spec: &ExecSpec) -> Result<(), String> {
         move |error: rustix::io::Errno| format!("cannot {what}: {error}")
     };
     rustix::process::setsid().map_err(failed("start a session"))?;
+    if let Some(path) = &spec.terminal {
+        terminal::adopt(path).map_err(|e| format!("cannot use the terminal: {e}"))?;
+    }
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
     if spec.below_node {
         rung_sched::enter_app_class(spec.parent, spec.group.is_some());
@@ -125,6 +125,10 @@ fn prepare(spec: &ExecSpec) -> Result<(), String> {
     if let Some((uid, gid)) = spec.user {
         // Counted for the whole user, so it is no limit to set on our own.
         limit(Resource::Nproc, MAX_PROCESSES).map_err(failed("limit processes"))?;
+        // Programs that log to /dev/stdout open the pipe again, which only its owner may.
+        for stream in [rustix::stdio::stdin(), rustix::stdio::stdout(), rustix::stdio::stderr()] {
+            let _ = std::os::unix::fs::fchown(stream, Some(uid), Some(gid));
+        }
         change_user(uid, gid).map_err(failed("change the user"))?;
     }
     // A node that is not root may have been given some. Old kernels have none.
@@ -154,35 +158,4 @@ fn change_user(uid: u32, gid: u32) -> Result<(), rustix::io::Errno> {
     rustix::thread::set_thread_groups(&[])?;
     rustix::thread::set_thread_res_gid(gid, gid, gid)?;
     rustix::thread::set_thread_res_uid(uid, uid, uid)
-}
-
-/// A plain command replaces the shell, so that the process which dies with the
-/// node is the app itself. Anything with syntax is left to the shell.
-fn shell_line(command: &str) -> String {
-    let plain = |c: char| c.is_ascii_alphanumeric() || " -_./=:,@%+$\"'{}".contains(c);
-    let first = command.split_whitespace().next().unwrap_or_default();
-    let is_path = first.contains('/') && !first.contains('=');
-    let words =
-        ["python3", "python", "node", "ruby", "java", "php", "deno", "bun", "npm", "bundle"];
-    if command.chars().all(plain) && (is_path || words.contains(&first)) {
-        format!("exec {command}")
-    } else {
-        command.to_owned()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_plain_command_replaces_the_shell_and_syntax_does_not() {
-        assert_eq!(shell_line("./photos web --port $PORT"), "exec ./photos web --port $PORT");
-        assert_eq!(shell_line("python3 app.py"), "exec python3 app.py");
-        for left in
-            ["cd x && ./y", "A=b ./x", "A=/b x", "./a; ./b", "while true", "./a | ./b", "./a $(b)"]
-        {
-            assert_eq!(shell_line(left), left);
-        }
-    }
 }

@@ -9,7 +9,7 @@
 use std::fs;
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, lchown, symlink};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use tracing::warn;
 
@@ -18,7 +18,7 @@ use crate::view::Means;
 /// Makes them for an app that runs as `user`, or as this process does.
 pub(crate) fn make(
     private: &Path,
-    release: &Path,
+    layers: &[PathBuf],
     means: Means,
     user: Option<(u32, u32)>,
 ) -> io::Result<()> {
@@ -34,10 +34,19 @@ pub(crate) fn make(
         make_own(&private.join("work"), None)?;
         return make_own(&app, user);
     }
-    copy(release, &app)
+    make_own(&app, user)?;
+    for layer in layers {
+        for entry in fs::read_dir(layer)? {
+            let name = entry?.file_name();
+            if name != rung_bundle::layer::MARKER {
+                copy(&layer.join(&name), &app.join(&name))?;
+            }
+        }
+    }
+    Ok(())
 }
 
-fn make_own(path: &Path, user: Option<(u32, u32)>) -> io::Result<()> {
+pub(crate) fn make_own(path: &Path, user: Option<(u32, u32)>) -> io::Result<()> {
     fs::DirBuilder::new().mode(0o700).create(path)?;
     match user {
         Some((uid, gid)) => lchown(path, Some(uid), Some(gid)),
@@ -93,7 +102,7 @@ mod tests {
         symlink("bin/run", release.join("link")).unwrap();
         symlink("/nowhere", release.join("broken")).unwrap();
         let private = dir.path().join("run");
-        make(&private, &release, Means::Path, None).unwrap();
+        make(&private, std::slice::from_ref(&release), Means::Path, None).unwrap();
         let app = private.join("app");
         assert_eq!(fs::read(app.join("link")).unwrap(), b"one");
         assert_eq!(fs::metadata(app.join("bin/run")).unwrap().mode() & 0o777, 0o700);
@@ -101,7 +110,7 @@ mod tests {
         fs::write(app.join("bin/run"), "two").unwrap();
         fs::write(private.join("home/tmp/left"), "").unwrap();
         assert_eq!(fs::read(release.join("bin/run")).unwrap(), b"one");
-        make(&private, &release, Means::Path, None).unwrap();
+        make(&private, std::slice::from_ref(&release), Means::Path, None).unwrap();
         assert_eq!(fs::read(app.join("bin/run")).unwrap(), b"one");
         assert!(!private.join("home/tmp/left").exists());
     }

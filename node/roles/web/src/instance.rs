@@ -29,7 +29,7 @@ use crate::role::Shared;
 use operation::{Operation, OperationId};
 use probe::CheckError;
 pub(crate) use spec::Goal;
-pub use spec::InstanceSpec;
+pub use spec::{InstanceSpec, RunSpec};
 
 /// A worker does not listen. It counts as healthy when it has run for this long.
 const WORKER_WARM_UP: Duration = Duration::from_secs(1);
@@ -44,7 +44,7 @@ enum InstanceMessage {
 /// The result of an [`Operation`].
 enum Outcome {
     Event(Event),
-    Prepared(PathBuf),
+    Prepared(Vec<PathBuf>),
     Launched(Box<Running>),
     Exited(String),
     Checked(Result<(), CheckError>),
@@ -63,7 +63,7 @@ struct Instance {
     /// Opened when the actor starts.
     log: Option<Arc<AppLog>>,
     last: LastWords,
-    release_dir: PathBuf,
+    layer_dirs: Vec<PathBuf>,
     running: Option<Running>,
     captures: Vec<oneshot::Receiver<()>>,
     checks: u32,
@@ -106,7 +106,7 @@ pub(crate) fn actor(
             deadline: cx.timer(|| InstanceMessage::Deadline),
             log: None,
             last: LastWords::default(),
-            release_dir: PathBuf::new(),
+            layer_dirs: Vec::new(),
             running: None,
             captures: Vec::new(),
             checks: 0,
@@ -187,7 +187,7 @@ impl Actor for Instance {
         if self.log.is_some() && self.lifecycle.state() != InstanceState::Stopped {
             let goal = *self.goal.borrow();
             let state = match goal {
-                Goal::Run => InstanceState::Starting,
+                Goal::Prepare | Goal::Run => InstanceState::Starting,
                 Goal::Retire | Goal::Drain => InstanceState::Draining,
             };
             let restarts = self.restarts().saturating_add(1);
@@ -211,8 +211,8 @@ impl Instance {
     async fn accept(&mut self, outcome: Outcome, cx: &Context<InstanceMessage>) -> Event {
         match outcome {
             Outcome::Event(event) => event,
-            Outcome::Prepared(dir) => {
-                self.release_dir = dir;
+            Outcome::Prepared(dirs) => {
+                self.layer_dirs = dirs;
                 Event::Prepared(Ok(()))
             }
             Outcome::Launched(running) => {

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
 use futures_util::future::join_all;
-use rung_proto::InstanceId;
 use rung_proto::soft::InstanceState;
+use rung_proto::{Digest, InstanceId};
 use rung_runtime::{Actor, Child, ChildSpec, Context, TaskResult};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
@@ -15,6 +15,7 @@ use tokio::task::JoinHandle;
 use crate::gate::Gate;
 use crate::instance::{self, Goal, InstanceSpec, off_thread};
 use crate::role::Shared;
+use crate::run;
 
 /// How long an instance may take to kill its processes when the set stops or crashes.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -23,6 +24,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Default)]
 pub(crate) struct Desired {
     instances: BTreeMap<InstanceId, (Arc<InstanceSpec>, Goal)>,
+    /// See [`crate::WebRole::retain`]. `None` until the control state is known.
+    retained: Option<BTreeMap<String, Vec<Digest>>>,
     /// The node is stopping.
     is_closed: bool,
 }
@@ -42,6 +45,12 @@ impl Desired {
             self.instances.insert(id, (spec, goal.max(known)));
         }
         changed || !before.is_empty()
+    }
+
+    /// Returns whether anything has changed.
+    pub fn retain(&mut self, apps: BTreeMap<String, Vec<Digest>>) -> bool {
+        let before = self.retained.replace(apps);
+        before != self.retained
     }
 
     /// Lists nothing from now on.
@@ -66,6 +75,8 @@ struct InstanceSet {
     shared: Arc<Shared>,
     desired: watch::Receiver<Desired>,
     members: BTreeMap<InstanceId, Member>,
+    /// The retained apps as of the last garbage collection.
+    collected: Option<BTreeMap<String, Vec<Digest>>>,
 }
 
 struct Member {
@@ -82,7 +93,7 @@ pub(crate) fn spec(shared: Arc<Shared>, desired: watch::Receiver<Desired>) -> Ch
         cx.watch(desired.clone(), || InstanceSetMessage::DesiredChanged);
         cx.notify(InstanceSetMessage::DesiredChanged);
         let (shared, desired) = (Arc::clone(&shared), desired.clone());
-        InstanceSet { shared, desired, members: BTreeMap::new() }
+        InstanceSet { shared, desired, members: BTreeMap::new(), collected: None }
     })
 }
 
@@ -95,7 +106,12 @@ impl Actor for InstanceSet {
         cx: &Context<InstanceSetMessage>,
     ) -> TaskResult {
         match message {
-            InstanceSetMessage::DesiredChanged => self.reconcile(cx),
+            InstanceSetMessage::DesiredChanged => {
+                self.reconcile(cx);
+                if self.desired.borrow().retained != self.collected {
+                    self.collect_releases(cx);
+                }
+            }
             InstanceSetMessage::InstanceFinished(id) => {
                 self.finish(id, cx).await;
                 self.reconcile(cx);
@@ -140,6 +156,7 @@ impl InstanceSet {
             if !is_kept {
                 self.shared.gates.send_modify(|gates| drop(gates.remove(id)));
                 self.shared.forget(*id);
+                self.shared.runs.delist(*id);
             }
             is_kept
         });
@@ -176,13 +193,22 @@ impl InstanceSet {
         (suspended, released)
     }
 
-    fn collect_releases(&self, cx: &Context<InstanceSetMessage>) {
+    fn collect_releases(&mut self, cx: &Context<InstanceSetMessage>) {
         let desired = self.desired.borrow();
         let in_use =
             self.members.iter().filter(|(id, it)| it.actor.is_some() || desired.contains(**id));
-        let keep: BTreeSet<_> = in_use.map(|(_, member)| member.spec.digest).collect();
-        let shared = Arc::clone(&self.shared);
-        cx.spawn(off_thread(move || shared.collect_releases(&keep)));
+        let in_use = in_use.flat_map(|(_, member)| &member.spec.layers);
+        let retained = desired.retained.iter().flat_map(BTreeMap::values).flatten();
+        let keep: BTreeSet<_> = in_use.chain(retained).copied().collect();
+        let computed = Instant::now();
+        self.collected = desired.retained.clone();
+        let (shared, apps) = (Arc::clone(&self.shared), desired.retained.clone());
+        cx.spawn(off_thread(move || {
+            shared.collect_releases(&keep, computed);
+            if let Some(apps) = apps {
+                shared.builder.remove_caches_except(|app| apps.contains_key(app));
+            }
+        }));
     }
 }
 
@@ -192,13 +218,18 @@ fn start(
     goal: Goal,
     cx: &Context<InstanceSetMessage>,
 ) -> Member {
-    let (id, gate) = (spec.id, Arc::new(Gate::new()));
-    shared.gates.send_modify(|gates| drop(gates.insert(id, Arc::clone(&gate))));
-    // The leader counts a drained instance without a status as gone.
+    let id = spec.id;
     let state = if goal == Goal::Run { InstanceState::Starting } else { InstanceState::Draining };
-    shared.publish(spec.status(state));
     let (goal, goals) = watch::channel(goal);
-    let actor = instance::actor(Arc::clone(shared), Arc::clone(&spec), gate, goals);
+    let actor = if spec.run.is_some() {
+        run::actor(Arc::clone(shared), Arc::clone(&spec), goals)
+    } else {
+        let gate = Arc::new(Gate::new());
+        shared.gates.send_modify(|gates| drop(gates.insert(id, Arc::clone(&gate))));
+        // The leader counts a drained instance without a status as gone.
+        shared.publish(spec.status(state));
+        instance::actor(Arc::clone(shared), Arc::clone(&spec), gate, goals)
+    };
     let actor = cx.monitored_child(actor, move |_| InstanceSetMessage::InstanceFinished(id));
     Member { spec, goal, actor: Some(actor), is_releasing_user: false }
 }

@@ -1,13 +1,11 @@
-//! Starting the process of an instance.
+//! Starting the process of an instance or a run.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use rung_bundle::Owner;
 use rung_proto::InstanceId;
 use rustix::process::Signal;
 use tokio::process::Child;
@@ -15,23 +13,23 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use crate::cause::LastWords;
+use crate::environment::{Paths, environment};
 use crate::exec::ExecSpec;
-use crate::family::{self, Family};
-use crate::folders;
+use crate::family::Family;
 use crate::hostname::Hostname;
 use crate::instance::InstanceSpec;
 use crate::logs::{self, AppLog, Source};
 use crate::ports::PortLease;
-use crate::procfs;
+use crate::program::Program;
 use crate::role::Shared;
 use crate::view::{self, Means, View};
+use crate::{folders, packages};
 
 /// How long the test command of a release may take.
 const TEST: Duration = Duration::from_secs(120);
 /// How long the pipes of a process that is gone are read on. A process that
 /// left its session may hold them for ever.
 pub(crate) const LAST_WORDS: Duration = Duration::from_secs(1);
-const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// A process that runs.
 pub(crate) struct Running {
@@ -46,10 +44,43 @@ pub(crate) struct Running {
 pub(crate) struct Launch {
     pub shared: Arc<Shared>,
     pub spec: Arc<InstanceSpec>,
-    /// Of the unpacked release.
-    pub dir: PathBuf,
+    /// The result of [`prepare`].
+    pub layer_dirs: Vec<PathBuf>,
     pub log: Arc<AppLog>,
     pub last: LastWords,
+}
+
+/// What distinguishes one process of an instance or a run from another.
+#[derive(Default)]
+pub(crate) struct Process {
+    /// A shell command, unless there is a `program`.
+    pub command: String,
+    pub program: Option<Program>,
+    pub port: Option<u16>,
+    /// The path of a pseudo-terminal, and its `TERM`.
+    pub terminal: Option<(PathBuf, String)>,
+    /// The build cache.
+    pub cache: Option<PathBuf>,
+}
+
+/// Checks the system packages, and fetches and unpacks the layers. Returns their directories.
+pub(crate) async fn prepare(
+    shared: &Arc<Shared>,
+    spec: &InstanceSpec,
+) -> Result<Vec<PathBuf>, String> {
+    let node = &shared.config.node_name;
+    if spec.layers.is_empty() {
+        let release = spec.release;
+        return Err(format!(
+            "release {release} was not built for the platform of {node}; deploy again"
+        ));
+    }
+    if let Some(build) = &spec.manifest.build {
+        packages::check(&build.packages).await.map_err(|error| format!("{node}: {error}"))?;
+    }
+    let owner = shared.user_of(&spec.app).await?;
+    let layers = spec.layers.iter().map(|layer| shared.releases.ready(*layer, owner));
+    join_all(layers).await.into_iter().collect()
 }
 
 impl Launch {
@@ -93,15 +124,20 @@ impl Launch {
         command: &str,
         port: Option<u16>,
     ) -> Result<(Arc<Family>, Child), String> {
+        self.make_folders().await?;
+        self.spawn(Process { command: command.to_owned(), port, ..Process::default() }).await
+    }
+
+    /// Starts a process in the folders of the last [`Launch::make_folders`].
+    pub async fn spawn(&self, process: Process) -> Result<(Arc<Family>, Child), String> {
         let (shared, spec) = (&self.shared, &self.spec);
         let user = shared.user_of(&spec.app).await?;
-        let private = shared.private_dir(spec.id);
-        self.make_folders(user, private.clone())
-            .await
-            .map_err(|error| format!("its folder {} cannot be made: {error}", private.display()))?;
         let user_name = shared.users.name_of(&spec.app);
-        let (view, dir, home) = self.view(&private, &user_name);
-        let env = environment(shared, spec, port, &home, &user_name);
+        let (view, paths) = self.view(&user_name, process.cache.as_deref());
+        let mut env = environment(&shared.config, spec, process.port, &paths, &user_name)
+            .map_err(|error| error.to_string())?;
+        let (terminal, term) = process.terminal.unzip();
+        env.extend(term.map(|term| ("TERM".to_owned(), term)));
         let group = shared.cgroups.make();
         let worker = spec.process.as_deref().filter(|_| view.is_some());
         let hostname =
@@ -109,12 +145,14 @@ impl Launch {
         let exec = ExecSpec {
             parent: std::process::id(),
             user,
-            dir,
+            dir: paths.app,
             view,
             hostname,
             group: group.clone(),
             below_node: rung_sched::is_prioritized(),
-            command: command.to_owned(),
+            command: process.command,
+            program: process.program,
+            terminal,
             env,
             open_files: shared.config.open_files,
         };
@@ -136,27 +174,47 @@ impl Launch {
         Ok((family, child))
     }
 
-    /// The view to make for the app, and its folder and home as it sees them.
-    fn view(&self, private: &Path, user_name: &str) -> (Option<View>, PathBuf, PathBuf) {
-        if self.shared.means == Means::Path {
-            return (None, private.join("app"), private.join("home"));
+    /// A build changes a real copy, whose directories are then packed and cached.
+    fn means(&self) -> Means {
+        match self.shared.means {
+            Means::Overlay if self.spec.is_build() => Means::Copy,
+            means => means,
+        }
+    }
+
+    /// The view to make for the app, and its folders as it sees them.
+    fn view(&self, user_name: &str, cache: Option<&Path>) -> (Option<View>, Paths) {
+        let (private, means) = (self.shared.private_dir(self.spec.id), self.means());
+        let manifest = &self.spec.manifest;
+        // A build result contains the path at which it was built.
+        if means == Means::Path && manifest.build.is_none() && manifest.image.is_none() {
+            return (None, Paths { app: private.join("app"), home: private.join("home") });
         }
         let base = &self.shared.config.data_dir;
         let relative = |path: &Path| path.strip_prefix(base).unwrap_or(path).to_owned();
+        let layers = self.layer_dirs.iter().filter(|_| means == Means::Overlay);
+        let mut layers = layers.map(|layer| relative(layer));
         let view = View {
             base: base.clone(),
-            release: (self.shared.means == Means::Overlay).then(|| relative(&self.dir)),
-            private: relative(private),
+            release: layers.next(),
+            lower: layers.collect(),
+            cache: cache.map(relative),
+            user_namespace: means == Means::Path,
+            private: relative(&private),
             user_name: user_name.to_owned(),
         };
-        (Some(view), PathBuf::from(view::APP), PathBuf::from(view::HOME))
+        (Some(view), Paths { app: view::APP.into(), home: view::HOME.into() })
     }
 
-    async fn make_folders(&self, user: Owner, private: PathBuf) -> io::Result<()> {
-        let (release, means) = (self.dir.clone(), self.shared.means);
-        tokio::task::spawn_blocking(move || folders::make(&private, &release, means, user))
+    /// Replaces the private folders with fresh ones.
+    pub async fn make_folders(&self) -> Result<(), String> {
+        let user = self.shared.user_of(&self.spec.app).await?;
+        let private = self.shared.private_dir(self.spec.id);
+        let (path, layers, means) = (private.clone(), self.layer_dirs.clone(), self.means());
+        tokio::task::spawn_blocking(move || folders::make(&path, &layers, means, user))
             .await
             .unwrap_or_else(|error| Err(io::Error::other(error)))
+            .map_err(|error| format!("its folder {} cannot be made: {error}", private.display()))
     }
 }
 
@@ -177,7 +235,7 @@ pub(crate) fn capture(
     out.into_iter().chain(err).collect()
 }
 
-fn run_capture(
+pub(crate) fn run_capture(
     shared: &Shared,
     copy: impl Future<Output = ()> + Send + 'static,
 ) -> oneshot::Receiver<()> {
@@ -187,40 +245,4 @@ fn run_capture(
         let _ = done.send(());
     });
     ended
-}
-
-/// The whole environment of a process. What Rung sets cannot be overridden.
-fn environment(
-    shared: &Shared,
-    spec: &InstanceSpec,
-    port: Option<u16>,
-    home: &Path,
-    user_name: &str,
-) -> BTreeMap<String, String> {
-    let config = &shared.config;
-    let defaults = [
-        ("PATH", DEFAULT_PATH.to_owned()),
-        ("HOME", home.display().to_string()),
-        ("TMPDIR", home.join("tmp").display().to_string()),
-        ("LANG", "C.UTF-8".to_owned()),
-        ("USER", user_name.to_owned()),
-        ("LOGNAME", user_name.to_owned()),
-    ];
-    let mut env = BTreeMap::from(defaults.map(|(name, value)| (name.to_owned(), value)));
-    env.extend(spec.manifest.env.clone());
-    env.extend(spec.env.clone());
-    let ours = [
-        ("RUNG_NODE", config.node_name.clone()),
-        ("RUNG_DC", config.dc.clone()),
-        ("RUNG_APP", spec.app.clone()),
-        ("RUNG_RELEASE", spec.release.to_string()),
-        ("RUNG_INSTANCE", spec.id.to_string()),
-        (family::MARK, procfs::unique_id()),
-    ];
-    env.extend(ours.map(|(name, value)| (name.to_owned(), value)));
-    if let Some(port) = port {
-        env.insert("PORT".to_owned(), port.to_string());
-        env.insert("HOST".to_owned(), config.host.to_string());
-    }
-    env
 }

@@ -3,7 +3,7 @@
 //! It fetches and unpacks releases, starts each instance on a port of its own as
 //! a user that may little, checks its health, starts it again when it crashes,
 //! drains and stops it, keeps what it prints, and hands requests from balancers
-//! on other nodes to it.
+//! on other nodes to it. It also executes runs: builds, release commands, cron jobs and consoles.
 //!
 //! It does *not* decide what runs where: that is [`WebRole::reconcile`]'s
 //! argument, from committed state. It does not understand HTTP beyond its own
@@ -15,6 +15,7 @@ mod cgroups;
 mod command;
 mod descriptors;
 mod disk;
+mod environment;
 mod exec;
 mod family;
 mod folders;
@@ -27,12 +28,16 @@ mod launch;
 pub mod lifecycle;
 pub mod logs;
 mod mounts;
+mod packages;
 mod ports;
 mod process;
 pub mod procfs;
+mod program;
 pub mod relay;
 mod releases;
 mod role;
+mod run;
+mod terminal;
 mod users;
 mod view;
 
@@ -42,10 +47,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use rung_proto::{Digest, NodeId};
+use rung_proto::{Digest, Failure, NodeId};
 
 pub use exec::{EXEC_ARGUMENT, exec_app};
-pub use instance::InstanceSpec;
+pub use instance::{InstanceSpec, RunSpec};
 pub use lifecycle::Policy;
 pub use logs::{AppLog, Follow, Followed, LogLine};
 pub use role::{Metrics, WebError, WebRole, make_room};
@@ -53,6 +58,10 @@ pub use users::UserPolicy;
 
 /// Makes sure that a bundle is in the local store, pulling it from a peer.
 pub type Fetch = Arc<dyn Fn(Digest) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
+
+/// Stores and replicates the layer in a file.
+pub type Publish =
+    Arc<dyn Fn(PathBuf) -> BoxFuture<'static, Result<Digest, Failure>> + Send + Sync>;
 
 /// Resolves when nothing new comes to an instance that drains: every balancer acknowledged
 /// that it is removed, or the silent ones were waited for long enough. For a worker, when no

@@ -21,6 +21,7 @@ use tokio::sync::{mpsc, oneshot};
 use crate::exec::{EXEC_ARGUMENT, ExecSpec};
 use crate::family::Family;
 use crate::procfs;
+use crate::program::Program;
 
 /// How long the helper may take to read what it is to become.
 const HAND_OVER: Duration = Duration::from_secs(10);
@@ -69,13 +70,12 @@ impl Spawner {
         let ended = || io::Error::other("the thread that starts processes has ended");
         self.orders.send(order).await.map_err(|_| ended())?;
         let mut child = answered.await.map_err(|_| ended())??;
-        let bytes = serde_json::to_vec(spec).map_err(io::Error::other)?;
+        let mut bytes = serde_json::to_vec(spec).map_err(io::Error::other)?;
+        bytes.push(b'\n');
         let mut stdin = child.stdin.take().ok_or_else(|| io::Error::other("no standard input"))?;
-        let hand_over = async {
-            stdin.write_all(&bytes).await?;
-            stdin.shutdown().await
-        };
-        match tokio::time::timeout(HAND_OVER, hand_over).await {
+        let handed_over = tokio::time::timeout(HAND_OVER, stdin.write_all(&bytes)).await;
+        child.stdin = matches!(spec.program, Some(Program::Console(_))).then_some(stdin);
+        match handed_over {
             Ok(Ok(())) => Ok(child),
             // It ended early and says why in its log; its exit is noticed soon.
             Ok(Err(error)) if error.kind() == io::ErrorKind::BrokenPipe => Ok(child),

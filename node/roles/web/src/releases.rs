@@ -6,23 +6,20 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::Instant;
 
 use rung_bundle::{Owner, Store};
 use rung_proto::Digest;
-use tokio::time::timeout;
 
 use crate::Fetch;
-
-/// How long fetching a bundle from a peer may take.
-const FETCH: Duration = Duration::from_secs(300);
 
 pub(crate) struct Releases {
     dir: PathBuf,
     store: Store,
     fetch: Fetch,
-    /// One at a time for each bundle; the others wait and find it done.
-    busy: Mutex<BTreeMap<Digest, Arc<tokio::sync::Mutex<()>>>>,
+    /// One at a time for each bundle; the others wait and find it done. The lock holds when
+    /// the bundle was last requested.
+    busy: Mutex<BTreeMap<Digest, Arc<tokio::sync::Mutex<Option<Instant>>>>>,
 }
 
 impl Releases {
@@ -34,11 +31,9 @@ impl Releases {
 
     /// The directory of a release, fetched and unpacked if need be, all of it `owner`'s.
     pub async fn ready(&self, digest: Digest, owner: Owner) -> Result<PathBuf, String> {
-        let turn = {
-            let mut busy = self.busy.lock().unwrap_or_else(PoisonError::into_inner);
-            Arc::clone(busy.entry(digest).or_default())
-        };
-        let _turn = turn.lock().await;
+        let turn = self.turn(digest);
+        let mut requested = turn.lock().await;
+        *requested = Some(Instant::now());
         let target = self.dir.join(digest.to_string());
         match fs::symlink_metadata(&target) {
             Ok(found)
@@ -51,10 +46,9 @@ impl Releases {
             Err(_) => {}
         }
         if !self.store.has(digest) {
-            let fetched = timeout(FETCH, (self.fetch)(digest)).await;
-            let limit = FETCH.as_secs();
-            fetched
-                .unwrap_or_else(|_| Err(format!("no answer within {limit} s")))
+            // The transfer ends when it stalls.
+            (self.fetch)(digest)
+                .await
                 .map_err(|why| format!("the bundle {digest} could not be fetched: {why}"))?;
         }
         let (store, path) = (self.store.clone(), target.clone());
@@ -65,8 +59,14 @@ impl Releases {
         Ok(target)
     }
 
-    /// Removes the releases that nobody uses. Blocks on the disk.
-    pub fn gc(&self, keep: &BTreeSet<Digest>) -> io::Result<()> {
+    fn turn(&self, digest: Digest) -> Arc<tokio::sync::Mutex<Option<Instant>>> {
+        let mut busy = self.busy.lock().unwrap_or_else(PoisonError::into_inner);
+        Arc::clone(busy.entry(digest).or_default())
+    }
+
+    /// Removes the releases that are not in `keep` and were not requested since it was computed.
+    /// Blocks on the disk.
+    pub fn gc(&self, keep: &BTreeSet<Digest>, computed: Instant) -> io::Result<()> {
         for entry in fs::read_dir(&self.dir)? {
             let entry = entry?;
             let digest: Option<Digest> =
@@ -74,12 +74,14 @@ impl Releases {
             let Some(digest) = digest.filter(|digest| !keep.contains(digest)) else {
                 continue;
             };
-            let idle = {
-                let busy = self.busy.lock().unwrap_or_else(PoisonError::into_inner);
-                busy.get(&digest).is_none_or(|turn| turn.try_lock().is_ok())
-            };
-            if idle {
-                fs::remove_dir_all(entry.path())?;
+            let turn = self.turn(digest);
+            let Ok(requested) = turn.try_lock() else { continue };
+            if requested.is_none_or(|requested| requested < computed) {
+                // Renamed first, so that a crash never leaves half of a release under its name.
+                let doomed = rung_bundle::store::temporary_beside(&entry.path());
+                fs::rename(entry.path(), &doomed)?;
+                drop(requested);
+                fs::remove_dir_all(doomed)?;
             }
         }
         Ok(())

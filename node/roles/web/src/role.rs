@@ -8,14 +8,16 @@ use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use rung_bundle::{Owner, Store};
+use rung_proto::run::RunStatus;
 use rung_proto::soft::{InstanceState, InstanceStatus};
 use rung_proto::{Code, Digest, Failure, InstanceId};
 use rung_runtime::{ChildSpec, TaskSet};
 use rung_transport::MeshStream;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 use tracing::warn;
 
@@ -28,9 +30,10 @@ use crate::ports::{PortLease, Ports};
 use crate::process::{self, SessionFile, Spawner};
 use crate::relay::{self, RelayCounters};
 use crate::releases::Releases;
+use crate::run::{self, Builder, Runs};
 use crate::users::{UserPolicy, Users};
 use crate::view::Means;
-use crate::{Drained, Fetch, WebConfig, folders};
+use crate::{Drained, Fetch, Publish, WebConfig, folders};
 
 /// Why the role cannot start.
 #[derive(Debug, thiserror::Error)]
@@ -85,6 +88,8 @@ pub(crate) struct Shared {
     pub config: WebConfig,
     pub drained: Drained,
     pub releases: Releases,
+    pub runs: Runs,
+    pub builder: Builder,
     pub logs: Logs,
     pub users: Users,
     pub sessions: SessionFile,
@@ -171,9 +176,9 @@ impl Shared {
     }
 
     /// Removes unpacked releases other than `keep`. Blocks on the disk.
-    pub fn collect_releases(&self, keep: &BTreeSet<Digest>) {
+    pub fn collect_releases(&self, keep: &BTreeSet<Digest>, computed: Instant) {
         self.passed.lock().unwrap_or_else(PoisonError::into_inner).retain(|d| keep.contains(d));
-        if let Err(error) = self.releases.gc(keep) {
+        if let Err(error) = self.releases.gc(keep, computed) {
             warn!(%error, "old releases could not be removed");
         }
     }
@@ -200,6 +205,7 @@ impl WebRole {
         config: WebConfig,
         store: Store,
         fetch: Fetch,
+        publish: Publish,
         drained: Drained,
     ) -> Result<Self, WebError> {
         let dir = config.data_dir.clone();
@@ -211,6 +217,8 @@ impl WebRole {
         let shared = Shared {
             ports: Arc::new(Mutex::new(Ports::new(config.port_range.clone(), config.node.0))),
             logs: Logs::new(config.data_dir.join("logs")),
+            runs: Runs::default(),
+            builder: Builder::new(config.data_dir.join("cache"), publish),
             drained,
             releases,
             users,
@@ -244,6 +252,22 @@ impl WebRole {
     /// nothing after [`WebRole::stop`] was called.
     pub fn reconcile(&self, wanted: Vec<InstanceSpec>) {
         self.desired.send_if_modified(|desired| desired.replace(wanted));
+    }
+
+    /// Names the apps that exist, with the layers that are likely to be needed again. Their build
+    /// caches and unpacked layers stay on the disk while nothing uses them.
+    pub fn retain(&self, apps: BTreeMap<String, Vec<Digest>>) {
+        self.desired.send_if_modified(|desired| desired.retain(apps));
+    }
+
+    /// The phase of every listed run.
+    pub fn runs(&self) -> watch::Receiver<Vec<RunStatus>> {
+        self.shared.runs.subscribe()
+    }
+
+    /// Serves a client that attaches to a run; see [`rung_proto::run`]. Returns at once.
+    pub fn attach(&self, id: InstanceId, stream: impl AsyncRead + AsyncWrite + Send + 'static) {
+        self.relays.spawn_on(run::attach(Arc::clone(&self.shared), id, stream), &self.runtime);
     }
 
     /// Whether the last call of [`WebRole::reconcile`] listed the instance. It keeps the
@@ -319,7 +343,11 @@ impl WebRole {
     pub async fn stop(&self, within: Duration) {
         self.desired.send_modify(Desired::close);
         let mut status = self.status();
-        let all_gone = status.wait_for(|all| all.is_empty());
+        let mut runs = self.runs();
+        let all_gone = async {
+            drop(status.wait_for(Vec::is_empty).await);
+            drop(runs.wait_for(Vec::is_empty).await);
+        };
         if tokio::time::timeout(within, all_gone).await.is_ok() {
             return;
         }
@@ -354,6 +382,7 @@ fn open(config: WebConfig, store: Store, fetch: Fetch) -> Result<Opened, WebErro
     make_dir(&dir.join("releases"), 0o700)?;
     make_dir(&dir.join("run"), 0o700)?;
     make_dir(&dir.join("logs"), 0o700)?;
+    make_dir(&dir.join("cache"), 0o700)?;
     let path = dir.join("sessions.json");
     let sessions = SessionFile::open(path.clone()).map_err(web_error("cannot use", &path))?;
     let path = dir.join("run");

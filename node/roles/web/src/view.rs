@@ -18,6 +18,7 @@ use crate::mounts;
 pub(crate) const ROOT: &str = "/run/rung";
 pub(crate) const APP: &str = "/run/rung/app";
 pub(crate) const HOME: &str = "/run/rung/home";
+pub(crate) const CACHE: &str = "/run/rung/cache";
 
 /// How an app's folder is made for it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -31,13 +32,22 @@ pub(crate) enum Means {
 }
 
 /// A view that the helper makes before it becomes the app.
-#[derive(Serialize, Deserialize, Debug)]
+#[derive(Serialize, Deserialize, Debug, Default)]
 pub(crate) struct View {
     /// The role's directory. The other paths are relative to it, and made by this crate, so
     /// that nothing in them can be taken for an option of a mount.
     pub base: PathBuf,
     /// The unpacked release, unless `private` has a copy of it.
     pub release: Option<PathBuf>,
+    /// The layers below `release`, the top one first.
+    #[serde(default)]
+    pub lower: Vec<PathBuf>,
+    /// The build cache, which is shown at [`CACHE`].
+    #[serde(default)]
+    pub cache: Option<PathBuf>,
+    /// Whether the node may not mount, so that the view needs a user namespace.
+    #[serde(default)]
+    pub user_namespace: bool,
     /// The folders of this start, as [`crate::folders::make`] leaves them.
     pub private: PathBuf,
     /// Name of the app's user.
@@ -69,6 +79,7 @@ fn try_out(base: &Path, release: Option<&str>) -> Result<(), String> {
         release: release.map(PathBuf::from),
         private: PathBuf::from("private"),
         user_name: "rung-view".to_owned(),
+        ..View::default()
     };
     let thread = std::thread::Builder::new().name("web-view".to_owned());
     let tried = thread.spawn(move || enter(&view, (0, 0))).map_err(|error| error.to_string());
@@ -99,7 +110,9 @@ pub(crate) fn enter(view: &View, user: (u32, u32)) -> Result<(), String> {
     let (app, private) = (Path::new(APP), &view.private);
     match &view.release {
         Some(release) => {
-            let (release, private) = (release.display(), private.display());
+            let layers = std::iter::once(release).chain(&view.lower);
+            let layers: Vec<_> = layers.map(|layer| layer.to_string_lossy()).collect();
+            let (release, private) = (layers.join(":"), private.display());
             let options =
                 format!("lowerdir={release},upperdir={private}/app,workdir={private}/work");
             mounts::mount_new("overlay", app, &options).map_err(failed("lay the app's folder"))?;
@@ -107,6 +120,10 @@ pub(crate) fn enter(view: &View, user: (u32, u32)) -> Result<(), String> {
         None => mounts::bind(&private.join("app"), app).map_err(failed("show the app's folder"))?,
     }
     mounts::bind(&private.join("home"), Path::new(HOME)).map_err(failed("show the app's home"))?;
+    if let Some(cache) = &view.cache {
+        let shown = fs::create_dir(CACHE).and_then(|()| mounts::bind(cache, Path::new(CACHE)));
+        shown.map_err(failed("mount the build cache"))?;
+    }
     name_user(&view.user_name, user).map_err(failed("name the app's user"))
 }
 

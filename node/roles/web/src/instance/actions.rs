@@ -14,7 +14,7 @@ use rustix::process::Signal;
 use super::operation::Operation;
 use super::probe::{self, Check};
 use super::{Instance, InstanceMessage, Outcome, off_thread};
-use crate::launch::{LAST_WORDS, Launch, Running, capture};
+use crate::launch::{self, LAST_WORDS, Launch, Running, capture};
 use crate::lifecycle::{Action, Event};
 use crate::view::Means;
 
@@ -52,12 +52,9 @@ impl Instance {
 
     fn prepare(&self, cx: &Context<InstanceMessage>) -> Operation {
         let (shared, spec) = (Arc::clone(&self.shared), Arc::clone(&self.spec));
-        let release = async move {
-            let owner = shared.user_of(&spec.app).await?;
-            shared.releases.ready(spec.digest, owner).await
-        };
+        let release = async move { launch::prepare(&shared, &spec).await };
         let outcome = release.map(|release| match release {
-            Ok(dir) => Outcome::Prepared(dir),
+            Ok(dirs) => Outcome::Prepared(dirs),
             Err(problem) => Outcome::Event(Event::Prepared(Err(problem))),
         });
         Operation::start(cx, outcome)
@@ -68,7 +65,7 @@ impl Instance {
         let launch = Launch {
             shared: Arc::clone(&self.shared),
             spec: Arc::clone(&self.spec),
-            dir: self.release_dir.clone(),
+            layer_dirs: self.layer_dirs.clone(),
             log: self.log.clone()?,
             last: self.last.clone(),
         };
@@ -90,7 +87,7 @@ impl Instance {
             is_serving,
             inspect: !is_serving || self.has_forbidden_listener || is_due,
             private_dir: self.shared.private_dir(self.spec.id),
-            copied_release: (self.shared.means != Means::Overlay).then(|| self.release_dir.clone()),
+            copied_layers: (self.shared.means != Means::Overlay).then(|| self.layer_dirs.clone()),
         };
         Some(Operation::start(cx, check.run().map(Outcome::Checked)))
     }

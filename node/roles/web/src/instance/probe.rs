@@ -35,15 +35,15 @@ pub(super) struct Check {
     /// Whether to inspect its listeners and its disk usage too.
     pub inspect: bool,
     pub private_dir: PathBuf,
-    /// The release that was copied into `private_dir`, where there is no overlay.
-    pub copied_release: Option<PathBuf>,
+    /// The layers that were copied into `private_dir`, where there is no overlay.
+    pub copied_layers: Option<Vec<PathBuf>>,
 }
 
 impl Check {
     pub async fn run(self) -> Result<(), CheckError> {
-        let Self { spec, family, private_dir, copied_release, .. } = self;
+        let Self { spec, family, private_dir, copied_layers, .. } = self;
         if self.inspect {
-            let usage = move || disk::check(&private_dir, copied_release.as_deref()).err();
+            let usage = move || disk::check(&private_dir, &copied_layers.unwrap_or_default()).err();
             if let Some(problem) = off_thread(usage).await {
                 return Err(CheckError::DiskUsage(problem));
             }

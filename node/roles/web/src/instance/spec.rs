@@ -2,19 +2,24 @@
 
 use std::collections::BTreeMap;
 
-use rung_bundle::{Manifest, Worker};
+use rung_bundle::{Manifest, ResourceLimits, RunLimits, Task, Worker};
+use rung_proto::run::RunKind;
 use rung_proto::soft::{InstanceState, InstanceStatus};
 use rung_proto::{Digest, InstanceId};
 
 use crate::logs::now_ms;
 
-/// An instance that this node must run.
+/// An instance or a run that this node must execute.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct InstanceSpec {
     pub id: InstanceId,
     pub app: String,
     pub release: u32,
+    /// The uploaded bundle.
     pub digest: Digest,
+    /// What the process runs in, the top layer first. Empty if the release was not built for this
+    /// node's platform.
+    pub layers: Vec<Digest>,
     pub manifest: Manifest,
     /// The name of the worker; `None` for a web process.
     pub process: Option<String>,
@@ -25,11 +30,22 @@ pub struct InstanceSpec {
     /// With `drain`: a worker has [`Policy::retire_timeout`](crate::Policy::retire_timeout) to
     /// exit, for as long as this stays set.
     pub retiring: bool,
+    /// Set for a process that exits and is not restarted. `drain` cancels it.
+    pub run: Option<RunSpec>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct RunSpec {
+    pub kind: RunKind,
+    /// Whether the leader has committed its start on this node.
+    pub is_started: bool,
 }
 
 /// What the cluster wants of an instance, in the order of urgency. It never decreases.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Goal {
+    /// A run that must not start yet.
+    Prepare,
     Run,
     Retire,
     Drain,
@@ -38,6 +54,7 @@ pub(crate) enum Goal {
 impl InstanceSpec {
     pub(crate) fn goal(&self) -> Goal {
         match (self.drain, self.retiring) {
+            (false, _) if self.run.as_ref().is_some_and(|run| !run.is_started) => Goal::Prepare,
             (false, _) => Goal::Run,
             (true, true) => Goal::Retire,
             (true, false) => Goal::Drain,
@@ -52,6 +69,34 @@ impl InstanceSpec {
     /// The shell command that it runs.
     pub(crate) fn command(&self) -> &str {
         self.worker().map_or(&self.manifest.web.command, |worker| &worker.command)
+    }
+
+    pub(crate) fn run_kind(&self) -> Option<&RunKind> {
+        self.run.as_ref().map(|run| &run.kind)
+    }
+
+    pub(crate) fn is_build(&self) -> bool {
+        matches!(self.run_kind(), Some(RunKind::Build { .. }))
+    }
+
+    /// Its section of the manifest, if it is a release command or a cron job.
+    pub(crate) fn task(&self) -> Option<&Task> {
+        match self.run_kind()? {
+            RunKind::Release => self.manifest.release.as_ref(),
+            RunKind::Cron { name } => self.manifest.cron.get(name).map(|job| &job.task),
+            RunKind::Build { .. } | RunKind::Console => None,
+        }
+    }
+
+    pub(crate) fn run_limits(&self) -> Option<RunLimits> {
+        self.manifest.run_limits(self.run_kind()?)
+    }
+
+    pub(crate) fn limits(&self) -> ResourceLimits {
+        match self.run_limits() {
+            Some(limits) => limits.resources,
+            None => self.worker().map_or(self.manifest.web.limits, |worker| worker.limits),
+        }
     }
 
     /// Its status without a process, as of now.

@@ -108,6 +108,8 @@ impl Bench {
             app: "app".into(),
             release: 3,
             digest,
+            layers: vec![digest],
+            run: None,
             manifest: parse_manifest(manifest).unwrap(),
             process: None,
             env: BTreeMap::from([("SECRET".into(), "s3cret".into())]),
@@ -184,7 +186,8 @@ async fn open_role(
     });
     let fetch: rung_web::Fetch =
         Arc::new(|digest| async move { Err(format!("no peer has {digest}")) }.boxed());
-    WebRole::start(config, store.clone(), fetch, drained).await.unwrap()
+    let publish: rung_web::Publish = Arc::new(|_| unreachable!("these tests build nothing"));
+    WebRole::start(config, store.clone(), fetch, publish, drained).await.unwrap()
 }
 
 /// One request on a connection of its own; returns status and body.

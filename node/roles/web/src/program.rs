@@ -1,0 +1,106 @@
+//! The program that the exec helper becomes once it has given up the node's privileges.
+
+use std::io::{self, BufWriter};
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use rung_bundle::layer::{self, Part};
+use rung_bundle::{Build, Limits};
+use serde::{Deserialize, Serialize};
+
+use crate::exec::ExecSpec;
+
+/// The statuses of a shell for a program that cannot be executed, and for a missing one.
+pub(crate) const CANNOT_EXECUTE: i32 = 126;
+const NOT_FOUND: i32 = 127;
+
+/// What a process runs instead of a shell command.
+#[derive(Serialize, Deserialize, Debug)]
+pub(crate) enum Program {
+    /// The arguments of `ctl run`. It keeps standard input.
+    Console(Vec<String>),
+    Build(Build),
+    /// Writes a layer of the built folder to standard output. As the app's user it cannot be led
+    /// to read a file that the app could not read.
+    Pack {
+        app: String,
+        part: Part,
+    },
+}
+
+/// Returns the exit status, unless the program has replaced this process.
+pub(crate) fn execute(spec: &ExecSpec) -> i32 {
+    let folder = Path::new(".");
+    match &spec.program {
+        None => exec(spec, &["/bin/sh", "-c", &shell_line(&spec.command)], Stdio::null()),
+        Some(Program::Console(argv)) => {
+            exec(spec, &argv.iter().map(String::as_str).collect::<Vec<_>>(), Stdio::inherit())
+        }
+        Some(Program::Build(settings)) => {
+            let command = settings.command.as_deref().unwrap_or_default();
+            exec(spec, &["/bin/sh", "-c", command], Stdio::null())
+        }
+        Some(Program::Pack { app, part }) => {
+            let out = BufWriter::new(io::stdout().lock());
+            let packed = layer::pack(folder, app, *part, out, &Limits::default());
+            packed.map_or_else(|error| fail(&error), |_| 0)
+        }
+    }
+}
+
+fn fail(error: &dyn std::error::Error) -> i32 {
+    eprintln!("rung: error: {error}");
+    1
+}
+
+fn exec(spec: &ExecSpec, argv: &[&str], stdin: Stdio) -> i32 {
+    let (program, arguments) = argv.split_first().unwrap_or((&"", &[]));
+    let error =
+        Command::new(program).args(arguments).env_clear().envs(&spec.env).stdin(stdin).exec();
+    // A directory of PATH that the user may not read turns "not found" into "denied".
+    let is_missing = match error.kind() {
+        io::ErrorKind::PermissionDenied if !program.contains('/') => {
+            let path = spec.env.get("PATH").map_or("", String::as_str);
+            !path.split(':').any(|directory| Path::new(directory).join(program).exists())
+        }
+        kind => kind == io::ErrorKind::NotFound,
+    };
+    if is_missing {
+        eprintln!("rung: cannot start {program}: not found");
+        return NOT_FOUND;
+    }
+    eprintln!("rung: cannot start {program}: {error}");
+    CANNOT_EXECUTE
+}
+
+/// A plain command replaces the shell, so that the process which dies with the
+/// node is the app itself. Anything with syntax is left to the shell.
+fn shell_line(command: &str) -> String {
+    let plain = |c: char| c.is_ascii_alphanumeric() || " -_./=:,@%+$\"'{}".contains(c);
+    let first = command.split_whitespace().next().unwrap_or_default();
+    let is_path = first.contains('/') && !first.contains('=');
+    let words =
+        ["python3", "python", "node", "ruby", "java", "php", "deno", "bun", "npm", "bundle"];
+    if command.chars().all(plain) && (is_path || words.contains(&first)) {
+        format!("exec {command}")
+    } else {
+        command.to_owned()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_plain_command_replaces_the_shell_and_syntax_does_not() {
+        assert_eq!(shell_line("./photos web --port $PORT"), "exec ./photos web --port $PORT");
+        assert_eq!(shell_line("python3 app.py"), "exec python3 app.py");
+        for left in
+            ["cd x && ./y", "A=b ./x", "A=/b x", "./a; ./b", "while true", "./a | ./b", "./a $(b)"]
+        {
+            assert_eq!(shell_line(left), left);
+        }
+    }
+}

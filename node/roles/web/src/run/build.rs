@@ -1,0 +1,150 @@
+//! Builds: one at a time, each with the cache of its app.
+//!
+//! `cache/APP/files` belongs to the app and holds downloads and compiler output.
+//! `cache/APP/dependencies` holds the dependency directories of the last build.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use rung_bundle::Owner;
+use rung_bundle::layer::{DEPENDENCY_DIRS, Part};
+use rung_proto::Digest;
+use tokio::sync::{Mutex, MutexGuard};
+
+use super::execution::{Execution, Step, failed};
+use crate::launch::Process;
+use crate::program::Program;
+use crate::{Publish, disk, folders};
+
+/// A larger cache is deleted after the build.
+const MAX_CACHE_BYTES: u64 = 8 << 30;
+
+pub(crate) struct Builder {
+    caches: PathBuf,
+    publish: Publish,
+    turn: Mutex<()>,
+}
+
+impl Builder {
+    pub fn new(caches: PathBuf, publish: Publish) -> Self {
+        Self { caches, publish, turn: Mutex::new(()) }
+    }
+
+    pub(super) async fn turn(&self) -> MutexGuard<'_, ()> {
+        self.turn.lock().await
+    }
+
+    /// Removes the caches of apps that are gone. Blocks on the disk.
+    pub fn remove_caches_except(&self, exists: impl Fn(&str) -> bool) {
+        for entry in fs::read_dir(&self.caches).into_iter().flatten().flatten() {
+            if !entry.file_name().to_str().is_some_and(&exists) {
+                folders::remove(&entry.path());
+            }
+        }
+    }
+
+    /// Builds the source in the run's folder, and returns the published layers.
+    pub(super) async fn build(&self, execution: &Execution) -> Step<Vec<Digest>> {
+        let (shared, spec) = (&execution.launch.shared, &execution.launch.spec);
+        let settings = spec.manifest.build.clone().ok_or_else(|| failed("there is no [build]"))?;
+        let user = shared.user_of(&spec.app).await.map_err(failed)?;
+        let private = shared.private_dir(spec.id);
+        let cache = Cache { dir: self.caches.join(&spec.app), folder: private.join("app") };
+        let (program, files) = (Some(Program::Build(settings)), Some(cache.files()));
+        let restore = move || cache.restore(user).map(|installed| (cache, installed));
+        let (cache, installed) = on_disk(restore).await?;
+        let layers = async {
+            execution.logged(Process { program, cache: files, ..Process::default() }).await?;
+            let mut layers = Vec::new();
+            for part in Part::ALL {
+                layers.push(self.publish(execution, part, private.join("layer")).await?);
+            }
+            Ok(layers)
+        };
+        let layers = layers.await;
+        // A build does not fail for its cache. The warning is in the node's log.
+        let _ = on_disk(move || cache.save(&installed)).await;
+        layers
+    }
+
+    async fn publish(&self, execution: &Execution, part: Part, path: PathBuf) -> Step<Digest> {
+        let unwritten = |error| failed(format!("the result cannot be written: {error}"));
+        let mut file = tokio::fs::File::create(&path).await.map_err(unwritten)?;
+        let program = Some(Program::Pack { app: execution.launch.spec.app.clone(), part });
+        let spawned = execution.launch.spawn(Process { program, ..Process::default() }).await;
+        let (family, mut child) = spawned.map_err(failed)?;
+        let archive = child.stdout.take().ok_or_else(|| failed("the packer has no output"))?;
+        let written = async move {
+            let mut archive = tokio::io::BufReader::with_capacity(1 << 20, archive);
+            tokio::io::copy_buf(&mut archive, &mut file).await
+        };
+        let (written, packed) = tokio::join!(written, execution.finish_logged(family, child));
+        written.map_err(unwritten)?;
+        packed?;
+        (self.publish)(path).await.map_err(failed)
+    }
+}
+
+async fn on_disk<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> Step<T> {
+    let result = tokio::task::spawn_blocking(work).await.map_err(failed)?;
+    result.map_err(|error| {
+        tracing::warn!(%error, "the build cache cannot be used");
+        failed(format!("the build cache cannot be used: {error}"))
+    })
+}
+
+/// The cache of one app. The node only renames and removes entries of directories whose parents
+/// it owns, so a link that a build has left is never followed.
+struct Cache {
+    dir: PathBuf,
+    /// The folder in which the build runs.
+    folder: PathBuf,
+}
+
+impl Cache {
+    fn files(&self) -> PathBuf {
+        self.dir.join("files")
+    }
+
+    fn saved(&self, name: &str) -> PathBuf {
+        self.dir.join("dependencies").join(name)
+    }
+
+    /// Moves the cached dependencies into the folder. Returns the directories that are not part
+    /// of the source.
+    fn restore(&self, user: Owner) -> io::Result<Vec<&'static str>> {
+        let is_owned = |found: fs::Metadata| user.is_none_or(|(uid, _)| found.uid() == uid);
+        if !fs::symlink_metadata(self.files()).is_ok_and(is_owned) {
+            folders::remove(&self.dir);
+            fs::create_dir_all(self.dir.join("dependencies"))?;
+            folders::make_own(&self.files(), user)?;
+        }
+        let mut installed = DEPENDENCY_DIRS.to_vec();
+        installed.retain(|name| fs::symlink_metadata(self.folder.join(name)).is_err());
+        for name in &installed {
+            move_directory(&self.saved(name), &self.folder.join(name))?;
+        }
+        Ok(installed)
+    }
+
+    fn save(&self, installed: &[&str]) -> io::Result<()> {
+        for name in installed {
+            move_directory(&self.folder.join(name), &self.saved(name))?;
+        }
+        if disk::size(&self.dir) > MAX_CACHE_BYTES {
+            tracing::info!(cache = %self.dir.display(), "removing a build cache above its limit");
+            folders::remove(&self.dir);
+        }
+        Ok(())
+    }
+}
+
+fn move_directory(from: &Path, to: &Path) -> io::Result<()> {
+    match fs::symlink_metadata(from) {
+        Ok(found) if found.is_dir() => fs::rename(from, to),
+        _ => Ok(()),
+    }
+}
