@@ -7,9 +7,11 @@ mod cdn;
 mod certificates;
 mod data_centers;
 mod databases;
+mod deploy;
 mod dns;
 mod queues;
 mod recovery;
+mod runs;
 mod scaled;
 mod shards;
 
@@ -27,9 +29,11 @@ pub use self::cdn::CdnCommand;
 pub use self::certificates::CertCommand;
 pub use self::data_centers::{ChaosCommand, DcCommand, LinkArguments};
 pub use self::databases::DbCommand;
+pub use self::deploy::DeployArguments;
 pub use self::dns::DnsCommand;
 pub use self::queues::QueueCommand;
 pub use self::recovery::{ConsentOptions, RecoverOptions, TailCommand};
+pub use self::runs::{CronCommand, OpCommand, RunArguments};
 pub use self::scaled::{Count, Scaled};
 pub use self::shards::ShardCommand;
 use crate::output::Format;
@@ -54,6 +58,8 @@ Inspection:
 Apps:
   deploy       Deploy an app from a directory
   rollback     Roll back an app to an earlier release
+  run          Run a command in an app's release and environment
+  cron         List and run cron jobs
   env          Manage an app's environment variables and secrets
   app          List, show and remove apps
 
@@ -86,7 +92,7 @@ Data centers:
   chaos        Inject faults
 
 Operations and access:
-  op           List, show and watch operations
+  op           List, show, watch and cancel operations
   ui           Print a link to the dashboard
   completions  Generate shell completions
 
@@ -96,7 +102,8 @@ Options:
 
 const AFTER: &str = "\
 Every change runs on the cluster as an operation. ctl streams its steps, and
-Ctrl-C does not cancel it. `--dry-run` shows the plan without applying it.
+Ctrl-C does not cancel it; `ctl op cancel` does. `--dry-run` shows the plan
+without applying it.
 
 Exit codes:
   0  success, or nothing to do   4  accepted, but did not converge in time
@@ -140,9 +147,16 @@ pub struct ChangeOptions {
 
 #[derive(Args, Clone, Copy, Debug)]
 pub struct Patience {
-    /// Maximum time to wait; the operation continues after the timeout
-    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = parse_duration)]
-    pub timeout: Duration,
+    /// Maximum time to wait; the operation continues after the timeout [default: 10m, not
+    /// counting builds, release commands and cron jobs]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    pub timeout: Option<Duration>,
+}
+
+impl Patience {
+    pub fn timeout(self) -> Duration {
+        self.timeout.unwrap_or(Duration::from_secs(10 * 60))
+    }
 }
 
 fn role_parser() -> impl TypedValueParser<Value = Role> {
@@ -231,22 +245,15 @@ pub enum Command {
     #[command(after_help = "Examples:\n  ctl audit\n  ctl audit -o json")]
     Audit,
     /// Deploy an app from a directory as a new release
-    #[command(
-        after_help = "The directory must contain a rung.toml with the app's name and start command. A\n\
-        release that does not become healthy is rolled back, and its last log lines are\n\
-        shown.\n\n\
-        Examples:\n  \
-        ctl deploy examples/hello\n  \
-        ctl deploy --dry-run ."
-    )]
-    Deploy {
-        /// The app's directory
-        folder: PathBuf,
-        #[command(flatten)]
-        options: ChangeOptions,
-    },
+    Deploy(DeployArguments),
     /// Roll back an app to an earlier release
-    #[command(after_help = "Examples:\n  ctl rollback photos\n  ctl rollback photos --to 3")]
+    #[command(
+        after_help = "A running deploy, rollback or change of variables is canceled first. Without\n\
+        --to, a rollback during a deploy only cancels that deploy.\n\n\
+        Examples:\n  \
+        ctl rollback photos\n  \
+        ctl rollback photos --to 3"
+    )]
     Rollback {
         /// App name
         app: String,
@@ -256,6 +263,11 @@ pub enum Command {
         #[command(flatten)]
         options: ChangeOptions,
     },
+    /// Run a command in an app's release and environment
+    Run(RunArguments),
+    /// List and run cron jobs
+    #[command(subcommand)]
+    Cron(CronCommand),
     /// Manage an app's environment variables and secrets
     #[command(subcommand)]
     Env(EnvCommand),
@@ -420,7 +432,7 @@ pub enum Command {
     /// Manage join tokens
     #[command(subcommand)]
     Token(TokenCommand),
-    /// List, show and watch operations
+    /// List, show, watch and cancel operations
     #[command(subcommand)]
     Op(OpCommand),
     /// Print a link to the dashboard; it is valid once, for one minute
@@ -527,31 +539,6 @@ pub enum TokenCommand {
     Revoke {
         /// Token ID, as shown by `ctl token ls`
         id: String,
-    },
-}
-
-#[derive(Subcommand, Debug)]
-pub enum OpCommand {
-    /// List running and recent operations
-    #[command(after_help = "Examples:\n  ctl op ls\n  ctl op ls -o wide")]
-    Ls,
-    /// Show an operation and its steps
-    #[command(after_help = "Example:\n  ctl op show 12")]
-    Show {
-        /// Operation ID
-        id: u64,
-    },
-    /// Stream an operation's steps until it finishes
-    #[command(
-        after_help = "Exits with the same code as the command that started the operation.\n\n\
-        Example:\n  \
-        ctl op watch 12"
-    )]
-    Watch {
-        /// Operation ID
-        id: u64,
-        #[command(flatten)]
-        patience: Patience,
     },
 }
 

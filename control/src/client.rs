@@ -8,9 +8,11 @@ use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use http::{Method, Request, Response};
+use http::header::{CONNECTION, HeaderValue, UPGRADE};
+use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
+use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use rung_proto::api::BundleStored;
 use rung_proto::format::{FORMAT, FORMAT_HEADER};
@@ -33,7 +35,8 @@ const QUESTION: Duration = Duration::from_secs(15);
 const CHANGE: Duration = Duration::from_secs(45);
 /// A database is copied whole.
 const LONG_CHANGE: Duration = Duration::from_secs(2 * 3600);
-const UPLOAD: Duration = Duration::from_secs(30 * 60);
+/// Includes replication to other nodes. The node detects stalls.
+const UPLOAD: Duration = Duration::from_secs(8 * 3600);
 
 const MAX_ANSWER_BYTES: usize = 64 * 1024 * 1024;
 const MAX_LINE_BYTES: usize = 4 * 1024 * 1024;
@@ -134,6 +137,29 @@ impl Client {
         Ok(Lines { body: response.into_body(), buffer: Vec::new(), ended: false, of: PhantomData })
     }
 
+    /// Switches a new connection to another protocol.
+    ///
+    /// # Errors
+    /// As [`Client::get`].
+    pub async fn upgrade(
+        &self,
+        path: &str,
+        protocol: &'static str,
+    ) -> Result<TokioIo<Upgraded>, Failure> {
+        let mut request = request(Method::GET, path, Payload::whole(""));
+        request.headers_mut().insert(CONNECTION, HeaderValue::from_static("upgrade"));
+        request.headers_mut().insert(UPGRADE, HeaderValue::from_static(protocol));
+        deadline(Kind::Question, async {
+            let response = self.send(Kind::Question, request).await?;
+            if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+                return Err(refusal(Kind::Question, response).await);
+            }
+            let upgraded = hyper::upgrade::on(response).await;
+            upgraded.map(TokioIo::new).map_err(|error| lost(Kind::Question, &error.to_string()))
+        })
+        .await
+    }
+
     async fn exchange<T: DeserializeOwned>(
         &self,
         kind: Kind,
@@ -176,7 +202,7 @@ impl Client {
             hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(|error| {
                 Failure::new(Code::Unreachable, "the connection to the node failed").because(error)
             })?;
-        tokio::spawn(connection);
+        tokio::spawn(connection.with_upgrades());
         sender.send_request(request).await.map_err(|error| lost(kind, &error.to_string()))
     }
 }

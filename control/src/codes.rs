@@ -55,7 +55,8 @@ pub const EXPLAINED: &[(Code, &str)] = &[
         Code::OperationRunning,
         "Another operation is changing the same resource. Nothing was changed by this request. \
          Only one operation at a time can change an app, node or role. Wait for it with `ctl op \
-         watch`, then try again.",
+         watch`, or stop it with `ctl op cancel`, then try again. A deploy or rollback cancels an \
+         earlier one automatically, except while its release command is running.",
     ),
     (
         Code::DataLoss,

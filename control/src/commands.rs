@@ -5,9 +5,12 @@ mod archives;
 mod cache;
 mod cdn;
 mod certificates;
+mod console;
+mod cron;
 mod data_centers;
 mod databases;
 mod db_recover;
+mod deploy;
 mod dns;
 mod explain;
 mod inspect;
@@ -21,7 +24,7 @@ mod streams;
 mod tokens;
 mod trace;
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use clap::CommandFactory;
 use rung_proto::OperationId;
@@ -29,9 +32,10 @@ use rung_proto::api::{Change, Operation};
 
 use crate::args::{Arguments, Command, OpCommand};
 use crate::client::Client;
-use crate::mutation;
+use crate::deadline::Deadline;
 use crate::output::{Exit, Screen, Trouble, now_ms};
 use crate::render::operation;
+use crate::{mutation, supersede};
 
 /// Runs one command.
 ///
@@ -61,13 +65,13 @@ pub async fn run(screen: &Screen, arguments: Arguments) -> Result<Exit, Trouble>
             let wanted = streams::Logs { target, node, lines, follow };
             streams::logs(screen, &client()?, wanted).await
         }
-        Command::Deploy { folder, options } => {
-            apps::deploy(screen, &client()?, folder, &options).await
-        }
+        Command::Deploy(arguments) => deploy::run(screen, &client()?, arguments).await,
         Command::Rollback { app, to, options } => {
-            let change = Change::Rollback { app, release: to };
-            mutation::run(screen, &client()?, change, &options).await
+            let change = Change::Rollback { app: app.clone(), release: to };
+            supersede::run(screen, &client()?, &app, change, &options).await
         }
+        Command::Run(arguments) => console::run(screen, &client()?, arguments).await,
+        Command::Cron(command) => cron::run(screen, &client()?, command).await,
         Command::Env(command) => apps::env(screen, &client()?, command).await,
         Command::App(command) => apps::app(screen, &client()?, command).await,
         Command::Db(command) => databases::run(screen, &client()?, command).await,
@@ -122,8 +126,12 @@ async fn op(screen: &Screen, client: &Client, command: OpCommand) -> Result<Exit
             );
         }
         OpCommand::Watch { id, patience } => {
-            let deadline = Instant::now() + patience.timeout;
+            let deadline = Deadline::start(patience);
             return mutation::follow(screen, client, OperationId(id), None, deadline).await;
+        }
+        OpCommand::Cancel { id, options } => {
+            let change = Change::CancelOperation { id: OperationId(id) };
+            return mutation::run(screen, client, change, &options).await;
         }
     }
     Ok(Exit::Done)

@@ -13,18 +13,27 @@
 //! | 4 | accepted, but not converged in time |
 //! | 5 | refused by a precondition |
 //! | 6 | no quorum, unreachable, or the outcome is unknown |
+//!
+//! `ctl run` and `ctl db shell` exit with the code of their command.
 
 mod args;
+mod attach;
 mod client;
 mod codes;
 mod commands;
+mod deadline;
+mod env_file;
 mod files;
 mod lenient;
+mod meter;
 mod mutation;
 mod output;
 mod progress;
 mod render;
+mod run_output;
 mod submit;
+mod supersede;
+mod watch;
 mod wire;
 
 use std::process::ExitCode;
@@ -48,7 +57,7 @@ fn main() -> ExitCode {
         Err(error) => Err(Trouble::internal("this program could not start", error)),
     };
     match result {
-        Ok(exit) => ExitCode::from(exit as u8),
+        Ok(exit) => ExitCode::from(exit.code()),
         Err(trouble) => {
             screen.report(&trouble.failure);
             ExitCode::from(trouble.exit)

@@ -1,23 +1,17 @@
 //! Changes: sends one, streams the operation that it became, and tells how far
 //! it was seen to come.
 
-use std::time::{Duration, Instant};
-
 use rung_proto::api::{Change, ChangeAnswer, ChangeRequest, Operation, OperationState};
 use rung_proto::{Code, Failure, OperationId};
 
 use crate::args::ChangeOptions;
-use crate::client::{Client, Lines};
+use crate::client::Client;
+use crate::deadline::Deadline;
 use crate::output::{Exit, Screen, Trouble};
-use crate::progress::{Progress, Style};
 use crate::render::text::clean;
 use crate::render::time;
 use crate::submit::submit;
-
-/// How long a node may be away, for example to start again, before we give up
-/// on an operation that it was asked about.
-const ABSENCE: Duration = Duration::from_secs(30);
-const RETRY: Duration = Duration::from_millis(500);
+use crate::watch::Watch;
 
 /// Makes a change, or plans it.
 ///
@@ -29,21 +23,48 @@ pub async fn run(
     change: Change,
     options: &ChangeOptions,
 ) -> Result<Exit, Trouble> {
-    let deadline = Instant::now() + options.patience.timeout;
-    let request = ChangeRequest {
-        change,
-        dry_run: options.dry_run,
-        if_index: options.if_index,
-        requested_by: requested_by(),
-    };
-    let answer = tokio::select! {
-        answer = submit(screen, client, &request) => answer?,
-        () = interrupted() => return Err(given_up(&request, "interrupted before the answer").into()),
-        () = tokio::time::sleep_until(deadline.into()) => {
-            let waited = format!("no answer within {} s", options.patience.timeout.as_secs());
-            return Err(given_up(&request, &waited).into());
+    let deadline = Deadline::start(options.patience);
+    let request =
+        ChangeRequest { dry_run: options.dry_run, if_index: options.if_index, ..request(change) };
+    let answer = send(screen, client, &request, deadline).await?;
+    conclude(screen, client, answer, deadline).await
+}
+
+/// An unconditional request for a change.
+pub fn request(change: Change) -> ChangeRequest {
+    ChangeRequest { change, dry_run: false, if_index: None, requested_by: requested_by() }
+}
+
+/// Submits a change, and waits for the response until Ctrl-C or the deadline.
+///
+/// # Errors
+/// A refusal or an unknown outcome.
+pub async fn send(
+    screen: &Screen,
+    client: &Client,
+    request: &ChangeRequest,
+    deadline: Deadline,
+) -> Result<ChangeAnswer, Failure> {
+    tokio::select! {
+        answer = submit(screen, client, request) => answer,
+        () = interrupted() => Err(given_up(request, "interrupted before the answer")),
+        () = deadline.reached() => {
+            let waited = format!("no answer within {} s", deadline.timeout.as_secs());
+            Err(given_up(request, &waited))
         }
-    };
+    }
+}
+
+/// Shows the response to a change, and follows the operation that it started.
+///
+/// # Errors
+/// As [`follow`].
+pub async fn conclude(
+    screen: &Screen,
+    client: &Client,
+    answer: ChangeAnswer,
+    deadline: Deadline,
+) -> Result<Exit, Trouble> {
     match answer {
         ChangeAnswer::Nothing { index } => {
             let nothing = ChangeAnswer::Nothing { index };
@@ -67,15 +88,10 @@ pub async fn follow(
     client: &Client,
     id: OperationId,
     first: Option<Operation>,
-    deadline: Instant,
+    deadline: Deadline,
 ) -> Result<Exit, Trouble> {
-    let mut watch = Watch::new(screen, client, id, first);
-    let ended = tokio::select! {
-        ended = watch.watch_to_end() => Some(ended?),
-        () = interrupted() => None,
-        () = tokio::time::sleep_until(deadline.into()) => None,
-    };
-    match ended {
+    let mut watch = Watch::new(screen, client, id);
+    match watch.wait(first, deadline).await? {
         Some(operation) => finish(screen, &operation),
         None => {
             screen.note(&format!("operation {id} goes on; see how it ends with"));
@@ -88,106 +104,11 @@ pub async fn follow(
     }
 }
 
-/// The watching of one operation.
-struct Watch<'a> {
-    screen: &'a Screen,
-    client: &'a Client,
-    id: OperationId,
-    progress: Progress,
-    last: Option<Operation>,
-}
-
-impl<'a> Watch<'a> {
-    fn new(
-        screen: &'a Screen,
-        client: &'a Client,
-        id: OperationId,
-        first: Option<Operation>,
-    ) -> Self {
-        let mut watch = Self { screen, client, id, progress: Progress::default(), last: None };
-        if let Some(first) = first {
-            watch.see(first);
-        }
-        watch
-    }
-
-    fn see(&mut self, operation: Operation) {
-        let style =
-            Style { marks: self.screen.error_is_terminal(), color: self.screen.error_color() };
-        for line in self.progress.lines(&operation, style) {
-            self.screen.note(&line);
-        }
-        self.last = Some(operation);
-    }
-
-    fn ended(&self) -> Option<Operation> {
-        self.last.clone().filter(|operation| operation.state.is_finished())
-    }
-
-    async fn watch_to_end(&mut self) -> Result<Operation, Trouble> {
-        let path = format!("/api/v1/operations/{}?follow=true", self.id);
-        let mut away: Option<Instant> = None;
-        loop {
-            if let Some(ended) = self.ended() {
-                return Ok(ended);
-            }
-            let failure = match self.client.lines(&path).await {
-                Ok(lines) => {
-                    away = None;
-                    self.read(lines).await
-                }
-                Err(failure) => Some(failure),
-            };
-            let Some(failure) = failure else { continue };
-            // Only what is known to exist is worth waiting for.
-            // A node that lags behind the leader does not have the operation yet.
-            let may_come_back =
-                matches!(failure.code, Code::Unreachable | Code::Overloaded | Code::NotFound);
-            if self.last.is_none() || !may_come_back {
-                return Err(self.unknown(failure));
-            }
-            let since = *away.get_or_insert_with(|| {
-                self.screen.note("  the node is away; trying again");
-                Instant::now()
-            });
-            if since.elapsed() > ABSENCE {
-                return Err(self.unknown(failure));
-            }
-            tokio::time::sleep(RETRY).await;
-        }
-    }
-
-    /// Reads a stream; the error is why it ended early.
-    async fn read(&mut self, mut lines: Lines<Operation>) -> Option<Failure> {
-        loop {
-            match lines.next().await {
-                Ok(Some(operation)) => self.see(operation),
-                Ok(None) if self.ended().is_some() => return None,
-                Ok(None) => {
-                    return Some(Failure::new(
-                        Code::Unreachable,
-                        "the node ended the stream early",
-                    ));
-                }
-                Err(failure) => return Some(failure),
-            }
-        }
-    }
-
-    /// An operation that was accepted has not failed because nobody tells of it.
-    fn unknown(&self, failure: Failure) -> Trouble {
-        if self.last.is_none() {
-            return failure.into();
-        }
-        let id = self.id;
-        Failure::new(Code::OutcomeUnknown, format!("how operation {id} ends is not known"))
-            .because(failure)
-            .next(format!("it was accepted and goes on; ask again with `ctl op watch {id}`"))
-            .into()
-    }
-}
-
-fn finish(screen: &Screen, operation: &Operation) -> Result<Exit, Trouble> {
+/// Shows a finished operation.
+///
+/// # Errors
+/// When it has failed.
+pub fn finish(screen: &Screen, operation: &Operation) -> Result<Exit, Trouble> {
     let id = operation.id;
     if operation.state == OperationState::Done {
         screen.show(
@@ -215,7 +136,7 @@ fn finish(screen: &Screen, operation: &Operation) -> Result<Exit, Trouble> {
         Failure::new(code, format!("operation {id} failed"))
             .next(format!("see its steps with `ctl op show {id}`"))
     });
-    Err(Trouble { failure, exit: Exit::Failed as u8 })
+    Err(Trouble { failure, exit: Exit::Failed.code() })
 }
 
 fn show_plan(screen: &Screen, answer: &ChangeAnswer) -> Exit {
@@ -260,7 +181,7 @@ pub fn requested_by() -> String {
 }
 
 /// Returns at Ctrl-C, or never where signals cannot be caught.
-async fn interrupted() {
+pub async fn interrupted() {
     if tokio::signal::ctrl_c().await.is_err() {
         std::future::pending::<()>().await;
     }

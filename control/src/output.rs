@@ -14,12 +14,25 @@ use crate::render::text;
 
 /// How a run ends when it is not an error.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[repr(u8)]
 pub enum Exit {
-    Done = 0,
-    Failed = 1,
-    PlanHasChanges = 3,
-    NotConverged = 4,
+    Done,
+    Failed,
+    PlanHasChanges,
+    NotConverged,
+    /// The exit code of a command that `ctl` ran.
+    Command(u8),
+}
+
+impl Exit {
+    pub fn code(self) -> u8 {
+        match self {
+            Exit::Done => 0,
+            Exit::Failed => 1,
+            Exit::PlanHasChanges => 3,
+            Exit::NotConverged => 4,
+            Exit::Command(code) => code,
+        }
+    }
 }
 
 /// An error and the exit code it means here: a refusal that is 5 when it answers

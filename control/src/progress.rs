@@ -1,6 +1,6 @@
 //! The steps of an operation as lines: each one once, when it changes.
 
-use rung_proto::api::{Operation, StepState};
+use rung_proto::api::{Step, StepState};
 
 use crate::render::operation::step_word;
 use crate::render::text::clean;
@@ -20,22 +20,15 @@ pub struct Style {
 }
 
 impl Progress {
-    /// The lines for what changed since the last call.
-    pub fn lines(&mut self, operation: &Operation, style: Style) -> Vec<String> {
-        let mut lines = Vec::new();
-        for (at, step) in operation.steps.iter().enumerate() {
-            let now = (step.state, step.note.clone());
-            let before = self.shown.get(at);
-            let news = before != Some(&now) && step.state != StepState::Waiting;
-            if news {
-                lines.push(line(step.state, &step.name, &step.note, style));
-            }
-            match self.shown.get_mut(at) {
-                Some(shown) => *shown = now,
-                None => self.shown.push(now),
-            }
+    /// The line for the step at an index, if it has changed. Steps are passed in order.
+    pub fn line(&mut self, at: usize, step: &Step, style: Style) -> Option<String> {
+        let now = (step.state, step.note.clone());
+        let is_news = self.shown.get(at) != Some(&now) && step.state != StepState::Waiting;
+        match self.shown.get_mut(at) {
+            Some(shown) => *shown = now,
+            None => self.shown.push(now),
         }
-        lines
+        is_news.then(|| line(step.state, &step.name, &step.note, style))
     }
 }
 
@@ -59,9 +52,16 @@ fn line(state: StepState, name: &str, note: &str, style: Style) -> String {
 #[cfg(test)]
 mod tests {
     use rung_proto::OperationId;
-    use rung_proto::api::{OperationState, Step};
+    use rung_proto::api::{Operation, OperationState};
 
     use super::*;
+
+    impl Progress {
+        fn lines(&mut self, operation: &Operation, style: Style) -> Vec<String> {
+            let steps = operation.steps.iter().enumerate();
+            steps.filter_map(|(at, step)| self.line(at, step, style)).collect()
+        }
+    }
 
     fn operation(steps: &[(&str, StepState, &str)]) -> Operation {
         let step = |(name, state, note): &(&str, StepState, &str)| Step {

@@ -11,7 +11,7 @@ pub enum EnvCommand {
     /// Set environment variables and restart the app's processes one at a time
     #[command(
         after_help = "Command lines are visible to other users of this machine, so read secrets from a\n\
-        file or a pipe.\n\n\
+        file or a pipe. Variables can be set before an app's first deploy.\n\n\
         Examples:\n  \
         ctl env set photos LOG=debug\n  \
         ctl env set photos --file secrets.env\n  \

@@ -1,5 +1,6 @@
 //! `ctl db`.
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::Subcommand;
@@ -233,6 +234,21 @@ pub enum DbCommand {
         /// Write the CA certificate to this file, and print a URL that requires verified TLS
         #[arg(long, value_name = "FILE")]
         ca: Option<PathBuf>,
+    },
+    /// Open psql on a database
+    #[command(after_help = "This runs the psql that is installed on this machine.\n\n\
+        Examples:\n  \
+        ctl db shell photos\n  \
+        ctl db shell photos -- -c 'SELECT count(*) FROM people'")]
+    Shell {
+        /// Database name, which is the name of its app; optional if there is only one
+        database: Option<String>,
+        /// Open a read-only session on a nearby replica
+        #[arg(long)]
+        replica: bool,
+        /// Arguments for psql
+        #[arg(value_name = "PSQL_ARGUMENT", last = true)]
+        arguments: Vec<OsString>,
     },
 }
 

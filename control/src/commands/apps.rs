@@ -1,56 +1,18 @@
-//! Apps: deploying, their variables, their list.
+//! Apps: their variables and their list.
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::{self, Read, Seek, SeekFrom};
-use std::path::{Path, PathBuf};
 
-use rung_bundle::env_file::{self, Variable};
-use rung_bundle::{Limits, Packed};
 use rung_proto::api::{App, AppMetric, Change, EnvName, Status};
 use rung_proto::{Code, Failure};
 
 use crate::args::{AppCommand, ChangeOptions, EnvCommand};
 use crate::client::Client;
 use crate::commands::databases;
-use crate::mutation;
 use crate::output::{Exit, Screen, Trouble};
 use crate::render::table::Table;
-use crate::render::text::bytes;
 use crate::render::{metrics, overview, time};
 use crate::wire::encode;
-
-const MAX_ENV_FILE_BYTES: u64 = 1024 * 1024;
-
-/// Packs the folder, stores the bundle in the cluster, and runs it.
-pub async fn deploy(
-    screen: &Screen,
-    client: &Client,
-    folder: PathBuf,
-    options: &ChangeOptions,
-) -> Result<Exit, Trouble> {
-    let packing = tokio::task::spawn_blocking(move || pack(&folder));
-    let (packed, file) =
-        packing.await.map_err(|error| Trouble::internal("the folder was not packed", error))??;
-    let Packed { digest, entries, .. } = packed;
-    let name = &packed.manifest.name;
-    let short: String = digest.to_string().chars().take(12).collect();
-    let size = bytes(packed.bytes);
-    screen.note(&format!("packed {name}: {entries} entries, {size}, bundle {short}"));
-    let stored = client.upload(file, packed.bytes).await?;
-    mutation::run(screen, client, Change::Deploy { bundle: stored.digest }, options).await
-}
-
-/// Packs to a file without a name, which is gone with this process.
-fn pack(folder: &Path) -> Result<(Packed, File), Failure> {
-    let disk = |error: io::Error| {
-        Failure::new(Code::DiskFailed, "the bundle cannot be written here").because(error)
-    };
-    let mut file = tempfile::tempfile().map_err(disk)?;
-    let packed = rung_bundle::pack(folder, &mut file, &Limits::default())?;
-    file.seek(SeekFrom::Start(0)).map_err(disk)?;
-    Ok((packed, file))
-}
+use crate::{env_file, mutation};
 
 pub async fn env(screen: &Screen, client: &Client, command: EnvCommand) -> Result<Exit, Trouble> {
     let (change, options) = match command {
@@ -58,7 +20,7 @@ pub async fn env(screen: &Screen, client: &Client, command: EnvCommand) -> Resul
         EnvCommand::Set { app, variables, file, options } => {
             let mut set = BTreeMap::new();
             if let Some(path) = file {
-                set = read_env_file(&path)?;
+                set = env_file::read(&path, &[])?.set;
             }
             add_variables(&mut set, variables.iter().map(String::as_str))?;
             (Change::SetEnv { app, set, unset: Vec::new() }, options)
@@ -68,37 +30,6 @@ pub async fn env(screen: &Screen, client: &Client, command: EnvCommand) -> Resul
         }
     };
     mutation::run(screen, client, change, &options).await
-}
-
-fn read_env_file(path: &Path) -> Result<BTreeMap<String, String>, Failure> {
-    let read = || -> io::Result<Vec<u8>> {
-        let mut bytes = Vec::new();
-        if path == Path::new("-") {
-            io::stdin().lock().take(MAX_ENV_FILE_BYTES + 1).read_to_end(&mut bytes)?;
-        } else {
-            File::open(path)?.take(MAX_ENV_FILE_BYTES + 1).read_to_end(&mut bytes)?;
-        }
-        Ok(bytes)
-    };
-    let shown = path.display();
-    let unread =
-        |why: String| Failure::new(Code::Usage, format!("{shown} cannot be read")).because(why);
-    let bytes = read().map_err(|error| unread(error.to_string()))?;
-    if bytes.len() as u64 > MAX_ENV_FILE_BYTES {
-        return Err(Failure::new(Code::Usage, format!("{shown} is larger than 1 MiB")));
-    }
-    parse_env_file(&bytes).map_err(unread)
-}
-
-fn parse_env_file(bytes: &[u8]) -> Result<BTreeMap<String, String>, String> {
-    let text = rung_bundle::text::decode(bytes).map_err(|error| error.to_string())?;
-    let variables = env_file::parse(&text).map_err(|error| error.to_string())?;
-    let check = |variable: Variable| {
-        rung_bundle::check_variable(&variable.name, &variable.value)
-            .map_err(|why| format!("line {}: {why}", variable.line))?;
-        Ok((variable.name, variable.value))
-    };
-    variables.into_iter().map(check).collect()
 }
 
 /// Adds `NAME=VALUE` pairs. The value is everything after the first `=`, as it
@@ -221,7 +152,7 @@ async fn show_metrics(screen: &Screen, client: &Client, app: &str) -> Result<Exi
     Ok(Exit::failed_if(failed().next().is_some()))
 }
 
-fn find(apps: Vec<App>, name: &str) -> Result<App, Failure> {
+pub fn find(apps: Vec<App>, name: &str) -> Result<App, Failure> {
     let known: Vec<String> = apps.iter().map(|app| app.name.clone()).collect();
     apps.into_iter().find(|app| app.name == name).ok_or_else(|| {
         let known = if known.is_empty() { "there is none".to_owned() } else { known.join(", ") };
@@ -234,21 +165,6 @@ fn find(apps: Vec<App>, name: &str) -> Result<App, Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_file_of_variables_may_come_from_any_editor() {
-        let text = "# ours\r\nexport A=\"one two\"\r\nB=2 # two\r\n";
-        let utf16 = text.encode_utf16().flat_map(u16::to_le_bytes);
-        let expected = [("A", "one two"), ("B", "2")];
-        let expected = expected.map(|(name, value)| (name.to_owned(), value.to_owned()));
-        for bytes in [text.as_bytes().to_vec(), utf16.collect()] {
-            assert_eq!(parse_env_file(&bytes), Ok(BTreeMap::from(expected.clone())));
-        }
-        for (bad, line) in [("A=1\nPORT=80", "line 2"), ("A=1\n\n=x", "line 3")] {
-            let error = parse_env_file(bad.as_bytes()).unwrap_err();
-            assert!(error.starts_with(line), "{error}");
-        }
-    }
 
     #[test]
     fn variables_are_split_at_the_first_equals_sign() {

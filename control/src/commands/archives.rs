@@ -76,7 +76,7 @@ pub async fn ensure(screen: &Screen, client: &Client, database: &str) -> Result<
     let status: Status = client.get("/api/v1/status").await?;
     if !names(&status.db).iter().any(|known| known == database) {
         let change = Change::CreateDatabase { name: database.to_owned() };
-        let patience = Patience { timeout: CREATE };
+        let patience = Patience { timeout: Some(CREATE) };
         let options = ChangeOptions { dry_run: false, if_index: None, patience };
         mutation::run(screen, client, change, &options).await?;
         lead_here(screen, client, database).await?;
@@ -96,7 +96,7 @@ pub async fn lead_here(screen: &Screen, client: &Client, database: &str) -> Resu
         }
         let (database, consent) = (Some(database.to_owned()), Consent::default());
         let change = Change::Promote { node: here, database, shard: 0, consent };
-        let patience = Patience { timeout: LEAD };
+        let patience = Patience { timeout: Some(LEAD) };
         let options = ChangeOptions { dry_run: false, if_index: None, patience };
         match mutation::run(screen, client, change, &options).await {
             Err(trouble) if Instant::now() >= deadline => return Err(trouble),

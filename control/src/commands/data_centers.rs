@@ -193,7 +193,7 @@ pub async fn fail_over(
     consent: ConsentOptions,
     options: &ChangeOptions,
 ) -> Result<Exit, Trouble> {
-    let deadline = Instant::now() + options.patience.timeout;
+    let deadline = Instant::now() + options.patience.timeout();
     wait_until_judged(client, &dc, deadline).await?;
     let change = Change::FailOver { dc, consent: consent.consent() };
     match mutation::run(screen, client, change.clone(), options).await {

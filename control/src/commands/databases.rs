@@ -1,6 +1,7 @@
 //! Databases.
 
 mod settings;
+mod shell;
 
 use std::path::Path;
 
@@ -145,13 +146,13 @@ pub async fn run(screen: &Screen, client: &Client, command: DbCommand) -> Result
         DbCommand::MoveEngine { database, to, patience } => {
             return move_engine::run(screen, client, &database, to, patience).await;
         }
+        DbCommand::Shell { database, replica, arguments } => {
+            let urls = urls(client, database).await?;
+            let url = if replica { &urls.replica_url } else { &urls.url };
+            return Err(shell::exec(url, &arguments).into());
+        }
         DbCommand::Url { database, replica, ca } => {
-            let database = match database {
-                Some(database) => database,
-                None => the_only_one(client).await?,
-            };
-            let path = format!("/api/v1/databases/{}/url", encode(&database));
-            let urls: DatabaseUrl = client.get(&path).await?;
+            let urls = urls(client, database).await?;
             let url = match &ca {
                 None if replica => urls.replica_url.clone(),
                 None => urls.url.clone(),
@@ -161,6 +162,14 @@ pub async fn run(screen: &Screen, client: &Client, command: DbCommand) -> Result
         }
     }
     Ok(Exit::Done)
+}
+
+async fn urls(client: &Client, database: Option<String>) -> Result<DatabaseUrl, Failure> {
+    let database = match database {
+        Some(database) => database,
+        None => the_only_one(client).await?,
+    };
+    client.get(&format!("/api/v1/databases/{}/url", encode(&database))).await
 }
 
 /// Where the backup is that is made before a database goes. One that cannot be backed up here

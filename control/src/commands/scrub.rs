@@ -21,7 +21,7 @@ pub async fn run(
     rate: u64,
     patience: Patience,
 ) -> Result<Exit, Trouble> {
-    let until = Instant::now() + patience.timeout;
+    let until = Instant::now() + patience.timeout();
     let path = format!("/api/v1/databases/{}/scrub", encode(database));
     let request = ScrubRequested { bytes_per_second: Some(rate << 20) };
     let started: ScrubStarted = client.long_change(&path, &request).await?;

@@ -1,0 +1,30 @@
+//! `ctl deploy`.
+
+use std::path::PathBuf;
+
+use clap::Args;
+
+use super::ChangeOptions;
+
+#[derive(Args, Debug)]
+#[command(
+    after_help = "The directory must contain a rung.toml with the app's name and start command. A\n\
+    release that does not become healthy is rolled back, and its last log lines are\n\
+    shown. A running deploy, rollback or change of variables of the same app is\n\
+    canceled first, unless its release command is running.\n\n\
+    Examples:\n  \
+    ctl deploy examples/hello\n  \
+    ctl deploy --env-file .env\n  \
+    ctl deploy --dry-run ."
+)]
+pub struct DeployArguments {
+    /// The app's directory
+    #[arg(default_value = ".")]
+    pub folder: PathBuf,
+    /// Set the NAME=VALUE lines of this file, or of standard input with -, together with the new
+    /// release; the file is never packed
+    #[arg(long, value_name = "FILE")]
+    pub env_file: Option<PathBuf>,
+    #[command(flatten)]
+    pub options: ChangeOptions,
+}

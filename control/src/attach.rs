@@ -1,0 +1,42 @@
+//! The connection to a run, and the frames that arrive on it.
+
+use rung_proto::run::{ATTACH_PROTOCOL, MAX_FRAME_BYTES, Output};
+use rung_proto::{Code, Failure, InstanceId, encoding};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
+
+use crate::client::Client;
+
+/// Connects to a run through the local node.
+///
+/// # Errors
+/// The node's refusal; see [`may_retry`].
+pub async fn connect(
+    client: &Client,
+    run: InstanceId,
+) -> Result<impl AsyncRead + AsyncWrite + Unpin + use<>, Failure> {
+    client.upgrade(&format!("/api/v1/runs/{run}/attach"), ATTACH_PROTOCOL).await
+}
+
+/// Whether a refusal may only mean that the run has no node yet, or is moving to another one.
+pub fn may_retry(refusal: &Failure) -> bool {
+    matches!(refusal.code, Code::Unreachable | Code::NotFound)
+}
+
+/// Reads the next frame. It is not cancel safe.
+///
+/// # Errors
+/// [`Code::Unreachable`] when the connection ends, [`Code::Internal`] for a malformed frame.
+pub async fn read_frame(stream: &mut (impl AsyncRead + Unpin)) -> Result<Output, Failure> {
+    let closed = |_| Failure::new(Code::Unreachable, "the connection to the run was closed");
+    let malformed = || {
+        Failure::new(Code::Internal, "a frame from the node is not understood")
+            .next("use the ctl that came with the node's version")
+    };
+    let length = stream.read_u32().await.map_err(closed)? as usize;
+    if length > MAX_FRAME_BYTES {
+        return Err(malformed().because(format!("it is {length} bytes long")));
+    }
+    let mut body = vec![0; length];
+    stream.read_exact(&mut body).await.map_err(closed)?;
+    encoding::decode(&body).map_err(|error| malformed().because(error))
+}

@@ -1,0 +1,112 @@
+//! `ctl deploy`: packs a folder, uploads the bundle, and deploys it.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Seek};
+use std::path::{Path, PathBuf};
+
+use rung_bundle::{Build, Limits, Packed};
+use rung_proto::api::Change;
+use rung_proto::{Code, Digest, Failure};
+use tokio::sync::watch;
+
+use crate::args::DeployArguments;
+use crate::client::Client;
+use crate::output::{Exit, Screen, Trouble};
+use crate::render::text::{bytes, clean};
+use crate::{env_file, meter, supersede};
+
+/// Variables that `.env` files often set for development, and that Rung sets for each instance.
+const SKIPPED_VARIABLES: &[&str] = &["PORT", "HOST"];
+
+pub async fn run(
+    screen: &Screen,
+    client: &Client,
+    arguments: DeployArguments,
+) -> Result<Exit, Trouble> {
+    let DeployArguments { folder, env_file, options } = arguments;
+    let set = env_file.as_deref().map(|path| read_variables(screen, path)).transpose()?;
+    // Standard input may be redirected from a file in the folder.
+    let excluded =
+        env_file.map(|path| if path == Path::new("-") { "/dev/stdin".into() } else { path });
+    let (packed, file) = pack(screen, folder.clone(), excluded.into_iter().collect()).await?;
+    describe(screen, &packed);
+    if let Some(build) = &packed.manifest.build {
+        show_build_plan(screen, &folder, build)?;
+    }
+    let bundle = upload(screen, client, file, packed.bytes).await?;
+    let change = match set.filter(|set| !set.is_empty()) {
+        Some(set) => Change::DeployWithEnv { bundle, set },
+        None => Change::Deploy { bundle },
+    };
+    supersede::run(screen, client, &packed.manifest.name, change, &options).await
+}
+
+fn read_variables(screen: &Screen, path: &Path) -> Result<BTreeMap<String, String>, Failure> {
+    let variables = env_file::read(path, SKIPPED_VARIABLES)?;
+    for name in variables.skipped {
+        screen.note(&format!("skipped {name} in {}: Rung sets it", path.display()));
+    }
+    Ok(variables.set)
+}
+
+/// Packs to an unnamed file, which disappears with this process.
+async fn pack(
+    screen: &Screen,
+    folder: PathBuf,
+    excluded: Vec<PathBuf>,
+) -> Result<(Packed, File), Trouble> {
+    let (report, progress) = watch::channel((0, 0));
+    let packing = tokio::task::spawn_blocking(move || {
+        let mut file = tempfile::tempfile().map_err(disk_failed)?;
+        let mut report = |done, total| report.send_modify(|it| *it = (done, total));
+        let packed =
+            rung_bundle::pack_with(&folder, &mut file, &Limits::default(), &excluded, &mut report)?;
+        Ok::<_, Failure>((packed, file))
+    });
+    let status = || {
+        let (done, total) = *progress.borrow();
+        meter::fraction("packing", done, total)
+    };
+    let packed = meter::show(screen, packing, status).await;
+    Ok(packed.map_err(|error| Trouble::internal("the folder was not packed", error))??)
+}
+
+fn describe(screen: &Screen, packed: &Packed) {
+    let (name, entries, size) = (&packed.manifest.name, packed.entries, bytes(packed.bytes));
+    let short: String = packed.digest.to_string().chars().take(12).collect();
+    screen.note(&format!("packed {name}: {entries} entries, {size}, bundle {short}"));
+    for warning in &packed.warnings {
+        screen.note(&format!("warning: {}", clean(warning)));
+    }
+}
+
+/// Also reports a broken lock file or version file, before anything is uploaded.
+fn show_build_plan(screen: &Screen, folder: &Path, build: &Build) -> Result<(), Failure> {
+    let plan = rung_bundle::build::plan(folder, build)?;
+    screen.note("build plan:");
+    for (number, step) in (1..).zip(&plan.steps) {
+        screen.note(&format!("  {number}. {}", clean(&step.name)));
+    }
+    Ok(())
+}
+
+async fn upload(
+    screen: &Screen,
+    client: &Client,
+    mut file: File,
+    size: u64,
+) -> Result<Digest, Failure> {
+    file.rewind().map_err(disk_failed)?;
+    // Both handles share one offset, which is how much has been sent.
+    let mut probe = file.try_clone().map_err(disk_failed)?;
+    let status = || match probe.stream_position() {
+        Ok(sent) if sent < size => meter::fraction("uploading", sent, size),
+        _ => "verifying and replicating the bundle".to_owned(),
+    };
+    Ok(meter::show(screen, client.upload(file, size), status).await?.digest)
+}
+
+fn disk_failed(error: io::Error) -> Failure {
+    Failure::new(Code::DiskFailed, "the bundle cannot be written here").because(error)
+}
