@@ -101,6 +101,28 @@ install_clients() {
         printf '%s\n' "$wanted" >"$clients_dir/installed"
 }
 
+# Only unpacked: installing the package would also install and start Apache.
+install_mediawiki() {
+    local extension missing=() scratch=$clients_dir/mediawiki-packages source
+    for extension in pgsql intl mbstring xml; do
+        php -r "exit(extension_loaded('$extension') ? 0 : 1);" || missing+=("php-$extension")
+    done
+    install_packages "${missing[@]}"
+    [ ! -d "$clients_dir/mediawiki" ] || return 0
+    rm -rf "$scratch"
+    mkdir -p "$scratch"
+    [ "$(id -u)" != 0 ] || apt-get update -qq
+    (cd "$scratch" && apt-get download -qq mediawiki mediawiki-classes)
+    find "$scratch" -maxdepth 1 -name '*.deb' -exec dpkg-deb --extract {} "$scratch/root" ';'
+    # Restore the upstream layout, which the package replaces with links into /var/lib.
+    source=$scratch/root/usr/share/mediawiki
+    find "$source" -maxdepth 1 -type l -delete
+    mv "$source/extensions-core" "$source/extensions"
+    mv "$scratch/root/var/lib/mediawiki/images" "$source"
+    mv "$source" "$clients_dir/mediawiki"
+    rm -rf "$scratch"
+}
+
 install_compiler() {
     have cc || install_packages gcc
     have cargo || die "cargo is not installed; install Rust 1.91 or newer, for example with rustup"
@@ -113,4 +135,5 @@ if [ "${1:-}" = compiler ]; then
 else
     install_tools
     install_clients
+    [ "${RUNG_TEST_LONG:-}" != 1 ] || install_mediawiki
 fi
