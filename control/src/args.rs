@@ -9,6 +9,7 @@ mod data_centers;
 mod databases;
 mod deploy;
 mod dns;
+mod init;
 mod queues;
 mod recovery;
 mod runs;
@@ -31,6 +32,7 @@ pub use self::data_centers::{ChaosCommand, DcCommand, LinkArguments};
 pub use self::databases::DbCommand;
 pub use self::deploy::DeployArguments;
 pub use self::dns::DnsCommand;
+pub use self::init::InitArguments;
 pub use self::queues::QueueCommand;
 pub use self::recovery::{ConsentOptions, RecoverOptions, TailCommand};
 pub use self::runs::{CronCommand, OpCommand, RunArguments};
@@ -56,6 +58,7 @@ Inspection:
   audit        Show the audit log
 
 Apps:
+  init         Write rung.toml and .rungignore for an existing project
   deploy       Deploy an app from a directory
   rollback     Roll back an app to an earlier release
   run          Run a command in an app's release and environment
@@ -244,6 +247,8 @@ pub enum Command {
     /// Show the audit log
     #[command(after_help = "Examples:\n  ctl audit\n  ctl audit -o json")]
     Audit,
+    /// Write rung.toml and .rungignore for an existing project
+    Init(InitArguments),
     /// Deploy an app from a directory as a new release
     Deploy(DeployArguments),
     /// Roll back an app to an earlier release

@@ -13,6 +13,7 @@ mod db_recover;
 mod deploy;
 mod dns;
 mod explain;
+mod init;
 mod inspect;
 mod move_engine;
 mod nodes;
@@ -65,6 +66,7 @@ pub async fn run(screen: &Screen, arguments: Arguments) -> Result<Exit, Trouble>
             let wanted = streams::Logs { target, node, lines, follow };
             streams::logs(screen, &client()?, wanted).await
         }
+        Command::Init(arguments) => init::run(screen, &arguments),
         Command::Deploy(arguments) => deploy::run(screen, &client()?, arguments).await,
         Command::Rollback { app, to, options } => {
             let change = Change::Rollback { app: app.clone(), release: to };

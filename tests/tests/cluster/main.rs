@@ -25,6 +25,7 @@ mod formation;
 mod full_disk;
 mod https;
 mod inspection;
+mod languages;
 mod lost_responses;
 mod mediawiki;
 mod name_server;

@@ -1,0 +1,61 @@
+//! The Procfile, whose entries override the detected commands.
+
+use rung_bundle::build::{PlanError, Source};
+
+use super::config::{Config, Web};
+use super::to_name;
+
+pub fn apply(source: &dyn Source, config: &mut Config) -> Result<(), PlanError> {
+    let Some(text) = source.text("Procfile")? else { return Ok(()) };
+    config.detected.push("Procfile");
+    let detected_web = config.web.take();
+    let detected_workers = std::mem::take(&mut config.workers);
+    for (index, line) in text.lines().map(str::trim).enumerate() {
+        if line.is_empty() || line.starts_with('#') {
+            continue;
+        }
+        let Some((name, command)) = entry(line) else {
+            config.note(format!(
+                "Procfile line {} is not `NAME: COMMAND`; it was skipped.",
+                index + 1
+            ));
+            continue;
+        };
+        match name.as_str() {
+            "web" => config.web = Some(web(command)),
+            "release" => config.release = Some(command),
+            "console" | "rake" => {
+                config.note(format!("The Procfile's {name} entry was skipped; use `ctl run`."));
+            }
+            _ => _ = config.workers.insert(name, command),
+        }
+    }
+    if config.workers.is_empty() {
+        config.workers = detected_workers;
+        config.web = config.web.take().or(detected_web);
+    } else if config.web.is_none() {
+        config.note("The Procfile has no web entry, so the app runs only workers.");
+    }
+    Ok(())
+}
+
+fn entry(line: &str) -> Option<(String, String)> {
+    let (label, command) = line.split_once(':')?;
+    let (name, command) = (to_name(label), command.trim().replace('\t', " "));
+    (!name.is_empty() && !label.trim().contains(' ') && !command.is_empty())
+        .then_some((name, command))
+}
+
+/// Heroku's PHP launchers exist only there. Their last argument is the document root.
+fn web(command: String) -> Web {
+    let words: Vec<_> = command.split_whitespace().collect();
+    let Some(launcher) = words.iter().position(|word| word.contains("heroku-php-")) else {
+        return Web::Command(command);
+    };
+    let root = match &words[launcher + 1..] {
+        [.., option, _] if option.starts_with('-') => ".",
+        [.., root] if !root.starts_with('-') => root.trim_end_matches('/'),
+        _ => ".",
+    };
+    Web::DocumentRoot(root.to_owned())
+}

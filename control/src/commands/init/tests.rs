@@ -1,0 +1,140 @@
+use std::fs;
+
+use rung_bundle::{Manifest, Strategy};
+use tempfile::TempDir;
+
+use super::*;
+
+type Files<'a> = &'a [(&'a str, &'a str)];
+
+fn folder(files: Files) -> (TempDir, InitArguments) {
+    let root = tempfile::tempdir().unwrap();
+    let folder = root.path().join("My Shop");
+    fs::create_dir(&folder).unwrap();
+    for (path, text) in files {
+        let path = folder.join(path);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, text).unwrap();
+    }
+    (root, InitArguments { folder, name: None, domain: None })
+}
+
+/// The manifest, the ignore file and the printed report.
+fn initialized(files: Files) -> (Manifest, String, String) {
+    let (_root, arguments) = folder(files);
+    let report = init(&arguments).unwrap();
+    let read = |name| fs::read_to_string(arguments.folder.join(name)).unwrap();
+    (parse_manifest(&read(MANIFEST)).unwrap(), read(ignore::FILE_NAME), render(&report))
+}
+
+#[test]
+fn a_new_wagtail_site_gets_a_manifest_and_a_list_of_what_to_change() {
+    let base = "DATABASES = {'default': {'ENGINE': 'django.db.backends.sqlite3'}}\n\
+        STATIC_ROOT = os.path.join(BASE_DIR, \"static\")\nSTATIC_URL = \"/static/\"";
+    let (manifest, ignored, report) = initialized(&[
+        ("requirements.txt", "Django>=5\nwagtail>=7\n# gunicorn"),
+        ("manage.py", ""),
+        ("site/wsgi.py", ""),
+        ("site/settings/base.py", base),
+        ("site/settings/dev.py", "ALLOWED_HOSTS = ['*']"),
+        ("site/settings/production.py", ""),
+        ("env/pyvenv.cfg", ""),
+        (".env", ""),
+    ]);
+    assert_eq!((manifest.name.as_str(), manifest.domain.as_str()), ("my-shop", "my-shop.test"));
+    assert_eq!(manifest.web.command, "gunicorn site.wsgi --bind $HOST:$PORT");
+    assert_eq!(manifest.release.unwrap().command, "python manage.py migrate --noinput");
+    assert_eq!(manifest.env["DJANGO_SETTINGS_MODULE"], "site.settings.production");
+    assert_eq!(manifest.files.unwrap().dir, "static");
+    assert!(manifest.build.is_some() && manifest.db.is_some());
+    for pattern in [".env", "/env", "*.sqlite3", "node_modules"] {
+        assert!(ignored.lines().any(|line| line == pattern), "{ignored}");
+    }
+    for text in ["SQLite", "Add gunicorn", "psycopg", "ALLOWED_HOSTS", "My Shop' --env-file"] {
+        assert!(report.contains(text), "{report}");
+    }
+}
+
+#[test]
+fn a_procfile_overrides_detection_and_its_commands_stay_as_written() {
+    let procfile = "\u{feff}web: node \"a b.js\" '\\n' $PORT\r\nrelease:./migrate\r\n# old\r\n\
+        Mail_Queue: celery -A a worker\r\ntimer: celery -A a beat\r\nnonsense\r\n";
+    let (manifest, _, report) = initialized(&[
+        ("Procfile", procfile),
+        ("package.json", r#"{"scripts": {"start": "x"}, "dependencies": {"pg": "8"}}"#),
+        (".env.example", "DB_HOST=localhost\nCELERY_BROKER_URL=\nMY_DB_PORT="),
+    ]);
+    assert_eq!(manifest.web.command, r#"node "a b.js" '\n' $PORT"#);
+    assert_eq!(manifest.release.unwrap().command, "./migrate");
+    assert_eq!(manifest.workers["timer"].strategy, Strategy::Replace);
+    assert_eq!(manifest.workers["mail-queue"].strategy, Strategy::default());
+    assert_eq!(manifest.env_refs.keys().collect::<Vec<_>>(), ["CELERY_BROKER_URL", "DB_HOST"]);
+    assert!(report.contains("Procfile line 6"), "{report}");
+}
+
+#[test]
+fn each_framework_gets_its_web_process_and_migrations() {
+    let next = ("package.json", r#"{"dependencies": {"next": "15"}}"#);
+    let prisma = [("prisma/schema.prisma", "\"postgresql\""), ("prisma/migrations/a", "")];
+    let symfony = r#"{"require": {"symfony/framework-bundle": "*"}}"#;
+    let cases: [(Files, &str, &str); 12] = [
+        (&[("app.py", "site = Flask(__name__)")], "gunicorn app:site ", ""),
+        (
+            &[("app/__init__.py", "def create_app():\n a = Flask(1)")],
+            "gunicorn 'app:create_app()'",
+            "",
+        ),
+        (
+            &[("app/main.py", "api = FastAPI()"), ("alembic.ini", "")],
+            "uvicorn app.main:api",
+            "alembic",
+        ),
+        (
+            &[("Gemfile", ""), ("config/application.rb", ""), ("db/migrate/1.rb", ""), next],
+            "bundle exec rails server",
+            "bundle exec rails db:migrate",
+        ),
+        (&[next, prisma[0], prisma[1]], "next start", "prisma migrate deploy"),
+        (&[("artisan", ""), ("public/index.php", "")], "public", "php artisan migrate"),
+        (&[("composer.json", symfony), ("public/index.php", "")], "public", ""),
+        (&[("Procfile", "web: vendor/bin/heroku-php-nginx -C a.conf web/")], "web", ""),
+        (&[("go.mod", "module a.test/shop/v2"), ("a.go", "package main")], "bin/shop", ""),
+        (&[("go.mod", "module a"), ("cmd/a/a.go", ""), ("cmd/web/a.go", "")], "bin/web", ""),
+        (&[("Cargo.toml", "package.name = 'shop'"), ("src/main.rs", "")], "bin/shop", ""),
+        (&[], "echo 'Set [web] command", ""),
+    ];
+    for (files, web, release) in cases {
+        let (manifest, ..) = initialized(files);
+        let found = manifest.web.document_root.unwrap_or(manifest.web.command);
+        assert!(found.starts_with(web), "{files:?}: {found}");
+        let found = manifest.release.map(|task| task.command).unwrap_or_default();
+        assert!(found.starts_with(release) && found.is_empty() == release.is_empty(), "{found}");
+    }
+    assert_eq!(initialized(&[("index.php", "")]).0.build, None);
+}
+
+#[test]
+fn existing_files_are_not_changed() {
+    let manifest = "name = 'old'\n[worker.a]\ncommand = 'a'\n";
+    let (_root, arguments) = folder(&[(MANIFEST, manifest), ("package.json", "{}")]);
+    let read = |name| fs::read_to_string(arguments.folder.join(name)).unwrap();
+    let report = init(&arguments).unwrap();
+    assert_eq!((report.name.as_str(), report.created), ("old", vec![ignore::FILE_NAME]));
+    // Without [build], the app needs its node_modules.
+    assert!(!read(ignore::FILE_NAME).contains("node_modules"));
+    fs::write(arguments.folder.join(ignore::FILE_NAME), "mine").unwrap();
+    assert_eq!(init(&arguments).unwrap().unchanged, [MANIFEST, ignore::FILE_NAME]);
+    assert_eq!((read(MANIFEST), read(ignore::FILE_NAME)), (manifest.into(), "mine".into()));
+}
+
+#[test]
+fn invalid_input_writes_nothing() {
+    for (name, domain, package) in
+        [("Shop", "a.test", "{}"), ("a", "a.test\"\n[db]", "{}"), ("a", "a.test", "{")]
+    {
+        let (_root, mut arguments) = folder(&[("package.json", package)]);
+        (arguments.name, arguments.domain) = (Some(name.into()), Some(domain.into()));
+        assert_eq!(init(&arguments).err().map(|failure| failure.code), Some(Code::Usage));
+        assert_eq!(fs::read_dir(&arguments.folder).unwrap().count(), 1);
+    }
+}
