@@ -1,8 +1,11 @@
 //! The real `ctl` against a real admin server with a fake cluster behind it.
 
 mod changes;
+mod console;
+mod deploy;
 #[path = "../../../node/admin/tests/admin/fake.rs"]
 mod fake;
 mod looks;
 mod lost;
+mod node_end;
 mod run;

@@ -59,13 +59,18 @@ impl World {
 }
 
 pub fn start(data: Option<&Path>, arguments: &[&str]) -> Child {
+    command(data, arguments).spawn().unwrap()
+}
+
+pub fn command(data: Option<&Path>, arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_ctl"));
     command.env_clear().env("USER", "ada").current_dir("/").args(arguments);
     if let Some(data) = data {
         command.env("RUNG_DATA", data);
     }
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    command.kill_on_drop(true).spawn().unwrap()
+    command.kill_on_drop(true);
+    command
 }
 
 pub async fn finish(child: Child) -> Ran {

@@ -11,8 +11,8 @@ use rung_admin::{
 };
 use rung_proto::api::{
     App, ArchiveContent, ArchiveRange, ArchiveRequest, ArchiveRestore, AuditEntry, BackupDone,
-    BackupRequest, BundleStored, CanLose, ChangeAnswer, ChangeRequest, ChaosDone, Cluster,
-    ClusterRecovered, Consent, ControlRole, DatabaseReplica, DatabaseShard, DatabaseTop,
+    BackupRequest, BundleStored, CanLose, Change, ChangeAnswer, ChangeRequest, ChaosDone, Cluster,
+    ClusterRecovered, Consent, ControlRole, CronJob, DatabaseReplica, DatabaseShard, DatabaseTop,
     DatabaseUrl, Engine, EnvName, Event, FaultRequest, Finding, Instance, LogLine, Node, NodeState,
     NodeTop, Operation, OperationState, RecoverRequest, RestoreDone, RoleCount, ScrubRequested,
     ScrubStarted, Severity, SqlNode, StatementTop, Status, Step, StepState, Tail, TailPage,
@@ -42,6 +42,9 @@ pub enum Script {
 pub struct State {
     pub status: Status,
     pub script: Script,
+    /// Used once each, before `script`.
+    pub next_scripts: VecDeque<Script>,
+    pub cron_jobs: Vec<CronJob>,
     pub operations: Vec<Operation>,
     pub events: Vec<Event>,
     pub tokens: Vec<Token>,
@@ -69,6 +72,8 @@ impl Fake {
         let state = State {
             status: status(),
             script: Script::End(OperationState::Done, None),
+            next_scripts: VecDeque::new(),
+            cron_jobs: Vec::new(),
             operations: Vec::new(),
             events: vec![event(3, "node-joined", "n2 joined"), event(9, "deployed", "photos 4")],
             tokens: Vec::new(),
@@ -275,8 +280,12 @@ impl Backend for Fake {
             let (script, index) = {
                 let mut state = self.state();
                 state.changes.push(request.clone());
-                (state.script.clone(), state.status.cluster.index)
+                let script = state.next_scripts.pop_front();
+                (script.unwrap_or_else(|| state.script.clone()), state.status.cluster.index)
             };
+            if let (Change::CancelOperation { id }, Script::End(..)) = (&request.change, &script) {
+                self.finish(*id, OperationState::RolledBack, None);
+            }
             match script {
                 Script::Nothing => Ok(ChangeAnswer::Nothing { index }),
                 Script::Plan(steps) => {
@@ -417,6 +426,9 @@ impl Backend for Fake {
 
     fn ask_role(&self, role: Role, request: RoleRequest) -> Answer<'_, Bytes> {
         Box::pin(async move {
+            if role == Role::Web && request.path == ["cron"] {
+                return Ok(serde_json::to_vec(&self.state().cron_jobs).unwrap().into());
+            }
             assert_eq!(role, Role::Db, "the fake knows no other");
             let answer = databases(&request)?;
             Ok(serde_json::to_vec(&answer).unwrap().into())
