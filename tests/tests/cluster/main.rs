@@ -40,6 +40,7 @@ mod queues;
 mod released_data;
 mod restarts;
 mod routes;
+mod runs;
 mod shard_restore;
 mod shards;
 mod sql_clients;

@@ -78,7 +78,7 @@ fn variables_reach_every_process_one_by_one_and_secrets_stay_secret() {
         pids.len() == 3 && pids.iter().all(|pid| variable_of(*pid, "PASSWORD").is_none())
     });
     cluster.ctl(&["env", "set", "hello", "PORT=1"]).expect(2).saying("PORT");
-    cluster.ctl(&["env", "set", "nothing", "A=1"]).expect(5);
+    cluster.ctl(&["env", "ls", "nothing"]).expect(5);
 }
 
 const PICKY: &str = r#"
