@@ -38,7 +38,7 @@ mod tests {
 
     #[test]
     fn what_a_shell_runs_is_the_command_and_what_that_starts_is_not() {
-        let process = |pid, parent| Stat { pid, state: b'S', parent, session: 10, start_time: 5 };
+        let process = |pid, parent| Stat { pid, parent, ..Stat::default() };
         let pids = |all: Vec<Stat>| all.iter().map(|process| process.pid).collect::<Vec<_>>();
         let all = [process(7, 11), process(8, 11), process(10, 1), process(11, 10)];
         assert_eq!(pids(own_if(10, &all, |pid| pid == 10)), [10, 11]);

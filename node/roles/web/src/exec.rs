@@ -16,10 +16,11 @@ use rustix::process::{Resource, Rlimit, Signal};
 use rustix::thread::{Gid, Uid};
 use serde::{Deserialize, Serialize};
 
+use crate::cgroups::Groups;
 use crate::hostname::Hostname;
 use crate::program::{self, Program};
 use crate::view::{self, View};
-use crate::{cgroups, descriptors, terminal};
+use crate::{descriptors, terminal};
 
 /// The argument that stands for this step.
 pub const EXEC_ARGUMENT: &str = "exec-app";
@@ -46,9 +47,9 @@ pub(crate) struct ExecSpec {
     /// A host name of its own; only with a view.
     #[serde(default)]
     pub hostname: Option<Hostname>,
-    /// The control group to move into.
+    /// The control groups to move into.
     #[serde(default)]
-    pub group: Option<PathBuf>,
+    pub groups: Groups,
     /// Whether the node runs at a raised priority, which the app must not share.
     #[serde(default)]
     pub below_node: bool,
@@ -103,11 +104,9 @@ fn prepare(spec: &ExecSpec) -> Result<(), String> {
     }
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
     if spec.below_node {
-        rung_sched::enter_app_class(spec.parent, spec.group.is_some());
+        rung_sched::enter_app_class(spec.parent, spec.groups.unified().is_some());
     }
-    if let Some(group) = &spec.group {
-        cgroups::enter(group).map_err(|e| format!("cannot enter the control group: {e}"))?;
-    }
+    spec.groups.enter().map_err(|e| format!("cannot enter the control group: {e}"))?;
     // Where it cannot be written, the kernel chooses by size alone.
     let _ = fs::write("/proc/self/oom_score_adj", OOM_SCORE);
     limit(Resource::Core, 0).map_err(failed("forbid core dumps"))?;

@@ -3,13 +3,12 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use rustix::process::{Pid, PidfdFlags, Signal};
 use serde::{Deserialize, Serialize};
 
-use crate::cgroups;
+use crate::cgroups::Groups;
 use crate::command;
 use crate::procfs::{self, Stat};
 
@@ -24,9 +23,9 @@ pub(crate) struct Family {
     pub pid: u32,
     /// Of the first process. With the id it names a process for ever.
     start_time: u64,
-    /// The control group that they cannot leave.
-    #[serde(default)]
-    group: Option<PathBuf>,
+    /// The control groups that they cannot leave.
+    #[serde(flatten)]
+    groups: Groups,
     /// The value of [`MARK`] in their environment, for where there are no control groups.
     #[serde(default)]
     mark: Option<String>,
@@ -38,18 +37,22 @@ pub(crate) struct Family {
 
 impl Family {
     /// Of a process that was just started and not waited for.
-    pub fn new(pid: u32, group: Option<PathBuf>, env: &BTreeMap<String, String>) -> Self {
+    pub fn new(pid: u32, groups: Groups, env: &BTreeMap<String, String>) -> Self {
         let mark = env.get(MARK).filter(|mark| !mark.is_empty()).cloned();
         let start_time = procfs::stat(pid).map_or(0, |stat| stat.start_time);
-        Self { pid, start_time, group, mark, recent: true }
+        Self { pid, start_time, groups, mark, recent: true }
+    }
+
+    pub fn groups(&self) -> &Groups {
+        &self.groups
     }
 
     /// Those that run.
     pub fn processes(&self) -> Vec<Stat> {
         let first = procfs::stat(self.pid);
         let is_first = |stat: &Stat| stat.pid == self.pid && stat.start_time == self.start_time;
-        let mut found: Vec<Stat> = match &self.group {
-            Some(group) => cgroups::members(group).into_iter().filter_map(procfs::stat).collect(),
+        let mut found: Vec<Stat> = match self.groups.members() {
+            Some(members) => members.into_iter().filter_map(procfs::stat).collect(),
             None => {
                 let known = first.map_or(self.recent, |first| is_first(&first));
                 let session = known.then_some(self.pid);
@@ -81,8 +84,8 @@ impl Family {
 
     /// Sends a signal to each of them.
     pub fn signal(&self, signal: Signal) {
-        if let (Some(group), Signal::KILL) = (&self.group, signal) {
-            cgroups::kill(group);
+        if signal == Signal::KILL {
+            self.groups.kill();
         }
         send(&self.processes(), signal);
     }
@@ -105,8 +108,8 @@ impl Family {
     /// Whether none of them runs; then what they were in is removed.
     fn is_gone(&self) -> bool {
         let gone = self.processes().is_empty();
-        if let (true, Some(group)) = (gone, &self.group) {
-            cgroups::remove(group);
+        if gone {
+            self.groups.remove();
         }
         gone
     }
@@ -168,11 +171,20 @@ mod tests {
     }
 
     #[test]
+    fn records_of_earlier_releases_load() {
+        let load = |json| serde_json::from_str::<Family>(json).unwrap();
+        assert_eq!(load(r#"{"pid":7,"start_time":9}"#).groups.unified(), None);
+        let json = r#"{"pid":7,"start_time":9,"group":"/cg/rung-1-2","mark":"m"}"#;
+        assert_eq!(load(json).groups.unified(), Some("/cg/rung-1-2".as_ref()));
+        assert_eq!(serde_json::to_string(&load(json)).unwrap(), json);
+    }
+
+    #[test]
     fn without_groups_a_process_that_left_its_session_is_found_by_its_mark() {
         let env = |start: &str| BTreeMap::from([(MARK.to_owned(), start.to_owned())]);
         let (this, another) = (env(&procfs::unique_id()), env(&procfs::unique_id()));
         let first = sleeper(&this);
-        let family = Family::new(first.0.id(), None, &this);
+        let family = Family::new(first.0.id(), Groups::default(), &this);
         let (left, other) = (sleeper(&this), sleeper(&another));
         let found = || -> Vec<u32> { family.processes().iter().map(|stat| stat.pid).collect() };
         // It may still be on its way to become `sleep`.

@@ -6,6 +6,7 @@
 mod actions;
 mod operation;
 mod probe;
+mod resources;
 mod spec;
 
 use std::path::PathBuf;
@@ -26,8 +27,10 @@ use crate::launch::Running;
 use crate::lifecycle::{Action, Event, Lifecycle, Policy};
 use crate::logs::{self, AppLog, LogLine, Source};
 use crate::role::Shared;
+use crate::usage::Sample;
 use operation::{Operation, OperationId};
 use probe::CheckError;
+use resources::{LimitEvents, Resources};
 pub(crate) use spec::Goal;
 pub use spec::{InstanceSpec, RunSpec};
 
@@ -46,7 +49,8 @@ enum Outcome {
     Event(Event),
     Prepared(Vec<PathBuf>),
     Launched(Box<Running>),
-    Exited(String),
+    Exited(String, LimitEvents),
+    Sampled(Option<Sample>, LimitEvents),
     Checked(Result<(), CheckError>),
 }
 
@@ -77,6 +81,9 @@ struct Instance {
     check: Option<Operation>,
     /// Waits for the first process to exit, and then for the others.
     exit: Option<Operation>,
+    /// Waits for the next sample of its resource usage.
+    sample: Option<Operation>,
+    resources: Resources,
     /// Restarts in earlier lives of this actor.
     earlier_restarts: u32,
     /// The last reported state, and since when it holds.
@@ -115,6 +122,8 @@ pub(crate) fn actor(
             work: None,
             check: None,
             exit: None,
+            sample: None,
+            resources: Resources::default(),
             earlier_restarts: status.iter().find(|it| it.id == spec.id).map_or(0, |it| it.restarts),
             reported: None,
         }
@@ -126,6 +135,7 @@ pub(crate) fn actor(
 fn policy(node: &Policy, spec: &InstanceSpec) -> Policy {
     let mut policy = node.clone();
     policy.start_deadline = spec.manifest.web.start_timeout();
+    policy.fail_fast = spec.manifest.build.is_some() || spec.manifest.release.is_some();
     match spec.worker() {
         None => policy.drain_timeout = spec.manifest.web.drain_timeout(),
         Some(worker) => {
@@ -172,9 +182,16 @@ impl Actor for Instance {
             InstanceMessage::GoalChanged => self.follow_goal(cx).await,
             InstanceMessage::Deadline => self.advance(Event::Tick, cx).await,
             InstanceMessage::Completed(id, outcome) => {
-                let held = [&mut self.launch, &mut self.work, &mut self.check, &mut self.exit];
-                if held.into_iter().any(|slot| slot.take_if(|it| it.id == id).is_some()) {
-                    let event = self.accept(outcome, cx).await;
+                let held = [
+                    &mut self.launch,
+                    &mut self.work,
+                    &mut self.check,
+                    &mut self.exit,
+                    &mut self.sample,
+                ];
+                if held.into_iter().any(|slot| slot.take_if(|it| it.id == id).is_some())
+                    && let Some(event) = self.accept(outcome, cx).await
+                {
                     self.advance(event, cx).await;
                 }
             }
@@ -207,9 +224,9 @@ impl Instance {
         }
     }
 
-    /// Stores what an operation has produced, and returns its event.
-    async fn accept(&mut self, outcome: Outcome, cx: &Context<InstanceMessage>) -> Event {
-        match outcome {
+    /// Stores what an operation has produced, and returns its event for the lifecycle.
+    async fn accept(&mut self, outcome: Outcome, cx: &Context<InstanceMessage>) -> Option<Event> {
+        Some(match outcome {
             Outcome::Event(event) => event,
             Outcome::Prepared(dirs) => {
                 self.layer_dirs = dirs;
@@ -219,14 +236,18 @@ impl Instance {
                 self.watch_process(*running, cx);
                 Event::Launched(Ok(()))
             }
-            Outcome::Exited(how) => {
+            Outcome::Sampled(sample, events) => {
+                self.on_sample(sample, events, cx);
+                return None;
+            }
+            Outcome::Exited(how, events) => {
+                let how = self.stop_sampling(how, events);
                 self.note(how.clone());
                 self.await_remaining_processes(cx);
                 Event::Exited(how)
             }
             Outcome::Checked(result) => {
-                self.has_forbidden_listener =
-                    matches!(result, Err(CheckError::ForbiddenListener(_)));
+                self.has_forbidden_listener = matches!(result, Err(CheckError::Listener(_)));
                 if let Err(CheckError::DiskUsage(problem)) = &result {
                     self.note(format!("ending it: {problem}"));
                     self.last.add(std::iter::once(problem.as_str()));
@@ -234,9 +255,12 @@ impl Instance {
                 }
                 let failed = u64::from(result.is_err());
                 self.shared.counters.failed_checks.fetch_add(failed, Ordering::Relaxed);
-                Event::Checked(result.map_err(|error| error.to_string()))
+                let hook_error =
+                    self.running.as_ref().and_then(|it| it.family.groups().hook_error());
+                result
+                    .map_or_else(|error| error.into_event(hook_error), |()| Event::Checked(Ok(())))
             }
-        }
+        })
     }
 
     /// Feeds an event to the lifecycle, publishes the new state, and performs the actions.
@@ -314,12 +338,14 @@ impl Instance {
             _ => logs::now_ms(),
         };
         self.reported = Some((state, since_ms));
+        let problem = self.lifecycle.problem().map(|why| format!("{why}{}", self.last.text()));
         self.shared.publish(InstanceStatus {
             pid: self.running.as_ref().map(|running| running.family.pid),
             port: address.map(|address| address.port()),
             restarts: self.restarts(),
             since_ms,
-            problem: self.lifecycle.problem().map(|why| format!("{why}{}", self.last.text())),
+            problem: self.resources.with_warnings(problem),
+            usage: self.resources.usage(),
             ..self.spec.status(state)
         });
     }

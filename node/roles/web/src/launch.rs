@@ -1,6 +1,7 @@
 //! Starting the process of an instance or a run.
 
 use std::io;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,17 +14,18 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use crate::cause::LastWords;
+use crate::cgroups::Groups;
 use crate::environment::{Paths, environment};
 use crate::exec::ExecSpec;
 use crate::family::Family;
 use crate::hostname::Hostname;
-use crate::instance::InstanceSpec;
-use crate::logs::{self, AppLog, Source};
+use crate::instance::{InstanceSpec, off_thread};
+use crate::logs::{self, AppLog, LogLine, Source};
 use crate::ports::PortLease;
 use crate::program::Program;
 use crate::role::Shared;
 use crate::view::{self, Means, View};
-use crate::{folders, packages};
+use crate::{folders, packages, warnings};
 
 /// How long the test command of a release may take.
 const TEST: Duration = Duration::from_secs(120);
@@ -105,12 +107,15 @@ impl Launch {
         let (family, mut child) = self.start(command, port).await?;
         let captures = capture(&self.shared, &mut child, self.spec.id, &self.log, &self.last);
         let ended = timeout(TEST, child.wait()).await;
+        let oom = self.report_oom_kills(&family).await.map(|warning| format!("{warning}; "));
         family.signal(Signal::KILL);
         family.gone().await;
         let _ = timeout(LAST_WORDS, join_all(captures)).await;
         match ended {
             Ok(Ok(status)) if status.success() => Ok(()),
-            Ok(Ok(status)) => Err(format!("its test command failed: {status}")),
+            Ok(Ok(status)) => {
+                Err(format!("{}its test command failed: {status}", oom.unwrap_or_default()))
+            }
             Ok(Err(error)) => Err(format!("its test command was lost: {error}")),
             Err(_) => {
                 let limit = TEST.as_secs();
@@ -138,7 +143,6 @@ impl Launch {
             .map_err(|error| error.to_string())?;
         let (terminal, term) = process.terminal.unzip();
         env.extend(term.map(|term| ("TERM".to_owned(), term)));
-        let group = shared.cgroups.make();
         let worker = spec.process.as_deref().filter(|_| view.is_some());
         let hostname =
             worker.map(|worker| Hostname::new(&spec.app, worker, spec.id, shared.config.host));
@@ -148,7 +152,7 @@ impl Launch {
             dir: paths.app,
             view,
             hostname,
-            group: group.clone(),
+            groups: self.make_groups(process.port).await,
             below_node: rung_sched::is_prioritized(),
             command: process.command,
             program: process.program,
@@ -156,13 +160,13 @@ impl Launch {
             env,
             open_files: shared.config.open_files,
         };
-        let child = shared
-            .spawner
-            .launch(&shared.config.exec_helper, &exec)
-            .await
-            .map_err(|error| format!("its process cannot be started: {error}"))?;
+        let child = shared.spawner.launch(&shared.config.exec_helper, &exec).await;
+        let child = child.map_err(|error| {
+            exec.groups.remove();
+            format!("its process cannot be started: {error}")
+        })?;
         let pid = child.id().ok_or("its process ended at once")?;
-        let family = Arc::new(Family::new(pid, group, &exec.env));
+        let family = Arc::new(Family::new(pid, exec.groups, &exec.env));
         let record = {
             let (shared, id, family) = (Arc::clone(shared), spec.id, Family::clone(&family));
             move || shared.sessions.add(id, family)
@@ -172,6 +176,36 @@ impl Launch {
             .unwrap_or_else(|error| Err(io::Error::other(error)))
             .map_err(|error| format!("its process cannot be recorded: {error}"))?;
         Ok((family, child))
+    }
+
+    /// Creates the cgroups of a process, with its limits and, if it has a port, the bind hook.
+    async fn make_groups(&self, port: Option<u16>) -> Groups {
+        let mut groups = self.shared.cgroups.make(self.spec.limits());
+        let web = &self.spec.manifest.web;
+        if let Some(port) = port.filter(|_| !web.allow_public_listen) {
+            groups.redirect_listeners(SocketAddr::new(self.shared.config.host, port), web.port);
+        }
+        for warning in groups.unenforced() {
+            self.note(warning).await;
+        }
+        groups
+    }
+
+    /// Writes a line from Rung into the app's log.
+    pub async fn note(&self, text: String) {
+        let (log, instance) = (Arc::clone(&self.log), self.spec.id);
+        let line = LogLine { at_ms: logs::now_ms(), instance, source: Source::Rung, text };
+        off_thread(move || log.append(vec![line])).await;
+    }
+
+    /// Logs and returns a warning if the kernel has killed a process for lack of memory. Call it
+    /// before [`Family::gone`].
+    pub async fn report_oom_kills(&self, family: &Arc<Family>) -> Option<String> {
+        let family = Arc::clone(family);
+        let (limit, kills) = off_thread(move || family.groups().oom_kills()).await?;
+        let warning = warnings::out_of_memory(limit, kills);
+        self.note(warning.clone()).await;
+        Some(warning)
     }
 
     /// A build changes a real copy, whose directories are then packed and cached.

@@ -10,6 +10,7 @@
 //! health checks, and it is no sandbox: an app is kept from the node's files and
 //! from other apps' by its user, not by namespaces.
 
+mod bind_hook;
 mod cause;
 mod cgroups;
 mod command;
@@ -38,8 +39,10 @@ mod releases;
 mod role;
 mod run;
 mod terminal;
+mod usage;
 mod users;
 mod view;
+mod warnings;
 
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
@@ -55,6 +58,7 @@ pub use lifecycle::Policy;
 pub use logs::{AppLog, Follow, Followed, LogLine};
 pub use role::{Metrics, WebError, WebRole, make_room};
 pub use users::UserPolicy;
+pub use warnings::limit_warnings;
 
 /// Makes sure that a bundle is in the local store, pulling it from a peer.
 pub type Fetch = Arc<dyn Fn(Digest) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;

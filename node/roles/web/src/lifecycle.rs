@@ -8,6 +8,8 @@
 //!     +------- Waiting <-------+-----------+  (crash, never healthy)             +-> Failed
 //! ```
 
+mod fail_fast;
+
 use std::time::Duration;
 
 use rung_proto::soft::InstanceState;
@@ -47,6 +49,13 @@ pub struct Policy {
     pub work_timeout: Option<Duration>,
     /// The same for a worker that the autoscaler retires.
     pub retire_timeout: Duration,
+    /// Whether an instance that was never healthy fails at its second crash, on a forbidden
+    /// listener, or after `wrong_address_timeout`.
+    pub fail_fast: bool,
+    /// With `fail_fast`: how long it may listen only on other addresses than its own.
+    pub wrong_address_timeout: Duration,
+    /// Between two samples of an instance's resource usage.
+    pub usage_interval: Duration,
 }
 
 impl Default for Policy {
@@ -67,6 +76,9 @@ impl Default for Policy {
             term_grace: Duration::from_secs(10),
             work_timeout: None,
             retire_timeout: Duration::from_secs(24 * 3600),
+            fail_fast: false,
+            wrong_address_timeout: Duration::from_secs(10),
+            usage_interval: Duration::from_secs(3),
         }
     }
 }
@@ -84,6 +96,10 @@ pub enum Event {
     Gone,
     /// The answer to [`Action::Check`].
     Checked(Result<(), String>),
+    /// A failed check: it listens on an address that it must not use.
+    ForbiddenListener(String),
+    /// A failed check: it listens, but not on its own address.
+    WrongAddress(String),
     /// The instance is not wanted any longer.
     Drain,
     /// Like `Drain`, but a worker has [`Policy::retire_timeout`] to exit. A `Drain` may follow.
@@ -152,8 +168,11 @@ pub struct Lifecycle {
     proven: bool,
     restarts: u32,
     problem: Option<String>,
-    /// Whether the start at hand took all of its time. It had long enough, so it is the last.
-    too_slow: bool,
+    /// Whether the instance fails after this start, because another would end the same way.
+    is_last_start: bool,
+    was_healthy: bool,
+    /// The first of the consecutive checks that found it only on wrong addresses.
+    wrong_address_since: Option<Millis>,
     /// What the last check of a start saw. The crash of the start before it explains more,
     /// so it does not replace `problem`.
     seen: Option<String>,
@@ -177,7 +196,9 @@ impl Lifecycle {
             proven: false,
             restarts: 0,
             problem: None,
-            too_slow: false,
+            is_last_start: false,
+            was_healthy: false,
+            wrong_address_since: None,
             seen: None,
             exit_by: None,
             random,
@@ -234,6 +255,8 @@ impl Lifecycle {
             Event::Exited(how) => self.on_exited(how, now),
             Event::Gone => self.on_gone(now),
             Event::Checked(result) => self.on_checked(result, now),
+            Event::ForbiddenListener(problem) => self.on_forbidden_listener(problem, now),
+            Event::WrongAddress(problem) => self.on_wrong_address(problem, now),
             Event::Drain => self.on_drain(self.policy.work_timeout, now),
             Event::Retire => {
                 self.on_drain(self.policy.work_timeout.and(Some(self.policy.retire_timeout)), now)
@@ -318,9 +341,10 @@ impl Lifecycle {
     }
 
     fn on_checked(&mut self, result: Result<(), String>, now: Millis) -> Vec<Action> {
+        self.wrong_address_since = None;
         match (self.phase, result) {
             (Phase::Checking { good, .. }, Ok(())) if good + 1 >= self.policy.healthy_after => {
-                self.crashes = 0;
+                (self.crashes, self.was_healthy) = (0, true);
                 self.problem = None;
                 let next = Some(now + millis(self.policy.health_interval));
                 self.phase = Phase::Serving { bad: 0, since: now, next };
@@ -416,7 +440,7 @@ impl Lifecycle {
                 let limit = self.policy.start_deadline.as_secs_f32();
                 self.problem =
                     Some(format!("not healthy within {limit} s (start_timeout): {last}"));
-                self.too_slow = true;
+                self.is_last_start = true;
                 self.terminate(Then::Restart, now)
             }
             Phase::Checking { good, until, gap, .. } => {
@@ -454,12 +478,12 @@ impl Lifecycle {
 
     fn crashed(&mut self, now: Millis) {
         self.crashes += 1;
-        self.seen = None;
-        if self.too_slow {
+        (self.seen, self.wrong_address_since) = (None, None);
+        if self.is_last_start {
             self.phase = Phase::Failed;
             return;
         }
-        if self.crashes >= self.policy.crashes_until_failed {
+        if self.crashes >= self.max_crashes() {
             let last = self.problem.take().unwrap_or_default();
             self.problem =
                 Some(format!("{} starts in a row failed, the last: {last}", self.crashes));

@@ -10,7 +10,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 const MAX_DESCRIPTORS: usize = 65_536;
 
 /// One process, from `/proc/<pid>/stat`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Stat {
     pub pid: u32,
     /// `Z` for one that has ended and was not waited for.
@@ -19,6 +19,8 @@ pub struct Stat {
     pub session: u32,
     /// Clock ticks since boot. With the pid it names a process for ever.
     pub start_time: u64,
+    /// CPU time in clock ticks, including that of the children that it has waited for.
+    pub cpu_ticks: u64,
 }
 
 impl Stat {
@@ -35,12 +37,14 @@ pub fn parse_stat(bytes: &[u8]) -> Option<Stat> {
     let pid = std::str::from_utf8(bytes.get(..open)?).ok()?.trim().parse().ok()?;
     let rest = std::str::from_utf8(bytes.get(close + 1..)?).ok()?;
     let fields: Vec<&str> = rest.split_ascii_whitespace().collect();
+    let times = fields.get(11..15)?.iter().map(|field| field.parse().unwrap_or(0));
     Some(Stat {
         pid,
         state: *fields.first()?.as_bytes().first()?,
         parent: fields.get(1)?.parse().ok()?,
         session: fields.get(3)?.parse().ok()?,
         start_time: fields.get(19)?.parse().ok()?,
+        cpu_ticks: times.fold(0, u64::saturating_add),
     })
 }
 
@@ -64,6 +68,12 @@ pub fn session_processes(session: u32) -> Vec<Stat> {
 pub fn parse_user(bytes: &[u8]) -> Option<u32> {
     let line = bytes.split(|b| *b == b'\n').find_map(|line| line.strip_prefix(b"Uid:"))?;
     std::str::from_utf8(line).ok()?.split_ascii_whitespace().nth(1)?.parse().ok()
+}
+
+/// Reads a number from `/proc/<pid>/status`. `name` includes the colon.
+pub fn parse_status_field(bytes: &[u8], name: &str) -> Option<u64> {
+    let line = bytes.split(|b| *b == b'\n').find_map(|line| line.strip_prefix(name.as_bytes()))?;
+    std::str::from_utf8(line).ok()?.split_ascii_whitespace().next()?.parse().ok()
 }
 
 /// The processes that run as a user.
@@ -153,6 +163,23 @@ pub fn socket_inodes(processes: &[Stat]) -> BTreeSet<u64> {
     processes.iter().flat_map(inodes_of).collect()
 }
 
+/// What is wrong with the addresses that an instance listens on.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum ListenerError {
+    #[error(
+        "it listens on {found}; it must listen on {expected} only ($HOST and $PORT), or set \
+         allow_public_listen in rung.toml"
+    )]
+    Forbidden { found: SocketAddr, expected: SocketAddr },
+    #[error(
+        "it listens on {found} and not on {expected}; give it $HOST and $PORT, or name its fixed \
+         port as `[web] port` in rung.toml"
+    )]
+    Elsewhere { found: String, expected: SocketAddr },
+    #[error("none of its processes listens on {0}")]
+    NotListening(SocketAddr),
+}
+
 /// Checks where an instance listens: on its port it must be exactly `address`,
 /// and unless `allow_public`, none of its sockets may be reachable from another
 /// machine.
@@ -164,7 +191,7 @@ pub fn check_listeners(
     own: &BTreeSet<u64>,
     address: SocketAddr,
     allow_public: bool,
-) -> Result<(), String> {
+) -> Result<(), ListenerError> {
     let mut found = false;
     for socket in sockets.iter().filter(|s| s.state == LISTEN && own.contains(&s.inode)) {
         let on_port = socket.local.port() == address.port();
@@ -172,36 +199,31 @@ pub fn check_listeners(
         found |= exact || (on_port && allow_public);
         let wrong = if on_port { !exact } else { !socket.local.ip().is_loopback() };
         if wrong && !allow_public {
-            return Err(format!(
-                "it listens on {}; it must listen on {address} only ($HOST and $PORT), or set \
-                 allow_public_listen in rung.toml",
-                socket.local
-            ));
+            return Err(ListenerError::Forbidden { found: socket.local, expected: address });
         }
     }
     if found {
         return Ok(());
     }
-    Err(listens_elsewhere(sockets, own, address)
-        .unwrap_or_else(|| format!("none of its processes listens on {address}")))
+    Err(listens_elsewhere(sockets, own, address).unwrap_or(ListenerError::NotListening(address)))
 }
 
-/// Says where an instance listens that does not on its port.
+/// Returns an error if an instance has listeners, but none that accepts connections to `address`.
 pub fn listens_elsewhere(
     sockets: &[Socket],
     own: &BTreeSet<u64>,
     address: SocketAddr,
-) -> Option<String> {
+) -> Option<ListenerError> {
     let own = sockets.iter().filter(|s| s.state == LISTEN && own.contains(&s.inode));
     let found: BTreeSet<SocketAddr> = own.map(|socket| socket.local).collect();
-    if found.is_empty() || found.iter().any(|local| local.port() == address.port()) {
+    let accepts = |local: &SocketAddr| {
+        *local == address || (local.port() == address.port() && local.ip().is_unspecified())
+    };
+    if found.is_empty() || found.iter().any(accepts) {
         return None;
     }
     let found: Vec<String> = found.iter().take(5).map(SocketAddr::to_string).collect();
-    Some(format!(
-        "it listens on {} and not on {address}; give it $HOST and $PORT",
-        found.join(", ")
-    ))
+    Some(ListenerError::Elsewhere { found: found.join(", "), expected: address })
 }
 
 #[cfg(test)]
@@ -221,10 +243,10 @@ mod tests {
     #[test]
     fn a_process_name_cannot_forge_the_fields_after_it() {
         let line =
-            b"42 (evil) R 1 1 1 (x) S 1 42 42 0 -1 4194560 1 0 0 0 0 0 0 0 20 0 1 0 777 1 1\n";
+            b"42 (evil) R 1 1 1 (x) S 1 42 42 0 -1 4194560 1 0 0 0 1 2 3 4 20 0 1 0 777 1 1\n";
         let stat = parse_stat(line).unwrap();
         assert_eq!((stat.pid, stat.state, stat.session, stat.start_time), (42, b'S', 42, 777));
-        assert_eq!(stat.parent, 1);
+        assert_eq!((stat.parent, stat.cpu_ticks), (1, 10));
         assert_eq!(parse_stat(b""), None);
         assert_eq!(parse_stat(b"1 )("), None);
     }
@@ -265,13 +287,18 @@ mod tests {
         let on = address("127.0.0.1:8080");
         assert_eq!(check_listeners(&sockets, &loopback, on, false), Ok(()));
         let error = check_listeners(&sockets, &public, on, false).unwrap_err();
-        assert!(error.contains("0.0.0.0:8081"), "{error}");
+        assert!(error.to_string().contains("0.0.0.0:8081"), "{error}");
         assert_eq!(check_listeners(&sockets, &public, on, true), Ok(()));
         let error = check_listeners(&sockets, &BTreeSet::new(), on, true).unwrap_err();
-        assert!(error.contains("none"), "{error}");
+        assert!(error.to_string().contains("none"), "{error}");
         let error =
             check_listeners(&sockets, &loopback, address("127.0.0.1:9000"), false).unwrap_err();
-        assert!(error.contains("listens on 127.0.0.1:8080 and not on 127.0.0.1:9000"), "{error}");
+        assert!(
+            error.to_string().contains("listens on 127.0.0.1:8080 and not on 127.0.0.1:9000"),
+            "{error}"
+        );
+        let error = listens_elsewhere(&sockets, &loopback, address("127.0.0.2:8080")).unwrap();
+        assert!(error.to_string().contains("`[web] port`"), "{error}");
         let wildcard = BTreeSet::from([42]);
         assert_eq!(check_listeners(&sockets, &wildcard, address("127.0.0.1:8081"), true), Ok(()));
         assert!(check_listeners(&sockets, &wildcard, address("127.0.0.1:8081"), false).is_err());
@@ -283,6 +310,7 @@ mod tests {
             let _ = parse_stat(&bytes);
             let _ = parse_sockets(&bytes);
             let _ = parse_user(&bytes);
+            let _ = parse_status_field(&bytes, "");
         }
     }
 }

@@ -21,7 +21,7 @@ use rung_host::role_log::LogTargets;
 use rung_host::tasks::endless;
 use rung_host::{Host, NodeRole};
 use rung_membership::MemberState;
-use rung_proto::api::Status;
+use rung_proto::api::{Finding, Status};
 use rung_proto::soft::NodeSoftState;
 use rung_proto::{Code, Failure, InstanceId, NodeId, Role};
 use rung_runtime::{ChildSpec, TaskResult};
@@ -87,6 +87,10 @@ impl NodeRole for WebRole {
     fn status(&self, state: &State, view: &View, status: &mut Status) {
         status.apps = state.apps.keys().filter_map(|app| status::app(app, state, view)).collect();
         status.warnings.extend(status::warnings(state, view));
+    }
+
+    fn findings(&self, state: &State, view: &View) -> Vec<Finding> {
+        status::limit_findings(state, view)
     }
 
     fn metrics(&self, out: &mut String) {

@@ -2,8 +2,9 @@
 
 use rung_control_plane::state::Scale;
 use rung_control_plane::{State, View};
+use rung_host::doctor::finding;
 use rung_proto::NodeId;
-use rung_proto::api::{App, Instance, Range, Web, Workers};
+use rung_proto::api::{App, Finding, Instance, Range, Severity, Web, Workers};
 use rung_proto::soft::InstanceState;
 
 pub fn app(name: &str, state: &State, view: &View) -> Option<App> {
@@ -71,6 +72,22 @@ fn instances(app: &str, process: Option<&str>, state: &State, view: &View) -> (V
         });
     }
     (instances, healthy)
+}
+
+/// Resource limits that instances have reached, or that their nodes cannot enforce.
+pub fn limit_findings(state: &State, view: &View) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for placed in state.instances.values().filter(|placed| view.is_up(placed.node)) {
+        let status = view.instance(placed.node, placed.id);
+        let problem = status.and_then(|status| status.problem.as_deref()).unwrap_or_default();
+        for warning in rung_web::limit_warnings(problem) {
+            let (app, node) = (&placed.app, state.node_name(placed.node));
+            let message = format!("instance {} of {app} on {node}: {warning}", placed.id);
+            let next = format!("compare `ctl app show {app}` with the limits in its rung.toml");
+            findings.push(finding(Severity::Warning, "limits", message, &next));
+        }
+    }
+    findings
 }
 
 /// Apps that do not serve, or would not after one loss.

@@ -7,9 +7,13 @@ use std::time::Duration;
 
 use tokio::process::Child;
 
+use super::resources::LimitEvents;
 use super::{InstanceSpec, off_thread};
+use crate::bind_hook::HookError;
 use crate::family::Family;
 use crate::gate::Gate;
+use crate::lifecycle::Event;
+use crate::procfs::ListenerError;
 use crate::{disk, health, procfs};
 
 /// Why a health check failed. The text becomes the instance's `problem`.
@@ -17,12 +21,33 @@ use crate::{disk, health, procfs};
 pub(super) enum CheckError {
     #[error("{0}")]
     Unhealthy(String),
-    /// It listens on an address that it must not use.
     #[error("{0}")]
-    ForbiddenListener(String),
+    Listener(ListenerError),
     /// It is filling the disk, and is killed at once.
     #[error("{0}")]
     DiskUsage(String),
+}
+
+impl CheckError {
+    /// The event for the lifecycle. `hook_error` is why the node does not redirect listeners.
+    pub fn into_event(self, hook_error: Option<&HookError>) -> Event {
+        let explain = |problem: &ListenerError| match hook_error {
+            Some(cause) => format!(
+                "{problem}. This node cannot redirect 0.0.0.0 or `[web] port`, because {cause}. \
+                 Here an app must use $PORT, and needs allow_public_listen unless it uses $HOST"
+            ),
+            None => problem.to_string(),
+        };
+        match &self {
+            Self::Listener(problem @ ListenerError::Forbidden { .. }) => {
+                Event::ForbiddenListener(explain(problem))
+            }
+            Self::Listener(problem @ ListenerError::Elsewhere { .. }) => {
+                Event::WrongAddress(explain(problem))
+            }
+            _ => Event::Checked(Err(self.to_string())),
+        }
+    }
 }
 
 /// One health check.
@@ -58,7 +83,7 @@ impl Check {
                     let own = own_sockets();
                     procfs::check_listeners(&procfs::sockets(), &own, address, public).err()
                 });
-                listeners.await.map(CheckError::ForbiddenListener).map_or(Ok(()), Err)
+                listeners.await.map(CheckError::Listener).map_or(Ok(()), Err)
             }
             Ok(()) => Ok(()),
             Err(problem) if self.is_serving => Err(CheckError::Unhealthy(problem)),
@@ -67,23 +92,29 @@ impl Check {
                     let own = own_sockets();
                     procfs::listens_elsewhere(&procfs::sockets(), &own, address)
                 });
-                Err(CheckError::Unhealthy(elsewhere.await.unwrap_or(problem)))
+                Err(elsewhere.await.map_or(CheckError::Unhealthy(problem), CheckError::Listener))
             }
         }
     }
 }
 
 /// Waits for the first process to exit, and describes how it did.
-pub(super) async fn exit(mut child: Child, family: Arc<Family>) -> String {
-    let pid = family.pid;
-    match child.wait().await {
+pub(super) async fn exit(mut child: Child, family: Arc<Family>) -> (String, LimitEvents) {
+    let (pid, status) = (family.pid, child.wait().await);
+    let events = off_thread({
+        let family = Arc::clone(&family);
+        move || LimitEvents::read(&family)
+    })
+    .await;
+    let how = match status {
         Ok(status) if status.success() && off_thread(move || family.runs()).await => format!(
             "process {pid} ended and left others in the background; the command must stay in the \
              foreground (no `&`, no --daemon)"
         ),
         Ok(status) => format!("process {pid} ended: {status}"),
         Err(error) => format!("process {pid} was lost: {error}"),
-    }
+    };
+    (how, events)
 }
 
 /// Waits until there is no stream from the mesh and no direct connection, which balancers on
@@ -100,5 +131,22 @@ pub(super) async fn idle(gate: Arc<Gate>, address: Option<SocketAddr>) {
         }
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(Duration::from_millis(200));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wrong_port_names_the_settings_that_help_on_this_node() {
+        let problem = |hook_error| {
+            let (found, expected) = ("0.0.0.0:80".to_owned(), ([127, 0, 0, 1], 20_000).into());
+            let error = CheckError::Listener(ListenerError::Elsewhere { found, expected });
+            let Event::WrongAddress(problem) = error.into_event(hook_error) else { panic!() };
+            ["`[web] port`", "allow_public_listen"].map(|key| problem.contains(key))
+        };
+        assert_eq!(problem(None), [true, false]);
+        assert_eq!(problem(Some(&HookError::NoCgroup)), [true, true]);
     }
 }

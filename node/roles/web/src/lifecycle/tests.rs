@@ -89,6 +89,72 @@ fn one_that_is_not_healthy_in_time_is_ended_for_good() {
     assert_eq!(life.problem(), Some("not healthy within 120 s (start_timeout): 503"));
 }
 
+fn failing_fast() -> Lifecycle {
+    let mut life = checking(0);
+    life.policy.fail_fast = true;
+    life
+}
+
+/// Waits for the backoff and starts the next process. Returns the time.
+fn restart(life: &mut Lifecycle) -> Millis {
+    let now = life.deadline().unwrap();
+    assert_eq!(life.on(Event::Tick, now), [Action::Prepare]);
+    life.on(Event::Prepared(Ok(())), now);
+    life.on(Event::Launched(Ok(())), now);
+    now
+}
+
+#[test]
+fn fail_fast_ends_a_new_instance_at_its_second_crash() {
+    let mut life = failing_fast();
+    crash(&mut life, 10);
+    let now = restart(&mut life);
+    crash(&mut life, now);
+    assert_eq!(life.state(), InstanceState::Failed);
+    assert_eq!(life.problem(), Some("2 starts in a row failed, the last: exit status: 1"));
+}
+
+#[test]
+fn fail_fast_ends_a_new_instance_with_a_forbidden_listener() {
+    let mut life = failing_fast();
+    assert_eq!(life.on(Event::ForbiddenListener("public".into()), 10), [Action::Terminate]);
+    life.on(Event::Exited("signal: 15".into()), 11);
+    life.on(Event::Gone, 12);
+    assert_eq!((life.state(), life.problem()), (InstanceState::Failed, Some("public")));
+}
+
+#[test]
+fn fail_fast_ends_a_new_instance_after_ten_seconds_on_a_wrong_address() {
+    let wrong = || Event::WrongAddress("port 3000".into());
+    let mut life = failing_fast();
+    assert_eq!(life.on(wrong(), 1000), []);
+    // Any other result starts the time again.
+    life.on(sick(), 2000);
+    for now in [3000, 11_000, 12_999] {
+        assert_eq!(life.on(wrong(), now), []);
+    }
+    assert_eq!(life.on(wrong(), 13_000), [Action::Terminate]);
+    life.on(Event::Gone, 13_001);
+    assert_eq!((life.state(), life.problem()), (InstanceState::Failed, Some("port 3000")));
+}
+
+#[test]
+fn other_instances_do_not_fail_fast() {
+    let mut once_healthy = serving(0);
+    once_healthy.policy.fail_fast = true;
+    for mut life in [checking(0), once_healthy] {
+        let mut now = 100;
+        for _ in 0..4 {
+            crash(&mut life, now);
+            now = restart(&mut life);
+        }
+        assert_eq!(life.on(Event::ForbiddenListener("public".into()), now), []);
+        assert_eq!(life.on(Event::WrongAddress("port 3000".into()), now), []);
+        assert_eq!(life.on(Event::WrongAddress("port 3000".into()), now + 60_000), []);
+        assert_eq!(life.state(), InstanceState::Starting);
+    }
+}
+
 #[test]
 fn while_it_starts_again_the_crash_before_is_the_problem() {
     let mut life = checking(0);
@@ -357,9 +423,10 @@ proptest! {
         seed in any::<u64>(),
         works in any::<bool>(),
         retires in any::<bool>(),
+        fail_fast in any::<bool>(),
     ) {
         let policy = if works { worker() } else { Policy::default() };
-        let (mut life, actions) = Lifecycle::new(policy, seed);
+        let (mut life, actions) = Lifecycle::new(Policy { fail_fast, ..policy }, seed);
         let mut world = World::default();
         world.take(&actions);
         let mut now = 0;
@@ -374,7 +441,12 @@ proptest! {
                 }
                 _ => world.event(choice, good),
             };
-            let Some(event) = event else { continue };
+            let event = match (event, pause % 3) {
+                (Some(Event::Checked(Err(why))), 0) => Event::ForbiddenListener(why),
+                (Some(Event::Checked(Err(why))), 1) => Event::WrongAddress(why),
+                (Some(event), _) => event,
+                (None, _) => continue,
+            };
             let actions = life.on(event, now);
             world.take(&actions);
             check(&life, &world, drained_at.is_some())?;

@@ -22,7 +22,7 @@ use crate::cause::LastWords;
 use crate::family::Family;
 use crate::instance::{Goal, InstanceSpec, off_thread};
 use crate::launch::{self, LAST_WORDS, Launch, Process, run_capture};
-use crate::logs::{self, LogLine, Source};
+use crate::logs::{self, Source};
 use crate::program::Program;
 use crate::role::Shared;
 use crate::terminal::Terminal;
@@ -104,7 +104,7 @@ impl Execution {
     async fn run(&self, client: Option<Client>) -> RunResult {
         let spec = &self.launch.spec;
         let kind = spec.run_kind().map(ToString::to_string).unwrap_or_default();
-        self.note(format!("starting {kind} in release {}", spec.release)).await;
+        self.launch.note(format!("starting {kind} in release {}", spec.release)).await;
         let layers = match (client, spec.task()) {
             (Some(client), _) => self.console(client).await.map(|()| Vec::new()),
             (None, Some(task)) => {
@@ -118,15 +118,8 @@ impl Execution {
         let result = layers.map_or_else(|result| result, success);
         let cause = result.detail.lines().next().filter(|_| result.outcome == RunOutcome::Failed);
         let cause = cause.map(|cause| format!(": {cause}")).unwrap_or_default();
-        self.note(format!("{kind} {}{cause}", result.outcome)).await;
+        self.launch.note(format!("{kind} {}{cause}", result.outcome)).await;
         result
-    }
-
-    /// Writes a line from Rung into the app's log.
-    async fn note(&self, text: String) {
-        let (log, instance) = (Arc::clone(&self.launch.log), self.launch.spec.id);
-        let line = LogLine { at_ms: logs::now_ms(), instance, source: Source::Rung, text };
-        off_thread(move || log.append(vec![line])).await;
     }
 
     /// Runs a process whose output goes to the app's log and to attached clients.
@@ -200,9 +193,16 @@ impl Execution {
             send(signal).await;
             let _ = timeout(self.launch.shared.config.policy.term_grace, child.wait()).await;
         }
+        let oom = self.launch.report_oom_kills(&family).await;
         send(Signal::KILL).await;
         family.gone().await;
-        result
+        match oom {
+            // A shell or a build tool turns the kill of its child into an exit status.
+            Some(warning) if signal.is_none() && result.is_err() => {
+                Err(RunResult::new(RunOutcome::OutOfMemory, warning))
+            }
+            _ => result,
+        }
     }
 }
 

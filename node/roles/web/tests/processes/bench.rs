@@ -18,6 +18,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 pub const APP: &str = include_str!("app.py");
+const OFFENDER: &str = include_str!("../../../../../scripts/offender.py");
 const WORKER: &str = include_str!("worker.py");
 /// Long for a loaded machine; nothing waits this long unless it fails.
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -30,8 +31,18 @@ pub fn policy() -> Policy {
         backoff_max: Duration::from_millis(50),
         proven_after: Duration::ZERO,
         term_grace: Duration::from_secs(10),
+        usage_interval: Duration::from_millis(500),
         ..Policy::default()
     }
+}
+
+/// A role that may create cgroups and attach BPF programs, or `None` if the test is skipped.
+pub async fn privileged() -> Option<Bench> {
+    if !rustix::process::geteuid().is_root() {
+        rung_test_support::skip("only root may create cgroups and attach BPF programs");
+        return None;
+    }
+    Some(Bench::start(policy()).await)
 }
 
 pub struct Bench {
@@ -97,6 +108,7 @@ impl Bench {
         std::fs::write(folder.join("rung.toml"), &text).unwrap();
         std::fs::write(folder.join("app.py"), APP).unwrap();
         std::fs::write(folder.join("worker.py"), WORKER).unwrap();
+        std::fs::write(folder.join("offender.py"), OFFENDER).unwrap();
         let (packed, bytes) = pack_to_vec(&folder, &Limits::default()).unwrap();
         self.store.put(&bytes).unwrap();
         self.spec_for(id, packed.digest, &text)

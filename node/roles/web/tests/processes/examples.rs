@@ -17,6 +17,8 @@ fn deploy(bench: &Bench, id: u64, folder: &Path) -> InstanceSpec {
         app: packed.manifest.name.clone(),
         release: 1,
         digest: packed.digest,
+        layers: vec![packed.digest],
+        run: None,
         manifest: packed.manifest,
         process: None,
         env: Default::default(),

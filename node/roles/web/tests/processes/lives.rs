@@ -219,9 +219,9 @@ async fn children_end_with_their_instance_also_when_it_crashes() {
 }
 
 #[tokio::test]
-async fn listening_on_every_address_does_not_pass_unless_allowed() {
+async fn a_public_listener_does_not_pass_unless_allowed() {
     let bench = Bench::start(policy()).await;
-    let refused = bench.spec(1, &[("BIND", "0.0.0.0")]);
+    let refused = bench.spec(1, &[("OPEN", "1")]);
     bench.reconcile(&[&refused]);
     let all = bench
         .until("refused", |all| {
@@ -230,7 +230,7 @@ async fn listening_on_every_address_does_not_pass_unless_allowed() {
         .await;
     assert_eq!(all[0].state, InstanceState::Starting);
     assert_eq!(bench.role.local_address(InstanceId(1)), None);
-    let allowed = bench.spec_with(2, &[("BIND", "0.0.0.0")], "allow_public_listen = true");
+    let allowed = bench.spec_with(2, &[("OPEN", "1")], "allow_public_listen = true");
     bench.reconcile(&[&refused, &allowed]);
     bench.healthy(2).await;
     bench.role.stop(Duration::from_secs(30)).await;

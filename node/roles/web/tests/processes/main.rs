@@ -5,6 +5,8 @@
 mod actors;
 mod bench;
 mod examples;
+mod limits;
+mod listeners;
 mod lives;
 mod streams;
 mod surroundings;

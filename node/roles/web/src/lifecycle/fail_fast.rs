@@ -1,0 +1,42 @@
+//! The rules of [`Policy::fail_fast`](super::Policy::fail_fast): a new instance that will not
+//! become healthy fails without waiting for its start deadline.
+
+use super::{Action, Lifecycle, Millis, Phase, Then, millis};
+
+/// One crash may be bad luck, such as a database that was not ready yet.
+const MAX_CRASHES: u32 = 2;
+
+impl Lifecycle {
+    fn fails_fast(&self) -> bool {
+        self.policy.fail_fast && !self.was_healthy
+    }
+
+    /// The number of consecutive crashes at which the instance fails.
+    pub(super) fn max_crashes(&self) -> u32 {
+        let max = self.policy.crashes_until_failed;
+        if self.fails_fast() { max.min(MAX_CRASHES) } else { max }
+    }
+
+    pub(super) fn on_forbidden_listener(&mut self, problem: String, now: Millis) -> Vec<Action> {
+        self.fail_if(true, problem, now)
+    }
+
+    /// Some apps open a debug or metrics port first, so the right one gets time to appear.
+    pub(super) fn on_wrong_address(&mut self, problem: String, now: Millis) -> Vec<Action> {
+        let since = self.wrong_address_since.unwrap_or(now);
+        let is_late = now.saturating_sub(since) >= millis(self.policy.wrong_address_timeout);
+        let actions = self.fail_if(is_late, problem, now);
+        self.wrong_address_since = Some(since);
+        actions
+    }
+
+    /// Fails a new instance if `is_fatal`. In all other cases this is one failed health check.
+    fn fail_if(&mut self, is_fatal: bool, problem: String, now: Millis) -> Vec<Action> {
+        if !(is_fatal && self.fails_fast() && matches!(self.phase, Phase::Checking { .. })) {
+            return self.on_checked(Err(problem), now);
+        }
+        self.problem = Some(problem);
+        self.is_last_start = true;
+        self.terminate(Then::Restart, now)
+    }
+}
