@@ -13,6 +13,7 @@ mod db_recover;
 mod deploy;
 mod dns;
 mod explain;
+mod image;
 mod init;
 mod inspect;
 mod move_engine;

@@ -67,5 +67,5 @@ fn archive(bytes: &[u8], out: &mut Vec<u8>) -> Result<(), ImageError> {
     file.write_all(bytes).unwrap();
     let source = Source::Archive(file.path().to_owned());
     let mut image = Image::open(&source, "amd64", &RegistryOptions::from_env(), &LIMITS)?;
-    image.flatten("app", out, &mut |_, _, _| {}).map(drop)
+    image.flatten("app", out, &mut |_| {}).map(drop)
 }

@@ -81,6 +81,18 @@ pub struct Flattened {
     pub warnings: Vec<String>,
 }
 
+/// The step that [`Image::flatten`] begins.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Progress {
+    /// `layer` counts from one, and `size` is its stored size.
+    Reading {
+        layer: usize,
+        layers: usize,
+        size: u64,
+    },
+    Compressing,
+}
+
 impl Image {
     /// Selects the Linux image for `architecture`, such as `amd64`.
     ///
@@ -109,8 +121,7 @@ impl Image {
     }
 
     /// Writes the image's root file system to `out` as a layer of `app`. Nothing is written
-    /// until all digests are verified. `progress` receives the number of the layer that is
-    /// about to be read, the number of layers, and the layer's size.
+    /// until all digests are verified.
     ///
     /// # Errors
     /// When a layer cannot be read, is damaged, or exceeds the limits.
@@ -118,11 +129,15 @@ impl Image {
         &mut self,
         app: &str,
         out: impl Write,
-        progress: &mut dyn FnMut(usize, usize, u64),
+        progress: &mut dyn FnMut(Progress),
     ) -> Result<Flattened, ImageError> {
         let mut tree = Tree::new(&self.limits)?;
         for (index, layer) in self.layers.iter().enumerate() {
-            progress(index + 1, self.layers.len(), layer.size);
+            progress(Progress::Reading {
+                layer: index + 1,
+                layers: self.layers.len(),
+                size: layer.size,
+            });
             if layer.size > self.limits.decompressed {
                 return Err(ImageError::TooLarge {
                     what: "bytes",
@@ -141,6 +156,7 @@ impl Image {
             }
         }
         tree.create_directory(&self.config.workdir)?;
+        progress(Progress::Compressing);
         tree.write(app, out)
     }
 }

@@ -218,7 +218,7 @@ fn load(
     assert_eq!(image.config.argv, ["run", "it"]);
     assert_eq!((&image.config.tcp_ports, &*image.config.workdir), (&[80].into(), "/srv"));
     let mut out = Vec::new();
-    image.flatten("shop", &mut out, &mut |_, _, _| {})?;
+    image.flatten("shop", &mut out, &mut |_| {})?;
     Ok(listing(&out))
 }
 

@@ -15,6 +15,7 @@ use super::ChangeOptions;
     Examples:\n  \
     ctl deploy examples/hello\n  \
     ctl deploy --env-file .env\n  \
+    ctl deploy --image ghcr.io/acme/shop:1.4\n  \
     ctl deploy --dry-run ."
 )]
 pub struct DeployArguments {
@@ -25,6 +26,9 @@ pub struct DeployArguments {
     /// release; the file is never packed
     #[arg(long, value_name = "FILE")]
     pub env_file: Option<PathBuf>,
+    /// Run this OCI image, from an archive or a registry; only rung.toml is read from the directory
+    #[arg(long, value_name = "FILE|REFERENCE")]
+    pub image: Option<String>,
     #[command(flatten)]
     pub options: ChangeOptions,
 }

@@ -24,12 +24,15 @@ pub async fn run(
     client: &Client,
     arguments: DeployArguments,
 ) -> Result<Exit, Trouble> {
-    let DeployArguments { folder, env_file, options } = arguments;
+    let DeployArguments { folder, env_file, image, options } = arguments;
     let set = env_file.as_deref().map(|path| read_variables(screen, path)).transpose()?;
     // Standard input may be redirected from a file in the folder.
     let excluded =
         env_file.map(|path| if path == Path::new("-") { "/dev/stdin".into() } else { path });
-    let (packed, file) = pack(screen, folder.clone(), excluded.into_iter().collect()).await?;
+    let (packed, file) = match image {
+        Some(image) => super::image::pack(screen, client, &folder, &image).await?,
+        None => pack(screen, folder.clone(), excluded.into_iter().collect()).await?,
+    };
     describe(screen, &packed);
     if let Some(build) = &packed.manifest.build {
         show_build_plan(screen, &folder, build)?;
@@ -91,7 +94,7 @@ fn show_build_plan(screen: &Screen, folder: &Path, build: &Build) -> Result<(), 
     Ok(())
 }
 
-async fn upload(
+pub(super) async fn upload(
     screen: &Screen,
     client: &Client,
     mut file: File,

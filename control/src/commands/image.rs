@@ -1,0 +1,84 @@
+//! `ctl deploy --image`: uploads an image as a layer, and packs the manifest that names it.
+
+use std::fs::{self, File};
+use std::io::Read;
+use std::path::Path;
+
+use rung_bundle::manifest::{FILE_NAME, MAX_BYTES};
+use rung_bundle::{Limits, PackError, Packed};
+use rung_image::{Flattened, Image, ImageError, Progress, RegistryOptions, Source, Template};
+use rung_proto::Failure;
+use tokio::sync::watch;
+
+use crate::client::Client;
+use crate::meter;
+use crate::output::{Screen, Trouble};
+use crate::render::text::bytes;
+
+struct Converted {
+    layer: (Flattened, File),
+    bundle: (Packed, File),
+}
+
+/// Uploads the image's layer and returns the bundle to deploy. Only `rung.toml` is read from
+/// `folder`.
+pub async fn pack(
+    screen: &Screen,
+    client: &Client,
+    folder: &Path,
+    image: &str,
+) -> Result<(Packed, File), Trouble> {
+    let source = Source::parse(image).map_err(Failure::from)?;
+    let template = read_template(folder).map_err(Failure::from)?;
+    if let Source::Registry(reference) = &source {
+        screen.note(&format!("pulling {reference}"));
+    }
+    let (report, status) = watch::channel("reading the image".to_owned());
+    let converting = tokio::task::spawn_blocking(move || {
+        convert(&source, &template, &mut |progress| {
+            report.send_replace(match progress {
+                Progress::Reading { layer, layers, size } => {
+                    format!("reading layer {layer} of {layers}, {}", bytes(size))
+                }
+                Progress::Compressing => "compressing the image".to_owned(),
+            });
+        })
+    });
+    let converted = meter::show(screen, converting, || status.borrow().clone()).await;
+    let Converted { layer: (layer, file), bundle } =
+        converted.map_err(|error| Trouble::internal("the image was not read", error))??;
+    screen.note(&format!("flattened the image: {} entries, {}", layer.entries, bytes(layer.bytes)));
+    super::deploy::upload(screen, client, file, layer.bytes).await?;
+    Ok(bundle)
+}
+
+fn read_template(folder: &Path) -> Result<Template, PackError> {
+    let (path, mut text) = (folder.join(FILE_NAME), Vec::new());
+    match File::open(&path).and_then(|file| file.take(MAX_BYTES as u64 + 1).read_to_end(&mut text))
+    {
+        Ok(_) => Ok(Template::read(&text)?),
+        Err(_) if !path.exists() => Err(PackError::NoManifest(folder.to_owned())),
+        Err(source) => Err(PackError::Read { path, source }),
+    }
+}
+
+fn convert(
+    source: &Source,
+    template: &Template,
+    progress: &mut dyn FnMut(Progress),
+) -> Result<Converted, Failure> {
+    let (limits, options) = (Limits::default(), RegistryOptions::from_env());
+    let mut image = Image::open(source, rung_image::local_architecture(), &options, &limits)?;
+    // Reports unusable settings before the layers are downloaded.
+    template.complete(&image.config, rung_proto::Digest([0; 32]))?;
+    let mut layer_file = tempfile::tempfile().map_err(ImageError::Spool)?;
+    let layer = image.flatten(template.app(), &mut layer_file, progress)?;
+
+    let folder = tempfile::tempdir().map_err(ImageError::Spool)?;
+    let manifest = template.complete(&image.config, layer.digest)?;
+    fs::write(folder.path().join(FILE_NAME), manifest).map_err(ImageError::Spool)?;
+    let mut file = tempfile::tempfile().map_err(ImageError::Spool)?;
+    let mut packed = rung_bundle::pack(folder.path(), &mut file, &limits)?;
+    packed.warnings = [layer.warnings.clone(), template.warnings(&image.config)].concat();
+    Ok(Converted { layer: (layer, layer_file), bundle: (packed, file) })
+}
