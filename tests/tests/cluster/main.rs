@@ -26,6 +26,7 @@ mod full_disk;
 mod https;
 mod inspection;
 mod languages;
+mod limits;
 mod lost_responses;
 mod mediawiki;
 mod name_server;

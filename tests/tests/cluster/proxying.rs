@@ -121,14 +121,13 @@ fn requests_that_are_ambiguous_are_refused_and_unknown_hosts_told_so() {
 fn apps_listen_on_loopback_only_or_do_not_pass_their_gate() {
     let mut cluster = Cluster::builder().nodes(1).start();
     cluster.deploy_hello(&Hello::default());
-    let shut = Hello {
-        command: "HOST=0.0.0.0 exec ./hello",
-        web: "start_timeout = \"3s\"",
-        ..Hello::default()
-    };
+    // Rung does not redirect port 0. The app inherits the socket.
+    let command = "python3 -c \"import os, socket; s = socket.create_server(('0.0.0.0', 0)); \
+                   s.set_inheritable(True); os.execv('./hello', ['./hello'])\"";
+    let shut = Hello { command, web: "start_timeout = \"3s\"", ..Hello::default() };
     let folder = cluster.hello(&shut);
     let said = cluster.deploy(&folder).expect(1);
-    said.saying("0.0.0.0");
+    said.saying("it listens on 0.0.0.0").saying("allow_public_listen");
     assert_eq!(cluster.app("hello").release, 1);
     cluster.wait_healthy("hello", 2);
     let answer = http::get(cluster.http("n1"), "hello.test", "/up").unwrap();
