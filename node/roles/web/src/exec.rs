@@ -18,9 +18,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::cgroups::Groups;
 use crate::hostname::Hostname;
+use crate::image_root::{self, Identity};
 use crate::program::{self, Program};
 use crate::view::{self, View};
-use crate::{descriptors, terminal};
+use crate::{descriptors, terminal, user_namespace};
 
 /// The argument that stands for this step.
 pub const EXEC_ARGUMENT: &str = "exec-app";
@@ -112,24 +113,7 @@ fn prepare(spec: &ExecSpec) -> Result<(), String> {
     limit(Resource::Core, 0).map_err(failed("forbid core dumps"))?;
     limit(Resource::Nofile, spec.open_files).map_err(failed("limit open files"))?;
     descriptors::close_on_exec_from(3).map_err(|e| format!("cannot close descriptors: {e}"))?;
-    if let Some(view) = &spec.view {
-        view::enter(view, spec.user.unwrap_or((0, 0)))?;
-        // Most workers run well without it.
-        if let Some(Err(error)) = spec.hostname.as_ref().map(Hostname::apply) {
-            eprintln!("rung: this worker keeps the machine's host name: {error}");
-        }
-    }
-    // Before the change of user, who may lack the right to walk to it.
-    rustix::process::chdir(&spec.dir).map_err(failed("enter the app's folder"))?;
-    if let Some((uid, gid)) = spec.user {
-        // Counted for the whole user, so it is no limit to set on our own.
-        limit(Resource::Nproc, MAX_PROCESSES).map_err(failed("limit processes"))?;
-        // Programs that log to /dev/stdout open the pipe again, which only its owner may.
-        for stream in [rustix::stdio::stdin(), rustix::stdio::stdout(), rustix::stdio::stderr()] {
-            let _ = std::os::unix::fs::fchown(stream, Some(uid), Some(gid));
-        }
-        change_user(uid, gid).map_err(failed("change the user"))?;
-    }
+    enter_surroundings(spec)?;
     // A node that is not root may have been given some. Old kernels have none.
     let _ = rustix::thread::clear_ambient_capability_set();
     rustix::thread::set_no_new_privs(true).map_err(failed("forbid new privileges"))?;
@@ -141,6 +125,52 @@ fn prepare(spec: &ExecSpec) -> Result<(), String> {
         return Err("the node has ended".into());
     }
     Ok(())
+}
+
+/// Enters the app's view and folder, and becomes its user.
+fn enter_surroundings(spec: &ExecSpec) -> Result<(), String> {
+    let enter_folder = || {
+        let entered = rustix::process::chdir(&spec.dir);
+        entered.map_err(|error| format!("cannot enter {}: {error}", spec.dir.display()))
+    };
+    let Some(view) = &spec.view else {
+        // Before the change of user, who may lack the right to walk to it.
+        enter_folder()?;
+        return become_user(spec);
+    };
+    let own = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
+    let user = spec.user.unwrap_or(own);
+    if view.user_namespace {
+        // The namespace maps a single user, so it allows no later change.
+        become_user(spec)?;
+        user_namespace::enter().map_err(|error| error.to_string())?;
+    }
+    view::enter(view, user)?;
+    // Most workers run well without it.
+    if let Some(Err(error)) = spec.hostname.as_ref().map(Hostname::apply) {
+        eprintln!("rung: this worker keeps the machine's host name: {error}");
+    }
+    let identity = view.image.then(|| image_root::enter(&view.user_name, user));
+    let identity = identity.transpose().map_err(|error| error.to_string())?;
+    if view.user_namespace {
+        user_namespace::drop_capabilities().map_err(|error| error.to_string())?;
+    } else {
+        become_user(spec)?;
+    }
+    // Only without privileges: an image's links may lead to another process's root in /proc.
+    identity.map_or(Ok(()), Identity::install).map_err(|error| error.to_string())?;
+    enter_folder()
+}
+
+fn become_user(spec: &ExecSpec) -> Result<(), String> {
+    let Some((uid, gid)) = spec.user else { return Ok(()) };
+    // Counted for the whole user, so it is no limit to set on our own.
+    limit(Resource::Nproc, MAX_PROCESSES).map_err(|e| format!("cannot limit processes: {e}"))?;
+    // Programs that log to /dev/stdout open the pipe again, which only its owner may.
+    for stream in [rustix::stdio::stdin(), rustix::stdio::stdout(), rustix::stdio::stderr()] {
+        let _ = std::os::unix::fs::fchown(stream, Some(uid), Some(gid));
+    }
+    change_user(uid, gid).map_err(|error| format!("cannot change the user: {error}"))
 }
 
 /// Never raises a limit above the hard one that is in force.

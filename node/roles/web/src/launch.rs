@@ -234,10 +234,12 @@ impl Launch {
             lower: layers.collect(),
             cache: cache.map(relative),
             user_namespace: means == Means::Path,
+            image: manifest.image.is_some(),
             private: relative(&private),
             user_name: user_name.to_owned(),
         };
-        (Some(view), Paths { app: view::APP.into(), home: view::HOME.into() })
+        let app = manifest.image.as_ref().map_or(view::APP, |image| &image.workdir);
+        (Some(view), Paths { app: app.into(), home: view::HOME.into() })
     }
 
     /// Replaces the private folders with fresh ones.

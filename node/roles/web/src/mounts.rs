@@ -3,6 +3,7 @@
 
 use std::ffi::CString;
 use std::io;
+use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
@@ -46,6 +47,75 @@ pub(crate) fn bind(from: &Path, to: &Path) -> io::Result<()> {
 /// The system call's.
 pub(crate) fn mount_new(kind: &str, to: &Path, options: &str) -> io::Result<()> {
     mount(Some(Path::new(kind)), to, Some(kind), libc::MS_NOSUID | libc::MS_NODEV, options)
+}
+
+/// Moves the process, which must have one thread, into a new user namespace.
+///
+/// # Errors
+/// `EPERM` or `ENOSPC` where user namespaces are disabled.
+pub(crate) fn enter_user_namespace() -> io::Result<()> {
+    // SAFETY: NEWUSER changes only credentials. No descriptor and no memory changes hands.
+    Ok(unsafe { rustix::thread::unshare_unsafe(UnshareFlags::NEWUSER) }?)
+}
+
+/// Like [`bind`], including the mounts below `from`.
+///
+/// # Errors
+/// The system call's.
+pub(crate) fn bind_tree(from: &Path, to: &Path) -> io::Result<()> {
+    mount(Some(from), to, None, libc::MS_BIND | libc::MS_REC, "")
+}
+
+/// Mounts an empty set of pseudo-terminals.
+///
+/// # Errors
+/// The system call's.
+pub(crate) fn mount_devpts(to: &Path) -> io::Result<()> {
+    let (flags, options) = (libc::MS_NOSUID | libc::MS_NOEXEC, "newinstance,ptmxmode=0666,max=256");
+    mount(Some(Path::new("devpts")), to, Some("devpts"), flags, options)
+}
+
+/// Makes a bind mount read-only, and on Linux 5.12 and later also the mounts below it.
+///
+/// # Errors
+/// The system call's.
+pub(crate) fn make_read_only(path: &Path) -> io::Result<()> {
+    let name = CString::new(path.as_os_str().as_bytes())?;
+    // `struct mount_attr`, with MOUNT_ATTR_RDONLY in `attr_set`.
+    let attributes: [u64; 4] = [1, 0, 0, 0];
+    // SAFETY: both pointers outlive the call, the name ends with a NUL, and the size is that of
+    // the attributes, which the kernel only reads.
+    let result = unsafe {
+        libc::syscall(
+            libc::SYS_mount_setattr,
+            libc::AT_FDCWD,
+            name.as_ptr(),
+            libc::AT_RECURSIVE,
+            attributes.as_ptr(),
+            size_of_val(&attributes),
+        )
+    };
+    if result == 0 {
+        return Ok(());
+    }
+    // A user namespace may not clear any of these.
+    let flags = libc::MS_RDONLY | libc::MS_NOSUID | libc::MS_NODEV | libc::MS_NOEXEC;
+    mount(None, path, None, libc::MS_REMOUNT | libc::MS_BIND | flags, "")
+}
+
+/// Makes the mount at `root` the root and the current directory, and unmounts the old root.
+///
+/// # Errors
+/// The system calls'; `EINVAL` if the machine runs from its initramfs.
+pub(crate) fn pivot_into(root: &OwnedFd) -> io::Result<()> {
+    rustix::process::fchdir(root)?;
+    // This stacks the old root on top of the new one, so the image needs no directory for it.
+    rustix::process::pivot_root(".", ".")?;
+    // SAFETY: the path is a static string with a final NUL.
+    if unsafe { libc::umount2(c".".as_ptr(), libc::MNT_DETACH) } != 0 {
+        return Err(io::Error::last_os_error());
+    }
+    Ok(rustix::process::chdir("/")?)
 }
 
 fn mount(

@@ -10,6 +10,7 @@ use rung_bundle::{Build, Limits};
 use serde::{Deserialize, Serialize};
 
 use crate::exec::ExecSpec;
+use crate::shell_words;
 
 /// The statuses of a shell for a program that cannot be executed, and for a missing one.
 pub(crate) const CANNOT_EXECUTE: i32 = 126;
@@ -33,6 +34,7 @@ pub(crate) enum Program {
 pub(crate) fn execute(spec: &ExecSpec) -> i32 {
     let folder = Path::new(".");
     match &spec.program {
+        None if is_image(spec) && !Path::new("/bin/sh").exists() => exec_without_shell(spec),
         None => exec(spec, &["/bin/sh", "-c", &shell_line(&spec.command)], Stdio::null()),
         Some(Program::Console(argv)) => {
             exec(spec, &argv.iter().map(String::as_str).collect::<Vec<_>>(), Stdio::inherit())
@@ -47,6 +49,21 @@ pub(crate) fn execute(spec: &ExecSpec) -> i32 {
             packed.map_or_else(|error| fail(&error), |_| 0)
         }
     }
+}
+
+fn is_image(spec: &ExecSpec) -> bool {
+    spec.view.as_ref().is_some_and(|view| view.image)
+}
+
+fn exec_without_shell(spec: &ExecSpec) -> i32 {
+    let Some(argv) = shell_words::split(&spec.command) else {
+        eprintln!(
+            "rung: the command uses shell syntax, but the image has no /bin/sh; use a program \
+             with plain arguments, or add a shell to the image"
+        );
+        return NOT_FOUND;
+    };
+    exec(spec, &argv.iter().map(String::as_str).collect::<Vec<_>>(), Stdio::null())
 }
 
 fn fail(error: &dyn std::error::Error) -> i32 {

@@ -48,6 +48,9 @@ pub(crate) struct View {
     /// Whether the node may not mount, so that the view needs a user namespace.
     #[serde(default)]
     pub user_namespace: bool,
+    /// Whether the release is an image, which becomes the root file system.
+    #[serde(default)]
+    pub image: bool,
     /// The folders of this start, as [`crate::folders::make`] leaves them.
     pub private: PathBuf,
     /// Name of the app's user.

@@ -10,4 +10,5 @@ mod listeners;
 mod lives;
 mod streams;
 mod surroundings;
+mod views;
 mod workers;
