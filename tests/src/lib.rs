@@ -19,6 +19,7 @@ pub mod cluster;
 pub mod database;
 pub mod failing_sync;
 pub mod http;
+pub mod images;
 pub mod jetstream;
 pub mod jobs;
 pub mod load;

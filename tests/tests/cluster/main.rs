@@ -24,6 +24,7 @@ mod exit_codes;
 mod formation;
 mod full_disk;
 mod https;
+mod images;
 mod inspection;
 mod languages;
 mod limits;
