@@ -22,7 +22,7 @@ fn file(cache: &Cache, files: &Files, request: &Request<'_>) -> Option<Looked> {
     let (app, path, fields) = (request.app, request.path, request.fields);
     match files.look(&Wanted { app, path, head_only, fields }) {
         Found::Nothing => None,
-        Found::Wait(turn) => Some(Looked::Wait(turn)),
+        Found::Wait(turn) => Some(Looked::Load(turn)),
         Found::File { head, content, range } => {
             cache.served_file(range.len());
             let body = match content {

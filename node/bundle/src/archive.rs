@@ -126,6 +126,26 @@ pub fn inspect<R: Read>(bundle: R, limits: &Limits) -> Result<Summary, ArchiveEr
     })
 }
 
+/// Reads a bundle as far as its manifest. What follows it is not checked.
+///
+/// # Errors
+/// When there is no usable manifest, or the entries before it would not unpack.
+pub fn find_manifest<R: Read>(bundle: R, limits: &Limits) -> Result<Manifest, ArchiveError> {
+    let mut text = None;
+    let stopped = visit(bundle, limits, &mut |item| match item {
+        Item::File { path: layer::MARKER, .. } => Err(ArchiveError::NoManifest),
+        Item::File { path: manifest::FILE_NAME, content, .. } => {
+            content.read_to_end(text.insert(Vec::new())).map_err(ArchiveError::Damaged)?;
+            Err(ArchiveError::NoManifest)
+        }
+        _ => Ok(()),
+    });
+    match text {
+        Some(text) => Ok(read_manifest(&text)?),
+        None => Err(stopped.err().unwrap_or(ArchiveError::NoManifest)),
+    }
+}
+
 /// Reads a bundle to its end and shows each entry to `sink`, which must read
 /// the content of files. The manifest is parsed on the way.
 ///

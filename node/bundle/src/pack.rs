@@ -121,7 +121,9 @@ pub fn pack_with<W: Write>(
         let is_same = |other: fs::Metadata| (other.dev(), other.ino()) == (file.dev(), file.ino());
         found.retain(|entry| !fs::metadata(folder.join(&entry.path)).is_ok_and(is_same));
     }
-    found.sort_by(|a, b| a.path.cmp(&b.path));
+    // The manifest comes first, so that the leader need not read a large bundle to its end.
+    let is_later = |entry: &Found| entry.path != manifest::FILE_NAME;
+    found.sort_by(|a, b| (is_later(a), &a.path).cmp(&(is_later(b), &b.path)));
     let total = found.iter().map(|entry| entry.size).sum();
     let (mut writer, mut done) = (Writer::new(out, limits)?, 0);
     for entry in &found {

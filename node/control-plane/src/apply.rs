@@ -17,10 +17,12 @@ mod apps;
 mod certificates;
 mod databases;
 pub(crate) mod domains;
+mod env;
 mod nodes;
 mod operations;
 mod processes;
 mod recovery;
+mod runs;
 
 /// Commands within commands that are followed.
 const MAX_DEPTH: usize = 4;
@@ -193,6 +195,10 @@ impl Attempt<'_> {
             | Command::SaveEnv { .. }
             | Command::RestoreEnv { .. }
             | Command::DiscardSavedEnv { .. }
+            | Command::StageEnv { .. }
+            | Command::PromoteEnv { .. }
+            | Command::CreateApp { .. }
+            | Command::ResetApp { .. }
             | Command::SetDiscoveredQueues { .. }
             | Command::SetVerifier { .. }
             | Command::StartRemoval { .. }
@@ -208,6 +214,8 @@ impl Attempt<'_> {
                     self.put(Update::Instance(*id, None));
                 }
             }
+            Command::Run(command) => self.run_command(command)?,
+            Command::CancelOperation { id } => self.cancel_operation(*id),
             Command::Dns { domain, change } => self.change_records(domain, change)?,
             Command::Purge(purge) => {
                 let record = PurgeRecord { index: self.index, purge: purge.clone() };

@@ -8,6 +8,7 @@ use rung_proto::api::{
     ArchiveSetting, CertificateAuthority, DnsChange, IssuedCertificate, Locale, Purge,
 };
 use rung_proto::format::{first_format, is_first_format};
+use rung_proto::run::RunResult;
 use rung_proto::soft::SealedCopy;
 use rung_proto::{
     Digest, Failure, GroupId, Incarnation, InstanceId, NodeId, OperationId, Prefix, Role,
@@ -185,6 +186,29 @@ pub enum Command {
     DiscardSavedEnv {
         app: String,
     },
+    /// Stores variables that only the build and the release command of a deploy see.
+    StageEnv {
+        app: String,
+        sealed: Sealed,
+        names: Vec<String>,
+    },
+    /// Makes the staged variables the app's.
+    PromoteEnv {
+        app: String,
+    },
+    /// Creates an app without a release, to hold variables.
+    CreateApp {
+        app: String,
+    },
+    /// Forgets everything of a stopped app except its variables.
+    ResetApp {
+        app: String,
+    },
+    Run(RunCommand),
+    /// Fails a running operation, which then rolls back.
+    CancelOperation {
+        id: OperationId,
+    },
     SetDiscoveredQueues {
         app: String,
         worker: String,
@@ -263,6 +287,32 @@ pub enum Command {
     },
     /// Several changes as one, all of them or none.
     All(Vec<Command>),
+}
+
+/// A change of a run; see [`crate::state::RunRecord`].
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RunCommand {
+    /// Places or moves a run that has not started.
+    Assign {
+        id: InstanceId,
+        node: NodeId,
+    },
+    Start {
+        id: InstanceId,
+        node: NodeId,
+        incarnation: Incarnation,
+    },
+    Finish {
+        id: InstanceId,
+        result: RunResult,
+    },
+    /// Handles a due time of a cron job: creates its run, or skips it if one is active.
+    Fire {
+        app: String,
+        name: String,
+        due_ms: u64,
+    },
 }
 
 /// A change of one database.

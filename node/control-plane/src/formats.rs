@@ -136,6 +136,12 @@ impl Command {
             | Command::DiscardSavedEnv { .. }
             | Command::SetDiscoveredQueues { .. }
             | Command::RetireInstance { .. } => 8,
+            Command::StageEnv { .. }
+            | Command::PromoteEnv { .. }
+            | Command::CreateApp { .. }
+            | Command::ResetApp { .. }
+            | Command::Run(_)
+            | Command::CancelOperation { .. } => 9,
             Command::SetShares { .. } => 3,
             Command::SetNear { .. } | Command::LimitCaches { .. } => 7,
             Command::SetVerifier { role, .. } => role.format().max(4),
@@ -184,6 +190,7 @@ impl StepRecord {
             Work::DatabaseGone { .. } => 3,
             Work::Purged => 4,
             Work::DatabaseConfigured { .. } => 8,
+            Work::Run { .. } | Work::RunsEnded { .. } | Work::Ended { .. } => 9,
             Work::Certified { .. } | Work::SlotsPlaced { .. } => 5,
             Work::Converged { .. }
             | Work::NodeEmpty { .. }

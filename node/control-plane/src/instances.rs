@@ -2,7 +2,7 @@
 //! drain, whose records to remove.
 //!
 //! The rule: nothing that takes requests is taken away before what replaces it
-//! takes requests, data center by data center.
+//! takes requests, data center by data center. `strategy = "replace"` reverses it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -129,6 +129,7 @@ fn changes_of(app: &AppRecord, process: Option<&str>, state: &State, view: &View
     }
     let mut kept_on: BTreeMap<NodeId, u32> = BTreeMap::new();
     let mut surplus: Vec<Seen> = Vec::new();
+    let mut is_stopping = false;
     for seen in look_at(app, process, state, view) {
         let record = seen.record;
         if is_over(record, state, view) {
@@ -138,6 +139,7 @@ fn changes_of(app: &AppRecord, process: Option<&str>, state: &State, view: &View
         if record.retiring && !seen.may_retire {
             commands.push(seen.stop());
         }
+        is_stopping |= record.drain && !record.retiring;
         if record.drain || (seen.failed && is_remembered(record, state, view)) {
             continue;
         }
@@ -156,9 +158,23 @@ fn changes_of(app: &AppRecord, process: Option<&str>, state: &State, view: &View
             surplus.push(seen);
         }
     }
+    if is_exclusive(app, process, state) && (is_stopping || !surplus.is_empty()) {
+        // They stay while no node could take their replacements.
+        commands.extend(surplus.iter().filter(|_| unplaced == 0).map(Seen::stop));
+        return commands;
+    }
     commands.extend(placements(app, process, &wanted, &kept_on, state));
     commands.extend(drains(surplus, &mut shares, unplaced, view));
     commands
+}
+
+/// Whether old processes must exit before new ones start, by the old release or the new one.
+fn is_exclusive(app: &AppRecord, process: Option<&str>, state: &State) -> bool {
+    let running = state.processes_of(&app.name, process).map(|record| record.release);
+    let mut releases = running.chain(app.current).chain(app.targets.values().copied());
+    releases.any(|release| {
+        app.releases.get(&release).is_some_and(|it| !it.manifest.strategy(process).is_rolling())
+    })
 }
 
 fn placements(

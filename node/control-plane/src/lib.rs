@@ -28,6 +28,7 @@ pub mod placement;
 pub mod plan;
 pub mod reconcile;
 pub mod rules;
+mod runs;
 pub mod sealed;
 pub mod secrets;
 pub mod state;

@@ -8,11 +8,13 @@
 //! runners at once, therefore carry out every step once.
 
 use rung_proto::api::{self, OperationState, StepState};
-use rung_proto::{Code, Failure, NodeId, OperationId, Role};
+use rung_proto::run::RunKind;
+use rung_proto::{Code, Failure, InstanceId, NodeId, OperationId, Role};
 use serde::{Deserialize, Serialize};
 
 use crate::command::{Command, DatabaseCommand};
 use crate::databases::{self, recovery};
+use crate::runs;
 use crate::state::State;
 use crate::view::View;
 
@@ -67,8 +69,14 @@ pub enum Work {
     SlotsPlaced { database: String },
     /// The domain has a certificate that came after that entry of the log.
     Certified { domain: String, after: u64 },
-    /// No instance of the app is left.
+    /// No instance or run of the app is left.
     AppGone { app: String },
+    /// Creates a run, and waits until it has succeeded.
+    Run { app: String, release: u32, kind: RunKind },
+    /// No run of the release is active.
+    RunsEnded { app: String, release: u32 },
+    /// Another operation and its runs have ended.
+    Ended { id: OperationId },
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -89,6 +97,9 @@ pub struct StepRecord {
     pub reached: u64,
     #[serde(default)]
     pub reached_ms: u64,
+    /// The run that [`Work::Run`] has created.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub run: Option<InstanceId>,
 }
 
 impl StepRecord {
@@ -102,6 +113,7 @@ impl StepRecord {
             budget_ms,
             reached: 0,
             reached_ms: 0,
+            run: None,
         }
     }
 }
@@ -195,6 +207,7 @@ impl OperationRecord {
                     name: step.name.clone(),
                     state: step.state,
                     note: step.note.clone(),
+                    run: step.run,
                 })
                 .collect(),
             requested_by: self.requested_by.clone(),
@@ -249,6 +262,7 @@ pub fn advance(operation: &OperationRecord, state: &State, view: &View) -> Optio
                 Err(progress) => progress,
             }
         }
+        Work::Run { .. } => runs::progress(step.run, state),
         work => progress(work, operation.undoing, state, view),
     };
     match progress {

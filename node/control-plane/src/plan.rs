@@ -15,10 +15,12 @@ mod certificates;
 mod data_centers;
 mod database_settings;
 mod databases;
+mod deploy;
 mod edges;
 mod nodes;
 mod recovery;
 mod roles;
+mod runs;
 mod scale;
 mod shards;
 
@@ -36,7 +38,7 @@ const STEP_MS: u64 = 120_000;
 pub struct Prepared {
     /// The release of a stored bundle, for [`Change::Deploy`].
     pub release: Option<ReleaseRecord>,
-    /// The sealed new variables and their names, for [`Change::SetEnv`].
+    /// The sealed new variables and their names, if the change alters them.
     pub env: Option<(crate::sealed::Sealed, Vec<String>)>,
     /// What the passwords of new stores are checked against.
     pub verifiers: Verifiers,
@@ -59,12 +61,12 @@ pub fn plan(
     view: &View,
 ) -> Result<Planned, Failure> {
     let planned = match change {
-        Change::Deploy { .. } => {
-            let release = prepared
-                .release
-                .ok_or_else(|| Failure::new(Code::Internal, "the bundle was not prepared"))?;
-            apps::deploy(release, prepared.verifiers, state, view)
+        Change::Deploy { .. } | Change::DeployWithEnv { .. } => {
+            deploy::deploy(prepared, state, view)
         }
+        Change::Run { app, program } => runs::console(app, program, state, view),
+        Change::RunCron { app, name } => runs::cron(app, name, state, view),
+        Change::CancelOperation { id } => runs::cancel(*id, state),
         Change::Rollback { app, release } => apps::rollback(app, *release, state, view),
         Change::SetEnv { app, .. } => apps::set_env(app, prepared, state, view),
         Change::RemoveApp { app } => apps::remove_app(app, state),
@@ -175,7 +177,8 @@ fn find_node<'a>(name: &str, state: &'a State) -> Result<&'a NodeRecord, Failure
 /// How long a step may take that ends with instances of any app drained.
 fn drain_step_ms(state: &State) -> u64 {
     let longest = state.apps.values().map(apps::drain_ms).max().unwrap_or(0);
-    STEP_MS.saturating_add(longest)
+    let runs = state.active_runs().map(|run| state.run_timeout_ms(run));
+    STEP_MS.saturating_add(runs.fold(longest, u64::max))
 }
 
 fn node_subject(name: &str) -> String {

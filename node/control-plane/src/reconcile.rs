@@ -13,6 +13,7 @@ use crate::instances;
 use crate::operation;
 use crate::placement;
 use crate::rules::{Owners, rules};
+use crate::runs;
 use crate::state::{InstanceRecord, State, role_of};
 use crate::view::View;
 
@@ -42,6 +43,7 @@ pub fn reconcile(me: NodeId, state: &State, view: &View) -> Vec<Action> {
     let placements: Vec<Command> = placements.filter(|it| !waits_for(it, &commands)).collect();
     commands.extend(placements);
     commands.extend(databases::changes(state, view));
+    commands.extend(runs::changes(state, view));
     commands.extend(orphans(state));
     commands.truncate(MAX_COMMANDS);
     actions.extend(commands.into_iter().map(Action::Propose));

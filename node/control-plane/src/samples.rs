@@ -75,6 +75,7 @@ pub fn release(name: &str, byte: u8, instances: u32) -> ReleaseRecord {
         size: 1000,
         manifest: manifest(name, instances),
         created_ms: 1,
+        builds: Default::default(),
     }
 }
 
@@ -88,6 +89,8 @@ pub fn with_workers(mut release: ReleaseRecord, instances: Instances) -> Release
         instances,
         target_wait_ms: 5_000,
         drain_timeout_ms: 600_000,
+        strategy: Default::default(),
+        limits: Default::default(),
     };
     release.manifest.workers.insert("resize".to_owned(), worker);
     release

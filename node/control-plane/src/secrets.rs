@@ -34,7 +34,7 @@ pub struct EnvRecord {
     pub sealed: Sealed,
 }
 
-/// An app's variables as they were before a change that is still being rolled out.
+/// An app's variables before or after a change that is still being rolled out.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SavedEnv {
     /// `None` if the app never had variables.
@@ -51,6 +51,9 @@ pub struct Secrets {
     pub env: BTreeMap<String, EnvRecord>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub saved_env: BTreeMap<String, SavedEnv>,
+    /// The variables of running deploys, until their rollout begins.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub staged_env: BTreeMap<String, SavedEnv>,
     /// The public key that each node was admitted with: only who holds it may
     /// renew that node's certificate.
     pub node_keys: BTreeMap<NodeId, Hash>,

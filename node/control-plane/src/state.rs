@@ -23,15 +23,18 @@ use crate::operation::OperationRecord;
 mod apps;
 mod caches;
 mod certificates;
+mod runs;
 mod stores;
 
 pub use apps::{
-    AppRecord, DiscoveredQueues, InstanceRecord, ReleaseRecord, Scale, WorkerRecord, role_of,
+    AppRecord, BuildRecord, DiscoveredQueues, InstanceRecord, ReleaseRecord, Scale, WorkerRecord,
+    role_of,
 };
 pub use caches::CacheLimits;
 pub use certificates::{
     CertificateRecord, MAX_CERTIFICATES, MAX_CHAIN_BYTES, MAX_PROOFS, ProofRecord, Trouble,
 };
+pub use runs::{CronRecord, MAX_ACTIVE_RUNS, MAX_FINISHED_RUNS, RunRecord, RunStart};
 pub use stores::{
     DatabaseRecord, MAX_RETIRED, MAX_SHARDS, PostgresRecord, RecoveryRecord, RetiredGroup, SLOTS,
     ShardRecord, SlotRanges, StoreKind, ranges,
@@ -139,6 +142,8 @@ pub struct State {
     pub roles: BTreeMap<Role, RoleRecord>,
     pub apps: BTreeMap<String, AppRecord>,
     pub instances: BTreeMap<InstanceId, InstanceRecord>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub runs: BTreeMap<InstanceId, RunRecord>,
     #[serde(default)]
     pub databases: BTreeMap<String, DatabaseRecord>,
     /// The groups of stores that were removed, with the names of these: whoever has a copy
@@ -196,6 +201,7 @@ impl Default for State {
             roles: formats::new_roles(0, first_format()).collect(),
             apps: BTreeMap::new(),
             instances: BTreeMap::new(),
+            runs: BTreeMap::new(),
             databases: BTreeMap::new(),
             dropped: BTreeMap::new(),
             shares: BTreeMap::new(),
@@ -227,6 +233,7 @@ pub enum Update {
     Role(Role, RoleRecord),
     App(String, Option<Box<AppRecord>>),
     Instance(InstanceId, Option<Box<InstanceRecord>>),
+    Run(InstanceId, Option<Box<RunRecord>>),
     Database(String, Option<Box<DatabaseRecord>>),
     Dropped(GroupId, Option<Box<String>>),
     Shares(BTreeMap<String, u32>),
@@ -293,6 +300,7 @@ impl State {
             }
             Update::App(name, record) => put_or_delete(&mut self.apps, name, record),
             Update::Instance(id, record) => put_or_delete(&mut self.instances, id, record),
+            Update::Run(id, record) => put_or_delete(&mut self.runs, id, record),
             Update::Database(name, record) => put_or_delete(&mut self.databases, name, record),
             Update::Dropped(group, name) => {
                 put_or_delete(&mut self.dropped, group, name);

@@ -120,6 +120,11 @@ impl View {
         replica.or_else(|| self.primary(group).map(|(node, _)| node))
     }
 
+    /// The platform that a node has reported.
+    pub fn platform(&self, node: NodeId) -> Option<&str> {
+        self.soft.get(&node).map(|soft| soft.platform.as_str()).filter(|it| !it.is_empty())
+    }
+
     /// The control index that a node has applied, as it says.
     pub fn applied(&self, node: NodeId) -> u64 {
         self.soft.get(&node).map_or(0, |soft| soft.applied_index)

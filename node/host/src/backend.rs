@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use rung_admin::{Answer, Backend, ChangeOutcome, LogQuery, RoleRequest};
+use rung_admin::{Answer, Backend, ChangeOutcome, Duplex, LogQuery, RoleRequest};
 use rung_control_plane::idempotency::IdempotencyKey;
 use rung_control_plane::losses::{Loss, costs, think_through};
 use rung_proto::api::{
@@ -12,7 +12,7 @@ use rung_proto::api::{
     Token, TokenCreated, TokenRequest, Top, TraceStep,
 };
 use rung_proto::trace::TraceId;
-use rung_proto::{Code, Failure, OperationId, Role};
+use rung_proto::{Code, Failure, InstanceId, OperationId, Role};
 use tokio::sync::{mpsc, watch};
 
 use crate::node::Node;
@@ -238,7 +238,15 @@ impl Backend for NodeBackend {
     }
 
     fn put_bundle(&self, file: PathBuf) -> Answer<'_, BundleStored> {
-        Box::pin(async move { self.node.host.bundles.accept(file).await })
+        let host = &self.node.host;
+        Box::pin(host.bundles.accept(file, host.control.leadership().leader))
+    }
+
+    fn attach(&self, run: InstanceId) -> Answer<'_, Box<dyn Duplex>> {
+        let attached = self.node.roles.iter().find_map(|role| role.attach(run));
+        attached.unwrap_or_else(|| {
+            Box::pin(async { Err(Failure::new(Code::NotFound, "this node executes no runs")) })
+        })
     }
 
     fn ready(&self) -> Result<(), Vec<String>> {

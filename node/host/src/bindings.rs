@@ -78,7 +78,8 @@ impl AppEnvironment<'_> {
 }
 
 impl Host {
-    /// The environment of an app as of `state`, from this node's cache or from a voter.
+    /// The environment of an app as of `state`, from this node's cache or from a voter. `staged`
+    /// is the version of staged variables to use instead of the current ones.
     ///
     /// # Errors
     /// When the app does not exist, or no voter returned that version. The caller retries.
@@ -87,13 +88,14 @@ impl Host {
         &'a self,
         state: &State,
         app: &'a str,
+        staged: Option<u64>,
     ) -> Result<AppEnvironment<'a>, Failure> {
         let record = state.apps.get(app);
         let record =
             record.ok_or_else(|| Failure::new(Code::NotFound, format!("there is no app {app}")))?;
         let roles = bound_roles(state, app);
         let is_current = |secrets: &EnvAnswer| {
-            secrets.version == record.env_version
+            secrets.version == staged.unwrap_or(record.env_version)
                 && roles.iter().all(|role| secrets.passwords.contains_key(role))
         };
         // An app without variables and credentials needs no voter.
@@ -102,9 +104,11 @@ impl Host {
             secrets = self.bindings.secrets.get(app).await.filter(is_current);
         }
         if secrets.is_none()
-            && let Some(fetched) = self.fetch_secrets(app).await
+            && let Some(fetched) = self.fetch_secrets(app, staged.is_some()).await
         {
-            self.bindings.secrets.insert(app, &fetched).await;
+            if staged.is_none() {
+                self.bindings.secrets.insert(app, &fetched).await;
+            }
             secrets = Some(fetched).filter(is_current);
         }
         let secrets = secrets.ok_or_else(|| {
@@ -115,13 +119,13 @@ impl Host {
         Ok(AppEnvironment { bindings: &self.bindings, app, secrets })
     }
 
-    async fn fetch_secrets(&self, app: &str) -> Option<EnvAnswer> {
-        if let Ok(secrets) = self.leader_requests.env_answer(app) {
+    async fn fetch_secrets(&self, app: &str, staged: bool) -> Option<EnvAnswer> {
+        let request = EnvRequest { app: app.to_owned(), staged };
+        if let Ok(secrets) = self.leader_requests.env_answer(&request) {
             return Some(secrets);
         }
         let mut voters = self.control.leadership().voters;
         voters.shuffle(&mut rand::rng());
-        let request = EnvRequest { app: app.to_owned() };
         for voter in voters.into_iter().filter(|voter| *voter != self.id) {
             match self.control.call_actor(voter, actor::APP_ENV, &request, VOTER_TIMEOUT).await {
                 Ok(secrets) => return Some(secrets),

@@ -9,8 +9,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use rung_bundle::archive::find_manifest;
 use rung_bundle::store::StoreError;
-use rung_bundle::{ArchiveError, Manifest, Store, inspect};
+use rung_bundle::{Manifest, Store, inspect};
 use rung_membership::Membership;
 use rung_proto::api::BundleStored;
 use rung_proto::{Code, Digest, Failure, NodeId, encoding};
@@ -26,8 +27,8 @@ use crate::protocol::{FetchBundle, STREAM_BUNDLE, service};
 const OPEN: Duration = Duration::from_secs(3);
 /// A transfer that stands still for so long is given up.
 const IDLE: Duration = Duration::from_secs(15);
-/// How long a peer may take to pull a bundle from this node.
-const REPLICATE: Duration = Duration::from_secs(30);
+/// How long a peer may take to pull a bundle. It fails much earlier when the transfer stalls.
+const REPLICATE: Duration = Duration::from_secs(3600);
 /// Nodes that hold a bundle before its upload is acknowledged, where there are so many.
 const COPIES: usize = 3;
 /// How often bundles that no release names are looked for, and how long one is
@@ -153,19 +154,25 @@ impl Bundles {
     }
 
     /// Takes in an uploaded bundle: checks it, stores it, and has other nodes
-    /// store it too before it counts as kept.
+    /// store it too before it counts as kept. The leader is asked first: it reads the manifest.
     ///
     /// # Errors
     /// When it is no valid bundle, the disk fails, or no other node stores it
     /// although some are up.
-    pub async fn accept(&self, file: PathBuf) -> Result<BundleStored, Failure> {
+    pub async fn accept(
+        &self,
+        file: PathBuf,
+        leader: Option<NodeId>,
+    ) -> Result<BundleStored, Failure> {
         let store = Arc::clone(&self.store);
         let taken = spawn_blocking(move || take_in(&store, &file)).await;
         let stored = taken.map_err(|error| {
             Failure::new(Code::Internal, "storing the bundle failed").because(error)
         })??;
         let digest = stored.digest;
-        let others = spread(self.peers(), COPIES - 1, |peer| self.hand_to(peer, digest)).await;
+        let mut peers = self.peers();
+        peers.sort_by_key(|peer| Some(*peer) != leader);
+        let others = spread(peers, COPIES - 1, |peer| self.hand_to(peer, digest)).await;
         enough_copies(others.copies + 1, others.asked)?;
         Ok(stored)
     }
@@ -196,8 +203,7 @@ impl Bundles {
         let store = Arc::clone(&self.store);
         let read = spawn_blocking(move || {
             let file = store.open_bundle(digest).map_err(|error| invalid(&error))?;
-            let summary = inspect(file, store.limits()).map_err(Failure::from)?;
-            let manifest = summary.manifest.ok_or(ArchiveError::NoManifest)?;
+            let manifest = find_manifest(file, store.limits())?;
             Ok((manifest, store.size(digest).unwrap_or(0)))
         });
         read.await.map_err(|error| {
@@ -214,7 +220,7 @@ impl Bundles {
             let (known, wanted) = {
                 let state = state.borrow_and_update();
                 let releases = state.apps.values().flat_map(|app| app.releases.values());
-                let wanted: BTreeSet<Digest> = releases.map(|release| release.digest).collect();
+                let wanted: BTreeSet<Digest> = releases.flat_map(|it| it.digests()).collect();
                 (state.index > 0, wanted)
             };
             let mut missing = false;
@@ -321,8 +327,6 @@ fn take_in(store: &Store, file: &PathBuf) -> Result<BundleStored, Failure> {
     let disk =
         |error: std::io::Error| crate::data_dir::disk_failure("reading the upload", file, &error);
     let mut source = std::fs::File::open(file).map_err(disk)?;
-    inspect(&mut source, store.limits()).map_err(Failure::from)?;
-    let mut source = std::fs::File::open(file).map_err(disk)?;
     let mut incoming = store.begin().map_err(|error| invalid(&error))?;
     let mut hasher = blake3::Hasher::new();
     let mut size = 0;
@@ -337,6 +341,10 @@ fn take_in(store: &Store, file: &PathBuf) -> Result<BundleStored, Failure> {
         incoming.write(&piece[..count]).map_err(|error| invalid(&error))?;
     }
     let digest = Digest(*hasher.finalize().as_bytes());
+    // A stored one has been checked. That is the usual case for the dependencies of a build.
+    if !store.has(digest) {
+        inspect(std::fs::File::open(file).map_err(disk)?, store.limits())?;
+    }
     incoming.finish(digest).map_err(|error| invalid(&error))?;
     Ok(BundleStored { digest, size })
 }

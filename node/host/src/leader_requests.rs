@@ -1,19 +1,19 @@
 //! What only the leader of the control group can do for others.
 
+mod apps;
 mod retry;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rung_control_plane::bindings::{self, credential_name};
-use rung_control_plane::command::Environment;
 use rung_control_plane::idempotency::{Decision, IdempotencyKey};
-use rung_control_plane::plan::{Prepared, Verifiers, merge_env};
+use rung_control_plane::plan::{Prepared, Verifiers};
 use rung_control_plane::sealed::Sealed;
 use rung_control_plane::secrets::{
-    ACME_PURPOSE, CA_PURPOSE, Hash, Secrets, certificate_purpose, env_purpose, token_id,
+    ACME_PURPOSE, CA_PURPOSE, Hash, Secrets, certificate_purpose, token_id,
 };
-use rung_control_plane::state::{NodeRecord, ReleaseRecord};
+use rung_control_plane::state::NodeRecord;
 use rung_control_plane::{Answer, Command, State, formats, plan as plan_change};
 use rung_membership::Membership;
 use rung_proto::api::{
@@ -26,7 +26,7 @@ use crate::bundles::Bundles;
 use crate::clock::now_ms;
 use crate::control::{Control, ProposeFailure};
 use crate::protocol::{
-    AcmeAccount, Contact, EnvAnswer, Joiner, LeaderAnswer, LeaderReply, LeaderRequest, Welcome,
+    AcmeAccount, Contact, Joiner, LeaderAnswer, LeaderReply, LeaderRequest, Welcome,
 };
 use crate::scaling::Scaling;
 use crate::settings::check_name;
@@ -207,28 +207,10 @@ impl LeaderRequests {
     /// Looks up and seals what the pure planner cannot.
     async fn prepare(&self, change: &Change) -> Result<Prepared, Failure> {
         match change {
-            Change::Deploy { bundle } => {
-                let (manifest, size) = self.bundles.manifest(*bundle).await?;
-                let created_ms = now_ms();
-                let roles = bindings::requested_by(&manifest);
-                let verifiers = self.verifiers(roles.map(|role| (role, manifest.name.as_str())))?;
-                let release = ReleaseRecord { digest: *bundle, size, manifest, created_ms };
-                Ok(Prepared { release: Some(release), verifiers, ..Prepared::default() })
-            }
+            Change::Deploy { bundle } => self.prepare_deploy(*bundle, &BTreeMap::new()).await,
+            Change::DeployWithEnv { bundle, set } => self.prepare_deploy(*bundle, set).await,
             Change::SetEnv { app, set, unset } => {
-                for (name, value) in set {
-                    rung_bundle::check_variable(name, value)
-                        .map_err(|why| Failure::new(Code::Usage, why))?;
-                }
-                let (_, old) = self.variables(app)?;
-                let new = merge_env(old.clone(), set, unset)?;
-                if new == old {
-                    return Ok(Prepared::default());
-                }
-                let key = self.key()?;
-                let sealed = key.seal(&env_purpose(app), &encoding::encode(&new));
-                let env = Some((sealed, new.into_keys().collect()));
-                Ok(Prepared { env, ..Prepared::default() })
+                Ok(Prepared { env: self.seal_env(app, set, unset)?, ..Prepared::default() })
             }
             Change::Certificates { change } => {
                 let secret = match change {
@@ -268,44 +250,6 @@ impl LeaderRequests {
             Failure::new(Code::Internal, "this voter does not have the cluster key")
                 .next("`ctl move control` to another node, and report this")
         })
-    }
-
-    /// The variables of an app and their version, opened. Any voter can.
-    fn variables(&self, app: &str) -> Result<(u64, Environment), Failure> {
-        let Some(record) = self.secrets().env.get(app).cloned() else {
-            return Ok((0, BTreeMap::new()));
-        };
-        let wrong = |error: &dyn std::fmt::Display| {
-            Failure::new(Code::Internal, format!("the variables of {app} cannot be read"))
-                .because(error)
-        };
-        let opened =
-            self.key()?.open(&env_purpose(app), &record.sealed).map_err(|error| wrong(&error))?;
-        let variables = encoding::decode(&opened).map_err(|error| wrong(&error))?;
-        Ok((record.version, variables))
-    }
-
-    /// The variables of an app and their version, for a node that runs it.
-    ///
-    /// # Errors
-    /// When this node has no replica, or one that is behind what it knows by
-    /// following; another voter is then asked.
-    pub fn env_answer(&self, app: &str) -> Result<EnvAnswer, Failure> {
-        if self.control.group().is_none() {
-            return Err(Failure::new(Code::Precondition, "this node does not vote"));
-        }
-        let wanted = self.control.state().apps.get(app).map(|app| app.env_version);
-        let wanted =
-            wanted.ok_or_else(|| Failure::new(Code::NotFound, format!("there is no app {app}")))?;
-        let (version, variables) = self.variables(app)?;
-        if version != wanted {
-            return Err(Failure::new(Code::Precondition, "this voter has not caught up yet"));
-        }
-        let mut passwords = BTreeMap::new();
-        for role in bindings::bound_roles(&self.control.state(), app) {
-            passwords.insert(role, self.password(role, app)?);
-        }
-        Ok(EnvAnswer { version, variables, passwords })
     }
 
     // Certificates of apps' domains.

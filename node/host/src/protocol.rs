@@ -70,6 +70,8 @@ pub const STREAM_QUEUE: StreamKind = StreamKind(7);
 pub const STREAM_POSTGRES: StreamKind = StreamKind(8);
 /// Commands of a cache's client for the node that has its keys.
 pub const STREAM_CACHE: StreamKind = StreamKind(9);
+/// A client that attaches to the run whose id is the header.
+pub const STREAM_RUN: StreamKind = StreamKind(10);
 
 /// What a joiner says to a seed, before it has an identity.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -297,6 +299,9 @@ pub struct FetchBundle {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct EnvRequest {
     pub app: String,
+    /// Requests the variables that a deploy has staged.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub staged: bool,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

@@ -116,12 +116,13 @@ fn speaks_for(from: NodeId, about: NodeId) -> Failure {
 /// Gives an app's variables to a node that runs it, and to no other.
 fn app_env(node: &Host, request: &EnvRequest, from: &PeerIdentity) -> Result<EnvAnswer, Failure> {
     let state = node.control.state();
-    let runs_it = state.instances_of(&request.app).any(|instance| instance.node == from.node);
+    let runs_it = state.instances_of(&request.app).any(|instance| instance.node == from.node)
+        || state.active_runs_of(&request.app).any(|run| run.node == Some(from.node));
     if !runs_it {
         let why = "the node runs no instance of that app";
         return Err(Failure::new(Code::Precondition, why));
     }
-    node.leader_requests.env_answer(&request.app)
+    node.leader_requests.env_answer(request)
 }
 
 #[cfg(test)]

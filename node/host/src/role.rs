@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
-use rung_admin::{Answer, RoleRequest};
+use rung_admin::{Answer, Duplex, RoleRequest};
 use rung_control_plane::{State, View};
 use rung_proto::api::{Finding, Status};
 use rung_proto::{Code, Failure, Incarnation, InstanceId, NodeId, Role};
@@ -59,6 +59,11 @@ pub trait NodeRole: Send + Sync + 'static {
     /// The log of an app's processes here, if the role ever ran any: the last `lines`, and
     /// the new ones.
     fn app_log(&self, _app: &str, _lines: usize) -> Option<AppLog> {
+        None
+    }
+
+    /// Connects to a run on any node, if this is the role that executes runs.
+    fn attach(&self, _run: InstanceId) -> Option<Answer<'_, Box<dyn Duplex>>> {
         None
     }
 

@@ -2,9 +2,8 @@
 
 use rung_proto::{Code, Failure, InstanceId, NodeId};
 
-use super::{Attempt, processes, refuse};
+use super::{Attempt, processes, refuse, runs};
 use crate::command::Command;
-use crate::secrets::{EnvRecord, SavedEnv};
 use crate::state::{
     AppRecord, InstanceRecord, MAX_APPS, MAX_INSTANCES, MAX_RELEASES, ReleaseRecord, Update,
 };
@@ -24,12 +23,8 @@ impl Attempt<'_> {
     pub(super) fn app_command(&mut self, command: &Command) -> Result<(), Failure> {
         match command {
             Command::PutRelease { app, release, digest, size, manifest } => {
-                let record = ReleaseRecord {
-                    digest: *digest,
-                    size: *size,
-                    manifest: (**manifest).clone(),
-                    created_ms: self.proposal.at_ms,
-                };
+                let record =
+                    ReleaseRecord::new(*digest, *size, (**manifest).clone(), self.proposal.at_ms);
                 self.put_release(app, *release, record)
             }
             Command::SetTarget { app, dc, release } => {
@@ -51,6 +46,9 @@ impl Attempt<'_> {
                     return refuse(Code::Precondition, format!("release {release} is in use"));
                 }
                 app.releases.remove(release);
+                if app.current_manifest().is_some_and(|manifest| !manifest.has_web()) {
+                    (app.web, app.web_scale) = (0, None);
+                }
                 self.put_app(app);
                 Ok(())
             }
@@ -69,27 +67,10 @@ impl Attempt<'_> {
             Command::SetWant { app, process, want } => {
                 self.set_want(app, process.as_deref(), *want)
             }
-            Command::SetEnv { app, sealed, names } => {
-                let mut record = self.app(app)?;
-                // The index, so that an app that is removed and deployed again never
-                // has a version that its former variables were kept under.
-                record.env_version = self.index;
-                let now = self.proposal.at_ms;
-                let old = std::mem::take(&mut record.env_names);
-                for name in names {
-                    record.env_names.insert(name.clone(), old.get(name).copied().unwrap_or(now));
-                }
-                let secret = EnvRecord { version: record.env_version, sealed: sealed.clone() };
-                self.machine.secrets.env.insert(app.clone(), secret);
-                self.put_app(record);
-                Ok(())
-            }
-            Command::SaveEnv { app } => {
-                let names = self.app(app)?.env_names;
-                let record = self.machine.secrets.env.get(app).cloned();
-                self.machine.secrets.saved_env.insert(app.clone(), SavedEnv { record, names });
-                Ok(())
-            }
+            Command::SetEnv { app, sealed, names } => self.set_env(app, sealed, names),
+            Command::StageEnv { app, sealed, names } => self.stage_env(app, sealed, names),
+            Command::PromoteEnv { app } => self.promote_env(app),
+            Command::SaveEnv { app } => self.save_env(app),
             Command::RestoreEnv { app } => self.restore_env(app),
             Command::DiscardSavedEnv { app } => {
                 self.machine.secrets.saved_env.remove(app);
@@ -107,16 +88,30 @@ impl Attempt<'_> {
             Command::StartRemoval { app } => {
                 let mut app = self.app(app)?;
                 app.removing = true;
+                self.cancel_runs(|run| run.app == app.name);
                 self.put_app(app);
                 Ok(())
             }
+            Command::CreateApp { app } => self.app_or_new(app).map(|app| self.put_app(app)),
+            Command::ResetApp { app } => {
+                let AppRecord { name, env_version, env_names, last_release, .. } =
+                    self.stopped_app(app)?;
+                self.remove_runs_of(app);
+                self.put_app(AppRecord {
+                    name,
+                    env_version,
+                    env_names,
+                    last_release,
+                    ..AppRecord::default()
+                });
+                Ok(())
+            }
             Command::RemoveApp { app } => {
-                let record = self.app(app)?;
-                if self.machine.state.instances_of(&record.name).next().is_some() {
-                    return refuse(Code::Precondition, format!("{app} still has instances"));
-                }
+                self.stopped_app(app)?;
+                self.remove_runs_of(app);
                 self.machine.secrets.env.remove(app);
                 self.machine.secrets.saved_env.remove(app);
+                self.machine.secrets.staged_env.remove(app);
                 self.put(Update::App(app.clone(), None));
                 self.event("app-removed", format!("{app} is gone"), None, Some(app.clone()));
                 Ok(())
@@ -125,20 +120,22 @@ impl Attempt<'_> {
         }
     }
 
-    fn restore_env(&mut self, name: &str) -> Result<(), Failure> {
-        let mut app = self.app(name)?;
-        let secrets = &mut self.machine.secrets;
-        let Some(SavedEnv { record, names }) = secrets.saved_env.remove(name) else {
-            return refuse(Code::Precondition, format!("{name} has no saved variables"));
-        };
-        app.env_version = record.as_ref().map_or(0, |record| record.version);
-        app.env_names = names;
-        match record {
-            Some(record) => secrets.env.insert(name.to_owned(), record),
-            None => secrets.env.remove(name),
-        };
-        self.put_app(app);
-        Ok(())
+    fn stopped_app(&self, name: &str) -> Result<AppRecord, Failure> {
+        if self.machine.state.instances_of(name).next().is_some() {
+            return refuse(Code::Precondition, format!("{name} still has instances"));
+        }
+        self.app(name)
+    }
+
+    fn app_or_new(&self, name: &str) -> Result<AppRecord, Failure> {
+        let apps = &self.machine.state.apps;
+        match apps.get(name) {
+            Some(app) => Ok(app.clone()),
+            None if apps.len() >= MAX_APPS => {
+                refuse(Code::Precondition, format!("a cluster has at most {MAX_APPS} apps"))
+            }
+            None => Ok(AppRecord { name: name.to_owned(), ..AppRecord::default() }),
+        }
     }
 
     /// Marks an instance to stop. Retiring never extends a drain that has already begun.
@@ -162,29 +159,12 @@ impl Attempt<'_> {
         manifest
             .domains()
             .try_for_each(|domain| state.refuse_taken_domain(name, domain, manifest.paths()))?;
-        let mut app = match state.apps.get(name) {
-            Some(app) => app.clone(),
-            None if state.apps.len() >= MAX_APPS => {
-                return refuse(
-                    Code::Precondition,
-                    format!("a cluster has at most {MAX_APPS} apps"),
-                );
-            }
-            None => AppRecord {
-                name: name.to_owned(),
-                releases: Default::default(),
-                current: None,
-                targets: Default::default(),
-                web: release.manifest.web.instances.min,
-                web_scale: processes::web_scale(&release.manifest, state.format),
-                workers: Default::default(),
-                env_version: 0,
-                env_names: Default::default(),
-                verifiers: Default::default(),
-                removing: false,
-                last_release: 0,
-            },
-        };
+        let mut app = self.app_or_new(name)?;
+        // Its first web processes are part of the rollout.
+        if app.manifest().is_none_or(|before| !before.has_web()) {
+            app.web = manifest.web.instances.min;
+            app.web_scale = processes::web_scale(manifest, state.format);
+        }
         if number != app.next_release() {
             return refuse(Code::IndexChanged, format!("{name} has a newer release meanwhile"));
         }
@@ -205,7 +185,9 @@ impl Attempt<'_> {
     /// Whether a release is wanted, or an instance of it is still there.
     fn is_used(&self, app: &AppRecord, release: u32) -> bool {
         let mut instances = self.machine.state.instances_of(&app.name);
-        app.runs(release) || instances.any(|instance| instance.release == release)
+        app.runs(release)
+            || instances.any(|instance| instance.release == release)
+            || self.machine.state.active_runs_of(&app.name).any(|run| run.release == release)
     }
 
     pub(super) fn set_current(&mut self, name: &str, release: u32) -> Result<(), Failure> {
@@ -215,6 +197,7 @@ impl Attempt<'_> {
         };
         let manifest = record.manifest.clone();
         processes::follow(&mut app, &manifest, self.machine.state.format);
+        runs::follow_cron_jobs(&mut app, &manifest, self.proposal.at_ms);
         app.current = Some(release);
         app.targets.clear();
         self.put_app(app);

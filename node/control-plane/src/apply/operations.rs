@@ -6,7 +6,7 @@ use rung_proto::{Code, Failure, OperationId};
 use super::{Attempt, refuse};
 use crate::command::{Answer, Command, Outcome};
 use crate::idempotency::{Decision, DecisionRecord, IdempotencyKey, KeyStatus};
-use crate::operation::{NewOperation, OperationRecord, StepUpdate};
+use crate::operation::{NewOperation, OperationRecord, StepUpdate, Work};
 use crate::state::{MAX_FINISHED_OPERATIONS, Update};
 
 impl Attempt<'_> {
@@ -123,6 +123,13 @@ impl Attempt<'_> {
         };
         if step.state == StepState::Waiting {
             step.started_ms = now;
+            // In the entry that starts the step, so that it has exactly one run.
+            if let Work::Run { app, release, kind } = &step.work {
+                match self.create_run(app, *release, kind, Some(id)) {
+                    Ok(run) => step.run = Some(run),
+                    Err(refused) => failure = Some(refused),
+                }
+            }
         }
         if update.reached > step.reached {
             (step.reached, step.reached_ms) = (update.reached, now);
@@ -135,6 +142,20 @@ impl Attempt<'_> {
         self.finish_if_over(&mut record);
         self.put(Update::Operation(id, Some(Box::new(record))));
         Ok(())
+    }
+
+    /// Does nothing to an operation that has finished or is rolling back.
+    pub(super) fn cancel_operation(&mut self, id: OperationId) {
+        let record = self.machine.state.operations.get(&id).filter(|record| !record.undoing);
+        let Some(mut record) = record.cloned() else { return };
+        let Some((index, _)) = record.current_step() else { return };
+        let step = &mut record.steps[index];
+        (step.state, step.note) = (StepState::Failed, "canceled".to_owned());
+        let failure = Failure::new(Code::Precondition, format!("operation {id} was canceled"))
+            .because(format!("by {}", self.proposal.by));
+        self.fail(&mut record, failure);
+        self.finish_if_over(&mut record);
+        self.put(Update::Operation(id, Some(Box::new(record))));
     }
 
     /// Runs a step's commands; a refusal undoes those before it but not the
@@ -168,6 +189,7 @@ impl Attempt<'_> {
                 step.state = StepState::Skipped;
             }
         }
+        self.cancel_runs(|run| run.operation == Some(record.id));
         record.failure = Some(failure);
         record.undoing = !record.compensation.is_empty();
     }

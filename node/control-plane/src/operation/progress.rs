@@ -9,7 +9,7 @@ use crate::instances;
 use crate::placement::{self, Distribution};
 use crate::plan;
 use crate::rules::{NODE_GRACE_MS, has_role, owners, rules};
-use crate::state::{AppRecord, InstanceRecord, NodeRecord, State, StoreKind};
+use crate::state::{AppRecord, InstanceRecord, NodeRecord, RunRecord, State, StoreKind};
 use crate::view::View;
 
 /// A release whose instances crashed this often is bad.
@@ -46,7 +46,7 @@ pub(super) fn reached(work: &Work, state: &State, view: &View) -> u64 {
 
 pub(super) fn progress(work: &Work, undoing: bool, state: &State, view: &View) -> Progress {
     match work {
-        Work::Apply(_) | Work::ChooseSurvivor { .. } => Progress::Reached,
+        Work::Apply(_) | Work::ChooseSurvivor { .. } | Work::Run { .. } => Progress::Reached,
         Work::Recovered { database, shard, generation } => {
             recovery::is_recovered(database, *shard, *generation, state)
         }
@@ -74,9 +74,23 @@ pub(super) fn progress(work: &Work, undoing: bool, state: &State, view: &View) -
         Work::SlotsPlaced { database } => databases::slots_placed(database, state, view),
         Work::Certified { domain, after } => certified(domain, *after, state),
         Work::AppGone { app } => match state.instances_of(app).count() {
-            0 => Progress::Reached,
+            0 => runs_ended(state.active_runs_of(app)),
             left => Progress::Waiting(format!("{left} instances are still draining")),
         },
+        Work::RunsEnded { app, release } => {
+            runs_ended(state.active_runs_of(app).filter(|run| run.release == *release))
+        }
+        Work::Ended { id } => match state.operations.get(id).and_then(|it| it.current_step()) {
+            Some((_, step)) => Progress::Waiting(step.name.clone()),
+            None => runs_ended(state.active_runs().filter(|run| run.operation == Some(*id))),
+        },
+    }
+}
+
+fn runs_ended<'a>(mut active: impl Iterator<Item = &'a RunRecord>) -> Progress {
+    match active.next() {
+        Some(run) => Progress::Waiting(format!("{} of {} is still running", run.kind, run.app)),
+        None => Progress::Reached,
     }
 }
 
@@ -248,6 +262,9 @@ fn converged(app: &AppRecord, dc: &str, undoing: bool, state: &State, view: &Vie
             old += 1;
         } else if view.is_healthy(instance.node, instance.id) {
             healthy += 1;
+        } else if undoing && !instances::is_judged(instance, state) {
+            // It predates the operation, so waiting for it would only delay the next deploy.
+            healthy += 1;
         } else if !instances::has_failed(instance, state, view) {
             starting += 1;
         }
@@ -364,7 +381,7 @@ fn node_empty(node: NodeId, state: &State, view: &View) -> Progress {
     let instances = state.instances.values().filter(|instance| instance.node == node).count();
     // What a node that is gone had is taken from it like from any other.
     if roles.is_empty() && instances == 0 && !has_copies(node, view) {
-        return Progress::Reached;
+        return runs_ended(state.active_runs().filter(|run| run.node == Some(node)));
     }
     Progress::Waiting(format!("{instances} instances left, roles {}", roles.join(" ")))
 }

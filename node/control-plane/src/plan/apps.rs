@@ -1,15 +1,14 @@
-//! Plans for apps: deploy, roll back, variables, scale, remove.
+//! Plans for apps: roll back, variables, scale, remove.
 
 use rung_bundle::Manifest;
 use rung_proto::{Code, Failure, Role};
 
-use super::{Planned, Prepared, STEP_MS, Verifiers, databases, find_app, no_candidate};
+use super::{Planned, Prepared, STEP_MS, databases, find_app, no_candidate, runs};
 use crate::command::Command;
 use crate::operation::{NewOperation, StepRecord, Work};
 use crate::placement;
 use crate::reconcile::app_subject;
-use crate::rules::{Credential, rules};
-use crate::state::{AppRecord, ReleaseRecord, State, StoreKind};
+use crate::state::{AppRecord, State, StoreKind};
 use crate::view::View;
 
 /// How long a data center may take to take over a release.
@@ -20,7 +19,7 @@ const ROLLOUT_MS: u64 = 120_000;
 const LET_GO_MS: u64 = 30_000;
 
 /// How long instances may take to drain once others have started in their place.
-fn turnover_ms(manifest: &Manifest) -> u64 {
+pub(super) fn turnover_ms(manifest: &Manifest) -> u64 {
     let workers = manifest.workers.values().map(|worker| worker.drain_timeout_ms);
     let drain = workers.fold(manifest.web.drain_timeout_ms, u64::max);
     let start = u64::try_from(manifest.web.start_timeout().as_millis()).unwrap_or(u64::MAX);
@@ -42,8 +41,15 @@ pub(super) fn refuse_without_nodes(role: Role, state: &State, view: &View) -> Re
 }
 
 /// The same for all that a release has.
-fn refuse_without_hosts(manifest: &Manifest, state: &State, view: &View) -> Result<(), Failure> {
-    refuse_without_nodes(Role::Web, state, view)?;
+pub(super) fn refuse_without_hosts(
+    manifest: &Manifest,
+    state: &State,
+    view: &View,
+) -> Result<(), Failure> {
+    match manifest.has_web() {
+        true => refuse_without_nodes(Role::Web, state, view)?,
+        false => runs::refuse_without_nodes(state, view)?,
+    }
     if manifest.workers.is_empty() || state.format < Role::Worker.format() {
         return Ok(());
     }
@@ -53,7 +59,11 @@ fn refuse_without_hosts(manifest: &Manifest, state: &State, view: &View) -> Resu
 /// Refuses a domain that another app has. Each app also answers to its domain with `www.`
 /// before it, so a domain that is new to an app must not be that name of another, nor the
 /// other way round.
-fn refuse_covered_domains(app: &str, manifest: &Manifest, state: &State) -> Result<(), Failure> {
+pub(super) fn refuse_covered_domains(
+    app: &str,
+    manifest: &Manifest,
+    state: &State,
+) -> Result<(), Failure> {
     let refuse_taken = |domain: &str| state.refuse_taken_domain(app, domain, manifest.paths());
     for domain in manifest.domains() {
         refuse_taken(domain)?;
@@ -68,14 +78,14 @@ fn refuse_covered_domains(app: &str, manifest: &Manifest, state: &State) -> Resu
 
 /// Which way through the data centers.
 #[derive(Clone, Copy, PartialEq)]
-enum Order {
+pub(super) enum Order {
     Forth,
     Back,
 }
 
 /// Takes one data center after the other to a release, or to the variables that
 /// were set; `drain_ms` is how long the old instances may take to end.
-fn roll_out(
+pub(super) fn roll_out(
     app: &str,
     release: Option<u32>,
     (verb, order): (&str, Order),
@@ -106,88 +116,12 @@ fn roll_out(
     steps
 }
 
-fn make_current(app: &str, release: u32) -> StepRecord {
+pub(super) fn make_current(app: &str, release: u32) -> StepRecord {
     StepRecord::new(
         format!("make release {release} the current one"),
         Work::Apply(vec![Command::SetCurrent { app: app.to_owned(), release }]),
         STEP_MS,
     )
-}
-
-pub(super) fn deploy(
-    release: ReleaseRecord,
-    verifiers: Verifiers,
-    state: &State,
-    view: &View,
-) -> Result<Planned, Failure> {
-    let name = release.manifest.name.clone();
-    let existing = state.apps.get(&name);
-    if existing.is_some_and(|app| app.removing) {
-        return Err(Failure::new(Code::Precondition, format!("{name} is being removed"))
-            .next("try again when it is gone"));
-    }
-    refuse_covered_domains(&name, &release.manifest, state)?;
-    let current = existing.and_then(|app| app.current);
-    if let (Some(app), Some(current)) = (existing, current)
-        && app.releases.get(&current).is_some_and(|r| r.digest == release.digest)
-        && app.targets.values().all(|target| *target == current)
-    {
-        return Ok(None);
-    }
-    refuse_without_hosts(&release.manifest, state, view)?;
-    let number = existing.map_or(1, AppRecord::next_release);
-    let drain = existing.map_or(0, drain_ms).max(turnover_ms(&release.manifest));
-    let (mut initial, mut steps) = (Vec::new(), Vec::new());
-    let database = release.manifest.db.map(|db| {
-        let kind = databases::kind_of_database(&name, db.engine, state, view)?;
-        Ok::<_, Failure>((kind, db.replicas))
-    });
-    let database = database.transpose()?;
-    let queues = release.manifest.queues().map(|queue| (StoreKind::Queue, queue.replicas));
-    for (kind, replicas) in database.into_iter().chain(queues) {
-        let verifier = verifiers.get(&kind.role()).cloned();
-        let (make, wait) = databases::creation(&name, kind, replicas + 1, verifier, state)?;
-        initial.extend(make);
-        steps.extend(wait);
-    }
-    let locale = release.manifest.db.and_then(|db| db.locale);
-    initial.extend(databases::with_locale(&name, locale, state)?);
-    initial.push(Command::PutRelease {
-        app: name.clone(),
-        release: number,
-        digest: release.digest,
-        size: release.size,
-        manifest: Box::new(release.manifest),
-    });
-    for (role, verifier) in verifiers {
-        let is_new = existing.is_none_or(|app| !app.verifiers.contains_key(&role));
-        if is_new && rules(role).credential == Some(Credential::App) {
-            initial.push(Command::SetVerifier { app: name.clone(), role, verifier });
-        }
-    }
-    steps.extend(roll_out(&name, Some(number), ("start", Order::Forth), drain, state));
-    steps.push(make_current(&name, number));
-    let compensation = match current {
-        Some(current) => {
-            let mut undo = roll_out(&name, Some(current), ("put back", Order::Back), drain, state);
-            undo.push(make_current(&name, current));
-            undo.push(StepRecord::new(
-                format!("forget release {number}"),
-                Work::Apply(vec![Command::DropRelease { app: name.clone(), release: number }]),
-                STEP_MS,
-            ));
-            undo
-        }
-        None => removal_steps(&name, drain),
-    };
-    Ok(Some(NewOperation {
-        kind: "deploy".to_owned(),
-        summary: format!("deploy {name} release {number}"),
-        subjects: vec![app_subject(&name)],
-        initial,
-        steps,
-        compensation,
-    }))
 }
 
 pub(super) fn rollback(
@@ -214,6 +148,10 @@ pub(super) fn rollback(
     if release == current && app.targets.values().all(|target| *target == current) {
         return Ok(None);
     }
+    if record.manifest.build.is_some() && record.builds.is_empty() {
+        return Err(Failure::new(Code::Precondition, format!("release {release} was never built"))
+            .next("choose another release with --to"));
+    }
     refuse_covered_domains(name, &record.manifest, state)?;
     refuse_without_hosts(&record.manifest, state, view)?;
     let drain = drain_ms(app);
@@ -237,9 +175,26 @@ pub(super) fn set_env(
     state: &State,
     view: &View,
 ) -> Result<Planned, Failure> {
+    let Some((sealed, names)) = prepared.env else { return find_app(name, state).map(|_| None) };
+    if state.apps.get(name).is_none_or(|app| app.releases.is_empty()) {
+        rung_bundle::check_name(name).map_err(|why| Failure::new(Code::Usage, why))?;
+        let app = name.to_owned();
+        return Ok(Some(NewOperation {
+            kind: "env".to_owned(),
+            summary: format!("store variables for the first deploy of {name}"),
+            subjects: vec![app_subject(name)],
+            initial: vec![
+                Command::CreateApp { app: app.clone() },
+                Command::SetEnv { app, sealed, names },
+            ],
+            steps: Vec::new(),
+            compensation: Vec::new(),
+        }));
+    }
     let app = find_app(name, state)?;
-    let Some((sealed, names)) = prepared.env else { return Ok(None) };
-    refuse_without_nodes(Role::Web, state, view)?;
+    if app.manifest().is_some_and(Manifest::has_web) {
+        refuse_without_nodes(Role::Web, state, view)?;
+    }
     let mut operation = NewOperation {
         kind: "env".to_owned(),
         summary: format!("change the variables of {name}"),

@@ -36,9 +36,14 @@ fn app_of<'a>(name: Option<&str>, state: &'a State) -> Result<&'a AppRecord, Fai
 /// The kind of processes that is meant.
 fn process_of<'a>(asked: Option<&'a str>, app: &'a AppRecord) -> Result<Option<&'a str>, Failure> {
     let names: Vec<&str> = app.workers.keys().map(String::as_str).collect();
+    let has_web = app.manifest().is_some_and(|manifest| manifest.has_web());
     let app = &app.name;
     match (asked, names.as_slice()) {
-        (Some("web"), _) => Ok(None),
+        (Some("web"), _) if has_web => Ok(None),
+        (Some("web"), _) => {
+            Err(Failure::new(Code::NotFound, format!("{app} has no web processes"))
+                .next("deploy it with a section [web] in its rung.toml"))
+        }
         (Some(name), names) if names.contains(&name) => Ok(Some(name)),
         (None, [only]) => Ok(Some(only)),
         (_, []) => Err(Failure::new(Code::NotFound, format!("{app} has no workers"))

@@ -6,6 +6,7 @@ use rung_bundle::Manifest;
 use rung_proto::{Digest, InstanceId, NodeId, Role};
 use serde::{Deserialize, Serialize};
 
+use super::CronRecord;
 use crate::bindings::{ByRole, verifier_fields};
 
 /// Bounds between which the cluster chooses how many processes of a kind there are.
@@ -49,9 +50,46 @@ pub struct ReleaseRecord {
     pub size: u64,
     pub manifest: Manifest,
     pub created_ms: u64,
+    /// The results of `[build]`, by platform.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub builds: BTreeMap<String, BuildRecord>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct BuildRecord {
+    /// The builder, which has the cache for the next build.
+    pub node: NodeId,
+    /// The top one first.
+    pub layers: Vec<Digest>,
+}
+
+impl ReleaseRecord {
+    /// A release that has not been built.
+    pub fn new(digest: Digest, size: u64, manifest: Manifest, created_ms: u64) -> Self {
+        Self { digest, size, manifest, created_ms, builds: BTreeMap::new() }
+    }
+
+    /// What its processes run in on a platform, the top layer first. Empty if it needs a build
+    /// and has none for that platform.
+    pub fn layers(&self, platform: &str) -> Vec<Digest> {
+        match (&self.manifest.build, &self.manifest.image) {
+            (Some(_), _) => {
+                self.builds.get(platform).map(|it| it.layers.clone()).unwrap_or_default()
+            }
+            (None, Some(image)) => vec![image.layer],
+            (None, None) => vec![self.digest],
+        }
+    }
+
+    /// Every stored bundle and layer that it needs.
+    pub fn digests(&self) -> impl Iterator<Item = Digest> {
+        let built = self.builds.values().flat_map(|build| build.layers.iter().copied());
+        let image = self.manifest.image.as_ref().map(|image| image.layer);
+        std::iter::once(self.digest).chain(image).chain(built)
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct AppRecord {
     pub name: String,
     pub releases: BTreeMap<u32, ReleaseRecord>,
@@ -83,6 +121,11 @@ pub struct AppRecord {
     /// The highest number that a release had, also one that was forgotten.
     #[serde(default)]
     pub last_release: u32,
+    /// The version of the variables that a running deploy has staged for its release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub staged_env: Option<u64>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub cron: BTreeMap<String, CronRecord>,
 }
 
 impl AppRecord {
@@ -129,7 +172,7 @@ impl AppRecord {
     /// Whether a release has processes of a kind.
     pub fn has(&self, release: u32, process: Option<&str>) -> bool {
         self.releases.get(&release).is_some_and(|release| match process {
-            None => true,
+            None => release.manifest.has_web(),
             Some(name) => release.manifest.workers.contains_key(name),
         })
     }
@@ -149,6 +192,10 @@ impl AppRecord {
             None => self.releases.values().next_back(),
         };
         release.map(|release| &release.manifest)
+    }
+
+    pub fn current_manifest(&self) -> Option<&Manifest> {
+        self.current.and_then(|_| self.manifest())
     }
 
     /// What it asked of its cache, if it has one, and what its password is checked against.

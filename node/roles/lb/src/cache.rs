@@ -50,6 +50,8 @@ pub enum Looked {
     AnswerAndFetch(CachedResponse, Box<dyn Recorder>),
     /// Look again afterwards.
     Wait(Turn),
+    /// The same for files that are being unpacked. The app does not have them, so it waits longer.
+    Load(Turn),
     /// The app answers, and the cache sees it.
     Record(Box<dyn Recorder>),
     /// The app is asked for the cache alone; look again afterwards.

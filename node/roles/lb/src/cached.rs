@@ -26,6 +26,8 @@ use crate::shared::{Counted, Worker};
 const LOOKS: usize = 4;
 /// How long it waits for what is fetched for others too.
 const WAIT: Duration = Duration::from_secs(5);
+/// How long a request waits for the static files of a new release.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(60);
 /// So much of a file is read at once.
 const PIECE: usize = 256 * 1024;
 /// Requests at once that are made for the cache alone.
@@ -71,6 +73,11 @@ impl Forwarding<'_> {
                     // It goes on for the others when this client is gone or out of patience.
                     let fetch = tokio::spawn(self.fetch(app, recorder));
                     if tokio::time::timeout(WAIT, fetch).await.is_err() {
+                        return Ok(false);
+                    }
+                }
+                Looked::Load(turn) => {
+                    if tokio::time::timeout(LOAD_TIMEOUT, turn).await.is_err() {
                         return Ok(false);
                     }
                 }

@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::ops::Range;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -16,12 +16,13 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use rung_bundle::layer::Part;
 use rung_bundle::store::remove_temporaries;
 use rung_cdn::{Field, Head};
 use rung_control_plane::State;
-use rung_control_plane::state::AppRecord;
+use rung_control_plane::state::{AppRecord, ReleaseRecord};
 use rung_host::Host;
-use rung_proto::{Digest, InstanceId};
+use rung_proto::{Digest, InstanceId, Role};
 use rung_runtime::TaskSet;
 use tokio::runtime::Handle;
 use tokio::sync::{OnceCell, oneshot};
@@ -87,6 +88,8 @@ struct Site {
     /// Where they are, with a final slash.
     path: String,
     current: String,
+    /// The releases that are being rolled out. Their pages already name their files.
+    incoming: Vec<String>,
     releases: HashMap<String, Arc<Shelf>>,
 }
 
@@ -121,6 +124,16 @@ fn version(digest: Digest) -> String {
     digest.to_string().chars().take(VERSION).collect()
 }
 
+/// The bundle or layer with the static files of a release, once it is built.
+fn source(release: &ReleaseRecord) -> Option<Digest> {
+    let part = Part::of(&release.manifest.files.as_ref()?.dir);
+    if release.manifest.build.is_none() {
+        return Some(release.digest);
+    }
+    let layers = &release.builds.values().next()?.layers;
+    Part::ALL.into_iter().zip(layers).find(|(it, _)| *it == part).map(|(_, layer)| *layer)
+}
+
 impl Files {
     /// Within the node's runtime.
     pub fn new(host: &Arc<Host>) -> Arc<Files> {
@@ -136,10 +149,16 @@ impl Files {
         let sites = self.sites.load();
         let Some(site) = sites.get(wanted.app) else { return Found::Nothing };
         let Some((shelf, name, versioned)) = site.place(wanted.path) else { return Found::Nothing };
-        let Some(files) = shelf.files.get() else {
-            return Found::Wait(self.unpacked(shelf));
-        };
-        let Some(item) = files.items.get(&name) else { return Found::Nothing };
+        let incoming = site.incoming.iter().filter_map(|version| site.releases.get(version));
+        let mut found = None;
+        for shelf in std::iter::once(shelf).chain(incoming.filter(|_| !versioned)) {
+            let Some(files) = shelf.files.get() else { return Found::Wait(self.unpacked(shelf)) };
+            found = files.items.get(&name);
+            if found.is_some() {
+                break;
+            }
+        }
+        let Some(item) = found else { return Found::Nothing };
         let head = &item.heads[usize::from(versioned)];
         // What is always new needs no clock.
         let (head, range) = head.respond(wanted.fields, wanted.head_only, item.size, 0);
@@ -161,6 +180,16 @@ impl Files {
         let gone = before
             .iter()
             .any(|(app, site)| site.releases.keys().any(|version| !stays(app, version)));
+        // Ahead of the first request, which would otherwise wait for it.
+        if [Role::Lb, Role::Cdn].into_iter().any(|role| state.owns(self.host.id, role)) {
+            for (app, site) in &now {
+                let is_new =
+                    |it: &&String| before.get(app).is_none_or(|old| !old.incoming.contains(it));
+                let shelves =
+                    site.incoming.iter().filter(is_new).filter_map(|it| site.releases.get(it));
+                shelves.for_each(|shelf| drop(self.unpacked(shelf)));
+            }
+        }
         self.sites.store(Arc::new(now));
         gone
     }
@@ -179,7 +208,7 @@ impl Files {
         let release = state.instances.get(&instance)?.release;
         let release = state.apps.get(app)?.releases.get(&release)?;
         let files = release.manifest.files.as_ref()?;
-        Some(format!("{}/@{}", files.path, version(release.digest)))
+        Some(format!("{}/@{}", files.path, version(source(release)?)))
     }
 }
 
@@ -197,17 +226,19 @@ fn remove_releases_except(directory: &Path, retained: &[Digest]) {
 fn site(app: &AppRecord, known: impl Fn(&str) -> Option<Arc<Shelf>>) -> Option<Site> {
     let path = format!("{}/", app.manifest()?.files.as_ref()?.path);
     let current = app.current.or_else(|| app.releases.keys().next_back().copied())?;
-    let current = version(app.releases.get(&current)?.digest);
+    let current = version(source(app.releases.get(&current)?)?);
+    let targets = app.targets.values().filter_map(|target| source(app.releases.get(target)?));
+    let incoming = targets.map(version).collect();
     let releases = app.releases.values().filter_map(|release| {
         let files = release.manifest.files.as_ref()?;
-        let version = version(release.digest);
-        let shelf = known(&version).unwrap_or_else(|| {
-            let (digest, dir) = (release.digest, files.dir.clone());
-            Arc::new(Shelf { digest, dir, files: OnceCell::new() })
+        let digest = source(release)?;
+        let version = version(digest);
+        let shelf = known(&version).filter(|it| it.dir == files.dir).unwrap_or_else(|| {
+            Arc::new(Shelf { digest, dir: files.dir.clone(), files: OnceCell::new() })
         });
         Some((version, shelf))
     });
-    Some(Site { path, current, releases: releases.collect() })
+    Some(Site { path, current, incoming, releases: releases.collect() })
 }
 
 impl Site {
@@ -271,9 +302,18 @@ async fn unpack(host: &Host, shelf: &Shelf, memory: Arc<AtomicU64>) -> Result<Un
         if !target.is_dir() {
             store.unpack(digest, &target, None).map_err(|error| error.to_string())?;
         }
-        index(&target.join(dir), memory).map_err(|error| error.to_string())
+        inside(&target, &dir).and_then(|dir| index(&dir, memory)).map_err(|error| error.to_string())
     });
     done.await.map_err(|error| error.to_string())?
+}
+
+/// Resolves a directory of a release. The links of a build result may lead anywhere.
+fn inside(release: &Path, dir: &str) -> io::Result<PathBuf> {
+    let resolved = release.join(dir).canonicalize()?;
+    match resolved.starts_with(release.canonicalize()?) {
+        true => Ok(resolved),
+        false => Err(io::Error::other(format!("{dir} is a link that leads out of the release"))),
+    }
 }
 
 /// Every file below a folder by its name.
@@ -376,6 +416,17 @@ mod tests {
     }
 
     #[test]
+    fn the_static_directory_may_be_a_link_only_within_the_release() {
+        let dir = tempfile::tempdir().unwrap();
+        text(dir.path(), "release/assets/app.css", 3);
+        let release = dir.path().join("release");
+        std::os::unix::fs::symlink("assets", release.join("near")).unwrap();
+        std::os::unix::fs::symlink(dir.path(), release.join("far")).unwrap();
+        assert!(inside(&release, "near").unwrap().ends_with("release/assets"));
+        assert!(inside(&release, "far").unwrap_err().to_string().contains("leads out"));
+    }
+
+    #[test]
     fn cleaning_removes_old_releases_but_not_one_that_is_being_unpacked() {
         let dir = tempfile::tempdir().unwrap();
         let (old, current) = (Digest([1; 32]), Digest([2; 32]));
@@ -394,6 +445,7 @@ mod tests {
         let site = Site {
             path: "/static/".to_owned(),
             current: version(Digest([2; 32])),
+            incoming: Vec::new(),
             releases: [shelf(1), shelf(2)].into(),
         };
         let place = |path: &str| {

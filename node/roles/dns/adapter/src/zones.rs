@@ -39,7 +39,7 @@ pub fn domains(state: &State) -> BTreeMap<String, Option<String>> {
     let mut domains: BTreeMap<String, Option<String>> =
         state.domains.keys().map(|domain| (domain.clone(), None)).collect();
     for app in state.apps.values() {
-        if let Some(manifest) = app.manifest() {
+        if let Some(manifest) = app.manifest().filter(|manifest| !manifest.domain.is_empty()) {
             domains.insert(manifest.domain.clone(), Some(app.name.clone()));
         }
     }

@@ -24,7 +24,7 @@ pub fn routing_table(
     local: impl Fn(InstanceId) -> Option<SocketAddr>,
 ) -> RoutingTable {
     let mut apps = Vec::new();
-    for app in state.apps.values() {
+    for app in state.apps.values().filter(|app| app.manifest().is_some_and(|it| it.has_web())) {
         let mut targets = Vec::new();
         for (node, told) in soft {
             // What a node said before it started again is of instances that are gone.

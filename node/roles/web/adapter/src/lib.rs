@@ -1,7 +1,10 @@
 //! The roles `web` and `worker` on a node: keeps their processes at what the state says, and
 //! tells the others how they are.
 
+mod attach;
+mod cron;
 mod metrics;
+mod platform;
 mod reconciler;
 mod status;
 mod worker;
@@ -11,12 +14,14 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt, stream};
+use rung_admin::{Answer, Duplex, RoleRequest, Verb};
 use rung_control_plane::{State, View};
 use rung_host::clock::now_ms;
-use rung_host::protocol::STREAM_HTTP;
-use rung_host::role::{AppLine, AppLog};
+use rung_host::protocol::{STREAM_HTTP, STREAM_RUN};
+use rung_host::role::{AppLine, AppLog, json, unknown_request};
 use rung_host::role_log::LogTargets;
 use rung_host::tasks::endless;
 use rung_host::{Host, NodeRole};
@@ -41,6 +46,7 @@ const STOP: Duration = Duration::from_secs(15);
 pub struct WebRole {
     host: Arc<Host>,
     web: rung_web::WebRole,
+    platform: String,
 }
 
 impl NodeRole for WebRole {
@@ -82,6 +88,22 @@ impl NodeRole for WebRole {
             past.unwrap_or_default().into_iter().map(line).collect()
         };
         Some(AppLog { past: past.boxed(), new: new.boxed() })
+    }
+
+    fn attach(&self, run: InstanceId) -> Option<Answer<'_, Box<dyn Duplex>>> {
+        Some(attach::connect(self, run).boxed())
+    }
+
+    fn request(&self, request: RoleRequest) -> Answer<'_, Bytes> {
+        let response = match request.parts() {
+            (Verb::Get, path) if path == ["cron"] => json(&cron::jobs(&self.host.control.state())),
+            _ => Err(unknown_request(self.role(), &request)),
+        };
+        std::future::ready(response).boxed()
+    }
+
+    fn findings(&self, state: &State, _view: &View) -> Vec<Finding> {
+        cron::findings(state)
     }
 
     fn status(&self, state: &State, view: &View, status: &mut Status) {
@@ -132,6 +154,11 @@ impl WebRole {
             let bundles = bundles.clone();
             Box::pin(async move { bundles.fetch(digest).await })
         });
+        let (bundles, control) = (host.bundles.clone(), host.control.clone());
+        let publish: rung_web::Publish = Arc::new(move |file| {
+            let (bundles, leader) = (bundles.clone(), control.leadership().leader);
+            Box::pin(async move { Ok(bundles.accept(file, leader).await?.digest) })
+        });
         let here = Arc::downgrade(host);
         let drained: rung_web::Drained = Arc::new(move |spec| {
             let (here, instance) = (Weak::clone(&here), spec.id);
@@ -144,11 +171,19 @@ impl WebRole {
                 }
             })
         });
-        let web = rung_web::WebRole::start(config, host.bundles.store(), fetch, drained);
+        let web = rung_web::WebRole::start(config, host.bundles.store(), fetch, publish, drained);
         let web = web.await.map_err(|error| {
             Failure::new(Code::DiskFailed, "the web role could not start").because(error)
         })?;
-        let role = Arc::new(Self { host: Arc::clone(host), web });
+        let platform = rung_sched::blocking(platform::detect);
+        host.soft.update(|mine| mine.platform.clone_from(&platform));
+        let role = Arc::new(Self { host: Arc::clone(host), web, platform });
+        let here = Arc::clone(&role);
+        host.serve_streams(STREAM_RUN, move |_, header, stream| {
+            if let Ok(id) = <[u8; 8]>::try_from(header.as_ref()) {
+                here.web.attach(InstanceId(u64::from_be_bytes(id)), stream);
+            }
+        })?;
         let here = Arc::clone(&role);
         host.serve_streams(STREAM_HTTP, move |_, header, stream| {
             here.web.serve_stream(&header, stream);
@@ -160,12 +195,17 @@ impl WebRole {
 
     /// Publishes what the instances do. Never ends.
     async fn publish(self: Arc<Self>) -> TaskResult {
-        let mut status = self.web.status();
+        let (mut status, mut runs) = (self.web.status(), self.web.runs());
         loop {
             status.mark_unchanged();
+            runs.mark_unchanged();
             // Read within the edit: an older look must never be told after a newer.
             self.host.soft.update(|mine| self.tell_instances(mine));
-            if status.changed().await.is_err() {
+            let changed = tokio::select! {
+                changed = status.changed() => changed,
+                changed = runs.changed() => changed,
+            };
+            if changed.is_err() {
                 return Ok(());
             }
         }
@@ -175,6 +215,7 @@ impl WebRole {
     fn tell_instances(&self, mine: &mut NodeSoftState) {
         let held: BTreeMap<_, _> = mine.instances.iter().map(|it| (it.id, it.held)).collect();
         mine.instances = self.web.status().borrow().clone();
+        mine.runs = self.web.runs().borrow().clone();
         for instance in &mut mine.instances {
             instance.held = held.get(&instance.id).copied().unwrap_or(0);
         }

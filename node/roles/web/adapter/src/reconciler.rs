@@ -7,8 +7,10 @@ use std::time::Duration;
 
 use rung_control_plane::State;
 use rung_control_plane::command::Environment;
+use rung_proto::Digest;
+use rung_proto::run::RunKind;
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
-use rung_web::InstanceSpec;
+use rung_web::{InstanceSpec, RunSpec};
 
 use crate::WebRole;
 
@@ -44,7 +46,12 @@ impl Actor for Reconciler {
     ) -> TaskResult {
         self.retry.cancel();
         let state = self.role.host.control.state();
-        self.role.web.reconcile(self.instances(&state).await);
+        let mut specs = self.instances(&state).await;
+        specs.extend(self.runs(&state).await);
+        self.role.web.reconcile(specs);
+        if state.index > 0 {
+            self.role.web.retain(retained(&state, &self.role.platform));
+        }
         // Only now: the leader counts a drained instance as gone if the node has applied the
         // drain and does not list the instance.
         self.role.host.soft.update(|mine| {
@@ -74,7 +81,7 @@ impl Reconciler {
                 let environment = match environments.entry(&record.app) {
                     Entry::Occupied(known) => known.into_mut(),
                     Entry::Vacant(new) => {
-                        new.insert(host.app_environment(state, &record.app).await.ok())
+                        new.insert(host.app_environment(state, &record.app, None).await.ok())
                     }
                 };
                 let Some(environment) = environment else {
@@ -88,13 +95,64 @@ impl Reconciler {
                 app: record.app.clone(),
                 release: record.release,
                 digest: release.digest,
+                layers: release.layers(&self.role.platform),
                 manifest: release.manifest.clone(),
                 process: record.process.clone(),
                 env,
                 drain: record.drain,
                 retiring: record.retiring,
+                run: None,
             });
         }
         specs
     }
+
+    /// The runs to prepare or execute. One that an earlier incarnation has started is lost.
+    async fn runs(&self, state: &State) -> Vec<InstanceSpec> {
+        let (host, web, mut specs) = (&self.role.host, &self.role.web, Vec::new());
+        for run in state.active_runs().filter(|run| run.node == Some(host.id)) {
+            if run.start.is_some_and(|start| start.incarnation != host.incarnation) {
+                continue;
+            }
+            let release = state.apps.get(&run.app).and_then(|app| app.releases.get(&run.release));
+            let Some(release) = release else { continue };
+            let mut env = Environment::new();
+            if !run.is_canceled && !web.is_listed(run.id) {
+                let Ok(environment) = host.app_environment(state, &run.app, run.staged_env).await
+                else {
+                    self.retry.set(RETRY_DELAY);
+                    continue;
+                };
+                env = environment.for_process(run.id);
+            }
+            specs.push(InstanceSpec {
+                id: run.id,
+                app: run.app.clone(),
+                release: run.release,
+                digest: release.digest,
+                layers: match run.kind {
+                    RunKind::Build { .. } => vec![release.digest],
+                    _ => release.layers(&self.role.platform),
+                },
+                manifest: release.manifest.clone(),
+                process: None,
+                env,
+                drain: run.is_canceled,
+                retiring: false,
+                run: Some(RunSpec { kind: run.kind.clone(), is_started: run.start.is_some() }),
+            });
+        }
+        specs
+    }
+}
+
+/// Each app with the layers of its current and its newest release. A run has usually unpacked what
+/// the next run or the rollout needs.
+fn retained(state: &State, platform: &str) -> BTreeMap<String, Vec<Digest>> {
+    let apps = state.apps.values().map(|app| {
+        let current = app.current.and_then(|current| app.releases.get(&current));
+        let releases = current.into_iter().chain(app.releases.values().next_back());
+        (app.name.clone(), releases.flat_map(|release| release.layers(platform)).collect())
+    });
+    apps.collect()
 }

@@ -27,7 +27,7 @@ pub fn app(name: &str, state: &State, view: &View) -> Option<App> {
     Some(App {
         name: name.to_owned(),
         release: record.current.unwrap_or(0),
-        domain: manifest.map(|manifest| manifest.domain.clone()),
+        domain: manifest.and_then(|manifest| manifest.domains().next().cloned()),
         web: Web {
             want: record.want(None),
             healthy,

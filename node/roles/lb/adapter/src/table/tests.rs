@@ -34,6 +34,7 @@ fn state() -> State {
         size: 1,
         manifest: rung_bundle::parse_manifest(manifest).unwrap(),
         created_ms: 1,
+        builds: Default::default(),
     };
     let app = AppRecord {
         name: "photos".to_owned(),
@@ -48,6 +49,8 @@ fn state() -> State {
         verifiers: Default::default(),
         removing: false,
         last_release: 1,
+        staged_env: None,
+        cron: Default::default(),
     };
     let nodes = [record(1, "east"), record(2, "east"), record(3, "west")];
     let mut state = State { index: 7, ..State::default() };

@@ -1,0 +1,83 @@
+//! Commands about the variables of an app.
+
+use std::collections::BTreeMap;
+
+use rung_proto::{Code, Failure};
+
+use super::{Attempt, refuse};
+use crate::sealed::Sealed;
+use crate::secrets::{EnvRecord, SavedEnv};
+use crate::state::AppRecord;
+
+impl Attempt<'_> {
+    /// New variables. Their version is the index, so that an app that is removed and deployed again
+    /// never has a version that its former variables were stored under.
+    fn new_env(&self, app: &AppRecord, sealed: &Sealed, names: &[String]) -> SavedEnv {
+        let set_at =
+            |name: &String| app.env_names.get(name).copied().unwrap_or(self.proposal.at_ms);
+        let names: BTreeMap<_, _> = names.iter().map(|name| (name.clone(), set_at(name))).collect();
+        SavedEnv { record: Some(EnvRecord { version: self.index, sealed: sealed.clone() }), names }
+    }
+
+    fn install_env(&mut self, mut app: AppRecord, SavedEnv { record, names }: SavedEnv) {
+        let secrets = &mut self.machine.secrets;
+        secrets.staged_env.remove(&app.name);
+        app.env_version = record.as_ref().map_or(0, |record| record.version);
+        (app.env_names, app.staged_env) = (names, None);
+        match record {
+            Some(record) => secrets.env.insert(app.name.clone(), record),
+            None => secrets.env.remove(&app.name),
+        };
+        self.put_app(app);
+    }
+
+    pub(super) fn set_env(
+        &mut self,
+        name: &str,
+        sealed: &Sealed,
+        names: &[String],
+    ) -> Result<(), Failure> {
+        let app = self.app(name)?;
+        let env = self.new_env(&app, sealed, names);
+        self.install_env(app, env);
+        Ok(())
+    }
+
+    pub(super) fn stage_env(
+        &mut self,
+        name: &str,
+        sealed: &Sealed,
+        names: &[String],
+    ) -> Result<(), Failure> {
+        let app = self.app(name)?;
+        let env = self.new_env(&app, sealed, names);
+        self.machine.secrets.staged_env.insert(name.to_owned(), env);
+        self.put_app(AppRecord { staged_env: Some(self.index), ..app });
+        Ok(())
+    }
+
+    pub(super) fn promote_env(&mut self, name: &str) -> Result<(), Failure> {
+        let app = self.app(name)?;
+        let Some(env) = self.machine.secrets.staged_env.remove(name) else {
+            return refuse(Code::Precondition, format!("{name} has no staged variables"));
+        };
+        self.install_env(app, env);
+        Ok(())
+    }
+
+    pub(super) fn save_env(&mut self, name: &str) -> Result<(), Failure> {
+        let names = self.app(name)?.env_names;
+        let record = self.machine.secrets.env.get(name).cloned();
+        self.machine.secrets.saved_env.insert(name.to_owned(), SavedEnv { record, names });
+        Ok(())
+    }
+
+    pub(super) fn restore_env(&mut self, name: &str) -> Result<(), Failure> {
+        let app = self.app(name)?;
+        let Some(env) = self.machine.secrets.saved_env.remove(name) else {
+            return refuse(Code::Precondition, format!("{name} has no saved variables"));
+        };
+        self.install_env(app, env);
+        Ok(())
+    }
+}

@@ -1,0 +1,187 @@
+//! The plan of a deploy: build, create the stores, run the release command, and roll out.
+
+use rung_bundle::Manifest;
+use rung_proto::run::RunKind;
+use rung_proto::{Code, Failure};
+
+use super::apps::{
+    Order, drain_ms, make_current, refuse_covered_domains, refuse_without_hosts, removal_steps,
+    roll_out, turnover_ms,
+};
+use super::{Planned, Prepared, STEP_MS, Verifiers, databases, runs};
+use crate::command::Command;
+use crate::operation::{NewOperation, StepRecord, Work};
+use crate::reconcile::app_subject;
+use crate::rules::{Credential, rules};
+use crate::state::{AppRecord, ReleaseRecord, State, StoreKind};
+use crate::view::View;
+
+pub(super) fn deploy(prepared: Prepared, state: &State, view: &View) -> Result<Planned, Failure> {
+    let Prepared { release, env, verifiers, .. } = prepared;
+    let release =
+        release.ok_or_else(|| Failure::new(Code::Internal, "the bundle was not prepared"))?;
+    let (manifest, app) = (&release.manifest, release.manifest.name.clone());
+    let existing = state.apps.get(&app);
+    if existing.is_some_and(|app| app.removing) {
+        return Err(Failure::new(Code::Precondition, format!("{app} is being removed"))
+            .next("try again when it is gone"));
+    }
+    refuse_covered_domains(&app, manifest, state)?;
+    if env.is_none() && existing.is_some_and(|app| is_deployed(app, &release, state, view)) {
+        return Ok(None);
+    }
+    refuse_without_hosts(manifest, state, view)?;
+    let number = existing.map_or(1, AppRecord::next_release);
+    let drain = existing.map_or(0, drain_ms).max(turnover_ms(manifest));
+
+    let mut steps = build_steps(manifest, number, state, view)?;
+    let (mut initial, waits) = stores(manifest, &verifiers, state, view)?;
+    if !steps.is_empty() && !initial.is_empty() {
+        // A failed build leaves no database behind.
+        steps.push(apply("create the app's stores", std::mem::take(&mut initial)));
+    }
+    steps.extend(waits);
+    if manifest.release.is_some() {
+        steps.push(runs::step("run the release command", &app, number, RunKind::Release));
+    }
+    let mut rollout = roll_out(&app, Some(number), ("start", Order::Forth), drain, state);
+    rollout.push(make_current(&app, number));
+    let mut compensation = compensation(existing, &app, number, drain, state);
+    let has_runs = manifest.build.is_some() || manifest.release.is_some();
+
+    initial.extend(put_release(release, number, existing, verifiers));
+    if let Some((sealed, names)) = env {
+        initial.push(Command::SaveEnv { app: app.clone() });
+        initial.push(Command::StageEnv { app: app.clone(), sealed, names });
+        add_command(rollout.first_mut(), Command::PromoteEnv { app: app.clone() });
+        add_command(rollout.last_mut(), Command::DiscardSavedEnv { app: app.clone() });
+        add_command(compensation.first_mut(), Command::RestoreEnv { app: app.clone() });
+    }
+    if has_runs {
+        let work = Work::RunsEnded { app: app.clone(), release: number };
+        compensation.insert(0, StepRecord::new("wait for its runs to stop", work, STEP_MS));
+    }
+    steps.extend(rollout);
+    Ok(Some(NewOperation {
+        kind: "deploy".to_owned(),
+        summary: format!("deploy {app} release {number}"),
+        subjects: vec![app_subject(&app)],
+        initial,
+        steps,
+        compensation,
+    }))
+}
+
+/// Whether the same bundle is current everywhere, and can run on every node.
+fn is_deployed(app: &AppRecord, new: &ReleaseRecord, state: &State, view: &View) -> bool {
+    let Some(current) = app.current else { return false };
+    let is_same = |old: &ReleaseRecord| {
+        let platforms = crate::runs::platforms(state, view);
+        old.digest == new.digest && platforms.iter().all(|it| !old.layers(it).is_empty())
+    };
+    app.releases.get(&current).is_some_and(is_same)
+        && app.targets.values().all(|target| *target == current)
+}
+
+fn apply(name: impl Into<String>, commands: Vec<Command>) -> StepRecord {
+    StepRecord::new(name, Work::Apply(commands), STEP_MS)
+}
+
+/// Makes a command part of a step, so that no reconcile pass sees one without the other.
+fn add_command(step: Option<&mut StepRecord>, command: Command) {
+    if let Some(StepRecord { work: Work::Apply(commands), .. }) = step {
+        commands.push(command);
+    }
+}
+
+fn build_steps(
+    manifest: &Manifest,
+    number: u32,
+    state: &State,
+    view: &View,
+) -> Result<Vec<StepRecord>, Failure> {
+    if manifest.build.is_none() {
+        return Ok(Vec::new());
+    }
+    let platforms = crate::runs::platforms(state, view);
+    // In an older format, the caller refuses the manifest with the nodes to upgrade.
+    if platforms.is_empty() && state.format >= manifest.format() {
+        return Err(Failure::new(Code::NoCandidate, "no node has reported its platform yet")
+            .next("try again when `ctl status` shows the nodes"));
+    }
+    let step = |platform: String| {
+        runs::step(
+            format!("build for {platform}"),
+            &manifest.name,
+            number,
+            RunKind::Build { platform },
+        )
+    };
+    Ok(platforms.into_iter().map(step).collect())
+}
+
+/// The commands that create the app's database and queues, and the steps that wait for them.
+fn stores(
+    manifest: &Manifest,
+    verifiers: &Verifiers,
+    state: &State,
+    view: &View,
+) -> Result<(Vec<Command>, Vec<StepRecord>), Failure> {
+    let (name, mut commands, mut steps) = (&manifest.name, Vec::new(), Vec::new());
+    let database = manifest.db.map(|db| {
+        databases::kind_of_database(name, db.engine, state, view).map(|kind| (kind, db.replicas))
+    });
+    let queues = manifest.queues().map(|queue| (StoreKind::Queue, queue.replicas));
+    for (kind, replicas) in database.transpose()?.into_iter().chain(queues) {
+        let verifier = verifiers.get(&kind.role()).cloned();
+        let (create, wait) = databases::creation(name, kind, replicas + 1, verifier, state)?;
+        commands.extend(create);
+        steps.extend(wait);
+    }
+    commands.extend(databases::with_locale(name, manifest.db.and_then(|db| db.locale), state)?);
+    Ok((commands, steps))
+}
+
+fn put_release(
+    release: ReleaseRecord,
+    number: u32,
+    existing: Option<&AppRecord>,
+    verifiers: Verifiers,
+) -> Vec<Command> {
+    let (app, ReleaseRecord { digest, size, manifest, .. }) =
+        (release.manifest.name.clone(), release);
+    let manifest = Box::new(manifest);
+    let mut commands =
+        vec![Command::PutRelease { app: app.clone(), release: number, digest, size, manifest }];
+    for (role, verifier) in verifiers {
+        let is_new = existing.is_none_or(|app| !app.verifiers.contains_key(&role));
+        if is_new && rules(role).credential == Some(Credential::App) {
+            commands.push(Command::SetVerifier { app: app.clone(), role, verifier });
+        }
+    }
+    commands
+}
+
+/// The steps that restore what was there before release `number`. The first one applies commands.
+fn compensation(
+    existing: Option<&AppRecord>,
+    app: &str,
+    number: u32,
+    drain: u64,
+    state: &State,
+) -> Vec<StepRecord> {
+    let forget = |command| apply(format!("forget release {number}"), vec![command]);
+    let Some(current) = existing.and_then(|app| app.current) else {
+        let mut steps = removal_steps(app, drain);
+        if existing.is_some_and(|app| app.releases.is_empty()) {
+            // The variables that were set before the first deploy stay.
+            steps.pop();
+            steps.push(forget(Command::ResetApp { app: app.to_owned() }));
+        }
+        return steps;
+    };
+    let mut steps = roll_out(app, Some(current), ("put back", Order::Back), drain, state);
+    steps.push(make_current(app, current));
+    steps.push(forget(Command::DropRelease { app: app.to_owned(), release: number }));
+    steps
+}

@@ -1,0 +1,73 @@
+//! Runs and cron jobs.
+
+use rung_proto::api::FinishedRun;
+use rung_proto::run::{RunKind, RunResult};
+use rung_proto::{Incarnation, InstanceId, NodeId, OperationId};
+use serde::{Deserialize, Serialize};
+
+use super::State;
+
+/// Finished runs that are retained, in addition to those of running operations.
+pub const MAX_FINISHED_RUNS: usize = 32;
+/// Active runs of one app. Scheduled cron runs do not count against it: each job has at most one.
+pub const MAX_ACTIVE_RUNS: usize = 128;
+
+/// A process that exits and is never restarted; see [`crate::runs`].
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct RunRecord {
+    pub id: InstanceId,
+    pub app: String,
+    pub release: u32,
+    pub kind: RunKind,
+    /// `None` for a scheduled cron run.
+    pub operation: Option<OperationId>,
+    /// The version of the staged variables that it uses instead of the app's current ones.
+    pub staged_env: Option<u64>,
+    pub created_ms: u64,
+    /// It can change until the run has started.
+    pub node: Option<NodeId>,
+    pub start: Option<RunStart>,
+    pub is_canceled: bool,
+    pub result: Option<RunResult>,
+}
+
+/// The permission to start a run. A node that restarts has another incarnation, so it never
+/// starts the run again.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct RunStart {
+    pub incarnation: Incarnation,
+    pub at_ms: u64,
+}
+
+/// A cron job of an app's current release.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct CronRecord {
+    /// Every due time up to this one has been fired or skipped. It never decreases.
+    pub handled_ms: u64,
+    /// Due times in a row that were skipped because the previous run was still active.
+    pub skipped: u32,
+    pub last: Option<FinishedRun>,
+}
+
+impl State {
+    /// The runs without a result.
+    pub fn active_runs(&self) -> impl Iterator<Item = &RunRecord> {
+        self.runs.values().filter(|run| run.result.is_none())
+    }
+
+    pub fn active_runs_of<'a>(&'a self, app: &'a str) -> impl Iterator<Item = &'a RunRecord> {
+        self.active_runs().filter(move |run| run.app == app)
+    }
+
+    pub fn active_cron_run<'a>(&'a self, app: &'a str, job: &str) -> Option<&'a RunRecord> {
+        let is_job = |run: &&RunRecord| matches!(&run.kind, RunKind::Cron { name } if name == job);
+        self.active_runs_of(app).find(is_job)
+    }
+
+    /// How long a run may take once it has started.
+    pub fn run_timeout_ms(&self, run: &RunRecord) -> u64 {
+        let release = self.apps.get(&run.app).and_then(|app| app.releases.get(&run.release));
+        let limits = release.and_then(|release| release.manifest.run_limits(&run.kind));
+        limits.map_or(0, |limits| limits.timeout_ms)
+    }
+}

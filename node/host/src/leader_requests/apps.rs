@@ -1,0 +1,98 @@
+//! The parts of app changes that need stored bundles or the cluster key.
+
+use std::collections::BTreeMap;
+
+use rung_control_plane::bindings;
+use rung_control_plane::command::Environment;
+use rung_control_plane::plan::{Prepared, merge_env};
+use rung_control_plane::sealed::Sealed;
+use rung_control_plane::secrets::env_purpose;
+use rung_control_plane::state::ReleaseRecord;
+use rung_proto::{Code, Digest, Failure, encoding};
+
+use super::LeaderRequests;
+use crate::clock::now_ms;
+use crate::protocol::{EnvAnswer, EnvRequest};
+
+impl LeaderRequests {
+    pub(super) async fn prepare_deploy(
+        &self,
+        bundle: Digest,
+        set: &Environment,
+    ) -> Result<Prepared, Failure> {
+        let (manifest, size) = self.bundles.manifest(bundle).await?;
+        if let Some(image) = &manifest.image {
+            self.bundles.fetch(image.layer).await.map_err(|why| {
+                Failure::new(Code::NotFound, "the image is not in the cluster")
+                    .because(why)
+                    .next("deploy it with `ctl deploy --image`")
+            })?;
+        }
+        let roles = bindings::requested_by(&manifest);
+        let verifiers = self.verifiers(roles.map(|role| (role, manifest.name.as_str())))?;
+        let env = self.seal_env(&manifest.name, set, &[])?;
+        let release = Some(ReleaseRecord::new(bundle, size, manifest, now_ms()));
+        Ok(Prepared { release, env, verifiers, secret: None })
+    }
+
+    /// The app's variables after a change, with their names, or `None` if it changes nothing.
+    pub(super) fn seal_env(
+        &self,
+        app: &str,
+        set: &Environment,
+        unset: &[String],
+    ) -> Result<Option<(Sealed, Vec<String>)>, Failure> {
+        for (name, value) in set {
+            rung_bundle::check_variable(name, value)
+                .map_err(|why| Failure::new(Code::Usage, why))?;
+        }
+        let (_, old) = self.variables(app, false)?;
+        let new = merge_env(old.clone(), set, unset)?;
+        if new == old {
+            return Ok(None);
+        }
+        let sealed = self.key()?.seal(&env_purpose(app), &encoding::encode(&new));
+        Ok(Some((sealed, new.into_keys().collect())))
+    }
+
+    /// The current or staged variables of an app, and their version. Any voter can open them.
+    fn variables(&self, app: &str, staged: bool) -> Result<(u64, Environment), Failure> {
+        let mut secrets = self.secrets();
+        let record = match staged {
+            true => secrets.staged_env.remove(app).and_then(|env| env.record),
+            false => secrets.env.remove(app),
+        };
+        let Some(record) = record else { return Ok((0, BTreeMap::new())) };
+        let unreadable = |error: &dyn std::fmt::Display| {
+            Failure::new(Code::Internal, format!("the variables of {app} cannot be read"))
+                .because(error)
+        };
+        let opened = self.key()?.open(&env_purpose(app), &record.sealed);
+        let opened = opened.map_err(|error| unreadable(&error))?;
+        Ok((record.version, encoding::decode(&opened).map_err(|error| unreadable(&error))?))
+    }
+
+    /// The variables of an app and their version, for a node that runs it.
+    ///
+    /// # Errors
+    /// When this node has no replica, or a stale one. The caller then asks another voter.
+    pub fn env_answer(&self, request: &EnvRequest) -> Result<EnvAnswer, Failure> {
+        if self.control.group().is_none() {
+            return Err(Failure::new(Code::Precondition, "this node does not vote"));
+        }
+        let (app, state) = (&request.app, self.control.state());
+        let record = state.apps.get(app);
+        let record =
+            record.ok_or_else(|| Failure::new(Code::NotFound, format!("there is no app {app}")))?;
+        let wanted = if request.staged { record.staged_env } else { Some(record.env_version) };
+        let (version, variables) = self.variables(app, request.staged)?;
+        if Some(version) != wanted {
+            return Err(Failure::new(Code::Precondition, "this voter has not caught up yet"));
+        }
+        let mut passwords = BTreeMap::new();
+        for role in bindings::bound_roles(&state, app) {
+            passwords.insert(role, self.password(role, app)?);
+        }
+        Ok(EnvAnswer { version, variables, passwords })
+    }
+}
