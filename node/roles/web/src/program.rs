@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use rung_bundle::layer::{self, Part};
-use rung_bundle::{Build, Limits};
+use rung_bundle::{Build, Limits, build};
 use serde::{Deserialize, Serialize};
 
 use crate::exec::ExecSpec;
@@ -39,10 +39,10 @@ pub(crate) fn execute(spec: &ExecSpec) -> i32 {
         Some(Program::Console(argv)) => {
             exec(spec, &argv.iter().map(String::as_str).collect::<Vec<_>>(), Stdio::inherit())
         }
-        Some(Program::Build(settings)) => {
-            let command = settings.command.as_deref().unwrap_or_default();
-            exec(spec, &["/bin/sh", "-c", command], Stdio::null())
-        }
+        Some(Program::Build(settings)) => match build::plan(folder, settings) {
+            Ok(plan) => exec(spec, &["/bin/sh", "-c", &plan.script()], Stdio::null()),
+            Err(error) => fail(&error),
+        },
         Some(Program::Pack { app, part }) => {
             let out = BufWriter::new(io::stdout().lock());
             let packed = layer::pack(folder, app, *part, out, &Limits::default());
