@@ -36,6 +36,7 @@ mod operations;
 mod overload;
 mod partitions;
 mod photos;
+mod php;
 mod proxying;
 mod python_app;
 mod queues;

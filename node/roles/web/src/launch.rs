@@ -99,12 +99,13 @@ impl Launch {
         }
         let port = self.spec.process.is_none().then_some(lease);
         let number = port.as_ref().map(|lease| lease.port);
-        let (family, child) = self.start(self.spec.command(), number).await?;
+        let program = self.spec.document_root().map(|root| Program::Php(root.to_owned()));
+        let (family, child) = self.start(self.spec.command(), program, number).await?;
         Ok(Running { family, port, child: Some(child) })
     }
 
     async fn test(&self, command: &str, port: Option<u16>) -> Result<(), String> {
-        let (family, mut child) = self.start(command, port).await?;
+        let (family, mut child) = self.start(command, None, port).await?;
         let captures = capture(&self.shared, &mut child, self.spec.id, &self.log, &self.last);
         let ended = timeout(TEST, child.wait()).await;
         let oom = self.report_oom_kills(&family).await.map(|warning| format!("{warning}; "));
@@ -127,10 +128,12 @@ impl Launch {
     async fn start(
         &self,
         command: &str,
+        program: Option<Program>,
         port: Option<u16>,
     ) -> Result<(Arc<Family>, Child), String> {
         self.make_folders().await?;
-        self.spawn(Process { command: command.to_owned(), port, ..Process::default() }).await
+        self.spawn(Process { command: command.to_owned(), program, port, ..Process::default() })
+            .await
     }
 
     /// Starts a process in the folders of the last [`Launch::make_folders`].

@@ -31,6 +31,7 @@ pub mod lifecycle;
 pub mod logs;
 mod mounts;
 mod packages;
+mod php;
 mod ports;
 mod process;
 pub mod procfs;

@@ -28,6 +28,8 @@ pub(crate) enum Program {
         app: String,
         part: Part,
     },
+    /// The server for `[web] document_root`.
+    Php(String),
 }
 
 /// Returns the exit status, unless the program has replaced this process.
@@ -47,6 +49,9 @@ pub(crate) fn execute(spec: &ExecSpec) -> i32 {
             let out = BufWriter::new(io::stdout().lock());
             let packed = layer::pack(folder, app, *part, out, &Limits::default());
             packed.map_or_else(|error| fail(&error), |_| 0)
+        }
+        Some(Program::Php(document_root)) => {
+            crate::php::serve(document_root, &spec.env).map_or_else(|error| fail(&error), |()| 0)
         }
     }
 }

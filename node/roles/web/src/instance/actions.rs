@@ -126,9 +126,11 @@ impl Instance {
         (self.check, self.work) = (None, None);
         let Some(running) = &self.running else { return };
         let (family, is_worker) = (Arc::clone(&running.family), self.spec.process.is_some());
+        let is_php = self.spec.document_root().is_some();
         off_thread(move || {
-            if is_worker && signal == Signal::TERM {
+            if (is_worker || is_php) && signal == Signal::TERM {
                 // Some workers run jobs in child processes, which would exit at once on SIGTERM.
+                // So would php-fpm.
                 family.signal_command(signal);
             } else {
                 family.signal(signal);

@@ -71,6 +71,12 @@ impl InstanceSpec {
         self.worker().map_or(&self.manifest.web.command, |worker| &worker.command)
     }
 
+    /// The folder that it serves, if it is the web process of a PHP app.
+    pub(crate) fn document_root(&self) -> Option<&str> {
+        let is_web = self.process.is_none() && self.run.is_none();
+        self.manifest.web.document_root.as_deref().filter(|_| is_web)
+    }
+
     pub(crate) fn run_kind(&self) -> Option<&RunKind> {
         self.run.as_ref().map(|run| &run.kind)
     }

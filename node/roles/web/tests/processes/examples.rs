@@ -47,6 +47,34 @@ async fn the_python_example_serves_and_ends_cleanly() {
     assert!(lines.iter().any(|line| line.text.contains("exit status: 0")), "{lines:?}");
 }
 
+#[tokio::test]
+async fn a_document_root_is_served_without_privileges_and_stops_cleanly() {
+    if !Path::new("/etc/php").exists() {
+        return rung_test_support::skip("php-fpm is not installed; scripts/test.sh installs it");
+    }
+    let bench = Bench::start(policy()).await;
+    let folder = bench.root.join("blog");
+    std::fs::create_dir_all(folder.join("public")).unwrap();
+    let manifest = "name = \"blog\"\ndomain = \"blog.test\"\n[web]\ndocument_root = \"public\"\n";
+    std::fs::write(folder.join("rung.toml"), manifest).unwrap();
+    let script = "<?php session_start(); error_log('a visit'); echo 'on ', getenv('RUNG_NODE');";
+    std::fs::write(folder.join("public/index.php"), script).unwrap();
+    bench.reconcile(&[&deploy(&bench, 1, &folder)]);
+    let (instance, address) = bench.healthy(1).await;
+    let (status, page) = get(address, "/posts/1").await.unwrap();
+    assert_eq!(status, 200);
+    assert!(page.contains("on n1"), "{page}");
+    let process = std::fs::read_to_string(format!("/proc/{}/status", instance.pid.unwrap()));
+    assert!(process.unwrap().contains("CapPrm:\t0000000000000000"));
+    bench.reconcile(&[]);
+    bench.until("forgotten", Vec::is_empty).await;
+    let lines = bench.role.logs("blog").unwrap().tail(100, None);
+    // php-fpm logs "Finishing" on SIGQUIT, and "Terminating" on SIGTERM.
+    for text in ["a visit", "Finishing", "exit status: 0"] {
+        assert!(lines.iter().any(|line| line.text.contains(text)), "{text}: {lines:?}");
+    }
+}
+
 /// Prints what DESIGN.md quotes; `HELLO` names a built hello.
 #[tokio::test]
 #[ignore = "a measurement"]
