@@ -56,6 +56,10 @@ install_tools() {
     ruby -e 'require "active_record"; require "pg"' 2>/dev/null ||
         missing+=(ruby-activerecord ruby-pg)
     compgen -G '/usr/sbin/php-fpm*' >/dev/null || missing+=(php-fpm)
+    # For builds from source.
+    have bundle || missing+=(ruby-bundler)
+    have composer || missing+=(composer)
+    have go || missing+=(golang-go)
     # An authority that gives certificates.
     have pebble || missing+=(pebble)
     # For the example in Python, which Rung starts as another user.
