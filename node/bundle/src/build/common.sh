@@ -129,7 +129,7 @@ placeholder_database() {
 }
 
 export XDG_CACHE_HOME="$RUNG_CACHE/xdg" PIP_CACHE_DIR="$RUNG_CACHE/pip" UV_CACHE_DIR="$RUNG_CACHE/uv"
-export npm_config_cache="$RUNG_CACHE/npm" npm_config_store_dir="$RUNG_CACHE/pnpm"
+export npm_config_cache="$RUNG_CACHE/npm"
 export YARN_CACHE_FOLDER="$RUNG_CACHE/yarn" YARN_GLOBAL_FOLDER="$RUNG_CACHE/yarn-berry"
 export BUNDLE_USER_CACHE="$RUNG_CACHE/bundler" COMPOSER_CACHE_DIR="$RUNG_CACHE/composer"
 export GOCACHE="$RUNG_CACHE/go-build" GOMODCACHE="$RUNG_CACHE/go-mod" CARGO_HOME="$RUNG_CACHE/cargo"

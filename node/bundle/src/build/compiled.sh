@@ -7,7 +7,7 @@ go_check() {
 
 go_build() {
     mkdir -p bin
-    "$go" build -trimpath -o bin/ ./...
+    "$go" build -o bin/ ./...
 }
 
 rust_check() {

@@ -1,7 +1,5 @@
 # shellcheck shell=sh
 export npm_config_audit=false npm_config_fund=false npm_config_update_notifier=false
-# Hard links into the cache would let a build script change the cached files.
-export npm_config_package_import_method=copy
 
 node_check() {
     node=$(require_tool node nodejs)
@@ -44,9 +42,11 @@ with_npm() {
     "$manager" install --no-save --include=dev
 }
 
+# Hard links into the cache would let a build script change the cached files.
 with_pnpm() {
     if [ -f pnpm-lock.yaml ]; then set -- --frozen-lockfile; fi
-    CI=true "$manager" install --prod=false "$@"
+    CI=true "$manager" install --prod=false --store-dir "$RUNG_CACHE/pnpm" \
+        --package-import-method copy "$@"
 }
 
 with_yarn() {
