@@ -85,10 +85,10 @@ clients_dir=target/test-clients
 python_clients=('psycopg[binary]==3.3.*' 'asyncpg==0.*' 'SQLAlchemy==2.*' 'Django==5.2.*' 'pika==1.3.*' 'celery==5.*' 'redis==7.*' 'pymemcache==4.*')
 node_clients=('pg@8' 'sequelize@6' 'typeorm@0.3' 'amqplib@2' 'ioredis@5' 'redis@5' 'connect-redis@9')
 linters=('ruff==0.17.*' 'mypy==2.5.*')
-# An application for Debian's Python, which starts it on nodes.
-site=('wagtail==7.*' 'gunicorn==23.*' 'psycopg[binary]==3.3.*')
+# The wheels of an application, which nodes build with Debian's Python.
+site=('wagtail==7.0.*' 'gunicorn==23.*' 'psycopg[binary]==3.3.*')
 install_clients() {
-    local wanted="${python_clients[*]} ${node_clients[*]} ${site[*]} ${linters[*]}"
+    local wanted="${python_clients[*]} ${node_clients[*]} wheels of ${site[*]} ${linters[*]}"
     if [ "$(cat "$clients_dir/installed" 2>/dev/null)" = "$wanted" ] &&
         "$clients_dir/python/bin/python" -c 'import psycopg, asyncpg, sqlalchemy, django, pika, celery, redis, pymemcache' 2>/dev/null; then
         printf '%s are there\n' "$wanted"
@@ -99,8 +99,10 @@ install_clients() {
     python3 -m venv "$clients_dir/python" &&
         "$clients_dir/python/bin/pip" install --quiet --disable-pip-version-check \
             "${python_clients[@]}" "${linters[@]}" &&
+        "$clients_dir/python/bin/pip" --python /usr/bin/python3 download --quiet --disable-pip-version-check \
+            --only-binary :all: --dest "$clients_dir/wheels" "${site[@]}" &&
         "$clients_dir/python/bin/pip" --python /usr/bin/python3 install --quiet --disable-pip-version-check \
-            --only-binary :all: --target "$clients_dir/wagtail" "${site[@]}" &&
+            --no-index --find-links "$clients_dir/wheels" --no-compile --target "$clients_dir/wagtail" "${site[@]}" &&
         npm install --silent --no-audit --no-fund --prefix "$clients_dir/node" "${node_clients[@]}" &&
         printf '%s\n' "$wanted" >"$clients_dir/installed"
 }

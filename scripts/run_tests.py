@@ -32,7 +32,9 @@ MAX_JOBS = 2 * len(CPUS)
 MAX_CPU_SHARE = 0.65
 SAMPLE_SECONDS = 0.5
 # Only the order depends on this: these jobs take longest, so they start first.
-SLOWEST = re.compile(r"actors::|test copies|wagtail|autoscaling|was_paused|under_load|cluster shard")
+SLOWEST = re.compile(
+    r"actors::|test copies|wagtail|autoscaling|was_paused|under_load|cluster shard|runs::failover"
+)
 # These jobs saturate the CPUs on purpose, so nothing runs beside them.
 EXCLUSIVE = re.compile(
     r"journey|shard test simulation|busy_processes|no_request_fails_when_a_process"

@@ -155,17 +155,18 @@ fn choose_node(run: &RunRecord, state: &State, view: &View) -> Option<NodeId> {
     let mut builds = app.releases.values().rev().flat_map(|release| release.builds.values());
     let builder = builds.find(|build| fits(&build.node)).map(|build| build.node);
     let rank = |node: &NodeId| {
-        let is_preferred = match run.kind {
-            // It has the cache.
-            RunKind::Build { .. } => builder == Some(*node),
-            // The loss of the leader then costs no due time.
-            RunKind::Cron { .. } => view.leader != Some(*node),
-            RunKind::Release | RunKind::Console => true,
+        // The loss of the leader should not also cost a due time or a migration.
+        let is_leader = view.leader == Some(*node);
+        let is_avoided = match run.kind {
+            // The last builder has the cache.
+            RunKind::Build { .. } => builder != Some(*node),
+            RunKind::Cron { .. } => is_leader,
+            RunKind::Release | RunKind::Console => false,
         };
         let has_release = state.instances_of(&run.app).any(|instance| instance.node == *node);
         let runs_apps = state.owns(*node, Role::Web) || state.owns(*node, Role::Worker);
         let load = state.active_runs().filter(|other| other.node == Some(*node)).count();
-        (!is_alive(*node, view), !is_preferred, !has_release, !runs_apps, load)
+        (!is_alive(*node, view), is_avoided, !has_release, is_leader, !runs_apps, load)
     };
     candidates(state, view).into_iter().map(|node| node.id).filter(fits).min_by_key(rank)
 }

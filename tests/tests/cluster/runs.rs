@@ -1,6 +1,7 @@
 //! Builds, release commands, cron jobs and `ctl run`, and deploys that are canceled.
 
 mod console;
+mod failover;
 
 use std::fs;
 
