@@ -102,17 +102,13 @@ impl NodeRole for WebRole {
         std::future::ready(response).boxed()
     }
 
-    fn findings(&self, state: &State, _view: &View) -> Vec<Finding> {
-        cron::findings(state)
-    }
-
     fn status(&self, state: &State, view: &View, status: &mut Status) {
         status.apps = state.apps.keys().filter_map(|app| status::app(app, state, view)).collect();
         status.warnings.extend(status::warnings(state, view));
     }
 
     fn findings(&self, state: &State, view: &View) -> Vec<Finding> {
-        status::limit_findings(state, view)
+        [status::limit_findings(state, view), cron::findings(state)].concat()
     }
 
     fn metrics(&self, out: &mut String) {
