@@ -3,16 +3,17 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use rung_proto::Role;
 use rung_proto::api::NodeState;
 use rung_test_support::skip;
 use rung_tests::clients::installed;
-use rung_tests::{Cluster, eventually, run};
+use rung_tests::load::Plan;
+use rung_tests::{Cluster, Load, Run, eventually, run};
 
-/// The site has 200 MB of packages.
-const PATIENCE: Duration = Duration::from_secs(240);
+/// The first deploy installs 200 MB of packages and runs 190 migrations.
+const PATIENCE: Duration = Duration::from_secs(600);
 /// What the app is called, and so its database.
 const SITE: &str = "site";
 
@@ -20,22 +21,36 @@ fn own(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("clients").join(name)
 }
 
-/// A new site, by the tools that Wagtail gives its users.
-fn make_site(folder: &Path) {
-    let python = |words: &[&str]| {
-        let mut command = Command::new("/usr/bin/python3");
-        command.args(words).current_dir(folder).env("PYTHONPATH", "lib");
-        command.env("DJANGO_SETTINGS_MODULE", "mysite.settings.production");
-        run(&mut command, PATIENCE).expect(0);
-    };
+/// A new site, by the tools that Wagtail gives its users. Its build installs from `wheels`.
+fn make_site(folder: &Path, wheels: &Path, ctl: &Path) {
     fs::create_dir(folder).unwrap();
+    let mut new_site = Command::new(own("wagtail/new-site.sh"));
+    new_site.arg(ctl).current_dir(folder).env("PYTHONPATH", installed("wagtail"));
+    run(&mut new_site, PATIENCE).expect(0);
+    // The app's user may be unable to reach the repository.
     let mut copy = Command::new("cp");
-    copy.arg("-r").arg(installed("wagtail")).arg(folder.join("lib"));
-    run(&mut copy, PATIENCE).expect(0);
-    python(&["-c", "from wagtail.bin.wagtail import main; main()", "start", "mysite", "."]);
-    fs::copy(own("wagtail/rung.toml"), folder.join("rung.toml")).unwrap();
-    fs::copy(own("wagtail/local.py"), folder.join("mysite/settings/local.py")).unwrap();
-    python(&["manage.py", "collectstatic", "--noinput"]);
+    run(copy.arg("-r").arg(installed("wheels").join(".")).arg(wheels), PATIENCE).expect(0);
+    run(Command::new("chmod").args(["-R", "a+rX"]).arg(wheels), PATIENCE).expect(0);
+    append(&folder.join("rung.toml"), &format!("PIP_NO_INDEX = 1\nPIP_FIND_LINKS = {wheels:?}\n"));
+}
+
+fn append(file: &Path, text: &str) {
+    fs::write(file, fs::read_to_string(file).unwrap() + text).unwrap();
+}
+
+#[track_caller]
+fn deploy(cluster: &Cluster, folder: &Path) -> Run {
+    let mut deploy = cluster.ctl_command("n1", &["deploy", "--env-file", ".env"]);
+    run(deploy.current_dir(folder), PATIENCE).expect(0)
+}
+
+/// When Django was installed, for each node that has it in its build cache.
+fn cached_django(cluster: &Cluster) -> Vec<SystemTime> {
+    let path = "web/cache/site/dependencies/.venv/bin/django-admin";
+    let nodes = cluster.running().into_iter();
+    nodes
+        .filter_map(|node| fs::metadata(cluster.data(&node).join(path)).ok()?.modified().ok())
+        .collect()
 }
 
 /// An editor writes a page about something, and a visitor finds it.
@@ -52,11 +67,13 @@ fn a_site_is_deployed_and_its_editors_go_on_when_the_primary_dies() {
         return skip("Wagtail is not installed; scripts/test.sh does it");
     }
     let mut cluster = Cluster::builder().nodes(3).start();
-    let folder = cluster.dir().join("wagtail");
-    make_site(&folder);
-    let mut deploy = cluster.ctl_command("n1", &["deploy", &folder.display().to_string()]);
-    run(&mut deploy, PATIENCE).expect(0);
-    run(&mut cluster.ctl_command("n1", &["scale", "web", "2"]), PATIENCE).expect(0);
+    let (folder, wheels) = (cluster.dir().join("wagtail"), tempfile::tempdir().unwrap());
+    make_site(&folder, wheels.path(), &cluster.program("ctl"));
+    deploy(&cluster, &folder).saying("Applying wagtailcore.0001");
+    let create = "DJANGO_SUPERUSER_PASSWORD='correct horse' python manage.py createsuperuser \
+                  --noinput --username ann --email ann@site.test";
+    run(&mut cluster.ctl_command("n1", &["run", SITE, "--", "sh", "-c", create]), PATIENCE)
+        .expect(0);
     cluster.wait_healthy(SITE, 2);
     cluster.wait_serving(SITE, 2);
     let killed = cluster.primary(SITE, &[]);
@@ -64,6 +81,15 @@ fn a_site_is_deployed_and_its_editors_go_on_when_the_primary_dies() {
     let mut others = nodes.filter(|node| node.name != killed && node.roles.contains(&Role::Lb));
     let lb = others.next().expect("another node with a load balancer").name;
     write_a_page(&cluster, &lb, "roses");
+
+    let installed_at = cached_django(&cluster);
+    assert_eq!(installed_at.len(), 1);
+    append(&folder.join("home/models.py"), "# changed\n");
+    let plan = Plan { connections: 2, every: Some(Duration::from_millis(200)) };
+    let load = Load::start(cluster.http(&lb), "site.test", plan);
+    deploy(&cluster, &folder).saying("No migrations to apply");
+    load.stop().expect_no_failure("the second deploy");
+    assert_eq!(cached_django(&cluster), installed_at, "the dependencies are reused");
 
     cluster.kill(&killed);
     eventually("the others know", PATIENCE, || {

@@ -7,6 +7,7 @@ use std::process::{Command, Stdio};
 
 use rung_bundle::layer::{self, Part};
 use rung_bundle::{Build, Limits, build};
+use rung_proto::Failure;
 use serde::{Deserialize, Serialize};
 
 use crate::exec::ExecSpec;
@@ -43,7 +44,7 @@ pub(crate) fn execute(spec: &ExecSpec) -> i32 {
         }
         Some(Program::Build(settings)) => match build::plan(folder, settings) {
             Ok(plan) => exec(spec, &["/bin/sh", "-c", &plan.script()], Stdio::null()),
-            Err(error) => fail(&error),
+            Err(error) => fail(&Failure::from(error)),
         },
         Some(Program::Pack { app, part }) => {
             let out = BufWriter::new(io::stdout().lock());
