@@ -2,7 +2,7 @@
 //! that an app has started, and the kernel applies resource limits to all of it.
 //!
 //! Each start gets a version 2 cgroup, `rung-PID-N`. If a controller that it needs is in a
-//! version 1 hierarchy, it also gets a cgroup of the same name there.
+//! version 1 hierarchy, it also gets a cgroup there.
 
 mod hierarchy;
 mod limits;
@@ -82,7 +82,12 @@ impl Cgroups {
             (Some(dir), _) => dir,
             (None, Version::V2) => return Err(limits::Cause::NoCgroup),
             (None, Version::V1) => {
-                let dir = create(parent).map_err(limits::Cause::io(parent))?;
+                let dir = create(parent).map_err(|error| match error.kind() {
+                    io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => {
+                        limits::Cause::NoCgroup
+                    }
+                    _ => limits::Cause::io(parent)(error),
+                })?;
                 groups.v1.push(dir.clone());
                 dir
             }
