@@ -8,6 +8,8 @@ cd "$(dirname "$0")/.."
 
 die() { printf 'test: %s\n' "$*" >&2; exit 1; }
 have() { command -v "$1" >/dev/null 2>&1; }
+# For tools that apps run: their users cannot reach a home directory.
+shared() { PATH=/usr/local/bin:/usr/bin have "$1"; }
 
 install_packages() {
     [ $# -gt 0 ] || return 0
@@ -49,17 +51,17 @@ install_tools() {
     have xz || missing+=(xz-utils)
     have jq || missing+=(jq)
     have zstd || missing+=(zstd)
-    have node || missing+=(nodejs)
-    have npm || missing+=(npm)
+    shared node || missing+=(nodejs)
+    shared npm || missing+=(npm)
     have javac || missing+=(default-jdk-headless)
     [ -e /usr/share/java/postgresql.jar ] || missing+=(libpostgresql-jdbc-java)
     ruby -e 'require "active_record"; require "pg"' 2>/dev/null ||
         missing+=(ruby-activerecord ruby-pg)
     compgen -G '/usr/sbin/php-fpm*' >/dev/null || missing+=(php-fpm)
     # For builds from source.
-    have bundle || missing+=(ruby-bundler)
-    have composer || missing+=(composer)
-    have go || missing+=(golang-go)
+    shared bundle || missing+=(ruby-bundler)
+    shared composer || missing+=(composer)
+    shared go || missing+=(golang-go)
     # An authority that gives certificates.
     have pebble || missing+=(pebble)
     # For the example in Python, which Rung starts as another user.

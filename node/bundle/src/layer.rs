@@ -4,14 +4,14 @@
 //! its digest and is neither transferred nor unpacked again.
 
 use std::fs;
-use std::io::Write;
+use std::io::{Read, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use rung_proto::Digest;
 use serde::{Deserialize, Serialize};
 
-use crate::archive::Limits;
+use crate::archive::{ArchiveError, Item, Limits, visit};
 use crate::pack::PackError;
 use crate::writer::Writer;
 
@@ -38,6 +38,22 @@ impl Part {
         let top = path.split('/').next().unwrap_or(path);
         if DEPENDENCY_DIRS.contains(&top) { Part::Dependencies } else { Part::App }
     }
+}
+
+/// The app that a layer was packed for. Only the first entry is read.
+///
+/// # Errors
+/// When the archive is no layer.
+pub fn owner<R: Read>(layer: R, limits: &Limits) -> Result<String, ArchiveError> {
+    let not_a_layer = || ArchiveError::Entry { path: MARKER.to_owned(), why: "it is missing" };
+    let mut name = String::new();
+    let stopped = visit(layer, limits, &mut |item| {
+        if let Item::File { path: MARKER, content, .. } = item {
+            content.take(256).read_to_string(&mut name).map_err(ArchiveError::Damaged)?;
+        }
+        Err(not_a_layer())
+    });
+    if name.is_empty() { Err(stopped.err().unwrap_or_else(not_a_layer)) } else { Ok(name) }
 }
 
 /// Packs one part of a built folder. Nothing is ignored, except sockets and pipes. Links are
@@ -116,6 +132,7 @@ mod tests {
         assert_eq!(packed(&folder, "shop", Part::Dependencies), before[1]);
         assert_ne!(packed(&folder, "blog", Part::Dependencies), before[1]);
 
+        assert_eq!(owner(&before[1].1[..], &Limits::default()).unwrap(), "shop");
         let target = root.path().join("unpacked");
         let summary = crate::unpack(&before[1].1[..], &target, &Limits::default()).unwrap();
         assert_eq!(summary.manifest, None);

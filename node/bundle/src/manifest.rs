@@ -92,6 +92,9 @@ pub struct Manifest {
     /// they unpack a bundle, and those older than format 8 reject these units.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_new_units: bool,
+    /// Whether a section has the key `strategy`, which nodes older than format 9 reject.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_strategy_key: bool,
     /// Variables that take their value from another variable.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub env_refs: BTreeMap<String, EnvRef>,
@@ -136,9 +139,9 @@ impl Manifest {
     }
 
     fn needs_format_9(&self) -> bool {
-        let is_new = |worker: &Worker| !worker.limits.is_empty() || !worker.strategy.is_rolling();
         self.web.needs_format_9()
-            || self.workers.values().any(is_new)
+            || self.has_strategy_key
+            || self.workers.values().any(|worker| !worker.limits.is_empty())
             || !self.env_refs.is_empty()
             || !self.cron.is_empty()
             || self.build.is_some()
@@ -372,12 +375,15 @@ pub fn parse_manifest(text: &str) -> Result<Manifest, ManifestError> {
         .chain(raw.worker.values().flat_map(workers::RawWorker::durations))
         .flatten()
         .any(|duration| !duration.get_ref().ends_with(['s', 'm']));
+    let has_strategy_key = raw.web.as_ref().is_some_and(|web| web.get_ref().strategy.is_some())
+        || raw.worker.values().any(|worker| worker.strategy.is_some());
     let web = raw.web.map_or_else(|| Ok(Web::absent()), |web| web::web(reader, web))?;
     let (env, env_refs) = env::env(reader, raw.env)?;
     let metrics = metrics::metrics(text, raw.metrics, raw.db.is_some())?;
     let db = raw.db.map(|db| db_of(&db).map_err(|(offset, message)| at(offset, message)));
     Ok(Manifest {
         has_new_units,
+        has_strategy_key,
         name: raw.name.into_inner(),
         domain,
         aliases,

@@ -138,7 +138,13 @@ pub fn pack_with<W: Write>(
         progress(done, total);
     }
     let (digest, bytes) = writer.finish()?;
-    let warnings = found.iter().filter_map(|entry| foreign_environment(folder, entry)).collect();
+    let warnings = found.iter().filter_map(|entry| match entry.path.as_str() {
+        ".env" => {
+            Some(".env is part of the bundle; add it to .rungignore if it holds secrets".into())
+        }
+        _ => foreign_environment(folder, entry),
+    });
+    let warnings = warnings.collect();
     Ok(Packed { digest, bytes, entries: found.len(), manifest, warnings })
 }
 
@@ -161,7 +167,8 @@ fn manifest_of(folder: &Path) -> Result<Manifest, PackError> {
     let release = manifest.release.as_ref().map(|task| &task.command);
     let build = manifest.build.as_ref().and_then(|build| build.command.as_ref());
     let commands = [Some(&manifest.web.command), manifest.web.test.as_ref(), release, build];
-    for command in commands.into_iter().flatten() {
+    let jobs = manifest.cron.values().map(|job| &job.task.command);
+    for command in commands.into_iter().flatten().chain(jobs) {
         if let Some(script) = scripts::with_windows_line_ends(folder, command) {
             return Err(PackError::LineEnds(script));
         }

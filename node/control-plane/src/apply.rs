@@ -196,7 +196,6 @@ impl Attempt<'_> {
             | Command::RestoreEnv { .. }
             | Command::DiscardSavedEnv { .. }
             | Command::StageEnv { .. }
-            | Command::PromoteEnv { .. }
             | Command::CreateApp { .. }
             | Command::ResetApp { .. }
             | Command::SetDiscoveredQueues { .. }

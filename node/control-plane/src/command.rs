@@ -186,15 +186,13 @@ pub enum Command {
     DiscardSavedEnv {
         app: String,
     },
-    /// Stores variables that only the build and the release command of a deploy see.
+    /// Stores variables for one release. The next [`Command::SetCurrent`] makes them the app's if
+    /// it names that release, and discards them otherwise.
     StageEnv {
         app: String,
+        release: u32,
         sealed: Sealed,
         names: Vec<String>,
-    },
-    /// Makes the staged variables the app's.
-    PromoteEnv {
-        app: String,
     },
     /// Creates an app without a release, to hold variables.
     CreateApp {

@@ -137,7 +137,6 @@ impl Command {
             | Command::SetDiscoveredQueues { .. }
             | Command::RetireInstance { .. } => 8,
             Command::StageEnv { .. }
-            | Command::PromoteEnv { .. }
             | Command::CreateApp { .. }
             | Command::ResetApp { .. }
             | Command::Run(_)

@@ -29,7 +29,7 @@ pub const FAILED_RETRY_MS: u64 = 300_000;
 pub fn is_on_target(record: &InstanceRecord, app: &AppRecord, state: &State) -> bool {
     let dc = state.nodes.get(&record.node).map(|node| node.dc.as_str());
     let target = dc.and_then(|dc| app.target(dc));
-    Some(record.release) == target && record.env_version == app.env_version
+    Some(record.release) == target && record.env_version == app.env_version_of(record.release)
 }
 
 /// Whether a running operation placed the instance and waits for it: then its
@@ -169,7 +169,7 @@ fn changes_of(app: &AppRecord, process: Option<&str>, state: &State, view: &View
 }
 
 /// Whether old processes must exit before new ones start, by the old release or the new one.
-fn is_exclusive(app: &AppRecord, process: Option<&str>, state: &State) -> bool {
+pub fn is_exclusive(app: &AppRecord, process: Option<&str>, state: &State) -> bool {
     let running = state.processes_of(&app.name, process).map(|record| record.release);
     let mut releases = running.chain(app.current).chain(app.targets.values().copied());
     releases.any(|release| {
@@ -194,7 +194,7 @@ fn placements(
             commands.push(Command::PlaceInstance {
                 app: app.name.clone(),
                 release,
-                env_version: app.env_version,
+                env_version: app.env_version_of(release),
                 node: *node,
                 process: process.map(str::to_owned),
             });

@@ -217,7 +217,10 @@ fn host<'a>(
             good += 1;
         }
     }
-    let takes_nothing = node.cordoned || failed || !view.is_up(node.id);
+    let target = app.target(&node.dc).and_then(|release| app.releases.get(&release));
+    let lacks_build =
+        target.zip(view.platform(node.id)).is_some_and(|(it, own)| it.layers(own).is_empty());
+    let takes_nothing = node.cordoned || failed || lacks_build || !view.is_up(node.id);
     let (places, busy) = (good.max(has - good), busy_new.max(busy_old));
     Host { node, has, places, busy, limit: if takes_nothing { good } else { u32::MAX } }
 }

@@ -89,11 +89,19 @@ fn start(run: &RunRecord, node: NodeId, state: &State, view: &View) -> Option<Ru
             Some(RunCommand::Start { id: run.id, node, incarnation })
         }
         // A node that is stopping cancels its runs. This one moves once the node has left.
-        RunPhase::Ended(result) if result.outcome != RunOutcome::Canceled => {
-            finish(run, result.clone())
+        RunPhase::Ended(result) if is_stopped_by_node(result) => {
+            let why = format!("{} stopped it before it started", state.node_name(node));
+            let is_overdue = view.now_ms.saturating_sub(run.created_ms) > PLACEMENT_TIMEOUT_MS;
+            finish(run, RunResult::new(RunOutcome::Failed, why)).filter(|_| is_overdue)
         }
+        RunPhase::Ended(result) => finish(run, result.clone()),
         _ => None,
     }
+}
+
+/// Other cancellations on a node, such as that of a console without a client, name their cause.
+fn is_stopped_by_node(result: &RunResult) -> bool {
+    result.outcome == RunOutcome::Canceled && result.detail.is_empty()
 }
 
 fn is_alive(node: NodeId, view: &View) -> bool {
@@ -113,12 +121,8 @@ fn result_of_started(
     if reported == Some(start.incarnation)
         && let Some(RunPhase::Ended(result)) = phase(run.id, node, view)
     {
-        let by_node = result.outcome == RunOutcome::Canceled && result.detail.is_empty();
-        return if by_node && !run.is_canceled {
-            lost("was stopped")
-        } else {
-            Some(result.clone())
-        };
+        let is_lost = is_stopped_by_node(result) && !run.is_canceled;
+        return if is_lost { lost("was stopped") } else { Some(result.clone()) };
     }
     match state.nodes.get(&node) {
         None => lost("was removed"),
@@ -126,6 +130,7 @@ fn result_of_started(
             lost("restarted")
         }
         Some(_) if view.is_gone(node, LOST_AFTER_MS) => lost("is down"),
+        Some(_) if view.is_broken(node, Role::Web) => lost("cannot run processes"),
         Some(_) => None,
     }
 }

@@ -51,7 +51,7 @@ pub struct Secrets {
     pub env: BTreeMap<String, EnvRecord>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub saved_env: BTreeMap<String, SavedEnv>,
-    /// The variables of running deploys, until their rollout begins.
+    /// The variables of running deploys.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub staged_env: BTreeMap<String, SavedEnv>,
     /// The public key that each node was admitted with: only who holds it may

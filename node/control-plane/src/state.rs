@@ -27,8 +27,8 @@ mod runs;
 mod stores;
 
 pub use apps::{
-    AppRecord, BuildRecord, DiscoveredQueues, InstanceRecord, ReleaseRecord, Scale, WorkerRecord,
-    role_of,
+    AppRecord, BuildRecord, DiscoveredQueues, InstanceRecord, ReleaseRecord, Scale, StagedEnv,
+    WorkerRecord, role_of,
 };
 pub use caches::CacheLimits;
 pub use certificates::{

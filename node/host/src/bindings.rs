@@ -78,8 +78,7 @@ impl AppEnvironment<'_> {
 }
 
 impl Host {
-    /// The environment of an app as of `state`, from this node's cache or from a voter. `staged`
-    /// is the version of staged variables to use instead of the current ones.
+    /// The environment of an app's release as of `state`, from this node's cache or from a voter.
     ///
     /// # Errors
     /// When the app does not exist, or no voter returned that version. The caller retries.
@@ -88,14 +87,15 @@ impl Host {
         &'a self,
         state: &State,
         app: &'a str,
-        staged: Option<u64>,
+        release: u32,
     ) -> Result<AppEnvironment<'a>, Failure> {
         let record = state.apps.get(app);
         let record =
             record.ok_or_else(|| Failure::new(Code::NotFound, format!("there is no app {app}")))?;
-        let roles = bound_roles(state, app);
+        let (roles, version) = (bound_roles(state, app), record.env_version_of(release));
+        let is_staged = version != record.env_version;
         let is_current = |secrets: &EnvAnswer| {
-            secrets.version == staged.unwrap_or(record.env_version)
+            secrets.version == version
                 && roles.iter().all(|role| secrets.passwords.contains_key(role))
         };
         // An app without variables and credentials needs no voter.
@@ -104,9 +104,10 @@ impl Host {
             secrets = self.bindings.secrets.get(app).await.filter(is_current);
         }
         if secrets.is_none()
-            && let Some(fetched) = self.fetch_secrets(app, staged.is_some()).await
+            && let Some(fetched) = self.fetch_secrets(app, is_staged).await
         {
-            if staged.is_none() {
+            // The cache holds one version, for restarts without a voter.
+            if !is_staged || record.runs(release) {
                 self.bindings.secrets.insert(app, &fetched).await;
             }
             secrets = Some(fetched).filter(is_current);

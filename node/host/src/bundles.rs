@@ -11,7 +11,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use rung_bundle::archive::find_manifest;
 use rung_bundle::store::StoreError;
-use rung_bundle::{Manifest, Store, inspect};
+use rung_bundle::{ArchiveError, Limits, Manifest, Store, inspect};
 use rung_membership::Membership;
 use rung_proto::api::BundleStored;
 use rung_proto::{Code, Digest, Failure, NodeId, encoding};
@@ -195,6 +195,22 @@ impl Bundles {
     /// # Errors
     /// When it is nowhere, or no valid bundle.
     pub async fn manifest(&self, digest: Digest) -> Result<(Manifest, u64), Failure> {
+        self.read(digest, find_manifest).await
+    }
+
+    /// The app that a layer belongs to.
+    ///
+    /// # Errors
+    /// When it is nowhere, or no layer.
+    pub async fn layer_owner(&self, digest: Digest) -> Result<String, Failure> {
+        Ok(self.read(digest, rung_bundle::layer::owner).await?.0)
+    }
+
+    async fn read<T: Send + 'static>(
+        &self,
+        digest: Digest,
+        read: fn(std::fs::File, &Limits) -> Result<T, ArchiveError>,
+    ) -> Result<(T, u64), Failure> {
         self.fetch(digest).await.map_err(|why| {
             Failure::new(Code::NotFound, "the bundle is not in the cluster")
                 .because(why)
@@ -203,8 +219,7 @@ impl Bundles {
         let store = Arc::clone(&self.store);
         let read = spawn_blocking(move || {
             let file = store.open_bundle(digest).map_err(|error| invalid(&error))?;
-            let manifest = find_manifest(file, store.limits())?;
-            Ok((manifest, store.size(digest).unwrap_or(0)))
+            Ok((read(file, store.limits())?, store.size(digest).unwrap_or(0)))
         });
         read.await.map_err(|error| {
             Failure::new(Code::Internal, "reading the bundle failed").because(error)

@@ -18,6 +18,7 @@ use crate::attach::read_frame;
 use crate::output::Trouble;
 
 const STDIN_CHUNK_BYTES: usize = 32 * 1024;
+const MAX_QUEUED_SIGNALS: usize = 16;
 
 /// Why a connection ended.
 pub enum End {
@@ -73,10 +74,11 @@ impl Session {
         let (mut reader, mut writer) = tokio::io::split(connection);
         let (stdin, window) = (self.stdin.get_or_insert_with(read_stdin), &self.window);
         let is_confirmed = Cell::new(false);
+        let (forward, mut forwarded) = mpsc::channel(MAX_QUEUED_SIGNALS);
         let input = async {
             while writer.write_all(&outgoing).await.is_ok() {
                 let input = tokio::select! {
-                    number = signals.next() => Input::Signal(number),
+                    Some(number) = forwarded.recv() => Input::Signal(number),
                     Some(input) = next_stdin(stdin, window) => input,
                     _ = resizes.recv(), if self.has_terminal => Input::Resize(terminal::size()),
                 };
@@ -91,7 +93,22 @@ impl Session {
         tokio::select! {
             end = copy_output(&mut reader, window, &is_confirmed) => end,
             never = input => match never {},
+            end = watch_signals(signals, forward) => Ok(end),
         }
+    }
+}
+
+/// Forwards signals. A second SIGTERM or SIGHUP ends the session, since the node may have stalled.
+async fn watch_signals(signals: &mut Signals, forward: mpsc::Sender<i32>) -> End {
+    let stops = [SignalKind::terminate(), SignalKind::hangup()].map(|kind| kind.as_raw_value());
+    let mut is_stopping = false;
+    loop {
+        let number = signals.next().await;
+        if stops.contains(&number) && std::mem::replace(&mut is_stopping, true) {
+            let what = "disconnected after a second signal; the node stops the command";
+            return End::Disconnected(Failure::new(Code::Unreachable, what));
+        }
+        let _ = forward.try_send(number);
     }
 }
 

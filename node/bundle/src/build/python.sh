@@ -49,8 +49,8 @@ pip_install() {
     else
         # Without PEP 517, an editable install keeps its metadata outside .venv.
         PIP_USE_PEP517=1 .venv/bin/python -m pip install --no-compile --progress-bar off "$@"
-    fi || fail "the packages cannot be installed for Python $python_version" \
-        "If one needs another Python, install that on the nodes and name it in .python-version."
+    fi || fail "the packages cannot be installed; the installer's output is above" \
+        "This build used Python $python_version. To use another, name it in .python-version."
 }
 
 from_list() {

@@ -188,7 +188,7 @@ mod tests {
         let layer = format!("[image]\nlayer = '{}'", "0".repeat(64));
         for lines in [
             "port = 3000",
-            "strategy = 'replace'",
+            "strategy = 'rolling'",
             "memory = '1GB'",
             "cpu = 1",
             "processes = 9",

@@ -108,10 +108,7 @@ impl Web {
     }
 
     pub(super) fn needs_format_9(&self) -> bool {
-        self.command.is_empty()
-            || self.port.is_some()
-            || !self.strategy.is_rolling()
-            || !self.limits.is_empty()
+        self.command.is_empty() || self.port.is_some() || !self.limits.is_empty()
     }
 
     /// [`Web::drain_timeout_ms`] as a duration.
@@ -136,7 +133,7 @@ pub(super) struct RawWeb {
     command: Option<Spanned<String>>,
     document_root: Option<Spanned<String>>,
     port: Option<Spanned<u16>>,
-    strategy: Option<Strategy>,
+    pub strategy: Option<Strategy>,
     memory: Option<Spanned<String>>,
     cpu: Option<Spanned<f64>>,
     processes: Option<Spanned<u32>>,

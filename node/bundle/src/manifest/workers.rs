@@ -86,7 +86,7 @@ pub(super) struct RawWorker {
     instances: Option<Spanned<RawInstances>>,
     target_wait: Option<Spanned<String>>,
     drain_timeout: Option<Spanned<String>>,
-    strategy: Option<Strategy>,
+    pub strategy: Option<Strategy>,
     memory: Option<Spanned<String>>,
     cpu: Option<Spanned<f64>>,
     processes: Option<Spanned<u32>>,

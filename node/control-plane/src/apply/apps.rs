@@ -35,6 +35,7 @@ impl Attempt<'_> {
                         format!("{} has no release {release}", app.name),
                     );
                 }
+                processes::begin_rollout(&mut app, *release, self.machine.state.format);
                 app.targets.insert(dc.clone(), *release);
                 self.put_app(app);
                 Ok(())
@@ -46,9 +47,6 @@ impl Attempt<'_> {
                     return refuse(Code::Precondition, format!("release {release} is in use"));
                 }
                 app.releases.remove(release);
-                if app.current_manifest().is_some_and(|manifest| !manifest.has_web()) {
-                    (app.web, app.web_scale) = (0, None);
-                }
                 self.put_app(app);
                 Ok(())
             }
@@ -68,8 +66,9 @@ impl Attempt<'_> {
                 self.set_want(app, process.as_deref(), *want)
             }
             Command::SetEnv { app, sealed, names } => self.set_env(app, sealed, names),
-            Command::StageEnv { app, sealed, names } => self.stage_env(app, sealed, names),
-            Command::PromoteEnv { app } => self.promote_env(app),
+            Command::StageEnv { app, release, sealed, names } => {
+                self.stage_env(app, *release, sealed, names)
+            }
             Command::SaveEnv { app } => self.save_env(app),
             Command::RestoreEnv { app } => self.restore_env(app),
             Command::DiscardSavedEnv { app } => {
@@ -97,7 +96,7 @@ impl Attempt<'_> {
                 let AppRecord { name, env_version, env_names, last_release, .. } =
                     self.stopped_app(app)?;
                 self.remove_runs_of(app);
-                self.put_app(AppRecord {
+                self.put_app_and_settle_env(AppRecord {
                     name,
                     env_version,
                     env_names,
@@ -160,8 +159,7 @@ impl Attempt<'_> {
             .domains()
             .try_for_each(|domain| state.refuse_taken_domain(name, domain, manifest.paths()))?;
         let mut app = self.app_or_new(name)?;
-        // Its first web processes are part of the rollout.
-        if app.manifest().is_none_or(|before| !before.has_web()) {
+        if app.releases.is_empty() {
             app.web = manifest.web.instances.min;
             app.web_scale = processes::web_scale(manifest, state.format);
         }
@@ -200,7 +198,7 @@ impl Attempt<'_> {
         runs::follow_cron_jobs(&mut app, &manifest, self.proposal.at_ms);
         app.current = Some(release);
         app.targets.clear();
-        self.put_app(app);
+        self.put_app_and_settle_env(app);
         let message = format!("{name} is at release {release}");
         self.event("release", message, None, Some(name.to_owned()));
         Ok(())
@@ -215,7 +213,9 @@ impl Attempt<'_> {
     ) -> Result<(), Failure> {
         let record = self.app(app)?;
         let name = self.node(node)?.name;
-        if !record.has(release, process.map(String::as_str)) || record.env_version != env_version {
+        if !record.has(release, process.map(String::as_str))
+            || record.env_version_of(release) != env_version
+        {
             return refuse(Code::IndexChanged, format!("{app} has changed meanwhile"));
         }
         // Twice as many as wanted may exist while one release replaces another.

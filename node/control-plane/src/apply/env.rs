@@ -7,7 +7,7 @@ use rung_proto::{Code, Failure};
 use super::{Attempt, refuse};
 use crate::sealed::Sealed;
 use crate::secrets::{EnvRecord, SavedEnv};
-use crate::state::AppRecord;
+use crate::state::{AppRecord, StagedEnv};
 
 impl Attempt<'_> {
     /// New variables. Their version is the index, so that an app that is removed and deployed again
@@ -21,9 +21,8 @@ impl Attempt<'_> {
 
     fn install_env(&mut self, mut app: AppRecord, SavedEnv { record, names }: SavedEnv) {
         let secrets = &mut self.machine.secrets;
-        secrets.staged_env.remove(&app.name);
         app.env_version = record.as_ref().map_or(0, |record| record.version);
-        (app.env_names, app.staged_env) = (names, None);
+        app.env_names = names;
         match record {
             Some(record) => secrets.env.insert(app.name.clone(), record),
             None => secrets.env.remove(&app.name),
@@ -46,23 +45,25 @@ impl Attempt<'_> {
     pub(super) fn stage_env(
         &mut self,
         name: &str,
+        release: u32,
         sealed: &Sealed,
         names: &[String],
     ) -> Result<(), Failure> {
         let app = self.app(name)?;
         let env = self.new_env(&app, sealed, names);
         self.machine.secrets.staged_env.insert(name.to_owned(), env);
-        self.put_app(AppRecord { staged_env: Some(self.index), ..app });
+        let staged_env = Some(StagedEnv { release, version: self.index });
+        self.put_app(AppRecord { staged_env, ..app });
         Ok(())
     }
 
-    pub(super) fn promote_env(&mut self, name: &str) -> Result<(), Failure> {
-        let app = self.app(name)?;
-        let Some(env) = self.machine.secrets.staged_env.remove(name) else {
-            return refuse(Code::Precondition, format!("{name} has no staged variables"));
-        };
-        self.install_env(app, env);
-        Ok(())
+    /// Stores an app whose current release has been set. It adopts that release's staged variables.
+    pub(super) fn put_app_and_settle_env(&mut self, mut app: AppRecord) {
+        let is_current = app.staged_env.take().is_some_and(|it| Some(it.release) == app.current);
+        match self.machine.secrets.staged_env.remove(&app.name) {
+            Some(env) if is_current => self.install_env(app, env),
+            _ => self.put_app(app),
+        }
     }
 
     pub(super) fn save_env(&mut self, name: &str) -> Result<(), Failure> {

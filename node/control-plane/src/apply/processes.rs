@@ -7,7 +7,7 @@ use rung_bundle::{Instances, Manifest, Worker};
 use rung_proto::{Code, Failure};
 
 use super::{Attempt, refuse};
-use crate::state::{AppRecord, MAX_INSTANCES, Scale, WorkerRecord};
+use crate::state::{AppRecord, MAX_INSTANCES, ReleaseRecord, Scale, WorkerRecord};
 
 /// The bounds for the cluster's choice, if it has one.
 fn range(instances: Instances, target_wait_ms: u64) -> Option<Scale> {
@@ -28,13 +28,25 @@ pub(super) fn wanted(worker: &Worker) -> WorkerRecord {
     WorkerRecord { want: instances.min, scale, ..WorkerRecord::default() }
 }
 
+/// Makes an app's first web processes part of the rollout that brings them, so that it checks them.
+pub(super) fn begin_rollout(app: &mut AppRecord, release: u32, format: u32) {
+    let has_none = app.current_manifest().is_some_and(|current| !current.has_web());
+    if let Some(ReleaseRecord { manifest, .. }) = app.releases.get(&release)
+        && has_none
+        && manifest.has_web()
+    {
+        (app.web, app.web_scale) = (manifest.web.instances.min, web_scale(manifest, format));
+    }
+}
+
 /// Takes over what the manifest of the new current release says otherwise than the one
 /// before it did.
 pub(super) fn follow(app: &mut AppRecord, manifest: &Manifest, format: u32) {
     app.workers.retain(|name, _| manifest.workers.contains_key(name));
     let before = app.current.and_then(|current| app.releases.get(&current));
     let before = before.map(|release| release.manifest.clone());
-    if before.as_ref().is_some_and(|before| before.web.instances != manifest.web.instances) {
+    let has_changed = |before: &Manifest| before.web.instances != manifest.web.instances;
+    if !manifest.has_web() || before.as_ref().is_some_and(has_changed) {
         (app.web, app.web_scale) = (manifest.web.instances.min, web_scale(manifest, format));
     }
     for (name, worker) in &manifest.workers {

@@ -76,7 +76,6 @@ impl Attempt<'_> {
         if operation.is_some() && state.active_runs_of(app).count() >= MAX_ACTIVE_RUNS {
             return refuse(Code::Overloaded, format!("{app} has {MAX_ACTIVE_RUNS} active runs"));
         }
-        let is_deploy = matches!(kind, RunKind::Build { .. } | RunKind::Release);
         let id = InstanceId(self.next_id());
         self.put_run(RunRecord {
             id,
@@ -84,7 +83,6 @@ impl Attempt<'_> {
             release,
             kind: kind.clone(),
             operation,
-            staged_env: record.staged_env.filter(|_| is_deploy),
             created_ms: self.proposal.at_ms,
             node: None,
             start: None,
@@ -126,7 +124,9 @@ impl Attempt<'_> {
                 self.put_app(app);
             }
             (RunKind::Cron { name }, _) => {
-                let cause = result.detail.lines().next().unwrap_or_default();
+                // Without a recognized cause, the first line only introduces the output.
+                let first = result.detail.lines().next().filter(|line| !line.ends_with(':'));
+                let cause = first.or(result.detail.lines().last()).unwrap_or_default().trim();
                 let cause: String = cause.chars().take(MAX_CRON_DETAIL_CHARS).collect();
                 let last = FinishedRun {
                     id,

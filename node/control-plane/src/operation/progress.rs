@@ -238,8 +238,16 @@ fn bad_instance(instance: &InstanceRecord, state: &State, view: &View) -> Option
 
 fn converged(app: &AppRecord, dc: &str, undoing: bool, state: &State, view: &View) -> Progress {
     let is_here = |node: NodeId| state.nodes.get(&node).is_some_and(|node| node.dc == dc);
+    // A process that stops before its successor starts can move to a data center that is done.
+    let is_covered = |node: NodeId, process: Option<&str>| {
+        let is_done = |node: &NodeRecord| app.target(&node.dc) == app.target(dc);
+        is_here(node)
+            || (instances::is_exclusive(app, process, state)
+                && state.nodes.get(&node).is_some_and(is_done))
+    };
     let here = |instance: &&InstanceRecord| {
-        is_here(instance.node) && !view.is_gone(instance.node, NODE_GRACE_MS)
+        is_covered(instance.node, instance.process.as_deref())
+            && !view.is_gone(instance.node, NODE_GRACE_MS)
     };
     let fresh = |instance: &InstanceRecord| {
         !instance.drain && instances::is_on_target(instance, app, state)
@@ -278,8 +286,11 @@ fn converged(app: &AppRecord, dc: &str, undoing: bool, state: &State, view: &Vie
             let note = format!("no node can take {unplaced} of {all} instances{of}");
             return Progress::Waiting(note);
         }
-        wanted +=
-            on.iter().filter(|(node, _)| is_here(**node)).map(|(_, count)| count).sum::<u32>();
+        wanted += on
+            .iter()
+            .filter(|(node, _)| is_covered(**node, process))
+            .map(|(_, count)| count)
+            .sum::<u32>();
     }
     if healthy >= wanted && starting == 0 && old == 0 {
         return Progress::Reached;

@@ -44,24 +44,19 @@ pub(super) fn deploy(prepared: Prepared, state: &State, view: &View) -> Result<P
     if manifest.release.is_some() {
         steps.push(runs::step("run the release command", &app, number, RunKind::Release));
     }
-    let mut rollout = roll_out(&app, Some(number), ("start", Order::Forth), drain, state);
-    rollout.push(make_current(&app, number));
+    steps.extend(roll_out(&app, Some(number), ("start", Order::Forth), drain, state));
+    steps.push(make_current(&app, number));
     let mut compensation = compensation(existing, &app, number, drain, state);
     let has_runs = manifest.build.is_some() || manifest.release.is_some();
 
     initial.extend(put_release(release, number, existing, verifiers));
     if let Some((sealed, names)) = env {
-        initial.push(Command::SaveEnv { app: app.clone() });
-        initial.push(Command::StageEnv { app: app.clone(), sealed, names });
-        add_command(rollout.first_mut(), Command::PromoteEnv { app: app.clone() });
-        add_command(rollout.last_mut(), Command::DiscardSavedEnv { app: app.clone() });
-        add_command(compensation.first_mut(), Command::RestoreEnv { app: app.clone() });
+        initial.push(Command::StageEnv { app: app.clone(), release: number, sealed, names });
     }
     if has_runs {
         let work = Work::RunsEnded { app: app.clone(), release: number };
         compensation.insert(0, StepRecord::new("wait for its runs to stop", work, STEP_MS));
     }
-    steps.extend(rollout);
     Ok(Some(NewOperation {
         kind: "deploy".to_owned(),
         summary: format!("deploy {app} release {number}"),
@@ -85,13 +80,6 @@ fn is_deployed(app: &AppRecord, new: &ReleaseRecord, state: &State, view: &View)
 
 fn apply(name: impl Into<String>, commands: Vec<Command>) -> StepRecord {
     StepRecord::new(name, Work::Apply(commands), STEP_MS)
-}
-
-/// Makes a command part of a step, so that no reconcile pass sees one without the other.
-fn add_command(step: Option<&mut StepRecord>, command: Command) {
-    if let Some(StepRecord { work: Work::Apply(commands), .. }) = step {
-        commands.push(command);
-    }
 }
 
 fn build_steps(
@@ -162,7 +150,7 @@ fn put_release(
     commands
 }
 
-/// The steps that restore what was there before release `number`. The first one applies commands.
+/// The steps that restore what was there before release `number`.
 fn compensation(
     existing: Option<&AppRecord>,
     app: &str,

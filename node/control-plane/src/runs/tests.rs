@@ -2,20 +2,21 @@ use std::collections::BTreeMap;
 
 use rung_proto::api::{Change, OperationState};
 use rung_proto::run::RunStatus;
+use rung_proto::soft::{InstanceState, InstanceStatus};
 use rung_proto::{Digest, Incarnation, OperationId};
 
 use super::*;
 use crate::plan::{Prepared, plan};
 use crate::samples::{Random, cluster, proposal, view};
 use crate::sealed::ClusterKey;
-use crate::state::{MAX_FINISHED_RUNS, ReleaseRecord};
+use crate::state::{MAX_FINISHED_RUNS, Pin, ReleaseRecord};
 use crate::view::Liveness;
 use crate::{Action, Answer, Machine, reconcile};
 
 const SECOND: u64 = 1000;
 const CRON: &str = "[cron.tick]\nschedule = '* * * * *'\ncommand = 'tick'\n";
 
-/// Three nodes that execute runs as real ones do. Its app has no long-lived processes.
+/// Three nodes in two data centers that execute runs as real ones do.
 struct World {
     machine: Machine,
     view: View,
@@ -23,15 +24,17 @@ struct World {
     starts: BTreeMap<InstanceId, (RunKind, u32)>,
     /// How a running process ends; `None` keeps it running.
     outcome: Option<RunOutcome>,
+    /// The release whose instances never become healthy.
+    broken: u32,
 }
 
 impl World {
     fn new() -> Self {
-        let machine = cluster(&["east"; 3]);
+        let machine = cluster(&["east", "east", "west"]);
         let mut view = View { now_ms: 1_800_000_000_000, ..view(&machine.state) };
         view.soft.values_mut().for_each(|soft| soft.platform = "x86".to_owned());
         let outcome = Some(RunOutcome::Exited { code: 0 });
-        Self { machine, view, starts: BTreeMap::new(), outcome }
+        Self { machine, view, starts: BTreeMap::new(), outcome, broken: 0 }
     }
 
     fn apply(&mut self, command: Command) -> crate::Outcome {
@@ -47,7 +50,9 @@ impl World {
     }
 
     fn deploy(&mut self, sections: &str, variable: Option<&str>) -> OperationId {
-        let manifest = rung_bundle::parse_manifest(&format!("name = 'shop'\n{CRON}{sections}"));
+        let manifest = rung_bundle::parse_manifest(&format!(
+            "name = 'shop'\ndomain = 'a.test'\n{CRON}{sections}"
+        ));
         let bundle = Digest([self.machine.state.index as u8; 32]);
         let release = Some(ReleaseRecord::new(bundle, 1, manifest.unwrap(), 0));
         let sealed = ClusterKey::from_bytes([1; 32]).seal("env/shop", b"");
@@ -98,7 +103,15 @@ impl World {
             };
             runs.push(RunStatus { id: run.id, phase });
         }
-        self.view.soft.get_mut(&node).unwrap().runs = runs;
+        let state = &self.machine.state;
+        let instances =
+            state.instances.values().filter(|it| it.node == node && !it.drain).map(|it| {
+                let is_broken = it.release == self.broken;
+                let health = if is_broken { InstanceState::Failed } else { InstanceState::Healthy };
+                InstanceStatus::new(it.id, &it.app, it.release, health)
+            });
+        let soft = self.view.soft.get_mut(&node).unwrap();
+        (soft.runs, soft.instances, soft.applied_index) = (runs, instances.collect(), state.index);
     }
 
     fn set_state(&mut self, node: NodeId, state: NodeState) {
@@ -253,8 +266,8 @@ fn canceling_a_deploy_stops_its_run_and_discards_its_staged_variables() {
     world.outcome = None;
     let deploy = world.deploy("[release]\ncommand = 'migrate'", Some("NEW"));
     world.until(|world| !world.starts.is_empty());
-    assert_eq!(world.app().env_version, before.env_version);
-    assert!(world.active().unwrap().staged_env > Some(before.env_version));
+    assert_eq!(world.app().env_version_of(1), before.env_version);
+    assert!(world.app().env_version_of(2) > before.env_version);
 
     let cancel = world.change(&Change::CancelOperation { id: deploy }, Prepared::default());
     assert_eq!(world.finish(cancel), OperationState::Done);
@@ -292,4 +305,73 @@ fn a_node_is_not_drained_before_its_run_has_ended() {
     world.outcome = Some(RunOutcome::Exited { code: 0 });
     world.until(|world| crate::operation::is_empty(node, &world.machine.state, &world.view));
     assert!(world.app().cron["tick"].last.as_ref().unwrap().result.outcome.is_success());
+}
+
+const WEB: &str = "[web]\ncommand = 'serve'\n";
+
+#[test]
+fn the_old_release_never_runs_with_staged_variables_in_any_data_center() {
+    let (mut world, web) = (World::new(), format!("{WEB}instances = 3"));
+    let first = world.deploy(&web, Some("OLD"));
+    assert_eq!(world.finish(first), OperationState::Done);
+    let (old, second) = (world.app().env_version, world.deploy(&web, Some("NEW")));
+    world.until(|world| {
+        let state = &world.machine.state;
+        assert!(state.instances.values().all(|it| (it.release == 1) == (it.env_version == old)));
+        state.operations[&second].state == OperationState::Done
+    });
+    let instances = world.machine.state.instances.clone();
+    (0..5).for_each(|_| world.tick());
+    assert_eq!(world.machine.state.instances, instances, "nothing restarts a second time");
+    assert_eq!(Vec::from_iter(world.app().env_names.keys()), ["NEW"]);
+}
+
+#[test]
+fn a_replaced_process_never_overlaps_and_is_checked_even_if_it_changes_data_centers() {
+    let (mut world, web) = (World::new(), format!("{WEB}strategy = 'replace'"));
+    let cordon = |world: &mut World, on| {
+        (1..=2).for_each(|node| drop(world.apply(Command::SetCordoned { node: NodeId(node), on })));
+    };
+    cordon(&mut world, true);
+    let first = world.deploy(&web, None);
+    assert_eq!(world.finish(first), OperationState::Done);
+    cordon(&mut world, false);
+    world
+        .apply(Command::SetPin { node: NodeId(1), role: Role::Web, pin: Some(Pin::Include) })
+        .unwrap();
+    world
+        .apply(Command::SetPin { node: NodeId(3), role: Role::Web, pin: Some(Pin::Include) })
+        .unwrap();
+    world.broken = 2;
+    let second = world.deploy(&web, None);
+    world.until(|world| {
+        assert!(world.machine.state.instances.len() <= 1);
+        world.machine.state.operations[&second].state.is_finished()
+    });
+    assert_eq!(world.machine.state.operations[&second].state, OperationState::RolledBack);
+}
+
+#[test]
+fn a_rollback_that_brings_web_processes_back_checks_them() {
+    let mut world = World::new();
+    for sections in [WEB, ""] {
+        let deploy = world.deploy(sections, None);
+        assert_eq!(world.finish(deploy), OperationState::Done);
+    }
+    world.broken = 1;
+    let change = Change::Rollback { app: "shop".into(), release: None };
+    let rollback = world.change(&change, Prepared::default());
+    assert_eq!(world.finish(rollback), OperationState::RolledBack);
+    assert_eq!((world.app().current, world.app().web), (Some(2), 0));
+}
+
+#[test]
+fn a_node_without_a_build_for_its_platform_gets_no_instance() {
+    let mut world = World::new();
+    let deploy = world.deploy(&format!("[build]\n{WEB}"), None);
+    assert_eq!(world.finish(deploy), OperationState::Done);
+    world.view.soft.get_mut(&NodeId(3)).unwrap().platform = "arm".to_owned();
+    let scale = world.change(&Change::ScaleWeb { app: None, count: 3 }, Prepared::default());
+    assert_eq!(world.finish(scale), OperationState::Done);
+    assert!(world.machine.state.instances.values().all(|it| it.node != NodeId(3)));
 }

@@ -121,14 +121,26 @@ pub struct AppRecord {
     /// The highest number that a release had, also one that was forgotten.
     #[serde(default)]
     pub last_release: u32,
-    /// The version of the variables that a running deploy has staged for its release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub staged_env: Option<u64>,
+    pub staged_env: Option<StagedEnv>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub cron: BTreeMap<String, CronRecord>,
 }
 
+/// The variables of a running deploy. Only its release has them, until that becomes current.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct StagedEnv {
+    pub release: u32,
+    pub version: u64,
+}
+
 impl AppRecord {
+    /// The version of the variables that a release runs with.
+    pub fn env_version_of(&self, release: u32) -> u64 {
+        let staged = self.staged_env.filter(|staged| staged.release == release);
+        staged.map_or(self.env_version, |staged| staged.version)
+    }
+
     /// Its kinds of processes: the web processes, which have no name, and its workers.
     pub fn processes(&self) -> impl Iterator<Item = Option<&str>> {
         std::iter::once(None).chain(self.workers.keys().map(|name| Some(name.as_str())))

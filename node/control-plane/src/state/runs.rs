@@ -21,8 +21,6 @@ pub struct RunRecord {
     pub kind: RunKind,
     /// `None` for a scheduled cron run.
     pub operation: Option<OperationId>,
-    /// The version of the staged variables that it uses instead of the app's current ones.
-    pub staged_env: Option<u64>,
     pub created_ms: u64,
     /// It can change until the run has started.
     pub node: Option<NodeId>,

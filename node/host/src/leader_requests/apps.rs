@@ -22,11 +22,14 @@ impl LeaderRequests {
     ) -> Result<Prepared, Failure> {
         let (manifest, size) = self.bundles.manifest(bundle).await?;
         if let Some(image) = &manifest.image {
-            self.bundles.fetch(image.layer).await.map_err(|why| {
-                Failure::new(Code::NotFound, "the image is not in the cluster")
-                    .because(why)
-                    .next("deploy it with `ctl deploy --image`")
-            })?;
+            // Another app's layer would expose its files.
+            if self.bundles.layer_owner(image.layer).await? != manifest.name {
+                return Err(Failure::new(
+                    Code::InvalidManifest,
+                    "[image] names a layer of another app",
+                )
+                .next("remove the section, and deploy with `ctl deploy --image`"));
+            }
         }
         let roles = bindings::requested_by(&manifest);
         let verifiers = self.verifiers(roles.map(|role| (role, manifest.name.as_str())))?;
@@ -84,7 +87,11 @@ impl LeaderRequests {
         let record = state.apps.get(app);
         let record =
             record.ok_or_else(|| Failure::new(Code::NotFound, format!("there is no app {app}")))?;
-        let wanted = if request.staged { record.staged_env } else { Some(record.env_version) };
+        let wanted = if request.staged {
+            record.staged_env.map(|it| it.version)
+        } else {
+            Some(record.env_version)
+        };
         let (version, variables) = self.variables(app, request.staged)?;
         if Some(version) != wanted {
             return Err(Failure::new(Code::Precondition, "this voter has not caught up yet"));

@@ -34,7 +34,8 @@ pub(crate) fn make(
         make_own(&private.join("work"), None)?;
         return make_own(&app, user);
     }
-    make_own(&app, user)?;
+    // The app gets it only afterwards, or it could place links for the copy to follow.
+    make_own(&app, None)?;
     for layer in layers {
         for entry in fs::read_dir(layer)? {
             let name = entry?.file_name();
@@ -43,7 +44,7 @@ pub(crate) fn make(
             }
         }
     }
-    Ok(())
+    user.map_or(Ok(()), |(uid, gid)| lchown(&app, Some(uid), Some(gid)))
 }
 
 pub(crate) fn make_own(path: &Path, user: Option<(u32, u32)>) -> io::Result<()> {

@@ -202,12 +202,13 @@ impl InstanceSet {
         let keep: BTreeSet<_> = in_use.chain(retained).copied().collect();
         let computed = Instant::now();
         self.collected = desired.retained.clone();
-        let (shared, apps) = (Arc::clone(&self.shared), desired.retained.clone());
+        let (shared, apps) = (Arc::clone(&self.shared), self.desired.clone());
         cx.spawn(off_thread(move || {
             shared.collect_releases(&keep, computed);
-            if let Some(apps) = apps {
-                shared.builder.remove_caches_except(|app| apps.contains_key(app));
-            }
+            // As of now: an app may have been created while the releases were removed.
+            let exists =
+                |app: &str| apps.borrow().retained.as_ref().is_none_or(|all| all.contains_key(app));
+            shared.builder.remove_caches_except(exists);
         }));
     }
 }

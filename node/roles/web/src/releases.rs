@@ -76,7 +76,8 @@ impl Releases {
             };
             let turn = self.turn(digest);
             let Ok(requested) = turn.try_lock() else { continue };
-            if requested.is_none_or(|requested| requested < computed) {
+            // Another collection may have removed it.
+            if requested.is_none_or(|requested| requested < computed) && entry.path().exists() {
                 // Renamed first, so that a crash never leaves half of a release under its name.
                 let doomed = rung_bundle::store::temporary_beside(&entry.path());
                 fs::rename(entry.path(), &doomed)?;

@@ -205,7 +205,8 @@ impl Files {
     /// Where the processes of an instance's release have their files.
     pub fn url(&self, app: &str, instance: InstanceId) -> Option<String> {
         let state = self.host.control.state();
-        let release = state.instances.get(&instance)?.release;
+        let run = || state.runs.get(&instance).map(|run| run.release);
+        let release = state.instances.get(&instance).map(|it| it.release).or_else(run)?;
         let release = state.apps.get(app)?.releases.get(&release)?;
         let files = release.manifest.files.as_ref()?;
         Some(format!("{}/@{}", files.path, version(source(release)?)))

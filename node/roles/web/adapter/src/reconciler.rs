@@ -48,10 +48,10 @@ impl Actor for Reconciler {
         let state = self.role.host.control.state();
         let mut specs = self.instances(&state).await;
         specs.extend(self.runs(&state).await);
-        self.role.web.reconcile(specs);
         if state.index > 0 {
             self.role.web.retain(retained(&state, &self.role.platform));
         }
+        self.role.web.reconcile(specs);
         // Only now: the leader counts a drained instance as gone if the node has applied the
         // drain and does not list the instance.
         self.role.host.soft.update(|mine| {
@@ -75,14 +75,14 @@ impl Reconciler {
             if !record.drain && !web.is_listed(record.id) {
                 // A rollback makes an older version current again. So an instance starts with
                 // its own version of the variables or not at all, and the leader replaces it.
-                if record.env_version != app.env_version {
+                if record.env_version != app.env_version_of(record.release) {
                     continue;
                 }
-                let environment = match environments.entry(&record.app) {
+                let environment = match environments.entry((&record.app, record.release)) {
                     Entry::Occupied(known) => known.into_mut(),
-                    Entry::Vacant(new) => {
-                        new.insert(host.app_environment(state, &record.app, None).await.ok())
-                    }
+                    Entry::Vacant(new) => new.insert(
+                        host.app_environment(state, &record.app, record.release).await.ok(),
+                    ),
                 };
                 let Some(environment) = environment else {
                     self.retry.set(RETRY_DELAY);
@@ -118,7 +118,7 @@ impl Reconciler {
             let Some(release) = release else { continue };
             let mut env = Environment::new();
             if !run.is_canceled && !web.is_listed(run.id) {
-                let Ok(environment) = host.app_environment(state, &run.app, run.staged_env).await
+                let Ok(environment) = host.app_environment(state, &run.app, run.release).await
                 else {
                     self.retry.set(RETRY_DELAY);
                     continue;

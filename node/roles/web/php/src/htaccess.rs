@@ -50,8 +50,10 @@ impl Access {
                     conditions += 1;
                 }
                 _ if conditions > 0 => {}
-                ["require", "all", "denied", ..] | ["deny", "from", "all", ..] => denies = true,
                 ["require", "all", "granted", ..] | ["allow", "from", "all", ..] => grants = true,
+                ["require", "not", ..] => {}
+                // Logins and address lists are not checked, so what they protect stays closed.
+                ["require", _, ..] | ["deny", "from", "all", ..] => denies = true,
                 ["php_flag", "engine", "off" | "0", ..] => self.no_scripts = true,
                 _ => {}
             }
@@ -72,6 +74,7 @@ mod tests {
             ("<IfModule mod_authz_core.c>\nRequire all denied\n</IfModule>", true),
             ("<Files \"*\">\nDeny from all\n</Files>", true),
             ("<Files a.txt>\nRequire all granted\n</Files>\nRequire all denied", true),
+            ("AuthType Basic\nRequire valid-user", true),
             ("# Deny from all", false),
             ("Deny from 192.0.2.1", false),
             (
@@ -88,7 +91,7 @@ mod tests {
         #[test]
         fn any_nesting_is_accepted(text in "((</?(Files|IfModule) ?[*a]?>|Deny from all|.{0,9})\n){0,20}") {
             let denied = Access::default().apply(&text).denied;
-            assert!(!denied || text.contains("Deny from all"));
+            assert!(!denied || text.contains("Deny from all") || text.to_lowercase().contains("require"));
             assert!(Access::default().apply(&format!("Deny from all\n{text}")).denied);
         }
     }

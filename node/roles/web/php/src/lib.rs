@@ -32,6 +32,11 @@ pub enum Error {
          install the package php-fpm on every web node"
     )]
     NotInstalled,
+    #[error(
+        "FrankenPHP would serve every file of the app's folder, including rung.toml and dotfiles; \
+         use a subfolder as document_root, or install php-fpm"
+    )]
+    ExposedRoot,
     #[error("document_root {0:?} is not a folder of the app; check rung.toml and .rungignore")]
     NoDocumentRoot(PathBuf),
     #[error("{name} is {value:?}; set it to {expected}")]
@@ -77,10 +82,7 @@ fn exec_frankenphp(root: &Path, address: SocketAddr, env: &Env) -> Error {
         return Error::NotInstalled;
     };
     if root.join("rung.toml").exists() {
-        eprintln!(
-            "rung: FrankenPHP serves every file of the document root, including rung.toml and \
-             dotfiles; use a subfolder as document_root, or install php-fpm"
-        );
+        return Error::ExposedRoot;
     }
     let mut command = Command::new(program);
     command.args(["php-server", "--listen", &address.to_string(), "--root"]).arg(root);

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -142,13 +142,11 @@ async fn serve(
         Failure::new(Code::NotFound, format!("{} does not have run {id}", shared.config.node_name))
             .next("`ctl logs APP` shows the output of earlier runs")
     })?;
-    match &slot.client {
-        Some(client) => console(&slot, client, inputs, frames).await?,
-        None => {
-            drop(inputs);
-            follow(&slot, frames).await;
-        }
+    if let Some(client) = &slot.client {
+        return console(&slot, client, inputs, frames).await;
     }
+    drop(inputs);
+    follow(&slot, frames).await;
     Ok(ended(&slot).await)
 }
 
@@ -184,7 +182,7 @@ async fn console(
     client: &ClientSlot,
     mut inputs: mpsc::Receiver<Input>,
     frames: &Frames,
-) -> Result<(), Failure> {
+) -> Result<RunResult, Failure> {
     let console = match timeout(HANDSHAKE_TIMEOUT, inputs.recv()).await {
         Ok(Some(Input::Start(console))) if !console.argv.is_empty() => console,
         _ => return Err(Failure::new(Code::Usage, "a console needs a command; use `ctl run`")),
@@ -194,35 +192,40 @@ async fn console(
     let ((started, streams), (_connected, gone)) = (oneshot::channel(), oneshot::channel());
     let _ = sender.send(Client { console, started, gone });
     let (stdin, queued) = mpsc::unbounded_channel();
-    let streams = tokio::select! {
-        biased;
-        Ok(streams) = streams => streams,
-        _ = ended(slot) => return Ok(()),
-    };
-    let Streams { family, window, stdin: pipe, stdout, stderr } = streams;
-    let credit = Semaphore::new(run::STDIN_WINDOW_BYTES);
-    let input = async {
-        let control = control(inputs, stdin, &credit, &family, window);
-        tokio::join!(control, feed(queued, &credit, pipe, frames));
-        std::future::pending().await
-    };
-    let output = async {
+    let (credit, target) = (Semaphore::new(run::STDIN_WINDOW_BYTES), OnceLock::new());
+    let relay = async {
+        let Streams { family, window, stdin, stdout, stderr } = tokio::select! {
+            biased;
+            Ok(streams) = streams => streams,
+            result = ended(slot) => return result,
+        };
+        let _ = target.set((family, window));
+        let input = async {
+            feed(queued, &credit, stdin, frames).await;
+            std::future::pending().await
+        };
         let stdout = forward(stdout, Output::Stdout, slot, frames);
-        tokio::join!(stdout, forward(stderr, Output::Stderr, slot, frames), ended(slot));
+        let stderr = forward(stderr, Output::Stderr, slot, frames);
+        tokio::select! {
+            (result, (), ()) = async { tokio::join!(ended(slot), stdout, stderr) } => result,
+            never = input => never,
+        }
     };
     tokio::select! {
-        () = output => Ok(()),
-        () = input => Ok(()),
+        result = relay => Ok(result),
+        () = control(inputs, stdin, &credit, &target) => {
+            Ok(RunResult::new(RunOutcome::Canceled, "it was interrupted before it started"))
+        }
     }
 }
 
-/// Handles signals and resizes at once, and queues standard input within its window.
+/// Handles signals and resizes at once, and queues standard input within its window. Returns at a
+/// signal that arrives before there is a process.
 async fn control(
     mut inputs: mpsc::Receiver<Input>,
     stdin: mpsc::UnboundedSender<Bytes>,
     credit: &Semaphore,
-    family: &Arc<Family>,
-    window: Option<Window>,
+    target: &OnceLock<(Arc<Family>, Option<Window>)>,
 ) {
     let mut stdin = Some(stdin);
     while let Some(input) = inputs.recv().await {
@@ -236,8 +239,12 @@ async fn control(
                 }
             }
             Input::StdinEof => stdin = None,
-            Input::Resize(size) => drop(window.as_ref().map(|window| window.resize(size))),
+            Input::Resize(size) => {
+                let window = target.get().and_then(|(_, window)| window.as_ref());
+                drop(window.map(|window| window.resize(size)));
+            }
             Input::Signal(number) => {
+                let Some((family, _)) = target.get() else { return };
                 if let Some(signal) = Signal::from_named_raw(number) {
                     let family = Arc::clone(family);
                     off_thread(move || family.signal_command(signal)).await;

@@ -38,8 +38,12 @@ impl Builder {
     /// Removes the caches of apps that are gone. Blocks on the disk.
     pub fn remove_caches_except(&self, exists: impl Fn(&str) -> bool) {
         for entry in fs::read_dir(&self.caches).into_iter().flatten().flatten() {
-            if !entry.file_name().to_str().is_some_and(&exists) {
-                folders::remove(&entry.path());
+            // Renamed first, so that a new app of that name starts with an empty cache.
+            let doomed = rung_bundle::store::temporary_beside(&entry.path());
+            if !entry.file_name().to_str().is_some_and(&exists)
+                && fs::rename(entry.path(), &doomed).is_ok()
+            {
+                folders::remove(&doomed);
             }
         }
     }
@@ -56,6 +60,7 @@ impl Builder {
         let (cache, installed) = on_disk(restore).await?;
         let layers = async {
             execution.logged(Process { program, cache: files, ..Process::default() }).await?;
+            execution.report("==> store the result\n");
             let mut layers = Vec::new();
             for part in Part::ALL {
                 layers.push(self.publish(execution, part, private.join("layer")).await?);

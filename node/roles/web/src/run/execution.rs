@@ -122,6 +122,11 @@ impl Execution {
         result
     }
 
+    /// Shows text to attached clients.
+    pub fn report(&self, text: &str) {
+        self.slot.append(text.as_bytes());
+    }
+
     /// Runs a process whose output goes to the app's log and to attached clients.
     pub async fn logged(&self, process: Process) -> Step<()> {
         let (family, child) = self.launch.spawn(process).await.map_err(failed)?;
@@ -135,8 +140,17 @@ impl Execution {
         let ended = self.wait(family, child, future::pending()).await;
         let _ = timeout(LAST_WORDS, join_all(stdout.into_iter().chain(stderr))).await;
         ended.map_err(|result| {
+            // The leader recognizes a cancellation by its empty detail.
+            if result.outcome == RunOutcome::Canceled {
+                return result;
+            }
             let detail = format!("{}{}", result.detail, self.launch.last.text());
-            RunResult::new(result.outcome, detail.strip_prefix(": ").unwrap_or(&detail))
+            match detail.starts_with('\n') {
+                true => RunResult::new(result.outcome, format!("its output ended with:{detail}")),
+                false => {
+                    RunResult::new(result.outcome, detail.strip_prefix(": ").unwrap_or(&detail))
+                }
+            }
         })
     }
 
@@ -153,6 +167,9 @@ impl Execution {
     /// The output of a console is not logged: it is often a dump or a secret.
     async fn console(&self, client: Client) -> Step<()> {
         let Client { console, started, gone } = client;
+        if started.is_closed() {
+            return Err(RunResult::new(RunOutcome::Canceled, "its client disconnected"));
+        }
         let mut process =
             Process { program: Some(Program::Console(console.argv)), ..Process::default() };
         let mut terminal = None;

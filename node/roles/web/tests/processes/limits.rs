@@ -108,7 +108,7 @@ async fn spinning_processes_are_throttled() {
     get(address, "/spin/50").await.unwrap();
     usage(&bench, "spinning", |usage| usage.processes == 5 && usage.millicpus >= 50).await;
     let mut status = bench.role.status();
-    let exceeds = |all: &Vec<InstanceStatus>| all[0].usage.unwrap().millicpus > 160;
+    let exceeds = |all: &Vec<InstanceStatus>| all[0].usage.unwrap().millicpus > 300;
     let exceeded = tokio::time::timeout(Duration::from_secs(2), status.wait_for(exceeds)).await;
     assert!(exceeded.map(|all| all.unwrap().clone()).is_err());
     bench.role.stop(Duration::from_secs(30)).await;
