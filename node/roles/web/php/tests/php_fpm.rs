@@ -308,6 +308,7 @@ fn start_errors_name_their_cause() {
         let dir = tempfile::tempdir().unwrap();
         // Written by a child: a file that this process has open while it forks cannot be run.
         write(dir.path(), "source", format!("#!/bin/sh\n{script}"));
+        write(dir.path(), "rung.toml", "");
         let mut copy = Command::new("install");
         assert!(copy.args(["-D", "source", program]).current_dir(&dir).status().unwrap().success());
         let path = dir.path().join("bin").display().to_string();
@@ -319,6 +320,7 @@ fn start_errors_name_their_cause() {
     assert!(start(fpm, "exit 78", ".", none).contains("php-fpm stopped (exit status: 78)"));
     assert!(start(fpm, "", ".", ("WEB_CONCURRENCY", "0")).contains("from 1 to 1000"));
     assert!(start(fpm, "", ".", ("PHP_UPLOAD_LIMIT", "1X")).contains("such as 512M"));
-    let arguments = start("bin/frankenphp", "echo rung: $A \"$@\" >&2", ".", none);
+    assert!(start("bin/frankenphp", "", ".", none).contains("use a subfolder"));
+    let arguments = start("bin/frankenphp", "echo rung: $A \"$@\" >&2", "bin", none);
     assert!(arguments.starts_with("rung: b php-server --listen 127.0.0.1:0 --root /"));
 }

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use rung_proto::run::{self, Console, Input, Output, RunPhase, RunResult};
+use rung_proto::run::{self, Console, Input, Output, RunOutcome, RunPhase, RunResult};
 use rung_proto::{Code, Failure, InstanceId, encoding};
 use rustix::process::Signal;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
