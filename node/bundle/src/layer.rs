@@ -5,7 +5,7 @@
 
 use std::fs;
 use std::io::{Read, Write};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
 use rung_proto::Digest;
@@ -77,6 +77,32 @@ pub fn pack<W: Write>(
     Ok(writer.finish()?.0)
 }
 
+/// A hash of the names, inodes and change times in the dependency directories. While it stays the
+/// same, so does their layer. It reads no content and follows no link.
+///
+/// # Errors
+/// When a directory cannot be read, or has more than `limits.entries` entries below it.
+pub fn dependency_fingerprint(folder: &Path, limits: &Limits) -> Result<Digest, PackError> {
+    let mut pending = sorted_names(folder)?;
+    pending.retain(|name| Part::of(name) == Part::Dependencies);
+    let mut hasher = blake3::Hasher::new();
+    for _ in 0..limits.entries {
+        let Some(path) = pending.pop() else { return Ok(Digest(*hasher.finalize().as_bytes())) };
+        let full = folder.join(&path);
+        let found = fs::symlink_metadata(&full);
+        let found = found.map_err(|source| PackError::Read { path: full.clone(), source })?;
+        hasher.update(path.as_bytes()).update(&[0, u8::from(found.is_dir())]);
+        // A directory's own times change when it moves into the cache and back.
+        if found.is_dir() {
+            pending.extend(sorted_names(&full)?.iter().map(|name| format!("{path}/{name}")));
+        } else {
+            hasher.update(&found.ino().to_le_bytes()).update(&found.size().to_le_bytes());
+            hasher.update(&found.ctime().to_le_bytes()).update(&found.ctime_nsec().to_le_bytes());
+        }
+    }
+    Err(PackError::TooLarge { what: "entries", limit: limits.entries as u64 })
+}
+
 /// The writer's check of the path bounds the recursion.
 fn add<W: Write>(writer: &mut Writer<W>, folder: &Path, path: &str) -> Result<(), PackError> {
     let full = folder.join(path);
@@ -139,6 +165,24 @@ mod tests {
         let link = fs::read_link(target.join(".venv/bin/python")).unwrap();
         assert_eq!(link, Path::new("/usr/bin/python3"));
         assert!(target.join(".venv/a.pyc").is_file() && !target.join("app.py").exists());
+    }
+
+    #[test]
+    fn the_fingerprint_follows_only_the_dependencies() {
+        let root = tempfile::tempdir().unwrap();
+        let path = |name: &str| root.path().join(name);
+        let fingerprint = || dependency_fingerprint(root.path(), &Limits::default()).unwrap();
+        fs::create_dir_all(path("node_modules/a")).unwrap();
+        fs::write(path("node_modules/a/index.js"), "one").unwrap();
+        let first = fingerprint();
+        fs::write(path("app.js"), "changed").unwrap();
+        fs::rename(path("node_modules"), path("cached")).unwrap();
+        fs::rename(path("cached"), path("node_modules")).unwrap();
+        assert_eq!(fingerprint(), first);
+        fs::write(path("node_modules/a/index.js"), "patched").unwrap();
+        let patched = fingerprint();
+        fs::create_dir(path("node_modules/empty")).unwrap();
+        assert!(patched != first && fingerprint() != patched);
     }
 
     #[test]

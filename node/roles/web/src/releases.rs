@@ -59,6 +59,10 @@ impl Releases {
         Ok(target)
     }
 
+    pub fn store(&self) -> Store {
+        self.store.clone()
+    }
+
     fn turn(&self, digest: Digest) -> Arc<tokio::sync::Mutex<Option<Instant>>> {
         let mut busy = self.busy.lock().unwrap_or_else(PoisonError::into_inner);
         Arc::clone(busy.entry(digest).or_default())

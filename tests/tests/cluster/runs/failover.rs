@@ -92,7 +92,8 @@ fn minutes(marks: &Marks) -> Vec<u64> {
 
 #[test]
 fn a_release_command_never_runs_twice_when_the_leader_its_node_or_its_actor_dies() {
-    let (mut cluster, marks) = (Cluster::builder().nodes(3).start(), Marks::new());
+    let mut cluster = Cluster::builder().nodes(3).argument("--simulate-links").start();
+    let marks = Marks::new();
     cluster.wait_settled();
     let gate = marks.0.path().join("go");
     let record = marks.record("$RUNG_RELEASE $RUNG_NODE $RUNG_INSTANCE");

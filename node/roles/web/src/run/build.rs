@@ -1,14 +1,15 @@
 //! Builds: one at a time, each with the cache of its app.
 //!
 //! `cache/APP/files` belongs to the app and holds downloads and compiler output.
-//! `cache/APP/dependencies` holds the dependency directories of the last build.
+//! `cache/APP/dependencies` holds the dependency directories of the last build, and
+//! `cache/APP/layer` their fingerprint and the digest of their layer.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use rung_bundle::Owner;
-use rung_bundle::layer::{DEPENDENCY_DIRS, Part};
+use rung_bundle::layer::{self, DEPENDENCY_DIRS, Part};
 use rung_proto::Digest;
 use tokio::sync::{Mutex, MutexGuard};
 
@@ -61,11 +62,9 @@ impl Builder {
         let layers = async {
             execution.logged(Process { program, cache: files, ..Process::default() }).await?;
             execution.report("==> store the result\n");
-            let mut layers = Vec::new();
-            for part in Part::ALL {
-                layers.push(self.publish(execution, part, private.join("layer")).await?);
-            }
-            Ok(layers)
+            let archive = private.join("layer");
+            let app = self.pack(execution, Part::App, archive.clone()).await?;
+            Ok(vec![app, self.store_dependencies(execution, cache.clone(), archive).await?])
         };
         let layers = layers.await;
         // A build does not fail for its cache. The warning is in the node's log.
@@ -73,7 +72,41 @@ impl Builder {
         layers
     }
 
-    async fn publish(&self, execution: &Execution, part: Part, path: PathBuf) -> Step<Digest> {
+    /// Packing takes most of the time of a small change, so an unchanged layer is reused. It is
+    /// still published, which replicates it where it is missing.
+    async fn store_dependencies(
+        &self,
+        execution: &Execution,
+        cache: Cache,
+        path: PathBuf,
+    ) -> Step<Digest> {
+        let (store, record) = (execution.launch.shared.releases.store(), cache.dir.join("layer"));
+        let (known, copy) = (record.clone(), path.clone());
+        let (fingerprint, is_reused) = on_disk(move || {
+            let fingerprint = layer::dependency_fingerprint(&cache.folder, store.limits()).ok();
+            let known = fs::read_to_string(known).unwrap_or_default();
+            let digest =
+                fingerprint.and_then(|it| known.strip_prefix(&format!("{it} "))?.parse().ok());
+            match digest.and_then(|digest| store.open_bundle(digest).ok()) {
+                Some(mut stored) => {
+                    io::copy(&mut stored, &mut fs::File::create(copy)?).map(|_| (fingerprint, true))
+                }
+                None => Ok((fingerprint, false)),
+            }
+        })
+        .await?;
+        // If the stored layer is damaged, it is refused and packed again.
+        if is_reused && let Ok(digest) = (self.publish)(path.clone()).await {
+            return Ok(digest);
+        }
+        let digest = self.pack(execution, Part::Dependencies, path).await?;
+        if let Some(fingerprint) = fingerprint {
+            on_disk(move || fs::write(record, format!("{fingerprint} {digest}"))).await?;
+        }
+        Ok(digest)
+    }
+
+    async fn pack(&self, execution: &Execution, part: Part, path: PathBuf) -> Step<Digest> {
         let unwritten = |error| failed(format!("the result cannot be written: {error}"));
         let mut file = tokio::fs::File::create(&path).await.map_err(unwritten)?;
         let program = Some(Program::Pack { app: execution.launch.spec.app.clone(), part });
@@ -103,6 +136,7 @@ async fn on_disk<T: Send + 'static>(
 
 /// The cache of one app. The node only renames and removes entries of directories whose parents
 /// it owns, so a link that a build has left is never followed.
+#[derive(Clone)]
 struct Cache {
     dir: PathBuf,
     /// The folder in which the build runs.
