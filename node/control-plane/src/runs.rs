@@ -71,7 +71,7 @@ fn finish(run: &RunRecord, result: RunResult) -> Option<RunCommand> {
     Some(RunCommand::Finish { id: run.id, result })
 }
 
-fn phase<'a>(id: InstanceId, node: NodeId, view: &'a View) -> Option<&'a RunPhase> {
+fn phase(id: InstanceId, node: NodeId, view: &View) -> Option<&RunPhase> {
     view.soft.get(&node)?.runs.iter().find(|run| run.id == id).map(|run| &run.phase)
 }
 

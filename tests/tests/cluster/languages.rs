@@ -91,7 +91,7 @@ fn has_tools(tools: &[&str]) -> bool {
     };
     let missing = tools.iter().find(|tool| !exists(tool));
     if let Some(tool) = missing {
-        skip(&format!("{tool} is not installed; scripts/test.sh installs it"));
+        skip(format!("{tool} is not installed; scripts/test.sh installs it"));
     }
     missing.is_none()
 }

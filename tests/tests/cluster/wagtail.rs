@@ -12,7 +12,7 @@ use rung_tests::clients::installed;
 use rung_tests::load::Plan;
 use rung_tests::{Cluster, Load, Run, eventually, run};
 
-/// The first deploy installs 200 MB of packages and runs 190 migrations.
+/// The first deploy installs 200 MB of packages and runs all migrations.
 const PATIENCE: Duration = Duration::from_secs(600);
 /// What the app is called, and so its database.
 const SITE: &str = "site";

@@ -44,7 +44,7 @@ impl Builder {
         }
         let missing = tools.iter().find(|tool| builder.run(&format!("command -v {tool}")).is_err());
         if let Some(tool) = missing {
-            skip(&format!("{tool} is not installed; scripts/test.sh installs it"));
+            skip(format!("{tool} is not installed; scripts/test.sh installs it"));
             return None;
         }
         Some(builder)

@@ -77,7 +77,7 @@ impl Fpm {
         let config = dir.path().join("fpm.conf");
         fs::write(&config, configuration(dir.path(), workers, upload_limit))
             .map_err(cannot("write the configuration of php-fpm"))?;
-        let child = Command::new(program)
+        let child = bound_to_parent(Command::new(program))
             .args(["--nodaemonize", "--force-stderr", "--allow-to-run-as-root", "--fpm-config"])
             .arg(config)
             .env_clear()
@@ -135,6 +135,15 @@ fn private_dir(env: &Env) -> io::Result<TempDir> {
     let parent = env.get("TMPDIR").filter(usable).map_or("/tmp", String::as_str);
     let private = Permissions::from_mode(0o700);
     tempfile::Builder::new().prefix("php-").permissions(private).tempdir_in(parent)
+}
+
+/// Makes a program stop when this process dies, as it does with a killed node.
+#[allow(unsafe_code)]
+fn bound_to_parent(mut command: Command) -> Command {
+    let bind = || Ok(rustix::process::set_parent_process_death_signal(Some(Signal::TERM))?);
+    // SAFETY: between fork and exec, the closure makes one system call and allocates nothing.
+    unsafe { command.pre_exec(bind) };
+    command
 }
 
 /// `php_value` sets defaults, which `.user.ini` and `ini_set()` override.

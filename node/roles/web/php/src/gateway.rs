@@ -105,6 +105,7 @@ impl Gateway {
             .ok_or(Failure::Rejected(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE))?;
         let (socket, writer) = idle(UnixStream::connect(&self.socket)).await??.into_split();
         // A script may respond before it has read the body. The reader reports any failure.
+        #[allow(clippy::disallowed_methods, reason = "a data plane, in the app's own process")]
         tokio::spawn(send(writer, begin, body));
         Output { socket, buffer: BytesMut::new() }.into_response().await
     }
