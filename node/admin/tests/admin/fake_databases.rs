@@ -101,25 +101,3 @@ fn database_top() -> DatabaseTop {
         postgres: Vec::new(),
     }
 }
-
-/// A server over a fake, on a free port, with its data in `directory`.
-pub async fn serve(directory: &Path, fake: &Arc<Fake>, limits: Limits) -> AdminServer {
-    serve_metrics(directory, fake, limits, MetricsPort::Admin).await
-}
-
-pub async fn serve_metrics(
-    directory: &Path,
-    fake: &Arc<Fake>,
-    limits: Limits,
-    metrics: MetricsPort,
-) -> AdminServer {
-    let config = AdminConfig {
-        socket_dir: directory.to_owned(),
-        upload_dir: directory.join("uploads"),
-        tcp: "127.0.0.1:0".parse().unwrap(),
-        names: vec!["n1.example".to_owned()],
-        metrics,
-        limits,
-    };
-    AdminServer::start(config, Arc::clone(fake) as Arc<dyn Backend>).await.unwrap()
-}

@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use rung_proto::run::{self, Console, Input, Output, RunOutcome, RunPhase, RunResult};
 use rung_proto::{Code, Failure, InstanceId, encoding};
 use rustix::process::Signal;
@@ -105,7 +106,7 @@ pub(crate) async fn attach(
         let last = serve(&shared, id, inputs, &frames).await;
         let _ = frames.send(last.map_or_else(Output::Refused, Output::Ended)).await;
     };
-    let respond = async { tokio::try_join!(send, async { Ok(serve.await) }).map(drop) };
+    let respond = async { tokio::try_join!(send, serve.map(Ok)).map(drop) };
     let ended = tokio::select! {
         ended = respond => ended,
         ended = receive(reader, input) => ended,
