@@ -6,7 +6,7 @@ use libfuzzer_sys::fuzz_target;
 use rung_control_plane::{Proposal, State};
 use rung_proto::api::{ChangeRequest, TokenRequest};
 use rung_proto::soft::NodeSoftState;
-use rung_proto::{Failure, encoding};
+use rung_proto::{Failure, encoding, run};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -23,7 +23,7 @@ use protocol::{
 // The first byte chooses the type.
 fuzz_target!(|input: &[u8]| {
     let Some((choice, bytes)) = input.split_first() else { return };
-    match choice % 16 {
+    match choice % 18 {
         0 => check::<JoinRequest>(bytes),
         1 => check::<Welcome>(bytes),
         2 => check::<LeaderRequest>(bytes),
@@ -39,7 +39,9 @@ fuzz_target!(|input: &[u8]| {
         12 => check_json::<ChangeRequest>(bytes),
         13 => check_json::<TokenRequest>(bytes),
         14 => check::<NodeSoftState>(bytes),
-        _ => check_json::<Failure>(bytes),
+        15 => check_json::<Failure>(bytes),
+        16 => check::<run::Input>(bytes),
+        _ => check::<run::Output>(bytes),
     }
 });
 

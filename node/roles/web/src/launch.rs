@@ -65,7 +65,7 @@ pub(crate) struct Process {
     pub cache: Option<PathBuf>,
 }
 
-/// Checks the system packages, and fetches and unpacks the layers. Returns their directories.
+/// Fetches and unpacks the layers. Returns their directories.
 pub(crate) async fn prepare(
     shared: &Arc<Shared>,
     spec: &InstanceSpec,
@@ -77,9 +77,6 @@ pub(crate) async fn prepare(
             "release {release} was not built for the platform of {node}; deploy again"
         ));
     }
-    if let Some(build) = &spec.manifest.build {
-        packages::check(&build.packages).await.map_err(|error| format!("{node}: {error}"))?;
-    }
     let owner = shared.user_of(&spec.app).await?;
     let layers = spec.layers.iter().map(|layer| shared.releases.ready(*layer, owner));
     join_all(layers).await.into_iter().collect()
@@ -89,6 +86,8 @@ impl Launch {
     /// Starts the process on a fresh port, after the test command of a release
     /// that is new on this node.
     pub async fn run(self) -> Result<Running, String> {
+        // Here rather than in `prepare`, which is retried for ever.
+        self.check_packages().await?;
         let lease = self.shared.take_port().ok_or("no port of the range is free")?;
         let web = &self.spec.manifest.web;
         if let Some(test) = &web.test
@@ -102,6 +101,12 @@ impl Launch {
         let program = self.spec.document_root().map(|root| Program::Php(root.to_owned()));
         let (family, child) = self.start(self.spec.command(), program, number).await?;
         Ok(Running { family, port, child: Some(child) })
+    }
+
+    pub async fn check_packages(&self) -> Result<(), String> {
+        let Some(build) = &self.spec.manifest.build else { return Ok(()) };
+        let node = &self.shared.config.node_name;
+        packages::check(&build.packages).await.map_err(|error| format!("{node}: {error}"))
     }
 
     async fn test(&self, command: &str, port: Option<u16>) -> Result<(), String> {

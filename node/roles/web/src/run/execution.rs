@@ -91,6 +91,7 @@ async fn prepare(shared: &Arc<Shared>, spec: &Arc<InstanceSpec>) -> Step<Launch>
     let log = log.map_err(|error| failed(format!("its log cannot be opened: {error}")))?;
     let layer_dirs = launch::prepare(&shared, &spec).await.map_err(failed)?;
     let launch = Launch { shared, spec, layer_dirs, log, last: LastWords::default() };
+    launch.check_packages().await.map_err(failed)?;
     launch.make_folders().await.map_err(failed)?;
     Ok(launch)
 }
