@@ -107,6 +107,17 @@ async fn unacknowledged_input_stops_at_the_window_and_does_not_delay_signals() {
 }
 
 #[tokio::test]
+async fn a_repeated_sigterm_disconnects_from_a_node_that_does_not_respond() {
+    let world = World::new().await;
+    let (child, mut node, _) = attached(&world, |ctl| _ = ctl.stdin(Stdio::piped())).await;
+    send_signal(&child, Signal::TERM);
+    assert_eq!(node.receive().await, Some(Input::Signal(Signal::TERM.as_raw())));
+    send_signal(&child, Signal::TERM);
+    let ran = finish(child).await;
+    assert!(ran.code == 6 && ran.err.contains("second signal"), "{ran:?}");
+}
+
+#[tokio::test]
 async fn input_follows_a_run_that_moves_before_it_starts() {
     let world = World::new().await;
     let (mut child, mut first, _) = attached(&world, |ctl| _ = ctl.stdin(Stdio::piped())).await;

@@ -98,13 +98,13 @@ impl Session {
     }
 }
 
-/// Forwards signals. A second SIGTERM or SIGHUP ends the session, since the node may have stalled.
+/// Forwards signals. A repeated SIGTERM or SIGHUP ends the session, since the node may have stalled.
 async fn watch_signals(signals: &mut Signals, forward: mpsc::Sender<i32>) -> End {
     let stops = [SignalKind::terminate(), SignalKind::hangup()].map(|kind| kind.as_raw_value());
-    let mut is_stopping = false;
+    let mut previous = None;
     loop {
         let number = signals.next().await;
-        if stops.contains(&number) && std::mem::replace(&mut is_stopping, true) {
+        if stops.contains(&number) && previous.replace(number) == Some(number) {
             let what = "disconnected after a second signal; the node stops the command";
             return End::Disconnected(Failure::new(Code::Unreachable, what));
         }
