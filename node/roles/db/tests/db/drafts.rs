@@ -49,10 +49,12 @@ fn who_would_change_what_a_transaction_has_changed_and_read_waits_for_its_end() 
     assert_eq!(one.value(read), "101");
     other.run("SET statement_timeout = '300ms'");
     assert_eq!(other.query(add).unwrap_err(), "57014");
+    other.run("SET statement_timeout = '30s'");
     other.run("UPDATE accounts SET balance = 0 WHERE id = 2");
     // As in PostgreSQL, but that it is the read that waits and not the change.
     other.run("BEGIN");
     other.run(add);
+    other.run("SET statement_timeout = '300ms'");
     assert_eq!(other.query(read).unwrap_err(), "57014");
     other.run("ROLLBACK; SET statement_timeout = 0; BEGIN");
     other.run(add);

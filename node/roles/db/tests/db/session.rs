@@ -387,5 +387,6 @@ fn a_locked_table_is_changed_by_its_transaction_alone() {
         client.run("UPDATE t SET a = a + 1; COMMIT");
         assert_eq!(client.query("BEGIN; LOCK TABLE nobody").unwrap_err(), "42P01");
     }
+    other.run("SET statement_timeout = '30s'");
     assert_eq!(other.run("UPDATE t SET a = 0 WHERE a = 3"), "UPDATE 1");
 }
