@@ -10,7 +10,11 @@ use super::hierarchy::Version;
 use super::write;
 use crate::warnings::NOT_ENFORCED;
 
-const CPU_PERIOD_MICROS: u64 = 100_000;
+/// With the kernel's default of 100 ms, a throttled app occupies every CPU in long bursts, which
+/// shows in its neighbors' tail latency.
+const CPU_PERIOD_MICROS: u64 = 10_000;
+/// The kernel's minimum. A small limit gets a longer period instead.
+const MIN_CPU_QUOTA_MICROS: u64 = 1000;
 
 /// One limit. It is displayed as it is written in `rung.toml`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -78,7 +82,6 @@ impl Limit {
             let path = dir.join(file);
             write(&path, &value.to_string()).map_err(Cause::io(&path))
         };
-        let quota = |millicpus| u64::from(millicpus) * CPU_PERIOD_MICROS / 1000;
         // The swap files are missing if the kernel has no swap accounting.
         match (self, version) {
             (Self::MemoryBytes(bytes), Version::V1) => {
@@ -96,15 +99,24 @@ impl Limit {
                 }
             }
             (Self::Millicpus(millicpus), Version::V1) => {
-                set("cpu.cfs_period_us", &CPU_PERIOD_MICROS)?;
-                set("cpu.cfs_quota_us", &quota(millicpus))
+                let (quota, period) = cpu_bandwidth(millicpus);
+                set("cpu.cfs_period_us", &period)?;
+                set("cpu.cfs_quota_us", &quota)
             }
             (Self::Millicpus(millicpus), Version::V2) => {
-                set("cpu.max", &format!("{} {CPU_PERIOD_MICROS}", quota(millicpus)))
+                let (quota, period) = cpu_bandwidth(millicpus);
+                set("cpu.max", &format!("{quota} {period}"))
             }
             (Self::Processes(count), _) => set("pids.max", &count),
         }
     }
+}
+
+/// The quota and the period of a CPU limit, in microseconds.
+pub(super) fn cpu_bandwidth(millicpus: u32) -> (u64, u64) {
+    let millicpus = u64::from(millicpus.max(1));
+    let quota = (millicpus * CPU_PERIOD_MICROS / 1000).max(MIN_CPU_QUOTA_MICROS);
+    (quota, quota * 1000 / millicpus)
 }
 
 impl fmt::Display for Limit {

@@ -17,19 +17,25 @@ fn unified(parent: &Path) -> Hierarchies {
 }
 
 #[test]
+fn a_small_cpu_limit_gets_a_longer_period() {
+    let bandwidths = [10, 100, 500].map(super::limits::cpu_bandwidth);
+    assert_eq!(bandwidths, [(1000, 100_000), (1000, 10_000), (5000, 10_000)]);
+}
+
+#[test]
 fn each_version_gets_its_own_files() {
     let v1 = [
         ("memory.limit_in_bytes", "67108864"),
         ("memory.memsw.limit_in_bytes", "67108864"),
-        ("cpu.cfs_period_us", "100000"),
-        ("cpu.cfs_quota_us", "150000"),
+        ("cpu.cfs_period_us", "10000"),
+        ("cpu.cfs_quota_us", "15000"),
         ("pids.max", "20"),
     ];
     let mut v1_without_swap_accounting = v1;
     v1_without_swap_accounting[1] = ("memory.swappiness", "0");
     let v2 = [
         ("memory.max", "67108864"),
-        ("cpu.max", "150000 100000"),
+        ("cpu.max", "15000 10000"),
         ("pids.max", "20"),
         ("memory.swap.max", "0"),
     ];
