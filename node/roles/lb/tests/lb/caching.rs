@@ -4,6 +4,7 @@
 use std::collections::HashMap;
 use std::io::Write;
 use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 use rung_lb::request_head::RequestHead;
 use rung_lb::response_head::ResponseHead;
@@ -104,7 +105,11 @@ async fn shop(body: impl Fn(&str) -> String + Clone + Send + Sync + 'static) -> 
 type Heads = Arc<Mutex<Vec<String>>>;
 
 async fn cached(instance: &Instance) -> rung_lb::Balancer {
-    let config = LbConfig { cache: Some(Arc::new(Keeps::default())), ..config() };
+    cached_by(Keeps::default(), instance).await
+}
+
+async fn cached_by(cache: impl Cache + 'static, instance: &Instance) -> rung_lb::Balancer {
+    let config = LbConfig { cache: Some(Arc::new(cache)), ..config() };
     let balancer = rung_lb::Balancer::start(config, None).unwrap();
     let domains = vec!["shop.test".to_owned()];
     let app = AppRoute::new("shop", domains, vec![local(1, instance.address)]);
@@ -172,4 +177,29 @@ async fn apps_that_do_not_ask_for_it_are_not_cached() {
         assert_eq!(client.get("/a").await.header("cache-status"), None);
     }
     assert_eq!(heads.lock().unwrap().len(), 2);
+}
+
+/// Static files that are being unpacked until this time.
+#[derive(Debug)]
+struct Unpacking(Instant);
+
+impl Cache for Unpacking {
+    fn look(&self, _: &Asked<'_>) -> Looked {
+        if Instant::now() < self.0 {
+            return Looked::Load(Box::pin(tokio::time::sleep_until(self.0.into())));
+        }
+        let head = b"HTTP/1.1 200 OK\r\nx-file: 1\r\ncontent-length: 0\r\n\r\n".to_vec();
+        Looked::Answer(CachedResponse { head, body: CachedBody::Memory(Vec::new().into()) })
+    }
+}
+
+#[tokio::test]
+async fn a_request_waits_for_static_files_longer_than_for_a_cached_response() {
+    let (instance, heads) = shop(str::to_owned).await;
+    // A request waits 5 s for a response that another request is fetching.
+    let files = Unpacking(Instant::now() + Duration::from_secs(6));
+    let balancer = cached_by(files, &instance).await;
+    let response = Client::connect(&balancer).await.get("/static/app.css").await;
+    assert_eq!(response.header("x-file"), Some("1"));
+    assert!(heads.lock().unwrap().is_empty());
 }
