@@ -14,6 +14,7 @@ use toml::Spanned;
 use crate::text;
 use reader::Reader;
 
+mod bucket;
 mod cache;
 mod env;
 mod files;
@@ -26,6 +27,7 @@ mod runs;
 mod web;
 mod workers;
 
+pub use bucket::{Bucket, ExternalBucket};
 pub use cache::{Cache, CacheScope, Eviction};
 pub use env::{EnvRef, MAX_VARIABLE_BYTES, MAX_VARIABLES, ResolveError, UrlPart, check_variable};
 pub use files::Files;
@@ -112,6 +114,9 @@ pub struct Manifest {
     /// The root file system that processes see instead of the node's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<Image>,
+    /// The section `[files]`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bucket: Option<Bucket>,
 }
 
 impl Manifest {
@@ -155,12 +160,18 @@ impl Manifest {
         self.queue.or_else(|| (!self.workers.is_empty()).then(Queue::default))
     }
 
+    /// Its bucket, if the cluster stores it.
+    pub fn local_bucket(&self) -> Option<&Bucket> {
+        self.bucket.as_ref().filter(|bucket| bucket.external.is_none())
+    }
+
     /// Whether the app connects to a role as a client, and so needs credentials for it.
     pub fn uses(&self, role: Role) -> bool {
         match role {
             Role::Db => self.db.is_some(),
             Role::Queue => self.queues().is_some(),
             Role::Cache => self.cache.is_some(),
+            Role::Files => self.local_bucket().is_some(),
             _ => false,
         }
     }
@@ -178,6 +189,7 @@ impl Manifest {
             self.cache.is_some() || on_postgres || self.cdn.is_some() || self.files.is_some();
         let is_new_cache = |cache: Cache| cache.scope == CacheScope::Cluster || cache.headroom > 0;
         match (is_newest, is_new) {
+            _ if self.bucket.is_some() => 10,
             _ if self.needs_format_9() => 9,
             _ if self.has_new_units => 8,
             _ if self.db.is_some_and(|db| db.locale.is_some()) => 8,
@@ -299,6 +311,8 @@ struct RawManifest {
     cdn: Option<RawCdn>,
     #[serde(rename = "static")]
     files: Option<files::RawFiles>,
+    #[serde(rename = "files")]
+    bucket: Option<Spanned<bucket::RawBucket>>,
     #[serde(default)]
     metrics: metrics::RawMetrics,
 }
@@ -381,7 +395,8 @@ pub fn parse_manifest(text: &str) -> Result<Manifest, ManifestError> {
     let (env, env_refs) = env::env(reader, raw.env)?;
     let metrics = metrics::metrics(text, raw.metrics, raw.db.is_some())?;
     let db = raw.db.map(|db| db_of(&db).map_err(|(offset, message)| at(offset, message)));
-    Ok(Manifest {
+    let mut manifest = Manifest {
+        bucket: None,
         has_new_units,
         has_strategy_key,
         name: raw.name.into_inner(),
@@ -402,7 +417,12 @@ pub fn parse_manifest(text: &str) -> Result<Manifest, ManifestError> {
         cron: runs::cron_jobs(reader, raw.cron)?,
         run: raw.run.map(|raw| runs::run(reader, &raw)).transpose()?,
         image: raw.image.map(|raw| image::image(reader, raw)).transpose()?,
-    })
+    };
+    if let Some(raw) = &raw.bucket {
+        let (hosts, has_image) = (manifest.hosts(), manifest.image.is_some());
+        manifest.bucket = Some(bucket::bucket(reader, raw, &hosts, has_image)?);
+    }
+    Ok(manifest)
 }
 
 /// What is wrong, and where.
@@ -455,17 +475,21 @@ fn parse_duration(text: &str) -> Result<Duration, rung_duration::ParseError> {
 /// # Errors
 /// Says what a size looks like.
 pub fn parse_size(text: &str) -> Result<u64, String> {
-    let units = [("KB", 1 << 10), ("MB", 1 << 20), ("GB", 1 << 30)];
-    let size = units.iter().find_map(|(unit, bytes)| {
-        let digits = text.strip_suffix(unit)?;
-        let plain = !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_digit());
-        digits.parse::<u64>().ok().filter(|_| plain)?.checked_mul(*bytes)
-    });
+    let size = size_in(text, &[("KB", 10), ("MB", 20), ("GB", 30)]);
     size.filter(|size| *size <= MAX_BUFFER).ok_or_else(|| {
         format!(
             "expected a size such as \"512KB\", \"64MB\" or \"1GB\" up to 64 GB, got {:?}",
             text.chars().take(40).collect::<String>()
         )
+    })
+}
+
+/// Parses digits followed by one of the units, each given with its power of two.
+fn size_in(text: &str, units: &[(&str, u32)]) -> Option<u64> {
+    units.iter().find_map(|(unit, power)| {
+        let digits = text.strip_suffix(unit)?;
+        let plain = !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_digit());
+        digits.parse::<u64>().ok().filter(|_| plain)?.checked_mul(1 << power)
     })
 }
 

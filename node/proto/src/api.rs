@@ -37,6 +37,13 @@
 //! | `GET /api/v1/roles/dns/files/DOMAIN` | its zone file |
 //! | `POST /api/v1/roles/dns/read` with a [`DnsText`] | a [`DnsRead`] |
 //! | `GET /api/v1/roles/web/cron` | a list of [`CronJob`] |
+//! | `GET /api/v1/roles/files` | a list of [`BucketInfo`] |
+//! | `GET /api/v1/roles/files/APP/access` | a [`BucketAccess`] |
+//! | `GET /api/v1/roles/control/backup` | a [`BackupStatus`] |
+//! | `POST /api/v1/roles/control/backup/claim` with a [`BackupSetup`] | its [`BackupTarget`], now reserved for this cluster |
+//! | `POST /api/v1/roles/control/backup/flush` | a [`BackupStatus`]; every node begins to upload |
+//! | `POST /api/v1/roles/control/backup/trial` | a [`BackupStatus`]; a trial restore begins |
+//! | `POST /api/v1/roles/control/backup/restore` with an [`AppRestoreRequest`] | a [`ChangeAnswer`] |
 //! | `GET /api/v1/runs/N/attach` | an upgrade to the frames of [`crate::run`] |
 //! | `GET /api/v1/roles/worker/scaling` | a list of [`Scaling`] |
 //! | `GET`, `POST /api/v1/roles/ROLE/...` | what another role answers |
@@ -56,6 +63,7 @@
 //! (not by this name).
 
 mod archives;
+mod backups;
 mod cache;
 mod cdn;
 mod certificates;
@@ -64,6 +72,7 @@ mod chaos;
 mod cron;
 mod databases;
 mod dns;
+mod files;
 mod metrics;
 mod postgres;
 mod queues;
@@ -81,6 +90,10 @@ pub use archives::{
     ArchiveContent, ArchiveMoment, ArchiveRange, ArchiveRequest, ArchiveRestore, ArchiveSetting,
     DatabaseArchive, ScrubRequested, ScrubStarted,
 };
+pub use backups::{
+    AppBackup, AppRestoreRequest, BackupChange, BackupProgress, BackupSecrets, BackupSetup,
+    BackupStatus, BackupTarget, TrialRestore,
+};
 pub use cache::{
     CacheEntry, CacheKey, CacheNode, CacheOverview, CacheTop, CacheTopKey, CacheUrl, CacheValue,
 };
@@ -97,6 +110,7 @@ pub use databases::{
     HotKey, HotKeys, MoveDone, MoveRequest, RestoreDone, SlowStatement, SqlNode, StatementTop,
 };
 pub use dns::{DnsChange, DnsRead, DnsRecord, DnsServerName, DnsText, DnsZone};
+pub use files::{BucketAccess, BucketInfo};
 pub use metrics::{AppMetric, MetricValue};
 pub use postgres::{DatabaseSetting, Locale, PostgresStatement, RestoreReport, UnsupportedLocale};
 pub use queues::{

@@ -14,9 +14,10 @@
 //! | 7 | 0.2 | caches that all data centers share, limits of caches, clients that are near to a data center, metrics of apps |
 //! | 8 | 0.2 | locales and settings of PostgreSQL databases, queue lists of workers, composite shard keys, cache and queue handover messages |
 //! | 9 | 0.2 | builds, release commands, consoles, cron jobs, images, resource limits, canceled operations |
+//! | 10 | 0.2 | buckets, off-site backups, paused apps |
 
 /// The newest format that this program understands.
-pub const FORMAT: u32 = 9;
+pub const FORMAT: u32 = 10;
 
 /// The HTTP header in which `ctl` announces the newest format that it understands.
 pub const FORMAT_HEADER: &str = "rung-format";

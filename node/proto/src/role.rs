@@ -27,11 +27,13 @@ pub enum Role {
     Cache,
     /// Gives out copies of what apps say is for everybody.
     Cdn,
+    /// Holds replicas of the apps' buckets.
+    Files,
 }
 
 impl Role {
     /// Every role, in the order in which they are shown.
-    pub const ALL: [Role; 9] = [
+    pub const ALL: [Role; 10] = [
         Role::Control,
         Role::Dns,
         Role::Lb,
@@ -41,6 +43,7 @@ impl Role {
         Role::Queue,
         Role::Worker,
         Role::Cache,
+        Role::Files,
     ];
 
     /// The format that a cluster speaks at least when its nodes may have the role.
@@ -49,6 +52,7 @@ impl Role {
             Role::Control | Role::Dns | Role::Lb | Role::Web | Role::Db => 1,
             Role::Queue | Role::Worker => 2,
             Role::Cache | Role::Cdn => 4,
+            Role::Files => 10,
         }
     }
 
@@ -69,6 +73,7 @@ impl Role {
             Role::Worker => "worker",
             Role::Cache => "cache",
             Role::Cdn => "cdn",
+            Role::Files => "files",
         }
     }
 }
@@ -81,7 +86,9 @@ impl fmt::Display for Role {
 
 /// A word that names no role.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("there is no role {0:?}; roles are control, dns, lb, cdn, web, db, queue, worker, cache")]
+#[error(
+    "there is no role {0:?}; roles are control, dns, lb, cdn, web, db, queue, worker, cache, files"
+)]
 pub struct UnknownRole(pub String);
 
 impl FromStr for Role {

@@ -5,9 +5,14 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::api::BackupProgress;
 use crate::format::{FORMAT, first_format};
 use crate::run::{RunStatus, Usage};
 use crate::{Digest, GroupId, Incarnation, InstanceId, NodeId, Role};
+
+mod files;
+
+pub use files::{BucketStatus, RestoreStatus, UnsavedFiles};
 
 /// How far an instance is.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
@@ -469,6 +474,16 @@ pub struct NodeSoftState {
     /// on the platform that built it.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub platform: String,
+    /// The replicas of buckets here.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub buckets: Vec<BucketStatus>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unsaved: Vec<UnsavedFiles>,
+    /// The backups that this node uploads.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub backups: Vec<BackupProgress>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub restores: Vec<RestoreStatus>,
 }
 
 impl NodeSoftState {
@@ -498,6 +513,10 @@ impl NodeSoftState {
             shards: Vec::new(),
             runs: Vec::new(),
             platform: String::new(),
+            buckets: Vec::new(),
+            unsaved: Vec::new(),
+            backups: Vec::new(),
+            restores: Vec::new(),
         }
     }
 

@@ -94,7 +94,7 @@ impl Manifest {
 }
 
 /// A host name of RFC 1123: labels of letters, digits and hyphens.
-fn check_domain(domain: &str) -> Result<(), String> {
+pub(super) fn check_domain(domain: &str) -> Result<(), String> {
     let bare = domain.strip_suffix('.').unwrap_or(domain).to_ascii_lowercase();
     let good = bare.len() <= 253 && bare.split('.').all(|label| check_name(label).is_ok());
     // Only digits in the last label would be an IPv4 address, which no name is.

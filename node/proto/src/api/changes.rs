@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ArchiveSetting, CertificateChange, DnsChange, Engine, Locale, Operation, Purge, ShardChange,
+    ArchiveSetting, BackupChange, CertificateChange, DnsChange, Engine, Locale, Operation, Purge,
+    ShardChange,
 };
 use crate::{Digest, OperationId, Prefix, Role};
 
@@ -215,6 +216,10 @@ pub enum Change {
     /// Changes which certificates there are, and where they come from.
     Certificates {
         change: CertificateChange,
+    },
+    /// Changes the setup of off-site backups, or resumes restored apps.
+    Backup {
+        change: BackupChange,
     },
 }
 

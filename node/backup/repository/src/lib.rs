@@ -1,0 +1,1 @@
+//! Encrypted and authenticated objects in a bucket or a directory.

@@ -1,0 +1,1 @@
+//! Off-site backups of a cluster, and restores from them.

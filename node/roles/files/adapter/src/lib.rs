@@ -1,0 +1,1 @@
+//! The role files on a node: buckets, the S3 port and shared directories.

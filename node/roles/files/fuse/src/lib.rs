@@ -1,0 +1,1 @@
+//! Serves a key prefix of a bucket as a directory.

@@ -1,0 +1,1 @@
+//! Replicated buckets: metadata in a shard, and blobs on every replica.
