@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use clap::Parser;
 use rung_admin::{AdminConfig, AdminServer};
+use rung_backup::Backups;
 use rung_cdn_role::files::Files;
 use rung_host::data_dir::DataDir;
 use rung_host::role_log::{self, LogTargets, RoleLog};
@@ -41,7 +42,11 @@ const LOGS: [LogTargets; 7] = [
 ];
 
 /// The roles that this program knows, in the order in which `ctl status` speaks of them.
-async fn roles(host: &Arc<Host>, storage: &Storage) -> Result<Vec<Arc<dyn NodeRole>>, Failure> {
+async fn roles(
+    host: &Arc<Host>,
+    storage: &Storage,
+    backups: &Backups,
+) -> Result<Vec<Arc<dyn NodeRole>>, Failure> {
     let cache = rung_cdn_role::cache();
     let files = Files::new(host);
     let edge = edge::edge(&cache, &files);
@@ -55,6 +60,7 @@ async fn roles(host: &Arc<Host>, storage: &Storage) -> Result<Vec<Arc<dyn NodeRo
         rung_cache_role::CacheRole::new(host)?,
         rung_web_role::WebRole::start(host).await?,
         rung_web_role::WorkerRole::new(host),
+        Arc::new(backups.clone()),
     ])
 }
 
@@ -216,8 +222,9 @@ async fn start(
     let (host, opening) = Host::start(&start, data, role_log).await?;
     let state = host.control.watch_state();
     host.consensus.adapt_elections(move || state.borrow().format >= ADAPTIVE_ELECTIONS_SINCE);
-    let storage = Storage::start(&host)?;
-    let roles = roles(&host, &storage).await?;
+    let backups = Backups::new(&host)?;
+    let storage = Storage::start(&host, &backups)?;
+    let roles = roles(&host, &storage, &backups).await?;
     Ok((Node::open(host, opening, roles).await?, storage))
 }
 

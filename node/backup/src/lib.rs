@@ -1,1 +1,106 @@
 //! Off-site backups of a cluster, and restores from them.
+//!
+//! This crate connects every node to the backup target, uploads the cluster's configuration, and
+//! reports how far behind the target is. Whoever manages a store uploads that store: it watches
+//! [`Backups::target`], reports through a [`Reporter`], and registers a [`StoreRestore`].
+//!
+//! `docs/design/backups.md` describes the layout of a target.
+
+mod catalog;
+mod progress;
+mod stores;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::{Arc, PoisonError, RwLock};
+use std::time::Duration;
+
+use rung_control_plane::state::StoreKind;
+use rung_host::{Host, NodeRole};
+use rung_proto::{Code, Failure, Role};
+use rung_repository::Repository;
+use tokio::sync::watch;
+
+pub use catalog::{Catalog, CatalogStore};
+pub use progress::Reporter;
+pub use stores::StoreRestore;
+
+/// How often a store's new data is uploaded. With the time of an upload, it bounds what a
+/// disaster can lose.
+pub const UPLOAD_INTERVAL: Duration = Duration::from_secs(20);
+
+/// The backup target of this cluster, opened for writing.
+#[derive(Clone)]
+pub struct Target {
+    pub repository: Repository,
+    /// Changes with the target or its credentials.
+    pub revision: u64,
+    /// Every point in time of this period must stay restorable.
+    pub keep_ms: u64,
+}
+
+impl PartialEq for Target {
+    fn eq(&self, other: &Self) -> bool {
+        (self.revision, self.keep_ms) == (other.revision, other.keep_ms)
+    }
+}
+
+/// A handle to the backups of a node.
+#[derive(Clone)]
+pub struct Backups {
+    host: Arc<Host>,
+    target: watch::Sender<Option<Target>>,
+    flushes: watch::Sender<u64>,
+    restorers: Arc<RwLock<BTreeMap<StoreKind, Arc<dyn StoreRestore>>>>,
+}
+
+impl Backups {
+    /// # Errors
+    /// When the node has one already.
+    pub fn new(host: &Arc<Host>) -> Result<Self, Failure> {
+        Ok(Self {
+            host: Arc::clone(host),
+            target: watch::Sender::new(None),
+            flushes: watch::Sender::new(0),
+            restorers: Arc::default(),
+        })
+    }
+
+    /// `None` without a setup, and until this node has received the target's secrets.
+    pub fn target(&self) -> watch::Receiver<Option<Target>> {
+        self.target.subscribe()
+    }
+
+    /// Changes when an operator asks for an upload without waiting for [`UPLOAD_INTERVAL`].
+    pub fn flushes(&self) -> watch::Receiver<u64> {
+        self.flushes.subscribe()
+    }
+
+    /// The directory for data that awaits its upload, and for the scratch files of restores. It
+    /// is emptied when the node starts.
+    pub fn spool(&self) -> PathBuf {
+        self.host.data.join("offsite")
+    }
+
+    /// Publishes the progress of one shard's backup until the reporter is dropped.
+    pub fn reporter(&self, store: &str, shard: u32, target: &Target) -> Reporter {
+        Reporter::new(&self.host, store, shard, target.revision)
+    }
+
+    pub fn register(&self, kind: StoreKind, restorer: Arc<dyn StoreRestore>) {
+        self.restorers.write().unwrap_or_else(PoisonError::into_inner).insert(kind, restorer);
+    }
+
+    fn restorer(&self, kind: StoreKind) -> Result<Arc<dyn StoreRestore>, Failure> {
+        let restorers = self.restorers.read().unwrap_or_else(PoisonError::into_inner);
+        restorers.get(&kind).cloned().ok_or_else(|| {
+            Failure::new(Code::Internal, format!("this node cannot restore a store of {kind:?}"))
+        })
+    }
+}
+
+impl NodeRole for Backups {
+    fn role(&self) -> Role {
+        Role::Control
+    }
+}

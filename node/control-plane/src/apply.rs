@@ -14,6 +14,7 @@ use crate::secrets::Secrets;
 use crate::state::{Delta, PurgeRecord, State, Update};
 
 mod apps;
+mod backups;
 mod certificates;
 mod databases;
 pub(crate) mod domains;
@@ -221,6 +222,7 @@ impl Attempt<'_> {
                 self.put(Update::Purge(record));
             }
             Command::Certificates(command) => self.certificates(command)?,
+            Command::Backup(command) => self.backup(command)?,
             Command::BeginGeneration { generation, node } => {
                 self.begin_generation(*generation, *node);
             }

@@ -5,7 +5,8 @@ use std::net::{IpAddr, SocketAddr};
 
 use rung_bundle::Manifest;
 use rung_proto::api::{
-    ArchiveSetting, CertificateAuthority, DnsChange, IssuedCertificate, Locale, Purge,
+    ArchiveSetting, BackupTarget, CertificateAuthority, DnsChange, IssuedCertificate, Locale,
+    Purge, TrialRestore,
 };
 use rung_proto::format::{first_format, is_first_format};
 use rung_proto::run::RunResult;
@@ -265,6 +266,7 @@ pub enum Command {
     /// Every edge forgets responses before their time.
     Purge(Purge),
     Certificates(CertificateCommand),
+    Backup(BackupCommand),
     StartOperation(Box<NewOperation>),
     /// Decides a change that has an idempotency key, unless the key has a decision already.
     Decide {
@@ -285,6 +287,30 @@ pub enum Command {
     },
     /// Several changes as one, all of them or none.
     All(Vec<Command>),
+}
+
+/// A change of off-site backups, or of a restored app.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum BackupCommand {
+    Setup {
+        target: BackupTarget,
+        secrets: Sealed,
+        keep_ms: u64,
+    },
+    Retain {
+        keep_ms: u64,
+    },
+    Stop,
+    /// Ignored unless the setup still has this revision.
+    RecordTrial {
+        revision: u64,
+        trial: TrialRestore,
+    },
+    SetPaused {
+        app: String,
+        paused: bool,
+    },
 }
 
 /// A change of a run; see [`crate::state::RunRecord`].

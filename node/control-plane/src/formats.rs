@@ -146,6 +146,7 @@ impl Command {
             Command::SetVerifier { role, .. } => role.format().max(4),
             Command::Purge(_) | Command::Dns { .. } => 4,
             Command::Certificates(_) => 5,
+            Command::Backup(_) => 10,
             // Those two bring the format that they name.
             Command::CreateCluster { .. } | Command::SetFormat { .. } => 1,
             Command::UpdateNode { .. }

@@ -164,6 +164,7 @@ impl After<'_> {
         let what = match store.kind {
             StoreKind::Database | StoreKind::Postgres => store.name.clone(),
             StoreKind::Queue => format!("{} (its jobs)", store.name),
+            StoreKind::Files => format!("{} (its bucket)", store.name),
         };
         let Some((_, primary)) = self.view.primary(shard.group) else {
             return Some(format!("{what} has no primary now"));

@@ -11,6 +11,7 @@ use crate::state::{AppRecord, NodeRecord, Pin, ReleaseRecord, State};
 use crate::view::View;
 
 mod apps;
+mod backups;
 mod certificates;
 mod data_centers;
 mod database_settings;
@@ -24,6 +25,7 @@ mod runs;
 mod scale;
 mod shards;
 
+pub use backups::not_set_up as no_backups;
 pub(crate) use databases::cannot_promote;
 pub(crate) use recovery::missing_consent;
 
@@ -42,7 +44,7 @@ pub struct Prepared {
     pub env: Option<(crate::sealed::Sealed, Vec<String>)>,
     /// What the passwords of new stores are checked against.
     pub verifiers: Verifiers,
-    /// The sealed key of a certificate, or what an authority is told of the cluster.
+    /// The sealed key of a certificate, ACME account, or secrets of a backup target.
     pub secret: Option<crate::sealed::Sealed>,
 }
 
@@ -139,6 +141,7 @@ pub fn plan(
         Change::Purge { purge } => edges::purge(purge, state),
         Change::Shards { database, change } => shards::change(database, change, state),
         Change::Certificates { change } => certificates::change(change, prepared, state),
+        Change::Backup { change } => backups::change(change, prepared, state),
     }?;
     if let Some(operation) = &planned {
         if operation.format() > state.format {

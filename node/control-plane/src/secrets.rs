@@ -63,6 +63,9 @@ pub struct Secrets {
     /// The cluster's account with the authority that gives them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub acme_account: Option<Sealed>,
+    /// The recovery key and the credentials of the backup target.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<Sealed>,
 }
 
 /// What a token is called in lists: the first hexadecimal digits of its hash.
@@ -85,3 +88,6 @@ pub const ACME_PURPOSE: &str = "acme";
 
 /// What the ciphertext of the authority's key is sealed for.
 pub const CA_PURPOSE: &str = "ca";
+
+/// What the secrets of the backup target are sealed for.
+pub const BACKUP_PURPOSE: &str = "backup";

@@ -21,6 +21,7 @@ use crate::idempotency::{DecisionRecord, MAX_DECISIONS};
 use crate::operation::OperationRecord;
 
 mod apps;
+mod backups;
 mod caches;
 mod certificates;
 mod runs;
@@ -30,6 +31,7 @@ pub use apps::{
     AppRecord, BuildRecord, DiscoveredQueues, InstanceRecord, ReleaseRecord, Scale, StagedEnv,
     WorkerRecord, role_of,
 };
+pub use backups::BackupRecord;
 pub use caches::CacheLimits;
 pub use certificates::{
     CertificateRecord, MAX_CERTIFICATES, MAX_CHAIN_BYTES, MAX_PROOFS, ProofRecord, Trouble,
@@ -171,6 +173,8 @@ pub struct State {
     /// What an authority is told that asks for proofs, by their tokens.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub proofs: BTreeMap<String, ProofRecord>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<BackupRecord>,
     pub operations: BTreeMap<OperationId, OperationRecord>,
     /// The latest decisions on changes with idempotency keys, the oldest first.
     #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
@@ -211,6 +215,7 @@ impl Default for State {
             authority: None,
             certificates: BTreeMap::new(),
             proofs: BTreeMap::new(),
+            backup: None,
             operations: BTreeMap::new(),
             decisions: VecDeque::new(),
             events: VecDeque::new(),
@@ -243,6 +248,7 @@ pub enum Update {
     Authority(Option<Box<CertificateAuthority>>),
     Certificate(String, Option<Box<CertificateRecord>>),
     Proof(String, Option<Box<ProofRecord>>),
+    Backup(Option<Box<BackupRecord>>),
     Operation(OperationId, Option<Box<OperationRecord>>),
     Decision(DecisionRecord),
     Event(Event),
@@ -317,6 +323,7 @@ impl State {
                 put_or_delete(&mut self.certificates, name, record)
             }
             Update::Proof(token, record) => put_or_delete(&mut self.proofs, token, record),
+            Update::Backup(record) => self.backup = record.map(|record| *record),
             Update::Operation(id, record) => put_or_delete(&mut self.operations, id, record),
             Update::Decision(record) => push_bounded(&mut self.decisions, record, MAX_DECISIONS),
             Update::Event(event) => push_bounded(&mut self.events, event, MAX_EVENTS),

@@ -2,7 +2,7 @@
 
 use std::io::{self, Read};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, RwLock};
+use std::sync::{Arc, PoisonError, RwLock};
 
 use bytes::Bytes;
 use rung_consensus::{Committed, SnapshotSource, StateMachine};
@@ -50,6 +50,12 @@ impl Published {
     pub fn current(&self) -> Arc<State> {
         self.state.borrow().clone()
     }
+
+    /// The newest state, and on a voter the secrets as of the same entry.
+    pub fn with_secrets(&self) -> (Arc<State>, Secrets) {
+        let secrets = self.secrets.read().unwrap_or_else(PoisonError::into_inner);
+        (self.current(), secrets.clone())
+    }
 }
 
 /// The control group's replica on this node.
@@ -71,10 +77,9 @@ impl ControlMachine {
     }
 
     fn publish(&self) {
-        match self.published.secrets.write() {
-            Ok(mut secrets) => secrets.clone_from(&self.machine.secrets),
-            Err(poisoned) => poisoned.into_inner().clone_from(&self.machine.secrets),
-        }
+        // The lock is held until the state is published too, so that readers can get a matching pair.
+        let mut secrets = self.published.secrets.write().unwrap_or_else(PoisonError::into_inner);
+        secrets.clone_from(&self.machine.secrets);
         // A node that joins the group may already know more by following than
         // the log that it is just being sent; the state never goes back.
         self.published.state.send_if_modified(|state| {

@@ -80,7 +80,7 @@ pub struct Host {
     pub(crate) supervisor: Supervisor,
     /// Short tasks that serve one request or stream.
     pub tasks: TaskSet,
-    pub(crate) leader_requests: LeaderRequests,
+    pub leader_requests: LeaderRequests,
     pub(crate) request_actors: RequestActors,
     pub(crate) router: Arc<ActorRouter>,
     services: Arc<ServiceTable>,

@@ -1,7 +1,10 @@
 //! What only the leader of the control group can do for others.
 
 mod apps;
+mod backups;
 mod retry;
+
+pub use backups::OpenedSecrets;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,7 +20,8 @@ use rung_control_plane::state::NodeRecord;
 use rung_control_plane::{Answer, Command, State, formats, plan as plan_change};
 use rung_membership::Membership;
 use rung_proto::api::{
-    CertificateChange, Change, ChangeAnswer, ChangeRequest, Token, TokenCreated, TokenRequest,
+    BackupChange, CertificateChange, Change, ChangeAnswer, ChangeRequest, Token, TokenCreated,
+    TokenRequest,
 };
 use rung_proto::{Code, Failure, Incarnation, NodeId, Role, encoding};
 use rung_transport::{CertificateAuthority, JoinToken, csr_public_key};
@@ -105,6 +109,10 @@ impl LeaderRequests {
                 .await
                 .map(LeaderAnswer::Scaling)
                 .map_err(ProposeFailure::Refused),
+            LeaderRequest::BackupSecrets => {
+                let (secrets, revision) = self.backup_secrets().map_err(ProposeFailure::Refused)?;
+                Ok(LeaderAnswer::BackupSecrets { secrets, revision })
+            }
             LeaderRequest::CertificateKey { domain } => {
                 self.certificate_key(&domain).map_err(ProposeFailure::Refused)
             }
@@ -224,6 +232,10 @@ impl LeaderRequests {
                     }
                     _ => None,
                 };
+                Ok(Prepared { secret, ..Prepared::default() })
+            }
+            Change::Backup { change: BackupChange::Setup(setup) } => {
+                let secret = Some(self.seal_backup_secrets(&setup.secrets)?);
                 Ok(Prepared { secret, ..Prepared::default() })
             }
             _ => {

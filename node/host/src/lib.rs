@@ -57,6 +57,7 @@ pub use backend::NodeBackend;
 pub use bootstrap::Start;
 pub use certificates::renewal_ms;
 pub use host::{Host, Opening};
+pub use leader_requests::OpenedSecrets;
 pub use node::{Node, RoleActors};
 pub use port::Port;
 pub use role::NodeRole;

@@ -54,7 +54,12 @@ impl Node {
         for spec in tasks::specs(&self.host).into_iter().chain(others) {
             self.host.supervise(spec).keep();
         }
-        let roles = self.roles.iter().map(|role| role_actor::spec(&self.host, role));
+        // The host has its own actor for `control`, so an addition to that role runs beside it.
+        for role in self.role(Role::Control).into_iter().cloned() {
+            role.everywhere().into_iter().for_each(|spec| self.host.supervise(spec).keep());
+        }
+        let roles = self.roles.iter().filter(|role| role.role() != Role::Control);
+        let roles = roles.map(|role| role_actor::spec(&self.host, role));
         RoleActors(roles.map(|spec| self.host.supervise(spec)).collect())
     }
 

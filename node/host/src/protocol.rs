@@ -42,6 +42,10 @@ pub mod service {
     pub const TRACE: u16 = 16;
     /// A node's supervision tree.
     pub const ACTOR_TREE: u16 = 17;
+    /// Operations on the metadata of buckets.
+    pub const FILES: u16 = 18;
+    /// Asks a node to upload its backups now.
+    pub const BACKUP_FLUSH: u16 = 19;
 }
 
 /// Names of the actors that other nodes may call; both have the role control.
@@ -72,6 +76,8 @@ pub const STREAM_POSTGRES: StreamKind = StreamKind(8);
 pub const STREAM_CACHE: StreamKind = StreamKind(9);
 /// A client that attaches to the run whose id is the header.
 pub const STREAM_RUN: StreamKind = StreamKind(10);
+/// A blob of a bucket.
+pub const STREAM_FILES: StreamKind = StreamKind(11);
 
 /// What a joiner says to a seed, before it has an identity.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -188,6 +194,8 @@ pub enum LeaderRequest {
     CertificateKey {
         domain: String,
     },
+    /// The secrets of the backup target. Format 10.
+    BackupSecrets,
 }
 
 impl LeaderRequest {
@@ -206,6 +214,7 @@ impl LeaderRequest {
             | LeaderRequest::Members
             | LeaderRequest::Password { .. }
             | LeaderRequest::Scaling
+            | LeaderRequest::BackupSecrets
             | LeaderRequest::CertificateKey { .. } => true,
         }
     }
@@ -233,6 +242,10 @@ pub enum LeaderAnswer {
     CertificateKey {
         key: String,
         version: u64,
+    },
+    BackupSecrets {
+        secrets: rung_proto::api::BackupSecrets,
+        revision: u64,
     },
 }
 

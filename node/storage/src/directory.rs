@@ -18,6 +18,7 @@ use crate::replicas::{LocalReplica, Storage};
 pub struct Directories {
     databases: watch::Sender<Arc<Directory>>,
     queues: watch::Sender<Arc<Directory>>,
+    buckets: watch::Sender<Arc<Directory>>,
 }
 
 impl Directories {
@@ -26,6 +27,7 @@ impl Directories {
             // Those on PostgreSQL are in neither.
             StoreKind::Database | StoreKind::Postgres => &self.databases,
             StoreKind::Queue => &self.queues,
+            StoreKind::Files => &self.buckets,
         }
     }
 }
@@ -33,7 +35,7 @@ impl Directories {
 impl Storage {
     /// Tells where the stores are, if that has changed.
     pub(crate) fn publish_directories(&self, state: &State, view: &View) {
-        for kind in [StoreKind::Database, StoreKind::Queue] {
+        for kind in [StoreKind::Database, StoreKind::Queue, StoreKind::Files] {
             let directory = self.look_up(kind, state, view);
             self.directories.of(kind).send_if_modified(|known| {
                 let differs = **known != directory;

@@ -36,6 +36,7 @@ mod work;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rung_backup::Backups;
 use rung_host::Host;
 use rung_host::protocol::service;
 use rung_proto::{Code, Failure, encoding};
@@ -56,8 +57,8 @@ impl Storage {
     ///
     /// # Errors
     /// When there is one already.
-    pub fn start(host: &Arc<Host>) -> Result<Self, Failure> {
-        let storage = Self::new(host);
+    pub fn start(host: &Arc<Host>, backups: &Backups) -> Result<Self, Failure> {
+        let storage = Self::new(host, backups);
         let here = storage.clone();
         host.serve_calls(
             service::TAILS,

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
+use rung_backup::Backups;
 use rung_control_plane::state::StoreKind;
 use rung_host::Host;
 use rung_proto::GroupId;
@@ -66,6 +67,7 @@ type ByGroup<T> = watch::Sender<BTreeMap<GroupId, T>>;
 #[derive(Clone)]
 pub struct Storage {
     pub(crate) host: Arc<Host>,
+    pub backups: Backups,
     /// Also marked as changed when a replica changes its role.
     pub(crate) replicas: ByGroup<LocalReplica>,
     pub(crate) directories: Arc<Directories>,
@@ -79,9 +81,10 @@ pub struct Storage {
 }
 
 impl Storage {
-    pub(crate) fn new(host: &Arc<Host>) -> Self {
+    pub(crate) fn new(host: &Arc<Host>, backups: &Backups) -> Self {
         Self {
             host: Arc::clone(host),
+            backups: backups.clone(),
             replicas: ByGroup::default(),
             directories: Arc::default(),
             archives: ByGroup::default(),

@@ -116,6 +116,7 @@ impl Attempt<'_> {
                 StoreKind::Database => format!("there are {limit} databases"),
                 StoreKind::Postgres => format!("there are {limit} databases on PostgreSQL"),
                 StoreKind::Queue => format!("{limit} apps have queues"),
+                StoreKind::Files => format!("{limit} apps have buckets"),
             };
             return refuse(Code::Precondition, what);
         }

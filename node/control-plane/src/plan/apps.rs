@@ -253,14 +253,15 @@ pub(super) fn remove_app(name: &str, state: &State) -> Result<Planned, Failure> 
     }))
 }
 
-/// The same, and then what it keeps: its database and its jobs.
+/// The same, and then what it keeps: its database, its jobs and its bucket.
 pub(super) fn remove_app_and_data(
     name: &str,
     backup: Option<&str>,
     state: &State,
 ) -> Result<Planned, Failure> {
-    let mut stores =
-        [StoreKind::Database, StoreKind::Queue].map(|kind| kind.name_for(name)).to_vec();
+    let mut stores = [StoreKind::Database, StoreKind::Queue, StoreKind::Files]
+        .map(|kind| kind.name_for(name))
+        .to_vec();
     stores.retain(|store| state.databases.contains_key(store));
     let planned = match state.apps.contains_key(name) || stores.is_empty() {
         true => remove_app(name, state)?,

@@ -91,6 +91,7 @@ pub(super) fn creation(
     let what = match kind {
         StoreKind::Database | StoreKind::Postgres => format!("the database {app}"),
         StoreKind::Queue => format!("the queues of {app}"),
+        StoreKind::Files => format!("the bucket of {app}"),
     };
     let change = DatabaseCommand::Create { verifier, kind };
     commands.push(Command::Database { database: name.clone(), change });
@@ -289,7 +290,7 @@ pub(super) fn archive(
     view: &View,
 ) -> Result<Planned, Failure> {
     let database = find_database(Some(name), state)?;
-    if database.kind == StoreKind::Queue {
+    if !database.kind.is_sql() {
         return Err(Failure::new(Code::Usage, format!("{name} is no database")));
     }
     if database.kind == StoreKind::Postgres && state.format < ARCHIVES_SINCE {

@@ -108,7 +108,7 @@ fn build_steps(
     Ok(platforms.into_iter().map(step).collect())
 }
 
-/// The commands that create the app's database and queues, and the steps that wait for them.
+/// The commands that create the app's stores, and the steps that wait for them.
 fn stores(
     manifest: &Manifest,
     verifiers: &Verifiers,
@@ -120,7 +120,8 @@ fn stores(
         databases::kind_of_database(name, db.engine, state, view).map(|kind| (kind, db.replicas))
     });
     let queues = manifest.queues().map(|queue| (StoreKind::Queue, queue.replicas));
-    for (kind, replicas) in database.transpose()?.into_iter().chain(queues) {
+    let bucket = manifest.local_bucket().map(|bucket| (StoreKind::Files, bucket.replicas));
+    for (kind, replicas) in database.transpose()?.into_iter().chain(queues).chain(bucket) {
         let verifier = verifiers.get(&kind.role()).cloned();
         let (create, wait) = databases::creation(name, kind, replicas + 1, verifier, state)?;
         commands.extend(create);

@@ -125,6 +125,9 @@ pub struct AppRecord {
     pub staged_env: Option<StagedEnv>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub cron: BTreeMap<String, CronRecord>,
+    /// Set by a restore: its workers and cron jobs do not run until an operator resumes them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub paused: bool,
 }
 
 /// The variables of a running deploy. Only its release has them, until that becomes current.
@@ -135,6 +138,14 @@ pub struct StagedEnv {
 }
 
 impl AppRecord {
+    /// The `[files]` section that applies to its bucket: that of the current release, or of the
+    /// newest release that has one.
+    pub fn bucket(&self) -> Option<&rung_bundle::manifest::Bucket> {
+        let current = self.current.and_then(|number| self.releases.get(&number));
+        let mut releases = current.into_iter().chain(self.releases.values().rev());
+        releases.find_map(|release| release.manifest.local_bucket())
+    }
+
     /// The version of the variables that a release runs with.
     pub fn env_version_of(&self, release: u32) -> u64 {
         let staged = self.staged_env.filter(|staged| staged.release == release);

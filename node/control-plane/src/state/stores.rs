@@ -31,6 +31,8 @@ pub enum StoreKind {
     Queue,
     /// People and apps use it by SQL, on a server of PostgreSQL.
     Postgres,
+    /// The metadata of an app's bucket.
+    Files,
 }
 
 impl StoreKind {
@@ -39,13 +41,14 @@ impl StoreKind {
         match self {
             StoreKind::Database | StoreKind::Postgres => Role::Db,
             StoreKind::Queue => Role::Queue,
+            StoreKind::Files => Role::Files,
         }
     }
 
     /// How many a cluster may have.
     pub fn limit(self) -> usize {
         match self {
-            StoreKind::Database | StoreKind::Queue | StoreKind::Postgres => 64,
+            StoreKind::Database | StoreKind::Queue | StoreKind::Postgres | StoreKind::Files => 64,
         }
     }
 
@@ -53,7 +56,7 @@ impl StoreKind {
     pub fn format(self) -> u32 {
         match self {
             StoreKind::Postgres => 4,
-            StoreKind::Database | StoreKind::Queue => self.role().format(),
+            StoreKind::Database | StoreKind::Queue | StoreKind::Files => self.role().format(),
         }
     }
 
@@ -61,7 +64,7 @@ impl StoreKind {
     pub fn engine(self) -> Engine {
         match self {
             StoreKind::Postgres => Engine::Postgres,
-            StoreKind::Database | StoreKind::Queue => Engine::Embedded,
+            StoreKind::Database | StoreKind::Queue | StoreKind::Files => Engine::Embedded,
         }
     }
 
@@ -79,7 +82,13 @@ impl StoreKind {
         match self {
             StoreKind::Database | StoreKind::Postgres => app.to_owned(),
             StoreKind::Queue => format!("queue/{app}"),
+            StoreKind::Files => format!("files/{app}"),
         }
+    }
+
+    /// Whether clients use it by SQL.
+    pub fn is_sql(self) -> bool {
+        self.role() == Role::Db
     }
 
     pub(crate) fn is_database(&self) -> bool {
@@ -131,6 +140,11 @@ fn is_zero(number: &u32) -> bool {
 }
 
 impl DatabaseRecord {
+    /// The app that it belongs to, or the name of a database without one.
+    pub fn owner(&self) -> &str {
+        self.name.split_once('/').map_or(&self.name, |(_, app)| app)
+    }
+
     /// The shard that each slot should be on.
     pub fn slot_owners(&self) -> Vec<u32> {
         let mut owners = vec![0; usize::from(SLOTS)];
@@ -245,12 +259,12 @@ impl State {
 
     /// The databases that people know, on whichever engine.
     pub fn sql_databases(&self) -> impl Iterator<Item = &DatabaseRecord> {
-        self.databases.values().filter(|store| store.kind != StoreKind::Queue)
+        self.databases.values().filter(|store| store.kind.is_sql())
     }
 
     /// A database that people know; none of the stores of queues.
     pub fn database(&self, name: &str) -> Option<&DatabaseRecord> {
-        self.databases.get(name).filter(|store| store.kind != StoreKind::Queue)
+        self.databases.get(name).filter(|store| store.kind.is_sql())
     }
 
     /// Whether a node that has a copy of this group of a store should delete it.

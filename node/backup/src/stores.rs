@@ -1,0 +1,35 @@
+//! What the manager of a kind of store provides for restores.
+
+use std::ops::RangeInclusive;
+
+use futures_util::future::BoxFuture;
+use rung_proto::Failure;
+use rung_repository::Repository;
+
+/// Restores stores of one kind. `folder` is the store's folder in the target, and times are
+/// milliseconds since 1970.
+///
+/// `at: None` means the newest restorable point. So does a time after that point. A time before
+/// the oldest point, or in a gap, is an error that lists the restorable ranges. A damaged or
+/// missing file is an error too, and never yields an older point instead.
+pub trait StoreRestore: Send + Sync {
+    /// The restorable periods, the oldest first, from listings alone.
+    fn ranges(
+        &self,
+        folder: Repository,
+    ) -> BoxFuture<'_, Result<Vec<RangeInclusive<u64>>, Failure>>;
+
+    /// Restores into a scratch directory on this node, checks the result and deletes it. Returns
+    /// the restored point.
+    fn verify(&self, folder: Repository, at: Option<u64>) -> BoxFuture<'_, Result<u64, Failure>>;
+
+    /// Replaces the contents of `store`, whose first shard has its primary on this node. The
+    /// backup is verified before anything changes, and repeating a call is safe. Returns the
+    /// restored point.
+    fn restore<'a>(
+        &'a self,
+        folder: Repository,
+        at: Option<u64>,
+        store: &'a str,
+    ) -> BoxFuture<'a, Result<u64, Failure>>;
+}

@@ -1,0 +1,53 @@
+//! Commands about off-site backups and restored apps.
+
+use rung_proto::Failure;
+
+use super::Attempt;
+use crate::command::BackupCommand;
+use crate::state::{BackupRecord, Update};
+
+impl Attempt<'_> {
+    pub(super) fn backup(&mut self, command: &BackupCommand) -> Result<(), Failure> {
+        let current = self.machine.state.backup.clone();
+        let record = match command {
+            BackupCommand::Setup { target, secrets, keep_ms } => {
+                self.machine.secrets.backup = Some(secrets.clone());
+                // New credentials for the same target keep its history.
+                let same = current.filter(|current| current.target == *target);
+                Some(BackupRecord {
+                    target: target.clone(),
+                    keep_ms: *keep_ms,
+                    revision: self.index,
+                    since_ms: same.as_ref().map_or(self.proposal.at_ms, |same| same.since_ms),
+                    trial: same.and_then(|same| same.trial),
+                })
+            }
+            BackupCommand::Retain { keep_ms } => {
+                current.map(|current| BackupRecord { keep_ms: *keep_ms, ..current })
+            }
+            BackupCommand::Stop => {
+                self.machine.secrets.backup = None;
+                None
+            }
+            BackupCommand::RecordTrial { revision, trial } => {
+                let Some(current) = current.filter(|it| it.revision == *revision) else {
+                    return Ok(());
+                };
+                let message = match trial.problems.first() {
+                    None => format!("a trial restore of {} stores succeeded", trial.stores),
+                    Some(problem) => format!("a trial restore failed: {problem}"),
+                };
+                self.event("backup-trial", message, None, None);
+                Some(BackupRecord { trial: Some(trial.clone()), ..current })
+            }
+            BackupCommand::SetPaused { app, paused } => {
+                let mut record = self.app(app)?;
+                record.paused = *paused;
+                self.put(Update::App(app.clone(), Some(Box::new(record))));
+                return Ok(());
+            }
+        };
+        self.put(Update::Backup(record.map(Box::new)));
+        Ok(())
+    }
+}

@@ -1,0 +1,86 @@
+//! Plans for off-site backups, and for resuming restored apps.
+
+use rung_proto::api::BackupChange;
+use rung_proto::{Code, Failure};
+
+use super::{Planned, Prepared, find_app};
+use crate::command::{BackupCommand, Command};
+use crate::operation::NewOperation;
+use crate::reconcile::app_subject;
+use crate::state::State;
+
+const MIN_KEEP_MS: u64 = 60_000;
+const MAX_KEEP_MS: u64 = 3650 * 86_400_000;
+
+pub(super) fn change(
+    change: &BackupChange,
+    prepared: Prepared,
+    state: &State,
+) -> Result<Planned, Failure> {
+    let (summary, command) = match (change, &state.backup) {
+        (BackupChange::Resume { app }, _) => return resume(app.as_deref(), state),
+        (BackupChange::Setup(setup), _) => {
+            let secrets = prepared.secret;
+            let secrets =
+                secrets.ok_or_else(|| Failure::new(Code::Internal, "the key was not prepared"))?;
+            let (target, keep_ms) = (setup.target.clone(), retention(setup.keep_ms)?);
+            (
+                format!("back up to {}", target.url),
+                BackupCommand::Setup { target, secrets, keep_ms },
+            )
+        }
+        (BackupChange::Stop, None) => return Ok(None),
+        (BackupChange::Stop, Some(backup)) => {
+            (format!("stop backups to {}", backup.target.url), BackupCommand::Stop)
+        }
+        (BackupChange::Retain { .. }, None) => return Err(not_set_up()),
+        (BackupChange::Retain { keep_ms }, Some(backup)) if backup.keep_ms == *keep_ms => {
+            return Ok(None);
+        }
+        (BackupChange::Retain { keep_ms }, Some(_)) => (
+            "change the retention of backups".to_owned(),
+            BackupCommand::Retain { keep_ms: retention(*keep_ms)? },
+        ),
+    };
+    Ok(Some(operation(summary, vec!["backup".to_owned()], vec![command])))
+}
+
+/// The refusal of whatever needs a backup target.
+pub fn not_set_up() -> Failure {
+    Failure::new(Code::Precondition, "off-site backups are not set up")
+        .next("run `ctl backup setup TARGET --key-out FILE`")
+}
+
+fn retention(keep_ms: u64) -> Result<u64, Failure> {
+    match keep_ms {
+        MIN_KEEP_MS..=MAX_KEEP_MS => Ok(keep_ms),
+        _ => Err(Failure::new(Code::Usage, "the retention must be between 1 minute and 10 years")),
+    }
+}
+
+fn resume(app: Option<&str>, state: &State) -> Result<Planned, Failure> {
+    let apps = match app {
+        Some(name) => vec![find_app(name, state)?],
+        None => state.apps.values().collect(),
+    };
+    let names: Vec<&str> = apps.iter().filter(|app| app.paused).map(|app| &*app.name).collect();
+    let unpause = |app: &&str| BackupCommand::SetPaused { app: (*app).to_owned(), paused: false };
+    Ok((!names.is_empty()).then(|| {
+        operation(
+            format!("resume the workers and cron jobs of {}", names.join(", ")),
+            names.iter().map(|app| app_subject(app)).collect(),
+            names.iter().map(unpause).collect(),
+        )
+    }))
+}
+
+fn operation(summary: String, subjects: Vec<String>, commands: Vec<BackupCommand>) -> NewOperation {
+    NewOperation {
+        kind: "backup".to_owned(),
+        summary,
+        subjects,
+        initial: commands.into_iter().map(Command::Backup).collect(),
+        steps: Vec::new(),
+        compensation: Vec::new(),
+    }
+}
