@@ -1,9 +1,11 @@
 //! What roles offer each other without knowing each other.
 
 use std::net::SocketAddr;
+use std::os::fd::OwnedFd;
+use std::path::PathBuf;
 use std::sync::OnceLock;
 
-use rung_proto::InstanceId;
+use rung_proto::{Code, Failure, InstanceId};
 
 /// Says where an instance on this node takes requests now.
 type Doors = Box<dyn Fn(InstanceId) -> Option<SocketAddr> + Send + Sync>;
@@ -11,11 +13,32 @@ type Doors = Box<dyn Fn(InstanceId) -> Option<SocketAddr> + Send + Sync>;
 /// Stops deliveries of jobs to a process.
 type StopDeliveries = Box<dyn Fn(InstanceId) + Send + Sync>;
 
+/// Serves a shared directory until the returned value is dropped.
+type ServeDirectory =
+    Box<dyn Fn(SharedDirectory) -> Result<Box<dyn Send + Sync>, Failure> + Send + Sync>;
+
+/// A FUSE mount of one of an app's `[files] dirs`, which needs a server.
+#[derive(Debug)]
+pub struct SharedDirectory {
+    pub app: String,
+    /// The key prefix of its files, such as `media/`.
+    pub prefix: String,
+    /// `/dev/fuse`, already mounted in the namespace of the app's process.
+    pub device: OwnedFd,
+    /// The owner of every file.
+    pub uid: u32,
+    pub gid: u32,
+    /// An existing directory on the node's disk for files that are being written.
+    pub scratch: PathBuf,
+}
+
 /// The meeting place of roles on one node.
 #[derive(Default)]
 pub struct Offers {
     doors: OnceLock<Doors>,
     stop_deliveries: OnceLock<StopDeliveries>,
+    serve_directory: OnceLock<ServeDirectory>,
+    s3_address: OnceLock<SocketAddr>,
 }
 
 impl Offers {
@@ -43,5 +66,35 @@ impl Offers {
         if let Some(stop) = self.stop_deliveries.get() {
             stop(id);
         }
+    }
+
+    /// Registers the server of shared directories. Only the first call counts.
+    pub fn on_serve_directory(
+        &self,
+        serve: impl Fn(SharedDirectory) -> Result<Box<dyn Send + Sync>, Failure> + Send + Sync + 'static,
+    ) {
+        let _ = self.serve_directory.set(Box::new(serve));
+    }
+
+    /// Serves a shared directory until the returned value is dropped. This call may block briefly,
+    /// so it must not run on a core thread.
+    pub fn serve_directory(
+        &self,
+        directory: SharedDirectory,
+    ) -> Result<Box<dyn Send + Sync>, Failure> {
+        match self.serve_directory.get() {
+            Some(serve) => serve(directory),
+            None => Err(Failure::new(Code::Precondition, "this node does not serve buckets yet")),
+        }
+    }
+
+    /// Registers the loopback address of this node's S3 server. Only the first call counts.
+    pub fn say_s3_address(&self, address: SocketAddr) {
+        let _ = self.s3_address.set(address);
+    }
+
+    /// The loopback address on which this node serves S3 while any bucket exists.
+    pub fn s3_address(&self) -> Option<SocketAddr> {
+        self.s3_address.get().copied()
     }
 }
