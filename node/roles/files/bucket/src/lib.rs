@@ -4,6 +4,8 @@
 //! a majority, and [`Bucket::put`] makes them visible. In between, the caller verifies checksums.
 
 mod error;
+#[cfg(feature = "memory")]
+pub mod memory;
 mod types;
 
 use std::ops::Range;
@@ -18,6 +20,8 @@ pub use types::{
     Attributes, Condition, ListQuery, Listing, NewObject, Object, Part, Staged, Upload,
 };
 
+/// The loopback port on which every node serves the S3 API.
+pub const PORT: u16 = 9900;
 pub const MAX_KEY_BYTES: usize = 1024;
 /// The limit of one PUT or part.
 pub const MAX_PART_BYTES: u64 = 5 << 30;
