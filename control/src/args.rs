@@ -2,6 +2,7 @@
 
 mod apps;
 mod archives;
+mod backup;
 mod cache;
 mod cdn;
 mod certificates;
@@ -25,6 +26,7 @@ use rung_proto::Role;
 
 pub use self::apps::{AppCommand, EnvCommand};
 pub use self::archives::{ArchiveArguments, ArchiveCommand};
+pub use self::backup::{BackupCommand, SetupArguments};
 pub use self::cache::CacheCommand;
 pub use self::cdn::CdnCommand;
 pub use self::certificates::CertCommand;
@@ -74,6 +76,9 @@ Databases:
 Queues and caches:
   queue        Inspect and manage job queues
   cache        Inspect and manage caches
+
+Backups:
+  backup       Set up off-site backups, and restore from them
 
 Domains and CDN:
   cert         Manage TLS certificates for app domains
@@ -282,6 +287,9 @@ pub enum Command {
     /// Manage databases, backups and connection URLs
     #[command(subcommand)]
     Db(DbCommand),
+    /// Set up off-site backups, and restore from them
+    #[command(subcommand)]
+    Backup(BackupCommand),
     /// Inspect and manage job queues
     #[command(subcommand)]
     Queue(QueueCommand),

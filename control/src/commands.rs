@@ -2,6 +2,7 @@
 
 mod apps;
 mod archives;
+mod backup;
 mod cache;
 mod cdn;
 mod certificates;
@@ -78,6 +79,7 @@ pub async fn run(screen: &Screen, arguments: Arguments) -> Result<Exit, Trouble>
         Command::Env(command) => apps::env(screen, &client()?, command).await,
         Command::App(command) => apps::app(screen, &client()?, command).await,
         Command::Db(command) => databases::run(screen, &client()?, command).await,
+        Command::Backup(command) => backup::run(screen, &client()?, command).await,
         Command::Queue(command) => queues::run(screen, &client()?, command).await,
         Command::Cache { command } => cache::run(screen, &client()?, command).await,
         Command::Dns(command) => dns::run(screen, &client()?, command).await,

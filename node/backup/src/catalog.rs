@@ -81,6 +81,12 @@ impl Catalog {
         releases.flat_map(|release| release.digests()).collect()
     }
 
+    /// The bundles and layers that its apps need to run.
+    pub fn current_digests(&self) -> BTreeSet<Digest> {
+        let releases = self.apps.values().filter_map(|app| app.releases.get(&app.current?));
+        releases.flat_map(|release| release.digests()).collect()
+    }
+
     /// The name of a bundle or layer in the target.
     pub fn bundle_name(digest: Digest) -> String {
         format!("{BUNDLES}{digest}")
@@ -131,7 +137,7 @@ impl Catalog {
 /// An app without the state that changes on its own, which would cause needless uploads.
 fn settled(app: &AppRecord) -> AppRecord {
     let mut app = app.clone();
-    // A rollback keeps later releases, but so does a deploy that has not passed its checks.
+    // A later release may belong to a deploy that has not passed its checks.
     let current = app.current;
     app.releases.retain(|number, _| Some(*number) <= current);
     (app.targets, app.cron, app.verifiers, app.staged_env) = Default::default();

@@ -7,18 +7,32 @@
 //! `docs/design/backups.md` describes the layout of a target.
 
 mod catalog;
+mod connection;
+mod peers;
 mod progress;
+mod requests;
+mod retention;
+mod status;
 mod stores;
+mod trial;
+mod uploader;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
+use bytes::Bytes;
+use rung_admin::{Answer, RoleRequest};
 use rung_control_plane::state::StoreKind;
+use rung_control_plane::{State, View};
+use rung_host::clock::now_ms;
+use rung_host::protocol::service;
 use rung_host::{Host, NodeRole};
+use rung_proto::api::Finding;
 use rung_proto::{Code, Failure, Role};
 use rung_repository::Repository;
+use rung_runtime::ChildSpec;
 use tokio::sync::watch;
 
 pub use catalog::{Catalog, CatalogStore};
@@ -28,6 +42,8 @@ pub use stores::StoreRestore;
 /// How often a store's new data is uploaded. With the time of an upload, it bounds what a
 /// disaster can lose.
 pub const UPLOAD_INTERVAL: Duration = Duration::from_secs(20);
+
+const SPOOL: &str = "offsite";
 
 /// The backup target of this cluster, opened for writing.
 #[derive(Clone)]
@@ -51,19 +67,29 @@ pub struct Backups {
     host: Arc<Host>,
     target: watch::Sender<Option<Target>>,
     flushes: watch::Sender<u64>,
+    /// Requests for a trial restore.
+    trials: watch::Sender<()>,
     restorers: Arc<RwLock<BTreeMap<StoreKind, Arc<dyn StoreRestore>>>>,
 }
 
 impl Backups {
     /// # Errors
-    /// When the node has one already.
+    /// When the node has one already, or the spool cannot be created.
     pub fn new(host: &Arc<Host>) -> Result<Self, Failure> {
-        Ok(Self {
+        // Whatever stays is overwritten or removed by its next user.
+        let _ = std::fs::remove_dir_all(host.data.join(SPOOL));
+        host.data.make_private_dir(SPOOL)?;
+        let backups = Self {
             host: Arc::clone(host),
             target: watch::Sender::new(None),
             flushes: watch::Sender::new(0),
+            trials: watch::Sender::new(()),
             restorers: Arc::default(),
-        })
+        };
+        let here = backups.clone();
+        let handler = rung_runtime::service(move |call| peers::serve(here.clone(), call));
+        host.serve_calls(service::BACKUPS, "backups", handler)?;
+        Ok(backups)
     }
 
     /// `None` without a setup, and until this node has received the target's secrets.
@@ -79,7 +105,7 @@ impl Backups {
     /// The directory for data that awaits its upload, and for the scratch files of restores. It
     /// is emptied when the node starts.
     pub fn spool(&self) -> PathBuf {
-        self.host.data.join("offsite")
+        self.host.data.join(SPOOL)
     }
 
     /// Publishes the progress of one shard's backup until the reporter is dropped.
@@ -102,5 +128,21 @@ impl Backups {
 impl NodeRole for Backups {
     fn role(&self) -> Role {
         Role::Control
+    }
+
+    fn everywhere(self: Arc<Self>) -> Vec<ChildSpec> {
+        vec![connection::spec(&self)]
+    }
+
+    fn request(&self, request: RoleRequest) -> Answer<'_, Bytes> {
+        Box::pin(requests::answer(self, request))
+    }
+
+    fn findings(&self, state: &State, view: &View) -> Vec<Finding> {
+        status::findings(state, view, now_ms())
+    }
+
+    fn metrics(&self, out: &mut String) {
+        status::metrics(&self.host.soft.mine().backups, now_ms(), out);
     }
 }

@@ -44,8 +44,8 @@ pub mod service {
     pub const ACTOR_TREE: u16 = 17;
     /// Operations on the metadata of buckets.
     pub const FILES: u16 = 18;
-    /// Asks a node to upload its backups now.
-    pub const BACKUP_FLUSH: u16 = 19;
+    /// Flushes and trial restores of off-site backups.
+    pub const BACKUPS: u16 = 19;
 }
 
 /// Names of the actors that other nodes may call; both have the role control.

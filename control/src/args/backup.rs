@@ -1,0 +1,89 @@
+//! `ctl backup`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+
+use super::ChangeOptions;
+use crate::render::time::parse_duration;
+
+#[derive(Subcommand, Debug)]
+pub enum BackupCommand {
+    /// Start continuous, encrypted backups to an S3 bucket or a directory
+    #[command(after_help = "Store the recovery key away from the cluster: a restore needs it.\n\
+        To replace the credentials, run the command again with the same key.\n\n\
+        Examples:\n  \
+        ctl backup setup s3://backups/prod --endpoint https://s3.example.org \\\n      \
+        --credentials-file s3.env --key-out recovery.key\n  \
+        ctl backup setup /mnt/backups/prod --key-out recovery.key --keep 30d")]
+    Setup(SetupArguments),
+    /// Show the age of each app's newest restorable point
+    #[command(after_help = "Examples:\n  ctl backup status\n  ctl backup status -o wide")]
+    Status,
+    /// Wait until everything that has been acknowledged is in the target
+    #[command(after_help = "Example:\n  ctl backup now --timeout 1h")]
+    Now {
+        /// Maximum time to wait
+        #[arg(long, value_name = "TIME", default_value = "10m", value_parser = parse_duration)]
+        timeout: Duration,
+    },
+    /// Run a trial restore of all data into scratch directories, as the cluster does weekly
+    #[command(after_help = "Example:\n  ctl backup verify")]
+    Verify {
+        /// Maximum time to wait
+        #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parse_duration)]
+        timeout: Duration,
+    },
+    /// Start the workers and cron jobs of restored apps
+    #[command(after_help = "Examples:\n  ctl backup resume\n  ctl backup resume shop")]
+    Resume {
+        /// App name [default: all paused apps]
+        app: Option<String>,
+        #[command(flatten)]
+        options: ChangeOptions,
+    },
+    /// Change the retention period
+    #[command(after_help = "A shorter period deletes older backups.\n\n\
+        Example:\n  \
+        ctl backup keep 30d")]
+    Keep {
+        /// Retention period for point-in-time recovery
+        #[arg(value_name = "TIME", value_parser = parse_duration)]
+        period: Duration,
+        #[command(flatten)]
+        options: ChangeOptions,
+    },
+    /// Stop backups; the target keeps its contents
+    #[command(after_help = "Example:\n  ctl backup stop")]
+    Stop {
+        #[command(flatten)]
+        options: ChangeOptions,
+    },
+}
+
+#[derive(Args, Debug)]
+pub struct SetupArguments {
+    /// s3://BUCKET/PREFIX, or a directory that every node has mounted
+    pub target: String,
+    /// URL of the S3 service [default: AWS]
+    #[arg(long, value_name = "URL")]
+    pub endpoint: Option<String>,
+    /// Region of the bucket
+    #[arg(long)]
+    pub region: Option<String>,
+    /// AWS credentials file, or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY as NAME=value lines
+    #[arg(long, value_name = "FILE")]
+    pub credentials_file: Option<PathBuf>,
+    /// File for a new recovery key; a key that is already in it is used instead
+    #[arg(long, value_name = "FILE", required_unless_present = "key", conflicts_with = "key")]
+    pub key_out: Option<PathBuf>,
+    /// File with an existing recovery key
+    #[arg(long, value_name = "FILE")]
+    pub key: Option<PathBuf>,
+    /// Retention period for point-in-time recovery [default: the current one, or 7d]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    pub keep: Option<Duration>,
+    #[command(flatten)]
+    pub options: ChangeOptions,
+}

@@ -1,0 +1,122 @@
+//! `ctl backup`.
+
+mod setup;
+
+use std::time::Duration;
+
+use rung_proto::api::{BackupChange, BackupProgress, BackupStatus, Change};
+use rung_proto::{Code, Failure};
+use tokio::time::{Instant, sleep};
+
+use crate::args::BackupCommand;
+use crate::client::Client;
+use crate::mutation;
+use crate::output::{Exit, Screen, Trouble};
+use crate::render::text::clean;
+use crate::render::{backups, time};
+
+const PATH: &str = "/api/v1/roles/control/backup";
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// A flush is repeated for nodes that took an upload over, or whose clocks are behind.
+const FLUSH_INTERVAL: Duration = Duration::from_secs(3);
+
+pub async fn run(
+    screen: &Screen,
+    client: &Client,
+    command: BackupCommand,
+) -> Result<Exit, Trouble> {
+    let (change, options) = match command {
+        BackupCommand::Setup(args) => return setup::run(screen, client, args).await,
+        BackupCommand::Status => return Ok(show(screen, &client.get(PATH).await?)),
+        BackupCommand::Now { timeout } => {
+            return Ok(show(screen, &flush(screen, client, Instant::now() + timeout).await?));
+        }
+        BackupCommand::Verify { timeout } => {
+            return verify(screen, client, Instant::now() + timeout).await;
+        }
+        BackupCommand::Resume { app, options } => (BackupChange::Resume { app }, options),
+        BackupCommand::Keep { period, options } => {
+            (BackupChange::Retain { keep_ms: millis(period) }, options)
+        }
+        BackupCommand::Stop { options } => (BackupChange::Stop, options),
+    };
+    mutation::run(screen, client, Change::Backup { change }, &options).await
+}
+
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+fn show(screen: &Screen, status: &BackupStatus) -> Exit {
+    screen.show(
+        status,
+        |status| status.apps.iter().map(|app| app.name.clone()).collect(),
+        |status| backups::status(screen, status),
+    );
+    Exit::Done
+}
+
+/// Waits until the target has everything that was acknowledged before the call.
+async fn flush(
+    screen: &Screen,
+    client: &Client,
+    deadline: Instant,
+) -> Result<BackupStatus, Failure> {
+    let path = format!("{PATH}/flush");
+    let mut status: BackupStatus = client.long_change(&path, &()).await?;
+    let (wanted_ms, mut flushed, mut reported) = (status.now_ms, Instant::now(), None);
+    loop {
+        let stores = status.apps.iter().flat_map(|app| &app.stores);
+        let is_late = |it: &&BackupProgress| it.complete_ms.is_none_or(|ms| ms < wanted_ms);
+        let late: Vec<_> = status.configuration.iter().chain(stores).filter(is_late).collect();
+        if late.is_empty() && status.target.is_some() {
+            return Ok(status);
+        }
+        let problem = late.iter().find_map(|it| it.problem.as_deref()).map(clean);
+        if Instant::now() >= deadline {
+            let names: Vec<String> = late.iter().map(|it| backups::name(it)).collect();
+            let what = format!("the target does not have all of {} yet", names.join(", "));
+            return Err(Failure::new(Code::Unreachable, what)
+                .because(problem.unwrap_or_else(|| "the upload is still running".to_owned()))
+                .next("the uploads continue; see `ctl backup status`"));
+        }
+        if let Some(problem) = problem.filter(|problem| reported.as_ref() != Some(problem)) {
+            screen.note(&format!("still waiting: {problem}"));
+            reported = Some(problem);
+        }
+        sleep(POLL_INTERVAL).await;
+        status = match flushed.elapsed() >= FLUSH_INTERVAL {
+            true => {
+                flushed = Instant::now();
+                client.long_change(&path, &()).await?
+            }
+            false => client.get(PATH).await?,
+        };
+    }
+}
+
+async fn verify(screen: &Screen, client: &Client, deadline: Instant) -> Result<Exit, Trouble> {
+    flush(screen, client, deadline).await?;
+    let started: BackupStatus = client.long_change(&format!("{PATH}/trial"), &()).await?;
+    screen.note("restoring every store into a scratch directory");
+    let trial = loop {
+        let status: BackupStatus = client.get(PATH).await?;
+        if let Some(trial) = status.trial.filter(|trial| trial.at_ms >= started.now_ms) {
+            break trial;
+        }
+        if Instant::now() >= deadline {
+            let failure = Failure::new(Code::OutcomeUnknown, "the trial restore has not finished");
+            return Err(failure.next("`ctl backup status` will show its result").into());
+        }
+        sleep(POLL_INTERVAL).await;
+    };
+    screen.show(
+        &trial,
+        |trial| trial.problems.clone(),
+        |trial| match &trial.problems[..] {
+            [] => format!("restored {} stores in {}\n", trial.stores, time::took(trial.took_ms)),
+            problems => problems.iter().map(|it| format!("failed: {}\n", clean(it))).collect(),
+        },
+    );
+    Ok(Exit::failed_if(!trial.problems.is_empty()))
+}

@@ -1,0 +1,87 @@
+//! `ctl backup setup`.
+
+use std::fs::{File, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+
+use rung_proto::api::{
+    BackupChange, BackupSecrets, BackupSetup, BackupStatus, BackupTarget, Change,
+};
+use rung_proto::{Code, Failure};
+use rung_repository::{RecoveryKey, parse_credentials, parse_target};
+
+use super::{PATH, millis};
+use crate::args::SetupArguments;
+use crate::client::Client;
+use crate::deadline::Deadline;
+use crate::files::read_text;
+use crate::mutation;
+use crate::output::{Exit, Screen, Trouble};
+
+const DEFAULT_KEEP_MS: u64 = 7 * 86_400_000;
+
+pub async fn run(screen: &Screen, client: &Client, args: SetupArguments) -> Result<Exit, Trouble> {
+    let target = parse_target(&args.target, args.endpoint.as_deref(), args.region.as_deref())
+        .map_err(Failure::from)?;
+    let (access_key_id, secret_access_key) =
+        credentials(&target, args.credentials_file.as_deref())?;
+    let existing = args.key.as_deref().or(args.key_out.as_deref().filter(|path| path.exists()));
+    let key = existing.map_or_else(|| Ok(RecoveryKey::generate()), read_key)?;
+    let current: BackupStatus = client.get(PATH).await?;
+    let current_ms = current.target.map_or(DEFAULT_KEEP_MS, |_| current.keep_ms);
+    let setup = BackupSetup {
+        target,
+        secrets: BackupSecrets { key: key.expose(), access_key_id, secret_access_key },
+        keep_ms: args.keep.map_or(current_ms, millis),
+    };
+    let change = Change::Backup { change: BackupChange::Setup(setup.clone()) };
+    if args.options.dry_run {
+        return mutation::run(screen, client, change, &args.options).await;
+    }
+    // A refusal by the cluster must come before a key is written or the target is touched.
+    let mut plan = mutation::request(change.clone());
+    plan.dry_run = true;
+    mutation::send(screen, client, &plan, Deadline::start(args.options.patience)).await?;
+    if let (None, Some(path)) = (existing, &args.key_out) {
+        write_key(path, &key).map_err(|error| {
+            Failure::new(Code::Usage, format!("{} cannot be written", path.display()))
+                .because(error)
+        })?;
+        screen.note(&format!(
+            "wrote the recovery key to {}; store it away from the cluster, a restore needs it",
+            path.display()
+        ));
+    }
+    let _: BackupTarget = client.long_change(&format!("{PATH}/claim"), &setup).await?;
+    let exit = mutation::run(screen, client, change, &args.options).await?;
+    screen.note("the first upload has begun; `ctl backup now` waits for it");
+    Ok(exit)
+}
+
+fn credentials(target: &BackupTarget, file: Option<&Path>) -> Result<(String, String), Failure> {
+    match (target.url.starts_with("s3://"), file) {
+        (true, Some(file)) => Ok(parse_credentials(read_text(file)?.as_bytes())?),
+        (true, None) => Err(Failure::new(Code::Usage, "an S3 target needs credentials")
+            .next("add --credentials-file FILE")),
+        (false, Some(_)) => Err(Failure::new(Code::Usage, "a directory needs no credentials")
+            .next("remove --credentials-file, or write the target as s3://BUCKET/PREFIX")),
+        (false, None) => Ok(Default::default()),
+    }
+}
+
+fn read_key(path: &Path) -> Result<RecoveryKey, Failure> {
+    RecoveryKey::parse(read_text(path)?.as_bytes()).map_err(|error| {
+        Failure::new(Code::Usage, format!("{} holds no recovery key", path.display()))
+            .because(error)
+            .next("name the key's file with --key, or a new file with --key-out")
+    })
+}
+
+/// The key is on disk before anything is encrypted with it.
+fn write_key(path: &Path, key: &RecoveryKey) -> io::Result<()> {
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
+    file.write_all(key.to_file_text().as_bytes())?;
+    file.sync_all()?;
+    File::open(std::path::absolute(path)?.parent().unwrap_or(path))?.sync_all()
+}

@@ -1,0 +1,69 @@
+//! The requests of `ctl backup`.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use rung_admin::{RoleRequest, Verb};
+use rung_control_plane::formats;
+use rung_control_plane::plan::no_backups;
+use rung_host::clock::now_ms;
+use rung_host::role::{json, unknown_request};
+use rung_proto::api::{BackupSetup, BackupStatus, BackupTarget};
+use rung_proto::{Code, Failure, Role};
+use rung_repository::Repository;
+
+use crate::peers::{self, PeerRequest};
+use crate::{Backups, status};
+
+const PEER_TIMEOUT: Duration = Duration::from_secs(5);
+const BACKUPS_SINCE: u32 = 10;
+
+pub(crate) async fn answer(backups: &Backups, request: RoleRequest) -> Result<Bytes, Failure> {
+    let (verb, path) = request.parts();
+    match (verb, &path[..]) {
+        (Verb::Get, ["backup"]) => json(&current(backups)),
+        (Verb::Post, ["backup", "claim"]) => json(&claim(backups, request.json()?).await?),
+        (Verb::Post, ["backup", "flush"]) => json(&flush(backups).await?),
+        (Verb::Post, ["backup", "trial"]) => json(&trial(backups).await?),
+        _ => Err(unknown_request(Role::Control, &request)),
+    }
+}
+
+fn current(backups: &Backups) -> BackupStatus {
+    status::status(&backups.host.control.state(), &backups.host.view(), now_ms())
+}
+
+async fn claim(backups: &Backups, setup: BackupSetup) -> Result<BackupTarget, Failure> {
+    let state = backups.host.control.state();
+    if state.format < BACKUPS_SINCE {
+        let waited_for = formats::waited_for(&state, &backups.host.view());
+        return Err(formats::not_yet("an off-site backup", &waited_for));
+    }
+    Repository::claim(&setup.target, &setup.secrets, state.cluster.id, &state.cluster.name).await?;
+    Ok(setup.target)
+}
+
+/// The status has the latest clock of any node. A node that reports a backup as complete through
+/// that time, by its own clock, has everything that was acknowledged before the request.
+async fn flush(backups: &Backups) -> Result<BackupStatus, Failure> {
+    let (host, mut status) = (&backups.host, current(backups));
+    status.target.as_ref().ok_or_else(no_backups)?;
+    let (state, view) = (host.control.state(), host.view());
+    let nodes = state.nodes.keys().filter(|node| view.is_up(**node));
+    let calls = nodes.map(|node| peers::call(host, *node, &PeerRequest::Flush, PEER_TIMEOUT));
+    // A node that does not respond uploads at its next interval.
+    status.now_ms = join_all(calls).await.into_iter().flatten().fold(status.now_ms, u64::max);
+    Ok(status)
+}
+
+/// The status has the leader's clock from before the trial.
+async fn trial(backups: &Backups) -> Result<BackupStatus, Failure> {
+    let (host, status) = (&backups.host, current(backups));
+    status.target.as_ref().ok_or_else(no_backups)?;
+    let leader = host.control.leadership().leader.ok_or_else(|| {
+        Failure::new(Code::NoQuorum, "the control group has no leader").next("see `ctl status`")
+    })?;
+    let now_ms = peers::call(host, leader, &PeerRequest::Trial, PEER_TIMEOUT).await?;
+    Ok(BackupStatus { now_ms, ..status })
+}

@@ -1,0 +1,114 @@
+//! Deletes expired catalogs, and the bundles and stores that only they refer to. Each store that
+//! still exists prunes its own folder.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use rung_host::clock::now_ms;
+use rung_proto::Failure;
+use rung_repository::Repository;
+use tokio::time::Instant;
+
+use crate::catalog::BUNDLES;
+use crate::{Backups, Catalog, Target};
+
+const MAX_INTERVAL: Duration = Duration::from_secs(3600);
+/// A pass shares its actor with the uploads of catalogs, so it is interrupted after this time and
+/// continues after the next upload.
+const STEP_TIMEOUT: Duration = Duration::from_secs(10);
+const STORES: &str = "stores/";
+
+#[derive(Default)]
+pub(crate) struct Pruner {
+    /// The bundles and folders that each retained catalog refers to, by its time.
+    references: BTreeMap<u64, BTreeSet<String>>,
+    next_pass: Option<Instant>,
+}
+
+impl Pruner {
+    /// Continues a pass, if one is due.
+    pub async fn step(&mut self, backups: &Backups, target: &Target) -> Result<(), Failure> {
+        if self.next_pass.is_some_and(|at| Instant::now() < at) {
+            return Ok(());
+        }
+        let Ok(result) = tokio::time::timeout(STEP_TIMEOUT, self.pass(backups, target)).await
+        else {
+            return Ok(());
+        };
+        let interval = Duration::from_millis(target.keep_ms / 4).min(MAX_INTERVAL);
+        self.next_pass = Some(Instant::now() + interval);
+        result
+    }
+
+    async fn pass(&mut self, backups: &Backups, target: &Target) -> Result<(), Failure> {
+        let repository = &target.repository;
+        // Whatever is created after these listings is not deleted.
+        let bundles = repository.list(BUNDLES).await?;
+        let stores = repository.folders(STORES).await?;
+        let (state, secrets) = backups.host.leader_requests.export().await?;
+        let mut needed = references(&Catalog::of(&state, secrets));
+
+        let times = Catalog::times(repository).await?;
+        let (expired, retained) = split(&times, now_ms().saturating_sub(target.keep_ms));
+        for at_ms in expired {
+            repository.delete(&Catalog::name(*at_ms)).await?;
+        }
+        self.references.retain(|at_ms, _| retained.contains(at_ms));
+        for at_ms in retained {
+            if !self.references.contains_key(at_ms) {
+                let catalog = Catalog::load(repository, *at_ms).await?;
+                self.references.insert(*at_ms, references(&catalog));
+            }
+        }
+        needed.extend(self.references.values().flatten().cloned());
+
+        for bundle in bundles.iter().filter(|bundle| !needed.contains(&bundle.name)) {
+            repository.delete(&bundle.name).await?;
+        }
+        for folder in stores.iter().map(|name| format!("{STORES}{name}")) {
+            if !needed.contains(&folder) {
+                delete_all(&repository.folder(&folder)).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn references(catalog: &Catalog) -> BTreeSet<String> {
+    let folders = catalog.stores.values().map(|store| store.folder.clone());
+    catalog.digests().into_iter().map(Catalog::bundle_name).chain(folders).collect()
+}
+
+/// Splits ascending times into expired and retained ones. The catalog that was in effect at
+/// `since_ms` is retained, however old it is.
+fn split(times: &[u64], since_ms: u64) -> (&[u64], &[u64]) {
+    times.split_at(times.partition_point(|at_ms| *at_ms <= since_ms).saturating_sub(1))
+}
+
+async fn delete_all(folder: &Repository) -> Result<(), Failure> {
+    let mut after = String::new();
+    loop {
+        let page = folder.list_page("", &after).await?;
+        let Some(last) = page.last() else { return Ok(()) };
+        after.clone_from(&last.name);
+        for entry in &page {
+            folder.delete(&entry.name).await?;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::split;
+
+    #[test]
+    fn every_point_of_the_period_keeps_its_catalog() {
+        let times = [10, 20, 30];
+        for (since_ms, retained) in
+            [(0, &times[..]), (19, &times[..]), (20, &times[1..]), (99, &times[2..])]
+        {
+            assert_eq!(split(&times, since_ms).1, retained, "{since_ms}");
+        }
+        assert!(split(&[], 5).1.is_empty());
+    }
+}

@@ -1,0 +1,107 @@
+//! The leader's actor for the weekly trial restore, which proves that the backups can be read.
+
+use std::time::Duration;
+
+use rung_control_plane::Command;
+use rung_control_plane::command::BackupCommand;
+use rung_control_plane::state::{BackupRecord, DatabaseRecord};
+use rung_host::clock::now_ms;
+use rung_proto::api::TrialRestore;
+use rung_proto::{Code, Failure};
+use rung_runtime::{Actor, ChildSpec, Context, TaskResult};
+
+use crate::peers::{self, PeerRequest};
+use crate::{Backups, Catalog, Target};
+
+const HOUR_MS: u64 = 3_600_000;
+pub(crate) const WEEK_MS: u64 = 7 * 24 * HOUR_MS;
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+const STORE_TIMEOUT: Duration = Duration::from_secs(3600);
+const MAX_PROBLEMS: usize = 16;
+
+pub(crate) fn spec(backups: &Backups, target: &Target) -> ChildSpec {
+    let (backups, target) = (backups.clone(), target.clone());
+    ChildSpec::actor("trial-restore", move |cx| {
+        cx.watch(backups.trials.subscribe(), || Message::Requested);
+        cx.every(CHECK_INTERVAL, || Message::Check);
+        Trial { backups: backups.clone(), target: target.clone() }
+    })
+}
+
+enum Message {
+    Check,
+    Requested,
+}
+
+struct Trial {
+    backups: Backups,
+    target: Target,
+}
+
+/// An hour after the setup, a day after a failure, and otherwise weekly.
+fn due_ms(record: &BackupRecord) -> u64 {
+    match &record.trial {
+        None => record.since_ms + HOUR_MS,
+        Some(trial) if trial.problems.is_empty() => trial.at_ms + WEEK_MS,
+        Some(trial) => trial.at_ms + 24 * HOUR_MS,
+    }
+}
+
+impl Actor for Trial {
+    type Message = Message;
+    const INTERRUPTIBLE: bool = true;
+
+    async fn handle(&mut self, message: Message, _: &Context<Message>) -> TaskResult {
+        let control = &self.backups.host.control;
+        let is_due = control.state().backup.as_ref().is_some_and(|it| now_ms() >= due_ms(it));
+        if is_due || matches!(message, Message::Requested) {
+            let (revision, trial) = (self.target.revision, self.run().await);
+            let command = Command::Backup(BackupCommand::RecordTrial { revision, trial });
+            if control.propose(command, "", None).await.is_err() {
+                tracing::warn!("the result of a trial restore was not recorded");
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Trial {
+    #[tracing::instrument(name = "trial_restore", skip_all)]
+    async fn run(&self) -> TrialRestore {
+        let mut trial = TrialRestore { at_ms: now_ms(), ..TrialRestore::default() };
+        if let Err(failure) = self.verify_configuration().await {
+            trial.problems.push(format!("the configuration: {failure}"));
+        }
+        for store in self.backups.host.control.state().databases.values() {
+            trial.stores += 1;
+            if let Err(failure) = self.verify_store(store).await {
+                trial.problems.push(format!("{}: {failure}", store.name));
+            }
+        }
+        trial.problems.truncate(MAX_PROBLEMS);
+        trial.took_ms = now_ms().saturating_sub(trial.at_ms);
+        trial
+    }
+
+    /// Reads the newest catalog and the bundles of its current releases.
+    async fn verify_configuration(&self) -> Result<(), Failure> {
+        let repository = &self.target.repository;
+        let newest = Catalog::times(repository).await?.pop();
+        let newest = newest.ok_or_else(|| Failure::new(Code::NotFound, "there is no catalog"))?;
+        let scratch = self.backups.spool().join("trial-bundle");
+        for digest in Catalog::load(repository, newest).await?.current_digests() {
+            repository.get_file(&Catalog::bundle_name(digest), &scratch).await?;
+            let _ = tokio::fs::remove_file(&scratch).await;
+        }
+        Ok(())
+    }
+
+    /// Has a replica's node restore the store, since only such a node is sure to have its engine.
+    async fn verify_store(&self, store: &DatabaseRecord) -> Result<(), Failure> {
+        let view = self.backups.host.view();
+        let node = store.shards.values().next().and_then(|shard| view.archiver(shard.group));
+        let node = node.ok_or_else(|| Failure::new(Code::Unreachable, "no replica is serving"))?;
+        let request = PeerRequest::Verify { kind: store.kind, folder: store.backup_folder() };
+        peers::call(&self.backups.host, node, &request, STORE_TIMEOUT).await.map(drop)
+    }
+}
