@@ -52,10 +52,9 @@ pub fn shown<'a>(host: &str, state: &'a State) -> Option<(&'a String, &'a Certif
     own.or_else(|| state.certificates.iter().find(|(_, record)| has(record)))
 }
 
-/// The host names that apps are reached by.
+/// The host names of apps and of their buckets.
 pub fn hosts(state: &State) -> Vec<String> {
-    let manifests = state.apps.values().filter_map(|app| app.manifest());
-    let hosts = manifests.flat_map(|manifest| manifest.hosts());
+    let hosts = state.apps.values().flat_map(|app| [app.site_hosts(), app.bucket_hosts()].concat());
     hosts.collect::<BTreeSet<String>>().into_iter().collect()
 }
 
@@ -99,6 +98,7 @@ pub fn trouble(host: &str, why: String, least_ms: u64, state: &State, now_ms: u6
 
 #[cfg(test)]
 mod tests {
+    use rung_bundle::manifest::Bucket;
     use rung_proto::api::{CertificateAuthority, CertificateChange, Change};
 
     use super::*;
@@ -216,6 +216,16 @@ mod tests {
         begin(&mut machine, CertificateChange::Manual);
         assert_eq!(due(&machine.state, 80 * DAY), [""; 0]);
         assert!(machine.state.certificates["photos.test"].issued.is_some());
+    }
+
+    #[test]
+    fn both_hosts_of_a_bucket_get_a_certificate() {
+        let mut machine = with_authority(Some("PEM"));
+        let release = machine.state.apps.get_mut("photos").unwrap().releases.get_mut(&1).unwrap();
+        let domain = Some("files.test".to_owned());
+        release.manifest.bucket = Some(Bucket { domain, ..Bucket::default() });
+        let expected = ["files.test", "photos.files.test", "photos.test", "www.photos.test"];
+        assert_eq!(due(&machine.state, DAY), expected);
     }
 
     #[test]

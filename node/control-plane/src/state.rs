@@ -22,6 +22,7 @@ use crate::operation::OperationRecord;
 
 mod apps;
 mod backups;
+mod bucket_routes;
 mod caches;
 mod certificates;
 mod runs;

@@ -73,7 +73,7 @@ pub(super) fn refuse_covered_domains(
         refuse_taken(domain.strip_prefix("www.").unwrap_or(domain))?;
         refuse_taken(&format!("www.{domain}"))?;
     }
-    Ok(())
+    state.refuse_bucket_host_conflicts(app, manifest)
 }
 
 /// Which way through the data centers.
