@@ -4,6 +4,9 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use crate::settings::Settings;
 
+/// The ports of load balancers, which the URLs of other roles name too.
+pub const HTTP_PORT: PortSpec = PortSpec::public(8080);
+pub const HTTPS_PORT: PortSpec = PortSpec::public(8443);
 const MESH: PortSpec = PortSpec::private(7400);
 const ADMIN: PortSpec = PortSpec::private(7401);
 

@@ -11,6 +11,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use rand::seq::SliceRandom;
+use rung_bundle::Manifest;
 use rung_control_plane::State;
 use rung_control_plane::bindings::{bound_roles, credential_name};
 use rung_control_plane::command::Environment;
@@ -30,6 +31,18 @@ pub struct Process<'a> {
     pub instance: InstanceId,
     /// The app's password for this role, if it has one.
     pub password: Option<&'a str>,
+    /// The manifest of its release.
+    pub manifest: Option<&'a Manifest>,
+    /// The variables of `ctl env`.
+    pub variables: &'a Environment,
+}
+
+impl Process<'_> {
+    /// Whether the app sets a variable itself, with `ctl env` or in `rung.toml`.
+    pub fn sets(&self, name: &str) -> bool {
+        let has = |it: &Manifest| it.env.contains_key(name) || it.env_refs.contains_key(name);
+        self.variables.contains_key(name) || self.manifest.is_some_and(has)
+    }
 }
 
 type Provider = Box<dyn Fn(Process<'_>) -> Vec<(&'static str, String)> + Send + Sync>;
@@ -60,6 +73,7 @@ impl Bindings {
 pub struct AppEnvironment<'a> {
     bindings: &'a Bindings,
     app: &'a str,
+    manifest: Option<&'a Manifest>,
     secrets: EnvAnswer,
 }
 
@@ -70,7 +84,13 @@ impl AppEnvironment<'_> {
         let providers = self.bindings.providers.read().unwrap_or_else(PoisonError::into_inner);
         for (role, provider) in providers.iter() {
             let password = self.secrets.passwords.get(role).map(String::as_str);
-            let provided = provider(Process { app: self.app, instance, password });
+            let provided = provider(Process {
+                app: self.app,
+                instance,
+                password,
+                manifest: self.manifest,
+                variables: &self.secrets.variables,
+            });
             variables.extend(provided.into_iter().map(|(name, value)| (name.to_owned(), value)));
         }
         variables
@@ -85,7 +105,7 @@ impl Host {
     #[tracing::instrument(level = "debug", skip(self, state), err(level = "debug"))]
     pub async fn app_environment<'a>(
         &'a self,
-        state: &State,
+        state: &'a State,
         app: &'a str,
         release: u32,
     ) -> Result<AppEnvironment<'a>, Failure> {
@@ -117,7 +137,8 @@ impl Host {
                 .because("no voter returned their current version")
                 .next("check the control group with `ctl status`")
         })?;
-        Ok(AppEnvironment { bindings: &self.bindings, app, secrets })
+        let manifest = record.releases.get(&release).map(|release| &release.manifest);
+        Ok(AppEnvironment { bindings: &self.bindings, app, manifest, secrets })
     }
 
     async fn fetch_secrets(&self, app: &str, staged: bool) -> Option<EnvAnswer> {
@@ -191,12 +212,13 @@ mod tests {
 
         let bindings = Bindings::load(&data);
         for (role, name) in [(Role::Queue, "QUEUE_URL"), (Role::Cache, "CACHE_URL")] {
-            bindings.provide(role, move |Process { app, instance, password }| {
+            bindings.provide(role, move |Process { app, instance, password, .. }| {
                 Vec::from_iter(password.map(|it| (name, format!("{app}:{it}:{}", instance.0))))
             });
         }
         let secrets = bindings.secrets.get("shop").await.unwrap();
-        let environment = AppEnvironment { bindings: &bindings, app: "shop", secrets };
+        let environment =
+            AppEnvironment { bindings: &bindings, app: "shop", manifest: None, secrets };
         assert_eq!(
             json!(environment.for_process(InstanceId(7))),
             json!({ "A": "1", "CACHE_URL": "shop:c:7" })
