@@ -1,0 +1,90 @@
+//! Files with S3 access keys.
+
+use std::collections::BTreeMap;
+
+use crate::{RepositoryError, Result};
+
+#[derive(Default)]
+struct Profile<'a> {
+    id: Option<&'a str>,
+    secret: Option<&'a str>,
+    token: Option<&'a str>,
+}
+
+impl<'a> Profile<'a> {
+    fn set(&mut self, name: &str, value: &'a str) -> Result<()> {
+        let letters = name.chars().filter(char::is_ascii_alphabetic);
+        let name = letters.collect::<String>().to_ascii_lowercase();
+        let slot = match name.rsplit("aws").next().unwrap_or_default() {
+            "accesskeyid" | "accesskey" => &mut self.id,
+            "secretaccesskey" | "secretkey" => &mut self.secret,
+            "sessiontoken" => &mut self.token,
+            _ => return Ok(()),
+        };
+        match unquote(value) {
+            "" => Ok(()),
+            value if slot.replace(value).is_none_or(|earlier| earlier == value) => Ok(()),
+            _ => Err(invalid("it contains more than one pair of keys")),
+        }
+    }
+}
+
+/// Returns the access key id and the secret key from an AWS credentials file, `NAME=value` lines,
+/// or the CSV file of the AWS console. Of several profiles, `default` is used.
+pub fn parse_credentials(file: &[u8]) -> Result<(String, String)> {
+    let text = rung_bundle::text::decode(file).map_err(|error| invalid(&error.to_string()))?;
+    let mut profiles = read_profiles(&text)?;
+    profiles.retain(|_, profile| profile.id.is_some() || profile.secret.is_some());
+    let profile = match profiles.remove("default") {
+        Some(profile) => profile,
+        None if profiles.len() > 1 => {
+            return Err(invalid("it has several profiles and no [default]"));
+        }
+        None => profiles.into_values().next().unwrap_or_default(),
+    };
+    if profile.token.is_some() {
+        return Err(invalid("it has a session token, and temporary credentials are not supported"));
+    }
+    let check = |value: Option<&str>, what: &str| match value {
+        Some(value) if value.chars().all(|c| c.is_ascii_graphic()) => Ok(value.to_owned()),
+        Some(_) => Err(invalid(&format!("the {what} contains spaces or non-ASCII characters"))),
+        None => Err(invalid(&format!("it has no {what}"))),
+    };
+    Ok((check(profile.id, "access key id")?, check(profile.secret, "secret access key")?))
+}
+
+fn read_profiles(text: &str) -> Result<BTreeMap<&str, Profile<'_>>> {
+    let lines = text.lines().map(str::trim);
+    let lines: Vec<_> = lines.filter(|it| !it.is_empty() && !it.starts_with(['#', ';'])).collect();
+    let (mut profiles, mut section) = (BTreeMap::<_, Profile<'_>>::new(), "default");
+    if let [header, rows @ ..] = lines.as_slice()
+        && !header.contains('=')
+        && let Some(separator) = header.chars().find(|c| matches!(c, ',' | ';' | '\t'))
+    {
+        let cells = rows.iter().flat_map(|row| header.split(separator).zip(row.split(separator)));
+        for (name, value) in cells {
+            profiles.entry(section).or_default().set(name, value)?;
+        }
+        return Ok(profiles);
+    }
+    for line in lines {
+        if let Some((name, _)) = line.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
+            section = name.trim();
+        } else if let Some((name, value)) = line.split_once('=').or_else(|| line.split_once(':')) {
+            profiles.entry(section).or_default().set(name, value)?;
+        }
+    }
+    Ok(profiles)
+}
+
+/// Removes quotes and a trailing comment.
+fn unquote(value: &str) -> &str {
+    let value = value.trim();
+    let quoted = |quote| Some(value.strip_prefix(quote)?.split_once(quote)?.0);
+    let bare = || value.split(" #").next().unwrap_or_default().trim_end();
+    quoted('"').or_else(|| quoted('\'')).unwrap_or_else(bare)
+}
+
+fn invalid(why: &str) -> RepositoryError {
+    RepositoryError::InvalidCredentials { why: why.to_owned() }
+}

@@ -1,0 +1,53 @@
+//! The URL or path of a target.
+
+use rung_proto::api::BackupTarget;
+use rung_s3_client::{Client, Config};
+
+use crate::{RepositoryError, Result, is_plain_path};
+
+/// Splits `s3://BUCKET/KEY` into the bucket and the key, which may be empty.
+pub fn split_s3_url(url: &str) -> Option<(&str, &str)> {
+    let (_, rest) = url.split_once("://").filter(|(it, _)| it.eq_ignore_ascii_case("s3"))?;
+    Some(rest.split_once('/').unwrap_or((rest, "")))
+}
+
+/// Validates and normalizes a target. A directory becomes absolute.
+pub fn parse_target(
+    url: &str,
+    endpoint: Option<&str>,
+    region: Option<&str>,
+) -> Result<BackupTarget> {
+    let Some((bucket, prefix)) = split_s3_url(url) else {
+        if url.contains("://") || url.to_ascii_lowercase().starts_with("s3:") {
+            return Err(invalid(
+                "a URL must start with s3://; the service's URL goes in --endpoint",
+            ));
+        }
+        if endpoint.is_some() || region.is_some() {
+            return Err(invalid("--endpoint and --region apply only to s3:// targets"));
+        }
+        let path = std::path::absolute(url).map_err(|error| invalid(&error.to_string()))?;
+        let path: std::path::PathBuf = path.components().collect();
+        let url = path.to_str().ok_or_else(|| invalid("the directory's path is not UTF-8"))?;
+        return Ok(BackupTarget { url: url.to_owned(), endpoint: None, region: None });
+    };
+    let url = match prefix.trim_end_matches('/') {
+        "" => format!("s3://{bucket}"),
+        prefix if is_plain_path(prefix) => format!("s3://{bucket}/{prefix}"),
+        _ => return Err(invalid("the prefix contains `//`, `.`, `..` or a control character")),
+    };
+    let endpoint = endpoint.map(|endpoint| endpoint.trim_end_matches('/').to_owned());
+    let target = BackupTarget { url, endpoint, region: region.map(str::to_owned) };
+    Client::new(client_config(&target, bucket))?;
+    Ok(target)
+}
+
+/// The configuration without its keys.
+pub(crate) fn client_config(target: &BackupTarget, bucket: &str) -> Config {
+    let (endpoint, region) = (target.endpoint.clone(), target.region.clone());
+    Config { bucket: bucket.to_owned(), endpoint, region, ..Config::default() }
+}
+
+pub(crate) fn invalid(why: &str) -> RepositoryError {
+    RepositoryError::InvalidTarget { why: why.to_owned() }
+}

@@ -1,0 +1,223 @@
+//! HTTP/1.1 connections with idle timeouts, and a pool of them.
+//!
+//! The request that uses a connection also drives it, so dropping the request closes it.
+
+use std::convert::Infallible;
+use std::error::Error;
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use http_body_util::BodyExt;
+use hyper::body::{Body, Frame, Incoming, SizeHint};
+use hyper::client::conn::http1::{SendRequest, handshake};
+use hyper_util::rt::TokioIo;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::{ClientConfig, RootCertStore};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio::sync::OnceCell;
+use tokio::time::{Instant, Sleep, sleep, timeout, timeout_at};
+use tokio_rustls::TlsConnector;
+
+use crate::endpoint::Endpoint;
+use crate::{ErrorKind, Limits, S3Error};
+
+const MAX_POOLED: usize = 16;
+/// Services close idle connections after about 20 seconds.
+const MAX_POOLED_TIME: Duration = Duration::from_secs(15);
+const FRAME_BYTES: usize = 16 << 10;
+const SYSTEM_ROOTS: &str = "/etc/ssl/certs/ca-certificates.crt";
+
+#[derive(Default)]
+pub(crate) struct Pool {
+    idle: Mutex<Vec<(Connection, Instant)>>,
+    tls: OnceCell<TlsConnector>,
+}
+
+impl Pool {
+    pub async fn get(&self, endpoint: &Endpoint, limits: &Limits) -> Result<Connection, S3Error> {
+        while let Some(mut connection) = self.pop() {
+            let ready = drive(&mut connection.driver, connection.sender.ready());
+            let ready = timeout(limits.connect_timeout, ready).await;
+            if matches!(ready, Ok(Ok(()))) && connection.driver.is_some() {
+                return Ok(connection);
+            }
+        }
+        let connecting = Box::pin(self.connect(endpoint, limits.idle_timeout));
+        timeout(limits.connect_timeout, connecting).await.map_err(|_| {
+            S3Error::new(ErrorKind::Timeout, format_args!("connecting to {}", endpoint.authority))
+        })?
+    }
+
+    /// Takes a connection whose response has been read to its end.
+    pub fn put(&self, connection: Connection) {
+        let mut idle = lock(&self.idle);
+        if idle.len() < MAX_POOLED {
+            idle.push((connection, Instant::now()));
+        }
+    }
+
+    /// Closes the idle connections. When one has broken, the others probably have too.
+    pub fn clear(&self) {
+        lock(&self.idle).clear();
+    }
+
+    fn pop(&self) -> Option<Connection> {
+        let mut idle = lock(&self.idle);
+        idle.retain(|(_, since)| since.elapsed() < MAX_POOLED_TIME);
+        idle.pop().map(|(connection, _)| connection)
+    }
+
+    async fn connect(&self, endpoint: &Endpoint, idle: Duration) -> Result<Connection, S3Error> {
+        let failed =
+            |kind, error| S3Error::new(kind, format_args!("{}: {error}", endpoint.authority));
+        let stream = TcpStream::connect((endpoint.host.as_str(), endpoint.port)).await;
+        let stream = stream.map_err(|error| failed(ErrorKind::Connection, error))?;
+        stream.set_nodelay(true).map_err(|error| failed(ErrorKind::Connection, error))?;
+        if !endpoint.tls {
+            return Connection::start(stream, idle).await;
+        }
+        let name = ServerName::try_from(endpoint.host.clone()).map_err(tls_error)?;
+        let load = || async { tokio::task::spawn_blocking(connector).await.map_err(tls_error)? };
+        match self.tls.get_or_try_init(load).await?.connect(name, stream).await {
+            Ok(stream) => Connection::start(stream, idle).await,
+            Err(error) if error.kind() == std::io::ErrorKind::InvalidData => {
+                Err(failed(ErrorKind::Tls, error))
+            }
+            Err(error) => Err(failed(ErrorKind::Connection, error)),
+        }
+    }
+}
+
+/// Trusts the public CAs, and those of `SSL_CERT_FILE` or else of the system.
+fn connector() -> Result<TlsConnector, S3Error> {
+    let mut roots = RootCertStore { roots: webpki_roots::TLS_SERVER_ROOTS.to_vec() };
+    let file = std::env::var_os("SSL_CERT_FILE").unwrap_or_else(|| SYSTEM_ROOTS.into());
+    if let Ok(certificates) = CertificateDer::pem_file_iter(file) {
+        roots.add_parsable_certificates(certificates.map_while(Result::ok));
+    }
+    let config =
+        ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into())
+            .with_safe_default_protocol_versions()
+            .map_err(tls_error)?
+            .with_root_certificates(roots)
+            .with_no_client_auth();
+    Ok(TlsConnector::from(Arc::new(config)))
+}
+
+pub(crate) struct Connection {
+    sender: SendRequest<RequestBody>,
+    /// `None` once the connection has closed.
+    driver: Option<BoxFuture<'static, ()>>,
+    idle_timeout: Duration,
+}
+
+impl Connection {
+    async fn start(
+        stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+        idle_timeout: Duration,
+    ) -> Result<Self, S3Error> {
+        let (sender, connection) = handshake(TokioIo::new(stream)).await.map_err(broken)?;
+        // The connection's errors also reach the response and its body.
+        let driver = Box::pin(async move { drop(connection.await) });
+        Ok(Self { sender, driver: Some(driver), idle_timeout })
+    }
+
+    pub async fn send(
+        &mut self,
+        request: http::Request<RequestBody>,
+    ) -> Result<http::Response<Incoming>, S3Error> {
+        let (progress, idle) = (Arc::clone(&request.body().progress), self.idle_timeout);
+        let mut response = pin!(drive(&mut self.driver, self.sender.send_request(request)));
+        loop {
+            let last = *lock(&progress);
+            if let Ok(response) = timeout_at(last + idle, &mut response).await {
+                return response.map_err(broken);
+            }
+            if *lock(&progress) == last {
+                return Err(stalled(idle));
+            }
+        }
+    }
+
+    /// The next bytes of a response, or `None` at its end.
+    pub async fn read(&mut self, body: &mut Incoming) -> Result<Option<Bytes>, S3Error> {
+        let frame = timeout(self.idle_timeout, drive(&mut self.driver, body.frame())).await;
+        let frame = frame.map_err(|_| stalled(self.idle_timeout))?.transpose().map_err(broken)?;
+        Ok(frame.and_then(|frame| frame.into_data().ok()))
+    }
+}
+
+async fn drive<F: Future>(driver: &mut Option<BoxFuture<'static, ()>>, work: F) -> F::Output {
+    let mut work = pin!(work);
+    poll_fn(|context| {
+        if driver.as_mut().is_some_and(|driver| driver.as_mut().poll(context).is_ready()) {
+            *driver = None;
+        }
+        work.as_mut().poll(context)
+    })
+    .await
+}
+
+/// A body that records when the connection last accepted a piece of it.
+pub(crate) struct RequestBody {
+    remaining: Bytes,
+    delay: Option<Pin<Box<Sleep>>>,
+    progress: Arc<Mutex<Instant>>,
+}
+
+impl RequestBody {
+    pub fn new(bytes: Bytes, delay: Option<Duration>) -> Self {
+        let delay = delay.map(|delay| Box::pin(sleep(delay)));
+        Self { remaining: bytes, delay, progress: Arc::new(Mutex::new(Instant::now())) }
+    }
+}
+
+impl Body for RequestBody {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        if let Some(delay) = &mut self.delay {
+            ready!(delay.as_mut().poll(context));
+            self.delay = None;
+        }
+        *lock(&self.progress) = Instant::now();
+        let length = self.remaining.len().min(FRAME_BYTES);
+        Poll::Ready((length > 0).then(|| Ok(Frame::data(self.remaining.split_to(length)))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.remaining.is_empty()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        SizeHint::with_exact(self.remaining.len() as u64)
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn broken(error: hyper::Error) -> S3Error {
+    let kind = if error.is_parse() { ErrorKind::Protocol } else { ErrorKind::Connection };
+    S3Error::new(kind, error.source().unwrap_or(&error))
+}
+
+fn stalled(idle: Duration) -> S3Error {
+    S3Error::new(ErrorKind::Timeout, format_args!("no data moved for {idle:?}"))
+}
+
+fn tls_error(error: impl Error) -> S3Error {
+    S3Error::new(ErrorKind::Tls, error)
+}
