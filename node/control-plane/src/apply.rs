@@ -23,6 +23,7 @@ mod nodes;
 mod operations;
 mod processes;
 mod recovery;
+mod restores;
 mod runs;
 
 /// Commands within commands that are followed.

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::idempotency::{Decision, IdempotencyKey};
 use crate::operation::{NewOperation, StepUpdate};
+use crate::restore::RestoredApp;
 use crate::sealed::Sealed;
 use crate::secrets::Hash;
 use crate::state::{
@@ -307,10 +308,17 @@ pub enum BackupCommand {
         revision: u64,
         trial: TrialRestore,
     },
+    /// Resuming also starts an app whose restore did not finish.
     SetPaused {
         app: String,
         paused: bool,
     },
+    /// Stops all processes of an app while its data is replaced.
+    StopApp {
+        app: String,
+    },
+    /// Creates or updates an app whose data is back, and starts it.
+    PutApp(Box<RestoredApp>),
 }
 
 /// A change of a run; see [`crate::state::RunRecord`].

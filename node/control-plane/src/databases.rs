@@ -233,4 +233,4 @@ pub fn cannot_lead(node: NodeId, shard: &ShardRecord, view: &View) -> Option<Str
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

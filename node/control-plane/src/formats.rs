@@ -191,6 +191,7 @@ impl StepRecord {
             Work::Purged => 4,
             Work::DatabaseConfigured { .. } => 8,
             Work::Run { .. } | Work::RunsEnded { .. } | Work::Ended { .. } => 9,
+            Work::Restore(_) => 10,
             Work::Certified { .. } | Work::SlotsPlaced { .. } => 5,
             Work::Converged { .. }
             | Work::NodeEmpty { .. }

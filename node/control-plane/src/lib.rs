@@ -27,6 +27,7 @@ pub mod operation;
 pub mod placement;
 pub mod plan;
 pub mod reconcile;
+pub mod restore;
 pub mod rules;
 mod runs;
 pub mod sealed;

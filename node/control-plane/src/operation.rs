@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::command::{Command, DatabaseCommand};
 use crate::databases::{self, recovery};
+use crate::restore::{self, RestoreJob};
 use crate::runs;
 use crate::state::State;
 use crate::view::View;
@@ -77,6 +78,8 @@ pub enum Work {
     RunsEnded { app: String, release: u32 },
     /// Another operation and its runs have ended.
     Ended { id: OperationId },
+    /// A node has done a part of a restore.
+    Restore(Box<RestoreJob>),
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -262,6 +265,10 @@ pub fn advance(operation: &OperationRecord, state: &State, view: &View) -> Optio
                 Err(progress) => progress,
             }
         }
+        Work::Restore(job) => match restore::outcome(operation.id, &job.task, state, view) {
+            Ok(note) => return Some(update(StepState::Done, note)),
+            Err(progress) => progress,
+        },
         Work::Run { .. } => runs::progress(step.run, state),
         work => progress(work, operation.undoing, state, view),
     };

@@ -20,6 +20,7 @@ mod deploy;
 mod edges;
 mod nodes;
 mod recovery;
+mod restore;
 mod roles;
 mod runs;
 mod scale;
@@ -28,6 +29,7 @@ mod shards;
 pub use backups::not_set_up as no_backups;
 pub(crate) use databases::cannot_promote;
 pub(crate) use recovery::missing_consent;
+pub use restore::restore;
 
 /// A change that, as planned, makes the operation; or there is nothing to do.
 pub type Planned = Option<NewOperation>;

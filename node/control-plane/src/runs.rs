@@ -32,7 +32,10 @@ pub(crate) fn changes(state: &State, view: &View) -> Vec<Command> {
 }
 
 fn due_jobs(app: &AppRecord, now_ms: u64) -> impl Iterator<Item = RunCommand> {
-    let jobs = app.current_manifest().filter(|_| !app.removing).map(|manifest| &manifest.cron);
+    let jobs = app
+        .current_manifest()
+        .filter(|_| !app.removing && app.fires_cron_jobs())
+        .map(|manifest| &manifest.cron);
     jobs.into_iter().flatten().filter_map(move |(name, job)| {
         let due_ms = job.next_after(app.cron.get(name)?.handled_ms).filter(|due| *due <= now_ms)?;
         Some(RunCommand::Fire { app: app.name.clone(), name: name.clone(), due_ms })

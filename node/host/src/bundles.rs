@@ -235,6 +235,7 @@ impl Bundles {
             let (known, wanted) = {
                 let state = state.borrow_and_update();
                 let releases = state.apps.values().flat_map(|app| app.releases.values());
+                let releases = releases.chain(state.releases_being_restored());
                 let wanted: BTreeSet<Digest> = releases.flat_map(|it| it.digests()).collect();
                 (state.index > 0, wanted)
             };

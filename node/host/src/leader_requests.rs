@@ -2,6 +2,7 @@
 
 mod apps;
 mod backups;
+mod restores;
 mod retry;
 
 pub use backups::OpenedSecrets;
@@ -112,6 +113,10 @@ impl LeaderRequests {
             LeaderRequest::BackupSecrets => {
                 let (secrets, revision) = self.backup_secrets().map_err(ProposeFailure::Refused)?;
                 Ok(LeaderAnswer::BackupSecrets { secrets, revision })
+            }
+            LeaderRequest::Restore(request) => self.restore(&request).await,
+            LeaderRequest::RestoreSource { operation, key } => {
+                self.restore_source(operation, &key).await
             }
             LeaderRequest::CertificateKey { domain } => {
                 self.certificate_key(&domain).map_err(ProposeFailure::Refused)

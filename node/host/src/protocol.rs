@@ -6,6 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use rung_control_plane::bindings::{ByRole, password_fields};
 use rung_control_plane::idempotency::IdempotencyKey;
+use rung_control_plane::restore::Restore;
 use rung_control_plane::state::Pin;
 use rung_control_plane::{Delta, State};
 use rung_proto::api::{
@@ -13,7 +14,7 @@ use rung_proto::api::{
 };
 use rung_proto::format::first_format;
 use rung_proto::soft::first_generation;
-use rung_proto::{ClusterId, Digest, Incarnation, NodeId, Role};
+use rung_proto::{ClusterId, Digest, Incarnation, NodeId, OperationId, Role};
 use rung_transport::StreamKind;
 use serde::{Deserialize, Serialize};
 
@@ -196,6 +197,40 @@ pub enum LeaderRequest {
     },
     /// The secrets of the backup target. Format 10.
     BackupSecrets,
+    /// Starts a restore. Format 10.
+    Restore(Box<RestoreRequest>),
+    /// Permission to start a job of a restore, by its key. Format 10.
+    RestoreSource {
+        operation: OperationId,
+        key: String,
+    },
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct RestoreRequest {
+    pub restore: Restore,
+    pub variables: SecretVariables,
+    /// `None` for the cluster's own target.
+    pub source: Option<BackupSource>,
+    pub dry_run: bool,
+    pub requested_by: String,
+}
+
+/// The variables of an app. Their values never appear in a log.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct SecretVariables(pub BTreeMap<String, String>);
+
+impl std::fmt::Debug for SecretVariables {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_set().entries(self.0.keys()).finish()
+    }
+}
+
+/// A backup target, with the secrets that open it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct BackupSource {
+    pub target: rung_proto::api::BackupTarget,
+    pub secrets: rung_proto::api::BackupSecrets,
 }
 
 impl LeaderRequest {
@@ -203,6 +238,7 @@ impl LeaderRequest {
     pub fn is_idempotent(&self) -> bool {
         match self {
             LeaderRequest::Change(request) => request.dry_run,
+            LeaderRequest::Restore(request) => request.dry_run,
             // A first attempt is not repeated here: a refusal would pass for its outcome.
             LeaderRequest::KeyedChange { is_retry, .. } => *is_retry,
             LeaderRequest::CreateToken(_) | LeaderRequest::RevokeToken { .. } => false,
@@ -215,6 +251,7 @@ impl LeaderRequest {
             | LeaderRequest::Password { .. }
             | LeaderRequest::Scaling
             | LeaderRequest::BackupSecrets
+            | LeaderRequest::RestoreSource { .. }
             | LeaderRequest::CertificateKey { .. } => true,
         }
     }
@@ -247,6 +284,8 @@ pub enum LeaderAnswer {
         secrets: rung_proto::api::BackupSecrets,
         revision: u64,
     },
+    /// `None` if the job is not wanted any more.
+    RestoreSource(Option<BackupSource>),
 }
 
 /// How a request to the leader went. It travels inside the answer, so that "I do

@@ -126,7 +126,7 @@ impl Attempt<'_> {
         self.app(name)
     }
 
-    fn app_or_new(&self, name: &str) -> Result<AppRecord, Failure> {
+    pub(super) fn app_or_new(&self, name: &str) -> Result<AppRecord, Failure> {
         let apps = &self.machine.state.apps;
         match apps.get(name) {
             Some(app) => Ok(app.clone()),

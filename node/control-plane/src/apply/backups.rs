@@ -40,12 +40,9 @@ impl Attempt<'_> {
                 self.event("backup-trial", message, None, None);
                 Some(BackupRecord { trial: Some(trial.clone()), ..current })
             }
-            BackupCommand::SetPaused { app, paused } => {
-                let mut record = self.app(app)?;
-                record.paused = *paused;
-                self.put(Update::App(app.clone(), Some(Box::new(record))));
-                return Ok(());
-            }
+            BackupCommand::SetPaused { app, paused } => return self.set_paused(app, *paused),
+            BackupCommand::StopApp { app } => return self.stop_for_restore(app),
+            BackupCommand::PutApp(app) => return self.put_restored_app(app),
         };
         self.put(Update::Backup(record.map(Box::new)));
         Ok(())

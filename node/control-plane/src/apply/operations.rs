@@ -191,7 +191,7 @@ impl Attempt<'_> {
         }
         self.cancel_runs(|run| run.operation == Some(record.id));
         record.failure = Some(failure);
-        record.undoing = !record.compensation.is_empty();
+        record.undoing = !record.compensation.is_empty() && !record.has_restored_app();
     }
 
     pub(super) fn finish_if_over(&mut self, record: &mut OperationRecord) {

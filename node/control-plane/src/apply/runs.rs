@@ -65,6 +65,9 @@ impl Attempt<'_> {
         if record.removing || !record.releases.contains_key(&release) {
             return refuse(Code::NotFound, format!("release {release} of {app} was removed"));
         }
+        if record.restoring {
+            return refuse(Code::Precondition, format!("{app} is stopped for a restore"));
+        }
         if let RunKind::Cron { name } = kind
             && let Some(active) = state.active_cron_run(app, name)
         {
@@ -95,7 +98,8 @@ impl Attempt<'_> {
     /// The due time is committed together with its run, so no later leader fires it again.
     fn fire(&mut self, app: &str, name: &str, due_ms: u64) -> Result<(), Failure> {
         let mut record = self.app(app)?;
-        let job = record.cron.get_mut(name).filter(|job| job.handled_ms < due_ms);
+        let is_held = !record.fires_cron_jobs();
+        let job = record.cron.get_mut(name).filter(|job| job.handled_ms < due_ms && !is_held);
         let (Some(job), Some(release)) = (job, record.current) else {
             return refuse(Code::IndexChanged, format!("{app}/{name} has been handled"));
         };

@@ -256,7 +256,8 @@ fn decide_for_worker(
 fn scaled(state: &State) -> impl Iterator<Item = (&AppRecord, Option<&str>, Scale)> {
     let apps = state.apps.values().filter(|app| !app.removing && app.current.is_some());
     apps.flat_map(|app| {
-        app.processes().filter_map(move |process| Some((app, process, app.scale(process)?)))
+        let running = app.processes().filter(move |process| !app.is_held(*process));
+        running.filter_map(move |process| Some((app, process, app.scale(process)?)))
     })
 }
 

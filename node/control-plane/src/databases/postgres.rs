@@ -69,7 +69,7 @@ pub fn best_major(node: NodeId, state: &State, view: &View) -> Option<(usize, u3
 }
 
 /// The nodes that could make a database, the owners of the role `db` first.
-fn able<'a>(state: &'a State, view: &View) -> Vec<&'a NodeRecord> {
+pub(crate) fn able<'a>(state: &'a State, view: &View) -> Vec<&'a NodeRecord> {
     let mut nodes = placement::candidates(Role::Db, state, view);
     nodes.retain(|node| has_postgres(node.id, view));
     nodes.sort_by_key(|node| !state.owns(node.id, Role::Db));

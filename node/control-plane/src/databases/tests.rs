@@ -34,7 +34,7 @@ pub(super) fn settle(machine: &mut Machine, view: &mut View) {
 }
 
 /// The nodes do what the state says: the founder leads, owners follow.
-fn copies_follow(machine: &Machine, view: &mut View) {
+pub(crate) fn copies_follow(machine: &Machine, view: &mut View) {
     let state = &machine.state;
     for soft in view.soft.values_mut() {
         soft.applied_index = state.index;

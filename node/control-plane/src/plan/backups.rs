@@ -63,7 +63,8 @@ fn resume(app: Option<&str>, state: &State) -> Result<Planned, Failure> {
         Some(name) => vec![find_app(name, state)?],
         None => state.apps.values().collect(),
     };
-    let names: Vec<&str> = apps.iter().filter(|app| app.paused).map(|app| &*app.name).collect();
+    let names: Vec<&str> =
+        apps.iter().filter(|app| app.paused || app.restoring).map(|app| &*app.name).collect();
     let unpause = |app: &&str| BackupCommand::SetPaused { app: (*app).to_owned(), paused: false };
     Ok((!names.is_empty()).then(|| {
         operation(

@@ -14,7 +14,7 @@ use crate::state::{AppRecord, DatabaseRecord, ShardRecord, State, StoreKind};
 use crate::view::View;
 
 /// Copies of a database that nobody said a number for: a primary and two replicas.
-const DEFAULT_COPIES: u32 = 3;
+pub(super) const DEFAULT_COPIES: u32 = 3;
 /// How long a hand-over may take before it is given up.
 const PROMOTE_MS: u64 = 15_000;
 /// The format of clusters whose nodes archive databases on PostgreSQL.
@@ -60,12 +60,17 @@ pub(super) fn kind_of_database(
     if wanted != Some(StoreKind::Postgres) {
         return Ok(StoreKind::Database);
     }
+    refuse_reserved_name(name)?;
+    postgres::refuse_without_nodes(state, view)?;
+    Ok(StoreKind::Postgres)
+}
+
+pub(super) fn refuse_reserved_name(name: &str) -> Result<(), Failure> {
     if TAKEN.contains(&name) {
         return Err(Failure::new(Code::Usage, format!("PostgreSQL uses the name {name} itself"))
             .next("choose another name"));
     }
-    postgres::refuse_without_nodes(state, view)?;
-    Ok(StoreKind::Postgres)
+    Ok(())
 }
 
 /// What creates an app's store of a kind unless it is there: commands, and the step that

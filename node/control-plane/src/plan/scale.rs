@@ -72,6 +72,13 @@ pub(super) fn web(
 pub(super) fn processes(asked: &Asked, state: &State, view: &View) -> Result<Planned, Failure> {
     let app = app_of(asked.app, state)?;
     let process = process_of(asked.process, app)?;
+    if app.is_held(process) {
+        return Err(Failure::new(
+            Code::Precondition,
+            format!("{} is paused by a restore", app.name),
+        )
+        .next(format!("run `ctl backup resume {}` first", app.name)));
+    }
     let (min, max) = (asked.min, asked.max);
     if max > MAX_INSTANCES {
         return Err(Failure::new(

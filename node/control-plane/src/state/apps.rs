@@ -128,6 +128,9 @@ pub struct AppRecord {
     /// Set by a restore: its workers and cron jobs do not run until an operator resumes them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub paused: bool,
+    /// Set while a restore replaces its data, and after one that failed midway: nothing of it runs.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub restoring: bool,
 }
 
 /// The variables of a running deploy. Only its release has them, until that becomes current.
@@ -160,7 +163,7 @@ impl AppRecord {
     /// How many processes of a kind there should be now, wherever they run.
     pub fn want(&self, process: Option<&str>) -> u32 {
         match process {
-            _ if self.removing => 0,
+            _ if self.removing || self.is_held(process) => 0,
             None => self.web,
             Some(name) => self.workers.get(name).map_or(0, |worker| worker.want),
         }
@@ -202,7 +205,7 @@ impl AppRecord {
 
     /// The release that a data center should run, if any.
     pub fn target(&self, dc: &str) -> Option<u32> {
-        if self.removing {
+        if self.removing || self.restoring {
             return None;
         }
         self.targets.get(dc).copied().or(self.current)

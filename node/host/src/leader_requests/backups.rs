@@ -71,7 +71,7 @@ impl LeaderRequests {
         self.key()?.open(purpose, sealed).map_err(|error| unreadable(purpose).because(error))
     }
 
-    fn open_encoded<T: DeserializeOwned>(
+    pub(super) fn open_encoded<T: DeserializeOwned>(
         &self,
         purpose: &str,
         sealed: &Sealed,
