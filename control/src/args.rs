@@ -26,7 +26,7 @@ use rung_proto::Role;
 
 pub use self::apps::{AppCommand, EnvCommand};
 pub use self::archives::{ArchiveArguments, ArchiveCommand};
-pub use self::backup::{BackupCommand, SetupArguments};
+pub use self::backup::{BackupCommand, RestoreArguments, SetupArguments};
 pub use self::cache::CacheCommand;
 pub use self::cdn::CdnCommand;
 pub use self::certificates::CertCommand;

@@ -21,6 +21,7 @@ mod move_engine;
 mod nodes;
 mod queues;
 mod recover;
+mod restore;
 mod scrub;
 mod shards;
 mod streams;

@@ -4,6 +4,7 @@ mod addresses;
 mod edge;
 mod options;
 mod reserve;
+mod restore;
 
 use std::io::IsTerminal;
 use std::num::NonZeroUsize;
@@ -13,7 +14,7 @@ use std::time::Duration;
 
 use clap::Parser;
 use rung_admin::{AdminConfig, AdminServer};
-use rung_backup::Backups;
+use rung_backup::{Backups, Recovery};
 use rung_cdn_role::files::Files;
 use rung_host::data_dir::DataDir;
 use rung_host::role_log::{self, LogTargets, RoleLog};
@@ -21,7 +22,7 @@ use rung_host::traces;
 use rung_host::{Host, Node, NodeBackend, NodeRole, RoleActors, open_files};
 use rung_lb_role::LbRole;
 use rung_proto::{Code, Failure};
-use rung_runtime::{Watchdog, WatchdogConfig};
+use rung_runtime::{ChildSpec, Watchdog, WatchdogConfig};
 use rung_storage::Storage;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing_subscriber::layer::SubscriberExt;
@@ -128,6 +129,7 @@ fn run(options: &Options, role_log: Arc<RoleLog>) -> Result<(), Failure> {
     let internal = |what: &str, error: &dyn std::fmt::Display| {
         Failure::new(Code::Internal, what).because(error)
     };
+    let recovery = options.restore.prepare(&options.data)?;
     let data = Arc::new(DataDir::open(&options.data)?);
     reserve::make_room(&data);
     let is_prioritized = std::env::var_os("RUNG_PRIORITY").is_none_or(|value| value != "off");
@@ -141,7 +143,7 @@ fn run(options: &Options, role_log: Arc<RoleLog>) -> Result<(), Failure> {
     let _watch = watchdog.watch("core", runtime.handle(), true);
     let tasks = rung_runtime::TaskSet::new();
     tasks.spawn_on(rung_sched::monitor(), runtime.handle());
-    let result = runtime.block_on(serve(options, data, role_log));
+    let result = runtime.block_on(serve(options, data, role_log, recovery));
     runtime.shutdown_timeout(Duration::from_secs(1));
     result
 }
@@ -158,6 +160,7 @@ async fn serve(
     options: &Options,
     data: Arc<DataDir>,
     role_log: Arc<RoleLog>,
+    recovery: Option<Recovery>,
 ) -> Result<(), Failure> {
     let internal = |what: &str, error: &dyn std::fmt::Display| {
         Failure::new(Code::Internal, what).because(error)
@@ -166,12 +169,12 @@ async fn serve(
         .map_err(|error| internal("signals cannot be received", &error))?;
     let mut interrupt = signal(SignalKind::interrupt())
         .map_err(|error| internal("signals cannot be received", &error))?;
-    let (node, storage) = tokio::select! {
-        started = start(options, data, role_log) => started?,
+    let (node, storage, restore) = tokio::select! {
+        started = start(options, data, role_log, recovery) => started?,
         _ = terminate.recv() => return Ok(()),
         _ = interrupt.recv() => return Ok(()),
     };
-    let roles = node.run(storage.tasks());
+    let roles = node.run(storage.tasks().into_iter().chain(restore).collect());
     let host = &node.host;
     let config = AdminConfig {
         socket_dir: host.data.path().to_owned(),
@@ -208,15 +211,26 @@ async fn serve(
     Ok(())
 }
 
-/// Starts a node with its roles on its data directory.
+/// Starts a node with its roles on its data directory. Also returns the task of `--restore`.
 async fn start(
     options: &Options,
     data: Arc<DataDir>,
     role_log: Arc<RoleLog>,
-) -> Result<(Node, Storage), Failure> {
-    let start = options.start(&data)?;
+    recovery: Option<Recovery>,
+) -> Result<(Node, Storage, Option<ChildSpec>), Failure> {
+    let mut start = options.start(&data)?;
+    let has_joined = data.node_file()?.is_some_and(|known| known.joined);
+    if let Some(recovery) = &recovery {
+        recovery.begin(&data)?;
+        if start.settings.cluster == options::DEFAULT_CLUSTER
+            && options.cluster.is_none()
+            && !has_joined
+        {
+            recovery.cluster_name().clone_into(&mut start.settings.cluster);
+        }
+    }
     // A new node rather says at once that its address is wrong.
-    if data.node_file()?.is_some_and(|known| known.joined) {
+    if has_joined {
         addresses::present(&start.settings).await?;
     }
     let (host, opening) = Host::start(&start, data, role_log).await?;
@@ -225,7 +239,8 @@ async fn start(
     let backups = Backups::new(&host)?;
     let storage = Storage::start(&host, &backups)?;
     let roles = roles(&host, &storage, &backups).await?;
-    Ok((Node::open(host, opening, roles).await?, storage))
+    let restore = recovery.map(|recovery| recovery.spec(&backups));
+    Ok((Node::open(host, opening, roles).await?, storage, restore))
 }
 
 async fn stop(node: &Node, roles: RoleActors, storage: &Storage, admin: AdminServer) {

@@ -13,6 +13,10 @@ use rung_host::{Start, timing};
 use rung_proto::{Code, Failure};
 use serde::Deserialize;
 
+use crate::restore::RestoreOptions;
+
+pub const DEFAULT_CLUSTER: &str = "rung";
+
 const AFTER_HELP: &str = "\
 With an empty data directory, rungd creates a cluster, or joins one if --join is
 given. The node saves its settings, so later starts need only `rungd --data DIR`.
@@ -20,6 +24,7 @@ given. The node saves its settings, so later starts need only `rungd --data DIR`
   rungd --data d1                                         one node with all roles
   ctl --data d1 token create > token                      create a join token
   rungd --data d2 --bind 10.0.0.2 --join 10.0.0.1:7400 --token-file token
+  rungd --data d1 --restore /mnt/backups/prod --key recovery.key
 
 Default ports, shifted by --port-offset: 7400/udp mesh, 7401 admin, 8080 HTTP,
 8443 HTTPS, 8081 CDN edge, 5300 DNS, 5432 PostgreSQL, 5672 AMQP, 6379 Redis,
@@ -109,6 +114,8 @@ pub struct Options {
     /// Delay before idle app processes are scaled in while this node is the leader, in seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 300, hide = true)]
     pub scale_down_after: u64,
+    #[command(flatten)]
+    pub restore: RestoreOptions,
 }
 
 /// The settings file: the same words as on the command line.
@@ -222,7 +229,7 @@ impl Options {
                 .clone()
                 .or(file.cluster)
                 .or(remembered.map(|known| known.cluster.clone()))
-                .unwrap_or_else(|| "rung".to_owned()),
+                .unwrap_or_else(|| DEFAULT_CLUSTER.to_owned()),
             roles: self
                 .roles
                 .clone()

@@ -4,8 +4,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use rung_proto::api::ArchiveMoment;
 
-use super::ChangeOptions;
+use super::archives::parse_moment;
+use super::{ChangeOptions, Patience};
 use crate::render::time::parse_duration;
 
 #[derive(Subcommand, Debug)]
@@ -35,6 +37,12 @@ pub enum BackupCommand {
         #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parse_duration)]
         timeout: Duration,
     },
+    /// Restore an app, or a database without one, from the cluster's backups
+    #[command(after_help = "To restore a whole cluster, use `rungd --restore`.\n\n\
+        Examples:\n  \
+        ctl backup restore shop --at 2026-11-29T12:00:00Z --as shop-noon\n  \
+        ctl backup restore shop --at 2026-11-29T12:00:00Z --accept-data-loss")]
+    Restore(RestoreArguments),
     /// Start the workers and cron jobs of restored apps
     #[command(after_help = "Examples:\n  ctl backup resume\n  ctl backup resume shop")]
     Resume {
@@ -86,4 +94,24 @@ pub struct SetupArguments {
     pub keep: Option<Duration>,
     #[command(flatten)]
     pub options: ChangeOptions,
+}
+
+#[derive(Args, Debug)]
+pub struct RestoreArguments {
+    /// Name of the app or database in the backup; it may have been removed since
+    pub app: String,
+    /// Point in time to restore: `latest`, or a time such as 2026-11-29T12:00:00Z
+    #[arg(long, value_name = "TIME", default_value = "latest", value_parser = parse_moment)]
+    pub at: ArchiveMoment,
+    /// Restore a copy under this name, on the domain NAME.localhost; the original is untouched
+    #[arg(long = "as", value_name = "NAME")]
+    pub name: Option<String>,
+    /// Replace the data, variables and current release of an existing app or database
+    #[arg(long)]
+    pub accept_data_loss: bool,
+    /// Show the plan without applying it; exit 3
+    #[arg(long)]
+    pub dry_run: bool,
+    #[command(flatten)]
+    pub patience: Patience,
 }

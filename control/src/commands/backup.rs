@@ -27,6 +27,7 @@ pub async fn run(
 ) -> Result<Exit, Trouble> {
     let (change, options) = match command {
         BackupCommand::Setup(args) => return setup::run(screen, client, args).await,
+        BackupCommand::Restore(args) => return super::restore::run(screen, client, args).await,
         BackupCommand::Status => return Ok(show(screen, &client.get(PATH).await?)),
         BackupCommand::Now { timeout } => {
             return Ok(show(screen, &flush(screen, client, Instant::now() + timeout).await?));

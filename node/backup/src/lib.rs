@@ -11,6 +11,7 @@ mod connection;
 mod peers;
 mod progress;
 mod requests;
+mod restore;
 mod retention;
 mod status;
 mod stores;
@@ -37,6 +38,7 @@ use tokio::sync::watch;
 
 pub use catalog::{Catalog, CatalogStore};
 pub use progress::Reporter;
+pub use restore::{Recovery, RecoveryOptions};
 pub use stores::StoreRestore;
 
 /// How often a store's new data is uploaded. With the time of an upload, it bounds what a
@@ -131,7 +133,7 @@ impl NodeRole for Backups {
     }
 
     fn everywhere(self: Arc<Self>) -> Vec<ChildSpec> {
-        vec![connection::spec(&self)]
+        std::iter::once(connection::spec(&self)).chain(restore::specs(&self)).collect()
     }
 
     fn request(&self, request: RoleRequest) -> Answer<'_, Bytes> {

@@ -14,7 +14,7 @@ use rung_proto::{Code, Failure, Role};
 use rung_repository::Repository;
 
 use crate::peers::{self, PeerRequest};
-use crate::{Backups, status};
+use crate::{Backups, restore, status};
 
 const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 const BACKUPS_SINCE: u32 = 10;
@@ -26,6 +26,9 @@ pub(crate) async fn answer(backups: &Backups, request: RoleRequest) -> Result<By
         (Verb::Post, ["backup", "claim"]) => json(&claim(backups, request.json()?).await?),
         (Verb::Post, ["backup", "flush"]) => json(&flush(backups).await?),
         (Verb::Post, ["backup", "trial"]) => json(&trial(backups).await?),
+        (Verb::Post, ["backup", "restore"]) => {
+            json(&restore::request(backups, request.json()?).await?)
+        }
         _ => Err(unknown_request(Role::Control, &request)),
     }
 }

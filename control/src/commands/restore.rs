@@ -1,0 +1,57 @@
+//! `ctl backup restore`.
+
+use rung_proto::api::{AppRestoreRequest, ArchiveMoment, BackupStatus, ChangeAnswer};
+use rung_proto::{Code, Failure};
+
+use crate::args::RestoreArguments;
+use crate::client::Client;
+use crate::deadline::Deadline;
+use crate::mutation;
+use crate::output::{Exit, Screen, Trouble};
+use crate::render::text::clean;
+
+const PATH: &str = "/api/v1/roles/control/backup/restore";
+
+pub async fn run(
+    screen: &Screen,
+    client: &Client,
+    args: RestoreArguments,
+) -> Result<Exit, Trouble> {
+    let at_ms = match args.at {
+        ArchiveMoment::Latest => None,
+        ArchiveMoment::Time(ms) => Some(ms),
+        ArchiveMoment::Position(_) => {
+            let failure = Failure::new(Code::Usage, "an app cannot be restored to a position")
+                .because("each of its stores has positions of its own")
+                .next("specify a time such as 2026-11-29T12:00:00Z");
+            return Err(failure.into());
+        }
+    };
+    let request = AppRestoreRequest {
+        app: args.app,
+        at_ms,
+        name: args.name,
+        accept_data_loss: args.accept_data_loss,
+        dry_run: args.dry_run,
+        requested_by: mutation::requested_by(),
+    };
+    let answer: ChangeAnswer = client.long_change(PATH, &request).await?;
+    if request.dry_run {
+        return Ok(show_plan(screen, &answer));
+    }
+    let exit = mutation::conclude(screen, client, answer, Deadline::start(args.patience)).await?;
+    let name = request.name.unwrap_or(request.app);
+    let status = client.get::<BackupStatus>("/api/v1/roles/control/backup").await;
+    if status.is_ok_and(|status| status.paused.contains(&name)) {
+        screen.note(&format!("`ctl backup resume {name}` starts its workers and cron jobs"));
+    }
+    Ok(exit)
+}
+
+fn show_plan(screen: &Screen, answer: &ChangeAnswer) -> Exit {
+    let ChangeAnswer::Plan { summary, steps, .. } = answer else { return Exit::Done };
+    let line = |(number, step): (usize, &String)| format!("  {number}. {}\n", clean(step));
+    let lines: String = (1..).zip(steps).map(line).collect();
+    screen.show(answer, |_| steps.clone(), |_| format!("plan: {}\n{lines}", clean(summary)));
+    Exit::PlanHasChanges
+}

@@ -1,0 +1,112 @@
+//! Restores from a backup target: of one app in a running cluster, or of a whole cluster.
+//!
+//! Each app is restored by one operation, which `rung_control_plane::plan::restore` plans. The
+//! [`runner`] on every node carries out its steps.
+
+mod bundles;
+mod cluster;
+mod recovery;
+mod runner;
+mod selection;
+
+use rung_control_plane::plan::no_backups;
+use rung_control_plane::restore::{Restore, utc};
+use rung_host::Host;
+use rung_host::protocol::{LeaderAnswer, LeaderRequest, RestoreRequest};
+use rung_proto::api::{AppRestoreRequest, ChangeAnswer};
+use rung_proto::{Code, Failure};
+use rung_repository::Repository;
+use rung_runtime::ChildSpec;
+
+use crate::Backups;
+pub use recovery::{Recovery, RecoveryOptions};
+
+pub(crate) fn specs(backups: &Backups) -> Vec<ChildSpec> {
+    vec![runner::spec(backups)]
+}
+
+/// Starts or plans the restore of an app from the cluster's own target.
+pub(crate) async fn request(
+    backups: &Backups,
+    request: AppRestoreRequest,
+) -> Result<ChangeAnswer, Failure> {
+    let AppRestoreRequest { app, at_ms, name, accept_data_loss, dry_run, requested_by } = request;
+    let (host, repository) = (&backups.host, own_target(backups)?);
+    let catalog = selection::catalog_with(&repository, &app, at_ms).await?;
+    let stored = selection::stored_bundles(&repository).await?;
+    let mut request = RestoreRequest {
+        dry_run: true,
+        requested_by,
+        ..selection::request(&catalog, &app, at_ms, &stored)
+    };
+    let restore = &mut request.restore;
+    restore.accept_data_loss = accept_data_loss;
+    let copy = name.filter(|name| *name != app);
+    if let Some(name) = &copy {
+        selection::rename(restore, name);
+    } else if host.control.state().apps.get(&app).is_some_and(|app| !app.releases.is_empty()) {
+        selection::keep_current_release(restore);
+    }
+    check_ranges(backups, &repository, restore).await?;
+    // A refusal must come before a copy's bundles are downloaded.
+    let plan = submit(host, request.clone()).await?;
+    if dry_run {
+        return Ok(plan);
+    }
+    if copy.is_some() {
+        bundles::repack_all(backups, &repository, &mut request.restore).await?;
+    }
+    submit(host, RestoreRequest { dry_run: false, ..request }).await
+}
+
+fn own_target(backups: &Backups) -> Result<Repository, Failure> {
+    backups.host.control.state().backup.as_ref().ok_or_else(no_backups)?;
+    let target = backups.target.borrow().clone();
+    target.map(|target| target.repository).ok_or_else(|| {
+        Failure::new(Code::Unreachable, "this node has not opened the backup target yet")
+            .next("try again in a few seconds")
+    })
+}
+
+/// Refuses a time at which one of the stores cannot be restored.
+async fn check_ranges(
+    backups: &Backups,
+    repository: &Repository,
+    restore: &Restore,
+) -> Result<(), Failure> {
+    for store in &restore.stores {
+        let ranges = backups.restorer(store.kind)?.ranges(repository.folder(&store.folder)).await?;
+        let name = store.kind.name_for(&restore.original);
+        let Some(newest) = ranges.last() else {
+            return Err(Failure::new(Code::NotFound, format!("{name} has no backup yet"))
+                .next("see `ctl backup status`"));
+        };
+        let Some(at_ms) = restore.at_ms.filter(|at_ms| at_ms < newest.end()) else { continue };
+        if !ranges.iter().any(|range| range.contains(&at_ms)) {
+            let periods =
+                ranges.iter().map(|it| format!("{} to {}", utc(*it.start()), utc(*it.end())));
+            let what = format!("{name} cannot be restored to {}", utc(at_ms));
+            return Err(Failure::new(Code::NotFound, what)
+                .because(format!("its backup covers {}", periods.collect::<Vec<_>>().join(", ")))
+                .next("choose another time with --at"));
+        }
+    }
+    Ok(())
+}
+
+async fn submit(host: &Host, request: RestoreRequest) -> Result<ChangeAnswer, Failure> {
+    match host.ask_leader(&LeaderRequest::Restore(Box::new(request))).await? {
+        LeaderAnswer::Change(answer) => Ok(answer),
+        _ => Err(unexpected_answer()),
+    }
+}
+
+fn unexpected_answer() -> Failure {
+    Failure::new(Code::Internal, "the leader's response does not match the request")
+}
+
+/// Whether the same request may succeed a little later.
+fn is_transient(failure: &Failure) -> bool {
+    use Code::{IndexChanged, NoQuorum, OutcomeUnknown, Overloaded, Unreachable};
+    matches!(failure.code, IndexChanged | NoQuorum | OutcomeUnknown | Overloaded | Unreachable)
+}

@@ -1,0 +1,178 @@
+//! Chooses the catalog for a point in time, and the part of it that a restore needs.
+
+use std::collections::BTreeSet;
+
+use rung_control_plane::restore::{BackedUpStore, Restore, utc};
+use rung_host::clock::now_ms;
+use rung_host::protocol::{RestoreRequest, SecretVariables};
+use rung_proto::{Code, Digest, Failure};
+use rung_repository::Repository;
+
+use crate::catalog::BUNDLES;
+use crate::{Catalog, CatalogStore};
+
+/// The first catalog is uploaded a little after the first data, and clocks differ.
+const SLACK_MS: u64 = 60_000;
+/// How many catalogs are searched for an app that was removed.
+const MAX_SEARCHED: usize = 500;
+
+/// The newest catalog at or before a time.
+pub(super) async fn catalog_at(
+    repository: &Repository,
+    at_ms: Option<u64>,
+) -> Result<Catalog, Failure> {
+    Catalog::load(repository, choose(&Catalog::times(repository).await?, at_ms, now_ms())?).await
+}
+
+fn choose(times: &[u64], at_ms: Option<u64>, now_ms: u64) -> Result<u64, Failure> {
+    let (Some(first), Some(last)) = (times.first(), times.last()) else {
+        return Err(Failure::new(Code::NotFound, "the target holds no backup yet")
+            .because("the cluster has not uploaded its configuration"));
+    };
+    let Some(at_ms) = at_ms else { return Ok(*last) };
+    let why = if at_ms.saturating_add(SLACK_MS) < *first {
+        format!("the oldest one is of {}", utc(*first))
+    } else if at_ms > now_ms.max(*last).saturating_add(SLACK_MS) {
+        "that time is in the future".to_owned()
+    } else {
+        return Ok(*times.iter().rfind(|time| **time <= at_ms).unwrap_or(first));
+    };
+    Err(Failure::new(Code::NotFound, format!("there is no backup of {}", utc(at_ms)))
+        .because(why)
+        .next("choose another time, or omit --at for the newest point"))
+}
+
+/// The catalog from which an app or a database is restored. Without a time, it is the last one
+/// before the app was removed.
+pub(super) async fn catalog_with(
+    repository: &Repository,
+    name: &str,
+    at_ms: Option<u64>,
+) -> Result<Catalog, Failure> {
+    let times = Catalog::times(repository).await?;
+    let chosen = choose(&times, at_ms, now_ms())?;
+    let candidates = times.iter().rev().skip_while(|time| **time > chosen);
+    // Stores outlive their app, so an earlier catalog may have the app that they belonged to.
+    let mut only_stores: Option<Catalog> = None;
+    for time in candidates.take(if at_ms.is_some() { 1 } else { MAX_SEARCHED }) {
+        let catalog = match Catalog::load(repository, *time).await {
+            Err(_) if only_stores.is_some() => break,
+            loaded => loaded?,
+        };
+        let is_same =
+            |store: &CatalogStore| stores_of(&catalog, name).any(|it| it.folder == store.folder);
+        if only_stores.as_ref().is_some_and(|newer| !stores_of(newer, name).any(is_same)) {
+            break;
+        }
+        if catalog.apps.contains_key(name) {
+            return Ok(catalog);
+        }
+        if only_stores.is_none() && stores_of(&catalog, name).next().is_some() {
+            only_stores = Some(catalog);
+        }
+    }
+    only_stores.ok_or_else(|| {
+        let when = at_ms.map(|ms| format!(" at {}", utc(ms))).unwrap_or_default();
+        Failure::new(Code::NotFound, format!("the backup has no app or database {name}{when}"))
+            .next("check the name, or specify a time at which it existed with --at")
+    })
+}
+
+fn stores_of<'a>(catalog: &'a Catalog, name: &'a str) -> impl Iterator<Item = &'a CatalogStore> {
+    catalog.stores.values().filter(move |store| store.owner == name)
+}
+
+/// The apps of a catalog, and the owners of its stores without an app.
+pub(super) fn names(catalog: &Catalog) -> BTreeSet<String> {
+    let owners = catalog.stores.values().map(|store| &store.owner);
+    catalog.apps.keys().chain(owners).cloned().collect()
+}
+
+pub(super) async fn stored_bundles(repository: &Repository) -> Result<BTreeSet<Digest>, Failure> {
+    let entries = repository.list(BUNDLES).await?;
+    Ok(entries.iter().filter_map(|entry| entry.name.strip_prefix(BUNDLES)?.parse().ok()).collect())
+}
+
+/// The request that restores `name`. It omits earlier releases whose bundles are not `stored`.
+pub(super) fn request(
+    catalog: &Catalog,
+    name: &str,
+    at_ms: Option<u64>,
+    stored: &BTreeSet<Digest>,
+) -> RestoreRequest {
+    let store = |store: &CatalogStore| BackedUpStore {
+        kind: store.kind,
+        folder: store.folder.clone(),
+        postgres: store.postgres.clone(),
+    };
+    let mut restore = Restore {
+        original: name.to_owned(),
+        name: name.to_owned(),
+        at_ms,
+        app: catalog.apps.get(name).cloned(),
+        stores: stores_of(catalog, name).map(store).collect(),
+        bundles: BTreeSet::new(),
+        accept_data_loss: false,
+    };
+    keep_releases(&mut restore, |digest| stored.contains(&digest));
+    let variables = SecretVariables(catalog.secrets.env.get(name).cloned().unwrap_or_default());
+    RestoreRequest { restore, variables, source: None, dry_run: false, requested_by: String::new() }
+}
+
+/// Keeps the current release, and the others if all their digests are wanted.
+fn keep_releases(restore: &mut Restore, is_wanted: impl Fn(Digest) -> bool) {
+    let Some(app) = &mut restore.app else { return };
+    let current = app.current;
+    app.releases.retain(|number, it| Some(*number) == current || it.digests().all(&is_wanted));
+    restore.bundles = app.releases.values().flat_map(|release| release.digests()).collect();
+}
+
+pub(super) fn keep_current_release(restore: &mut Restore) {
+    keep_releases(restore, |_| false);
+}
+
+/// Leaves the data and the variables, for a later deploy.
+pub(super) fn drop_releases(restore: &mut Restore) {
+    restore.app.iter_mut().for_each(|app| app.current = None);
+    keep_current_release(restore);
+}
+
+/// Turns a restore into that of a copy, which takes no traffic from the original.
+pub(super) fn rename(restore: &mut Restore, name: &str) {
+    keep_current_release(restore);
+    // A copy gets bundles of its own before its operation starts.
+    restore.bundles.clear();
+    name.clone_into(&mut restore.name);
+    let Some(app) = &mut restore.app else { return };
+    name.clone_into(&mut app.name);
+    for manifest in app.releases.values_mut().map(|release| &mut release.manifest) {
+        name.clone_into(&mut manifest.name);
+        if !manifest.domain.is_empty() {
+            manifest.domain = format!("{name}.localhost");
+        }
+        manifest.aliases.clear();
+        if let Some(bucket) = &mut manifest.bucket {
+            bucket.domain = None;
+            // The copy must not write to the original's bucket on an outside service.
+            bucket.external.iter_mut().for_each(|external| external.bucket = None);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_selects_the_catalog_that_was_in_effect() {
+        let (times, now_ms) = ([100_000, 200_000, 300_000], 400_000);
+        let chosen = |at_ms| choose(&times, at_ms, now_ms).ok();
+        assert_eq!(chosen(None), Some(300_000));
+        for (at_ms, catalog) in [(40_000, 100_000), (199_999, 100_000), (200_000, 200_000)] {
+            assert_eq!(chosen(Some(at_ms)), Some(catalog), "{at_ms}");
+        }
+        assert_eq!(chosen(Some(now_ms)), Some(300_000));
+        assert_eq!((chosen(Some(39_999)), chosen(Some(460_001))), (None, None));
+        assert!(choose(&[], None, now_ms).is_err());
+    }
+}
