@@ -50,7 +50,9 @@ impl rung_lb::Cache for Edge {
             method: asked.head.bytes(asked.head.method_name),
             fields: &fields,
         };
-        if let Some(found) = (self.find_file)(&request) {
+        if !asked.is_bucket
+            && let Some(found) = (self.find_file)(&request)
+        {
             return found;
         }
         match self.cache.look(&request, now_ms()) {

@@ -3,6 +3,7 @@
 mod actors;
 mod app_metrics;
 mod autoscaling;
+mod bucket_routes;
 mod caches;
 mod cdn;
 mod certificates;

@@ -17,6 +17,8 @@ use crate::response_head::ResponseHead;
 #[derive(Clone, Copy, Debug)]
 pub struct Asked<'a> {
     pub app: &'a str,
+    /// The request is for the app's bucket, not for its site.
+    pub is_bucket: bool,
     pub https: bool,
     /// That of the request, or the one that it gets where it has none.
     pub host: &'a [u8],

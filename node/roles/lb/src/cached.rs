@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
+use crate::bucket::is_signed;
 use crate::cache::{Asked, Cache, CachedBody, CachedResponse, Looked, Recorder};
 use crate::client::{Client, ClientError, ResponseContext};
 use crate::exchange::Failure;
@@ -49,6 +50,11 @@ impl Forwarding<'_> {
         if self.request.upgrade.is_some() || (reads && !self.request.is_without_body()) {
             return Ok(false);
         }
+        let is_bucket = app.bucket_of.is_some();
+        if is_bucket && (!reads || is_signed(self.request)) {
+            return Ok(false);
+        }
+        let name = app.bucket_of.as_ref().unwrap_or(&app.name);
         let mut fetched = false;
         for _ in 0..LOOKS {
             let host = match self.request.bytes(self.request.host) {
@@ -56,7 +62,7 @@ impl Forwarding<'_> {
                 host => host,
             };
             let https = self.session.forwarded.https;
-            match cache.look(&Asked { app: &app.name, https, host, head: self.request }) {
+            match cache.look(&Asked { app: name, is_bucket, https, host, head: self.request }) {
                 Looked::Pass => return Ok(false),
                 Looked::Record(recorder) => {
                     self.recorder = Some(recorder);
@@ -255,6 +261,7 @@ async fn fetch(
         started,
         recorder: Some(recorder),
         cache_status: None,
+        site: None,
     };
     let result = forwarding.forward(app, &mut record).await;
     if let Err(refusal) = result {

@@ -96,6 +96,8 @@ pub(crate) struct ExchangeContext<'a> {
     pub first_byte: Duration,
     /// The client waits to be asked for its body, and the instance was told.
     pub expects: bool,
+    /// A 404 ends the exchange without a response to the client.
+    pub hides_not_found: bool,
     /// Set when the instance's node is suspected, and the request may go
     /// elsewhere.
     pub suspected: Option<&'a AtomicBool>,
@@ -364,6 +366,9 @@ impl<'a, 'b> Exchange<'a, 'b> {
         if self.response.is_interim() {
             return self.interim();
         }
+        if self.context.hides_not_found && self.response.status == 404 {
+            return Ok(Step::End(Finish::Response { reusable: self.skip_body() }));
+        }
         self.first_byte_at = Some(if self.polled { Instant::now() } else { self.context.started });
         if self.response.status == 101 {
             self.check_upgrade()?;
@@ -389,6 +394,18 @@ impl<'a, 'b> Exchange<'a, 'b> {
         }
         self.phase = Phase::Body(BodyDecoder::new(self.response.body()));
         Ok(Step::On)
+    }
+
+    /// Discards the body if all of it is here. Returns whether the connection can be reused.
+    fn skip_body(&mut self) -> bool {
+        let buffered = self.connection.input.filled().len();
+        let is_complete = match self.response.body() {
+            BodyLength::Empty => buffered == 0,
+            BodyLength::Known(length) => length == buffered as u64,
+            BodyLength::Chunked | BodyLength::UntilClose => false,
+        };
+        self.connection.input.consume(buffered);
+        is_complete && self.sending == Sending::Done && self.response.keep_alive
     }
 
     /// Shows the head of the response to the cache. What the client is told of that.

@@ -70,7 +70,7 @@ fn said_by_proxies(length: usize) -> &'static [&'static str] {
     match length {
         5 => &["proxy"],
         8 => &["x-scheme"],
-        9 => &["client-ip", "forwarded", "path-info", "x-real-ip"],
+        9 => &["client-ip", "forwarded", "path-info", "rung-site", "x-real-ip"],
         11 => &["remote-user", "script-name", "x-client-ip"],
         12 => &["x-url-scheme"],
         13 => &["x-remote-user", "x-rewrite-url", "x-script-name"],

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use rung_proto::InstanceId;
 
 use crate::balance::{Choice, choose, eject};
+use crate::bucket::NOT_IN_BUCKET;
 use crate::cache::Recorder;
 use crate::client::{Client, ClientError};
 use crate::delivery::Delivery;
@@ -94,6 +95,8 @@ pub(crate) struct Forwarding<'a> {
     pub recorder: Option<Box<dyn Recorder>>,
     /// What the client is told of the cache.
     pub cache_status: Option<&'static str>,
+    /// Set while a static file is requested from the bucket of this app.
+    pub site: Option<Arc<App>>,
 }
 
 /// What a request has been through.
@@ -137,6 +140,9 @@ impl Forwarding<'_> {
         {
             return Ok(None);
         }
+        if app.is_shared_static(self.request) && Box::pin(self.ask_bucket(&app, record)).await? {
+            return Ok(None);
+        }
         if app.cached
             && let Some(cache) = &shared.config.cache
             && Box::pin(self.ask_cache(&**cache, &app, record)).await?
@@ -170,8 +176,11 @@ impl Forwarding<'_> {
         result
     }
 
-    fn route(&self) -> Result<Arc<App>, ErrorPage> {
+    pub(crate) fn route(&self) -> Result<Arc<App>, ErrorPage> {
         let snapshot = self.worker.shared.snapshot.load();
+        if let Some(site) = &self.site {
+            return snapshot.bucket(&site.name).cloned().ok_or(NOT_IN_BUCKET);
+        }
         let host = match (self.request.bytes(self.request.host), &self.session.server_name) {
             // HTTP/1.0 may leave it out; TLS has said it.
             (b"", Some(name)) => name.as_bytes(),
@@ -186,7 +195,6 @@ impl Forwarding<'_> {
         // A connection whose certificate was shown for one app's host must not
         // carry requests for another's, unless it is made for both.
         if let Some(name) = &self.session.server_name
-            && snapshot.apps.len() > 1
             && !host.eq_ignore_ascii_case(name.as_bytes())
             && !snapshot.serves_host(name.as_bytes(), app)
             && !self.certificate_covers(name, host)
@@ -286,7 +294,7 @@ impl Forwarding<'_> {
         let index = self.worker.index;
         let upgrades = self.request.upgrade.is_some();
         if !tries.fresh_only && !upgrades {
-            let careful = !self.request.method.is_idempotent();
+            let careful = !app.may_repeat(self.request.method);
             let kept = Connection::take_idle(&at.instance, index, self.started, careful);
             if kept.is_some() {
                 return kept;
@@ -379,6 +387,8 @@ impl Forwarding<'_> {
             forwarded: &self.session.forwarded,
             id: self.id,
             expects,
+            keeps_expect: app.bucket_of.is_some(),
+            site: self.site.as_ref().map(|site| site.name.as_str()),
             default_host: self.session.server_name.as_deref().unwrap_or(&app.domain),
         };
         write_request(self.request, &extras, connection.output.tail());
@@ -399,6 +409,7 @@ impl Forwarding<'_> {
             idle: self.idle_timeout(app),
             first_byte: app.idle_timeout.unwrap_or(shared.config.timeouts.first_byte),
             expects,
+            hides_not_found: self.site.is_some(),
             suspected: avoidable.then_some(&*at.instance.avoided),
             started: sent_at,
         };
@@ -421,6 +432,10 @@ impl Forwarding<'_> {
             record.status = self.session.response.status;
         }
         match result {
+            Ok(finish) if !responding => {
+                self.succeeded(app, at, connection, finish, sent_at.elapsed());
+                Some(Err(Refusal::Page(NOT_IN_BUCKET)))
+            }
             Ok(finish) => {
                 if let Some(recorder) = self.recorder.take() {
                     recorder.end();
@@ -503,7 +518,7 @@ impl Forwarding<'_> {
         tries: &mut Tries,
     ) -> Option<Refusal> {
         let page = |page: ErrorPage| Some(Refusal::Page(page));
-        let again = self.request.method.is_idempotent() && replayable;
+        let again = app.may_repeat(self.request.method) && replayable;
         let now_ms = self.worker.shared.ms(Instant::now());
         match failure {
             Failure::NotForwarded(why) => {

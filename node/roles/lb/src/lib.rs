@@ -15,6 +15,7 @@ mod access_log;
 mod balance;
 mod balancer;
 pub mod body;
+mod bucket;
 mod budget;
 mod buffer;
 mod cache;

@@ -20,6 +20,7 @@ use crate::request_id::RequestId;
 use crate::response_head::ResponseHead;
 use crate::rewrite::ForwardedBy;
 use crate::shared::{Counted, Worker};
+use crate::table::Target;
 use crate::upstream::Connection;
 
 /// What is known of the client, and memory that its requests use again.
@@ -79,6 +80,7 @@ pub(crate) async fn serve(
         started,
         recorder: None,
         cache_status: None,
+        site: None,
     };
     let result = forwarding.run(&mut record).await;
     let tunnel = match result {
@@ -164,6 +166,7 @@ fn tell(trace: TraceId, request: &RequestHead, record: &Record, started: Instant
     );
     if let (Some(instance), Some((since, waited)), Some(app)) =
         (&record.instance, record.answered, &record.app)
+        && instance.id != Target::S3_SERVER
     {
         tracing::info!(
             target: trace::TARGET, role = "web", %trace, at_us = at_us(since),

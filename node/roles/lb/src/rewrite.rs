@@ -43,6 +43,10 @@ pub(crate) struct RequestExtras<'a> {
     pub id: &'a RequestId,
     /// The client waits to be asked for the body, and the instance may refuse it.
     pub expects: bool,
+    /// `Expect` is forwarded as it came, because a signature may cover it.
+    pub keeps_expect: bool,
+    /// The app whose static file is requested from the S3 server.
+    pub site: Option<&'a str>,
     /// The host where HTTP/1.0 gave none.
     pub default_host: &'a str,
 }
@@ -69,7 +73,9 @@ pub(crate) fn write_request(request: &RequestHead, extras: &RequestExtras<'_>, o
     out.extend_from_slice(host);
     out.extend_from_slice(b"\r\n");
     for field in &request.fields {
-        if request_field_goes_on(field.kind) {
+        if request_field_goes_on(field.kind)
+            || (extras.keeps_expect && field.kind == FieldKind::Expect)
+        {
             write_field(request.bytes(field.name), request.bytes(field.value), out);
         }
     }
@@ -78,8 +84,11 @@ pub(crate) fn write_request(request: &RequestHead, extras: &RequestExtras<'_>, o
         BodyLength::Known(length) => write_length(length, out),
         BodyLength::Chunked => out.extend_from_slice(b"transfer-encoding: chunked\r\n"),
     }
-    if extras.expects {
+    if extras.expects && !extras.keeps_expect {
         out.extend_from_slice(b"expect: 100-continue\r\n");
+    }
+    if let Some(app) = extras.site {
+        write_field(b"rung-site", app.as_bytes(), out);
     }
     if let Some(upgrade) = request.upgrade {
         out.extend_from_slice(b"connection: upgrade\r\n");

@@ -17,7 +17,10 @@ use crate::table::{AppRoute, Policy};
 #[derive(Default)]
 pub(crate) struct Snapshot {
     pub version: u64,
+    /// Without the routes to buckets.
     pub apps: Vec<Arc<App>>,
+    /// The routes to buckets, by the name of their app.
+    buckets: HashMap<String, Arc<App>>,
     hosts: HashMap<Box<[u8]>, Vec<PathRoute>>,
 }
 
@@ -41,6 +44,8 @@ pub(crate) struct App {
     pub buffer: u64,
     pub cached: bool,
     pub https_only: bool,
+    pub bucket_of: Option<String>,
+    pub shared_static: Option<String>,
     /// Ready ones; those of this data center come first.
     pub ready: Vec<Arc<Instance>>,
     /// How many of `ready` are of this data center.
@@ -83,9 +88,9 @@ pub(crate) enum Routed<'a> {
 
 impl Snapshot {
     /// Builds the lookup; `apps` are the compiled forms of `routes`.
-    pub fn new(version: u64, routes: &[AppRoute], apps: Vec<Arc<App>>) -> Snapshot {
+    pub fn new(version: u64, routes: &[AppRoute], mut apps: Vec<Arc<App>>) -> Snapshot {
         let mut hosts: HashMap<Box<[u8]>, Vec<PathRoute>> = HashMap::new();
-        for (route, app) in routes.iter().zip(&apps) {
+        for (route, app) in routes.iter().zip(&apps).filter(|(it, _)| it.bucket_of.is_none()) {
             let whole = [String::new()];
             let prefixes = if route.paths.is_empty() { &whole[..] } else { &route.paths[..] };
             for domain in &route.domains {
@@ -99,14 +104,38 @@ impl Snapshot {
                 of_host.sort_by_key(|route| std::cmp::Reverse(route.prefix.len()));
             }
         }
-        Snapshot { version, apps, hosts }
+        let mut buckets = HashMap::new();
+        for (route, app) in routes.iter().zip(&apps) {
+            let Some(owner) = &route.bucket_of else { continue };
+            buckets.insert(owner.clone(), app.clone());
+            for domain in &route.domains {
+                // A bucket shares no host: uploads could run scripts on the app's origin.
+                let whole = || vec![PathRoute { prefix: Box::default(), app: app.clone() }];
+                hosts.entry(host_key(domain.as_bytes()).into_boxed_slice()).or_insert_with(whole);
+            }
+        }
+        apps.retain(|app| app.bucket_of.is_none());
+        Snapshot { version, apps, buckets, hosts }
+    }
+
+    /// The route to an app's bucket.
+    pub fn bucket(&self, app: &str) -> Option<&Arc<App>> {
+        self.buckets.get(app)
+    }
+
+    fn bucket_at(&self, host: &[u8]) -> Option<&Arc<App>> {
+        if self.buckets.is_empty() {
+            return None;
+        }
+        let app = &self.of_host(host)?.first()?.app;
+        app.bucket_of.is_some().then_some(app)
     }
 
     /// Finds the app of a request.
     pub fn route(&self, host: &[u8], path: &[u8]) -> Routed<'_> {
         match &self.apps[..] {
-            [] => return Routed::NoApps,
-            [only] => return Routed::App(only),
+            [] => return self.bucket_at(host).map_or(Routed::NoApps, Routed::App),
+            [only] => return Routed::App(self.bucket_at(host).unwrap_or(only)),
             _ => {}
         }
         let Some(routes) = self.of_host(host) else { return Routed::Unknown };
@@ -136,6 +165,9 @@ impl Snapshot {
 
     /// Whether some path of `host` is `app`'s.
     pub fn serves_host(&self, host: &[u8], app: &Arc<App>) -> bool {
+        if let [only] = &self.apps[..] {
+            return Arc::ptr_eq(self.bucket_at(host).unwrap_or(only), app);
+        }
         self.of_host(host)
             .is_some_and(|routes| routes.iter().any(|route| Arc::ptr_eq(&route.app, app)))
     }
@@ -192,6 +224,8 @@ mod tests {
                     buffer: 0,
                     cached: false,
                     https_only: false,
+                    bucket_of: route.bucket_of.clone(),
+                    shared_static: None,
                     ready: Vec::new(),
                     near: 0,
                     ring: HashRing::default(),
@@ -222,6 +256,27 @@ mod tests {
         let one = table(&[route("a", "a.test", &[])]);
         assert_eq!(found(&one, "whatever", "/"), "a");
         assert_eq!(found(&one, "", "/"), "a");
+    }
+
+    #[test]
+    fn a_bucket_takes_only_its_own_hosts_and_every_path_there() {
+        let hosts = ["files.a.test", "a.files.a.test", "a.test"].map(str::to_owned);
+        let bucket = AppRoute::bucket("a", hosts.into(), None);
+        let alone = table(std::slice::from_ref(&bucket));
+        assert_eq!(found(&alone, "files.a.test", "/"), "files/a");
+        assert_eq!(found(&alone, "other.test", "/"), "no apps");
+        let one = table(&[bucket.clone(), route("a", "a.test", &[])]);
+        assert_eq!(found(&one, "whatever", "/"), "a");
+        let two = table(&[bucket, route("a", "a.test", &[]), route("b", "*.a.test", &[])]);
+        for table in [one, two] {
+            assert_eq!(found(&table, "a.test", "/"), "a");
+            assert_eq!(found(&table, "Files.a.test:8080", "/a/../%2f//"), "files/a");
+            assert_eq!(found(&table, "a.files.a.test", "/"), "files/a");
+            let (app, bucket) = (&table.apps[0], table.bucket("a").unwrap());
+            assert!(table.serves_host(b"files.a.test", bucket));
+            assert!(!table.serves_host(b"files.a.test", app));
+            assert!(!table.serves_host(b"a.test", bucket));
+        }
     }
 
     #[test]

@@ -18,7 +18,7 @@ use crate::metrics::{AppMetrics, InstanceMetrics, LbMetrics, RequestMetrics, Tot
 use crate::rate_limit::RateLimiter;
 use crate::route::{App, LastingApp, Snapshot};
 use crate::spool::Buffers;
-use crate::table::{Policy, RateLimit, RoutingTable, TargetState};
+use crate::table::{Policy, RateLimit, RoutingTable, Target, TargetState};
 use crate::tls::Certificates;
 
 pub(crate) struct Shared {
@@ -185,6 +185,8 @@ impl Shared {
                 buffer: route.buffer.unwrap_or(self.config.limits.buffer),
                 cached: route.cached,
                 https_only: route.https_only,
+                bucket_of: route.bucket_of.clone(),
+                shared_static: route.shared_static.clone(),
                 ready,
                 near,
                 ring,
@@ -261,6 +263,7 @@ impl Shared {
         let mut instances: Vec<_> = lasting
             .instances
             .values()
+            .filter(|(_, instance)| instance.id != Target::S3_SERVER)
             .map(|(app, instance)| InstanceMetrics {
                 id: instance.id,
                 app: app.clone(),

@@ -5,6 +5,9 @@ use std::time::Duration;
 
 use rung_proto::{InstanceId, NodeId};
 
+/// Also limits the wait for a response, which follows the sync of a whole upload.
+const BUCKET_IDLE_TIMEOUT: Duration = Duration::from_secs(600);
+
 /// Every app, where it is reached, and its instances.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct RoutingTable {
@@ -42,6 +45,12 @@ pub struct AppRoute {
     pub cached: bool,
     /// Plain HTTP is sent on to HTTPS once there is a certificate that an authority gave.
     pub https_only: bool,
+    /// Set if this route leads to the S3 server, for the bucket of the named app. Such a route
+    /// takes only its own hosts, and does not count as an app.
+    pub bucket_of: Option<String>,
+    /// A path without a final slash. GET and HEAD requests below it go to the app's bucket first,
+    /// and to an instance only if the file is not there.
+    pub shared_static: Option<String>,
     pub instances: Vec<Target>,
 }
 
@@ -60,7 +69,19 @@ impl AppRoute {
             buffer: None,
             cached: false,
             https_only: false,
+            bucket_of: None,
+            shared_static: None,
             instances,
+        }
+    }
+
+    /// The route to an app's bucket. Bodies of any size are streamed.
+    pub fn bucket(app: &str, domains: Vec<String>, server: Option<Target>) -> AppRoute {
+        AppRoute {
+            idle_timeout: Some(BUCKET_IDLE_TIMEOUT),
+            buffer: Some(0),
+            bucket_of: Some(app.to_owned()),
+            ..AppRoute::new(format!("files/{app}"), domains, Vec::from_iter(server))
         }
     }
 }
@@ -97,6 +118,17 @@ pub struct Target {
     /// When it became ready, milliseconds since 1970: the slow start counts from
     /// there.
     pub since_ms: u64,
+}
+
+impl Target {
+    /// Stands for the S3 server. No instance of an app has this id.
+    pub const S3_SERVER: InstanceId = InstanceId(0);
+
+    /// The S3 server of the balancer's own node.
+    pub fn s3_server(node: NodeId, dc: &str, address: SocketAddr) -> Target {
+        let (place, state) = (Place::Local { address }, TargetState::Ready);
+        Target { id: Target::S3_SERVER, node, dc: dc.to_owned(), place, state, since_ms: 0 }
+    }
 }
 
 /// How an instance is reached.

@@ -124,9 +124,15 @@ fn version(digest: Digest) -> String {
     digest.to_string().chars().take(VERSION).collect()
 }
 
+/// Whether the static files of a release are in its bucket, from which the S3 server serves them.
+fn is_shared(release: &ReleaseRecord) -> bool {
+    let both = release.manifest.local_bucket().zip(release.manifest.files.as_ref());
+    both.is_some_and(|(bucket, files)| bucket.shares(&files.dir))
+}
+
 /// The bundle or layer with the static files of a release, once it is built.
 fn source(release: &ReleaseRecord) -> Option<Digest> {
-    let part = Part::of(&release.manifest.files.as_ref()?.dir);
+    let part = Part::of(&release.manifest.files.as_ref().filter(|_| !is_shared(release))?.dir);
     if release.manifest.build.is_none() {
         return Some(release.digest);
     }
@@ -209,6 +215,9 @@ impl Files {
         let release = state.instances.get(&instance).map(|it| it.release).or_else(run)?;
         let release = state.apps.get(app)?.releases.get(&release)?;
         let files = release.manifest.files.as_ref()?;
+        if is_shared(release) {
+            return Some(files.path.clone());
+        }
         Some(format!("{}/@{}", files.path, version(source(release)?)))
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use rung_control_plane::State;
-use rung_control_plane::state::NodeRecord;
+use rung_control_plane::state::{AppRecord, NodeRecord};
 use rung_dns::{LbTarget, Locations, NameServer, Zone, Zones};
 use rung_membership::{MemberState, MembershipView};
 use rung_proto::api::DnsRecord;
@@ -52,6 +52,16 @@ pub fn domains(state: &State) -> BTreeMap<String, Option<String>> {
             }
         }
     }
+    for app in state.apps.values() {
+        let mut hosts = app.bucket_hosts();
+        // `D` before `APP.D`, which is in its zone.
+        hosts.sort_by_key(String::len);
+        for host in hosts {
+            if enclosing(&host, domains.keys()).is_none() {
+                domains.insert(host, Some(app.name.clone()));
+            }
+        }
+    }
     domains
 }
 
@@ -69,8 +79,8 @@ fn names(
     domains: &BTreeMap<String, Option<String>>,
 ) -> BTreeMap<String, Vec<String>> {
     let mut names: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    let manifests = state.apps.values().filter_map(|app| app.manifest());
-    for host in manifests.flat_map(|manifest| manifest.hosts()) {
+    for host in state.apps.values().flat_map(|app| [app.site_hosts(), app.bucket_hosts()].concat())
+    {
         let Some(domain) = enclosing(&host, domains.keys()) else { continue };
         let name = host.strip_suffix(domain.as_str()).unwrap_or_default().trim_end_matches('.');
         let of_domain = names.entry(domain.clone()).or_default();
@@ -99,6 +109,7 @@ pub fn zones(me: NodeId, state: &State, members: &MembershipView) -> Zones {
     let mut zones = Vec::new();
     let domains = domains(state);
     let mut names = names(state, &domains);
+    let bucket_hosts: Vec<String> = state.apps.values().flat_map(AppRecord::bucket_hosts).collect();
     for (domain, app) in domains {
         let servers = name_servers(&domain, state);
         if servers.is_empty() {
@@ -106,7 +117,9 @@ pub fn zones(me: NodeId, state: &State, members: &MembershipView) -> Zones {
         }
         let mut records = state.domains.get(&domain).cloned().unwrap_or_default();
         // The owner may have other plans for that name.
-        if app.is_some() && !records.iter().any(|record| record.name == EDGE_NAME) {
+        let is_taken = records.iter().any(|record| record.name == EDGE_NAME)
+            || bucket_hosts.contains(&format!("{EDGE_NAME}.{domain}"));
+        if app.is_some() && !is_taken {
             records.extend(edges.iter().cloned());
         }
         records.extend(proofs(&domain, state));

@@ -95,6 +95,7 @@ impl Routes {
         if role == Role::Cdn {
             table.apps.iter_mut().for_each(|app| app.cached = true);
         }
+        table.apps.extend(table::bucket_routes(host.id, &state, host.offers.s3_address()));
         let domains: Vec<_> = table.apps.iter().flat_map(|app| app.domains.clone()).collect();
         if !self.balancer.update(table).await {
             tracing::error!("a data-plane thread did not take the routing table");

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 
 use rung_bundle::Balance;
 use rung_control_plane::State;
+use rung_control_plane::state::AppRecord;
 use rung_lb::{AppRoute, HashKey, Place, Policy, RateLimit, RoutingTable, Target, TargetState};
 use rung_membership::MembershipView;
 use rung_proto::soft::{InstanceState, InstanceStatus, NodeSoftState};
@@ -53,6 +54,7 @@ pub fn routing_table(
             cached: manifest
                 .is_some_and(|manifest| manifest.cdn.is_some() || manifest.files.is_some()),
             https_only: manifest.is_some_and(|manifest| manifest.web.https_only),
+            shared_static: app.shared_static().map(|(path, _)| path),
             paths: routing.paths,
             policy: policy(routing.balance),
             max_in_flight: routing.in_flight.map(|most| most as usize),
@@ -65,6 +67,22 @@ pub fn routing_table(
         });
     }
     RoutingTable { version: state.index, apps }
+}
+
+/// The routes to the buckets that are public in some way. They all lead to `s3`, the S3 server of
+/// node `me`.
+pub fn bucket_routes(me: NodeId, state: &State, s3: Option<SocketAddr>) -> Vec<AppRoute> {
+    let dc = state.nodes.get(&me).map_or("", |node| node.dc.as_str());
+    let route = |app: &AppRecord| {
+        let (hosts, manifest) = (app.bucket_hosts(), app.manifest()?);
+        let server = s3.map(|address| Target::s3_server(me, dc, address));
+        (!hosts.is_empty() || app.shared_static().is_some()).then(|| AppRoute {
+            cached: manifest.cdn.is_some(),
+            https_only: manifest.web.https_only,
+            ..AppRoute::bucket(&app.name, hosts, server)
+        })
+    };
+    state.apps.values().filter_map(route).collect()
 }
 
 fn policy(balance: Option<Balance>) -> Policy {

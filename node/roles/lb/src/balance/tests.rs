@@ -43,6 +43,8 @@ fn app(policy: Policy, dcs: &[&str]) -> App {
         buffer: 0,
         cached: false,
         https_only: false,
+        bucket_of: None,
+        shared_static: None,
         lasting: Arc::new(LastingApp::new(1)),
     }
 }

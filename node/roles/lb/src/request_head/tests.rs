@@ -20,6 +20,8 @@ fn rewritten(head: &RequestHead) -> Vec<u8> {
         forwarded: &ForwardedBy::new(IpAddr::from([192, 0, 2, 1]), false),
         id: &RequestId::of(head, random),
         expects: false,
+        keeps_expect: false,
+        site: None,
         default_host: "app",
     };
     let mut out = Vec::new();

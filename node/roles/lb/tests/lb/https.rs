@@ -11,6 +11,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
+use crate::buckets;
 use crate::harness::*;
 
 fn https_config() -> LbConfig {
@@ -455,4 +456,23 @@ async fn a_cut_off_response_resets_the_stream_only() {
     };
     assert!(broken);
     assert_eq!(get(&mut send, "/").await.0, StatusCode::OK);
+}
+
+#[tokio::test]
+async fn http2_leaves_a_signed_request_for_a_bucket_unchanged() {
+    let ((web, _), (s3, _)) = (buckets::echo("web").await, buckets::echo("s3").await);
+    let table = buckets::table(web.address, s3.address);
+    let secure = secure(table, &["shop.test", "files.test"]).await;
+    let signed = || {
+        let request = Request::put("https://files.test:8443/shop/a/..//%2f?b=%2F&a");
+        let request = request.header("accept-encoding", "gzip").header("content-length", "0");
+        request.body(()).unwrap()
+    };
+    let (response, _) = secure.http2("files.test").await.send_request(signed(), true).unwrap();
+    let head = String::from_utf8(body(within(response).await.unwrap()).await.1).unwrap();
+    let expected = "s3 PUT /shop/a/..//%2f?b=%2F&a HTTP/1.1\r\nhost: files.test:8443\r\n\
+                    accept-encoding: gzip\r\ncontent-length: 0\r\n";
+    assert!(head.starts_with(expected), "{head}");
+    let (response, _) = secure.http2("shop.test").await.send_request(signed(), true).unwrap();
+    assert_eq!(within(response).await.unwrap().status(), StatusCode::MISDIRECTED_REQUEST);
 }

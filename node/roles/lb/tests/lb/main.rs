@@ -3,6 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "tests and benchmarks await their own tasks")]
 
 mod bodies;
+mod buckets;
 mod caching;
 mod failures;
 mod forwarding;

@@ -54,6 +54,7 @@ fn state() -> State {
         last_release: 1,
         staged_env: None,
         cron: Default::default(),
+        paused: false,
     };
     let nodes = [record(1, "east"), record(2, "east"), record(3, "west")];
     let mut state = State { index: 7, ..State::default() };
@@ -171,4 +172,26 @@ fn the_other_names_of_an_app_are_in_its_domain_or_in_one_of_their_own() {
     let expected =
         [("far.test", "*"), ("other.test", "@ www"), ("photos.test", "@ www * shop www.shop")];
     assert_eq!(names, expected.map(|(apex, names)| (apex, names.to_owned())));
+}
+
+#[test]
+fn the_hosts_of_a_bucket_are_in_the_apps_domain_or_in_one_of_their_own() {
+    let mut state = state();
+    owners(&mut state, Role::Dns, &[1]);
+    owners(&mut state, Role::Cdn, &[1]);
+    let mut served = |domain: &str| {
+        let text =
+            format!("name = 'photos'\n[worker.w]\ncommand = 'x'\n[files]\ndomain = '{domain}'");
+        let release = state.apps.get_mut("photos").unwrap().releases.get_mut(&1).unwrap();
+        release.manifest.bucket = rung_bundle::parse_manifest(&text).unwrap().bucket;
+        let zones = zones(ME, &state, &members(&[])).zones;
+        let line = |zone: &Zone| {
+            format!("{}: {}; {} edges", zone.apex, zone.names.join(" "), zone.records.len())
+        };
+        zones.iter().map(line).collect::<Vec<_>>()
+    };
+    assert_eq!(served("files.photos.test"), ["photos.test: @ www files photos.files; 1 edges"]);
+    assert_eq!(served("cdn.photos.test"), ["photos.test: @ www cdn photos.cdn; 0 edges"]);
+    let own_zone = ["photos.test: @ www; 1 edges", "store.test: photos @; 1 edges"];
+    assert_eq!(served("store.test"), own_zone);
 }

@@ -51,6 +51,7 @@ fn state() -> State {
         last_release: 1,
         staged_env: None,
         cron: Default::default(),
+        paused: false,
     };
     let nodes = [record(1, "east"), record(2, "east"), record(3, "west")];
     let mut state = State { index: 7, ..State::default() };
@@ -153,4 +154,18 @@ fn instances_of_this_node_are_reached_directly_whatever_membership_says() {
     let wanted =
         [target(8, 1, "east", Place::Local { address }), target(7, 3, "west", Place::Remote)];
     assert_eq!(table.apps[0].instances, wanted);
+}
+
+#[test]
+fn a_bucket_is_routed_to_the_local_s3_server_also_without_web_processes() {
+    let s3 = SocketAddr::from(([127, 0, 0, 1], 9900));
+    let mut state = state();
+    assert_eq!(bucket_routes(ME, &state, Some(s3)), []);
+    let manifest = "name = 'photos'\n[worker.w]\ncommand = 'x'\n[files]\ndomain = 'files.test'";
+    let app = state.apps.get_mut("photos").unwrap();
+    app.current = None;
+    app.releases.get_mut(&1).unwrap().manifest = rung_bundle::parse_manifest(manifest).unwrap();
+    let hosts = vec!["files.test".to_owned(), "photos.files.test".to_owned()];
+    let expected = AppRoute::bucket("photos", hosts, Some(Target::s3_server(ME, "east", s3)));
+    assert_eq!(bucket_routes(ME, &state, Some(s3)), [expected]);
 }
