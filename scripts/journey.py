@@ -9,6 +9,7 @@ import ssl
 import subprocess
 import sys
 import tempfile
+import textwrap
 import time
 from dataclasses import dataclass
 from itertools import pairwise
@@ -33,6 +34,8 @@ replicas = 0
 
 [queue]
 replicas = 0
+
+[files]
 
 [cache]
 
@@ -277,6 +280,7 @@ class Journey:
     def loss(self) -> None:
         self.cluster.kill("east")
         self.cluster.until("a row is written again", self.is_written, 30)
+        say(textwrap.indent(self.cluster.ctl("files du photos").rstrip(), "  "))
 
     def is_written(self) -> bool:
         began = self.rungs[-1].began
@@ -322,14 +326,15 @@ def main() -> None:
         missing = journey.visitors.missing()
         photos = journey.photographer
         jobs_lost = photos.lost()
+        unreadable = photos.unreadable()
         failed = [visit for visit in journey.visitors.visits if visit.problem]
         write_page(options.page, journey.rungs, journey.visitors, len(missing), options.picture)
         say(f"\n{photos.uploaded} photos uploaded, {len(photos.refused)} refused, {photos.unknown} of unknown "
-            f"outcome; {jobs_lost} without a thumbnail at the end")
+            f"outcome; at the end {unreadable} missing from the bucket, {jobs_lost} without a thumbnail")
         say(f"{len(journey.visitors.visits)} requests, {len(failed)} failed; "
             f"{len(journey.visitors.written)} rows written, {len(missing)} lost; "
             f"{time.monotonic() - journey.begun:.0f} s. The page: {options.page}")
-        sound = not missing and not failed and not jobs_lost and not photos.refused
+        sound = not missing and not failed and not jobs_lost and not unreadable and not photos.refused
     finally:
         cluster.end()
         if sound:

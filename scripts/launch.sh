@@ -191,6 +191,7 @@ Try next, from $root:
   export RUNG_DATA=.rung/n1 PATH=target/release:\$PATH
   ctl status
   psql "\$(ctl db url photos)" -c '\d'
+  ctl files du photos
   ctl scale workers 0..6; ctl explain workers
   kill -9 \$(cat .rung/n2/rungd.pid); ctl events -w
 TXT

@@ -82,21 +82,30 @@ class Photographer:
         self.stopping.set()
         self.thread.join()
 
-    def pictures(self) -> list[str]:
-        """The paths of the pictures on the account's page."""
+    def get(self, path: str) -> bytes:
+        """The response body, or nothing if no load balancer responds."""
         for place in self.names.look_up():
             try:
                 connection = self.names.connect(place)
             except OSError:
                 continue
             try:
-                connection.request("GET", "/", headers={"Host": SITE, "Cookie": self.cookie})
-                return re.findall(r'<img src="(/photos/[^"]+)"', connection.getresponse().read().decode())
+                connection.request("GET", path, headers={"Host": SITE, "Cookie": self.cookie})
+                return connection.getresponse().read()
             except (OSError, http.client.HTTPException):
                 continue
             finally:
                 connection.close()
-        return []
+        return b""
+
+    def pictures(self) -> list[str]:
+        """The paths of the pictures on the account's page."""
+        return re.findall(r'<img src="(/photos/[^"]+)"', self.get("/").decode())
+
+    def unreadable(self) -> int:
+        """Photos on the page whose original is not returned. The query string avoids the CDN's cache."""
+        uploads = {picture(shade) for shade in range(256)}
+        return sum(self.get(path.removesuffix("/small") + "?check") not in uploads for path in self.pictures())
 
     def lost(self, patience: float = 60) -> int:
         """Photos that were accepted and are not there, or have no thumbnail after a while."""

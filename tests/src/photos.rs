@@ -22,13 +22,25 @@ impl Cluster {
     /// When it is not built.
     #[track_caller]
     pub fn deploy_photos(&self) {
+        self.deploy_photos_with(|manifest| manifest);
+    }
+
+    /// The same with an edited `rung.toml`.
+    ///
+    /// # Panics
+    /// When it is not built.
+    #[track_caller]
+    pub fn deploy_photos_with(&self, edit: impl FnOnce(String) -> String) {
         let built = binaries().join("photos");
         assert!(built.exists(), "{} is not there: run `cargo build -p photos`", built.display());
         let folder = self.dir().join("photos");
-        fs::create_dir(&folder).expect("a folder");
-        link_or_copy(&built, &folder.join("photos"));
+        if !folder.exists() {
+            fs::create_dir(&folder).expect("a folder");
+            link_or_copy(&built, &folder.join("photos"));
+        }
         let manifest = Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples/photos/rung.toml");
-        fs::copy(manifest, folder.join("rung.toml")).expect("the manifest");
+        let manifest = edit(fs::read_to_string(manifest).expect("the manifest"));
+        fs::write(folder.join("rung.toml"), manifest).expect("a writable folder");
         self.ctl(&["deploy", folder.to_str().expect("a plain path")]).expect(0);
         self.wait_healthy("photos", 2);
         let address = self.http("n1");

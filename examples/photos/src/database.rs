@@ -34,7 +34,7 @@ CREATE TABLE IF NOT EXISTS photos (
     account uuid NOT NULL REFERENCES accounts (id),
     caption text NOT NULL,
     media_type text NOT NULL,
-    image bytea NOT NULL,
+    image bytea,
     created timestamptz NOT NULL DEFAULT now()
 );
 CREATE INDEX IF NOT EXISTS photos_of_account ON photos (account, created DESC);
@@ -68,6 +68,8 @@ CREATE TABLE IF NOT EXISTS phone_numbers (
 pub enum Error {
     /// There was no primary, or it changed, for too long.
     Unavailable(String),
+    /// The bucket refused a request, or was unavailable for too long.
+    Bucket(String),
     /// Anything else.
     Database(tokio_postgres::Error),
 }
@@ -76,6 +78,7 @@ impl std::fmt::Display for Error {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Error::Unavailable(why) => write!(f, "the database is not available: {why}"),
+            Error::Bucket(why) => write!(f, "a request to the bucket failed: {why}"),
             Error::Database(error) => match error.as_db_error() {
                 Some(error) => write!(f, "{} ({})", error.message(), error.code().code()),
                 None => write!(f, "{error}"),
@@ -190,6 +193,18 @@ impl Database {
     /// Creates the tables that are not there.
     pub async fn create_schema(&self) -> Result<(), Error> {
         self.primary.run(async |client| client.0.batch_execute(SCHEMA).await).await
+    }
+
+    /// Migrates a table from before the bucket, in which every row had to hold its image.
+    pub async fn allow_rows_without_image(&self) -> Result<(), Error> {
+        let check = "SELECT 1 FROM information_schema.columns \
+                     WHERE table_name = 'photos' AND column_name = 'image' AND is_nullable = 'NO'";
+        let alter = "ALTER TABLE photos ALTER COLUMN image DROP NOT NULL";
+        self.run(async |client| match client.query(check, &[]).await?.is_empty() {
+            true => Ok(()),
+            false => client.0.batch_execute(alter).await,
+        })
+        .await
     }
 
     /// Reads and writes.

@@ -1,6 +1,7 @@
 //! A site for photos, as anybody would write it. See README.md.
 
 mod accounts;
+mod bucket;
 mod cache;
 mod database;
 mod jobs;
@@ -18,6 +19,7 @@ use std::rc::Rc;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 
+use crate::bucket::Bucket;
 use crate::cache::Cache;
 use crate::database::Database;
 use crate::jobs::Jobs;
@@ -40,14 +42,23 @@ async fn run() -> Result<(), String> {
     let replica = near.filter(|_| part.is_none()).unwrap_or_else(|| url.clone());
     let database = Rc::new(Database::new(&url, &replica)?);
     database.create_schema().await.map_err(|error| format!("the tables: {error}"))?;
+    let bucket = Bucket::from_env()?;
+    if bucket.is_some() {
+        database
+            .allow_rows_without_image()
+            .await
+            .map_err(|error| format!("the tables: {error}"))?;
+    }
     match part.as_deref() {
-        None => serve(database).await,
-        Some("worker") => thumbnails::work(&database, &variable("QUEUE_URL")?).await,
+        None => serve(database, bucket.map(Rc::new)).await,
+        Some("worker") => {
+            thumbnails::work(&database, bucket.as_ref(), &variable("QUEUE_URL")?).await
+        }
         Some(other) => Err(format!("there is no part {other:?}; say worker, or nothing")),
     }
 }
 
-async fn serve(database: Rc<Database>) -> Result<(), String> {
+async fn serve(database: Rc<Database>, bucket: Option<Rc<Bucket>>) -> Result<(), String> {
     let address = listen_address()?;
     // Without a queue there are no thumbnails, and pages show whole photos.
     let jobs = std::env::var("QUEUE_URL").ok().map(|url| Rc::new(Jobs::new(url)));
@@ -62,7 +73,7 @@ async fn serve(database: Rc<Database>) -> Result<(), String> {
         .map_err(|error| format!("cannot listen on {address}: {error}"))?;
     let mut terminate = signal(SignalKind::terminate()).map_err(|error| error.to_string())?;
     println!("listening on {address}");
-    server::serve(listener, Site { database, jobs, cache }, async move {
+    server::serve(listener, Site { database, bucket, jobs, cache }, async move {
         terminate.recv().await;
         println!("SIGTERM: finishing what is in progress");
     })

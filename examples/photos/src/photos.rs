@@ -1,8 +1,9 @@
-//! Photos of accounts.
+//! Photos of accounts. An image is in the bucket, unless its row holds it.
 
 use bytes::Bytes;
 
 use crate::accounts::random_id;
+use crate::bucket::Bucket;
 use crate::database::{Database, Error};
 use crate::trace::commented;
 
@@ -32,11 +33,25 @@ pub fn media_type(image: &[u8]) -> Option<&'static str> {
     }
 }
 
+fn key(id: &str) -> String {
+    format!("photos/{}", id.to_ascii_lowercase())
+}
+
 /// Keeps a photo, and with it the note that its thumbnail is still to be asked for. So one
 /// is made even if this process ends before it has asked.
-pub async fn add(database: &Database, account: &str, upload: Upload) -> Result<String, Error> {
+pub async fn add(
+    database: &Database,
+    bucket: Option<&Bucket>,
+    account: &str,
+    upload: Upload,
+) -> Result<String, Error> {
     let id = random_id();
     let Upload { caption, media_type, image } = upload;
+    // The object comes first, so that no row refers to a missing one.
+    if let Some(bucket) = bucket {
+        bucket.put(&key(&id), media_type, image.clone()).await?;
+    }
+    let image: Option<&[u8]> = bucket.is_none().then_some(&image[..]);
     database
         .run(async |client| {
             let insert = "INSERT INTO photos (id, account, caption, media_type, image) \
@@ -44,7 +59,6 @@ pub async fn add(database: &Database, account: &str, upload: Upload) -> Result<S
                           ON CONFLICT (id) DO NOTHING";
             let note = "INSERT INTO photos_to_ask_for (photo) VALUES ($1::text::uuid) \
                         ON CONFLICT (photo) DO NOTHING";
-            let image: &[u8] = &image;
             let both = client.0.transaction().await?;
             both.execute(&*commented(insert), &[&id, &account, &caption, &media_type, &image])
                 .await?;
@@ -93,14 +107,25 @@ pub async fn of_account(database: &Database, account: &str) -> Result<Vec<Photo>
 }
 
 /// The image and its type, if there is such a photo.
-pub async fn image(database: &Database, id: &str) -> Result<Option<(String, Vec<u8>)>, Error> {
+pub async fn image(
+    database: &Database,
+    bucket: Option<&Bucket>,
+    id: &str,
+) -> Result<Option<(String, Vec<u8>)>, Error> {
     let found = database
         .run(async |client| {
             let select = "SELECT media_type, image FROM photos WHERE id = $1::text::uuid";
             client.query_opt(select, &[&id]).await
         })
         .await?;
-    Ok(found.map(|row| (row.get(0), row.get(1))))
+    let Some(row) = found else { return Ok(None) };
+    let image = match (row.get::<_, Option<Vec<u8>>>(1), bucket) {
+        (Some(image), _) => Some(image),
+        // The photo may have been deleted since the query.
+        (None, Some(bucket)) => bucket.get(&key(id)).await?.map(Vec::from),
+        (None, None) => return Err(Error::Bucket("FILES_BUCKET is not set".to_owned())),
+    };
+    Ok(image.map(|image| (row.get(0), image)))
 }
 
 /// The small image, a JPEG, if it was made.
@@ -122,8 +147,20 @@ pub async fn put_thumbnail(database: &Database, id: &str, image: &[u8]) -> Resul
     Ok(())
 }
 
-pub async fn remove(database: &Database, account: &str, id: &str) -> Result<(), Error> {
+pub async fn remove(
+    database: &Database,
+    bucket: Option<&Bucket>,
+    account: &str,
+    id: &str,
+) -> Result<(), Error> {
     let delete = "DELETE FROM photos WHERE id = $1::text::uuid AND account = $2::text::uuid";
     database.run(async |client| client.execute(delete, &[&id, &account]).await).await?;
-    Ok(())
+    let Some(bucket) = bucket else { return Ok(()) };
+    // The row remains if it belongs to another account. The number of deleted rows does not show
+    // that, because it is also zero after a retry.
+    let select = "SELECT 1 FROM photos WHERE id = $1::text::uuid";
+    match database.run(async |client| client.query_opt(select, &[&id]).await).await? {
+        Some(_) => Ok(()),
+        None => bucket.delete(&key(id)).await,
+    }
 }

@@ -16,6 +16,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::accounts::{self, Account, Entry};
+use crate::bucket::Bucket;
 use crate::cache::Cache;
 use crate::database::{Database, Error};
 use crate::jobs::Jobs;
@@ -36,6 +37,8 @@ const KEPT_THUMBNAIL: Duration = Duration::from_secs(3600);
 #[derive(Clone)]
 pub struct Site {
     pub database: Rc<Database>,
+    /// Stores the images. Without it, the database does.
+    pub bucket: Option<Rc<Bucket>>,
     /// Where thumbnails are asked for, if anywhere.
     pub jobs: Option<Rc<Jobs>>,
     /// What is asked before the database, if there is one.
@@ -98,7 +101,7 @@ async fn answer(site: &Site, request: Request<Incoming>) -> Reply {
         Err(error) => {
             eprintln!("{line}: {error}");
             let status = match error {
-                Error::Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
+                Error::Unavailable(_) | Error::Bucket(_) => StatusCode::SERVICE_UNAVAILABLE,
                 Error::Database(_) => StatusCode::INTERNAL_SERVER_ERROR,
             };
             let text = "That did not work just now. Nothing is lost; try again in a moment.";
@@ -131,7 +134,7 @@ async fn route(site: &Site, request: Request<Incoming>) -> Result<Reply, Error> 
             Ok(home_again(Some(request::set_cookie(""))))
         }
         (&Method::POST, ["photos"]) => upload(site, request).await,
-        (&Method::GET | &Method::HEAD, ["photos", id]) if is_id(id) => image(database, id).await,
+        (&Method::GET | &Method::HEAD, ["photos", id]) if is_id(id) => image(site, id).await,
         (&Method::GET | &Method::HEAD, ["photos", id, "small"]) if is_id(id) => {
             Ok(match thumbnail(site, id).await? {
                 Some(small) => picture("image/jpeg", small),
@@ -141,7 +144,7 @@ async fn route(site: &Site, request: Request<Incoming>) -> Result<Reply, Error> 
         (&Method::POST, ["photos", id, "delete"]) if is_id(id) => {
             match visitor(database, request.headers()).await? {
                 Some(account) => {
-                    photos::remove(database, &account.id, id).await?;
+                    photos::remove(database, site.bucket.as_deref(), &account.id, id).await?;
                     if let Some(cache) = &site.cache {
                         cache.forget(&thumbnail_key(id)).await;
                     }
@@ -216,7 +219,7 @@ async fn upload(site: &Site, request: Request<Incoming>) -> Result<Reply, Error>
     };
     match request::upload(request).await {
         Ok(upload) => {
-            let id = photos::add(database, &account.id, upload).await?;
+            let id = photos::add(database, site.bucket.as_deref(), &account.id, upload).await?;
             if let Some(jobs) = &site.jobs {
                 // Until it is there, the page shows the whole image.
                 thumbnails::ask_for(database, jobs, &id).await;
@@ -227,8 +230,9 @@ async fn upload(site: &Site, request: Request<Incoming>) -> Result<Reply, Error>
     }
 }
 
-async fn image(database: &Database, id: &str) -> Result<Reply, Error> {
-    let Some((media_type, image)) = photos::image(database, id).await? else {
+async fn image(site: &Site, id: &str) -> Result<Reply, Error> {
+    let found = photos::image(&site.database, site.bucket.as_deref(), id).await?;
+    let Some((media_type, image)) = found else {
         return Ok(refused(404, "There is no such photo."));
     };
     Ok(picture(&media_type, image))

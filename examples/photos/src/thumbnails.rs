@@ -7,6 +7,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Mutex;
 use tokio::time::sleep;
 
+use crate::bucket::Bucket;
 use crate::database::{Database, Error};
 use crate::jobs::{Job, Jobs, Work};
 use crate::{photos, trace};
@@ -40,12 +41,12 @@ pub async fn ask_again(database: &Database, jobs: &Jobs) {
 }
 
 /// Makes thumbnails until SIGTERM comes; the one that was begun is finished.
-pub async fn work(database: &Database, queue: &str) -> Result<(), String> {
+pub async fn work(database: &Database, bucket: Option<&Bucket>, queue: &str) -> Result<(), String> {
     let mut terminate = signal(SignalKind::terminate()).map_err(|error| error.to_string())?;
     let busy = Mutex::new(());
     let serving = async {
         loop {
-            let ended = serve(database, queue, &busy).await;
+            let ended = serve(database, bucket, queue, &busy).await;
             eprintln!("the queue cannot be reached: {ended}");
             sleep(PAUSE).await;
         }
@@ -61,7 +62,12 @@ pub async fn work(database: &Database, queue: &str) -> Result<(), String> {
 }
 
 /// Takes jobs until the connection ends; says why it did. `busy` is locked during each job.
-async fn serve(database: &Database, queue: &str, busy: &Mutex<()>) -> String {
+async fn serve(
+    database: &Database,
+    bucket: Option<&Bucket>,
+    queue: &str,
+    busy: &Mutex<()>,
+) -> String {
     let mut work = match Work::begin(queue).await {
         Ok(work) => work,
         Err(error) => return error.to_string(),
@@ -70,7 +76,7 @@ async fn serve(database: &Database, queue: &str, busy: &Mutex<()>) -> String {
     while let Some(job) = work.next().await {
         let _busy = busy.lock().await;
         let done = match job {
-            Ok(job) => trace::within(job.trace(), finish(database, job)).await,
+            Ok(job) => trace::within(job.trace(), finish(database, bucket, job)).await,
             Err(error) => return error.to_string(),
         };
         if let Err(why) = done {
@@ -80,16 +86,16 @@ async fn serve(database: &Database, queue: &str, busy: &Mutex<()>) -> String {
     "the connection ended".to_owned()
 }
 
-async fn finish(database: &Database, job: Job) -> Result<(), String> {
+async fn finish(database: &Database, bucket: Option<&Bucket>, job: Job) -> Result<(), String> {
     if let Some(id) = job.photo() {
-        make(database, id).await.map_err(|error| error.to_string())?;
+        make(database, bucket, id).await.map_err(|error| error.to_string())?;
     }
     job.done().await.map_err(|error| error.to_string())
 }
 
-async fn make(database: &Database, id: &str) -> Result<(), Error> {
+async fn make(database: &Database, bucket: Option<&Bucket>, id: &str) -> Result<(), Error> {
     // The photo may have been deleted meanwhile.
-    let Some((_, whole)) = photos::image(database, id).await? else { return Ok(()) };
+    let Some((_, whole)) = photos::image(database, bucket, id).await? else { return Ok(()) };
     let small = tokio::task::spawn_blocking(move || thumbnail(&whole)).await;
     match small {
         Ok(Ok(small)) => photos::put_thumbnail(database, id, &small).await,

@@ -1,4 +1,4 @@
-//! A site that keeps everything in the database, while its processes and the
+//! A site that keeps everything in its database and its bucket, while its processes and the
 //! database's primary die.
 
 use std::process::Command;
@@ -105,6 +105,9 @@ fn nobody_is_logged_out_when_web_processes_and_the_primary_die() {
     visitor.upload("A <harbour>", &image);
     let photos = visitor.photos();
     assert_eq!(photos.len(), 1);
+    let (key, stored) = (format!("photos:{}", &photos[0][1..]), cluster.dir().join("stored"));
+    cluster.ctl(&["files", "cp", &key, stored.to_str().unwrap()]).expect(0);
+    assert!(std::fs::read(stored).unwrap() == image, "the bucket has the photo");
     // Who has seen the page before asks the app for nothing but the page.
     let mut is_kept = || {
         let picture = visitor.get(&photos[0]).unwrap();
@@ -147,7 +150,8 @@ fn nobody_is_logged_out_when_web_processes_and_the_primary_die() {
     surfer.end();
 
     assert_eq!(visitor.photos(), photos);
-    let shown = visitor.get(&photos[0]).expect("the photo");
+    // With a new query string, it comes from the bucket and not from the CDN.
+    let shown = visitor.get(&format!("{}?again", photos[0])).expect("the photo");
     assert!(shown.status == 200 && shown.body == image, "{}", shown.head);
     cluster.restart(&primary);
     cluster.wait_state(&primary, NodeState::Alive);
@@ -182,4 +186,35 @@ fn a_document_put_through_one_node_is_read_through_another() {
     // A worker may hear of a row by a job, before the copy nearby has it.
     let level = run(Command::new("psql").args(["-X", &url, "-Atc", "SHOW rung.read"]), SOON);
     assert_eq!(level.expect(0).stdout, "linearizable\n");
+}
+
+#[test]
+fn photos_in_the_database_stay_readable_when_the_app_gets_a_bucket() {
+    let cluster = Cluster::builder().nodes(1).start();
+    cluster.deploy_photos_with(|manifest| manifest.replace("[files]\n", ""));
+    // The table as earlier versions of the app created it.
+    let url = cluster.url("n1", "photos");
+    let earlier = "ALTER TABLE photos ALTER COLUMN image SET NOT NULL";
+    run(Command::new("psql").args(["-X", &url, "-c", earlier]), SOON).expect(0);
+    let mut visitor = Visitor::new(cluster.http("n1"));
+    visitor.post("/signup", "name=Ada&password=correct+horse");
+    let images: [&[u8]; 2] = [b"\x89PNG\r\n\x1a\nnew", b"\x89PNG\r\n\x1a\nold"];
+    visitor.upload("In a row", images[1]);
+    cluster.deploy_photos();
+    visitor.upload("In the bucket", images[0]);
+    let photos = visitor.photos();
+    let shown: Vec<_> = photos.iter().map(|path| visitor.get(path).unwrap().body).collect();
+    assert_eq!(shown, images);
+
+    let is_stored = |path: &str| {
+        let id = path.trim_start_matches("/photos/");
+        cluster.ctl(&["files", "ls", "photos:photos/"]).says(id)
+    };
+    assert!(is_stored(&photos[0]) && !is_stored(&photos[1]));
+    let mut stranger = Visitor::new(cluster.http("n1"));
+    stranger.post("/signup", "name=Bob&password=correct+horse");
+    stranger.post(&format!("{}/delete", photos[0]), "");
+    assert!(is_stored(&photos[0]));
+    visitor.post(&format!("{}/delete", photos[0]), "");
+    assert!(!is_stored(&photos[0]));
 }
