@@ -88,7 +88,7 @@ python_clients=('psycopg[binary]==3.3.*' 'asyncpg==0.*' 'SQLAlchemy==2.*' 'Djang
 node_clients=('pg@8' 'sequelize@6' 'typeorm@0.3' 'amqplib@2' 'ioredis@5' 'redis@5' 'connect-redis@9')
 linters=('ruff==0.17.*' 'mypy==2.5.*')
 # The wheels of an application, which nodes build with Debian's Python.
-site=('wagtail==7.0.*' 'gunicorn==23.*' 'psycopg[binary]==3.3.*' 'dj-database-url==3.*')
+site=('wagtail==7.0.*' 'gunicorn==23.*' 'psycopg[binary]==3.3.*' 'dj-database-url==3.*' 'django-storages[s3]==1.14.*')
 install_clients() {
     local wanted="${python_clients[*]} ${node_clients[*]} wheels of ${site[*]} ${linters[*]}"
     if [ "$(cat "$clients_dir/installed" 2>/dev/null)" = "$wanted" ] &&

@@ -3,8 +3,10 @@
 # Usage: new-site.sh CTL, with Wagtail on /usr/bin/python3's PYTHONPATH.
 set -euo pipefail
 /usr/bin/python3 -c 'from wagtail.bin.wagtail import main; main()' start mysite .
-printf '%s\n' gunicorn 'psycopg[binary]' dj-database-url >>requirements.txt
+printf '%s\n' gunicorn 'psycopg[binary]' dj-database-url 'django-storages[s3]' >>requirements.txt
 cp "$(dirname "$0")/local.py" mysite/settings/
 echo "SECRET_KEY=only-for-tests-$RANDOM" >.env
 "$1" init --name site --domain site.test
 sed -i 's|^\[web\]$|&\ninstances = 2\nhealth = "/admin/login/"|' rung.toml
+files='[files]\ndomain = "files.site.test"\npublic = ["images/", "original_images/", "avatar_images/"]'
+sed -i "s|^\[env\]\$|$files\n\n&|" rung.toml

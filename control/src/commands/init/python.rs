@@ -181,7 +181,10 @@ fn django_configuration(
     }
     if setting("MEDIA_ROOT").is_some() {
         config.ignore.push("/media".into());
-        config.note("Uploads in MEDIA_ROOT are neither shared nor retained. Use object storage.");
+        config.note(
+            "Uploads in MEDIA_ROOT are neither shared nor retained. Add [files] to rung.toml, and\n\
+             either list that directory in its `dirs`, or use django-storages with the bucket.",
+        );
     }
 }
 
