@@ -1,0 +1,97 @@
+//! `chmod`, `chown`, `utimens` and `truncate`.
+
+use std::time::SystemTime;
+
+use bytes::Bytes;
+use fuser::{Errno, FileType};
+use rung_bucket::{BucketError, NewObject};
+
+use crate::inodes::ROOT;
+use crate::metadata::Metadata;
+use crate::volume::{Result, Volume, errno};
+
+/// How often a change is tried while other clients change the same object.
+const ATTEMPTS: usize = 8;
+
+pub(crate) struct Change {
+    pub mode: Option<u32>,
+    pub uid: Option<u32>,
+    pub gid: Option<u32>,
+    pub size: Option<u64>,
+    pub modified: Option<SystemTime>,
+    /// Whether the request names a handle that is open for writing.
+    pub has_writer: bool,
+}
+
+impl Change {
+    fn apply(&self, mut metadata: Metadata) -> Metadata {
+        if let Some(mode) = self.mode {
+            metadata.set_mode(mode);
+        }
+        metadata.modified = self.modified.unwrap_or(metadata.modified);
+        metadata
+    }
+}
+
+impl Volume {
+    pub async fn set_attributes(&self, ino: u64, change: Change) -> Result<()> {
+        let (uid, gid) = self.owner;
+        if change.uid.is_some_and(|new| new != uid) || change.gid.is_some_and(|new| new != gid) {
+            return Err(Errno::EPERM);
+        }
+        match change.size {
+            Some(size) if change.has_writer => self.truncate(ino, size).await?,
+            Some(size) => self.truncate_closed(ino, size).await?,
+            None => {}
+        }
+        if change.mode.is_none() && change.modified.is_none() {
+            return Ok(());
+        }
+        let _lock = self.lock_inode(ino).await?;
+        let _names = self.names.read().await;
+        let (key, known) = {
+            let mut inodes = self.inodes();
+            let inode = inodes.get(ino)?;
+            // The attributes of a changed file are uploaded with it.
+            let key = inode.key().ok().filter(|_| !inode.is_dirty && ino != ROOT);
+            (key.map(str::to_owned), inode.metadata.clone())
+        };
+        if let Some(key) = key {
+            self.store_attributes(&key, &known, &change).await?;
+        }
+        let mut inodes = self.inodes();
+        let inode = inodes.get(ino)?;
+        inode.metadata = change.apply(inode.metadata.clone());
+        inode.mark_stored();
+        Ok(())
+    }
+
+    /// Does nothing if another client has replaced or deleted the file in the meantime.
+    async fn store_attributes(&self, key: &str, known: &Metadata, change: &Change) -> Result<()> {
+        let is_directory = known.kind == FileType::Directory;
+        for _ in 0..ATTEMPTS {
+            let object = match self.bucket.head(key).await.map_err(errno)? {
+                Some(object) if is_directory || known.etag.as_ref() == Some(&object.etag) => object,
+                None if is_directory && known.etag.is_none() => {
+                    match self.put_new(key, &change.apply(known.clone()), Bytes::new()).await {
+                        Err(Errno::EEXIST) => continue,
+                        marker => return marker.map(drop),
+                    }
+                }
+                _ => return Ok(()),
+            };
+            let stored = Metadata::of(&object);
+            let changed = change.apply(stored.clone());
+            if changed == stored {
+                return Ok(());
+            }
+            let attributes = changed.to_attributes(object.attributes);
+            let copy = NewObject { attributes, etag: Some(object.etag), ..NewObject::new(key) };
+            match self.bucket.copy(key, object.version, copy).await {
+                Err(BucketError::PreconditionFailed | BucketError::NoSuchKey) => {}
+                copied => return copied.map(drop).map_err(errno),
+            }
+        }
+        Err(Errno::EBUSY)
+    }
+}
