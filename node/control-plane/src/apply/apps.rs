@@ -158,6 +158,7 @@ impl Attempt<'_> {
         manifest
             .domains()
             .try_for_each(|domain| state.refuse_taken_domain(name, domain, manifest.paths()))?;
+        state.refuse_bucket_host_conflicts(name, manifest)?;
         let mut app = self.app_or_new(name)?;
         if app.releases.is_empty() {
             app.web = manifest.web.instances.min;
