@@ -51,6 +51,9 @@ install_tools() {
     have xz || missing+=(xz-utils)
     have jq || missing+=(jq)
     have zstd || missing+=(zstd)
+    # An S3 client, and the reference implementation of the backups' encryption.
+    have rclone || missing+=(rclone)
+    have age || missing+=(age)
     shared node || missing+=(nodejs)
     shared npm || missing+=(npm)
     have javac || missing+=(default-jdk-headless)
@@ -86,13 +89,16 @@ install_tools() {
 clients_dir=target/test-clients
 python_clients=('psycopg[binary]==3.3.*' 'asyncpg==0.*' 'SQLAlchemy==2.*' 'Django==5.2.*' 'pika==1.3.*' 'celery==5.*' 'redis==7.*' 'pymemcache==4.*')
 node_clients=('pg@8' 'sequelize@6' 'typeorm@0.3' 'amqplib@2' 'ioredis@5' 'redis@5' 'connect-redis@9')
+# S3 clients, and moto: an S3 server for backups. Its extra `server` would add all of AWS.
+python_clients+=('boto3==1.*' 'django-storages==1.14.*' 'moto[s3]==5.*' 'flask==3.*' 'flask-cors==6.*')
+node_clients+=('@aws-sdk/client-s3@3' '@aws-sdk/lib-storage@3' '@aws-sdk/s3-request-presigner@3')
 linters=('ruff==0.17.*' 'mypy==2.5.*')
 # The wheels of an application, which nodes build with Debian's Python.
 site=('wagtail==7.0.*' 'gunicorn==23.*' 'psycopg[binary]==3.3.*' 'dj-database-url==3.*' 'django-storages[s3]==1.14.*')
 install_clients() {
     local wanted="${python_clients[*]} ${node_clients[*]} wheels of ${site[*]} ${linters[*]}"
     if [ "$(cat "$clients_dir/installed" 2>/dev/null)" = "$wanted" ] &&
-        "$clients_dir/python/bin/python" -c 'import psycopg, asyncpg, sqlalchemy, django, pika, celery, redis, pymemcache' 2>/dev/null; then
+        "$clients_dir/python/bin/python" -c 'import psycopg, asyncpg, sqlalchemy, django, pika, celery, redis, pymemcache, boto3, storages, moto' 2>/dev/null; then
         printf '%s are there\n' "$wanted"
         return
     fi
