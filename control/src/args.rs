@@ -10,6 +10,7 @@ mod data_centers;
 mod databases;
 mod deploy;
 mod dns;
+mod files;
 mod init;
 mod queues;
 mod recovery;
@@ -21,8 +22,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
-use clap::{Args, Parser, Subcommand};
-use rung_proto::Role;
+use clap::{ArgMatches, Args, Parser, Subcommand};
+use rung_proto::{Failure, Role};
 
 pub use self::apps::{AppCommand, EnvCommand};
 pub use self::archives::{ArchiveArguments, ArchiveCommand};
@@ -34,6 +35,7 @@ pub use self::data_centers::{ChaosCommand, DcCommand, LinkArguments};
 pub use self::databases::DbCommand;
 pub use self::deploy::DeployArguments;
 pub use self::dns::DnsCommand;
+pub use self::files::{CopyArguments, FilesCommand};
 pub use self::init::InitArguments;
 pub use self::queues::QueueCommand;
 pub use self::recovery::{ConsentOptions, RecoverOptions, TailCommand};
@@ -73,7 +75,8 @@ Databases:
   promote      Promote a replica to primary without data loss
   shard        Shard a database across several primaries
 
-Queues and caches:
+Files, queues and caches:
+  files        List, copy and delete the objects in apps' buckets
   queue        Inspect and manage job queues
   cache        Inspect and manage caches
 
@@ -138,6 +141,13 @@ pub struct Arguments {
     pub output: Format,
     #[command(subcommand)]
     pub command: Command,
+}
+
+/// Refuses a URL in every argument that is a path.
+pub fn check_paths(matches: &ArgMatches) -> Result<(), Failure> {
+    let paths = matches.ids().filter_map(|id| matches.try_get_many::<PathBuf>(id.as_str()).ok());
+    paths.flatten().flatten().try_for_each(|path| rung_repository::refuse_url(path))?;
+    matches.subcommand().map_or(Ok(()), |(_, matches)| check_paths(matches))
 }
 
 /// How a change is made.
@@ -216,7 +226,7 @@ pub enum Command {
         /// Show only lines from this node
         #[arg(long, value_name = "NODE")]
         node: Option<String>,
-        /// An app, or control, dns, lb, cdn, web, db, queue, worker or cache
+        /// An app, or control, dns, lb, cdn, web, db, queue, worker, cache or files
         #[arg(value_name = "APP|ROLE")]
         target: String,
     },
@@ -290,6 +300,9 @@ pub enum Command {
     /// Set up off-site backups, and restore from them
     #[command(subcommand)]
     Backup(BackupCommand),
+    /// List, copy and delete the objects in apps' buckets
+    #[command(subcommand)]
+    Files(FilesCommand),
     /// Inspect and manage job queues
     #[command(subcommand)]
     Queue(QueueCommand),
@@ -320,12 +333,13 @@ pub enum Command {
         --confirm-fenced does the same as `ctl db recover --from NODE`.\n\n\
         Examples:\n  \
         ctl promote n4\n  \
-        ctl promote n4 --database photos --dry-run"
+        ctl promote n4 --database photos --dry-run\n  \
+        ctl promote n4 --database files/photos"
     )]
     Promote {
         /// Node whose replica becomes the primary
         node: String,
-        /// Database name; optional if there is only one
+        /// Database name, queue/APP or files/APP; optional if there is only one database
         #[arg(long, value_name = "NAME")]
         database: Option<String>,
         /// Shard number

@@ -14,6 +14,7 @@ mod db_recover;
 mod deploy;
 mod dns;
 mod explain;
+mod files;
 mod image;
 mod init;
 mod inspect;
@@ -81,6 +82,7 @@ pub async fn run(screen: &Screen, arguments: Arguments) -> Result<Exit, Trouble>
         Command::App(command) => apps::app(screen, &client()?, command).await,
         Command::Db(command) => databases::run(screen, &client()?, command).await,
         Command::Backup(command) => backup::run(screen, &client()?, command).await,
+        Command::Files(command) => files::run(screen, &client()?, command).await,
         Command::Queue(command) => queues::run(screen, &client()?, command).await,
         Command::Cache { command } => cache::run(screen, &client()?, command).await,
         Command::Dns(command) => dns::run(screen, &client()?, command).await,

@@ -38,14 +38,19 @@ mod wire;
 
 use std::process::ExitCode;
 
-use clap::Parser;
+use clap::{CommandFactory, FromArgMatches};
 
 use crate::args::Arguments;
 use crate::output::{Exit, Screen, Trouble};
 
 fn main() -> ExitCode {
-    let arguments = Arguments::parse();
+    let matches = Arguments::command().get_matches();
+    let arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let screen = Screen::new(arguments.output);
+    if let Err(failure) = args::check_paths(&matches) {
+        screen.report(&failure);
+        return ExitCode::from(failure.code.exit_code());
+    }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let result = match runtime {
         Ok(runtime) => {

@@ -6,6 +6,7 @@ pub mod cdn;
 pub mod certificates;
 pub mod databases;
 pub mod dns;
+pub mod files;
 pub mod metrics;
 pub mod operation;
 pub mod overview;

@@ -72,9 +72,10 @@ pub enum AppCommand {
     },
     /// Stop an app and remove it with its releases and environment variables
     #[command(
-        after_help = "By default, the app's database and jobs are retained for a future app of the\n\
-        same name. With --with-data, a second operation deletes them after the app is\n\
-        removed. The database gets a final backup first; see `ctl db rm`.\n\n\
+        after_help = "By default, the app's database, jobs and bucket are retained for a future app of\n\
+        the same name. With --with-data, a second operation deletes them after the app is\n\
+        removed. The database gets a final backup first (see `ctl db rm`); the bucket does\n\
+        not, so save its files with `ctl files cp`.\n\n\
         Examples:\n  \
         ctl app rm photos --dry-run\n  \
         ctl app rm photos\n  \
@@ -83,7 +84,7 @@ pub enum AppCommand {
     Rm {
         /// App name
         app: String,
-        /// Also delete the app's database and jobs
+        /// Also delete the app's database, its jobs, and its bucket with all files
         #[arg(long)]
         with_data: bool,
         #[command(flatten)]

@@ -17,7 +17,7 @@ pub struct ConsentOptions {
 
 #[derive(Args, Debug)]
 pub struct RecoverOptions {
-    /// Database name
+    /// Database name, queue/APP or files/APP
     pub database: String,
     /// Recover from this node's replica [default: the most advanced replica]
     #[arg(long, value_name = "NODE")]

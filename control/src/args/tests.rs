@@ -68,3 +68,20 @@ fn no_argument_has_the_name_of_an_option_for_all_commands() {
         });
     }
 }
+
+#[test]
+fn a_url_is_refused_where_a_path_is_expected() {
+    let check = |line: &str| check_paths(&Arguments::command().get_matches_from(line.split(' ')));
+    for line in [
+        "ctl db archive shop --to s3://bucket/shop",
+        "ctl db backup shop --to https://host/shop.db",
+        "ctl db restore shop s3://bucket/shop.db --replace",
+        "ctl db restore shop --archive S3://bucket --replace",
+        "ctl --data s3://bucket status",
+    ] {
+        assert!(check(line).unwrap_err().next.contains("ctl backup setup"), "{line}");
+    }
+    for line in ["ctl db backup shop --to ./s3://x", "ctl backup setup s3://b --key-out key"] {
+        assert_eq!(check(line), Ok(()), "{line}");
+    }
+}

@@ -89,6 +89,7 @@ mod tests {
         assert_eq!(path("role:web"), path("web"));
         assert_eq!(path("app:web"), "/api/v1/logs?app=web&lines=5&follow=false");
         assert_eq!(path("queue"), "/api/v1/logs?app=queue&role=queue&lines=5&follow=false");
+        assert_eq!(path("files"), "/api/v1/logs?app=files&role=files&lines=5&follow=false");
         assert_eq!(path("role:queue"), "/api/v1/logs?role=queue&lines=5&follow=false");
         assert_eq!(path("a&b"), "/api/v1/logs?app=a%26b&lines=5&follow=false");
     }

@@ -8,11 +8,20 @@ use super::table::{Cell, Table, Tone};
 use super::text::{bytes, words};
 use super::time;
 
-fn primary(shard: &DatabaseShard) -> Cell {
+pub fn primary(shard: &DatabaseShard) -> Cell {
     match &shard.primary {
         Some(node) => node.as_str().into(),
         None => Cell::toned("none", Tone::Bad),
     }
+}
+
+pub fn replicas(shard: &DatabaseShard) -> String {
+    let replicas = shard.replicas.iter().map(|replica| match replica.state.as_str() {
+        "serving" if replica.votes => replica.node.clone(),
+        "serving" => format!("{} (no vote)", replica.node),
+        state => format!("{} ({state})", replica.node),
+    });
+    words(replicas)
 }
 
 fn state(replica: &DatabaseReplica) -> Cell {
@@ -33,17 +42,12 @@ pub fn list(shards: &[DatabaseShard]) -> Table {
     let mut table =
         Table::new(&["DATABASE", "SHARD", "PRIMARY", "EPOCH", "REPLICAS", "WITNESS", "ENGINE"]);
     for shard in shards {
-        let replicas = shard.replicas.iter().map(|replica| match replica.state.as_str() {
-            "serving" if replica.votes => replica.node.clone(),
-            "serving" => format!("{} (no vote)", replica.node),
-            state => format!("{} ({state})", replica.node),
-        });
         table.row(vec![
             shard.database.as_str().into(),
             shard.shard.to_string().into(),
             primary(shard),
             shard.epoch.to_string().into(),
-            words(replicas).into(),
+            replicas(shard).into(),
             shard.witness.as_deref().unwrap_or("-").into(),
             shard.engine.name().into(),
         ]);

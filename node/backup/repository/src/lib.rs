@@ -33,7 +33,7 @@ pub use self::error::{RepositoryError, s3_failure};
 pub use self::key::RecoveryKey;
 pub use self::marker::Owner;
 use self::sink::{Decrypting, FileSink, MemorySink};
-pub use self::target::{parse_target, split_s3_url};
+pub use self::target::{parse_target, refuse_url, split_s3_url};
 
 type Result<T, E = RepositoryError> = std::result::Result<T, E>;
 

@@ -1,6 +1,9 @@
 //! The URL or path of a target.
 
+use std::path::{Path, PathBuf};
+
 use rung_proto::api::BackupTarget;
+use rung_proto::{Code, Failure};
 use rung_s3_client::{Client, Config};
 
 use crate::{RepositoryError, Result, is_plain_path};
@@ -27,7 +30,7 @@ pub fn parse_target(
             return Err(invalid("--endpoint and --region apply only to s3:// targets"));
         }
         let path = std::path::absolute(url).map_err(|error| invalid(&error.to_string()))?;
-        let path: std::path::PathBuf = path.components().collect();
+        let path: PathBuf = path.components().collect();
         let url = path.to_str().ok_or_else(|| invalid("the directory's path is not UTF-8"))?;
         return Ok(BackupTarget { url: url.to_owned(), endpoint: None, region: None });
     };
@@ -50,4 +53,18 @@ pub(crate) fn client_config(target: &BackupTarget, bucket: &str) -> Config {
 
 pub(crate) fn invalid(why: &str) -> RepositoryError {
     RepositoryError::InvalidTarget { why: why.to_owned() }
+}
+
+/// Refuses a URL where only a local path works. It would name a folder such as `s3:`.
+pub fn refuse_url(path: &Path) -> Result<(), Failure> {
+    let text = path.to_string_lossy();
+    let is_scheme = |it: &str| it.chars().all(|c| c.is_ascii_alphanumeric() || c == '+');
+    match text.split_once("://") {
+        // The rest is not quoted, because it may contain a password.
+        Some((scheme, _)) if is_scheme(scheme) => {
+            Err(Failure::new(Code::Usage, format!("expected a local path, got {scheme}://..."))
+                .next("for backups in an S3 bucket, run `ctl backup setup s3://BUCKET/PREFIX`"))
+        }
+        _ => Ok(()),
+    }
 }
