@@ -21,6 +21,7 @@ use crate::replicas::{ReplicaRecord, Storage};
 use crate::work::Uninterrupted;
 
 pub use restore::{content, restore};
+pub(crate) use restore::{extract, is_split};
 
 /// How often new entries are archived. It bounds what a disaster can lose.
 const INTERVAL: Duration = Duration::from_millis(500);

@@ -208,7 +208,7 @@ pub async fn restore(
     let dir = storage.private_dir(BACKUPS).await?;
     let last_shard = sharded::last_shard(storage, database)?;
     let cancel = Cancel::new();
-    let work = shard.alone(PATIENCE, &cancel, move |executor| {
+    let work = shard.replace(PATIENCE, &cancel, move |executor| {
         let mut prepared = prepare(executor, &path, &dir)?;
         if last_shard > 0 {
             sharded::prepare(&mut prepared.0, executor, last_shard)?;

@@ -21,6 +21,7 @@ mod group;
 mod lifecycle;
 mod manager;
 pub mod metrics;
+pub mod offsite;
 mod reconcile;
 mod recover;
 mod replica;
@@ -59,6 +60,7 @@ impl Storage {
     /// When there is one already.
     pub fn start(host: &Arc<Host>, backups: &Backups) -> Result<Self, Failure> {
         let storage = Self::new(host, backups);
+        storage.register_restores();
         let here = storage.clone();
         host.serve_calls(
             service::TAILS,

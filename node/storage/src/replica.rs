@@ -1,5 +1,6 @@
 //! The actor of one replica: it opens, closes, recovers and deletes the replica, changes the
-//! members of the group while it is the primary, and supervises its archiver and scrubber.
+//! members of the group while it is the primary, and supervises its archiver, uploader and
+//! scrubber.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,6 +16,7 @@ use tokio::time::Instant;
 use tracing::Instrument;
 
 use crate::lifecycle::RETRY_DELAY;
+use crate::offsite::ReplicaBackup;
 use crate::reconcile::{Observed, Placement, placement, shard_of};
 use crate::replicas::{LocalReplica, ReplicaRecord, Storage};
 use crate::work::Uninterrupted;
@@ -66,6 +68,7 @@ struct OpenShard {
     /// The membership change in progress.
     step: Option<AbortHandle>,
     archiver: Option<(ArchiveSetting, Child)>,
+    backup: ReplicaBackup,
     _role_changes: Task<()>,
 }
 
@@ -187,7 +190,13 @@ impl OpenShard {
                 replicas.send_modify(|_| {});
             }
         });
-        Self { shard, step: None, archiver: None, _role_changes: role_changes }
+        Self {
+            shard,
+            step: None,
+            archiver: None,
+            backup: ReplicaBackup::default(),
+            _role_changes: role_changes,
+        }
     }
 
     /// Waits for a write in progress. A killed archiver's write would overlap its successor's.
@@ -223,7 +232,8 @@ impl OpenShard {
         }
     }
 
-    /// Retains the log that is not archived yet, and runs an archiver if this node is the writer.
+    /// Retains the log that is not archived or uploaded yet, and runs the archiver and the
+    /// uploader if this node is the writer.
     fn follow_archive_setting(
         &mut self,
         storage: &Storage,
@@ -233,7 +243,8 @@ impl OpenShard {
     ) {
         let setting = now.state.databases.get(&record.database).and_then(|it| it.archive.as_ref());
         let archived = now.view.archive(record.group).map_or(0, |(_, archive)| archive.log_index);
-        self.shard.keep_log_after(setting.map(|_| archived));
+        let uploaded = self.backup.reconcile(storage, (record, &self.shard), now, cx);
+        self.shard.keep_log_after(setting.map(|_| archived).into_iter().chain(uploaded).min());
         let setting = setting.filter(|_| now.view.archiver(record.group) == Some(storage.host.id));
         if self.archiver.as_ref().map(|(running, _)| running) != setting {
             cx.spawn(self.stop_archiver());

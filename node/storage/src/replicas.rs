@@ -20,6 +20,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::directory::Directories;
+use crate::offsite::ExternalData;
 use crate::recover::Acceptance;
 use crate::scrub::ScrubMessage;
 
@@ -78,6 +79,8 @@ pub struct Storage {
     pub(crate) scrubbers: ByGroup<Inbox<ScrubMessage>>,
     /// Replicas that another crate manages.
     pub(crate) external: watch::Sender<Vec<CopyStatus>>,
+    /// Backs up the data that stores of a kind keep outside their shard.
+    pub(crate) external_data: watch::Sender<BTreeMap<StoreKind, Arc<dyn ExternalData>>>,
 }
 
 impl Storage {
@@ -91,6 +94,7 @@ impl Storage {
             scrubs: ByGroup::default(),
             scrubbers: ByGroup::default(),
             external: watch::Sender::default(),
+            external_data: watch::Sender::default(),
         }
     }
 

@@ -75,7 +75,7 @@ pub(crate) struct Leader {
     has_later: bool,
     /// The next job's number, and up to where they are taken.
     sequence: u64,
-    reserved: u64,
+    pub reserved: u64,
     /// Jobs from before are not delivered until then.
     patience: Instant,
     turns: u64,

@@ -28,6 +28,8 @@ use crate::window::Fill;
 
 /// A write that takes longer has an unknown outcome.
 const WRITE: Duration = Duration::from_secs(30);
+/// How long a write waits behind a restore.
+const RESTORE: Duration = Duration::from_secs(3600);
 const READ: Duration = Duration::from_secs(10);
 /// Writes that are under way at once.
 const IN_FLIGHT: usize = 2;
@@ -75,24 +77,54 @@ pub(crate) async fn lead(
 ) -> Result<(), ShardError> {
     let mut state = shard.state();
     let (events, heard) = mpsc::channel(64);
+    let replacements = shard.replacements();
+    let mut replaced = replacements.clone();
     let mut leader = Leader::new(epoch, load(shard).await?, Arc::clone(&config.format));
     let listeners = TaskSet::new();
-    let mut led =
-        Led { shard, config, events, heard, links, links_opened: 0, listeners, look: None };
+    let mut led = Led {
+        shard,
+        replacements,
+        config,
+        events,
+        heard,
+        links,
+        links_opened: 0,
+        listeners,
+        look: None,
+    };
     status.send_replace(leader.status());
     let done = tokio::select! {
         done = led.serve(&mut leader, status) => done,
         _ = state.wait_for(|state| *state != CopyState::Primary { epoch }) => Ok(()),
+        _ = replaced.changed() => Ok(()),
     };
     let primary = shard.group().status().borrow().leader;
     for session in leader.sessions.values_mut() {
         session.say(FromBroker::NotLeader { leader: primary });
     }
+    let reserved = leader.reserved;
+    drop(leader);
+    if led.replacements.has_changed().unwrap_or(false) {
+        status.send_replace(BrokerStatus::default());
+        skip_sequences(shard, reserved).await?;
+    }
     done
+}
+
+/// After a restore, clients still hold jobs of the previous contents. A new job must not get the
+/// number of one of those, or a late acknowledgment would delete it.
+async fn skip_sequences(shard: &Shard, next: u64) -> Result<(), ShardError> {
+    let work = move |executor: &mut Executor| match store::skip_to(executor.connection(), next) {
+        Ok(()) => Verdict::Keep(Ok(())),
+        Err(error) => Verdict::Undo(Err(ShardError::Failed(error.to_string()))),
+    };
+    shard.write(RESTORE, &Cancel::new(), work).await?.0
 }
 
 struct Led<'a> {
     shard: &'a Shard,
+    /// Has changed if the store was restored during this term.
+    replacements: watch::Receiver<u64>,
     config: &'a BrokerConfig,
     events: mpsc::Sender<Event>,
     heard: mpsc::Receiver<Event>,
@@ -122,7 +154,11 @@ impl Led<'_> {
             if writes.len() < IN_FLIGHT && !leader.batch.is_empty() {
                 let mut batch = leader.take_batch();
                 let ops = Arc::new(std::mem::take(&mut batch.ops));
-                writes.push_back(write(self.shard.clone(), Arc::clone(&ops)));
+                writes.push_back(write(
+                    self.shard.clone(),
+                    self.replacements.clone(),
+                    Arc::clone(&ops),
+                ));
                 written.push_back((batch, ops));
             }
             let has_room = leader.batch.ops.len() < BATCH && leader.batch.bytes < BATCH_BYTES;
@@ -231,15 +267,23 @@ async fn load(shard: &Shard) -> Result<Loaded, ShardError> {
     shard.write(WRITE, &Cancel::new(), work).await?.0
 }
 
-async fn write(shard: Shard, ops: Arc<Vec<Op>>) -> Result<Outcome, ShardError> {
+async fn write(
+    shard: Shard,
+    replacements: watch::Receiver<u64>,
+    ops: Arc<Vec<Op>>,
+) -> Result<Outcome, ShardError> {
     if ops.is_empty() {
         return Ok(Outcome::default());
     }
     let length = if ops.len() <= FEW { Length::Short } else { Length::Long };
-    let work = move |executor: &mut Executor| match store::execute_all(executor.connection(), &ops)
-    {
-        Ok(outcome) => Verdict::Keep(Ok(outcome)),
-        Err(error) => Verdict::Undo(Err(ShardError::Failed(error.to_string()))),
+    let work = move |executor: &mut Executor| {
+        if replacements.has_changed().unwrap_or(true) {
+            return Verdict::Undo(Err(ShardError::Failed("the store was restored".to_owned())));
+        }
+        match store::execute_all(executor.connection(), &ops) {
+            Ok(outcome) => Verdict::Keep(Ok(outcome)),
+            Err(error) => Verdict::Undo(Err(ShardError::Failed(error.to_string()))),
+        }
     };
     shard.write_short(WRITE, &Cancel::new(), move |_| length, work).await?.0
 }

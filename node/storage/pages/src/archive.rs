@@ -23,9 +23,9 @@ mod writer;
 
 pub use catalog::{BaseFile, Catalog, Damage, EntriesFile, Range};
 pub use format::{ArchiveId, BaseHeader, SegmentEnd, SegmentHeader};
-pub use replay::{Moment, Restored, Target, replay};
+pub use replay::{Moment, Replay, Restored, Target, replay};
 pub use segment::{Record, SegmentReader};
-pub use writer::{ArchiveWriter, BaseJob, Intake, WriterOptions};
+pub use writer::{ArchiveWriter, BaseJob, ChainEnd, Intake, WriterOptions};
 
 use std::io;
 use std::path::PathBuf;

@@ -4,6 +4,7 @@
 //! Any copy can give it, since only what is applied is given, and that is the same
 //! everywhere.
 
+use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
@@ -45,8 +46,11 @@ pub(crate) struct Hold {
     archived: Option<u64>,
     /// Up to where it was said that the log may be purged.
     released: Option<Position>,
-    /// Bytes of entries applied since.
+    /// The later checkpoints, the oldest first, each with the bytes since the previous one.
+    checkpoints: VecDeque<(Option<Position>, u64)>,
+    /// Bytes of entries applied since `released`, and since the newest checkpoint.
     bytes: u64,
+    newest_bytes: u64,
 }
 
 impl Hold {
@@ -56,16 +60,22 @@ impl Hold {
 
     pub fn applied(&mut self, bytes: u64) {
         self.bytes = self.bytes.saturating_add(bytes);
+        self.newest_bytes = self.newest_bytes.saturating_add(bytes);
     }
 
     /// Up to where the log may be purged, when it could be up to `durable`.
     pub fn release(&mut self, durable: Option<Position>) -> Option<Position> {
-        let is_archived = |archived: u64| durable.is_none_or(|durable| durable.index <= archived);
-        if self.archived.is_none_or(is_archived) || self.bytes > KEEP_BYTES {
-            if durable != self.released {
-                self.bytes = 0;
+        if durable != self.checkpoints.back().map_or(self.released, |(newest, _)| *newest) {
+            self.checkpoints.push_back((durable, std::mem::take(&mut self.newest_bytes)));
+        }
+        // An archive that always lags behind the newest checkpoint still releases older ones.
+        while let Some(&(oldest, bytes)) = self.checkpoints.front() {
+            let is_archived = |archived: u64| oldest.is_none_or(|it| it.index <= archived);
+            if !self.archived.is_none_or(is_archived) && self.bytes <= KEEP_BYTES {
+                break;
             }
-            self.released = durable;
+            self.checkpoints.pop_front();
+            (self.released, self.bytes) = (oldest, self.bytes.saturating_sub(bytes));
         }
         self.released
     }
@@ -140,5 +150,16 @@ mod tests {
         assert_eq!(hold.release(at(30)), at(20));
         hold.keep_after(None);
         assert_eq!(hold.release(at(31)), at(31));
+    }
+
+    #[test]
+    fn an_archive_that_lags_steadily_never_loses_entries() {
+        let mut hold = Hold::default();
+        for index in 3..100 {
+            hold.keep_after(Some(index - 2));
+            hold.applied(KEEP_BYTES / 4);
+            let released = hold.release(at(index));
+            assert_eq!(released, at(index - 2).filter(|_| index >= 5));
+        }
     }
 }

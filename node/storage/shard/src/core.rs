@@ -50,6 +50,8 @@ pub(crate) struct Core {
     pub scrubbed: Mutex<Scrubbed>,
     pub settled: watch::Sender<Token>,
     pub state: watch::Sender<CopyState>,
+    /// Counts the calls of [`crate::Shard::replace`].
+    pub replacements: watch::Sender<u64>,
     pub readers: Arc<Readers>,
     pub outbox: Outbox,
     pub counts: Counts,
@@ -146,6 +148,7 @@ impl Core {
             scrubbed: Mutex::default(),
             settled: watch::Sender::new(token_of(&config, &position)),
             state: watch::Sender::new(desk.state.clone()),
+            replacements: watch::Sender::new(0),
             desk: Mutex::new(desk),
             outbox: Outbox::default(),
             counts: Counts::default(),

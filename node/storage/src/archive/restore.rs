@@ -145,7 +145,7 @@ fn make(dir: &Path, work: &Path, target: Target) -> Result<(PathBuf, Position, u
     Ok((first, position, at_ms))
 }
 
-fn is_split(path: &Path) -> rusqlite::Result<bool> {
+pub fn is_split(path: &Path) -> rusqlite::Result<bool> {
     let text = "SELECT count(*) FROM sqlite_schema WHERE name = '_rung_slots'";
     rusqlite::Connection::open(path)?.query_row(text, [], |row| row.get(0))
 }
@@ -168,7 +168,7 @@ fn make_shard(
 }
 
 /// Writes what a store has as a file that stands by itself.
-fn extract(made: &Restored, path: &Path) -> Result<Position, String> {
+pub fn extract(made: &Restored, path: &Path) -> Result<Position, String> {
     let gate = made.store.gate();
     let reader = gate.connect().map_err(|error| error.to_string())?;
     let reading =

@@ -229,13 +229,13 @@ fn read_header(file: &mut File) -> Result<[u8; HEADER_BYTES], String> {
     Ok(header)
 }
 
-fn read_base(path: &Path) -> Result<BaseFile, String> {
+pub(super) fn read_base(path: &Path) -> Result<BaseFile, String> {
     let (mut file, bytes) = open(path)?;
     let header = BaseHeader::decode(&read_header(&mut file)?)?;
     Ok(BaseFile { path: path.to_path_buf(), header, bytes })
 }
 
-fn read_whole(path: &Path) -> Result<EntriesFile, String> {
+pub(super) fn read_whole(path: &Path) -> Result<EntriesFile, String> {
     let (mut file, bytes) = open(path)?;
     let header = SegmentHeader::decode(&read_header(&mut file)?)?;
     let mut end = [0; END_BYTES];

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{self, BufReader, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
-use super::catalog::{BaseFile, Catalog, EntriesFile, rank};
+use super::catalog::{BaseFile, Catalog, EntriesFile, rank, read_base, read_whole};
 use super::format::HEADER_BYTES;
 use super::segment::{Next, Record, SegmentReader};
 use super::{ArchiveError, io_error};
@@ -110,9 +110,12 @@ impl std::fmt::Display for Moment {
     }
 }
 
-struct Replay {
+/// Rebuilds a database from a base and the files that follow it.
+pub struct Replay {
     store: PageStore,
     at_ms: u64,
+    /// The last log entry that the base and the finished files cover.
+    log_index: u64,
 }
 
 /// Counts what was read, to say where something was wrong.
@@ -130,6 +133,35 @@ impl<R: Read> Read for Counting<R> {
 }
 
 impl Replay {
+    /// Loads a base into the directory `scratch`, for a caller that selects the files itself.
+    ///
+    /// # Errors
+    /// The base is damaged, or the pages cannot be written.
+    pub fn from_base(path: &Path, scratch: &Path) -> Result<Replay, ArchiveError> {
+        let file = path.to_path_buf();
+        let damaged = |what| ArchiveError::Damaged { file, offset: 0, what, before: None };
+        Replay::begin(&read_base(path).map_err(damaged)?, scratch)
+    }
+
+    /// Applies a finished file, which may overlap the previous one. Returns whether the target
+    /// lies before one of its entries.
+    ///
+    /// # Errors
+    /// The file is damaged or does not continue the previous one.
+    pub fn apply_entries(&mut self, path: &Path, target: Target) -> Result<bool, ArchiveError> {
+        let file = path.to_path_buf();
+        let damaged = |what| ArchiveError::Damaged { file, offset: 0, what, before: None };
+        let file = read_whole(path).map_err(damaged)?;
+        let is_done = self.apply_file(&file, target, self.log_index)?;
+        self.log_index = file.log_index;
+        Ok(is_done)
+    }
+
+    /// The database as far as it was replayed.
+    pub fn finish(self) -> Restored {
+        Restored { store: self.store, at_ms: self.at_ms, passed_over: Vec::new() }
+    }
+
     fn begin(base: &BaseFile, scratch: &Path) -> Result<Replay, ArchiveError> {
         let failed = io_error("read", &base.path);
         let mut file = File::open(&base.path).map_err(&failed)?;
@@ -153,7 +185,7 @@ impl Replay {
         if store.position() != base.header.position {
             return Err(damaged(0, "its pages are of another position".to_owned()));
         }
-        Ok(Replay { store, at_ms: base.header.taken_ms })
+        Ok(Replay { store, at_ms: base.header.taken_ms, log_index: base.header.log_index })
     }
 
     /// Applies what follows, up to the target.
@@ -164,7 +196,7 @@ impl Replay {
             if target == Target::Sequence(self.store.position().sequence) {
                 return Ok(());
             }
-            if self.apply_file(file, target)? {
+            if self.apply_file(file, target, 0)? {
                 return Ok(());
             }
         }
@@ -207,8 +239,13 @@ impl Replay {
         })
     }
 
-    /// Applies a file's entries; true when the target lies before one of them.
-    fn apply_file(&mut self, file: &EntriesFile, target: Target) -> Result<bool, ArchiveError> {
+    /// Applies a file's entries after a log index; true when the target lies before one of them.
+    fn apply_file(
+        &mut self,
+        file: &EntriesFile,
+        target: Target,
+        after: u64,
+    ) -> Result<bool, ArchiveError> {
         let opened = File::open(&file.path).map_err(io_error("read", &file.path))?;
         let begun = SegmentReader::begin(BufReader::new(opened));
         let mut reader = begun.map_err(|what| self.damaged(file, 0, what))?;
@@ -224,6 +261,7 @@ impl Replay {
                     self.apply(file, &mut batch)?;
                     return Err(self.damaged(file, offset, what));
                 }
+                Next::Record(record) if record.index <= after => {}
                 Next::Record(record) => {
                     sequence = sequence_after(&record, sequence);
                     let is_beyond = match target {

@@ -77,6 +77,17 @@ struct Place {
     last_ms: u64,
 }
 
+/// The end of a chain of files, from which a writer can continue.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ChainEnd {
+    /// The position after the last commit.
+    pub position: Position,
+    /// The last log entry that the chain covers.
+    pub log_index: u64,
+    /// The time of the last commit, in milliseconds since 1970.
+    pub last_ms: u64,
+}
+
 /// A base that is being written, beside the entries.
 pub struct BaseJob {
     dir: PathBuf,
@@ -123,6 +134,31 @@ impl ArchiveWriter {
         }
         opened.remove_leftovers(&catalog);
         Ok(opened)
+    }
+
+    /// Continues a chain whose files are stored elsewhere.
+    pub fn resume(&mut self, end: ChainEnd) {
+        self.begin(end.position, end.log_index, end.last_ms);
+    }
+
+    /// The end of the finished files. `None` while a file is open, or without a chain.
+    pub fn chain_end(&self) -> Option<ChainEnd> {
+        let place = self.place.as_ref().filter(|_| self.open.is_none())?;
+        let (position, last_ms) = (place.plan.position, place.last_ms);
+        Some(ChainEnd { position, log_index: place.next_index - 1, last_ms })
+    }
+
+    /// The size of the open file.
+    pub fn open_bytes(&self) -> u64 {
+        self.open.as_ref().map_or(0, |open| open.bytes)
+    }
+
+    /// Finishes the open file now, unless it ends in the middle of a commit.
+    ///
+    /// # Errors
+    /// As [`ArchiveWriter::take`].
+    pub fn close_file(&mut self) -> Result<(), ArchiveError> {
+        self.finish_if(|_, _| true)
     }
 
     fn begin(&mut self, position: Position, log_index: u64, last_ms: u64) {
@@ -365,6 +401,20 @@ impl BaseJob {
         self.header.taken_ms
     }
 
+    /// The name of the base's file.
+    pub fn name(&self) -> String {
+        self.header.name()
+    }
+
+    /// The bytes of the base's file, compressed as they are read.
+    ///
+    /// # Errors
+    /// The compressor cannot be created.
+    pub fn stream<R: Read>(&self, source: R) -> io::Result<impl Read + use<R>> {
+        let pages = zstd::stream::read::Encoder::new(source, LEVEL)?;
+        Ok(io::Cursor::new(self.header.encode()).chain(pages))
+    }
+
     /// Writes the base, and gives its size. It may be given up between two reads of the
     /// source.
     ///
@@ -388,10 +438,8 @@ impl BaseJob {
         let failed = io_error("write", partial);
         let mut write = || -> io::Result<u64> {
             let mut file = BufWriter::with_capacity(1 << 20, File::create(partial)?);
-            file.write_all(&self.header.encode())?;
-            let mut encoder = zstd::Encoder::new(file, LEVEL)?;
-            io::copy(source, &mut encoder)?;
-            let file = encoder.finish()?.into_inner().map_err(io::IntoInnerError::into_error)?;
+            io::copy(&mut self.stream(&mut *source)?, &mut file)?;
+            let file = file.into_inner().map_err(io::IntoInnerError::into_error)?;
             file.sync_all()?;
             Ok(file.metadata()?.len())
         };

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use proptest::prelude::*;
 use rung_pages::archive::{
-    ArchiveError, ArchiveId, ArchiveWriter, Catalog, Intake, Target, WriterOptions, replay,
+    ArchiveError, ArchiveId, ArchiveWriter, Catalog, Intake, Replay, Target, WriterOptions, replay,
 };
 use rung_pages::{Options, PageStore, Position};
 use tempfile::TempDir;
@@ -296,4 +296,33 @@ proptest! {
             prop_assert!(archived.history.iter().any(|was| (was.1, was.2) == is));
         }
     }
+}
+
+#[test]
+fn files_of_two_writers_that_overlap_are_replayed_once() {
+    let mut archived = Archived::new();
+    let mut first = archived.open("n1", &WriterOptions::default());
+    archived.base(&mut first);
+    let elsewhere = tempfile::tempdir().unwrap();
+    let mut second =
+        ArchiveWriter::open(elsewhere.path(), id(), "n2", WriterOptions::default()).unwrap();
+    second.resume(first.chain_end().unwrap());
+
+    archived.run(TABLE);
+    archived.feed(&mut first);
+    assert_eq!(first.chain_end(), None, "a file is open");
+    first.close_file().unwrap();
+    archived.promote();
+    archived.run("INSERT INTO t VALUES (1, 'a')");
+    archived.feed(&mut second);
+    second.close_file().unwrap();
+
+    let scratch = tempfile::tempdir().unwrap();
+    let mut replay = Replay::from_base(&archived.files("base", "rung")[0], scratch.path()).unwrap();
+    let overlapping = fs::read_dir(elsewhere.path()).unwrap().next().unwrap().unwrap().path();
+    for file in [&archived.files("entries", "rung")[0], &overlapping] {
+        assert!(!replay.apply_entries(file, Target::Latest).unwrap());
+    }
+    let (store, (_, position, pages)) = (replay.finish().store, archived.history.last().unwrap());
+    assert_eq!((store.position(), store.scrub().unwrap()), (*position, *pages));
 }

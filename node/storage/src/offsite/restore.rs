@@ -1,0 +1,252 @@
+//! Rebuilds a store from the target as one SQLite file, and restores databases and queues.
+
+use std::fs::File;
+use std::ops::RangeInclusive;
+use std::path::{Path, PathBuf};
+
+use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, StreamExt, stream};
+use rung_backup::StoreRestore;
+use rung_pages::archive::{Moment, Replay, Target};
+use rung_proto::{Code, Failure};
+use rung_repository::Repository;
+use rung_sql::Executor;
+use rung_sql::sharding::{JoinError, join_shards};
+use rusqlite::Connection;
+
+use super::index::{self, Chain, StoreIndex, Unrestorable};
+use super::points::Plan;
+use super::{archive_failure, disk_failure, list_store};
+use crate::archive::{extract, is_split};
+use crate::backup;
+use crate::replicas::Storage;
+use crate::work::{ScratchDir, blocking};
+
+const PARALLEL_DOWNLOADS: usize = 8;
+
+/// A store at one point in time, as a checked SQLite file. Dropping it deletes the file.
+pub struct Rebuilt {
+    pub path: PathBuf,
+    pub point_ms: u64,
+    dir: ScratchDir,
+}
+
+impl Rebuilt {
+    /// A directory for further scratch files, which is deleted together with the file.
+    pub fn dir(&self) -> &Path {
+        self.dir.path()
+    }
+}
+
+/// The restorable periods of the store in `folder`, the oldest first.
+///
+/// # Errors
+/// When the target cannot be listed.
+pub async fn ranges(folder: &Repository) -> Result<Vec<RangeInclusive<u64>>, Failure> {
+    Ok(list_store(folder).await?.ranges())
+}
+
+/// Downloads and replays the files that a point needs. See [`StoreRestore`] for `at`.
+///
+/// # Errors
+/// When the point is not restorable, or one of its files is missing or damaged.
+pub async fn rebuild(
+    storage: &Storage,
+    folder: &Repository,
+    at: Option<u64>,
+) -> Result<Rebuilt, Failure> {
+    let mut store = list_store(folder).await?;
+    // A listing is not atomic, and the uploader may have added files during it.
+    if matches!(store.plan(at), Err(Unrestorable::Missing)) {
+        store = list_store(folder).await?;
+    }
+    let first = store.plan(at).map_err(|why| unrestorable(&store, at, why))?;
+    let point_ms = first.point_ms;
+    let mut plans = vec![first];
+    plans.extend(store.fallbacks(point_ms).into_iter().filter_map(|at| store.plan(Some(at)).ok()));
+    for plan in &plans {
+        let dir = storage.spool_dir().await?;
+        if let Some(path) = build(folder, plan, dir.path()).await? {
+            return Ok(Rebuilt { path, point_ms: plan.point_ms, dir });
+        }
+    }
+    Err(Failure::new(Code::NotFound, format!("the backup cannot restore {}", Moment(point_ms)))
+        .because("a shard that had rows at that time has no backup of it")
+        .next("if shards were being split or merged, choose a time a few minutes earlier or later"))
+}
+
+fn unrestorable(store: &StoreIndex, at: Option<u64>, why: Unrestorable) -> Failure {
+    let describe =
+        |it: &RangeInclusive<u64>| format!("{} to {}", Moment(*it.start()), Moment(*it.end()));
+    let ranges: Vec<String> = store.ranges().iter().map(describe).collect();
+    let (code, why) = match why {
+        Unrestorable::Missing => (Code::DataCorrupt, "files are missing from the target"),
+        Unrestorable::Gap => (Code::NotFound, "the backup was interrupted at that time"),
+        Unrestorable::TooEarly if ranges.is_empty() => (Code::NotFound, "nothing was uploaded yet"),
+        Unrestorable::TooEarly => (Code::NotFound, "the backup begins later"),
+    };
+    let point = at.map_or_else(|| "its newest point".to_owned(), |at| Moment(at).to_string());
+    let failure = Failure::new(code, format!("the backup cannot restore {point}"));
+    if ranges.is_empty() {
+        return failure.because(why).next("see `ctl backup status`");
+    }
+    failure
+        .because(format!("{why}; restorable are {}", ranges.join(", ")))
+        .next("choose one of these times with --at")
+}
+
+/// Returns the joined file, or `None` if the shards together lack some rows.
+async fn build(
+    store: &Repository,
+    plan: &Plan<'_>,
+    dir: &Path,
+) -> Result<Option<PathBuf>, Failure> {
+    let file_of = |shard: u32| dir.join(format!("{shard}.db"));
+    let mut files = Vec::new();
+    for (shard, chain) in &plan.shards {
+        let folder = store.folder(&index::shard_folder(*shard));
+        replay(&folder, chain, plan.point_ms, file_of(*shard)).await?;
+        files.push(file_of(*shard));
+    }
+    let first = file_of(0);
+    blocking(move || {
+        if !join(&first, &files)? {
+            return Ok(None);
+        }
+        files.iter().filter(|it| **it != first).try_for_each(|it| remove(it))?;
+        check(&first).map(|()| Some(first))
+    })
+    .await
+}
+
+/// Writes one shard to `output`. Each downloaded file is deleted once it is applied.
+async fn replay(
+    folder: &Repository,
+    chain: &Chain<'_>,
+    point_ms: u64,
+    output: PathBuf,
+) -> Result<(), Failure> {
+    let work = output.with_extension("work");
+    let created = work.clone();
+    blocking(move || std::fs::create_dir(created).map_err(disk_failure)).await?;
+    let (base, pages) =
+        (download(folder, chain.base.name.clone(), &work).await?, work.join("pages"));
+    let mut replay = blocking(move || {
+        let replay = Replay::from_base(&base, &pages).map_err(archive_failure)?;
+        remove(&base).map(|()| Box::new(replay))
+    })
+    .await?;
+    let names: Vec<String> = chain.entries.iter().map(|file| file.name.clone()).collect();
+    let downloads = stream::iter(names).map(|name| download(folder, name, &work));
+    let mut downloads = downloads.buffered(PARALLEL_DOWNLOADS);
+    while let Some(compressed) = downloads.next().await {
+        let compressed = compressed?;
+        let is_done;
+        (replay, is_done) = blocking(move || {
+            let is_done = apply(&mut replay, &compressed, point_ms)?;
+            Ok((replay, is_done))
+        })
+        .await?;
+        if is_done {
+            break;
+        }
+    }
+    drop(downloads);
+    blocking(move || {
+        extract(&replay.finish(), &output).map_err(|it| disk_failure(std::io::Error::other(it)))?;
+        std::fs::remove_dir_all(work.join("pages")).map_err(disk_failure)
+    })
+    .await
+}
+
+async fn download(folder: &Repository, name: String, dir: &Path) -> Result<PathBuf, Failure> {
+    let path = dir.join(name.rsplit('/').next().unwrap_or(&name));
+    folder.get_file(&name, &path).await?;
+    Ok(path)
+}
+
+/// Returns whether the point lies within the file.
+fn apply(replay: &mut Replay, compressed: &Path, point_ms: u64) -> Result<bool, Failure> {
+    let path = compressed.with_extension("");
+    let decompress = || zstd::stream::copy_decode(File::open(compressed)?, File::create(&path)?);
+    decompress().map_err(disk_failure)?;
+    let is_done = replay.apply_entries(&path, Target::At(point_ms)).map_err(archive_failure)?;
+    remove(compressed)?;
+    remove(&path).map(|()| is_done)
+}
+
+fn remove(path: &Path) -> Result<(), Failure> {
+    std::fs::remove_file(path).map_err(disk_failure)
+}
+
+fn corrupt(why: impl std::fmt::Display) -> Failure {
+    Failure::new(Code::DataCorrupt, "the restored data is not a valid database")
+        .because(why)
+        .next("restore an earlier time with --at")
+}
+
+/// Moves the rows of all shards into `first`. Returns whether all rows were found.
+fn join(first: &Path, files: &[PathBuf]) -> Result<bool, Failure> {
+    if !is_split(first).map_err(corrupt)? {
+        return Ok(true);
+    }
+    let mut parts = Vec::new();
+    for file in files {
+        // A new shard is empty until it takes part.
+        if is_split(file).map_err(corrupt)? {
+            parts.push(file.clone());
+        }
+    }
+    match join_shards(first, &parts) {
+        Ok(()) => Ok(true),
+        Err(JoinError::Moved) => Ok(false),
+        Err(error) => Err(corrupt(error)),
+    }
+}
+
+fn check(path: &Path) -> Result<(), Failure> {
+    // Indexes may need functions that only the executor defines.
+    let mut executor = Executor::new(Connection::open(path).map_err(corrupt)?).map_err(corrupt)?;
+    let connection = executor.connection();
+    let result: String = connection
+        .pragma_query_value(None, "integrity_check", |row| row.get(0))
+        .map_err(corrupt)?;
+    if result != "ok" {
+        return Err(corrupt(result));
+    }
+    // A store that was never written has no catalog yet.
+    if !connection.table_exists(None, "_rung_meta").map_err(corrupt)? {
+        executor.install().map_err(corrupt)?;
+    }
+    Ok(())
+}
+
+/// Restores stores that consist of their shards alone.
+pub struct ShardRestore(pub Storage);
+
+impl StoreRestore for ShardRestore {
+    fn ranges(
+        &self,
+        folder: Repository,
+    ) -> BoxFuture<'_, Result<Vec<RangeInclusive<u64>>, Failure>> {
+        async move { ranges(&folder).await }.boxed()
+    }
+
+    fn verify(&self, folder: Repository, at: Option<u64>) -> BoxFuture<'_, Result<u64, Failure>> {
+        async move { Ok(rebuild(&self.0, &folder, at).await?.point_ms) }.boxed()
+    }
+
+    fn restore<'a>(
+        &'a self,
+        folder: Repository,
+        at: Option<u64>,
+        store: &'a str,
+    ) -> BoxFuture<'a, Result<u64, Failure>> {
+        async move {
+            let rebuilt = rebuild(&self.0, &folder, at).await?;
+            backup::restore(&self.0, store, rebuilt.path.clone()).await?;
+            Ok(rebuilt.point_ms)
+        }
+        .boxed()
+    }
+}
