@@ -17,6 +17,7 @@ use rustix::thread::{Gid, Uid};
 use serde::{Deserialize, Serialize};
 
 use crate::cgroups::Groups;
+use crate::directories::{self, MountSpec};
 use crate::hostname::Hostname;
 use crate::image_root::{self, Identity};
 use crate::program::{self, Program};
@@ -45,6 +46,9 @@ pub(crate) struct ExecSpec {
     /// What it sees of the machine's files; what this process does, if absent.
     #[serde(default)]
     pub view: Option<View>,
+    /// Its shared directories; only with a view.
+    #[serde(default)]
+    pub mounts: Option<MountSpec>,
     /// A host name of its own; only with a view.
     #[serde(default)]
     pub hostname: Option<Hostname>,
@@ -146,6 +150,8 @@ fn enter_surroundings(spec: &ExecSpec) -> Result<(), String> {
         user_namespace::enter().map_err(|error| error.to_string())?;
     }
     view::enter(view, user)?;
+    let mounted = spec.mounts.as_ref().map(|it| directories::mount(it, user, spec.parent));
+    let mounted = mounted.transpose().map_err(|error| error.to_string())?;
     // Most workers run well without it.
     if let Some(Err(error)) = spec.hostname.as_ref().map(Hostname::apply) {
         eprintln!("rung: this worker keeps the machine's host name: {error}");
@@ -159,7 +165,9 @@ fn enter_surroundings(spec: &ExecSpec) -> Result<(), String> {
     }
     // Only without privileges: an image's links may lead to another process's root in /proc.
     identity.map_or(Ok(()), Identity::install).map_err(|error| error.to_string())?;
-    enter_folder()
+    enter_folder()?;
+    let seeded = mounted.into_iter().flatten().try_for_each(|directory| directory.seed());
+    seeded.map_err(|error| error.to_string())
 }
 
 fn become_user(spec: &ExecSpec) -> Result<(), String> {

@@ -15,6 +15,7 @@ use tokio::time::timeout;
 
 use crate::cause::LastWords;
 use crate::cgroups::Groups;
+use crate::directories::Receiver;
 use crate::environment::{Paths, environment};
 use crate::exec::ExecSpec;
 use crate::family::Family;
@@ -154,11 +155,15 @@ impl Launch {
         let worker = spec.process.as_deref().filter(|_| view.is_some());
         let hostname =
             worker.map(|worker| Hostname::new(&spec.app, worker, spec.id, shared.config.host));
+        let listening = Receiver::listen(spec, user)
+            .map_err(|error| format!("its shared directories cannot be prepared: {error}"))?;
+        let (mounts, receiver) = listening.unzip();
         let exec = ExecSpec {
             parent: std::process::id(),
             user,
             dir: paths.app,
             view,
+            mounts,
             hostname,
             groups: self.make_groups(process.port).await,
             below_node: rung_sched::is_prioritized(),
@@ -174,6 +179,9 @@ impl Launch {
             format!("its process cannot be started: {error}")
         })?;
         let pid = child.id().ok_or("its process ended at once")?;
+        if let Some(receiver) = receiver {
+            shared.directories.start(receiver, pid);
+        }
         let family = Arc::new(Family::new(pid, exec.groups, &exec.env));
         let record = {
             let (shared, id, family) = (Arc::clone(shared), spec.id, Family::clone(&family));
@@ -229,7 +237,8 @@ impl Launch {
         let (private, means) = (self.shared.private_dir(self.spec.id), self.means());
         let manifest = &self.spec.manifest;
         // A build result contains the path at which it was built.
-        if means == Means::Path && manifest.build.is_none() && manifest.image.is_none() {
+        let is_built = manifest.build.is_some() || manifest.image.is_some();
+        if means == Means::Path && !is_built && self.spec.shared_directories().is_empty() {
             return (None, Paths { app: private.join("app"), home: private.join("home") });
         }
         let base = &self.shared.config.data_dir;

@@ -3,7 +3,7 @@
 
 use std::ffi::CString;
 use std::io;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
@@ -47,6 +47,22 @@ pub(crate) fn bind(from: &Path, to: &Path) -> io::Result<()> {
 /// The system call's.
 pub(crate) fn mount_new(kind: &str, to: &Path, options: &str) -> io::Result<()> {
     mount(Some(Path::new(kind)), to, Some(kind), libc::MS_NOSUID | libc::MS_NODEV, options)
+}
+
+/// Mounts the file system that is served through `device`, an open `/dev/fuse`. It does not wait
+/// for the server.
+///
+/// # Errors
+/// The system call's.
+pub(crate) fn mount_fuse(
+    device: &impl AsRawFd,
+    to: &Path,
+    (uid, gid): (u32, u32),
+) -> io::Result<()> {
+    let device = device.as_raw_fd();
+    let options =
+        format!("fd={device},rootmode=40000,user_id={uid},group_id={gid},default_permissions");
+    mount_new("fuse.rung", to, &options)
 }
 
 /// Moves the process, which must have one thread, into a new user namespace.

@@ -52,7 +52,10 @@ pub(crate) fn execute(spec: &ExecSpec) -> i32 {
             packed.map_or_else(|error| fail(&error), |_| 0)
         }
         Some(Program::Php(document_root)) => {
-            crate::php::serve(document_root, &spec.env).map_or_else(|error| fail(&error), |()| 0)
+            let shared = spec.mounts.iter().flat_map(|mounts| &mounts.dirs);
+            let shared: Vec<_> = shared.map(|dir| spec.dir.join(dir)).collect();
+            let served = crate::php::serve(document_root, &shared, &spec.env);
+            served.map_or_else(|error| fail(&error), |()| 0)
         }
     }
 }

@@ -22,6 +22,7 @@ use tokio::sync::watch;
 use tracing::warn;
 
 use crate::cgroups::Cgroups;
+use crate::directories::{Directories, ServeDirectory};
 use crate::gate::{Door, Gate};
 use crate::instance::{InstanceSpec, off_thread};
 use crate::instance_set::{self, Desired};
@@ -31,6 +32,7 @@ use crate::process::{self, SessionFile, Spawner};
 use crate::relay::{self, RelayCounters};
 use crate::releases::Releases;
 use crate::run::{self, Builder, Runs};
+use crate::unsaved::{self, UnsavedScan};
 use crate::users::{UserPolicy, Users};
 use crate::view::Means;
 use crate::{Drained, Fetch, Publish, WebConfig, folders};
@@ -95,6 +97,7 @@ pub(crate) struct Shared {
     pub sessions: SessionFile,
     pub spawner: Spawner,
     pub cgroups: Cgroups,
+    pub directories: Directories,
     /// How apps see their folders.
     pub means: Means,
     pub counters: Counters,
@@ -135,6 +138,7 @@ impl Shared {
 
     /// Removes what a process that is gone left: its record and its folder.
     pub async fn tidy(self: &Arc<Self>, id: InstanceId) {
+        self.directories.stop(id);
         let shared = Arc::clone(self);
         let work = move || {
             shared.sessions.remove(id);
@@ -207,6 +211,7 @@ impl WebRole {
         fetch: Fetch,
         publish: Publish,
         drained: Drained,
+        serve_directory: ServeDirectory,
     ) -> Result<Self, WebError> {
         let dir = config.data_dir.clone();
         let opening = tokio::task::spawn_blocking(move || open(config, store, fetch));
@@ -219,6 +224,7 @@ impl WebRole {
             logs: Logs::new(config.data_dir.join("logs")),
             runs: Runs::default(),
             builder: Builder::new(config.data_dir.join("cache"), publish),
+            directories: Directories::new(serve_directory, config.data_dir.join("scratch")),
             drained,
             releases,
             users,
@@ -316,6 +322,15 @@ impl WebRole {
         self.shared.logs.get(app)
     }
 
+    /// The files that a healthy instance has written into its own folder since it became healthy.
+    pub async fn scan_unsaved(&self, id: InstanceId, is_image: bool) -> UnsavedScan {
+        let is_it = |it: &&InstanceStatus| it.id == id && it.state == InstanceState::Healthy;
+        let since_ms = self.shared.status.borrow().iter().find(is_it).map(|it| it.since_ms);
+        let Some(since_ms) = since_ms else { return UnsavedScan::default() };
+        let folder = self.shared.private_dir(id).join("app");
+        off_thread(move || unsaved::scan(&folder, is_image, since_ms)).await
+    }
+
     /// Counts for the metrics page.
     pub fn metrics(&self) -> Metrics {
         let counters = &self.shared.counters;
@@ -383,6 +398,7 @@ fn open(config: WebConfig, store: Store, fetch: Fetch) -> Result<Opened, WebErro
     make_dir(&dir.join("run"), 0o700)?;
     make_dir(&dir.join("logs"), 0o700)?;
     make_dir(&dir.join("cache"), 0o700)?;
+    make_dir(&dir.join("scratch"), 0o700)?;
     let path = dir.join("sessions.json");
     let sessions = SessionFile::open(path.clone()).map_err(web_error("cannot use", &path))?;
     let path = dir.join("run");

@@ -1,4 +1,5 @@
-//! Lets a node without root mount a view, for releases that were built or have an image.
+//! Lets a node without root mount a view, for releases that were built, or have an image or
+//! shared directories.
 //!
 //! The process keeps its user ID. Its capabilities apply only inside the namespace, and it drops
 //! them once the view is mounted.
@@ -18,9 +19,9 @@ use crate::{mounts, view};
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NamespaceError {
     #[error(
-        "apps with [build] or an image need root or a user namespace, which this node cannot \
-         use: {0}. Run rungd as root, or allow unprivileged user namespaces: check the sysctls \
-         user.max_user_namespaces, kernel.unprivileged_userns_clone and \
+        "apps with [build], an image or [files] dirs need root or a user namespace, which this \
+         node cannot use: {0}. Run rungd as root, or allow unprivileged user namespaces: check the \
+         sysctls user.max_user_namespaces, kernel.unprivileged_userns_clone and \
          kernel.apparmor_restrict_unprivileged_userns, and systemd's RestrictNamespaces"
     )]
     Forbidden(io::Error),

@@ -7,6 +7,7 @@ mod metrics;
 mod platform;
 mod reconciler;
 mod status;
+mod unsaved;
 mod worker;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,6 +21,7 @@ use futures_util::{FutureExt, StreamExt, stream};
 use rung_admin::{Answer, Duplex, RoleRequest, Verb};
 use rung_control_plane::{State, View};
 use rung_host::clock::now_ms;
+use rung_host::offers::SharedDirectory;
 use rung_host::protocol::{STREAM_HTTP, STREAM_RUN};
 use rung_host::role::{AppLine, AppLog, json, unknown_request};
 use rung_host::role_log::LogTargets;
@@ -30,7 +32,7 @@ use rung_proto::api::{Finding, Status};
 use rung_proto::soft::NodeSoftState;
 use rung_proto::{Code, Failure, InstanceId, NodeId, Role};
 use rung_runtime::{ChildSpec, TaskResult};
-use rung_web::{Followed, UserPolicy, WebConfig};
+use rung_web::{Followed, MountedDirectory, UserPolicy, WebConfig};
 
 pub use crate::worker::WorkerRole;
 
@@ -55,10 +57,11 @@ impl NodeRole for WebRole {
     }
 
     fn everywhere(self: Arc<Self>) -> Vec<ChildSpec> {
-        let publisher = Arc::clone(&self);
+        let (publisher, scanner) = (Arc::clone(&self), Arc::clone(&self));
         // They stop in reverse order, so the publisher reports the last change.
         vec![
             endless("web-status", move || Arc::clone(&publisher).publish()),
+            endless("web-unsaved", move || unsaved::publish(Arc::clone(&scanner))),
             self.web.actor().role(Role::Web),
             reconciler::spec(self).role(Role::Web),
         ]
@@ -108,7 +111,8 @@ impl NodeRole for WebRole {
     }
 
     fn findings(&self, state: &State, view: &View) -> Vec<Finding> {
-        [status::limit_findings(state, view), cron::findings(state)].concat()
+        [status::limit_findings(state, view), unsaved::findings(state, view), cron::findings(state)]
+            .concat()
     }
 
     fn metrics(&self, out: &mut String) {
@@ -167,7 +171,8 @@ impl WebRole {
                 }
             })
         });
-        let web = rung_web::WebRole::start(config, host.bundles.store(), fetch, publish, drained);
+        let (store, serve) = (host.bundles.store(), directory_server(Arc::downgrade(host)));
+        let web = rung_web::WebRole::start(config, store, fetch, publish, drained, serve);
         let web = web.await.map_err(|error| {
             Failure::new(Code::DiskFailed, "the web role could not start").because(error)
         })?;
@@ -216,6 +221,15 @@ impl WebRole {
             instance.held = held.get(&instance.id).copied().unwrap_or(0);
         }
     }
+}
+
+/// Passes shared directories on to the role `files`.
+fn directory_server(host: Weak<Host>) -> rung_web::ServeDirectory {
+    Arc::new(move |MountedDirectory { app, prefix, device, owner: (uid, gid), scratch }| {
+        let stopping = || Failure::new(Code::Precondition, "the node is stopping");
+        let directory = SharedDirectory { app, prefix, device, uid, gid, scratch };
+        host.upgrade().ok_or_else(stopping)?.offers.serve_directory(directory)
+    })
 }
 
 /// Balancers that must let go of an instance before it ends.

@@ -4,17 +4,18 @@ use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::os::unix::fs::{FileExt, MetadataExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
-use futures_util::stream;
+use futures_util::{FutureExt, stream};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use hyper::header::{self, HeaderMap};
 use hyper::{Method, StatusCode};
+use tokio::task::spawn_blocking;
 
-use crate::server::{Response, plain, set};
+use crate::server::{Response, ResponseBody, plain, set};
 
 const CHUNK_BYTES: usize = 64 * 1024;
 /// The end of the year 9999, after which HTTP has no dates.
@@ -34,6 +35,30 @@ pub(crate) fn respond(path: &Path, method: &Method, headers: &HeaderMap) -> Resp
             plain(StatusCode::INTERNAL_SERVER_ERROR)
         }
     })
+}
+
+/// Like [`respond`], for a file that may come from any visitor and is read over the network.
+pub(crate) async fn respond_with_upload(
+    path: PathBuf,
+    method: Method,
+    headers: HeaderMap,
+) -> Response {
+    let opened = spawn_blocking(move || respond(&path, &method, &headers)).await;
+    let mut response = opened.unwrap_or_else(|_| plain(StatusCode::INTERNAL_SERVER_ERROR));
+    set(&mut response, header::X_CONTENT_TYPE_OPTIONS, "nosniff");
+    set(&mut response, header::CONTENT_SECURITY_POLICY, "sandbox");
+    set(&mut response, header::CACHE_CONTROL, "no-cache");
+    if !response.status().is_success() {
+        return response;
+    }
+    // The body reads its file synchronously, so each frame is ready at once.
+    let frames = |body| {
+        stream::unfold(body, |mut body: ResponseBody| async {
+            let next = move || Some((body.frame().now_or_never()??, body));
+            spawn_blocking(next).await.ok()?
+        })
+    };
+    response.map(|body| StreamBody::new(frames(body)).boxed_unsync())
 }
 
 fn open(path: &Path, headers: &HeaderMap) -> io::Result<Response> {

@@ -4,6 +4,7 @@ use std::io::{self, ErrorKind, Read, Seek, Write};
 use std::net::SocketAddr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -22,7 +23,7 @@ use tokio::time::timeout;
 
 use crate::fastcgi::{self, MAX_CONTENT_BYTES, ProtocolError, Record};
 use crate::fpm::Fpm;
-use crate::route::Script;
+use crate::route::{Script, Site};
 use crate::server::{Response, plain};
 
 /// A backstop. The load balancer applies the app's `idle_timeout` and closes the connection.
@@ -38,7 +39,7 @@ pub(crate) struct Peers {
 }
 
 pub(crate) struct Gateway {
-    pub root: PathBuf,
+    pub site: Arc<Site>,
     socket: PathBuf,
     spool_dir: PathBuf,
     upload_limit: u64,
@@ -61,9 +62,9 @@ enum RequestBody {
 }
 
 impl Gateway {
-    pub fn new(root: PathBuf, fpm: &Fpm) -> Gateway {
+    pub fn new(site: Site, fpm: &Fpm) -> Gateway {
         let (socket, spool_dir) = (fpm.socket.clone(), fpm.dir.path().to_owned());
-        Gateway { root, socket, spool_dir, upload_limit: fpm.upload_limit }
+        Gateway { site: Arc::new(site), socket, spool_dir, upload_limit: fpm.upload_limit }
     }
 
     pub async fn run(&self, script: &Script, peers: Peers, request: Request<Incoming>) -> Response {
@@ -128,7 +129,7 @@ impl Gateway {
     }
 
     fn script_params(&self, script: &Script) -> Vec<(String, Vec<u8>)> {
-        let root = self.root.as_os_str().as_bytes();
+        let root = self.site.root.as_os_str().as_bytes();
         let name = [b"/", script.path.as_os_str().as_bytes()].concat();
         let mut params = vec![
             ("DOCUMENT_ROOT".into(), root.to_vec()),

@@ -2,8 +2,8 @@
 //!
 //! php-fpm speaks only FastCGI, so it needs an HTTP server in front. This crate is that server,
 //! with the behavior of the usual nginx configuration. It runs as the app's user and inside the
-//! app's limits, so it can read no file that the app could not. File access blocks its only
-//! thread, as in nginx.
+//! app's limits, so it can read no file that the app could not. Access to local files blocks
+//! its only thread, as in nginx. Shared directories are accessed on other threads.
 
 mod fastcgi;
 mod files;
@@ -37,6 +37,11 @@ pub enum Error {
          use a subfolder as document_root, or install php-fpm"
     )]
     ExposedRoot,
+    #[error(
+        "FrankenPHP would execute scripts that are uploaded into `[files] dirs`; install the \
+         package php-fpm on every web node"
+    )]
+    ExecutableUploads,
     #[error("document_root {0:?} is not a folder of the app; check rung.toml and .rungignore")]
     NoDocumentRoot(PathBuf),
     #[error("{name} is {value:?}; set it to {expected}")]
@@ -55,11 +60,17 @@ fn cannot(action: &'static str) -> impl FnOnce(io::Error) -> Error {
 
 /// Serves `document_root` on `HOST:PORT` until SIGTERM. `env` is the app's whole environment.
 ///
+/// `shared` are the canonical paths of its shared directories, whose files are never executed.
+///
 /// Without php-fpm, the process is replaced by FrankenPHP.
 ///
 /// # Errors
 /// When the server cannot start, or php-fpm exits.
-pub fn serve(document_root: &Path, env: &BTreeMap<String, String>) -> Result<(), Error> {
+pub fn serve(
+    document_root: &Path,
+    shared: &[PathBuf],
+    env: &BTreeMap<String, String>,
+) -> Result<(), Error> {
     let root = document_root.canonicalize().ok().filter(|root| root.is_dir());
     let root = root.ok_or_else(|| Error::NoDocumentRoot(document_root.to_owned()))?;
     let address = SocketAddr::new(
@@ -67,22 +78,28 @@ pub fn serve(document_root: &Path, env: &BTreeMap<String, String>) -> Result<(),
         variable(env, "PORT", "", "a port number", |port| port.parse().ok())?,
     );
     let Some(program) = fpm::find(env) else {
-        return Err(exec_frankenphp(&root, address, env));
+        return Err(exec_frankenphp(&root, !shared.is_empty(), address, env));
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime
-        .map_err(cannot("start the PHP server"))?
-        .block_on(server::run(&program, root, address, env))
+    let runtime = runtime.map_err(cannot("start the PHP server"))?;
+    let site = route::Site { root, shared: shared.to_vec() };
+    let result = runtime.block_on(server::run(&program, site, address, env));
+    // A thread may still wait for a shared directory.
+    runtime.shutdown_background();
+    result
 }
 
 /// Returns only on failure.
-fn exec_frankenphp(root: &Path, address: SocketAddr, env: &Env) -> Error {
+fn exec_frankenphp(root: &Path, has_uploads: bool, address: SocketAddr, env: &Env) -> Error {
     let mut programs = fpm::search_path(env).into_iter().map(|dir| dir.join("frankenphp"));
     let Some(program) = programs.find(|program| fpm::is_executable(program)) else {
         return Error::NotInstalled;
     };
     if root.join("rung.toml").exists() {
         return Error::ExposedRoot;
+    }
+    if has_uploads {
+        return Error::ExecutableUploads;
     }
     let mut command = Command::new(program);
     command.args(["php-server", "--listen", &address.to_string(), "--root"]).arg(root);

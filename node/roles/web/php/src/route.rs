@@ -13,8 +13,17 @@ use crate::htaccess::Access;
 const SOURCE_EXTENSIONS: [&str; 8] =
     ["phtml", "pht", "phar", "inc", "module", "install", "theme", "engine"];
 
+/// The files that are served. All paths are canonical.
+pub(crate) struct Site {
+    pub root: PathBuf,
+    /// The shared directories, which hold uploads.
+    pub shared: Vec<PathBuf>,
+}
+
 pub(crate) enum Route {
     File(PathBuf),
+    /// A file in a shared directory.
+    Upload(PathBuf),
     Script(Script),
     /// A directory was requested without its trailing slash.
     AddSlash,
@@ -27,9 +36,33 @@ pub(crate) struct Script {
     pub path_info: Vec<u8>,
 }
 
+impl Site {
+    /// Decides by the file that a request finally resolves to, so that neither an index file nor
+    /// a link can get an upload executed.
+    pub fn route(&self, request_path: &str) -> Result<Route, StatusCode> {
+        let route = route(&self.root, request_path)?;
+        let path = match &route {
+            _ if self.shared.is_empty() => return Ok(route),
+            Route::File(path) | Route::Upload(path) => path.canonicalize(),
+            Route::Script(script) => self.root.join(&script.path).canonicalize(),
+            Route::AddSlash => return Ok(route),
+        };
+        let real = path.map_err(|_| StatusCode::NOT_FOUND)?;
+        let name = real.file_name().unwrap_or_default().as_bytes();
+        match route {
+            _ if !self.shared.iter().any(|dir| real.starts_with(dir)) => Ok(route),
+            Route::File(_) if is_source(name) || name.starts_with(b".") => {
+                Err(StatusCode::NOT_FOUND)
+            }
+            Route::File(path) => Ok(Route::Upload(path)),
+            _ => Err(StatusCode::FORBIDDEN),
+        }
+    }
+}
+
 /// Walks down from `root`, one segment at a time. Only the segments that it looks up on disk
 /// can be private, so `/index.php/.NET` and `/wiki/.NET` reach the app.
-pub(crate) fn route(root: &Path, request_path: &str) -> Result<Route, StatusCode> {
+fn route(root: &Path, request_path: &str) -> Result<Route, StatusCode> {
     let decoded: Vec<u8> = percent_decode_str(request_path).collect();
     let is_slash = |byte: &u8| *byte == b'/';
     let traverses = decoded.split(is_slash).any(|segment| segment == b"..");

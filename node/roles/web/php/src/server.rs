@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +25,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::fpm::Fpm;
 use crate::gateway::{Gateway, Peers};
-use crate::route::{Route, route};
+use crate::route::{Route, Site};
 use crate::{Env, Error, cannot, files};
 
 const MAX_CONNECTIONS: usize = 4096;
@@ -37,17 +37,18 @@ const KEEP_ALIVE: Duration = Duration::from_secs(120);
 /// With the time that php-fpm gets, this stays below the 10 s between SIGTERM and SIGKILL.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(crate) type Response = hyper::Response<UnsyncBoxBody<Bytes, io::Error>>;
+pub(crate) type ResponseBody = UnsyncBoxBody<Bytes, io::Error>;
+pub(crate) type Response = hyper::Response<ResponseBody>;
 
 pub(crate) async fn run(
     program: &Path,
-    root: PathBuf,
+    site: Site,
     address: SocketAddr,
     env: &Env,
 ) -> Result<(), Error> {
     let mut terminate = signal(SignalKind::terminate()).map_err(cannot("handle SIGTERM"))?;
     let mut fpm = Fpm::start(program, env).await?;
-    let gateway = Arc::new(Gateway::new(root, &fpm));
+    let gateway = Arc::new(Gateway::new(site, &fpm));
     let (stop, stopping) = watch::channel(());
     let mut connections = JoinSet::new();
     let result = tokio::select! {
@@ -72,7 +73,7 @@ async fn listen(
 ) -> Result<(), Error> {
     let listener = TcpListener::bind(address).await.map_err(cannot("listen on HOST:PORT"))?;
     let local = listener.local_addr().map_err(cannot("listen on HOST:PORT"))?;
-    eprintln!("rung: serving {} with php-fpm on {local}", gateway.root.display());
+    eprintln!("rung: serving {} with php-fpm on {local}", gateway.site.root.display());
     loop {
         tokio::select! {
             Some(_) = connections.join_next() => {}
@@ -115,9 +116,13 @@ async fn connection(
 
 async fn respond(gateway: &Gateway, peers: Peers, request: Request<Incoming>) -> Response {
     let uri = request.uri();
-    match route(&gateway.root, uri.path()) {
+    match route(&gateway.site, uri.path()).await {
         Ok(Route::Script(script)) => gateway.run(&script, peers, request).await,
         Ok(Route::File(path)) => files::respond(&path, request.method(), request.headers()),
+        Ok(Route::Upload(path)) => {
+            files::respond_with_upload(path, request.method().clone(), request.headers().clone())
+                .await
+        }
         Ok(Route::AddSlash) => {
             // Browsers would read `//name/` as another host.
             let path = uri.path().trim_start_matches('/');
@@ -128,6 +133,16 @@ async fn respond(gateway: &Gateway, peers: Peers, request: Request<Incoming>) ->
         }
         Err(status) => plain(status),
     }
+}
+
+/// A lookup in a shared directory waits for the network, and must not delay other requests.
+async fn route(site: &Arc<Site>, path: &str) -> Result<Route, StatusCode> {
+    if site.shared.is_empty() {
+        return site.route(path);
+    }
+    let (site, path) = (Arc::clone(site), path.to_owned());
+    let routed = tokio::task::spawn_blocking(move || site.route(&path)).await;
+    routed.unwrap_or(Err(StatusCode::INTERNAL_SERVER_ERROR))
 }
 
 /// A response whose body only names its status.

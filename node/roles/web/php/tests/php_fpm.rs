@@ -19,6 +19,9 @@ const VARIABLES: &str =
 const WAITS: &str = r#"<?php while (ob_get_level()) ob_end_flush(); echo "first\n"; flush();
     while (!file_exists('go')) usleep(5000); echo "second\n";"#;
 
+/// Among the variables of a server, makes `media` a shared directory.
+const SHARES_MEDIA: (&str, &str) = ("SHARES_MEDIA", "1");
+
 struct Server {
     child: Child,
     dir: TempDir,
@@ -36,6 +39,9 @@ impl Server {
     fn spawn(dir: TempDir, root: &str, env: &[(&str, &str)]) -> Server {
         let mut command = Command::new(env!("CARGO_BIN_EXE_rung-php-test-server"));
         command.arg(root).current_dir(&dir).env_clear().stderr(Stdio::piped());
+        if env.contains(&SHARES_MEDIA) {
+            command.arg(dir.path().canonicalize().unwrap().join("media"));
+        }
         command.envs([("HOST", "127.0.0.1"), ("PORT", "0"), ("PATH", "/usr/local/bin:/usr/bin")]);
         let mut child = command.envs(env.iter().copied()).spawn().unwrap();
         let lines = BufReader::new(child.stderr.take().unwrap()).lines().map_while(Result::ok);
@@ -323,4 +329,32 @@ fn start_errors_name_their_cause() {
     assert!(start("bin/frankenphp", "", ".", none).contains("use a subfolder"));
     let arguments = start("bin/frankenphp", "echo rung: $A \"$@\" >&2", "bin", none);
     assert!(arguments.starts_with("rung: b php-server --listen 127.0.0.1:0 --root /"));
+}
+
+#[test]
+fn files_in_a_shared_directory_are_never_executed() {
+    let script = "<?php echo 'ran' . 'code';";
+    let uploads = ["media/a.php", "media/a.jpg", "media/sub/index.php", "media/sub/a.phtml"];
+    let Some(server) = Server::start(&[("index.php", "front"), ("a.txt", "")], &[SHARES_MEDIA])
+    else {
+        return;
+    };
+    let dir = server.dir.path();
+    uploads.iter().for_each(|name| write(dir, name, script));
+    write(dir, "media/large.html", "x".repeat(200_000));
+    let links = [("media", "alias"), ("media/a.jpg", "link.php"), ("a.php", "media/source.txt")];
+    for (target, link) in links {
+        std::os::unix::fs::symlink(target, dir.join(link)).unwrap();
+    }
+    for path in ["/media/a.php", "/media/a.php/x.jpg", "/media/sub/", "/alias/a.php", "/link.php"] {
+        server.expect(path, &[], 403, &[]);
+    }
+    for path in ["/media/source.txt", "/media/sub/a.phtml"] {
+        server.expect(path, &[], 404, &[]);
+    }
+    server.expect("/media/a.jpg/x.php", &[], 200, &["front"]);
+    let headers = ["x-content-type-options: nosniff", "content-security-policy: sandbox"];
+    assert!(server.expect("/alias/a.jpg", &["-i"], 200, &headers).ends_with(script));
+    assert_eq!(server.expect("/media/large.html", &[], 200, &[]).len(), 200_000);
+    assert!(!server.expect("/a.txt", &["-i"], 200, &[]).contains("sandbox"));
 }

@@ -77,6 +77,12 @@ impl InstanceSpec {
         self.manifest.web.document_root.as_deref().filter(|_| is_web)
     }
 
+    /// Its `[files] dirs`. A build has none: its result must depend only on the bundle.
+    pub(crate) fn shared_directories(&self) -> &[String] {
+        let bucket = self.manifest.bucket.as_ref().filter(|_| !self.is_build());
+        bucket.map_or(&[], |bucket| &bucket.dirs)
+    }
+
     pub(crate) fn run_kind(&self) -> Option<&RunKind> {
         self.run.as_ref().map(|run| &run.kind)
     }

@@ -9,11 +9,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use rung_bucket::MemoryBucket;
 use rung_bundle::{Limits, Store, pack_to_vec, parse_manifest};
 use rung_proto::soft::{InstanceState, InstanceStatus};
-use rung_proto::{Digest, InstanceId, NodeId};
+use rung_proto::{Code, Digest, Failure, InstanceId, NodeId};
 use rung_runtime::{Actors, Supervisor};
-use rung_web::{Drained, InstanceSpec, Policy, UserPolicy, WebConfig, WebRole};
+use rung_web::{
+    Drained, InstanceSpec, MountedDirectory, Policy, ServeDirectory, UserPolicy, WebConfig, WebRole,
+};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -50,6 +53,7 @@ pub struct Bench {
     pub role: WebRole,
     pub actors: Arc<Actors>,
     pub store: Store,
+    pub bucket: Arc<MemoryBucket>,
     /// Balancers let go while this has no permits missing.
     pub let_go: Arc<tokio::sync::Semaphore>,
     pub user: UserPolicy,
@@ -67,10 +71,11 @@ impl Bench {
         std::fs::set_permissions(&root, std::fs::Permissions::from_mode(0o755)).unwrap();
         let store = Store::open(&root.join("bundles"), Limits::default()).unwrap();
         let let_go = Arc::new(tokio::sync::Semaphore::new(1));
-        let role = open_role(&root, &store, &let_go, policy, user).await;
+        let bucket = Arc::default();
+        let role = open_role(&root, &store, &bucket, &let_go, policy, user).await;
         let actors = Actors::new();
         Supervisor::root(Arc::clone(&actors)).spawn(role.actor(), drop).keep();
-        Bench { root, role, actors, store, let_go, user, _keep: keep }
+        Bench { root, role, actors, store, bucket, let_go, user, _keep: keep }
     }
 
     /// Another role with what the first one recorded, as after a restart of the
@@ -79,7 +84,7 @@ impl Bench {
         let next = self.root.join("next");
         std::fs::create_dir_all(next.join("web")).unwrap();
         std::fs::copy(self.root.join("web/sessions.json"), next.join("web/sessions.json")).unwrap();
-        open_role(&next, &self.store, &self.let_go, policy(), self.user).await
+        open_role(&next, &self.store, &self.bucket, &self.let_go, policy(), self.user).await
     }
 
     pub fn spec(&self, id: u64, variables: &[(&str, &str)]) -> InstanceSpec {
@@ -172,6 +177,7 @@ pub async fn until(
 async fn open_role(
     root: &Path,
     store: &Store,
+    bucket: &Arc<MemoryBucket>,
     let_go: &Arc<tokio::sync::Semaphore>,
     policy: Policy,
     user: UserPolicy,
@@ -199,7 +205,19 @@ async fn open_role(
     let fetch: rung_web::Fetch =
         Arc::new(|digest| async move { Err(format!("no peer has {digest}")) }.boxed());
     let publish: rung_web::Publish = Arc::new(|_| unreachable!("these tests build nothing"));
-    WebRole::start(config, store.clone(), fetch, publish, drained).await.unwrap()
+    WebRole::start(config, store.clone(), fetch, publish, drained, serve(bucket)).await.unwrap()
+}
+
+/// Serves every shared directory but `refused`.
+fn serve(bucket: &Arc<MemoryBucket>) -> ServeDirectory {
+    let (bucket, runtime) = (Arc::clone(bucket), tokio::runtime::Handle::current());
+    Arc::new(move |MountedDirectory { prefix, device, owner: (uid, gid), scratch, .. }| {
+        if prefix == "refused/" {
+            return Err(Failure::new(Code::NotFound, "no such bucket"));
+        }
+        let options = rung_fuse::Options { prefix, device, uid, gid, scratch };
+        Ok(Box::new(rung_fuse::Mount::start(bucket.clone(), options, runtime.clone()).unwrap()))
+    })
 }
 
 /// One request on a connection of its own; returns status and body.

@@ -1,4 +1,5 @@
-//! Serves the folder named by the first argument, with this process's environment.
+//! Serves the folder named by the first argument, with this process's environment. Further
+//! arguments are its shared directories.
 
 use std::env;
 use std::path::PathBuf;
@@ -6,7 +7,8 @@ use std::process::ExitCode;
 
 fn main() -> ExitCode {
     let root = PathBuf::from(env::args_os().nth(1).unwrap_or_default());
-    match rung_php::serve(&root, &env::vars().collect()) {
+    let shared: Vec<_> = env::args_os().skip(2).map(PathBuf::from).collect();
+    match rung_php::serve(&root, &shared, &env::vars().collect()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("rung: {error}");
