@@ -3,6 +3,7 @@
 mod actors;
 mod app_metrics;
 mod autoscaling;
+mod backup_postgres;
 mod bucket_routes;
 mod caches;
 mod cdn;

@@ -1,9 +1,10 @@
 //! Backups, by PostgreSQL's own tools.
 
+mod defaults;
 mod script;
 
 use std::fs::File;
-use std::io::Seek;
+use std::io::{Seek, Write};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -79,7 +80,19 @@ pub async fn restore(
     backup: File,
     script: &File,
 ) -> Result<Vec<String>, Problem> {
+    restore_with(home, database, backup, script, "").await
+}
+
+/// Like [`restore`], and runs `epilogue` at the end of the same transaction.
+pub(crate) async fn restore_with(
+    home: &Home,
+    database: &str,
+    backup: File,
+    mut script: &File,
+    epilogue: &str,
+) -> Result<Vec<String>, Problem> {
     let skipped = Arc::new(Mutex::new(script::write(home, &backup, script).await?));
+    script.write_all(epilogue.as_bytes()).map_err(|error| Problem::because("a file", error))?;
     let script = script.try_clone().map_err(|error| Problem::because("a file", error))?;
     let collector = Arc::clone(&skipped);
     let consume =

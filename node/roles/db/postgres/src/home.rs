@@ -241,7 +241,7 @@ impl Home {
         self.free_disk() > ROOM
     }
 
-    fn free_disk(&self) -> u64 {
+    pub(crate) fn free_disk(&self) -> u64 {
         let disk = rustix::fs::statvfs(self.path());
         disk.map_or(0, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
     }

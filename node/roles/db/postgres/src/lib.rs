@@ -27,6 +27,7 @@ mod memory;
 #[cfg(feature = "simulation")]
 mod mistakes;
 mod moment;
+mod offsite;
 mod probe;
 mod process;
 mod protocol;
@@ -58,6 +59,10 @@ pub use ledger::{Entry, Ledger, Place, Term};
 #[cfg(feature = "simulation")]
 pub use mistakes::{Mistake, mistake};
 pub use moment::{Moments, moments, restore_moment};
+pub use offsite::{
+    DownloadedBackup, OffsiteError, UploadOptions, UploadStatus, download, restorable_ranges,
+    upload,
+};
 pub use probe::Probe;
 pub use protocol::{Answer, Doing, Question, Report, RequestError, Sealed};
 pub use relay::{End, Relay, Turn};

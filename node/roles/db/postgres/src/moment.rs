@@ -3,7 +3,7 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rustix::process::Signal;
@@ -139,8 +139,9 @@ pub async fn restore_moment(
         Some(at_ms) => watermark_after(&log.path, at_ms).await,
         None => None,
     };
-    let from = (&*base.path, &*log.path, until.as_deref());
-    let replayed = replay(scratch, database, from, watermark, &files[0]).await;
+    let min_position = watermark.map(|watermark| watermark.position);
+    let recovery = Recovery { log: log.path.clone(), timeline: None, until, min_position };
+    let replayed = replay_archive(scratch, database, &base.path, &recovery, &files[0]).await;
     let directory = scratch.clone();
     let removed = spawn_blocking(move || directory.remove()).await;
     replayed.map_err(|problem| match at_ms.is_some_and(|at_ms| ends_before(&log, at_ms)) {
@@ -165,14 +166,29 @@ async fn watermark_after(log: &Path, at_ms: u64) -> Option<Watermark> {
     }
 }
 
+/// Where a scratch server finds WAL, and how far it replays.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Recovery {
+    /// The parent of the directory `wal`.
+    pub log: PathBuf,
+    /// The default is the newest one.
+    pub timeline: Option<u32>,
+    /// The target time. The default is the end of the WAL.
+    pub until: Option<String>,
+    /// If the WAL is known to have every commit before the target, a position that it reaches.
+    pub min_position: Option<u64>,
+}
+
 /// Starts a server that replays to a target, and returns it with the result of its recovery.
 async fn recover(
     home: &Home,
     database: &str,
-    log: &Path,
+    recovery: &Recovery,
     target: Option<(&str, &str)>,
 ) -> Result<(Running, Result<u64, Problem>), Problem> {
-    home.write("postgresql.conf", settings(log, target))?;
+    let mut text = settings(&recovery.log, target);
+    text.extend(recovery.timeline.map(|it| format!("recovery_target_timeline = '{it}'\n")));
+    home.write("postgresql.conf", text)?;
     // Without hot standby the server accepts connections only as a primary.
     let defaults = StartupSettings::default();
     let mut server = Running::start(home, database, Mode::Primary, defaults, STALL).await?;
@@ -184,11 +200,55 @@ async fn recover(
     Ok((server, replayed))
 }
 
-async fn replay(
+/// Replays WAL on the base backup that was extracted into [`Home::begin`], and returns the server.
+pub(crate) async fn replay(
     home: &Home,
     database: &str,
-    (base, log, until): (&Path, &Path, Option<&str>),
-    watermark: Option<Watermark>,
+    recovery: &Recovery,
+) -> Result<Running, Problem> {
+    home.finish()?;
+    home.put("recovery.signal", "")?;
+    let target = recovery.until.as_deref().map(|time| ("time", time));
+    let (mut server, replayed) = recover(home, database, recovery, target).await?;
+    let position = match (replayed, server.redo_end()) {
+        (Ok(_), _) if target.is_some() => return Ok(server),
+        // PostgreSQL recognizes a target time only by a later commit, and fails without one. Newer
+        // commits may have been archived by now, so the second run stops where the first ended.
+        (Err(_), Some(end)) if target.is_some() && recovery.min_position.is_some() => {
+            let replayed;
+            (server, replayed) = recover(home, database, recovery, Some(("lsn", &end))).await?;
+            replayed?
+        }
+        (replayed, _) => replayed?,
+    };
+    if recovery.min_position.is_some_and(|min| position < min) {
+        server.end(Signal::INT).await;
+        let end = format!("{:X}/{:X}", position >> 32, position & 0xffff_ffff);
+        return Err(Problem::new(format!("the archived WAL is missing or damaged after {end}")));
+    }
+    Ok(server)
+}
+
+/// Dumps a database of a scratch server. Without a file, the dump is discarded.
+pub(crate) async fn dump_replayed(
+    home: &Home,
+    database: &str,
+    backup: Option<&File>,
+) -> Result<(), Problem> {
+    let mut dump = program(home, "pg_dump", &home.run())?;
+    dump.args(["-Fc", "--no-publications", "--no-subscriptions", "-d", database]);
+    match backup.map(File::try_clone) {
+        Some(file) => dump.stdout(file.map_err(|error| Problem::because("a file", error))?),
+        None => dump.arg("-Z0"),
+    };
+    run(dump).await
+}
+
+async fn replay_archive(
+    home: &Home,
+    database: &str,
+    base: &Path,
+    recovery: &Recovery,
     backup: &File,
 ) -> Result<(), Problem> {
     home.prepare()?;
@@ -197,28 +257,8 @@ async fn replay(
     let mut extract = command(Path::new("tar"), account, home.path());
     extract.arg("-xzf").arg(base.join("base.tar.gz")).arg("-C").arg(&data);
     run(extract).await?;
-    home.finish()?;
-    home.put("recovery.signal", "")?;
-    let (mut server, replayed) = recover(home, database, log, until.map(|it| ("time", it))).await?;
-    if let Err(problem) = replayed {
-        // PostgreSQL recognizes a target time only by a later commit, and fails without one. Newer
-        // commits may have been archived by now, so the second run stops where the first ended.
-        let (Some(watermark), Some(end)) = (watermark, server.redo_end()) else {
-            return Err(problem);
-        };
-        let replayed;
-        (server, replayed) = recover(home, database, log, Some(("lsn", &end))).await?;
-        if replayed? < watermark.position {
-            server.end(Signal::INT).await;
-            return Err(Problem::new(format!(
-                "the archived WAL is missing or damaged after {end}"
-            )));
-        }
-    }
-    let mut dump = program(home, "pg_dump", &home.run())?;
-    let file = backup.try_clone().map_err(|error| Problem::because("a file", error))?;
-    dump.args(["-Fc", "--no-publications", "--no-subscriptions", "-d", database]).stdout(file);
-    let dumped = run(dump).await;
+    let server = replay(home, database, recovery).await?;
+    let dumped = dump_replayed(home, database, Some(backup)).await;
     server.end(Signal::INT).await;
     dumped
 }

@@ -8,11 +8,11 @@ use std::path::Path;
 use crate::Problem;
 use crate::home::Home;
 
-const WAL: &str = "pg_wal";
+pub(crate) const WAL: &str = "pg_wal";
 /// The size of a segment, and of a page in it. The tenth page's header, for one, has its place
 /// in the log at `ADDRESS`.
-const SEGMENT: u64 = 16 << 20;
-const PAGE: usize = 8 << 10;
+pub(crate) const SEGMENT: u64 = 16 << 20;
+pub(crate) const PAGE: usize = 8 << 10;
 const ADDRESS: usize = 8;
 
 impl Home {
@@ -152,7 +152,14 @@ fn segment_name(timeline: u32, position: u64) -> String {
     format!("{timeline:08X}{:08X}{:08X}", number / in_each, number % in_each)
 }
 
-fn history_name(timeline: u32) -> String {
+/// The file that has a position in the history of `timeline`, which left earlier timelines at
+/// `forks`. The segment with a fork belongs to the later timeline.
+pub(crate) fn segment_in_history(timeline: u32, forks: &[(u32, u64)], position: u64) -> String {
+    let earlier = forks.iter().find(|(_, fork)| position / SEGMENT < fork / SEGMENT);
+    segment_name(earlier.map_or(timeline, |(earlier, _)| *earlier), position)
+}
+
+pub(crate) fn history_name(timeline: u32) -> String {
     format!("{WAL}/{timeline:08X}.history")
 }
 
@@ -163,7 +170,7 @@ fn segment(name: &str) -> Option<u32> {
 }
 
 /// What a history file says: where each timeline was left.
-fn places(text: &str) -> Vec<(u32, u64)> {
+pub(crate) fn places(text: &str) -> Vec<(u32, u64)> {
     let place = |line: &str| {
         let mut words = line.split_whitespace();
         let timeline = words.next()?.parse().ok()?;
@@ -193,6 +200,15 @@ mod tests {
             let expected =
                 [name(1, 3, ""), name(1, 4, ".partial"), name(1, 5, ".diverged"), name(2, 4, "")];
             assert_eq!(files, expected);
+        }
+    }
+
+    #[test]
+    fn the_segment_with_a_fork_belongs_to_the_later_timeline() {
+        let forks = [(1, 2 * SEGMENT + 9), (2, 2 * SEGMENT + 99), (4, 3 * SEGMENT)];
+        for (number, timeline) in [(1, 1), (2, 4), (3, 5), (4, 5)] {
+            let position = number * SEGMENT;
+            assert_eq!(segment_in_history(5, &forks, position), segment_name(timeline, position));
         }
     }
 

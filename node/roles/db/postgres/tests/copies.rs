@@ -2,6 +2,7 @@
 //! they share in the place of a Raft group.
 
 mod lab;
+mod offsite;
 mod operations;
 mod repairs;
 

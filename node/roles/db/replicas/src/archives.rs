@@ -2,14 +2,14 @@
 
 use std::path::{Path, PathBuf};
 
-use rung_postgres::{Home, Moments, moments, restore_moment};
+use rung_postgres::{Moments, moments, restore_moment};
 use rung_proto::api::{ArchiveContent, ArchiveMoment, ArchiveRange, RestoreReport};
 use rung_proto::{Code, Failure};
 use tokio::task::spawn_blocking;
 
+use crate::Replicas;
 use crate::backup::{NOT_RESTORED, local_primary, restored, scratch_file};
 use crate::thread::on_own_thread;
-use crate::{DIRECTORY, Replicas};
 
 /// The time ranges that can be restored from a directory, if it is an archive of PostgreSQL.
 pub async fn content(dir: &Path) -> Option<Result<ArchiveContent, Failure>> {
@@ -57,11 +57,11 @@ pub async fn restore(
         }
     };
     let (host, database) = (replicas.host.clone(), database.to_owned());
+    let scratch = replicas.scratch.allocate().await;
     on_own_thread(async move {
         let files = [scratch_file(&host, NOT_RESTORED)?, scratch_file(&host, NOT_RESTORED)?];
-        // The name is short, because the path of a socket is limited.
-        let scratch = Home::new(host.data.join(DIRECTORY).join("moment"));
-        let result = restore_moment(&member.home, &scratch, &database, (&dir, at_ms), files).await;
+        let from = (dir.as_path(), at_ms);
+        let result = restore_moment(&member.home, &scratch.home, &database, from, files).await;
         let skipped = result.map_err(|error| {
             Failure::new(Code::ArchiveUnusable, NOT_RESTORED)
                 .because(error)

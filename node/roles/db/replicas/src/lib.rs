@@ -14,15 +14,18 @@ mod lease;
 mod manager;
 mod member;
 pub mod migrate;
+mod offsite;
 mod peers;
 mod placement;
 mod recover;
 mod replica;
+mod scratch;
 pub mod settings;
 mod state_machine;
 pub mod statements;
 mod status;
 mod thread;
+mod uploader;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -51,6 +54,7 @@ const DIRECTORY: &str = "pg";
 pub struct Replicas {
     claims: claims::Claims,
     host: Arc<Host>,
+    scratch: scratch::ScratchSpace,
     storage: Storage,
     /// By database. Each entry is written by that database's actor. The map is also marked as
     /// changed when a replica's report, ledger or lease changes.
@@ -70,7 +74,7 @@ struct Snapshot {
 }
 
 impl Replicas {
-    /// Registers the mesh service. No replica runs before [`Replicas::actor`] is started.
+    /// Registers the mesh service and restores. No replica runs before [`Replicas::actor`] is started.
     ///
     /// # Errors
     /// When the service is registered already.
@@ -78,6 +82,7 @@ impl Replicas {
         let replicas = Self {
             claims: claims::Claims::default(),
             host: Arc::clone(host),
+            scratch: scratch::ScratchSpace::new(host.data.join(DIRECTORY)),
             storage: storage.clone(),
             snapshots: watch::Sender::default(),
             places: watch::Sender::default(),
@@ -85,6 +90,9 @@ impl Replicas {
         let here = replicas.clone();
         let handler = rung_runtime::service(move |call| peers::serve(here.clone(), call));
         host.serve_calls(service::POSTGRES, "postgres", handler)?;
+        storage
+            .backups
+            .register(StoreKind::Postgres, Arc::new(offsite::Restorer(replicas.clone())));
         Ok(replicas)
     }
 

@@ -149,6 +149,7 @@ impl Manager {
 
 async fn scan(replicas: Replicas) -> Result<Scan, JoinError> {
     spawn_blocking(move || {
+        replicas.scratch.remove_leftovers();
         let entries = std::fs::read_dir(replicas.host.data.join(DIRECTORY));
         let names = entries.into_iter().flatten().flatten().map(|entry| entry.file_name());
         Scan {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use rung_backup::{Backups, Target};
 use rung_consensus::{Group, GroupConfig, OpenError};
 use rung_control_plane::databases::{MemberStep, postgres as plan};
 use rung_control_plane::state::{DatabaseRecord, ShardRecord};
@@ -27,7 +28,7 @@ use crate::peers::{Peers, WalSource};
 use crate::replica::ReplicaMessage;
 use crate::state_machine::LedgerMachine;
 use crate::thread::Thread;
-use crate::{Replicas, archiver, lease, settings};
+use crate::{Replicas, archiver, lease, settings, uploader};
 
 const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a replica may replay nothing while its primary is ahead.
@@ -109,6 +110,7 @@ pub async fn open_group(
 pub struct OpenReplica {
     pub member: Member,
     host: Arc<Host>,
+    backups: Backups,
     settings: watch::Sender<ServerSettings>,
     /// The node that the coordinator should switch over to.
     preferred: watch::Sender<Option<NodeId>>,
@@ -119,6 +121,7 @@ pub struct OpenReplica {
     step: Option<AbortHandle>,
     forwarders: [AbortHandle; 3],
     archiver: Option<(ArchiveSetting, Child)>,
+    uploader: Option<(Target, Child)>,
     coordinator: Child,
     lease: Child,
     server: Child,
@@ -189,6 +192,8 @@ impl OpenReplica {
             lease: cx.child(lease::spec(replicas, &member)),
             coordinator: cx.child(coordinator),
             archiver: None,
+            uploader: None,
+            backups: replicas.storage.backups.clone(),
             step: None,
             primary: primary.subscribe(),
             member,
@@ -200,7 +205,7 @@ impl OpenReplica {
         }
     }
 
-    /// Applies the control state: settings, members, the preferred primary and the archive.
+    /// Applies the control state: settings, members, the preferred primary and the backups.
     pub fn follow(
         &mut self,
         database: &DatabaseRecord,
@@ -211,22 +216,31 @@ impl OpenReplica {
         self.settings.send_replace(settings::wanted(self.host.id, database, &now.view));
         let preferred = self.change_members(shard, now, cx).or(shard.preferred);
         self.preferred.send_replace(preferred);
-        let setting = database.archive.as_ref().filter(|_| self.should_archive());
+        let setting =
+            database.archive.as_ref().filter(|_| self.may_read_wal(self.archiver.is_some()));
         if self.archiver.as_ref().map(|(running, _)| running) != setting {
             self.archiver = setting.map(|setting| {
                 let spec = archiver::spec(&database.name, &self.member, setting, &self.archive);
                 (setting.clone(), cx.child(spec.on(self.thread.handle())))
             });
         }
+        let target = self.backups.target().borrow().clone();
+        let target = target.filter(|_| self.may_read_wal(self.uploader.is_some()));
+        if self.uploader.as_ref().map(|(running, _)| running) != target.as_ref() {
+            self.uploader = target.map(|target| {
+                let spec = uploader::spec(&self.backups, &target, database, &self.member);
+                (target, cx.child(spec))
+            });
+        }
     }
 
-    /// An archiver starts on a serving primary. It continues through a new term on the same
+    /// An archiver or uploader starts on a serving primary. It continues through a new term on the same
     /// server, and through the last commits before a switchover.
-    fn should_archive(&self) -> bool {
+    fn may_read_wal(&self, is_running: bool) -> bool {
         let report = self.member.report();
         let is_appointed = self.member.term().is_some_and(|term| term.node == self.host.id);
         let may_continue = is_appointed && report.problem.is_none() && report.doing != Doing::Holds;
-        matches!(report.doing, Doing::Leads { .. }) || self.archiver.is_some() && may_continue
+        matches!(report.doing, Doing::Leads { .. }) || is_running && may_continue
     }
 
     /// As the group's leader, takes one step at a time toward the wanted members. Returns the node
@@ -272,7 +286,8 @@ impl OpenReplica {
     pub async fn close(self) {
         self.forwarders.iter().chain(&self.step).for_each(AbortHandle::abort);
         let archiver = self.archiver.map(|(_, archiver)| archiver);
-        let others = [self.coordinator, self.lease].into_iter().chain(archiver);
+        let uploader = self.uploader.map(|(_, uploader)| uploader);
+        let others = [self.coordinator, self.lease].into_iter().chain(archiver).chain(uploader);
         join_all(others.map(|child| child.stop(CHILD_STOP_TIMEOUT))).await;
         self.server.stop(CHILD_STOP_TIMEOUT).await;
         self.host.consensus.close(self.member.group.id()).await;

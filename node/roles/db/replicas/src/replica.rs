@@ -32,6 +32,7 @@ pub fn spec(
     let (replicas, name) = (replicas.clone(), database.to_owned());
     let create = move |cx: &Context<ReplicaMessage>| {
         cx.watch(observed.clone(), || ReplicaMessage::Reconcile);
+        cx.watch(replicas.storage.backups.target(), || ReplicaMessage::Reconcile);
         cx.notify(ReplicaMessage::Reconcile);
         ReplicaActor {
             replicas: replicas.clone(),

@@ -1,0 +1,219 @@
+//! Downloads a restore point, and replays it in a scratch server.
+
+use std::fs::{self, File, OpenOptions};
+use std::io;
+use std::ops::RangeInclusive;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use rung_repository::Repository;
+use rustix::process::Signal;
+
+use super::base::Manifest;
+use super::plan::{self, Piece, RestorePlan};
+use super::{CONCURRENCY, OffsiteError, blocking, list_chains, timestamp};
+use crate::account::{account, give};
+use crate::dump::restore_with;
+use crate::home::{Home, make_for};
+use crate::install::installed;
+use crate::moment::{Recovery, dump_replayed, replay};
+use crate::process::{command, run};
+use crate::running::Running;
+use crate::sql::{Admin, quoted};
+use crate::timelines::{PAGE, SEGMENT, places, segment_in_history};
+
+const MAX_METADATA_BYTES: u64 = 1 << 20;
+/// The scratch server's own copy of the WAL, with PostgreSQL's default `max_wal_size`.
+const MAX_REPLAYED_WAL_BYTES: u64 = 1 << 30;
+/// Left free for the live databases on the same disk.
+const RESERVED_BYTES: u64 = 256 << 20;
+
+/// The restorable periods of a database's folder, the oldest first.
+///
+/// # Errors
+/// When the folder cannot be listed.
+pub async fn restorable_ranges(
+    folder: &Repository,
+) -> Result<Vec<RangeInclusive<u64>>, OffsiteError> {
+    Ok(plan::ranges(&list_chains(folder).await?))
+}
+
+/// A base backup and its WAL in a scratch directory. Its methods block on file operations.
+#[derive(Debug)]
+pub struct DownloadedBackup {
+    /// The point in time that it restores.
+    pub point_ms: u64,
+    scratch: Home,
+    database: String,
+    recovery: Recovery,
+}
+
+/// Downloads what a point in time needs. The caller removes `scratch` afterwards.
+///
+/// # Errors
+/// When the backup does not cover that time or is damaged, or this machine cannot replay it.
+pub async fn download(
+    folder: &Repository,
+    at_ms: Option<u64>,
+    scratch: &Home,
+) -> Result<DownloadedBackup, OffsiteError> {
+    let plan = plan::restore(&list_chains(folder).await?, at_ms)?;
+    let name = plan.chain.manifest(plan.base);
+    let manifest = folder.get(&name, MAX_METADATA_BYTES).await?;
+    let Manifest { database, major, bytes } =
+        serde_json::from_slice(&manifest).map_err(|_| OffsiteError::Damaged(name))?;
+    let wal_bytes = plan.end.position - plan.base.start;
+    let parts = [plan.base_bytes, wal_bytes, wal_bytes.min(MAX_REPLAYED_WAL_BYTES), RESERVED_BYTES];
+    let (home, needed) = (scratch.clone(), parts.into_iter().fold(bytes, u64::saturating_add));
+    blocking(move || prepare(&home, major, needed)).await?;
+    download_base(folder, &plan, scratch).await?;
+    download_wal(folder, &plan, &scratch.path().join("wal")).await?;
+    // The server flushes part of a record only up to a page boundary.
+    let ends = plan.pieces.iter().map(|piece| piece.range.end);
+    let min_position = ends.filter(|end| end % PAGE as u64 != 0).max().unwrap_or(plan.base.start);
+    let time = |ms| timestamp(ms).strftime("%Y-%m-%d %H:%M:%S%.3f+00").to_string();
+    let recovery = Recovery {
+        log: scratch.path().to_owned(),
+        timeline: Some(plan.end.timeline),
+        until: plan.stop_ms.map(time),
+        min_position: Some(min_position),
+    };
+    let point_ms = plan.stop_ms.unwrap_or(plan.end.ms);
+    Ok(DownloadedBackup { point_ms, scratch: scratch.clone(), database, recovery })
+}
+
+fn prepare(scratch: &Home, major: u32, needed: u64) -> Result<(), OffsiteError> {
+    if !installed().iter().any(|version| version.major == major) {
+        return Err(OffsiteError::Version(major));
+    }
+    scratch.prepare()?;
+    let free = scratch.free_disk();
+    if free < needed {
+        return Err(OffsiteError::NoSpace { needed, free });
+    }
+    Ok(make_for(&scratch.path().join("wal"), account()?)?)
+}
+
+async fn download_base(
+    folder: &Repository,
+    plan: &RestorePlan,
+    scratch: &Home,
+) -> Result<(), OffsiteError> {
+    // In a directory that other users cannot enter.
+    let (name, path) = (plan.chain.archive(plan.base.id), scratch.link().join("base.tar.zst"));
+    folder.get_file(&name, &path).await?;
+    let home = scratch.clone();
+    let (archive, mut extract) = blocking(move || {
+        let (archive, account) = (File::open(&path)?, account()?);
+        fs::remove_file(path)?;
+        let mut extract = command(Path::new("tar"), account, home.path());
+        // With -i, tar reads its input to the end.
+        extract.args(["-xif", "-", "-C"]).arg(home.begin(account)?);
+        Ok((archive, extract))
+    })
+    .await?;
+    let (reader, writer) = io::pipe()?;
+    extract.stdin(reader);
+    let decode = blocking(move || match zstd::stream::copy_decode(archive, writer) {
+        // The error of tar explains a broken pipe.
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(OffsiteError::Damaged(name)),
+        _ => Ok(()),
+    });
+    let (decoded, extracted) = tokio::join!(decode, run(extract));
+    decoded?;
+    Ok(extracted?)
+}
+
+/// Assembles the chunks into segment files as PostgreSQL names them.
+async fn download_wal(
+    folder: &Repository,
+    plan: &RestorePlan,
+    directory: &Path,
+) -> Result<(), OffsiteError> {
+    let (timeline, account) = (plan.end.timeline, blocking(|| Ok(account()?)).await?);
+    let mut forks = Vec::new();
+    if timeline > 1 {
+        let history = folder.get(&plan.chain.history(timeline), MAX_METADATA_BYTES).await?;
+        forks = places(&String::from_utf8_lossy(&history));
+        let path = directory.join(format!("{timeline:08X}.history"));
+        blocking(move || Ok(fs::write(&path, history).and_then(|()| give(&path, account))?))
+            .await?;
+    }
+    let forks = &forks;
+    let download = |piece: Piece| async move {
+        let name = plan.chain.chunk(piece.chunk);
+        let compressed = folder.get(&name, 2 * SEGMENT).await?;
+        let path = directory.join(segment_in_history(timeline, forks, piece.range.start));
+        blocking(move || {
+            let bytes = decode(&piece, &compressed).ok_or(OffsiteError::Damaged(name))?;
+            let file = OpenOptions::new().write(true).create(true).truncate(false).open(&path)?;
+            file.set_len(SEGMENT)?;
+            file.write_all_at(&bytes, piece.range.start % SEGMENT)?;
+            Ok(give(&path, account)?)
+        })
+        .await
+    };
+    stream::iter(plan.pieces.clone())
+        .map(download)
+        .buffer_unordered(CONCURRENCY)
+        .try_collect()
+        .await
+}
+
+fn decode(Piece { chunk, range }: &Piece, compressed: &[u8]) -> Option<Vec<u8>> {
+    let length = (chunk.end.position - chunk.start) as usize;
+    let mut bytes =
+        zstd::bulk::decompress(compressed, length).ok().filter(|it| it.len() == length)?;
+    bytes.truncate((range.end - chunk.start) as usize);
+    bytes.drain(..(range.start - chunk.start) as usize);
+    Some(bytes)
+}
+
+impl DownloadedBackup {
+    async fn replay(&self) -> Result<Running, OffsiteError> {
+        Ok(replay(&self.scratch, &self.database, &self.recovery).await?)
+    }
+
+    /// Replays the backup and reads every table, which verifies the checksums of their pages.
+    ///
+    /// # Errors
+    /// When PostgreSQL cannot replay or read it.
+    pub async fn verify(self) -> Result<(), OffsiteError> {
+        let server = self.replay().await?;
+        let dumped = dump_replayed(&self.scratch, &self.database, None).await;
+        server.end(Signal::QUIT).await;
+        Ok(dumped?)
+    }
+
+    /// Replaces the contents of `database` on the primary in `home`, in one transaction. `files`
+    /// are two empty scratch files. Returns what was skipped.
+    ///
+    /// # Errors
+    /// When PostgreSQL cannot replay or load the backup. The database is then unchanged.
+    pub async fn restore(
+        self,
+        home: &Home,
+        database: &str,
+        [dump, script]: [File; 2],
+    ) -> Result<Vec<String>, OffsiteError> {
+        let server = self.replay().await?;
+        let exported = self.export(database, &dump).await;
+        server.end(Signal::QUIT).await;
+        let settings = exported?;
+        self.scratch.remove()?;
+        Ok(restore_with(home, database, dump, &script, &settings).await?)
+    }
+
+    /// Dumps the replayed database, and returns the script for what a dump omits.
+    async fn export(&self, owner: &str, dump: &File) -> Result<String, OffsiteError> {
+        let admin = Admin::connect(&self.scratch).await?;
+        if owner != self.database {
+            // Privileges and policies name the owner.
+            let (old, new) = (quoted(&self.database, '"'), quoted(owner, '"'));
+            admin.ask(&format!("ALTER ROLE {old} RENAME TO {new}")).await?;
+        }
+        dump_replayed(&self.scratch, &self.database, Some(dump)).await?;
+        Ok(admin.session_defaults(&self.database, owner).await?)
+    }
+}

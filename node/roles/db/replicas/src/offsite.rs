@@ -1,0 +1,93 @@
+//! Restores of PostgreSQL databases from the cluster's backup target.
+
+use std::ops::RangeInclusive;
+
+use futures_util::future::BoxFuture;
+use rung_backup::StoreRestore;
+use rung_postgres::{OffsiteError, download, restorable_ranges};
+use rung_proto::{Code, Failure};
+use rung_repository::Repository;
+
+use crate::Replicas;
+use crate::backup::{NOT_RESTORED, local_primary, scratch_file};
+use crate::thread::on_own_thread;
+
+const NOT_VERIFIED: &str = "the backup of a PostgreSQL database cannot be restored";
+
+pub struct Restorer(pub Replicas);
+
+impl StoreRestore for Restorer {
+    fn ranges(
+        &self,
+        folder: Repository,
+    ) -> BoxFuture<'_, Result<Vec<RangeInclusive<u64>>, Failure>> {
+        Box::pin(async move { restorable_ranges(&folder).await.map_err(failure(NOT_VERIFIED)) })
+    }
+
+    fn verify(&self, folder: Repository, at: Option<u64>) -> BoxFuture<'_, Result<u64, Failure>> {
+        Box::pin(async move {
+            let scratch = self.0.scratch.allocate().await;
+            let backup =
+                download(&folder, at, &scratch.home).await.map_err(failure(NOT_VERIFIED))?;
+            let point_ms = backup.point_ms;
+            on_own_thread(async move {
+                let _scratch = scratch;
+                backup.verify().await.map_err(failure(NOT_VERIFIED))
+            })
+            .await?;
+            Ok(point_ms)
+        })
+    }
+
+    fn restore<'a>(
+        &'a self,
+        folder: Repository,
+        at: Option<u64>,
+        store: &'a str,
+    ) -> BoxFuture<'a, Result<u64, Failure>> {
+        Box::pin(restore(&self.0, folder, at, store))
+    }
+}
+
+#[tracing::instrument(skip(replicas, folder))]
+async fn restore(
+    replicas: &Replicas,
+    folder: Repository,
+    at: Option<u64>,
+    database: &str,
+) -> Result<u64, Failure> {
+    let home = local_primary(replicas, database)?.home;
+    let scratch = replicas.scratch.allocate().await;
+    let backup = download(&folder, at, &scratch.home).await.map_err(failure(NOT_RESTORED))?;
+    let (host, name, point_ms) = (replicas.host.clone(), database.to_owned(), backup.point_ms);
+    let skipped = on_own_thread(async move {
+        let _scratch = scratch;
+        let files = [scratch_file(&host, NOT_RESTORED)?, scratch_file(&host, NOT_RESTORED)?];
+        backup.restore(&home, &name, files).await.map_err(failure(NOT_RESTORED))
+    })
+    .await?;
+    tracing::warn!(role = "db", point_ms, ?skipped, "restored a database from an off-site backup");
+    Ok(point_ms)
+}
+
+fn failure(what: &'static str) -> impl Fn(OffsiteError) -> Failure {
+    move |error| {
+        let (code, next) = match error {
+            OffsiteError::Target(error) => return error.into(),
+            OffsiteError::NotCovered(_) => {
+                (Code::Precondition, "specify a time that the backup covers".to_owned())
+            }
+            OffsiteError::Missing(_) | OffsiteError::Damaged(_) => {
+                (Code::ArchiveUnusable, "restore an earlier time with --at".to_owned())
+            }
+            OffsiteError::Version(major) => {
+                (Code::Precondition, format!("install PostgreSQL {major}, then try again"))
+            }
+            OffsiteError::NoSpace { .. } => {
+                (Code::DiskFull, "free disk space on this node, then try again".to_owned())
+            }
+            _ => (Code::ArchiveUnusable, "see `ctl logs db`, then try again".to_owned()),
+        };
+        Failure::new(code, what).because(error).next(next)
+    }
+}
