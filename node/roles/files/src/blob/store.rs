@@ -1,0 +1,226 @@
+//! The blob files of one bucket on this node. Functions that touch the disk block.
+
+use std::collections::HashMap;
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
+
+use super::format::{Blob, BlobId};
+use crate::state::lock;
+
+/// The number of subdirectories.
+pub(crate) const FOLDERS: u8 = 64;
+const MAX_SUSPECTS: usize = 10_000;
+const TEMPORARY: &str = "tmp";
+const SCRUB_FILE: &str = "scrub";
+
+/// The disk that all buckets share.
+pub(crate) struct Disk {
+    keep_free: u64,
+    /// Bytes that admitted transfers have yet to write.
+    pub reserved: AtomicU64,
+}
+
+impl Disk {
+    pub fn new(keep_free: u64) -> Self {
+        Self { keep_free, reserved: AtomicU64::new(0) }
+    }
+}
+
+pub(crate) struct BlobStore {
+    dir: PathBuf,
+    pub disk: Arc<Disk>,
+    /// Whether the directories exist and are synced.
+    prepared: Mutex<bool>,
+    /// The number of writers of each blob. Its file may not be synced yet.
+    pub receiving: Mutex<HashMap<BlobId, usize>>,
+    /// Blobs that a read found damaged or missing, until they are replaced.
+    suspects: Mutex<HashMap<BlobId, Blob>>,
+    /// Set when a blob was refused for lack of space.
+    refused: AtomicBool,
+    pub damaged: AtomicU64,
+    /// Approximate between two garbage collections, which count the files.
+    pub usage: Mutex<[Usage; FOLDERS as usize]>,
+}
+
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Usage {
+    pub files: u64,
+    pub bytes: u64,
+}
+
+impl BlobStore {
+    pub fn new(dir: PathBuf, disk: Arc<Disk>) -> Self {
+        Self {
+            dir,
+            disk,
+            prepared: Mutex::new(false),
+            receiving: Mutex::default(),
+            suspects: Mutex::default(),
+            refused: AtomicBool::new(false),
+            damaged: AtomicU64::new(0),
+            usage: Mutex::new([Usage::default(); FOLDERS as usize]),
+        }
+    }
+
+    fn folder(&self, folder: u8) -> PathBuf {
+        self.dir.join(format!("{folder:02x}"))
+    }
+
+    fn subdirectories(&self) -> impl Iterator<Item = PathBuf> {
+        (0..FOLDERS).map(|folder| self.folder(folder)).chain([self.dir.join(TEMPORARY)])
+    }
+
+    pub fn path(&self, id: BlobId) -> PathBuf {
+        self.folder(folder_of(id)).join(id.to_string())
+    }
+
+    pub fn temporary_path(&self) -> PathBuf {
+        self.dir.join(TEMPORARY).join(BlobId::random().to_string())
+    }
+
+    pub fn scrub_path(&self) -> PathBuf {
+        self.dir.join(SCRUB_FILE)
+    }
+
+    /// Creates the directories, and deletes the partial files of an earlier process.
+    pub fn prepare(&self) -> io::Result<()> {
+        let mut prepared = lock(&self.prepared);
+        if !*prepared {
+            unless_missing(fs::remove_dir_all(self.dir.join(TEMPORARY)))?;
+            for path in self.subdirectories() {
+                DirBuilder::new().recursive(true).mode(0o700).create(path)?;
+            }
+            // The bucket's directory, the root, and the parent in which the root was created.
+            let parents = self.dir.ancestors().take(3);
+            parents.filter(|path| !path.as_os_str().is_empty()).try_for_each(sync_directory)?;
+            *prepared = true;
+        }
+        Ok(())
+    }
+
+    fn free_bytes(&self) -> io::Result<u64> {
+        let disk = rustix::fs::statvfs(&self.dir)?;
+        Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
+    }
+
+    /// Reserves disk space, which the caller returns as it writes.
+    pub fn admit(&self, bytes: u64) -> io::Result<()> {
+        let available = self.free_bytes()?.saturating_sub(self.disk.keep_free);
+        let reserve = |reserved: u64| reserved.checked_add(bytes).filter(|sum| *sum <= available);
+        self.disk.reserved.fetch_update(Relaxed, Relaxed, reserve).map(drop).map_err(|_| {
+            self.refused.fetch_or(bytes > available, Relaxed);
+            io::Error::new(ErrorKind::StorageFull, "the disk has too little free space")
+        })
+    }
+
+    /// Whether the disk is nearly full, or was too full for a blob since the last call.
+    pub fn is_low(&self) -> io::Result<bool> {
+        let refused = self.refused.swap(false, Relaxed);
+        Ok(refused || self.free_bytes()? < self.disk.keep_free.saturating_mul(2))
+    }
+
+    pub fn is_receiving(&self, id: BlobId) -> bool {
+        lock(&self.receiving).contains_key(&id)
+    }
+
+    /// The size of a synced file that is not known to be damaged.
+    fn intact_size(&self, id: BlobId) -> Option<u64> {
+        let size = fs::metadata(self.path(id)).ok()?.len();
+        (!self.is_receiving(id) && !lock(&self.suspects).contains_key(&id)).then_some(size)
+    }
+
+    pub fn has(&self, blob: Blob) -> bool {
+        self.intact_size(blob.id) == Some(blob.file_size())
+    }
+
+    /// Records a failed read, so that the replica's actor repairs the blob.
+    pub fn suspect(&self, blob: Blob, error: &io::Error) {
+        let is_missing = error.kind() == ErrorKind::NotFound;
+        if is_missing && (self.is_receiving(blob.id) || self.path(blob.id).exists()) {
+            return;
+        }
+        let mut suspects = lock(&self.suspects);
+        if suspects.len() < MAX_SUSPECTS && suspects.insert(blob.id, blob).is_none() && !is_missing
+        {
+            self.damaged.fetch_add(1, Relaxed);
+            tracing::warn!(path = %self.path(blob.id).display(), %error, "a blob is damaged");
+        }
+    }
+
+    pub fn suspects(&self) -> Vec<Blob> {
+        lock(&self.suspects).values().copied().collect()
+    }
+
+    pub fn clear_suspect(&self, id: BlobId) {
+        lock(&self.suspects).remove(&id);
+    }
+
+    pub fn count_added(&self, blob: Blob) {
+        let usage = &mut lock(&self.usage)[usize::from(folder_of(blob.id))];
+        (usage.files, usage.bytes) = (usage.files + 1, usage.bytes + blob.file_size());
+    }
+
+    /// Lists one subdirectory with the files' sizes, and corrects its usage.
+    pub fn list(&self, folder: u8) -> io::Result<Vec<(BlobId, u64)>> {
+        let entries = match fs::read_dir(self.folder(folder)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+            entries => entries?,
+        };
+        let mut files = Vec::new();
+        for entry in entries {
+            let entry = entry?;
+            let id = entry.file_name().to_str().and_then(|name| name.parse().ok());
+            files.extend(id.zip(entry.metadata().ok().map(|metadata| metadata.len())));
+        }
+        let bytes = files.iter().map(|(_, size)| size).sum();
+        lock(&self.usage)[usize::from(folder)] = Usage { files: files.len() as u64, bytes };
+        Ok(files)
+    }
+
+    /// Whether a listed file of another node is here too.
+    pub fn holds(&self, (id, size): (BlobId, u64)) -> bool {
+        // The other node's file may be truncated.
+        self.intact_size(id).is_some_and(|own| own >= size)
+    }
+
+    pub fn delete(&self, (id, size): (BlobId, u64)) -> io::Result<()> {
+        unless_missing(fs::remove_file(self.path(id)))?;
+        self.clear_suspect(id);
+        let usage = &mut lock(&self.usage)[usize::from(folder_of(id))];
+        usage.files = usage.files.saturating_sub(1);
+        usage.bytes = usage.bytes.saturating_sub(size);
+        Ok(())
+    }
+
+    /// Removes the directories. Fails rather than delete a blob that has just arrived.
+    pub fn remove_empty(&self) -> io::Result<()> {
+        self.prepare()?;
+        let mut prepared = lock(&self.prepared);
+        if !lock(&self.receiving).is_empty() {
+            return Err(ErrorKind::DirectoryNotEmpty.into());
+        }
+        *prepared = false;
+        unless_missing(fs::remove_file(self.scrub_path()))?;
+        self.subdirectories().try_for_each(|path| unless_missing(fs::remove_dir(path)))?;
+        fs::remove_dir(&self.dir)
+    }
+}
+
+fn folder_of(id: BlobId) -> u8 {
+    id.to_bytes()[0] % FOLDERS
+}
+
+pub(crate) fn sync_directory(path: &Path) -> io::Result<()> {
+    File::open(path)?.sync_all()
+}
+
+pub(crate) fn unless_missing(removed: io::Result<()>) -> io::Result<()> {
+    match removed {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        other => other,
+    }
+}
