@@ -574,6 +574,15 @@ def main():
     seed("manifest", *manifests())
     seed("bundle", *bundles())
     seed("image", *images())
+    seed("backup_files", b"\x40\0\1", "AWS_ACCESS_KEY_ID=a\nexport AWS_SECRET_ACCESS_KEY='b'\n",
+         "Access key ID,Secret access key\r\na,b\r\n", "# key\nAGE-SECRET-KEY-1QQQ\n",
+         f"age-encryption.org/v1\n-> X25519 {'C' * 42}A\n{'A' * 43}\n-> x\n\n--- {'A' * 43}\n{'x' * 32}")
+    seed("s3_responses", "<Error><Code>SlowDown</Code><Message>a &amp; b</Message></Error>",
+         "<ListBucketResult><EncodingType>url</EncodingType><IsTruncated>true</IsTruncated>"
+         "<NextContinuationToken>t</NextContinuationToken><Contents><Key>a+%2B</Key><Size>1</Size></Contents>"
+         "<CommonPrefixes><Prefix>b/</Prefix></CommonPrefixes></ListBucketResult>",
+         "<InitiateMultipartUploadResult><UploadId>1</UploadId></InitiateMultipartUploadResult>",
+         " <?xml version='1.0'?><CompleteMultipartUploadResult/>")
     seed("wal_record", *wal_bodies().values())
     batch = b"\1rungwal" + q(4096)
     seed("wal_segment", b"\1\0\x10" + bytes(64) + batch, b"\2\x01\x08" + b"rungwal" * 9, b"\0\0\0",

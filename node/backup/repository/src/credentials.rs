@@ -22,7 +22,8 @@ impl<'a> Profile<'a> {
             _ => return Ok(()),
         };
         match unquote(value) {
-            "" => Ok(()),
+            // A brace opens a JSON object.
+            "" | "{" => Ok(()),
             value if slot.replace(value).is_none_or(|earlier| earlier == value) => Ok(()),
             _ => Err(invalid("it contains more than one pair of keys")),
         }
@@ -57,8 +58,10 @@ fn read_profiles(text: &str) -> Result<BTreeMap<&str, Profile<'_>>> {
     let lines = text.lines().map(str::trim);
     let lines: Vec<_> = lines.filter(|it| !it.is_empty() && !it.starts_with(['#', ';'])).collect();
     let (mut profiles, mut section) = (BTreeMap::<_, Profile<'_>>::new(), "default");
-    if let [header, rows @ ..] = lines.as_slice()
-        && !header.contains('=')
+    // A spreadsheet may put a title or a `sep=` line above the header.
+    let is_header =
+        |line: &&str| !line.contains(['=', ':']) && line.to_lowercase().contains("secret");
+    if let Some([header, rows @ ..]) = lines.iter().position(is_header).map(|at| &lines[at..])
         && let Some(separator) = header.chars().find(|c| matches!(c, ',' | ';' | '\t'))
     {
         let cells = rows.iter().flat_map(|row| header.split(separator).zip(row.split(separator)));
@@ -70,11 +73,16 @@ fn read_profiles(text: &str) -> Result<BTreeMap<&str, Profile<'_>>> {
     for line in lines {
         if let Some((name, _)) = line.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
             section = name.trim();
-        } else if let Some((name, value)) = line.split_once('=').or_else(|| line.split_once(':')) {
+        } else if let Some((name, value)) = split_assignment(line) {
             profiles.entry(section).or_default().set(name, value)?;
         }
     }
     Ok(profiles)
+}
+
+fn split_assignment(line: &str) -> Option<(&str, &str)> {
+    // PowerShell writes `$Env:NAME=value`.
+    if line.starts_with('$') { line.split_once('=') } else { line.split_once(['=', ':']) }
 }
 
 /// Removes quotes and a trailing comment.
