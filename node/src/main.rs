@@ -85,7 +85,9 @@ fn main() -> ExitCode {
     open_files::raise_limit();
     // Apps and others end first when memory runs out. Only root may say so.
     let _ = std::fs::write("/proc/self/oom_score_adj", "-500");
-    match run(&options, role_log) {
+    let paths = [Some(&options.data), options.config.as_ref(), options.token_file.as_ref()];
+    let checked = paths.into_iter().flatten().try_for_each(|it| rung_repository::refuse_url(it));
+    match checked.and_then(|()| run(&options, role_log)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             print_failure(&failure);

@@ -24,6 +24,7 @@ mod db_scrub;
 mod db_tls;
 mod disaster;
 mod exit_codes;
+mod files;
 mod formation;
 mod full_disk;
 mod https;

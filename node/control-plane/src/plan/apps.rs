@@ -279,6 +279,9 @@ pub(super) fn remove_app_and_data(
         removal.steps.extend(databases::removal_steps(store));
         removal.subjects.push(databases::database_subject(store));
     }
-    removal.summary = format!("remove {name} and its data{}", databases::last_backup(backup));
+    let has_bucket = stores.contains(&StoreKind::Files.name_for(name));
+    let bucket = if has_bucket { ", including all files in its bucket" } else { "" };
+    removal.summary =
+        format!("remove {name} and its data{bucket}{}", databases::last_backup(backup));
     Ok(Some(removal))
 }
