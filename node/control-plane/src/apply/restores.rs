@@ -31,7 +31,6 @@ impl Attempt<'_> {
             let mut domains = manifest.domains();
             domains.try_for_each(|it| state.refuse_taken_domain(name, it, manifest.paths()))?;
             state.refuse_bucket_host_conflicts(name, manifest)?;
-            state.refuse_bucket_host_conflicts(name, manifest)?;
         }
         let mut app = self.app_or_new(name)?;
         app.releases.extend(restored.releases.clone());
