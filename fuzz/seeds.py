@@ -549,6 +549,22 @@ def main():
          "add a 0 0 1\r\nx\r\nreplace a 0 -1 1\r\ny\r\nappend a 0 0 1\r\nz\r\ncas a 0 0 1 7\r\nw\r\n",
          "touch a 9\r\ngat 9 a\r\ngats 0 a\r\nflush_all 0\r\nversion\r\nstats\r\nverbosity 1\r\nquit\r\n",
          "ms a 2 T60 F1 MS c\r\n10\r\nmg a v t f c k s O1 q\r\nma a D2 N9 J1 MD v\r\nmd YQ== b C1\r\nmn\r\n")
+    credential = "app/20130524/rung/s3/aws4_request"
+    seed("s3_request",
+         f"/app/a%20b?uploadId=1\nhost: files.test\nauthorization: AWS4-HMAC-SHA256 Credential={credential}, "
+         "SignedHeaders=host;x-amz-date, Signature=00\nx-amz-date: 20130524T000000Z\n"
+         "x-amz-content-sha256: UNSIGNED-PAYLOAD\nrange: bytes=1-5\nif-none-match: W/\"e\"",
+         f"/a?X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-Credential={credential}&X-Amz-Date=20130524T000000Z"
+         "&X-Amz-Expires=60&X-Amz-SignedHeaders=host&X-Amz-Signature=00&x-amz-checksum-crc32=AAAAAA%3D%3D"
+         "\nhost: app.files.test:80\ncontent-encoding: gzip,aws-chunked\nrange: bytes=-5")
+    seed("s3_chunked", "3\r\nabc\r\n0\r\nx-amz-checksum-crc32:NSRBwg==\r\n\r\n",
+         "1;chunk-signature=00\r\na\r\n0;chunk-signature=00\r\na:b\r\nx-amz-trailer-signature:00\r\n\r\n")
+    seed("s3_document", "<Delete><Quiet>true</Quiet><Object><Key>a&amp;&#13;</Key></Object></Delete>",
+         "<CompleteMultipartUpload><Part><PartNumber>1</PartNumber><ETag>e</ETag></Part></CompleteMultipartUpload>",
+         "<AccessControlPolicy><AccessControlList><Grant><Grantee><ID>app</ID></Grantee></Grant>"
+         "</AccessControlList></AccessControlPolicy>",
+         '{"expiration":"2030-01-01T00:00:00Z","conditions":[{"bucket":"app"},["starts-with","$key",""],'
+         '["content-length-range",1,"9"]]}')
     seed("dns_question", *dns_queries())
     seed("dns_respond", *(bytes([n % 8, n]) + query for n, query in enumerate(dns_queries() * 2)))
     seed("mesh_frames", *frames())

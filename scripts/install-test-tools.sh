@@ -91,7 +91,8 @@ python_clients=('psycopg[binary]==3.3.*' 'asyncpg==0.*' 'SQLAlchemy==2.*' 'Djang
 node_clients=('pg@8' 'sequelize@6' 'typeorm@0.3' 'amqplib@2' 'ioredis@5' 'redis@5' 'connect-redis@9')
 # S3 clients, and moto: an S3 server for backups. Its extra `server` would add all of AWS.
 python_clients+=('boto3==1.*' 'django-storages==1.14.*' 'moto[s3]==5.*' 'flask==3.*' 'flask-cors==6.*')
-node_clients+=('@aws-sdk/client-s3@3' '@aws-sdk/lib-storage@3' '@aws-sdk/s3-request-presigner@3')
+# Exact versions, because the SDK drops versions of Node.js without a new major version.
+node_clients+=('@aws-sdk/client-s3@3.1194.0' '@aws-sdk/lib-storage@3.1193.0' '@aws-sdk/s3-request-presigner@3.1184.0')
 linters=('ruff==0.17.*' 'mypy==2.5.*')
 # The wheels of an application, which nodes build with Debian's Python.
 site=('wagtail==7.0.*' 'gunicorn==23.*' 'psycopg[binary]==3.3.*' 'dj-database-url==3.*' 'django-storages[s3]==1.14.*')

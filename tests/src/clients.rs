@@ -130,6 +130,24 @@ pub fn run_on_cache(url: &str, script: &str) -> Run {
     run(client(script).env("CACHE_URL", url), PATIENCE).expect(0)
 }
 
+/// Runs one of them with the `NAME=value` lines of `ctl files env`, and without the AWS
+/// configuration of the machine.
+///
+/// # Panics
+/// When it fails.
+#[track_caller]
+pub fn run_on_bucket(variables: &str, script: &str) -> Run {
+    let mut command = client(script);
+    for (name, _) in std::env::vars_os() {
+        if name.to_string_lossy().starts_with("AWS_") {
+            command.env_remove(name);
+        }
+    }
+    command.env("AWS_CONFIG_FILE", "/dev/null").env("AWS_EC2_METADATA_DISABLED", "true");
+    command.envs(variables.lines().filter_map(|line| line.split_once('=')));
+    run(&mut command, PATIENCE).expect(0)
+}
+
 /// One of the programs of `tests/clients`.
 fn client(script: &str) -> Command {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("clients").join(script);

@@ -50,6 +50,7 @@ mod restarts;
 mod restores;
 mod routes;
 mod runs;
+mod s3_clients;
 mod shard_restore;
 mod shards;
 mod sql_clients;
