@@ -23,6 +23,7 @@ use crate::directory::Directories;
 use crate::offsite::ExternalData;
 use crate::recover::Acceptance;
 use crate::scrub::ScrubMessage;
+use crate::tail;
 
 /// Identifies a replica. It is stored beside the replica's files.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -137,6 +138,22 @@ impl Storage {
         self.replicas.borrow().values().map(|replica| &replica.record).any(|other| {
             (&other.database, other.shard) == (&record.database, record.shard)
                 && other.group != record.group
+        })
+    }
+
+    /// Whether this node may have writes of a store that its `current` group lacks: a replica of an
+    /// earlier generation, or the file that such a replica leaves behind.
+    pub async fn has_unreplicated_writes(&self, store: &str, current: GroupId) -> bool {
+        let is_former =
+            |it: &LocalReplica| it.record.database == store && it.record.group != current;
+        // The file is written before the replica is removed, so this order misses neither.
+        if self.replicas().iter().any(is_former) {
+            return true;
+        }
+        let dir = self.host.data.join(tail::DIRECTORY);
+        let tails = tokio::task::spawn_blocking(move || tail::list(&dir, "")).await;
+        tails.map_or(true, |all| {
+            all.iter().any(|it| it.database == store && it.replayed_ms.is_none())
         })
     }
 

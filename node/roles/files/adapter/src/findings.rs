@@ -1,0 +1,43 @@
+//! What `ctl doctor` reports about buckets, beyond the state of their replicas.
+
+use rung_control_plane::{State, View};
+use rung_host::doctor::finding;
+use rung_proto::api::{BucketInfo, Finding, Severity};
+use rung_proto::soft::BucketStatus;
+
+pub const CHECK: &str = "files";
+const WARN_QUOTA_PERCENT: u64 = 90;
+
+pub fn buckets(state: &State, view: &View) -> Vec<Finding> {
+    let mut findings: Vec<_> =
+        crate::requests::list(state, view).iter().filter_map(quota).collect();
+    for (node, soft) in view.soft.iter().filter(|(node, _)| view.is_up(**node)) {
+        let node = state.node_name(*node);
+        findings.extend(soft.buckets.iter().filter_map(|bucket| replica(&node, bucket)));
+    }
+    findings
+}
+
+fn quota(bucket: &BucketInfo) -> Option<Finding> {
+    let percent = bucket.usage.as_ref()?.bytes.saturating_mul(100).checked_div(bucket.quota?)?;
+    let message = format!("the bucket of {} uses {percent}% of its quota", bucket.app);
+    let next = "delete objects, or raise `[files] quota` and deploy";
+    (percent >= WARN_QUOTA_PERCENT).then(|| finding(Severity::Warning, CHECK, message, next))
+}
+
+fn replica(node: &str, bucket: &BucketStatus) -> Option<Finding> {
+    let BucketStatus { missing, unavailable, damaged, problem, .. } = bucket;
+    let (severity, what, next) = if *unavailable > 0 {
+        let what = format!("lacks {unavailable} blobs that no reachable replica has");
+        (Severity::Problem, what, "start the nodes that are down, or restore from a backup")
+    } else if let Some(problem) = problem {
+        (Severity::Problem, format!("has a problem: {problem}"), "`ctl logs files`")
+    } else if *missing > 0 {
+        (Severity::Warning, format!("lacks {missing} blobs"), "wait; they are being fetched")
+    } else if *damaged > 0 {
+        (Severity::Warning, format!("found {damaged} damaged blobs"), "check that node's disk")
+    } else {
+        return None;
+    };
+    Some(finding(severity, CHECK, format!("the bucket of {} on {node} {what}", bucket.app), next))
+}

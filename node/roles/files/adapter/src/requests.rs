@@ -1,0 +1,55 @@
+//! The requests of `ctl files`.
+
+use bytes::Bytes;
+use rung_admin::{RoleRequest, Verb};
+use rung_control_plane::state::{DatabaseRecord, StoreKind};
+use rung_control_plane::{State, View};
+use rung_host::role::{json, unknown_request};
+use rung_proto::api::{BucketAccess, BucketInfo};
+use rung_proto::soft::BucketStatus;
+use rung_proto::{Code, Failure, Role};
+
+use crate::variables::{REGION, public_endpoint};
+use crate::{FilesRole, S3_PORT};
+
+pub async fn answer(role: &FilesRole, request: RoleRequest) -> Result<Bytes, Failure> {
+    let (verb, path) = request.parts();
+    match (verb, &path[..]) {
+        (Verb::Get, []) => json(&list(&role.host.control.state(), &role.host.view())),
+        (Verb::Get, [app, "access"]) => json(&access(role, app).await?),
+        _ => Err(unknown_request(Role::Files, &request)),
+    }
+}
+
+pub fn list(state: &State, view: &View) -> Vec<BucketInfo> {
+    let shards = rung_storage::status::shards(StoreKind::Files, state, view);
+    let info = |store: &DatabaseRecord| BucketInfo {
+        app: store.owner().to_owned(),
+        quota: state.apps.get(store.owner()).and_then(|app| app.bucket()?.quota),
+        usage: usage(store, view).cloned(),
+        store: shards.iter().find(|shard| shard.database == store.name).cloned(),
+    };
+    state.stores(StoreKind::Files).map(info).collect()
+}
+
+fn usage<'a>(store: &DatabaseRecord, view: &'a View) -> Option<&'a BucketStatus> {
+    let (primary, _) = view.primary(store.shards.get(&0)?.group)?;
+    view.soft.get(&primary)?.buckets.iter().find(|bucket| bucket.app == store.owner())
+}
+
+async fn access(role: &FilesRole, app: &str) -> Result<BucketAccess, Failure> {
+    let (host, state) = (&role.host, role.host.control.state());
+    if !state.databases.contains_key(&StoreKind::Files.name_for(app)) {
+        return Err(Failure::new(Code::NotFound, format!("{app} has no bucket in this cluster"))
+            .next("add [files] without `endpoint` to its rung.toml, and deploy it"));
+    }
+    let domain = state.apps.get(app).and_then(|app| app.bucket()?.domain.as_deref());
+    Ok(BucketAccess {
+        bucket: app.to_owned(),
+        endpoint: format!("http://{}", S3_PORT.address(&host.settings)),
+        public_endpoint: domain.map(|domain| public_endpoint(domain, &state, &host.settings)),
+        region: REGION.to_owned(),
+        access_key_id: app.to_owned(),
+        secret_access_key: host.password(Role::Files, app).await?,
+    })
+}

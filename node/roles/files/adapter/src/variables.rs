@@ -1,0 +1,119 @@
+//! The variables through which an app's processes reach its bucket.
+
+use std::net::SocketAddr;
+
+use rung_control_plane::State;
+use rung_control_plane::certificates::{is_public, shown};
+use rung_host::bindings::Process;
+use rung_host::settings::Settings;
+use rung_host::{HTTP_PORT, HTTPS_PORT};
+
+/// With `us-east-1`, boto3 would presign URLs with signature version 2.
+pub const REGION: &str = "rung";
+
+type Variables = Vec<(&'static str, String)>;
+
+/// The URL of `[files] domain`. It is HTTPS if the domain has a certificate or is about to get one.
+pub fn public_endpoint(domain: &str, state: &State, settings: &Settings) -> String {
+    let is_secure =
+        shown(domain, state).is_some() || state.authority.is_some() && is_public(domain);
+    let (scheme, standard, chosen, default) = match is_secure {
+        true => ("https", 443, settings.ports.https, HTTPS_PORT),
+        false => ("http", 80, settings.ports.http, HTTP_PORT),
+    };
+    match chosen.unwrap_or(default.address(settings).port()) {
+        port if port == standard => format!("{scheme}://{domain}"),
+        port => format!("{scheme}://{domain}:{port}"),
+    }
+}
+
+/// `public` returns the URL of a domain.
+pub fn of(process: Process<'_>, local: SocketAddr, public: impl Fn(&str) -> String) -> Variables {
+    let Some(bucket) = process.manifest.and_then(|it| it.bucket.as_ref()) else {
+        return Vec::new();
+    };
+    let (app, local) = (process.app.to_owned(), format!("http://{local}"));
+    let (mut variables, mut standard) = (Variables::new(), Variables::new());
+    if let Some(external) = &bucket.external {
+        variables.push(("FILES_BUCKET", external.bucket.clone().unwrap_or(app)));
+        variables.push(("FILES_ENDPOINT", external.endpoint.clone()));
+        standard.push(("AWS_ENDPOINT_URL", external.endpoint.clone()));
+        standard.extend(external.region.iter().flat_map(|region| regions(region)));
+    } else if let Some(password) = process.password {
+        let endpoint = bucket.domain.as_deref().map_or_else(|| local.clone(), public);
+        variables.extend([
+            ("FILES_BUCKET", app.clone()),
+            ("FILES_ENDPOINT", endpoint.clone()),
+            ("FILES_LOCAL_ENDPOINT", local),
+            ("FILES_ACCESS_KEY_ID", app.clone()),
+            ("FILES_SECRET_ACCESS_KEY", password.to_owned()),
+        ]);
+        // An app with a key of its own uses AWS itself, for example to send mail.
+        if !process.sets("AWS_ACCESS_KEY_ID") {
+            variables.push(("AWS_ACCESS_KEY_ID", app));
+            variables.push(("AWS_SECRET_ACCESS_KEY", password.to_owned()));
+            standard.push(("AWS_ENDPOINT_URL", endpoint));
+            standard.extend(regions(REGION));
+        }
+    }
+    variables.extend(standard.into_iter().filter(|(name, _)| !process.sets(name)));
+    variables
+}
+
+/// boto3 reads only the second one.
+fn regions(region: &str) -> [(&'static str, String); 2] {
+    ["AWS_REGION", "AWS_DEFAULT_REGION"].map(|name| (name, region.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use rung_proto::InstanceId;
+
+    use super::*;
+
+    fn provided(sections: &str, own: &[&str]) -> BTreeMap<&'static str, String> {
+        let text = format!("name='shop'\ndomain='shop.test'\n[web]\ncommand='x'\n{sections}");
+        let process = Process {
+            app: "shop",
+            instance: InstanceId(1),
+            password: Some("secret"),
+            manifest: Some(&rung_bundle::parse_manifest(&text).unwrap()),
+            variables: &own.iter().map(|name| ((*name).to_owned(), "own".to_owned())).collect(),
+        };
+        let public = |domain: &str| format!("https://{domain}");
+        of(process, ([127, 0, 0, 1], 9900).into(), public).into_iter().collect()
+    }
+
+    #[test]
+    fn the_endpoint_is_loopback_or_the_public_domain() {
+        assert_eq!(provided("[files]", &[])["AWS_ENDPOINT_URL"], "http://127.0.0.1:9900");
+        let public = provided("[files]\ndomain='f.test'", &[]);
+        assert_eq!(public["AWS_ENDPOINT_URL"], "https://f.test");
+        assert_eq!(public["FILES_LOCAL_ENDPOINT"], "http://127.0.0.1:9900");
+        assert_eq!(public["AWS_SECRET_ACCESS_KEY"], "secret");
+        assert!(provided("", &[]).is_empty());
+    }
+
+    #[test]
+    fn an_app_with_its_own_key_is_not_redirected_from_aws() {
+        for variables in [
+            provided("[files]", &["AWS_ACCESS_KEY_ID"]),
+            provided("[files]\n[env]\nAWS_ACCESS_KEY_ID='own'", &[]),
+        ] {
+            assert!(variables.keys().all(|name| name.starts_with("FILES_")), "{variables:?}");
+            assert_eq!(variables["FILES_SECRET_ACCESS_KEY"], "secret");
+        }
+        assert!(!provided("[files]", &["AWS_ENDPOINT_URL"]).contains_key("AWS_ENDPOINT_URL"));
+    }
+
+    #[test]
+    fn an_outside_service_never_gets_the_password_of_the_former_bucket() {
+        let section = "[files]\nendpoint='https://s3.test'\nbucket='b'\nregion='r'";
+        let variables = provided(section, &["AWS_ACCESS_KEY_ID"]);
+        let values = ["FILES_BUCKET", "AWS_ENDPOINT_URL", "AWS_REGION"].map(|it| &*variables[it]);
+        assert_eq!(values, ["b", "https://s3.test", "r"]);
+        assert!(!variables.values().any(|value| value == "secret"));
+    }
+}
