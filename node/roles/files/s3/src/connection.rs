@@ -26,6 +26,8 @@ use crate::route;
 use crate::server::Shared;
 
 const MAX_HEADER_BYTES: usize = 32 << 10;
+/// What one connection buffers in each direction, beyond one piece of an object.
+const MAX_BUFFER_BYTES: usize = 256 << 10;
 /// How long the rest of a refused upload is discarded, in all and without progress.
 const LINGER: Duration = Duration::from_secs(30);
 const LINGER_IDLE: Duration = Duration::from_secs(2);
@@ -41,6 +43,7 @@ pub async fn serve(shared: &Shared, mut stream: TcpStream) {
                 .timer(TokioTimer::new())
                 .header_read_timeout(limits.idle_timeout)
                 .max_header_size(MAX_HEADER_BYTES)
+                .max_buf_size(MAX_BUFFER_BYTES)
                 .serve_connection(TokioIo::new(socket), service)
         );
         let finished = tokio::select! {

@@ -8,6 +8,7 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::Poll;
 
+use bytes::Bytes;
 use futures_util::future::poll_fn;
 use futures_util::{Stream, StreamExt, stream};
 use http::header::{ETAG, LOCATION};
@@ -57,7 +58,10 @@ pub async fn upload(
     let config = target.existing()?;
     let barrier = Barrier::default();
     let mut form = Multipart::new(barrier.limit(body), boundary(request).unwrap_or_default());
-    let (fields, mut file) = barrier.within_limit(read_fields(&mut form)).await?;
+    let fields = barrier.within_limit(read_fields(&mut form));
+    let fields = tokio::time::timeout(shared.config.limits.body_timeout, fields).await;
+    let (fields, mut file) =
+        fields.map_err(|_| Code::RequestTimeout.because("the form's fields came too slowly"))??;
     let sizes = authorize(&fields, buckets, &config.name)?.sizes;
     let key = fields.get("key").map_or("", String::as_str);
     check_key(key)?;
@@ -103,7 +107,7 @@ impl Barrier {
     fn limit<'a>(
         &'a self,
         body: &'a mut RequestBody,
-    ) -> impl Stream<Item = Result<bytes::Bytes>> + Send + 'a {
+    ) -> impl Stream<Item = Result<Bytes>> + Send + 'a {
         let pieces = stream::try_unfold(body, |body| async move {
             Ok(body.next().await?.map(|piece| (piece, body)))
         });
@@ -114,7 +118,7 @@ impl Barrier {
                 self.is_reached.store(true, Relaxed);
                 return Poll::Pending;
             }
-            let piece: Poll<Option<Result<bytes::Bytes>>> = pieces.poll_next_unpin(context);
+            let piece: Poll<Option<Result<Bytes>>> = pieces.poll_next_unpin(context);
             if let Poll::Ready(Some(Ok(piece))) = &piece {
                 received = received.saturating_add(piece.len());
             }

@@ -274,12 +274,13 @@ fn failures_of_the_bucket_have_their_statuses() {
 #[test]
 fn idle_stalled_and_excess_connections_are_closed() {
     let timeout = Duration::from_secs(1);
-    let limits = Limits { idle_timeout: timeout, body_timeout: timeout, ..Limits::default() };
-    let it = Fixture::start(limits);
+    let it = Fixture::start(Limits { idle_timeout: timeout, ..Limits::default() });
+    assert_eq!(read_all(it.connect("")), "");
+
+    let it = Fixture::start(Limits { body_timeout: timeout, ..Limits::default() });
     it.store("public/large", &vec![0; 32 << 20]);
     let mut stalled = it.connect(&plain("GET /app/public/large", HOST, &[]));
     stalled.read_exact(&mut [0]).unwrap();
-    assert_eq!(read_all(it.connect("")), "");
     it.wait_for_connections(0);
     assert!(read_all(stalled).len() < 32 << 20);
 
