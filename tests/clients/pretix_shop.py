@@ -118,6 +118,13 @@ def order_ticket(customer: Browser, word: str) -> str:
     return find(rf"{shop}/order/(\w+)/", page)
 
 
+def export_orders(admin: Browser, word: str) -> str:
+    """The worker writes the export into the shared directory, and a web instance sends it."""
+    export = f"/control/event/{word}/fair/orders/export"
+    form = hidden_fields(admin.ask(f"{export}/?identifier=json")) | {"exporter": "json"}
+    return run_job(admin, f"{export}/do", form)
+
+
 def main() -> None:
     """An admin, a customer, and the admin again."""
     word, email, password, smtp_address, *addresses = sys.argv[1:]
@@ -130,6 +137,7 @@ def main() -> None:
     code = order_ticket(customer, word)
     find(rf"Subject: .*{code}", MESSAGES.get(timeout=TIMEOUT_SECONDS))
     find(f"{word}@{SITE}", admin.ask(f"/control/event/{word}/fair/orders/{code}/"))
+    assert json.loads(export_orders(admin, word))["event"]["orders"][0]["code"] == code
     print(f"pretix has the order {code} for {word}")
 
 

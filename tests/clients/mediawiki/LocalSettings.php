@@ -17,9 +17,9 @@ $wgDBuser = getenv( 'DB_USER' );
 $wgDBpassword = getenv( 'DB_PASSWORD' );
 $wgDBmwschema = 'mediawiki';
 
-// Instances share the database, but no files.
+// Instances share the database and images/, but no other files.
 $wgSessionCacheType = CACHE_DB;
-$wgEnableUploads = false;
+$wgEnableUploads = true;
 $wgCacheDirectory = getenv( 'TMPDIR' ) . '/mediawiki';
 // This file's modification time differs between nodes. update.php clears the caches instead.
 $wgInvalidateCacheOnLocalSettingsChange = false;

@@ -53,6 +53,7 @@ mod runs;
 mod s3_clients;
 mod shard_restore;
 mod shards;
+mod shared_directories;
 mod sql_clients;
 mod start_errors;
 mod traces;

@@ -1,4 +1,5 @@
-//! pretix from its published package, with a Celery worker, a cron job, PostgreSQL and the cache.
+//! pretix from its published package, with a Celery worker, a cron job, PostgreSQL, the cache and
+//! a shared directory.
 
 use std::fs;
 use std::net::Ipv4Addr;

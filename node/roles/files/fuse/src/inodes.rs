@@ -1,6 +1,7 @@
 //! The inodes that the kernel knows, and their keys. The key of a directory ends in a slash.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::ops::Bound;
 use std::sync::{Arc, Weak};
 
 use fuser::{Errno, FileType, INodeNo};
@@ -11,9 +12,9 @@ use crate::scratch::Scratch;
 use crate::volume::Result;
 
 pub(crate) const ROOT: u64 = INodeNo::ROOT.0;
-/// Beyond this, the least recently used inodes that are not open are evicted. The kernel looks
-/// a path up again when it gets `ESTALE` for one of them.
-const MAX_INODES: usize = 32_768;
+/// Beyond this, inodes that are not open are evicted. The kernel looks a path up again when it
+/// gets `ESTALE` for one of them.
+const MAX_INODES: usize = 8192;
 const MAX_HANDLES: usize = 4096;
 /// How many lookups retain their result for the `open` that usually follows.
 const RECENT_VERSIONS: usize = 128;
@@ -116,7 +117,11 @@ impl Inodes {
     /// at `since`. Counts as a lookup.
     pub fn look_up_local(&mut self, key: &str, since: u64) -> Option<u64> {
         let ino = self.current(key)?;
-        let inode = self.get(ino).ok().filter(|inode| inode.is_dirty || inode.changed > since)?;
+        let inode = self.get(ino).ok()?;
+        let has_failed = inode.open.as_ref().is_some_and(|open| open.has_failed);
+        if has_failed || !(inode.is_dirty || inode.changed > since) {
+            return None;
+        }
         inode.lookups += 1;
         Some(ino)
     }
@@ -169,11 +174,19 @@ impl Inodes {
         self.clock
     }
 
+    /// Evicts the least recently used files, and only then directories without known entries. A
+    /// current directory or a directory's descriptor has no path to look up again.
     fn evict(&mut self) {
-        let closed = self.inodes.iter().filter(|(_, inode)| inode.open.is_none());
-        let mut closed: Vec<_> = closed.map(|(ino, inode)| (inode.used, *ino)).collect();
-        closed.sort_unstable();
-        closed.into_iter().take(MAX_INODES / 4).for_each(|(_, ino)| self.remove(ino));
+        let has_entries = |key: &str| {
+            let mut later = self.keys.range::<str, _>((Bound::Excluded(key), Bound::Unbounded));
+            key.ends_with('/') && later.next().is_some_and(|(next, _)| next.starts_with(key))
+        };
+        let mut unused: Vec<_> = (self.inodes.iter())
+            .filter(|(_, inode)| inode.open.is_none() && !inode.key().is_ok_and(has_entries))
+            .map(|(ino, inode)| (inode.metadata.kind == FileType::Directory, inode.used, *ino))
+            .collect();
+        unused.sort_unstable();
+        unused.into_iter().take(MAX_INODES / 4).for_each(|(.., ino)| self.remove(ino));
     }
 
     pub fn forget(&mut self, ino: u64, lookups: u64) {

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use rung_bucket::MemoryBucket;
+use rung_bucket::memory::MemoryBucket;
 use rung_bundle::{Limits, Store, pack_to_vec, parse_manifest};
 use rung_proto::soft::{InstanceState, InstanceStatus};
 use rung_proto::{Code, Digest, Failure, InstanceId, NodeId};
