@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use rung_backup::Target;
-use rung_control_plane::state::StoreKind;
+use rung_control_plane::state::{DatabaseRecord, StoreKind};
 use rung_host::clock::now_ms;
 use rung_pages::PagesError;
 use rung_pages::archive::ArchiveError;
@@ -38,16 +38,15 @@ pub use restore::{Rebuilt, ranges, rebuild};
 
 /// Backs up data that a kind of store keeps outside its shard, such as the blobs of a bucket.
 pub trait ExternalData: Send + Sync {
-    /// Creates the uploader of one store. `folder` is the store's folder in the target.
+    /// Creates the uploader of one store.
     fn uploader(&self, source: ExternalSource) -> Box<dyn ExternalUploader>;
 }
 
-/// The replica whose external data is uploaded, and the destination.
+/// The store whose external data is uploaded, and its folder in the target.
 pub struct ExternalSource {
     pub store: String,
-    pub shard: Shard,
-    pub generation: u64,
     pub folder: Repository,
+    pub keep_ms: u64,
 }
 
 pub trait ExternalUploader: Send + Sync {
@@ -99,7 +98,7 @@ impl ReplicaBackup {
         now: &Observed,
         cx: &Context<M>,
     ) -> Option<u64> {
-        let is_current = |store: &&rung_control_plane::state::DatabaseRecord| {
+        let is_current = |store: &&DatabaseRecord| {
             let wanted = store.shards.get(&record.shard);
             wanted.is_some_and(|it| it.founded && it.group == record.group)
         };

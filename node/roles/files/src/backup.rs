@@ -1,5 +1,6 @@
 //! What off-site backups and restores need from a running bucket.
 
+use std::fs::File;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -11,8 +12,8 @@ use crate::blob::transfer::is_absent;
 use crate::bucket::staged_content;
 use crate::files::Files;
 use crate::meta::{self, StoredBlob};
-use crate::protocol::{Mutation, NewContent, Response, expect_response};
-use crate::server::read_local;
+use crate::protocol::{Mutation, NewContent, Query, Response, expect_response};
+use crate::server::{self, read_local};
 use crate::snapshot::{StoredObject, read_error};
 
 impl Files {
@@ -26,6 +27,26 @@ impl Files {
     ) -> Result<Vec<StoredBlob>, BucketError> {
         let shard = self.state(app).await?.local_shard()?;
         read_local(&shard, move |db| meta::blobs::stored(db, after, max)).await
+    }
+
+    /// The highest sequence number that the local replica has given a blob.
+    pub async fn newest_sequence(&self, app: &str) -> Result<u64, BucketError> {
+        let shard = self.state(app).await?.local_shard()?;
+        read_local(&shard, |db| Ok(meta::counters(db)?.newest)).await
+    }
+
+    /// The stored blobs whose ids begin with a byte, including all that were committed before
+    /// the call. It needs a local replica.
+    pub async fn blobs_with_prefix(
+        &self,
+        app: &str,
+        prefix: u8,
+    ) -> Result<Vec<StoredBlob>, BucketError> {
+        let state = self.state(app).await?;
+        let shard = state.local_shard()?;
+        // A linearizable read brings the replica up to date.
+        server::read(&shard, Query::Rows(Vec::new()), state.limits().request_timeout).await?;
+        read_local(&shard, move |db| meta::blobs::with_prefix(db, prefix)).await
     }
 
     /// Verifies the local file of a blob and returns its path. A missing or damaged file is
@@ -56,14 +77,31 @@ impl Files {
         stored: &StoredObject,
         locate: impl Fn(BlobId) -> PathBuf,
     ) -> Result<Object, BucketError> {
+        let node = &self.state(app).await?.node;
+        let open = |blob: Blob| {
+            let path = locate(blob.id);
+            async move {
+                let file = node.blocking(move || File::open(path)).await;
+                file.map_err(|error| read_error(blob, &error))
+            }
+        };
+        self.import_from(app, stored, open).await
+    }
+
+    /// Like [`Files::import`], but opens one blob at a time, so that the caller can download each
+    /// when it is needed.
+    pub async fn import_from<E: From<BucketError>, F: Future<Output = Result<File, E>>>(
+        &self,
+        app: &str,
+        stored: &StoredObject,
+        open: impl Fn(Blob) -> F,
+    ) -> Result<Object, E> {
         let state = self.state(app).await?;
         let mut content = NewContent { blobs: Vec::new(), inline: stored.extents.inline.clone() };
         // Dropping a handle before the commit would release its blob.
         let mut handles = Vec::new();
         for &blob in stored.blobs() {
-            let (path, node) = (locate(blob.id), &state.node);
-            let file = node.blocking(move || std::fs::File::open(path)).await;
-            let file = Arc::new(file.map_err(|error| read_error(blob, &error))?);
+            let (file, node) = (Arc::new(open(blob).await?), &state.node);
             let body = stream::iter(0..blob.frames()).then(move |index| {
                 let file = Arc::clone(&file);
                 async move {
@@ -79,6 +117,6 @@ impl Files {
         let (etag, modified_ms) = (Some(etag), Some(modified_ms));
         let new = NewObject { attributes, etag, modified_ms, ..NewObject::new(key) };
         let response = state.commit(content, |content| Mutation::Put(new.clone(), content)).await?;
-        expect_response!(response, Response::Object(object) => object)
+        Ok(expect_response!(response, Response::Object(object) => object)?)
     }
 }

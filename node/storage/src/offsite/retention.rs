@@ -11,6 +11,7 @@ use rung_repository::Repository;
 use rung_runtime::Task;
 
 use super::index::{self, Generation, REMOVED, ShardIndex};
+use super::marker::Marker;
 use super::uploader::Source;
 use super::{ExternalUploader, list_shard};
 
@@ -30,11 +31,11 @@ pub struct Retention {
 }
 
 impl Retention {
-    /// Starts a pass if one is due. The target must have a chain that reaches `sequence`.
+    /// Starts a pass if one is due. `uploaded` is how far the target should be complete.
     pub fn start_if_due(
         &mut self,
         source: &Source,
-        sequence: u64,
+        uploaded: Marker,
         external: Option<&dyn ExternalUploader>,
     ) {
         let state = source.storage.host.control.state();
@@ -46,9 +47,9 @@ impl Retention {
         }
         let numbers = if source.record.shard == 0 { 0..store.next_shard } else { 0..0 };
         let removed = numbers.filter(|number| !shards.contains(number)).collect();
-        let cutoff_ms = now_ms().saturating_sub(source.keep_ms);
+        let cutoff_ms = uploaded.complete_ms.saturating_sub(source.keep_ms);
         let external = external.map(|external| external.expire(cutoff_ms));
-        let pass = Pass { source: source.clone(), sequence, removed, cutoff_ms };
+        let pass = Pass { source: source.clone(), sequence: uploaded.sequence, removed, cutoff_ms };
         self.running = Some(rung_runtime::spawn(pass.run(external)));
         self.due_ms = now_ms() + (source.keep_ms / 4).clamp(MIN_INTERVAL_MS, MAX_INTERVAL_MS);
         self.shards = shards;

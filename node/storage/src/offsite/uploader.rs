@@ -103,8 +103,8 @@ impl Uploader {
         let cluster = source.storage.host.control.state().cluster.id;
         let id = ArchiveId::of(&format!("{cluster:?} {group} {shard}"));
         let external = source.external.as_ref().map(|external| {
-            let (shard, folder) = (source.shard.clone(), source.folder.clone());
-            external.uploader(ExternalSource { store: database, shard, generation, folder })
+            let (folder, keep_ms) = (source.folder.clone(), source.keep_ms);
+            external.uploader(ExternalSource { store: database, folder, keep_ms })
         });
         Ok(Self {
             spool: Spool::new(source.storage.spool_dir().await?, id, end).await?,
@@ -243,7 +243,8 @@ impl Uploader {
                 chain.marker = Some(marker);
             }
             reporter.complete(complete_ms);
-            self.retention.start_if_due(&self.source, sequence, self.external.as_deref());
+            let uploaded = Marker { sequence, complete_ms };
+            self.retention.start_if_due(&self.source, uploaded, self.external.as_deref());
         }
         let problem = self.base_failure.clone().or_else(|| self.retention.failure.clone());
         if let Some(problem) = problem.or_else(|| self.external.as_ref()?.warning()) {

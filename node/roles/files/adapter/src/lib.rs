@@ -5,6 +5,7 @@ mod buckets;
 mod cleanup;
 mod findings;
 mod metrics;
+mod offsite;
 mod port;
 mod requests;
 mod secrets;
@@ -73,6 +74,7 @@ impl FilesRole {
             here.serve_stream(header, stream)
         })?;
         bind(host, &files, runtime.handle().clone());
+        offsite::register(storage, &files);
         Ok(Arc::new(Self {
             host: Arc::clone(host),
             storage: storage.clone(),

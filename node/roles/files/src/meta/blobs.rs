@@ -44,6 +44,17 @@ pub(crate) fn stored(db: &Connection, after: u64, max: usize) -> rusqlite::Resul
     })
 }
 
+pub(crate) fn with_prefix(db: &Connection, prefix: u8) -> rusqlite::Result<Vec<StoredBlob>> {
+    let sql =
+        "SELECT id, size, sequence FROM blobs WHERE id BETWEEN ?1 AND ?2 AND sequence IS NOT NULL";
+    let bounds = [0, u8::MAX].map(|fill| {
+        let mut id = [fill; 16];
+        id[0] = prefix;
+        id
+    });
+    select_all(db, sql, bounds, |row| Ok(StoredBlob { blob: blob(row)?, sequence: uint(row, 2)? }))
+}
+
 impl Writer<'_> {
     pub(super) fn reserve(&mut self, blob: Blob) -> rusqlite::Result<()> {
         let row = params![blob.id.to_bytes(), int(blob.size), int(self.cx.now_ms)];
@@ -117,9 +128,21 @@ impl Writer<'_> {
             AND (sequence <= ?2 OR sequence IS NULL AND unused_since <= ?3) LIMIT ?4";
         let bounds = [before, through, staged_before, EXPIRE_BATCH as i64];
         let ids = select_all(self.db, sql, bounds, |row| row.get(0).map(BlobId::from_bytes))?;
+        let mut not_uploaded = 0;
         for id in &ids {
+            if disk_is_low && self.cx.settings.offsite {
+                let sequence = sequence(self.db, *id)?.flatten();
+                not_uploaded += u32::from(sequence > Some(self.counters.offsite));
+            }
             self.release(*id)?;
             execute(self.db, "DELETE FROM blobs WHERE id = ?1", [id.to_bytes()])?;
+        }
+        if not_uploaded > 0 {
+            tracing::error!(
+                blobs = not_uploaded,
+                "disk space is low, so deleted blobs are collected before their off-site backup; \
+                 the times at which their objects existed cannot be restored"
+            );
         }
         Ok(ids.len() == EXPIRE_BATCH)
     }
