@@ -6,6 +6,7 @@
 
 mod cycles;
 pub mod list_append;
+pub mod objects;
 pub mod registers;
 pub mod rows;
 pub mod session_reads;

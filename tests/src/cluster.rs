@@ -202,7 +202,7 @@ impl Cluster {
         let log: File = log.expect("a log file");
         command.args(arguments).stdin(Stdio::null()).stdout(log.try_clone().expect("a file"));
         command.stderr(log);
-        command.envs(variables.iter().copied());
+        command.envs(self.builder.variables.iter().chain(variables).copied());
         let child = command.spawn().expect("rungd starts; `setpriv` is of util-linux");
         self.processes.insert(node.to_owned(), child);
     }

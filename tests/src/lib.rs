@@ -18,6 +18,7 @@ pub mod clients;
 pub mod cluster;
 pub mod database;
 pub mod failing_sync;
+pub mod files_attack;
 pub mod http;
 pub mod images;
 pub mod jetstream;

@@ -10,6 +10,7 @@ pub struct Builder {
     pub(super) dcs: Vec<&'static str>,
     pub(super) company: Company,
     pub(super) arguments: Vec<String>,
+    pub(super) variables: Vec<(&'static str, &'static str)>,
     pub(super) on_machines: bool,
     pub(super) is_prioritized: bool,
 }
@@ -21,6 +22,7 @@ impl Default for Builder {
             dcs: vec!["east", "west"],
             company: Company::Others,
             arguments: Vec::new(),
+            variables: Vec::new(),
             on_machines: false,
             is_prioritized: false,
         }
@@ -65,6 +67,13 @@ impl Builder {
     #[must_use]
     pub fn argument(mut self, argument: &str) -> Self {
         self.arguments.push(argument.to_owned());
+        self
+    }
+
+    /// An environment variable for every start of every node.
+    #[must_use]
+    pub fn variable(mut self, name: &'static str, value: &'static str) -> Self {
+        self.variables.push((name, value));
         self
     }
 

@@ -26,6 +26,7 @@ mod db_tls;
 mod disaster;
 mod exit_codes;
 mod files;
+mod files_attack;
 mod formation;
 mod full_disk;
 mod https;
