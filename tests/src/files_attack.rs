@@ -16,7 +16,7 @@ use std::{fmt, fs};
 
 use rung_proto::api::{BucketInfo, DatabaseShard};
 
-use self::bodies::{blob_files, body};
+use self::bodies::blob_files;
 use self::clients::{Client, Recorder};
 use self::requests::{Endpoint, S3};
 use crate::check::Outcome;
@@ -39,6 +39,8 @@ dirs = ["media"]
 "#;
 /// Long enough for a failover.
 const CUT: Duration = Duration::from_secs(3);
+/// The size of an object whose blob is corrupted, after its first MiB.
+const CORRUPTED_BYTES: usize = 1_500_000;
 /// Findings of one kind that are printed.
 const SHOWN: usize = 5;
 
@@ -162,24 +164,22 @@ impl FilesAttack {
     fn corrupt(&mut self, index: usize) {
         let (client, data) = (&self.clients[index], self.cluster.data(&self.nodes[index]));
         let (key, version) = until("an upload is acknowledged", SOON, || {
-            let version = self.recorder.new_version(1_500_000);
+            let version = self.recorder.new_version(CORRUPTED_BYTES);
             let key = format!("media/corrupted-{version}");
             client.put(&key, version).then_some((key, version))
         });
-        let expected = body(version);
-        let intact_file = || {
-            let files = blob_files(&data).into_iter().filter(|file| file.1 == version);
-            files
-                .map(|file| file.0)
-                .find(|it| fs::read(it).is_ok_and(|it| it.starts_with(&expected)))
+        // A blob file also has checksums, so it is compared with its own earlier contents.
+        let read_file = || {
+            let (path, _) = blob_files(&data).into_iter().find(|file| file.1 == version)?;
+            Some((fs::read(&path).ok()?.get(..CORRUPTED_BYTES)?.to_vec(), path))
         };
-        // The file of an upload in progress is renamed when it is complete.
-        until("the node's blob is corrupted", SOON, || {
-            let file = fs::OpenOptions::new().write(true).open(intact_file()?).ok()?;
-            file.write_all_at(&[!expected[1_200_000]], 1_200_000).ok()
+        let original = until("the node's blob is corrupted", SOON, || {
+            let (original, path) = read_file()?;
+            let (file, at) = (fs::OpenOptions::new().write(true).open(path).ok()?, 1_200_000);
+            file.write_all_at(&[!original[at]], at as u64).ok().map(|()| original)
         });
         let repair = eventually("the corrupted blob is repaired", SOON, || {
-            client.get(&key).is_some() && intact_file().is_some()
+            client.get(&key).is_some() && read_file().is_some_and(|(bytes, _)| bytes == original)
         });
         self.repairs.push(repair);
     }
