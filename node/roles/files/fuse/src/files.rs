@@ -191,12 +191,11 @@ impl Volume {
     /// Closes a handle. Writes through a memory mapping may have arrived after its last flush.
     pub async fn release(&self, ino: u64, is_writer: bool) {
         let _lock = if is_writer { self.lock_inode(ino).await.ok() } else { None };
-        let open = self.inodes().get(ino).and_then(|inode| inode.open().map(|it| it.has_failed));
-        if is_writer
-            && open == Ok(false)
-            && let Err(error) = self.upload(ino).await
-        {
-            tracing::warn!(?error, "changes to a closed file in a shared directory were lost");
+        let has_failed = self.inodes().get(ino).and_then(|it| it.open().map(|it| it.has_failed));
+        // A process that exits with open files never sees the error.
+        if is_writer && (has_failed != Ok(false) || self.upload(ino).await.is_err()) {
+            let key = self.upload_key(ino).ok().flatten();
+            tracing::warn!(key, "a closed file in a shared directory could not be uploaded");
         }
         let closed = self.inodes().remove_handle(ino, is_writer);
         let Some(closed) = closed else { return };

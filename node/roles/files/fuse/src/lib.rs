@@ -30,6 +30,7 @@ use rung_bucket::Bucket;
 use tokio::runtime::Handle;
 
 use crate::kernel::Dispatcher;
+pub use crate::metadata::parse_any;
 use crate::volume::Volume;
 
 /// What to serve, and where.

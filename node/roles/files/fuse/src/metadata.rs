@@ -108,3 +108,20 @@ fn parse_time(text: &str) -> Option<SystemTime> {
     let nanos: u32 = format!("{fraction:0<9.9}").parse().ok()?;
     UNIX_EPOCH.checked_add(Duration::new(seconds.parse().ok()?, nanos))
 }
+
+/// Reads the lines of `bytes` as an object's key, mode and time. For the fuzzer.
+///
+/// # Panics
+/// When the result changes by being stored and read again.
+#[doc(hidden)]
+pub fn parse_any(bytes: &[u8]) {
+    let text = String::from_utf8_lossy(bytes);
+    let mut lines = text.lines().map(str::to_owned);
+    let key = lines.next().unwrap_or_default();
+    let attributes = [MODE, MTIME].map(str::to_owned).into_iter().zip(lines).collect();
+    let object =
+        Object { key, attributes, size: 0, etag: String::new(), modified_ms: 0, version: 0 };
+    let parsed = Metadata::of(&object);
+    let attributes = parsed.to_attributes(Attributes::new());
+    assert_eq!(Metadata::of(&Object { attributes, ..object }), parsed);
+}

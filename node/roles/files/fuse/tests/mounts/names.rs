@@ -134,3 +134,13 @@ fn evicted_inodes_are_looked_up_again() {
     close(open).unwrap();
     assert_eq!(text(scene.b.join("open")), "x");
 }
+
+#[test]
+fn every_mode_and_extreme_times_survive_a_round_trip() {
+    let times =
+        ["0", "-1", "1.+5", "1.9999999999", "9223372036854775807.9", "18446744073709551615"];
+    for (mode, time) in (0..1 << 16).step_by(7).zip(times.iter().cycle()) {
+        rung_fuse::parse_any(format!("file\n{mode}\n{time}").as_bytes());
+        rung_fuse::parse_any(format!("directory/\n{mode:o}\n{time}").as_bytes());
+    }
+}
