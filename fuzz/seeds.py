@@ -567,6 +567,7 @@ def main():
          '["content-length-range",1,"9"]]}')
     seed("dns_question", *dns_queries())
     seed("dns_respond", *(bytes([n % 8, n]) + query for n, query in enumerate(dns_queries() * 2)))
+    seed("bucket_message", pack({"app": "a", "identity": 1, "message": {"Query": {"Head": "k"}}}), pack({"Ok": "Done"}))
     seed("mesh_frames", *frames())
     seed("join_answer", b"\0certificate", b"\1" + pack(FAILURE), b"\1" + pack({"code": "internal", "what": ""}), b"\2")
     part = "A" * 43

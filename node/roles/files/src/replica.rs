@@ -11,19 +11,21 @@ use std::time::Duration;
 use rung_bucket::BucketError;
 use rung_proto::soft::BucketStatus;
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
-use rung_shard::Shard;
+use rung_shard::{ReadLevel, Shard};
 use tokio::sync::{OwnedMutexGuard, watch};
 use tokio::time::Instant;
 
 use crate::blob::reader::FetchError;
 use crate::meta::{self, Counters, StoredBlob};
-use crate::server::read_local;
+use crate::server::{read_at, read_local};
 use crate::state::{BucketState, lock};
 use backlog::Backlog;
 pub(crate) use collect::release;
 
 const SCAN_PAGE: usize = 1000;
 const MAX_FETCHES: usize = 4;
+/// A new blob may be in transit for one to two such periods before it counts as missing.
+const GRACE: Duration = Duration::from_secs(2);
 /// The longest pause between two checks of the free disk space, and after a failed scrub.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -40,7 +42,8 @@ pub(crate) fn supervised(
         status: status.clone(),
         exclusive: None,
         counters: Counters::default(),
-        scanned: None,
+        scanned: 0,
+        horizon: None,
         backlog: Backlog::default(),
         last_collection: Instant::now(),
         scan_timer: cx.timer(|| Message::Scan),
@@ -69,6 +72,15 @@ struct Problems {
     collect: Option<String>,
 }
 
+/// Separates the blobs that this node should have from those that may be in transit.
+struct Horizon {
+    /// The newest blob of the first linearizable read.
+    initial: u64,
+    current: u64,
+    next: u64,
+    since: Instant,
+}
+
 struct ReplicaActor {
     state: Arc<BucketState>,
     shard: Shard,
@@ -76,7 +88,9 @@ struct ReplicaActor {
     exclusive: Option<OwnedMutexGuard<()>>,
     counters: Counters,
     /// Every blob up to this sequence number is on disk or in the backlog.
-    scanned: Option<u64>,
+    scanned: u64,
+    /// Unset until the replica has caught up with the primary once.
+    horizon: Option<Horizon>,
     backlog: Backlog,
     last_collection: Instant,
     scan_timer: Timer,
@@ -145,10 +159,33 @@ impl ReplicaActor {
         self.state.limits().collect_interval.min(POLL_INTERVAL)
     }
 
+    async fn advance_horizon(&mut self) {
+        let since = Instant::now();
+        match &mut self.horizon {
+            Some(horizon) if horizon.since.elapsed() < GRACE => {}
+            Some(horizon) => {
+                let next = self.counters.newest.max(horizon.next);
+                *horizon = Horizon { current: horizon.next, next, since, ..*horizon };
+            }
+            None => {
+                let read = read_at(&self.shard, ReadLevel::Linearizable, GRACE, meta::counters);
+                // Without a quorum the replica still repairs what it knows of.
+                let initial = read.await.ok().map(|counters| counters.newest);
+                self.horizon = initial.map(|initial| Horizon {
+                    initial,
+                    current: initial,
+                    next: initial,
+                    since,
+                });
+            }
+        }
+    }
+
     /// Adds missing blobs to the backlog: those of the next page, and those that reads have
     /// reported. Returns whether another page is waiting.
     async fn scan(&mut self) -> Result<bool, BucketError> {
-        let after = self.scanned.unwrap_or(0);
+        self.advance_horizon().await;
+        let after = self.scanned;
         let max = if self.backlog.is_full() { 0 } else { SCAN_PAGE };
         let (counters, page) = read_local(&self.shard, move |db| {
             Ok((meta::counters(db)?, meta::blobs::stored(db, after, max)?))
@@ -167,7 +204,7 @@ impl ReplicaActor {
             let missing = missing.await.map_err(FetchError::from)?;
             missing.into_iter().for_each(|stored| self.backlog.add(stored));
         }
-        (self.counters, self.scanned) = (counters, Some(through));
+        (self.counters, self.scanned) = (counters, through);
         for blob in self.state.store.suspects() {
             if self.backlog.contains(blob.id) {
                 continue;
@@ -232,14 +269,18 @@ impl ReplicaActor {
         let Problems { scan, fetch, collect } = &self.problems;
         let (usage, before) = (*lock(&self.state.store.usage), self.status.borrow().clone());
         let pending = self.backlog.first_pending().map_or(u64::MAX, |sequence| sequence - 1);
+        let horizon = self.horizon.as_ref();
+        let in_transit = horizon.map_or(0, |horizon| self.backlog.pending_after(horizon.current));
+        let is_checked = horizon.is_some_and(|horizon| self.scanned >= horizon.initial);
+        let partial = self.state.store.partial_bytes.load(Relaxed);
         let status = BucketStatus {
             objects: self.counters.objects,
             bytes: self.counters.bytes,
             blobs: usage.iter().map(|folder| folder.files).sum(),
-            blob_bytes: usage.iter().map(|folder| folder.bytes).sum(),
-            missing: self.backlog.len() as u64,
+            blob_bytes: usage.iter().map(|folder| folder.bytes).sum::<u64>() + partial,
+            missing: (self.backlog.len() - in_transit) as u64,
             unavailable: self.backlog.lost() as u64,
-            complete_through: self.scanned.map(|scanned| scanned.min(pending)),
+            complete_through: is_checked.then_some(self.scanned.min(pending)),
             newest: self.counters.newest,
             damaged: self.state.store.damaged.load(Relaxed),
             problem: scan.as_ref().or(fetch.as_ref()).or(collect.as_ref()).cloned(),

@@ -101,8 +101,17 @@ pub(crate) async fn read_local<T: Default + Send + 'static>(
     shard: &Shard,
     work: impl Fn(&Connection) -> rusqlite::Result<T> + Send + 'static,
 ) -> Result<T, BucketError> {
+    read_at(shard, ReadLevel::Any, LOCAL_READ_TIMEOUT, work).await
+}
+
+pub(crate) async fn read_at<T: Default + Send + 'static>(
+    shard: &Shard,
+    level: ReadLevel,
+    timeout: Duration,
+    work: impl Fn(&Connection) -> rusqlite::Result<T> + Send + 'static,
+) -> Result<T, BucketError> {
     let cancel = Cancel::new();
-    let read = shard.read(ReadLevel::Any, LOCAL_READ_TIMEOUT, &cancel, move |executor, _| {
+    let read = shard.read(level, timeout, &cancel, move |executor, _| {
         let db = executor.connection();
         if meta::has_tables(db)? { work(db) } else { Ok(T::default()) }
     });

@@ -42,6 +42,8 @@ pub(crate) struct BlobStore {
     /// Set when a blob was refused for lack of space.
     refused: AtomicBool,
     pub damaged: AtomicU64,
+    /// The size of unfinished files, which shows the progress of a large transfer.
+    pub partial_bytes: AtomicU64,
     /// Approximate between two garbage collections, which count the files.
     pub usage: Mutex<[Usage; FOLDERS as usize]>,
 }
@@ -62,6 +64,7 @@ impl BlobStore {
             suspects: Mutex::default(),
             refused: AtomicBool::new(false),
             damaged: AtomicU64::new(0),
+            partial_bytes: AtomicU64::new(0),
             usage: Mutex::new([Usage::default(); FOLDERS as usize]),
         }
     }

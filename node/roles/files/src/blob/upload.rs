@@ -144,7 +144,10 @@ impl BucketState {
                 BucketError::OutcomeUnknown => {
                     BucketError::Unavailable("its primary does not respond".to_owned())
                 }
-                error => error,
+                error => {
+                    lock(&self.staged).remove(&blob.id);
+                    error
+                }
             }
         })?;
         let members = expect_response!(reserved, Response::Reserved(members) => members)?;

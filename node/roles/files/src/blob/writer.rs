@@ -61,6 +61,7 @@ impl BlobWriter {
         };
         file.write_all(bytes)?;
         self.written += len;
+        self.store.partial_bytes.fetch_add(len, Relaxed);
         self.reserved -= len;
         self.store.disk.reserved.fetch_sub(len, Relaxed);
         if self.reserved == 0 {
@@ -101,6 +102,7 @@ impl BlobWriter {
 
 impl Drop for BlobWriter {
     fn drop(&mut self) {
+        self.store.partial_bytes.fetch_sub(self.written, Relaxed);
         self.store.disk.reserved.fetch_sub(self.reserved, Relaxed);
         if let Some((file, path)) = self.file.take() {
             // Freeing gigabytes takes long. After a failure, the next start deletes the file.

@@ -53,6 +53,10 @@ impl Backlog {
         self.pending.first().copied()
     }
 
+    pub fn pending_after(&self, sequence: u64) -> usize {
+        self.pending.range(sequence + 1..).count()
+    }
+
     pub fn add(&mut self, stored: StoredBlob) {
         if !self.contains(stored.blob.id) {
             self.entries.insert(stored.blob.id, Entry { stored, failures: 0 });
