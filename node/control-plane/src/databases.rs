@@ -7,6 +7,7 @@
 //! lost the role in the control state keeps its copy for as long as its group
 //! counts on it.
 
+mod blobs;
 mod membership;
 pub mod postgres;
 pub mod recovery;
@@ -23,6 +24,7 @@ use crate::rules::rules;
 use crate::state::{DatabaseRecord, ShardRecord, State, StoreKind};
 use crate::view::View;
 
+pub use blobs::Blobs;
 pub use membership::{MemberStep, Seen, Wanted, member_step};
 pub use spread::shards_told;
 pub(crate) use spread::{rows_that_would_go, slots_in_place, slots_placed};

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use rung_proto::soft::{CopyKind, CopyState};
 use rung_proto::{Code, Failure, NodeId, Role};
 
+use crate::databases::Blobs;
 use crate::rules::rules;
 use crate::state::{AppRecord, DatabaseRecord, NodeRecord, ShardRecord, State, StoreKind};
 use crate::view::View;
@@ -178,7 +179,9 @@ impl After<'_> {
         let voters = &primary.voters;
         let left: Vec<NodeId> = voters.iter().copied().filter(able).collect();
         if left.len() * 2 > voters.len() {
-            return None;
+            let blobs = Blobs::of(shard, self.state, self.view);
+            return (!left.iter().any(|node| blobs.is_complete(*node)))
+                .then(|| format!("{what} could lose files: no other replica has all of them yet"));
         }
         let has_data = |node: &NodeId| copy(*node).is_some_and(|it| it.kind != CopyKind::Witness);
         if !left.iter().any(has_data) {

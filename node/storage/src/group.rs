@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rung_consensus::Group;
-use rung_control_plane::databases::{MemberStep, Seen, Wanted, copies, member_step};
+use rung_control_plane::databases::{Blobs, MemberStep, Seen, Wanted, copies, member_step};
 use rung_control_plane::state::ShardRecord;
 use rung_control_plane::{State, View};
 use rung_proto::NodeId;
@@ -33,6 +33,7 @@ pub fn next_step(
         Wanted { copies: copies(shard, state), witness: shard.witness, preferred: shard.preferred };
     let all: BTreeSet<NodeId> = state.nodes.keys().copied().collect();
     let copy = |node: &NodeId| view.copy(*node, shard.group);
+    let blobs = Blobs::of(shard, state, view);
     let last = status.last.unwrap_or(0);
     let of = |test: &dyn Fn(&NodeId) -> bool| all.iter().copied().filter(|n| test(n)).collect();
     let seen = Seen {
@@ -50,7 +51,8 @@ pub fn next_step(
         broken: of(&|node| copy(node).is_some_and(|copy| copy.state == CopyState::Broken)),
         caught_up: of(&|node| {
             let matched = status.matched.get(node).copied().flatten();
-            *node == me || matched.is_some_and(|matched| matched + NEARLY >= last)
+            let has_log = matched.is_some_and(|matched| matched + NEARLY >= last);
+            *node == me || has_log && blobs.is_complete(*node)
         }),
         able: of(&|node| {
             view.is_up(*node)
@@ -65,7 +67,13 @@ pub fn next_step(
         let able = seen.able.iter().find(|node| seen.voters.contains(node));
         return able.copied().map(MemberStep::HandOver);
     }
-    member_step(me, &wanted, &seen)
+    member_step(me, &wanted, &seen).filter(|step| match step {
+        // A change that has begun must finish.
+        MemberStep::ChangeVoters(voters) if !seen.changing => {
+            blobs.allow_change(&(&seen.voters & &seen.open), voters)
+        }
+        _ => true,
+    })
 }
 
 /// Takes a step. Errors are logged: the next look tries again, or something else.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use rung_control_plane::databases::copies;
+use rung_control_plane::databases::{Blobs, copies};
 use rung_control_plane::state::ShardRecord;
 use rung_control_plane::{State, View};
 use rung_host::Host;
@@ -65,7 +65,8 @@ fn is_wanted(me: NodeId, shard: &ShardRecord, state: &State) -> bool {
 
 /// A replica is deleted only when the primary, in a term at least as recent as the replica's,
 /// reports that this node is not a member. Until then the group may count on it, whatever the
-/// control state says.
+/// control state says. The replica of a bucket also stays until the voters have its blobs, which
+/// keeps a drain from finishing too early.
 fn may_leave(host: &Host, shard: &ShardRecord, now: &Observed) -> bool {
     let mine = host.soft.mine();
     let Some(replica) = mine.databases.iter().find(|replica| replica.group == shard.group) else {
@@ -73,6 +74,12 @@ fn may_leave(host: &Host, shard: &ShardRecord, now: &Observed) -> bool {
     };
     let Some((node, primary)) = now.view.primary(shard.group) else { return false };
     let is_member = primary.voters.contains(&host.id) || primary.learners.contains(&host.id);
-    let is_useless = !is_wanted(host.id, shard, &now.state) || replica.state == CopyState::Broken;
+    let is_useless = if is_wanted(host.id, shard, &now.state) {
+        // Blobs survive the rebuild.
+        replica.state == CopyState::Broken
+    } else {
+        let voters = primary.voters.iter().copied().collect();
+        Blobs::of(shard, &now.state, &now.view).allow_leaving(host.id, &voters)
+    };
     is_useless && node != host.id && !is_member && primary.epoch >= replica.epoch
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rung_consensus::Consensus;
-use rung_control_plane::databases::is_to_vote;
+use rung_control_plane::databases::{Blobs, is_to_vote};
 use rung_control_plane::state::StoreKind;
 use rung_control_plane::{State, View};
 use rung_proto::soft::{CopyKind, CopyState, CopyStatus, LogPlace};
@@ -80,11 +80,16 @@ fn statuses(storage: &Storage, state: &State, view: &View) -> Vec<CopyStatus> {
         let primary = primary.map(|(_, primary)| primary);
         let archive = storage.archives.borrow().get(&copy.record.group).cloned();
         let scrub = storage.scrubs.borrow().get(&copy.record.group).cloned();
-        CopyStatus {
-            archive,
-            scrub,
-            ..copy_status(copy, &storage.host.consensus, is_witness, primary)
+        let mut status = copy_status(copy, &storage.host.consensus, is_witness, primary);
+        // A voter that lacks blobs still serves: it reads them from its peers.
+        let me = storage.host.id;
+        if status.state == CopyState::Serving
+            && status.learners.contains(&me)
+            && shard.is_some_and(|shard| !Blobs::of(shard, state, view).is_complete(me))
+        {
+            status.state = CopyState::CatchingUp;
         }
+        CopyStatus { archive, scrub, ..status }
     };
     let replicas = storage.replicas();
     replicas.iter().filter(|it| !it.is_unopened()).map(status).chain(storage.external()).collect()

@@ -29,6 +29,9 @@ pub(crate) enum Progress {
 pub(super) fn reached(work: &Work, state: &State, view: &View) -> u64 {
     const PIECE: u64 = 64 << 20;
     let copies = || view.soft.values().flat_map(|soft| &soft.databases);
+    // Small blobs take time too: a thousand of them count as a piece.
+    let buckets = view.soft.values().flat_map(|soft| &soft.buckets);
+    let blobs = buckets.map(|bucket| bucket.blob_bytes / PIECE + bucket.repaired / 1000);
     match work {
         Work::RoleOn { role, .. } | Work::RoleOff { role, .. } | Work::RoleCount { role }
             if !rules(*role).holds_copies =>
@@ -38,7 +41,9 @@ pub(super) fn reached(work: &Work, state: &State, view: &View) -> u64 {
         Work::RoleOn { .. }
         | Work::RoleOff { .. }
         | Work::RoleCount { .. }
-        | Work::NodeEmpty { .. } => copies().map(|copy| copy.snapshot_bytes / PIECE).sum(),
+        | Work::NodeEmpty { .. } => {
+            copies().map(|copy| copy.snapshot_bytes / PIECE).chain(blobs).sum()
+        }
         Work::SlotsPlaced { database } => databases::slots_in_place(database, state, view),
         _ => 0,
     }
