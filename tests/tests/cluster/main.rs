@@ -27,6 +27,7 @@ mod disaster;
 mod exit_codes;
 mod files;
 mod files_attack;
+mod files_moves;
 mod formation;
 mod full_disk;
 mod https;
