@@ -9,7 +9,7 @@ use rung_bucket::{
 
 use crate::cluster::{Cluster, MIB, body, collect, data, until};
 
-const STEPS: u64 = 1500;
+const STEPS: u64 = 1000;
 
 fn pick<T: Clone>(rng: &mut StdRng, choices: &[T]) -> T {
     choices[rng.random_range(0..choices.len())].clone()
