@@ -37,6 +37,8 @@ health = "/up"
 [files]
 dirs = ["media"]
 "#;
+/// How long unreferenced blobs are retained. An upload that takes longer fails.
+const GRACE: &str = "5s";
 /// Long enough for a failover.
 const CUT: Duration = Duration::from_secs(3);
 /// The size of an object whose blob is corrupted, after its first MiB.
@@ -96,7 +98,7 @@ impl FilesAttack {
     #[track_caller]
     pub fn begin() -> Self {
         let builder = Cluster::builder().nodes(3).alone().dcs(&["east", "west", "north"]);
-        let mut cluster = builder.on_machines().variable("RUNG_FILES_GRACE", "2s").start();
+        let mut cluster = builder.on_machines().variable("RUNG_FILES_GRACE", GRACE).start();
         let folder = cluster.new_folder();
         fs::create_dir(&folder).expect("a folder");
         fs::write(folder.join("rung.toml"), MANIFEST).expect("a file");
@@ -229,16 +231,12 @@ impl FilesAttack {
         });
         let garbage = self.empty_bucket();
         let history = self.recorder.history();
-        let mut failures = BTreeMap::new();
-        for operation in history.iter().filter(|operation| !operation.is_acknowledged()) {
-            *failures.entry(format!("{:?}", operation.outcome)).or_default() += 1;
-        }
         let reads = history.iter().filter(|it| matches!(it.what.access, Access::Read(_)));
         Findings {
             writes,
             renames: self.recorder.renames.load(Ordering::Relaxed),
             reads: reads.filter(|read| read.is_acknowledged()).count(),
-            failures,
+            failures: self.recorder.failures(),
             faults: objects::check(&history),
             repairs: self.repairs.clone(),
             garbage,
@@ -277,6 +275,11 @@ fn read_all(client: &Client, keys: &BTreeSet<String>) {
 
 impl Drop for FilesAttack {
     fn drop(&mut self) {
+        if std::thread::panicking() {
+            let (history, failures) = (self.recorder.history(), self.recorder.failures());
+            eprintln!("{} operations, of which these failed: {failures:#?}", history.len());
+            objects::check(&history).iter().take(SHOWN).for_each(|fault| eprintln!("{fault}"));
+        }
         self.recorder.is_over.store(true, Ordering::Relaxed);
     }
 }

@@ -1,5 +1,6 @@
 //! Clients that change and read the same few objects, and record what they see.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
@@ -50,6 +51,15 @@ impl Recorder {
 
     pub fn new_version(&self, size: usize) -> u64 {
         version(self.serial.fetch_add(1, Ordering::Relaxed), size)
+    }
+
+    /// The number of failed operations, by outcome.
+    pub fn failures(&self) -> BTreeMap<String, usize> {
+        let mut failures = BTreeMap::new();
+        for operation in self.history().iter().filter(|operation| !operation.is_acknowledged()) {
+            *failures.entry(format!("{:?}", operation.outcome)).or_default() += 1;
+        }
+        failures
     }
 
     pub fn history(&self) -> Vec<Timed<Keyed>> {
