@@ -3,8 +3,20 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use rung_backup::{Recovery, RecoveryOptions};
+use rung_backup::{ListRanges, Recovery, RecoveryOptions};
+use rung_proto::api::Engine;
 use rung_proto::{Code, Failure};
+
+const LIST_RANGES: ListRanges = |engine, folder| {
+    Box::pin(async move {
+        match engine {
+            Engine::Embedded => rung_storage::offsite::ranges(&folder).await,
+            Engine::Postgres => rung_postgres::restorable_ranges(&folder).await.map_err(|error| {
+                Failure::new(Code::Unreachable, "a backup cannot be listed").because(error)
+            }),
+        }
+    })
+};
 
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Disaster recovery")]
@@ -57,6 +69,7 @@ impl RestoreOptions {
             credentials_file,
             key_file,
             at_ms: at.and_then(|point| point.0),
+            list_ranges: LIST_RANGES,
         });
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| {

@@ -38,7 +38,7 @@ use tokio::sync::watch;
 
 pub use catalog::{Catalog, CatalogStore};
 pub use progress::Reporter;
-pub use restore::{Recovery, RecoveryOptions};
+pub use restore::{ListRanges, Recovery, RecoveryOptions};
 pub use stores::StoreRestore;
 
 /// How often a store's new data is uploaded. With the time of an upload, it bounds what a

@@ -10,7 +10,6 @@ mod runner;
 mod selection;
 
 use rung_control_plane::plan::no_backups;
-use rung_control_plane::restore::{Restore, utc};
 use rung_host::Host;
 use rung_host::protocol::{LeaderAnswer, LeaderRequest, RestoreRequest};
 use rung_proto::api::{AppRestoreRequest, ChangeAnswer};
@@ -19,7 +18,7 @@ use rung_repository::Repository;
 use rung_runtime::ChildSpec;
 
 use crate::Backups;
-pub use recovery::{Recovery, RecoveryOptions};
+pub use recovery::{ListRanges, Recovery, RecoveryOptions};
 
 pub(crate) fn specs(backups: &Backups) -> Vec<ChildSpec> {
     vec![runner::spec(backups)]
@@ -47,7 +46,10 @@ pub(crate) async fn request(
     } else if host.control.state().apps.get(&app).is_some_and(|app| !app.releases.is_empty()) {
         selection::keep_current_release(restore);
     }
-    check_ranges(backups, &repository, restore).await?;
+    for store in &restore.stores {
+        let ranges = backups.restorer(store.kind)?.ranges(repository.folder(&store.folder)).await?;
+        selection::check_time(&store.kind.name_for(&app), &ranges, at_ms)?;
+    }
     // A refusal must come before a copy's bundles are downloaded.
     let plan = submit(host, request.clone()).await?;
     if dry_run {
@@ -66,32 +68,6 @@ fn own_target(backups: &Backups) -> Result<Repository, Failure> {
         Failure::new(Code::Unreachable, "this node has not opened the backup target yet")
             .next("try again in a few seconds")
     })
-}
-
-/// Refuses a time at which one of the stores cannot be restored.
-async fn check_ranges(
-    backups: &Backups,
-    repository: &Repository,
-    restore: &Restore,
-) -> Result<(), Failure> {
-    for store in &restore.stores {
-        let ranges = backups.restorer(store.kind)?.ranges(repository.folder(&store.folder)).await?;
-        let name = store.kind.name_for(&restore.original);
-        let Some(newest) = ranges.last() else {
-            return Err(Failure::new(Code::NotFound, format!("{name} has no backup yet"))
-                .next("see `ctl backup status`"));
-        };
-        let Some(at_ms) = restore.at_ms.filter(|at_ms| at_ms < newest.end()) else { continue };
-        if !ranges.iter().any(|range| range.contains(&at_ms)) {
-            let periods =
-                ranges.iter().map(|it| format!("{} to {}", utc(*it.start()), utc(*it.end())));
-            let what = format!("{name} cannot be restored to {}", utc(at_ms));
-            return Err(Failure::new(Code::NotFound, what)
-                .because(format!("its backup covers {}", periods.collect::<Vec<_>>().join(", ")))
-                .next("choose another time with --at"));
-        }
-    }
-    Ok(())
 }
 
 async fn submit(host: &Host, request: RestoreRequest) -> Result<ChangeAnswer, Failure> {

@@ -85,7 +85,7 @@ impl Site {
 
     /// The base backup of the database `shop`.
     fn base(&self) -> PathBuf {
-        let mut bases = self.objects("stores/shop.*base");
+        let mut bases = self.objects("stores/shop.*/base-");
         assert_eq!(bases.len(), 1, "{bases:?}");
         bases.remove(0)
     }

@@ -1,14 +1,16 @@
 //! `rungd --restore`: the checks before a data directory is touched, and the record of how far
 //! the restore of a cluster has come.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use rung_host::data_dir::{DataDir, NodeFile, disk_failure};
 use rung_host::protocol::BackupSource;
-use rung_proto::api::{BackupSecrets, BackupTarget};
+use rung_proto::api::{BackupSecrets, BackupTarget, Engine};
 use rung_proto::{Code, Digest, Failure};
 use rung_repository::{RecoveryKey, Repository, parse_credentials, parse_target};
 use rung_runtime::ChildSpec;
@@ -20,6 +22,11 @@ use crate::{Backups, Catalog};
 
 pub(super) const JOURNAL_FILE: &str = "restore.json";
 
+/// Lists the restorable periods in a store's folder, as [`crate::StoreRestore::ranges`] does on a
+/// running node.
+pub type ListRanges =
+    fn(Engine, Repository) -> BoxFuture<'static, Result<Vec<RangeInclusive<u64>>, Failure>>;
+
 /// The flags of `rungd --restore`.
 #[derive(Clone, Debug)]
 pub struct RecoveryOptions {
@@ -29,6 +36,7 @@ pub struct RecoveryOptions {
     pub credentials_file: Option<PathBuf>,
     pub key_file: PathBuf,
     pub at_ms: Option<u64>,
+    pub list_ranges: ListRanges,
 }
 
 /// How far the restore into a data directory has come. It holds no secrets.
@@ -122,6 +130,7 @@ impl Recovery {
         let secrets = BackupSecrets { key, access_key_id, secret_access_key };
         let repository = Repository::open(&target, &secrets).await?;
         let catalog = selection::catalog_at(&repository, options.at_ms).await?;
+        check_time(&repository, &catalog, options).await?;
         let bundles = selection::stored_bundles(&repository).await?;
         Ok(Self { source: BackupSource { target, secrets }, catalog, bundles, journal })
     }
@@ -143,6 +152,26 @@ impl Recovery {
     pub fn spec(self, backups: &Backups) -> ChildSpec {
         cluster::spec(backups, Arc::new(self))
     }
+}
+
+/// Refuses a time at which no app has all its stores. A single app, such as one that had just
+/// been deployed, fails alone later.
+async fn check_time(
+    repository: &Repository,
+    catalog: &Catalog,
+    options: &RecoveryOptions,
+) -> Result<(), Failure> {
+    let mut by_owner: BTreeMap<&str, Result<(), Failure>> = BTreeMap::new();
+    for (name, store) in catalog.stores.iter().filter(|_| options.at_ms.is_some()) {
+        let folder = repository.folder(&store.folder);
+        let ranges = (options.list_ranges)(store.kind.engine(), folder).await;
+        let checked = ranges.and_then(|it| selection::check_time(name, &it, options.at_ms));
+        let result = by_owner.entry(&store.owner).or_insert(Ok(()));
+        if result.is_ok() {
+            *result = checked;
+        }
+    }
+    by_owner.into_values().reduce(Result::or).unwrap_or(Ok(()))
 }
 
 fn occupied(data: &Path) -> Failure {

@@ -1,6 +1,7 @@
 //! Chooses the catalog for a point in time, and the part of it that a restore needs.
 
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 
 use rung_control_plane::restore::{BackedUpStore, Restore, utc};
 use rung_host::clock::now_ms;
@@ -40,6 +41,27 @@ fn choose(times: &[u64], at_ms: Option<u64>, now_ms: u64) -> Result<u64, Failure
     Err(Failure::new(Code::NotFound, format!("there is no backup of {}", utc(at_ms)))
         .because(why)
         .next("choose another time, or omit --at for the newest point"))
+}
+
+/// Refuses a time at which a store cannot be restored. A time after its newest point means that
+/// point.
+pub(super) fn check_time(
+    store: &str,
+    ranges: &[RangeInclusive<u64>],
+    at_ms: Option<u64>,
+) -> Result<(), Failure> {
+    let Some(newest) = ranges.last() else {
+        return Err(Failure::new(Code::NotFound, format!("{store} has no backup yet"))
+            .because("its first upload has not finished"));
+    };
+    let is_missing =
+        |at_ms: &u64| at_ms < newest.end() && !ranges.iter().any(|it| it.contains(at_ms));
+    let Some(at_ms) = at_ms.filter(is_missing) else { return Ok(()) };
+    let describe = |it: &RangeInclusive<u64>| format!("{} to {}", utc(*it.start()), utc(*it.end()));
+    let periods: Vec<String> = ranges.iter().map(describe).collect();
+    Err(Failure::new(Code::NotFound, format!("{store} cannot be restored to {}", utc(at_ms)))
+        .because(format!("its backup covers {}", periods.join(", ")))
+        .next("choose another time with --at"))
 }
 
 /// The catalog from which an app or a database is restored. Without a time, it is the last one
@@ -162,6 +184,16 @@ pub(super) fn rename(restore: &mut Restore, name: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_time_must_be_covered_or_later_than_the_newest_point() {
+        let is_accepted = |at_ms| check_time("shop", &[10..=20, 30..=40], at_ms).is_ok();
+        assert_eq!(
+            [9, 10, 25, 30, 99].map(Some).map(is_accepted),
+            [false, true, false, true, true]
+        );
+        assert!(is_accepted(None) && check_time("shop", &[], None).is_err());
+    }
 
     #[test]
     fn a_time_selects_the_catalog_that_was_in_effect() {
