@@ -31,14 +31,17 @@ const PATIENCE: Duration = Duration::from_secs(3600);
 const SHARD: u32 = 0;
 
 fn group_of(database: &str, shard: u32, state: &State) -> Result<GroupId, Failure> {
-    let record = state.database(database).and_then(|record| record.shards.get(&shard));
-    record.map(|shard| shard.group).ok_or_else(|| {
-        Failure::new(Code::NotFound, format!("there is no database {database}"))
-            .next("`ctl db ls` lists them")
-    })
+    let record = state.databases.get(database).and_then(|record| record.shards.get(&shard));
+    record.map(|shard| shard.group).ok_or_else(|| not_found(database))
+}
+
+fn not_found(database: &str) -> Failure {
+    Failure::new(Code::NotFound, format!("there is no database {database}"))
+        .next("`ctl db ls` lists them")
 }
 
 pub fn local_shard(storage: &Storage, database: &str) -> Result<Shard, Failure> {
+    storage.host.control.state().database(database).ok_or_else(|| not_found(database))?;
     local_copy(storage, database, SHARD)
 }
 
@@ -204,7 +207,17 @@ pub async fn restore(
     database: &str,
     path: PathBuf,
 ) -> Result<RestoreDone, Failure> {
-    let shard = local_shard(storage, database)?;
+    local_shard(storage, database)?;
+    restore_store(storage, database, path).await
+}
+
+/// Like [`restore`], but also for the store of an app's queues.
+pub(crate) async fn restore_store(
+    storage: &Storage,
+    database: &str,
+    path: PathBuf,
+) -> Result<RestoreDone, Failure> {
+    let shard = local_copy(storage, database, SHARD)?;
     let dir = storage.private_dir(BACKUPS).await?;
     let last_shard = sharded::last_shard(storage, database)?;
     let cancel = Cancel::new();

@@ -244,7 +244,7 @@ impl StoreRestore for ShardRestore {
     ) -> BoxFuture<'a, Result<u64, Failure>> {
         async move {
             let rebuilt = rebuild(&self.0, &folder, at).await?;
-            backup::restore(&self.0, store, rebuilt.path.clone()).await?;
+            backup::restore_store(&self.0, store, rebuilt.path.clone()).await?;
             Ok(rebuilt.point_ms)
         }
         .boxed()
