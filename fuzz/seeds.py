@@ -595,6 +595,9 @@ def main():
     seed("backup_files", b"\x40\0\1", "AWS_ACCESS_KEY_ID=a\nexport AWS_SECRET_ACCESS_KEY='b'\n",
          "Access key ID,Secret access key\r\na,b\r\n", "# key\nAGE-SECRET-KEY-1QQQ\n",
          f"age-encryption.org/v1\n-> X25519 {'C' * 42}A\n{'A' * 43}\n-> x\n\n--- {'A' * 43}\n{'x' * 32}")
+    seed("backup_listing", "".join(f"0000000000001-1/{name}\n" for name in [
+        "base/0000000000001.tar.zst", f"base/0000000000001-{0:016X}-00000001-{9:016X}-5.json",
+        f"wal/00000001-{0:016X}-{12:016X}-0.zst", f"wal/00000002-{10:016X}-{20:016X}-7.zst", "wal/00000002.history"]))
     seed("s3_responses", "<Error><Code>SlowDown</Code><Message>a &amp; b</Message></Error>",
          "<ListBucketResult><EncodingType>url</EncodingType><IsTruncated>true</IsTruncated>"
          "<NextContinuationToken>t</NextContinuationToken><Contents><Key>a+%2B</Key><Size>1</Size></Contents>"

@@ -60,8 +60,8 @@ pub use ledger::{Entry, Ledger, Place, Term};
 pub use mistakes::{Mistake, mistake};
 pub use moment::{Moments, moments, restore_moment};
 pub use offsite::{
-    DownloadedBackup, OffsiteError, UploadOptions, UploadStatus, download, restorable_ranges,
-    upload,
+    DownloadedBackup, OffsiteError, UploadOptions, UploadStatus, download, fuzz_backup_listing,
+    restorable_ranges, upload,
 };
 pub use probe::Probe;
 pub use protocol::{Answer, Doing, Question, Report, RequestError, Sealed};

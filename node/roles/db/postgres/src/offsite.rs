@@ -75,6 +75,21 @@ async fn list_chains(folder: &Repository) -> Result<Vec<layout::Chain>, OffsiteE
     blocking(move || Ok(layout::chains(entries.iter().map(|it| (it.name.as_str(), it.size))))).await
 }
 
+/// For the fuzzer: any listing yields an error, or a plan whose WAL has no gap.
+#[doc(hidden)]
+pub fn fuzz_backup_listing(names: &str) {
+    let chains = layout::chains(names.lines().map(|name| (name, 1)));
+    let times = plan::ranges(&chains).into_iter().map(|range| Some(*range.start()));
+    for plan in times.chain([None]).filter_map(|at_ms| plan::restore(&chains, at_ms).ok()) {
+        let end = plan.pieces.iter().fold(plan.base.start, |position, piece| {
+            assert_eq!(piece.range.start, position);
+            assert!(piece.chunk.start <= position && piece.range.end <= piece.chunk.end.position);
+            piece.range.end
+        });
+        assert_eq!(end, plan.end.position);
+    }
+}
+
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, OffsiteError> + Send + 'static,
 ) -> Result<T, OffsiteError> {

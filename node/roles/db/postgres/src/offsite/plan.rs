@@ -23,6 +23,8 @@ pub struct RestorePlan {
     /// The WAL from the start of the base backup to `end`, in order.
     pub pieces: Vec<Piece>,
     pub end: Point,
+    /// The object whose name states `end`. A listing is not authenticated, so it must be read.
+    pub end_object: String,
     /// The time at which replay stops, unless that is the time of `end`.
     pub stop_ms: Option<u64>,
 }
@@ -32,6 +34,12 @@ impl Chain {
     pub fn points(&self) -> impl Iterator<Item = Point> {
         let chunks = self.chunks.keys().map(|chunk| chunk.end).filter(|end| end.ms > 0);
         chunks.chain(self.bases.iter().map(|base| base.end))
+    }
+
+    fn object_of(&self, point: Point) -> Option<String> {
+        let base = self.bases.iter().find(|base| base.end == point);
+        let chunk = self.chunks.keys().find(|chunk| chunk.end == point);
+        base.map(|base| self.id.manifest(*base)).or(chunk.map(|chunk| self.id.chunk(*chunk)))
     }
 
     /// The uploaded WAL in the history of a timeline, ordered by start.
@@ -130,7 +138,8 @@ pub fn restore(chains: &[Chain], at_ms: Option<u64>) -> Result<RestorePlan, Offs
         .filter(|chain| chain.points().any(|point| point.ms <= at_ms))
         .find_map(|chain| Some((chain, chain.points().filter(|point| point.ms >= at_ms).min()?)))
         .ok_or_else(not_covered)?;
-    let base = chain.bases.iter().rfind(|base| base.end.ms <= at_ms && base.end <= end);
+    let precedes = |base: Point| base <= end && base.position <= end.position && base.ms <= at_ms;
+    let base = chain.bases.iter().rfind(|base| precedes(base.end));
     let base = *base.ok_or_else(|| match chain.bases.is_empty() {
         // A chain has restore points only after its first manifest was written.
         true => OffsiteError::Missing(format!("the manifest in {}/base", chain.id)),
@@ -142,6 +151,7 @@ pub fn restore(chains: &[Chain], at_ms: Option<u64>) -> Result<RestorePlan, Offs
         base_bytes: chain.archives.get(&base.id).copied().unwrap_or_default(),
         pieces: chain.path(base, end)?,
         end,
+        end_object: chain.object_of(end).ok_or_else(not_covered)?,
         stop_ms: (at_ms < end.ms).then_some(at_ms),
     })
 }
@@ -190,6 +200,7 @@ pub(super) mod tests {
             let newest = restore(&chains, at_ms).unwrap();
             assert_eq!(wal(&newest), [(1, 20, 30), (1, 30, 35), (3, 35, 50)]);
             assert_eq!((newest.end.ms, newest.stop_ms), (600, None));
+            assert!(newest.end_object.ends_with("32-600.zst"), "{}", newest.end_object);
         }
     }
 

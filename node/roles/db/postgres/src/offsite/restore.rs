@@ -59,6 +59,7 @@ pub async fn download(
     scratch: &Home,
 ) -> Result<DownloadedBackup, OffsiteError> {
     let plan = plan::restore(&list_chains(folder).await?, at_ms)?;
+    folder.get(&plan.end_object, 2 * SEGMENT).await?;
     let name = plan.chain.manifest(plan.base);
     let manifest = folder.get(&name, MAX_METADATA_BYTES).await?;
     let Manifest { database, major, bytes } =

@@ -168,7 +168,15 @@ async fn a_backup_continues_across_a_failover_with_only_what_a_quorum_has() {
         assert_eq!(rows.len().to_string(), live);
     }
 
+    // A copy of the newest marker under a later time is not a restore point.
     let chunks = target.names(".zst").await;
+    let newest = chunks.last().unwrap();
+    let forged = format!("{}-{}.zst", newest.rsplit_once('-').unwrap().0, quiet + HOUR_MS);
+    let file = |name: &str| target.path(&format!("db/{name}.age"));
+    fs::copy(file(newest), file(&forged)).unwrap();
+    let error = target.restore(&lab, primary, None).await.unwrap_err();
+    assert!(error.to_string().contains("tampered"), "{error}");
+    fs::remove_file(file(&forged)).unwrap();
     target.folder.delete(chunks.iter().find(|name| name.contains("/wal/")).unwrap()).await.unwrap();
     let error = target.restore(&lab, primary, None).await.unwrap_err();
     assert!(matches!(error, OffsiteError::Missing(_)), "{error}");
