@@ -24,8 +24,8 @@ use crate::state::BucketState;
 
 /// The batches that may wait for one member.
 const QUEUE: usize = 4;
-/// A member outside the majority may delay an upload by this, plus a tenth of its duration. Then
-/// it is dropped, and fetches the blob later.
+/// A member outside the majority may delay an upload by this, plus a quarter of its duration.
+/// Then it is dropped, and fetches the blob later.
 const LAG_ALLOWANCE: Duration = Duration::from_millis(250);
 /// How long the majority may take to accept a batch, or to sync the file.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -82,7 +82,7 @@ impl FanOut {
             }
         }
         let now = Instant::now();
-        let allowed = (LAG_ALLOWANCE + (now - self.started) / 10).saturating_sub(self.delayed);
+        let allowed = (LAG_ALLOWANCE + (now - self.started) / 4).saturating_sub(self.delayed);
         while let Ok(Some(sink)) = timeout_at(now + allowed, pending.next()).await {
             self.sinks.extend(sink);
         }
