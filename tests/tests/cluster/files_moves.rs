@@ -3,7 +3,6 @@
 use std::fs;
 use std::path::Path;
 
-use rung_proto::Role;
 use rung_tests::app::Hello;
 use rung_tests::cluster::SOON;
 use rung_tests::{Cluster, Run, eventually, run};
@@ -32,8 +31,8 @@ fn contents(number: usize) -> Vec<u8> {
 
 #[test]
 fn a_move_and_a_drain_finish_only_when_the_blobs_have_arrived() {
-    let mut cluster = Cluster::builder().nodes(3).start();
-    let web = "\n[files]\nreplicas = 1";
+    let mut cluster = Cluster::builder().nodes(1).start();
+    let web = "\n[files]\nreplicas = 0";
     cluster.deploy_hello(&Hello { instances: 1, web, ..Hello::default() });
     eventually("the bucket is served", SOON, || files(&cluster, "n1", "ls hello").code == 0);
     fs::create_dir(cluster.dir().join("up")).unwrap();
@@ -42,9 +41,10 @@ fn a_move_and_a_drain_finish_only_when_the_blobs_have_arrived() {
     }
     files(&cluster, "n1", "cp -r up hello:media").expect(0);
 
-    let nodes = cluster.status().nodes;
-    let first = &nodes.iter().find(|node| node.roles.contains(&Role::Files)).unwrap().name;
-    let second = if first == "n2" { "n3" } else { "n2" };
+    cluster.make_token(1);
+    cluster.join(2);
+    cluster.wait_joined("n2");
+    let (first, second) = ("n1", "n2");
     cluster.ctl(&["move", "files", second]).expect(0);
     assert_eq!(blobs(&cluster.data(second).join("files")), FILES);
     eventually("the former replica's blobs are deleted", SOON, || {
