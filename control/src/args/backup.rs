@@ -89,7 +89,8 @@ pub struct SetupArguments {
     /// File with an existing recovery key
     #[arg(long, value_name = "FILE")]
     pub key: Option<PathBuf>,
-    /// Retention period for point-in-time recovery [default: the current one, or 7d]
+    /// Retention period for point-in-time recovery [default: the current one, or 7d; required if
+    /// the target has backups from an earlier setup]
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     pub keep: Option<Duration>,
     #[command(flatten)]

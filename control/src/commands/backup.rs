@@ -71,6 +71,7 @@ async fn flush(
         let is_late = |it: &&BackupProgress| it.complete_ms.is_none_or(|ms| ms < wanted_ms);
         let late: Vec<_> = status.configuration.iter().chain(stores).filter(is_late).collect();
         if late.is_empty() && status.target.is_some() {
+            note_problems(screen, &status);
             return Ok(status);
         }
         let problem = late.iter().find_map(|it| it.problem.as_deref()).map(clean);
@@ -93,6 +94,15 @@ async fn flush(
             }
             false => client.get(PATH).await?,
         };
+    }
+}
+
+/// A backup can be complete and still have a problem, such as a lost blob.
+fn note_problems(screen: &Screen, status: &BackupStatus) {
+    for progress in status.apps.iter().flat_map(|app| &app.stores) {
+        if let Some(problem) = &progress.problem {
+            screen.note(&format!("{}: {}", backups::name(progress), clean(problem)));
+        }
     }
 }
 

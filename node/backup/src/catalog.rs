@@ -23,7 +23,7 @@ pub struct Catalog {
     pub cluster: String,
     /// Without the releases of running deploys, and without what the autoscaler decided.
     pub apps: BTreeMap<String, AppRecord>,
-    /// By the store's name.
+    /// By the store's name. Without those that an unfinished restore has created.
     pub stores: BTreeMap<String, CatalogStore>,
     pub domains: BTreeMap<String, Vec<DnsRecord>>,
     pub near: BTreeMap<String, Vec<Prefix>>,
@@ -48,7 +48,9 @@ impl Catalog {
         let apps = state.apps.values().filter(|app| !app.removing);
         let apps: BTreeMap<_, _> = apps.map(|app| (app.name.clone(), settled(app))).collect();
         secrets.env.retain(|app, _| apps.contains_key(app));
-        let stores = state.databases.values().map(|store| {
+        // A later restore must not take such a store for the app's newest state.
+        let stores = state.databases.values().filter(|store| !state.is_incomplete_restore(store));
+        let stores = stores.map(|store| {
             let entry = CatalogStore {
                 owner: store.owner().to_owned(),
                 kind: store.kind,

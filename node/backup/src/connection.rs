@@ -4,10 +4,13 @@ use std::time::Duration;
 
 use rung_control_plane::state::BackupRecord;
 use rung_host::protocol::{LeaderAnswer, LeaderRequest};
+use rung_proto::api::BackupTarget;
 use rung_proto::{Code, Failure};
 use rung_repository::Repository;
 use rung_runtime::{Actor, Child, ChildSpec, Context, TaskResult, Timer};
+use tokio::sync::watch;
 
+use crate::backlog::{self, Backlog};
 use crate::{Backups, Target, trial, uploader};
 
 const RETRY_DELAY: Duration = Duration::from_secs(2);
@@ -18,7 +21,13 @@ pub(crate) fn spec(backups: &Backups) -> ChildSpec {
         cx.watch(backups.host.control.watch_state(), || Reconcile);
         cx.watch(backups.host.control.watch_leadership(), || Reconcile);
         cx.notify(Reconcile);
-        Connection { backups: backups.clone(), retry: cx.timer(|| Reconcile), leading: None }
+        Connection {
+            backups: backups.clone(),
+            retry: cx.timer(|| Reconcile),
+            leading: None,
+            backlog: watch::Sender::default(),
+            backlog_target: None,
+        }
     };
     ChildSpec::actor("backups", create).never_give_up()
 }
@@ -29,7 +38,10 @@ struct Connection {
     backups: Backups,
     retry: Timer,
     /// The children that run on the leader of the control group, and their target.
-    leading: Option<(Target, [Child; 2])>,
+    leading: Option<(Target, [Child; 3])>,
+    /// It outlives the children, since new credentials may be what ends an outage.
+    backlog: watch::Sender<Backlog>,
+    backlog_target: Option<BackupTarget>,
 }
 
 impl Actor for Connection {
@@ -38,7 +50,8 @@ impl Actor for Connection {
 
     async fn handle(&mut self, _: Reconcile, cx: &Context<Reconcile>) -> TaskResult {
         let host = &self.backups.host;
-        let target = match &host.control.state().backup {
+        let state = host.control.state();
+        let target = match &state.backup {
             Some(record) => self.target(record).await,
             None => None,
         };
@@ -47,11 +60,20 @@ impl Actor for Connection {
             known.clone_from(&target);
             differs
         });
-        let target = target.filter(|_| host.control.leadership().leader == Some(host.id));
+        let leads = host.control.leadership().leader == Some(host.id);
+        let wanted = state.backup.as_ref().filter(|_| leads).map(|record| &record.target);
+        if self.backlog_target.as_ref() != wanted {
+            (self.backlog, self.backlog_target) = (watch::Sender::default(), wanted.cloned());
+        }
+        let target = target.filter(|_| leads);
         if self.leading.as_ref().map(|(running, _)| running) != target.as_ref() {
             self.leading = None;
             self.leading = target.map(|target| {
-                let specs = [uploader::spec, trial::spec].map(|spec| spec(&self.backups, &target));
+                let specs = [
+                    backlog::spec(&self.backups, &self.backlog),
+                    uploader::spec(&self.backups, &target, &self.backlog),
+                    trial::spec(&self.backups, &target),
+                ];
                 (target, specs.map(|spec| cx.child(spec.never_give_up())))
             });
         }

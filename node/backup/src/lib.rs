@@ -6,6 +6,7 @@
 //!
 //! `docs/design/backups.md` describes the layout of a target.
 
+mod backlog;
 mod catalog;
 mod connection;
 mod peers;

@@ -14,7 +14,7 @@ use rung_proto::{Code, Failure, Role};
 use rung_repository::Repository;
 
 use crate::peers::{self, PeerRequest};
-use crate::{Backups, restore, status};
+use crate::{Backups, Catalog, restore, status};
 
 const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 const BACKUPS_SINCE: u32 = 10;
@@ -33,23 +33,33 @@ pub(crate) async fn answer(backups: &Backups, request: RoleRequest) -> Result<By
     }
 }
 
-fn current(backups: &Backups) -> BackupStatus {
+pub(crate) fn current(backups: &Backups) -> BackupStatus {
     status::status(&backups.host.control.state(), &backups.host.view(), now_ms())
 }
 
+/// A `keep_ms` of 0 means that the operator has not specified the retention.
 async fn claim(backups: &Backups, setup: BackupSetup) -> Result<BackupTarget, Failure> {
     let state = backups.host.control.state();
     if state.format < BACKUPS_SINCE {
         let waited_for = formats::waited_for(&state, &backups.host.view());
         return Err(formats::not_yet("an off-site backup", &waited_for));
     }
-    Repository::claim(&setup.target, &setup.secrets, state.cluster.id, &state.cluster.name).await?;
+    let cluster = &state.cluster;
+    let repository =
+        Repository::claim(&setup.target, &setup.secrets, cluster.id, &cluster.name).await?;
+    let is_current = state.backup.as_ref().is_some_and(|record| record.target == setup.target);
+    if setup.keep_ms == 0 && !is_current && !Catalog::times(&repository).await?.is_empty() {
+        let what = format!("{} holds earlier backups of this cluster", setup.target.url);
+        return Err(Failure::new(Code::Precondition, what)
+            .because("a default retention period could delete some of them")
+            .next("specify the retention period with --keep, such as --keep 30d"));
+    }
     Ok(setup.target)
 }
 
 /// The status has the latest clock of any node. A node that reports a backup as complete through
 /// that time, by its own clock, has everything that was acknowledged before the request.
-async fn flush(backups: &Backups) -> Result<BackupStatus, Failure> {
+pub(crate) async fn flush(backups: &Backups) -> Result<BackupStatus, Failure> {
     let (host, mut status) = (&backups.host, current(backups));
     status.target.as_ref().ok_or_else(no_backups)?;
     let (state, view) = (host.control.state(), host.view());

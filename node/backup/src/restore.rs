@@ -5,6 +5,7 @@
 
 mod bundles;
 mod cluster;
+mod freshness;
 mod recovery;
 mod runner;
 mod selection;
@@ -31,7 +32,9 @@ pub(crate) async fn request(
 ) -> Result<ChangeAnswer, Failure> {
     let AppRestoreRequest { app, at_ms, name, accept_data_loss, dry_run, requested_by } = request;
     let (host, repository) = (&backups.host, own_target(backups)?);
+    freshness::flush(backups, &app, at_ms).await?;
     let catalog = selection::catalog_with(&repository, &app, at_ms).await?;
+    freshness::check(backups, &repository, &catalog, (&app, at_ms)).await?;
     let stored = selection::stored_bundles(&repository).await?;
     let mut request = RestoreRequest {
         dry_run: true,

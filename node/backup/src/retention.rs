@@ -4,11 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use rung_control_plane::state::DatabaseRecord;
 use rung_host::clock::now_ms;
 use rung_proto::Failure;
 use rung_repository::Repository;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
+use crate::backlog::Backlog;
 use crate::catalog::BUNDLES;
 use crate::{Backups, Catalog, Target};
 
@@ -27,12 +30,17 @@ pub(crate) struct Pruner {
 
 impl Pruner {
     /// Continues a pass, if one is due.
-    pub async fn step(&mut self, backups: &Backups, target: &Target) -> Result<(), Failure> {
+    pub async fn step(
+        &mut self,
+        backups: &Backups,
+        target: &Target,
+        backlog: &watch::Sender<Backlog>,
+    ) -> Result<(), Failure> {
         if self.next_pass.is_some_and(|at| Instant::now() < at) {
             return Ok(());
         }
-        let Ok(result) = tokio::time::timeout(STEP_TIMEOUT, self.pass(backups, target)).await
-        else {
+        let pass = self.pass(backups, target, backlog);
+        let Ok(result) = tokio::time::timeout(STEP_TIMEOUT, pass).await else {
             return Ok(());
         };
         let interval = Duration::from_millis(target.keep_ms / 4).min(MAX_INTERVAL);
@@ -40,13 +48,21 @@ impl Pruner {
         result
     }
 
-    async fn pass(&mut self, backups: &Backups, target: &Target) -> Result<(), Failure> {
+    async fn pass(
+        &mut self,
+        backups: &Backups,
+        target: &Target,
+        backlog: &watch::Sender<Backlog>,
+    ) -> Result<(), Failure> {
         let repository = &target.repository;
         // Whatever is created after these listings is not deleted.
         let bundles = repository.list(BUNDLES).await?;
         let stores = repository.folders(STORES).await?;
         let (state, secrets) = backups.host.leader_requests.export().await?;
         let mut needed = references(&Catalog::of(&state, secrets));
+        // A catalog omits the stores that a restore is filling.
+        needed.extend(state.databases.values().map(DatabaseRecord::backup_folder));
+        needed.extend(backlog.borrow().catalogs.iter().flat_map(|it| &it.references).cloned());
 
         let times = Catalog::times(repository).await?;
         let (expired, retained) = split(&times, now_ms().saturating_sub(target.keep_ms));
@@ -74,7 +90,7 @@ impl Pruner {
     }
 }
 
-fn references(catalog: &Catalog) -> BTreeSet<String> {
+pub(crate) fn references(catalog: &Catalog) -> BTreeSet<String> {
     let folders = catalog.stores.values().map(|store| store.folder.clone());
     catalog.digests().into_iter().map(Catalog::bundle_name).chain(folders).collect()
 }

@@ -1,122 +1,126 @@
-//! The leader's actor that uploads a catalog whenever the configuration has changed.
+//! The leader's actor that uploads the backlog of catalogs, and their bundles.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::sync::Arc;
 
-use bytes::Bytes;
-use rung_host::clock::now_ms;
 use rung_proto::{Code, Digest, Failure};
-use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
+use rung_runtime::{Actor, ChildSpec, Context, TaskResult};
+use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
+use crate::backlog::{Backlog, PendingCatalog};
 use crate::catalog::BUNDLES;
 use crate::retention::Pruner;
-use crate::{Backups, Catalog, Reporter, Target, UPLOAD_INTERVAL};
+use crate::{Backups, Catalog, Reporter, Target};
 
-/// Changes come in bursts; one catalog covers them all.
-const DEBOUNCE: Duration = Duration::from_secs(2);
-
-pub(crate) fn spec(backups: &Backups, target: &Target) -> ChildSpec {
-    let (backups, target) = (backups.clone(), target.clone());
-    ChildSpec::actor("catalog", move |cx| {
-        cx.watch(backups.host.control.watch_state(), || Message::Changed);
-        cx.watch(backups.flushes(), || Message::Upload);
-        cx.notify(Message::Upload);
+pub(crate) fn spec(
+    backups: &Backups,
+    target: &Target,
+    backlog: &watch::Sender<Backlog>,
+) -> ChildSpec {
+    let (backups, target, backlog) = (backups.clone(), target.clone(), backlog.clone());
+    ChildSpec::actor("catalog-uploader", move |cx| {
+        // The backlog changes at least once per upload interval, which also paces retries.
+        cx.watch(backlog.subscribe(), || Upload);
+        cx.notify(Upload);
         Uploader {
             backups: backups.clone(),
             target: target.clone(),
+            backlog: backlog.clone(),
             reporter: backups.reporter("", 0, &target),
-            uploaded: None,
             pruner: Pruner::default(),
-            timer: cx.timer(|| Message::Upload),
-            is_failing: false,
+            may_lack_bundles: true,
         }
     })
 }
 
-enum Message {
-    Changed,
-    Upload,
-}
+struct Upload;
 
 struct Uploader {
     backups: Backups,
     target: Target,
+    backlog: watch::Sender<Backlog>,
     reporter: Reporter,
-    /// The newest catalog in the target, if this actor uploaded it.
-    uploaded: Option<Bytes>,
     pruner: Pruner,
-    timer: Timer,
-    is_failing: bool,
+    may_lack_bundles: bool,
 }
 
 impl Actor for Uploader {
-    type Message = Message;
+    type Message = Upload;
     const INTERRUPTIBLE: bool = true;
 
-    async fn handle(&mut self, message: Message, _: &Context<Message>) -> TaskResult {
-        match message {
-            Message::Changed if self.is_failing => {}
-            Message::Changed => self.timer.set_at_most(DEBOUNCE),
-            Message::Upload => {
-                let result = self.upload().await;
-                self.is_failing = result.is_err();
-                match result {
-                    Ok(through_ms) => self.reporter.complete(through_ms),
-                    Err(failure) => self.reporter.failed(&failure),
-                }
-                // Also after a failure, since a full target recovers only by deletions.
-                if let Err(failure) = self.pruner.step(&self.backups, &self.target).await {
-                    tracing::warn!(%failure, "expired backups were not deleted");
-                }
-                self.timer.set(UPLOAD_INTERVAL);
-            }
+    async fn handle(&mut self, _: Upload, _: &Context<Upload>) -> TaskResult {
+        match self.upload().await {
+            Ok(None) => return Ok(()),
+            Ok(Some(through_ms)) => self.reporter.complete(through_ms),
+            Err(failure) => self.reporter.failed(&failure),
+        }
+        // Also after a failure, since a full target recovers only by deletions.
+        if let Err(failure) = self.pruner.step(&self.backups, &self.target, &self.backlog).await {
+            tracing::warn!(%failure, "expired backups were not deleted");
         }
         Ok(())
     }
 }
 
 impl Uploader {
-    /// Returns the time through which the target has every change.
-    async fn upload(&mut self) -> Result<u64, Failure> {
-        let started_ms = now_ms();
-        let (state, secrets) = self.backups.host.leader_requests.export().await?;
-        let catalog = Catalog::of(&state, secrets);
-        let bytes = rung_host::role::json(&catalog)?;
-        if self.uploaded.as_ref() == Some(&bytes) {
-            return Ok(started_ms);
+    /// Returns the time through which the target has every change, or `None` before the first
+    /// catalog is taken.
+    async fn upload(&mut self) -> Result<Option<u64>, Failure> {
+        let (checked_ms, current) = loop {
+            let oldest = {
+                let backlog = self.backlog.borrow();
+                match backlog.catalogs.front() {
+                    Some(oldest) => Arc::clone(oldest),
+                    None => break (backlog.checked_ms.clone(), backlog.current_digests.clone()),
+                }
+            };
+            self.upload_catalog(&oldest).await?;
+            // Without a notification, which would only wake this actor.
+            self.backlog.send_if_modified(|backlog| {
+                backlog.catalogs.retain(|catalog| !Arc::ptr_eq(catalog, &oldest));
+                false
+            });
+        };
+        if self.may_lack_bundles && checked_ms.is_some() {
+            if let Some(unavailable) = self.upload_bundles(&current).await? {
+                return Err(unavailable);
+            }
+            self.may_lack_bundles = false;
         }
-        // An upload that fails may still have reached the target.
-        self.uploaded = None;
-        self.upload_bundles(&catalog).await?;
+        checked_ms.transpose()
+    }
+
+    async fn upload_catalog(&mut self, catalog: &PendingCatalog) -> Result<(), Failure> {
+        // The loss of a release must not keep everything else from being backed up.
+        if let Some(failure) = self.upload_bundles(&catalog.digests).await? {
+            tracing::warn!(%failure, "a release is not backed up");
+            self.may_lack_bundles = true;
+        }
         let repository = &self.target.repository;
         // The clock of the previous leader may have been ahead.
         let after = Catalog::times(repository).await?.last().map_or(0, |newest| newest + 1);
-        repository.put(&Catalog::name(started_ms.max(after)), bytes.clone()).await?;
-        self.uploaded = Some(bytes);
-        Ok(started_ms)
+        let name = Catalog::name(catalog.taken_ms.max(after));
+        Ok(repository.put(&name, catalog.bytes.clone()).await?)
     }
 
-    /// Uploads the bundles of a catalog, which must precede it.
-    async fn upload_bundles(&self, catalog: &Catalog) -> Result<(), Failure> {
+    /// Uploads the bundles that the target lacks. If no node provides one, it continues with the
+    /// others and returns the reason.
+    async fn upload_bundles(&self, digests: &BTreeSet<Digest>) -> Result<Option<Failure>, Failure> {
         let stored = self.target.repository.list(BUNDLES).await?;
         let stored: BTreeSet<String> = stored.into_iter().map(|entry| entry.name).collect();
-        let current = catalog.current_digests();
-        for digest in catalog.digests() {
+        let mut unavailable = None;
+        for &digest in digests {
             let name = Catalog::bundle_name(digest);
             if stored.contains(&name) {
                 continue;
             }
             match self.open_bundle(digest).await {
                 Ok(file) => self.target.repository.put_reader(&name, Box::new(file)).await?,
-                // The loss of an old release must not keep everything else from being backed up.
-                Err(failure) if !current.contains(&digest) => {
-                    tracing::warn!(%failure, "an earlier release is not backed up");
-                }
-                Err(failure) => return Err(failure),
+                Err(failure) => unavailable = Some(failure),
             }
         }
-        Ok(())
+        Ok(unavailable)
     }
 
     async fn open_bundle(&self, digest: Digest) -> Result<std::fs::File, Failure> {

@@ -15,7 +15,7 @@ use crate::databases::postgres;
 use crate::operation::{OperationRecord, Progress, Work};
 use crate::sealed::Sealed;
 use crate::state::{
-    AppRecord, PostgresRecord, ReleaseRecord, Scale, State, StoreKind, WorkerRecord,
+    AppRecord, DatabaseRecord, PostgresRecord, ReleaseRecord, Scale, State, StoreKind, WorkerRecord,
 };
 use crate::view::View;
 
@@ -176,6 +176,22 @@ impl State {
     /// Whether a restore under this name would replace something.
     pub fn has_app_or_store(&self, name: &str) -> bool {
         self.apps.contains_key(name) || self.databases.values().any(|store| store.owner() == name)
+    }
+
+    /// Whether a running restore has created the store, and may still remove it again.
+    pub fn is_incomplete_restore(&self, store: &DatabaseRecord) -> bool {
+        let fills = |work: &Work| match work {
+            Work::Restore(job) => {
+                matches!(&job.task, RestoreTask::Store(it) if it.store == store.name)
+            }
+            _ => false,
+        };
+        self.operations.values().any(|it| {
+            !it.state.is_finished()
+                && it.created_ms <= store.created_ms
+                && it.steps.iter().any(|step| fills(&step.work))
+                && !it.has_restored_app()
+        })
     }
 
     /// The releases that running restores are going to add. Their bundles must be retained.

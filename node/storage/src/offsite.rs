@@ -11,6 +11,7 @@ mod marker;
 mod points;
 mod restore;
 mod retention;
+mod space;
 mod spool;
 mod uploader;
 
@@ -35,6 +36,7 @@ use crate::replicas::{ReplicaRecord, Storage};
 use crate::work::{ScratchDir, blocking};
 
 pub use restore::{Rebuilt, ranges, rebuild};
+pub use space::require_space;
 
 /// Backs up data that a kind of store keeps outside its shard, such as the blobs of a bucket.
 pub trait ExternalData: Send + Sync {

@@ -122,6 +122,8 @@ fn an_app_is_restored_as_a_copy_in_place_and_after_its_removal() {
     site.restore(&["shop"]).expect(5).saying("--accept-data-loss");
     site.restore(&["nothing"]).expect(5).saying("no app or database nothing");
     site.restore(&["shop", "--as", "x", "--at", "2001-01-01T00:00:00Z"]).expect(5);
+    let soon = format!("{:.3}", jiff::Timestamp::now() + jiff::SignedDuration::from_secs(55));
+    site.restore(&["shop", "--as", "x", "--at", &soon]).expect(5).saying("its newest point");
     site.restore(&["shop", "--as", "copy", "--dry-run"]).expect(3).saying("restore the database");
     site.restore(&["shop", "--as", "copy", "--at", &before]).expect(0).saying("as of 20");
     site.expect_page("n1", "copy.localhost", "one old");
@@ -157,6 +159,8 @@ fn bad_input_leaves_the_data_directory_alone() {
     let mut site = Site::start();
     let (other, other_key) = (format!("{}2", site.target), format!("{}2", site.key));
     site.cluster.ctl(&["backup", "setup", &other, "--key-out", &other_key]).expect(0);
+    let again = ["backup", "setup", &site.target, "--key", &site.key];
+    site.cluster.ctl(&again).expect(5).saying("--keep");
     site.cluster.kill("n1");
     let good = ["--restore", &site.target, "--key", &site.key];
     let seed = site.cluster.mesh("n1");

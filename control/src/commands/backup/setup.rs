@@ -53,7 +53,9 @@ pub async fn run(screen: &Screen, client: &Client, args: SetupArguments) -> Resu
             path.display()
         ));
     }
-    let _: BackupTarget = client.long_change(&format!("{PATH}/claim"), &setup).await?;
+    // Without --keep, the node refuses a target whose earlier backups a default could delete.
+    let claim = BackupSetup { keep_ms: args.keep.map_or(0, millis), ..setup };
+    let _: BackupTarget = client.long_change(&format!("{PATH}/claim"), &claim).await?;
     let exit = mutation::run(screen, client, change, &args.options).await?;
     screen.note("the first upload has begun; `ctl backup now` waits for it");
     Ok(exit)

@@ -61,7 +61,8 @@ fn retention(keep_ms: u64) -> Result<u64, Failure> {
 fn resume(app: Option<&str>, state: &State) -> Result<Planned, Failure> {
     let apps = match app {
         Some(name) => vec![find_app(name, state)?],
-        None => state.apps.values().collect(),
+        // An app whose data may be half replaced starts only if it is named.
+        None => state.apps.values().filter(|app| !app.restoring).collect(),
     };
     let names: Vec<&str> =
         apps.iter().filter(|app| app.paused || app.restoring).map(|app| &*app.name).collect();

@@ -81,9 +81,15 @@ impl World {
     }
 
     fn resume(&mut self) {
-        let change = Change::Backup { change: BackupChange::Resume { app: None } };
+        self.resume_app(None);
+    }
+
+    fn resume_app(&mut self, app: Option<&str>) {
+        let change = Change::Backup { change: BackupChange::Resume { app: app.map(Into::into) } };
         let new = plan::plan(&change, Prepared::default(), &self.machine.state, &self.view);
-        self.apply(Command::StartOperation(Box::new(new.unwrap().unwrap())));
+        if let Some(new) = new.unwrap() {
+            self.apply(Command::StartOperation(Box::new(new)));
+        }
         self.settle();
     }
 
@@ -204,7 +210,23 @@ fn a_half_replaced_app_stays_stopped_until_an_operator_decides() {
     assert_eq!(world.processes(), [0, 0]);
     assert!(warnings(&world.machine.state)[0].contains("did not finish"));
     world.resume();
+    assert_eq!(world.processes(), [0, 0]);
+    world.resume_app(Some("shop"));
     assert_eq!(world.processes(), [2, 3]);
+}
+
+#[test]
+fn new_stores_are_incomplete_until_their_restore_has_finished() {
+    let incomplete = |world: &World| {
+        let state = &world.machine.state;
+        state.databases.values().filter(|store| state.is_incomplete_restore(store)).count()
+    };
+    let mut world = World { is_working: false, ..World::new() };
+    world.restore(&backup()).unwrap();
+    assert_eq!(incomplete(&world), 2);
+    world.is_working = true;
+    world.settle();
+    assert_eq!((incomplete(&world), world.machine.state.databases.len()), (0, 2));
 }
 
 #[test]

@@ -4,10 +4,11 @@ use std::ops::RangeInclusive;
 
 use super::index::{Chain, ShardIndex, StoreIndex, Unrestorable};
 
-/// How often the marker of an idle shard is renewed.
+/// How often the marker of an idle store with one shard is renewed. The shards of other stores
+/// renew theirs in every round.
 pub const IDLE_MARKER_MS: u64 = 300_000;
-/// A shard whose backup ends this long before another one's is stalled, not idle.
-const MAX_LAG_MS: u64 = IDLE_MARKER_MS + 120_000;
+/// A shard whose backup ends this long before another one's is stalled.
+const MAX_LAG_MS: u64 = 90_000;
 /// How far to step back when rows were moving between shards as their backups ended.
 const FALLBACKS_MS: [u64; 3] = [0, 60_000, 600_000];
 
@@ -117,13 +118,13 @@ mod tests {
     }
 
     #[test]
-    fn an_idle_shard_does_not_hold_back_the_newest_point_but_a_stalled_one_does() {
+    fn a_late_round_does_not_hold_back_the_newest_point_but_a_stalled_shard_does() {
         let ending = |ms| index([base(1, 1, 100), marker(1, 1, ms)]);
-        let idle = store([ending(1000 + IDLE_MARKER_MS), ending(1000)]);
-        assert_eq!(planned(&idle, None), (1000 + IDLE_MARKER_MS, vec![1, 0]));
-        assert_eq!(idle.fallbacks(1000 + IDLE_MARKER_MS)[0], 1000);
-        assert!(idle.fallbacks(500).is_empty());
-        assert_eq!(planned(&store([ending(9_000_000), ending(1000)]), None).0, 1000);
+        let late = store([ending(91_000), ending(1000)]);
+        assert_eq!(planned(&late, None), (91_000, vec![1, 0]));
+        assert_eq!(late.fallbacks(91_000)[0], 1000);
+        assert!(late.fallbacks(500).is_empty());
+        assert_eq!(planned(&store([ending(91_001), ending(1000)]), None).0, 1000);
     }
 
     #[test]

@@ -16,6 +16,7 @@ use rusqlite::Connection;
 
 use super::index::{self, Chain, StoreIndex, Unrestorable};
 use super::points::Plan;
+use super::space::{decompressed_bytes, require_space, stored_bytes};
 use super::{archive_failure, disk_failure, list_store};
 use crate::archive::{extract, is_split};
 use crate::backup;
@@ -23,6 +24,8 @@ use crate::replicas::Storage;
 use crate::work::{ScratchDir, blocking};
 
 const PARALLEL_DOWNLOADS: usize = 8;
+/// The part of a base that precedes its compressed pages.
+const BASE_HEADER_BYTES: u64 = 104;
 
 /// A store at one point in time, as a checked SQLite file. Dropping it deletes the file.
 pub struct Rebuilt {
@@ -110,6 +113,9 @@ async fn build(
     }
     let first = file_of(0);
     blocking(move || {
+        let others = files.iter().filter(|it| **it != first).map(|it| stored_bytes(it));
+        // The rows of the other shards, and a journal.
+        require_space(&first, 2 * others.sum::<Result<u64, Failure>>()?)?;
         if !join(&first, &files)? {
             return Ok(None);
         }
@@ -129,15 +135,16 @@ async fn replay(
     let work = output.with_extension("work");
     let created = work.clone();
     blocking(move || std::fs::create_dir(created).map_err(disk_failure)).await?;
-    let (base, pages) =
-        (download(folder, chain.base.name.clone(), &work).await?, work.join("pages"));
+    let base = download(folder, chain.base.name.clone(), chain.base.bytes, &work).await?;
+    let pages = work.join("pages");
     let mut replay = blocking(move || {
+        require_space(&base, decompressed_bytes(&base, BASE_HEADER_BYTES)?)?;
         let replay = Replay::from_base(&base, &pages).map_err(archive_failure)?;
         remove(&base).map(|()| Box::new(replay))
     })
     .await?;
-    let names: Vec<String> = chain.entries.iter().map(|file| file.name.clone()).collect();
-    let downloads = stream::iter(names).map(|name| download(folder, name, &work));
+    let files: Vec<_> = chain.entries.iter().map(|file| (file.name.clone(), file.bytes)).collect();
+    let downloads = stream::iter(files).map(|(name, bytes)| download(folder, name, bytes, &work));
     let mut downloads = downloads.buffered(PARALLEL_DOWNLOADS);
     while let Some(compressed) = downloads.next().await {
         let compressed = compressed?;
@@ -153,13 +160,21 @@ async fn replay(
     }
     drop(downloads);
     blocking(move || {
+        require_space(&work, stored_bytes(&work.join("pages"))?)?;
         extract(&replay.finish(), &output).map_err(|it| disk_failure(std::io::Error::other(it)))?;
         std::fs::remove_dir_all(work.join("pages")).map_err(disk_failure)
     })
     .await
 }
 
-async fn download(folder: &Repository, name: String, dir: &Path) -> Result<PathBuf, Failure> {
+async fn download(
+    folder: &Repository,
+    name: String,
+    bytes: u64,
+    dir: &Path,
+) -> Result<PathBuf, Failure> {
+    let checked = dir.to_owned();
+    blocking(move || require_space(&checked, bytes)).await?;
     let path = dir.join(name.rsplit('/').next().unwrap_or(&name));
     folder.get_file(&name, &path).await?;
     Ok(path)
@@ -167,6 +182,8 @@ async fn download(folder: &Repository, name: String, dir: &Path) -> Result<PathB
 
 /// Returns whether the point lies within the file.
 fn apply(replay: &mut Replay, compressed: &Path, point_ms: u64) -> Result<bool, Failure> {
+    // The decompressed file, and the pages that it changes.
+    require_space(compressed, 2 * decompressed_bytes(compressed, 0)?)?;
     let path = compressed.with_extension("");
     let decompress = || zstd::stream::copy_decode(File::open(compressed)?, File::create(&path)?);
     decompress().map_err(disk_failure)?;

@@ -46,6 +46,14 @@ pub struct Source {
     pub external: Option<Arc<dyn ExternalData>>,
 }
 
+impl Source {
+    /// A restore can join shards only if it can distinguish an idle one from a stalled one.
+    fn is_sharded(&self) -> bool {
+        let state = self.storage.host.control.state();
+        state.databases.get(&self.record.database).is_some_and(|store| store.shards.len() > 1)
+    }
+}
+
 #[derive(Clone, Copy)]
 struct Round {
     /// Everything that was acknowledged before this time is at or below `sequence`.
@@ -238,7 +246,7 @@ impl Uploader {
             let is_current = |marker: Marker| {
                 marker.sequence == sequence && complete_ms < marker.complete_ms + IDLE_MARKER_MS
             };
-            if round.is_flush || !chain.marker.is_some_and(is_current) {
+            if round.is_flush || self.source.is_sharded() || !chain.marker.is_some_and(is_current) {
                 let marker = Marker::write(&self.folder, end, complete_ms, chain.marker).await?;
                 chain.marker = Some(marker);
             }

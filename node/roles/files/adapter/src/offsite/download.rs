@@ -1,5 +1,6 @@
 //! Downloads the blobs of a restore within a bounded amount of scratch space.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
 use std::path::PathBuf;
@@ -7,8 +8,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use rung_files::{Blob, StoredObject};
 use rung_proto::{Code, Failure};
-use rung_repository::Repository;
+use rung_repository::{Repository, RepositoryError};
 use rung_storage::blocking;
+use rung_storage::offsite::require_space;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::blob_name;
@@ -21,16 +23,34 @@ const MAX_CACHE_BYTES: u64 = 256 << 20;
 pub(super) struct Downloads {
     folder: Repository,
     dir: PathBuf,
+    /// The ids of the blobs that the uploader has recorded as lost.
+    lost: BTreeSet<String>,
     active: Semaphore,
     cache_free: AtomicU64,
     count: AtomicU64,
 }
 
 impl Downloads {
-    pub fn new(folder: Repository, dir: PathBuf) -> Self {
+    pub fn new(folder: Repository, dir: PathBuf, lost: BTreeSet<String>) -> Self {
         let (active, cache_free) =
             (Semaphore::new(MAX_ACTIVE_MIB as usize), MAX_CACHE_BYTES.into());
-        Self { folder, dir, active, cache_free, count: AtomicU64::new(0) }
+        Self { folder, dir, lost, active, cache_free, count: AtomicU64::new(0) }
+    }
+
+    /// Whether the target lacks a blob of the object because the cluster had lost it.
+    pub async fn is_lost(&self, object: &StoredObject) -> Result<bool, Failure> {
+        for blob in object.blobs() {
+            if !self.lost.contains(&blob.id.to_string()) {
+                continue;
+            }
+            // It may have returned with a node, and been uploaded later.
+            match self.folder.get(&blob_name(blob.id), 0).await {
+                Err(error) if error.is_not_found() => return Ok(true),
+                Ok(_) | Err(RepositoryError::TooLarge { .. }) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(false)
     }
 
     /// Waits for the space to download an object's blobs one after another.
@@ -40,8 +60,14 @@ impl Downloads {
         self.active.acquire_many(mib.min(MAX_ACTIVE_MIB)).await.ok()
     }
 
-    /// Checks that all blobs of an object are in the target and authentic.
+    /// Checks that all blobs of an object are in the target and authentic. A lost object is
+    /// only logged.
     pub async fn verify(&self, object: &StoredObject) -> Result<(), Failure> {
+        if self.is_lost(object).await? {
+            let key = &object.object.key;
+            tracing::error!(?key, "the restore skips an object that was lost before its backup");
+            return Ok(());
+        }
         let _space = self.reserve(object).await;
         for &blob in object.blobs() {
             let (path, cached) = (self.download(object, blob).await?, self.cached(blob));
@@ -72,6 +98,9 @@ impl Downloads {
 
     async fn download(&self, object: &StoredObject, blob: Blob) -> Result<PathBuf, Failure> {
         let what = format!("the backup cannot restore the object {:?}", object.object.key);
+        let active_mib = u64::from(MAX_ACTIVE_MIB) - self.active.available_permits() as u64;
+        let (dir, bytes) = (self.dir.clone(), blob.file_size().max(active_mib << 20));
+        blocking(move || require_space(&dir, bytes)).await?;
         // Objects may share a blob.
         let path =
             self.dir.join(format!("download-{}", self.count.fetch_add(1, Ordering::Relaxed)));

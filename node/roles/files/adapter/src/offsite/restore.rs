@@ -15,7 +15,7 @@ use rung_storage::{Storage, blocking};
 
 use super::diff::{self, Changes, Page};
 use super::download::Downloads;
-use super::{app_of, audit, bucket_failure};
+use super::{app_of, audit, bucket_failure, upload};
 
 const PARALLEL_OBJECTS: usize = 16;
 
@@ -36,7 +36,8 @@ impl Point {
         let metadata = offsite::rebuild(storage, &folder, at).await?;
         let path = metadata.path.clone();
         let snapshot = blocking(move || Snapshot::open(&path).map_err(bucket_failure)).await?;
-        let downloads = Downloads::new(folder, metadata.dir().to_owned());
+        let lost = upload::lost_blobs(&folder).await?;
+        let downloads = Downloads::new(folder, metadata.dir().to_owned(), lost);
         Ok(Self { snapshot: Arc::new(Mutex::new(snapshot)), downloads, metadata })
     }
 
@@ -99,6 +100,9 @@ impl Point {
     }
 
     async fn write(&self, files: &Files, app: &str, object: StoredObject) -> Result<(), Failure> {
+        if self.downloads.is_lost(&object).await? {
+            return Ok(());
+        }
         let _space = self.downloads.reserve(&object).await;
         let open = |blob| self.downloads.open(&object, blob).map_err(ImportError);
         files.import_from(app, &object, open).await.map(drop).map_err(|error| error.0)

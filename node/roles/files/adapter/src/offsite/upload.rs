@@ -22,6 +22,7 @@ pub(super) const PARALLEL_UPLOADS: usize = 4;
 /// How often a long upload saves its progress for a successor.
 const SAVE_INTERVAL: Duration = Duration::from_secs(10);
 const MAX_LOST: usize = 1000;
+const MAX_EVER_LOST: usize = 10_000;
 
 pub(super) struct Blobs(pub Files);
 
@@ -45,6 +46,15 @@ pub(super) struct Progress {
     pub through: u64,
     /// Ids of blobs that no replica could provide.
     pub lost: BTreeSet<String>,
+    /// Also those that the bucket no longer has, since earlier points still refer to them.
+    pub ever_lost: BTreeSet<String>,
+}
+
+/// The ids of the blobs that the uploader has recorded as lost.
+pub(super) async fn lost_blobs(folder: &Repository) -> Result<BTreeSet<String>, Failure> {
+    let Progress { mut lost, ever_lost, .. } = read_record(folder, PROGRESS).await?;
+    lost.extend(ever_lost);
+    Ok(lost)
 }
 
 /// What the uploader shares with its audits.
@@ -66,6 +76,9 @@ impl BucketBackup {
                 self.progress.send_modify(|progress| {
                     if progress.lost.len() < MAX_LOST {
                         progress.lost.insert(blob.id.to_string());
+                    }
+                    if progress.ever_lost.len() < MAX_EVER_LOST {
+                        progress.ever_lost.insert(blob.id.to_string());
                     }
                 });
                 Ok(())
@@ -157,7 +170,7 @@ impl ExternalUploader for BlobUploader {
         let (example, count) = (progress.lost.first()?, progress.lost.len());
         let failure = Failure::new(Code::DataCorrupt, "the backup lacks blobs that were lost")
             .because(format!("no replica has {count} of them, such as {example}"))
-            .next("delete or replace the objects that cannot be read; later points restore again");
+            .next("delete or replace the objects that cannot be read; a restore skips them");
         Some(failure)
     }
 }
