@@ -115,7 +115,6 @@ fn create_site(cluster: &Cluster) -> String {
     cluster.ctl(&["cert", "add", &chain, &key]).expect(0);
     cluster.ctl(&["dns", "set", "shop.test", "MX", "10 mail.other.test."]).expect(0);
     cluster.wait_serving("shop", 2);
-    cluster.wait_serving("ledger", 2);
     chain
 }
 
