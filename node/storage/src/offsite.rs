@@ -11,6 +11,7 @@ mod marker;
 mod points;
 mod restore;
 mod retention;
+mod round;
 mod space;
 mod spool;
 mod uploader;

@@ -89,7 +89,12 @@ impl Site {
     fn sql(&self, database: &str, statement: &str) -> String {
         let mut psql = Command::new("psql");
         psql.args(["-XAtc", statement, &self.cluster.url(&self.node, database)]);
-        run(&mut psql, SOON).expect(0).stdout.trim().to_owned()
+        // A change of the primary aborts a transaction without any effect.
+        let is_aborted = |it: &Run| it.says("nothing was changed") || it.says("nothing of it");
+        let ended = until("the statement is not aborted", SOON, || {
+            Some(run(&mut psql, SOON)).filter(|it| !is_aborted(it))
+        });
+        ended.expect(0).stdout.trim().to_owned()
     }
 
     /// Adds 100 rows, a job and a file, and overwrites the file `latest`. Returns a time after

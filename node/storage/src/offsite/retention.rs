@@ -55,6 +55,13 @@ impl Retention {
         self.shards = shards;
     }
 
+    /// Repeats a failed pass at the next opportunity.
+    pub fn retry(&mut self) {
+        if self.failure.is_some() {
+            self.due_ms = 0;
+        }
+    }
+
     /// Collects the result of a finished pass. Returns whether it found the chain broken.
     pub async fn found_broken_chain(&mut self) -> bool {
         let Some(task) = self.running.take_if(|task| task.is_finished()) else { return false };

@@ -1,7 +1,4 @@
 //! Uploads the archive of one shard, in rounds.
-//!
-//! A round notes the time, confirms the newest commit with a quorum, and uploads the log through
-//! that commit. The backup is then complete up to the noted time.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -12,7 +9,7 @@ use rung_host::clock::now_ms;
 use rung_pages::archive::ArchiveId;
 use rung_proto::{Code, Failure};
 use rung_repository::Repository;
-use rung_shard::{Cancel, ReadLevel, Shard};
+use rung_shard::Shard;
 use tokio::time::{Instant, sleep};
 
 use super::base::{Base, BaseUpload};
@@ -20,6 +17,7 @@ use super::index::{self, COMPRESSED};
 use super::marker::Marker;
 use super::points::IDLE_MARKER_MS;
 use super::retention::Retention;
+use super::round::{CONFIRM_TIMEOUT, Round};
 use super::spool::Spool;
 use super::{ExternalData, ExternalSource, ExternalUploader, disk_failure, list_shard};
 use crate::replicas::{ReplicaRecord, Storage};
@@ -28,7 +26,6 @@ use crate::work::blocking;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval while a round or a base is in progress.
 const BUSY_INTERVAL: Duration = Duration::from_millis(100);
-const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the log may lack entries that the replica has already applied.
 const LOG_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_READS_PER_STEP: usize = 16;
@@ -52,16 +49,6 @@ impl Source {
         let state = self.storage.host.control.state();
         state.databases.get(&self.record.database).is_some_and(|store| store.shards.len() > 1)
     }
-}
-
-#[derive(Clone, Copy)]
-struct Round {
-    /// Everything that was acknowledged before this time is at or below `sequence`.
-    started_ms: u64,
-    sequence: u64,
-    log_index: u64,
-    /// Whether to write a marker even if nothing has changed.
-    is_flush: bool,
 }
 
 /// The chain in the target that the spool continues.
@@ -93,6 +80,8 @@ pub struct Uploader {
 impl Uploader {
     /// Continues the chain in the target, if it is intact.
     pub async fn open(source: Source) -> Result<Self, Failure> {
+        // Before the listing, because the previous uploader may still be finishing its work.
+        let round = Round::begin(&source.shard, true).await?;
         let ReplicaRecord { database, shard, generation, group, .. } = source.record.clone();
         let folder = source.folder.folder(&index::shard_folder(shard));
         let folder = folder.folder(&index::generation_folder(generation));
@@ -123,14 +112,15 @@ impl Uploader {
             base: None,
             base_failure: None,
             next_base: Instant::now(),
-            round: None,
-            next_round: Instant::now(),
-            is_flush_due: true,
+            round: Some(round),
+            next_round: Instant::now() + UPLOAD_INTERVAL,
+            is_flush_due: false,
             retention: Retention::default(),
         })
     }
 
     pub fn flush(&mut self) {
+        self.retention.retry();
         self.is_flush_due = true;
     }
 
@@ -142,12 +132,18 @@ impl Uploader {
     /// Does the work that is due. Returns the delay until the next step.
     pub async fn step(&mut self, reporter: &mut Reporter) -> Result<Duration, Failure> {
         self.poll_base(reporter).await?;
+        let had_failed = self.retention.failure.is_some();
         if self.retention.found_broken_chain().await && self.chain.take().is_some() {
             tracing::warn!("files are missing from the backup, which continues with a new base");
             self.next_round = Instant::now();
         }
+        // The next round withdraws the reported problem.
+        if had_failed && self.retention.failure.is_none() {
+            self.next_round = Instant::now();
+        }
         if self.round.is_none() && (self.is_flush_due || self.next_round <= Instant::now()) {
-            self.round = Some(self.begin_round().await?);
+            self.round = Some(Round::begin(&self.source.shard, self.is_flush_due).await?);
+            (self.next_round, self.is_flush_due) = (Instant::now() + UPLOAD_INTERVAL, false);
         }
         let has_more = self.upload_log(reporter).await?;
         if let Some(round) = self.round.filter(|round| self.has_spooled(round)) {
@@ -160,18 +156,6 @@ impl Uploader {
             (false, true) => BUSY_INTERVAL,
             (false, false) => POLL_INTERVAL,
         })
-    }
-
-    async fn begin_round(&mut self) -> Result<Round, Failure> {
-        let (shard, started_ms, cancel) = (&self.source.shard, now_ms(), Cancel::new());
-        let read = shard.read(ReadLevel::Linearizable, CONFIRM_TIMEOUT, &cancel, |_, _| ());
-        let ((), token) = read.await.map_err(|error| {
-            Failure::new(Code::NoQuorum, "the newest commit cannot be confirmed").because(error)
-        })?;
-        let log_index = shard.group().status().borrow().applied.map_or(0, |it| it.index);
-        self.next_round = Instant::now() + UPLOAD_INTERVAL;
-        let is_flush = std::mem::take(&mut self.is_flush_due);
-        Ok(Round { started_ms, sequence: token.sequence, log_index, is_flush })
     }
 
     /// Whether finished files have the round's commits, or only a new base can provide them.
