@@ -148,6 +148,11 @@ fn create(
     }
     clear_interrupted(data, known.as_ref())?;
     let (cluster, node) = (ClusterId::random(), NodeId::random());
+    // First, or the next start would take an interrupted one for a node that has lost this file.
+    data.write_json(
+        "node.json",
+        &NodeFile { node, settings: settings.clone(), joined: false, joining: None },
+    )?;
     let failed = |error: IdentityError| identity_failure(&error);
     let authority = CertificateAuthority::create(cluster).map_err(failed)?;
     let keys = KeyPair::load_or_create(&data.make_private_dir(IDENTITY_DIR)?).map_err(failed)?;
@@ -186,10 +191,6 @@ fn create(
         ca_key: key.seal(CA_PURPOSE, &authority.to_secret_bytes()),
         format: FORMAT,
     };
-    data.write_json(
-        "node.json",
-        &NodeFile { node, settings: settings.clone(), joined: false, joining: None },
-    )?;
     let creation = Some(Creation { command, key });
     Ok(Beginning { node, settings, identity, contacts: Vec::new(), creation })
 }
