@@ -144,7 +144,9 @@ async fn run(
         };
         tracing::warn!(job = key, %failure, "a step of a restore failed");
         attempts += 1;
-        let may_pass = is_transient(&failure) || failure.code == Code::Internal;
+        // A store reports an election, or a change of its members, as a failed precondition.
+        let may_pass =
+            is_transient(&failure) || matches!(failure.code, Code::Internal | Code::Precondition);
         if may_pass {
             sleep(RETRY_DELAY).await;
         }
