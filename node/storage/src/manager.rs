@@ -85,6 +85,7 @@ impl Actor for Manager {
             }
             storage.put(replica);
         }
+        storage.is_loaded.send_replace(true);
         Ok(())
     }
 

@@ -252,18 +252,14 @@ impl Storage {
     /// Keeps the files of a copy that cannot be read, for whoever wants to try.
     fn put_aside(&self, record: &ReplicaRecord) -> Result<(), Failure> {
         let dir = self.host.data.make_private_dir(tail::DIRECTORY)?;
-        let ReplicaRecord { database, shard, generation, .. } = record;
-        let aside = dir.join(format!("{database}-{shard}-g{generation}-unreadable"));
-        match std::fs::rename(self.files(record.group), &aside) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                Err(Failure::new(Code::DiskFailed, "a copy could not be put aside").because(error))
-            }
-            _ => {
-                let aside = aside.display();
-                tracing::error!(database, %aside, "a copy cannot be read and was put aside");
-                Ok(())
-            }
+        let aside = tail::put_aside(&self.files(record.group), &dir, record).map_err(|error| {
+            Failure::new(Code::DiskFailed, "a copy could not be put aside").because(error)
+        })?;
+        if let Some(aside) = aside {
+            let (database, aside) = (&record.database, aside.display());
+            tracing::error!(database, %aside, "a copy cannot be read and was put aside");
         }
+        Ok(())
     }
 
     fn files(&self, group: GroupId) -> PathBuf {

@@ -72,6 +72,8 @@ pub struct Storage {
     pub backups: Backups,
     /// Also marked as changed when a replica changes its role.
     pub(crate) replicas: ByGroup<LocalReplica>,
+    /// Whether `replicas` includes those that were on disk when the node started.
+    pub(crate) is_loaded: watch::Sender<bool>,
     pub(crate) directories: Arc<Directories>,
     /// The archives that this node writes.
     pub(crate) archives: ByGroup<ArchiveStatus>,
@@ -90,6 +92,7 @@ impl Storage {
             host: Arc::clone(host),
             backups: backups.clone(),
             replicas: ByGroup::default(),
+            is_loaded: watch::Sender::new(false),
             directories: Arc::default(),
             archives: ByGroup::default(),
             scrubs: ByGroup::default(),
@@ -121,6 +124,13 @@ impl Storage {
         self.replicas.send_modify(|all| drop(all.insert(replica.record.group, replica)));
     }
 
+    /// Waits until the replicas on disk are registered. Before that, the absence of a replica
+    /// proves nothing.
+    pub async fn replicas_loaded(&self) {
+        // It cannot fail, because `self` holds the sender.
+        let _ = self.is_loaded.subscribe().wait_for(|is_loaded| *is_loaded).await;
+    }
+
     pub fn replicas(&self) -> Vec<LocalReplica> {
         self.replicas.borrow().values().cloned().collect()
     }
@@ -144,17 +154,15 @@ impl Storage {
     /// Whether this node may have writes of a store that its `current` group lacks: a replica of an
     /// earlier generation, or the file that such a replica leaves behind.
     pub async fn has_unreplicated_writes(&self, store: &str, current: GroupId) -> bool {
+        self.replicas_loaded().await;
         let is_former =
             |it: &LocalReplica| it.record.database == store && it.record.group != current;
         // The file is written before the replica is removed, so this order misses neither.
         if self.replicas().iter().any(is_former) {
             return true;
         }
-        let dir = self.host.data.join(tail::DIRECTORY);
-        let tails = tokio::task::spawn_blocking(move || tail::list(&dir, "")).await;
-        tails.map_or(true, |all| {
-            all.iter().any(|it| it.database == store && it.replayed_ms.is_none())
-        })
+        let (dir, store) = (self.host.data.join(tail::DIRECTORY), store.to_owned());
+        tokio::task::spawn_blocking(move || tail::has_writes_of(&dir, &store)).await.unwrap_or(true)
     }
 
     /// The directory with the files of an open replica.

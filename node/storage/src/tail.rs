@@ -27,6 +27,7 @@ use rusqlite::backup::Backup;
 use tokio::runtime::Handle;
 
 use crate::recover::position;
+use crate::replicas::ReplicaRecord;
 
 pub use replay::replay;
 
@@ -35,6 +36,7 @@ pub const DIRECTORY: &str = "tails";
 const SUFFIX: &str = ".tail";
 /// Beside a tail that was replayed.
 const REPLAYED: &str = ".replayed";
+const UNREADABLE: &str = "-unreadable";
 /// Tails that are listed.
 const MOST: usize = 256;
 /// Of a header, in bytes.
@@ -99,12 +101,38 @@ pub fn extract(source: &Source, consensus: &Consensus, runtime: Handle) -> Resul
     let mut former =
         Former::open(&source.files, consensus, source.group, runtime).map_err(failed)?;
     let views = walk(&mut former, source).map_err(failed)?;
-    let name = format!(
-        "{}-{}-g{}-{}{SUFFIX}",
-        source.database, source.shard, source.retired.generation, source.node
-    );
+    let stem = file_stem(&source.database, source.shard, source.retired.generation);
+    let name = format!("{stem}-{}{SUFFIX}", source.node);
     write(&name, source, &views).map_err(failed)?;
     Ok(name)
+}
+
+/// The names of the stores of queues and buckets contain a slash, which a file name cannot.
+fn file_stem(store: &str, shard: u32, generation: impl std::fmt::Display) -> String {
+    format!("{}-{shard}-g{generation}", store.replace('/', "."))
+}
+
+/// Moves the files of an unreadable replica into `dir`. Returns their new path, if there are any.
+pub fn put_aside(files: &Path, dir: &Path, record: &ReplicaRecord) -> io::Result<Option<PathBuf>> {
+    if !files.try_exists()? {
+        return Ok(None);
+    }
+    let aside = dir.join(file_stem(&record.database, record.shard, record.generation) + UNREADABLE);
+    fs::rename(files, &aside)?;
+    Ok(Some(aside))
+}
+
+/// Whether `dir` has writes of an unsharded store that were not replayed, or an unreadable replica.
+pub fn has_writes_of(dir: &Path, store: &str) -> bool {
+    let prefix = file_stem(store, 0, "");
+    let is_aside = |file: fs::DirEntry| {
+        let name = file.file_name();
+        let generation =
+            name.to_str().and_then(|it| it.strip_prefix(&prefix)?.strip_suffix(UNREADABLE));
+        generation.is_some_and(|it| it.parse::<u64>().is_ok())
+    };
+    list(dir, "").iter().any(|tail| tail.database == store && tail.replayed_ms.is_none())
+        || fs::read_dir(dir).into_iter().flatten().flatten().any(is_aside)
 }
 
 /// Applies the log and stops where it matters.
@@ -299,6 +327,26 @@ mod tests {
         let told: Vec<_> =
             tails.iter().map(|tail| (tail.file.as_str(), &*tail.node, tail.replayed_ms)).collect();
         assert_eq!(told, [("a.tail", "n2", None), ("b.tail", "n2", Some(17))]);
+    }
+
+    #[test]
+    fn the_files_of_a_store_with_a_slash_in_its_name_are_retained() {
+        assert_eq!(file_stem("queue/shop", 0, 2), "queue.shop-0-g2");
+        let dir = tempfile::tempdir().unwrap();
+        let (dir, files) = (dir.path(), dir.path().join("replica"));
+        let record = ReplicaRecord {
+            database: "files/shop".to_owned(),
+            shard: 0,
+            group: GroupId(1),
+            generation: 1,
+            accepted: None,
+        };
+        assert_eq!(put_aside(&files, dir, &record).unwrap(), None);
+        fs::create_dir(&files).unwrap();
+        put_aside(&files, &dir.join("missing"), &record).unwrap_err();
+        assert!(!has_writes_of(dir, "files/shop"));
+        assert!(put_aside(&files, dir, &record).unwrap().unwrap().is_dir());
+        assert!(has_writes_of(dir, "files/shop") && !has_writes_of(dir, "files/blog"));
     }
 
     #[test]

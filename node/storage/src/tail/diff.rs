@@ -271,6 +271,18 @@ mod tests {
     }
 
     #[test]
+    fn rows_with_binary_keys_and_values_are_compared() {
+        let table = "CREATE TABLE o (key BLOB PRIMARY KEY, v BLOB) WITHOUT ROWID; INSERT INTO o";
+        let found = lines(
+            &format!("{table} VALUES (x'00ff', x'01'), (x'61', x'')"),
+            &format!("{table} VALUES (x'00ff', x'80'), (x'61', x'')"),
+        );
+        assert_eq!(found.len(), 1, "{found:?}");
+        assert_eq!(found[0].change, Change::Update);
+        assert_eq!(found[0].key["key"]["blob"], "00ff");
+    }
+
+    #[test]
     fn a_table_that_is_new_or_gone_or_different_is_said_to_be_so() {
         let found = lines(
             "CREATE TABLE a (x INTEGER PRIMARY KEY); INSERT INTO a VALUES (1); CREATE TABLE b (x);",
