@@ -151,6 +151,20 @@ impl Volume {
         result
     }
 
+    /// Uploads an open file's changes, so that its new name never has an earlier or empty version.
+    /// Unlike [`Self::flush`], a failure leaves the changes visible, so that a retry finds them.
+    pub async fn flush_before_rename(&self, ino: u64) -> Result<()> {
+        let _lock = self.lock_inode(ino).await?;
+        if self.inodes().get(ino)?.open.is_none() {
+            return Ok(());
+        }
+        self.upload(ino).await?;
+        if let Some(open) = &mut self.inodes().get(ino)?.open {
+            open.has_failed = false;
+        }
+        Ok(())
+    }
+
     /// The key for the file's changes, unless there are none or the app has deleted the file.
     fn upload_key(&self, ino: u64) -> Result<Option<String>> {
         let mut inodes = self.inodes();

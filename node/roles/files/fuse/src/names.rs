@@ -192,6 +192,11 @@ impl Volume {
         (new_parent, new_name): (u64, &OsStr),
         condition: Condition,
     ) -> Result<()> {
+        let source = self.child_key(parent, name)?;
+        let source = self.inodes().current(&source);
+        if let Some(ino) = source {
+            self.flush_before_rename(ino).await?;
+        }
         let _names = self.names.write().await;
         let (mut from, mut to) =
             (self.child_key(parent, name)?, self.child_key(new_parent, new_name)?);

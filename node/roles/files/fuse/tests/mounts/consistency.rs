@@ -138,20 +138,21 @@ fn close_and_fsync_report_a_failed_upload() {
 fn a_slow_upload_blocks_no_other_file_and_follows_a_rename() {
     let Some(scene) = Scene::new() else { return };
     let (a, data) = (&scene.a, pattern(LARGE_BYTES, 1));
-    let mut file = File::create(a.join("slow")).unwrap();
+    fs::create_dir(a.join("d")).unwrap();
+    let mut file = File::create(a.join("d/slow")).unwrap();
     file.write_all(&data).unwrap();
     std::thread::scope(|scope| {
         let gate = scene.bucket.gate.blocking_lock();
         let closing = scope.spawn(|| close(file));
         scene.runtime.block_on(scene.bucket.reached_gate.notified());
         fs::write(a.join("quick"), "1").unwrap();
-        fs::rename(a.join("slow"), a.join("moved")).unwrap();
-        assert!(fs::read(a.join("moved")).unwrap() == data && !closing.is_finished());
+        fs::rename(a.join("d"), a.join("moved")).unwrap();
+        assert!(fs::read(a.join("moved/slow")).unwrap() == data && !closing.is_finished());
         drop(gate);
         closing.join().unwrap().unwrap();
     });
     assert_eq!(names(&scene.b), ["moved", "quick"]);
-    assert!(fs::read(scene.b.join("moved")).unwrap() == data);
+    assert!(fs::read(scene.b.join("moved/slow")).unwrap() == data);
 }
 
 #[test]

@@ -44,6 +44,19 @@ fn an_open_file_follows_renames_and_is_not_resurrected() {
 }
 
 #[test]
+fn a_file_that_is_renamed_before_it_is_closed_has_its_content() {
+    let Some(scene) = Scene::new() else { return };
+    fs::write(scene.a.join("final"), "old").unwrap();
+    let mut file = File::create(scene.a.join("tmp")).unwrap();
+    file.write_all(b"new").unwrap();
+    fs::rename(scene.a.join("tmp"), scene.a.join("final")).unwrap();
+    assert_eq!(text(scene.b.join("final")), "new");
+    file.write_all(b"er").unwrap();
+    close(file).unwrap();
+    assert_eq!(text(scene.b.join("final")), "newer");
+}
+
+#[test]
 fn the_keys_of_s3_clients_are_files_and_directories() {
     let Some(scene) = Scene::new() else { return };
     for key in ["media/x/y/z", "media/c", "media/c.txt", "media/c/hidden", "media//a", "media/../b"]
