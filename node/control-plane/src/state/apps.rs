@@ -141,12 +141,17 @@ pub struct StagedEnv {
 }
 
 impl AppRecord {
-    /// The `[files]` section that applies to its bucket: that of the current release, or of the
-    /// newest release that has one.
+    /// The `[files]` section of the current release, unless it names an outside service.
     pub fn bucket(&self) -> Option<&rung_bundle::manifest::Bucket> {
+        self.current_manifest()?.local_bucket()
+    }
+
+    /// The quota of its bucket. A bucket outlives its `[files]` section, and then has the quota of
+    /// the newest release with one.
+    pub fn bucket_quota(&self) -> Option<u64> {
         let current = self.current.and_then(|number| self.releases.get(&number));
         let mut releases = current.into_iter().chain(self.releases.values().rev());
-        releases.find_map(|release| release.manifest.local_bucket())
+        releases.find_map(|release| release.manifest.local_bucket())?.quota
     }
 
     /// The version of the variables that a release runs with.

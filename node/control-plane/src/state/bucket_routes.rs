@@ -14,14 +14,19 @@ impl AppRecord {
     /// name on which the app itself is served.
     pub fn bucket_hosts(&self) -> Vec<String> {
         let buckets = self.active_manifests().filter_map(Manifest::local_bucket);
-        let hosts: BTreeSet<String> = (buckets.chain(self.bucket()))
-            .flat_map(|bucket| hosts_of(&self.name, bucket))
-            .collect();
+        let hosts: BTreeSet<String> =
+            buckets.flat_map(|bucket| hosts_of(&self.name, bucket)).collect();
         if hosts.is_empty() {
             return Vec::new();
         }
         let site = self.site_hosts();
         hosts.into_iter().filter(|host| !site.contains(host)).collect()
+    }
+
+    /// The values of `[files] domain` behind [`Self::bucket_hosts`].
+    pub fn bucket_domains(&self) -> Vec<String> {
+        let domains = self.active_manifests().filter_map(|it| it.local_bucket()?.domain.clone());
+        domains.collect::<BTreeSet<_>>().into_iter().collect()
     }
 
     /// The host names of the app itself, some with `*.`: the origins that CORS allows.
@@ -126,14 +131,25 @@ mod tests {
         let both = vec![old, new];
         let during = app(Some(1), both.clone()).bucket_hosts();
         assert_eq!(during, ["a.test", "b.test", "shop.a.test", "shop.b.test"]);
+        assert_eq!(app(Some(1), both.clone()).bucket_domains(), ["a.test", "b.test"]);
         assert_eq!(app(Some(2), both).bucket_hosts(), ["b.test", "shop.b.test"]);
         assert_eq!(app(Some(1), vec![shop("[files]")]).bucket_hosts(), [""; 0]);
     }
 
     #[test]
     fn a_host_of_the_app_is_never_one_of_its_bucket() {
-        let releases = vec![shop("[files]\ndomain='a.test'"), manifest("shop", "'a.test'", "")];
-        assert_eq!(app(Some(2), releases).bucket_hosts(), ["shop.a.test"]);
+        let releases = vec![manifest("shop", "'a.test'", ""), shop("[files]\ndomain='a.test'")];
+        assert_eq!(app(Some(1), releases).bucket_hosts(), ["shop.a.test"]);
+    }
+
+    #[test]
+    fn only_the_quota_outlives_a_files_section() {
+        let old = shop("[files]\ndomain='a.test'\npublic=['media/']\nquota='1GB'");
+        for sections in ["", "[files]\nendpoint='https://s3.test'"] {
+            let app = app(Some(2), vec![old.clone(), shop(sections)]);
+            assert!(app.bucket().is_none() && app.bucket_hosts().is_empty());
+            assert!(app.bucket_quota().is_some());
+        }
     }
 
     #[test]

@@ -47,7 +47,8 @@ pub struct Limits {
     /// The pause between two scrubs.
     pub scrub_interval: Duration,
     pub scrub_bytes_per_second: u64,
-    /// Blobs are refused if they would leave fewer bytes free. The Raft log shares the disk.
+    /// Blobs are refused if they would leave fewer bytes free, and a primary with fewer refuses
+    /// every write that grows a bucket. The Raft log shares the disk.
     pub keep_free: u64,
 }
 

@@ -20,20 +20,24 @@ use serde::{Deserialize, Serialize};
 
 use crate::blob::format::Blob;
 use crate::config::{BucketSettings, Limits};
-use crate::protocol::{Members, Mutation, Query, Refusal, Reply, Response, RowState};
+use crate::protocol::{DiskSpace, Members, Mutation, Query, Refusal, Reply, Response, RowState};
 pub use blobs::StoredBlob;
 pub use objects::MAX_RENAME_KEYS;
 pub(crate) use requests::apply_once;
 
 /// Bodies up to this size are stored in the metadata.
 pub const MAX_INLINE_BYTES: u64 = 4096;
+/// A quota allows one object, upload or part per so many bytes, because their rows take space too.
+const QUOTA_BYTES_PER_ROW: u64 = 4096;
+const MIN_QUOTA_ROWS: u64 = 1000;
 
 /// Keys are BLOBs, so that they sort by bytes and any prefix has an upper bound. Contents have
 /// their own table, so that a listing does not read them.
 const SCHEMA: &str = "
     CREATE TABLE counters(
-        objects INTEGER, bytes INTEGER, last INTEGER, newest INTEGER, offsite INTEGER);
-    INSERT INTO counters VALUES (0, 0, 0, 0, 0);
+        objects INTEGER, bytes INTEGER, last INTEGER, newest INTEGER, offsite INTEGER,
+        unfinished INTEGER);
+    INSERT INTO counters VALUES (0, 0, 0, 0, 0, 0);
     CREATE TABLE objects(
         key BLOB PRIMARY KEY, size INTEGER, etag TEXT, modified INTEGER, version INTEGER,
         attributes BLOB) WITHOUT ROWID;
@@ -81,6 +85,14 @@ pub(crate) struct Counters {
     pub newest: u64,
     /// Blobs up to this sequence number are off site.
     offsite: u64,
+    /// The number of multipart uploads and their parts.
+    unfinished: u64,
+}
+
+impl Counters {
+    fn rows(&self) -> u64 {
+        self.objects + self.unfinished
+    }
 }
 
 /// What the primary knows when it executes a mutation.
@@ -88,6 +100,7 @@ pub(crate) struct Context<'a> {
     pub now_ms: u64,
     pub generation: u64,
     pub members: Members,
+    pub disk_is_full: bool,
     pub settings: &'a BucketSettings,
     pub limits: &'a Limits,
 }
@@ -105,7 +118,7 @@ pub(crate) fn has_tables(db: &Connection) -> rusqlite::Result<bool> {
 }
 
 pub(crate) fn counters(db: &Connection) -> rusqlite::Result<Counters> {
-    let sql = "SELECT objects, bytes, last, newest, offsite FROM counters";
+    let sql = "SELECT objects, bytes, last, newest, offsite, unfinished FROM counters";
     db.prepare_cached(sql)?.query_row([], |row| {
         Ok(Counters {
             objects: uint(row, 0)?,
@@ -113,6 +126,7 @@ pub(crate) fn counters(db: &Connection) -> rusqlite::Result<Counters> {
             last: uint(row, 2)?,
             newest: uint(row, 3)?,
             offsite: uint(row, 4)?,
+            unfinished: uint(row, 5)?,
         })
     })
 }
@@ -159,18 +173,28 @@ fn apply(db: &Connection, cx: &Context<'_>, mutation: &Mutation) -> Reply {
     let mut writer = Writer { db, cx, counters: before };
     let response = writer.dispatch(mutation)?;
     let after = writer.counters;
-    if let Some(quota) = cx.settings.quota
-        && after.bytes > quota.max(before.bytes)
-    {
-        return Err(BucketError::QuotaExceeded(quota).into());
-    }
+    check_growth(cx, &before, &after)?;
     if after != before {
-        let Counters { objects, bytes, last, newest, offsite } = after;
-        let sql =
-            "UPDATE counters SET objects = ?1, bytes = ?2, last = ?3, newest = ?4, offsite = ?5";
-        execute(db, sql, [objects, bytes, last, newest, offsite].map(int))?;
+        let Counters { objects, bytes, last, newest, offsite, unfinished } = after;
+        let sql = "UPDATE counters
+            SET objects = ?1, bytes = ?2, last = ?3, newest = ?4, offsite = ?5, unfinished = ?6";
+        execute(db, sql, [objects, bytes, last, newest, offsite, unfinished].map(int))?;
     }
     Ok(response)
+}
+
+/// A mutation that adds neither bytes nor rows is always allowed.
+fn check_growth(cx: &Context<'_>, before: &Counters, after: &Counters) -> Result<(), BucketError> {
+    let exceeds = |bytes: u64, rows: u64| {
+        after.bytes > bytes.max(before.bytes) || after.rows() > rows.max(before.rows())
+    };
+    match cx.settings.quota {
+        Some(quota) if exceeds(quota, (quota / QUOTA_BYTES_PER_ROW).max(MIN_QUOTA_ROWS)) => {
+            Err(BucketError::QuotaExceeded(quota))
+        }
+        _ if cx.disk_is_full && exceeds(0, 0) => Err(BucketError::DiskFull),
+        _ => Ok(()),
+    }
 }
 
 impl Writer<'_> {
@@ -195,8 +219,8 @@ impl Writer<'_> {
             Mutation::CompleteUpload { upload, parts, condition } => {
                 return self.complete_upload(upload, parts, condition).map(Response::Object);
             }
-            Mutation::Expire { disk_is_low } => {
-                return self.expire(*disk_is_low).map(|more| Response::Expired { more });
+            Mutation::Expire(space) => {
+                return self.expire(*space).map(|more| Response::Expired { more });
             }
             Mutation::Release(id) => self.release(*id)?,
             Mutation::Delete(keys, condition) => self.delete(keys, condition)?,
@@ -210,12 +234,12 @@ impl Writer<'_> {
     }
 
     /// Returns whether more rows may have expired.
-    fn expire(&mut self, disk_is_low: bool) -> Result<bool, Refusal> {
+    fn expire(&mut self, space: DiskSpace) -> Result<bool, Refusal> {
         if self.cx.settings.hold {
             return Ok(false);
         }
         requests::expire(self.db, self.ago(requests::SESSION_LIFETIME))?;
-        Ok(self.expire_uploads()? | self.expire_blobs(disk_is_low)?)
+        Ok(self.expire_uploads()? | self.expire_blobs(space)?)
     }
 
     fn ago(&self, period: Duration) -> i64 {

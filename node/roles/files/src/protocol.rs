@@ -97,10 +97,18 @@ pub(crate) enum Mutation {
     },
     AbortUpload(UploadName),
     /// Deletes a batch of expired rows.
-    Expire {
-        disk_is_low: bool,
-    },
+    Expire(DiskSpace),
     SetOffsiteThrough(u64),
+}
+
+/// A replica's free space, which decides how long unreferenced blobs are retained.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum DiskSpace {
+    Enough,
+    /// A blob did not fit. The retention is short, but blobs still wait for their backup.
+    Refused,
+    /// The disk is nearly full. Blobs no longer wait for their backup.
+    Low,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

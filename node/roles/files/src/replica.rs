@@ -184,6 +184,9 @@ impl ReplicaActor {
     /// Adds missing blobs to the backlog: those of the next page, and those that reads have
     /// reported. Returns whether another page is waiting.
     async fn scan(&mut self) -> Result<bool, BucketError> {
+        let node = Arc::clone(&self.state.node);
+        // The next collection reports an inaccessible directory.
+        let _ = self.state.node.blocking(move || node.disk.measure(&node.config.root)).await;
         self.advance_horizon().await;
         let after = self.scanned;
         let max = if self.backlog.is_full() { 0 } else { SCAN_PAGE };

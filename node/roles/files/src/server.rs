@@ -62,6 +62,7 @@ impl BucketState {
                 now_ms: now_ms(),
                 generation,
                 members: members(&replica),
+                disk_is_full: state.node.disk.is_full(),
                 settings: &state.settings(),
                 limits: state.limits(),
             };

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use rung_control_plane::State;
-use rung_control_plane::state::{DatabaseRecord, StoreKind};
+use rung_control_plane::state::{AppRecord, DatabaseRecord, StoreKind};
 use rung_files::BucketSettings;
 use rung_proto::GroupId;
 use rung_proto::soft::BucketStatus;
@@ -44,8 +44,7 @@ enum Message {
     Changed,
     Report,
     CleanUp,
-    /// The groups whose stores have no unreplicated writes on this node.
-    CleanedUp(BTreeSet<GroupId>),
+    CleanedUp(cleanup::Outcome),
 }
 
 struct Buckets {
@@ -79,11 +78,13 @@ impl Actor for Buckets {
                 self.is_cleaning = true;
                 cx.pipe(cleanup::run(Arc::clone(&self.role)).map(Message::CleanedUp));
             }
-            Message::CleanedUp(groups) => {
-                (self.without_tails, self.is_cleaning) = (groups, false);
+            Message::CleanedUp(outcome) => {
+                (self.without_tails, self.is_cleaning) = (outcome.without_tails, false);
                 if std::mem::take(&mut self.changed_while_cleaning) {
                     self.cleanup.set(Duration::ZERO);
-                } else if self.settings.as_ref().is_some_and(|buckets| !buckets.is_empty()) {
+                } else if outcome.has_leftovers
+                    || self.settings.as_ref().is_some_and(|buckets| !buckets.is_empty())
+                {
                     self.cleanup.set_at_most(CLEANUP_INTERVAL);
                 }
                 self.reconcile(cx);
@@ -136,7 +137,7 @@ impl Buckets {
         Some(BucketSettings {
             identity: store.created_ms,
             group: shard.group,
-            quota: state.apps.get(store.owner()).and_then(|app| app.bucket()?.quota),
+            quota: state.apps.get(store.owner()).and_then(AppRecord::bucket_quota),
             hold: shard.recovery.is_some() || may_have_tails,
             offsite: state.backup.is_some(),
         })

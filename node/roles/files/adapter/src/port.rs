@@ -124,7 +124,7 @@ impl S3Port {
             secret: self.secrets.get(name).cloned(),
             bucket: self.role.files.bucket(name),
             public: section.map(|it| it.public.clone()).unwrap_or_default(),
-            domain: section.and_then(|it| it.domain.clone()),
+            domains: app.map(AppRecord::bucket_domains).unwrap_or_default(),
             origins: app.map(AppRecord::site_hosts).unwrap_or_default(),
             site: app
                 .and_then(AppRecord::shared_static)

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use rung_admin::{RoleRequest, Verb};
-use rung_control_plane::state::{DatabaseRecord, StoreKind};
+use rung_control_plane::state::{AppRecord, DatabaseRecord, StoreKind};
 use rung_control_plane::{State, View};
 use rung_host::role::{json, unknown_request};
 use rung_proto::api::{BucketAccess, BucketInfo};
@@ -25,7 +25,7 @@ pub fn list(state: &State, view: &View) -> Vec<BucketInfo> {
     let shards = rung_storage::status::shards(StoreKind::Files, state, view);
     let info = |store: &DatabaseRecord| BucketInfo {
         app: store.owner().to_owned(),
-        quota: state.apps.get(store.owner()).and_then(|app| app.bucket()?.quota),
+        quota: state.apps.get(store.owner()).and_then(AppRecord::bucket_quota),
         usage: usage(store, view).cloned(),
         store: shards.iter().find(|shard| shard.database == store.name).cloned(),
     };

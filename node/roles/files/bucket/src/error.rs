@@ -27,7 +27,10 @@ pub enum BucketError {
     /// The caller's body failed or had another length.
     #[error("the body was not received: {0}")]
     Body(String),
-    #[error("the bucket's quota of {0} bytes is used up; delete objects or raise `[files] quota`")]
+    #[error(
+        "the bucket's quota of {0} bytes is used up, by the size or the number of its objects; \
+         delete objects or raise `[files] quota`"
+    )]
     QuotaExceeded(u64),
     #[error("too few replicas have free disk space; delete objects or enlarge the disks")]
     DiskFull,

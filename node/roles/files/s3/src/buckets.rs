@@ -18,8 +18,8 @@ pub struct BucketConfig {
     pub bucket: Arc<dyn Bucket>,
     /// Key prefixes that can be read without a signature.
     pub public: Vec<String>,
-    /// The public host name, in lower case. `NAME.DOMAIN` addresses the bucket as a virtual host.
-    pub domain: Option<String>,
+    /// The public host names, in lower case. `NAME.DOMAIN` addresses the bucket as a virtual host.
+    pub domains: Vec<String>,
     /// The host names whose pages may send cross-origin requests. `*.` matches any subdomain.
     pub origins: Vec<String>,
     pub site: Option<Site>,
@@ -61,7 +61,7 @@ pub(crate) struct Target<'a> {
 
 impl Buckets {
     pub fn new(configs: Vec<BucketConfig>) -> Self {
-        let domains = configs.iter().filter_map(|config| config.domain.clone()).collect();
+        let domains = configs.iter().flat_map(|config| config.domains.clone()).collect();
         let entries = configs.into_iter().map(|config| Entry { config, keys: KeyCache::default() });
         Self { by_name: entries.map(|it| (it.config.name.clone(), it)).collect(), domains }
     }
@@ -76,7 +76,9 @@ impl Buckets {
         let is_domain = self.domains.contains(&host);
         let find = |name: &str, domain: Option<&str>| {
             let config = self.get(name).map(|entry| &entry.config);
-            config.filter(|config| domain.is_none() || config.domain.as_deref() == domain)
+            config.filter(|config| {
+                domain.is_none_or(|domain| config.domains.iter().any(|it| it == domain))
+            })
         };
         let virtual_host = host.split_once('.').filter(|_| !is_domain);
         if let Some(config) = virtual_host.and_then(|(name, domain)| find(name, Some(domain))) {

@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::header::{CONNECTION, EXPECT};
@@ -31,6 +31,8 @@ const MAX_BUFFER_BYTES: usize = 256 << 10;
 /// How long the rest of a refused upload is discarded, in all and without progress.
 const LINGER: Duration = Duration::from_secs(30);
 const LINGER_IDLE: Duration = Duration::from_secs(2);
+/// The minimum average rate of a request body, after the first `body_timeout`.
+const MIN_BYTES_PER_SECOND: u64 = 1000;
 
 pub async fn serve(shared: &Shared, mut stream: TcpStream) {
     let limits = &shared.config.limits;
@@ -81,7 +83,8 @@ async fn respond(
     // response on the connection.
     let skips_continue = incoming.is_end_stream() && head.headers.contains_key(EXPECT);
     let timeout = shared.config.limits.body_timeout;
-    let mut body = RequestBody { incoming, timeout, received: 0, ended: false };
+    let mut body =
+        RequestBody { incoming, timeout, waited: Duration::ZERO, received: 0, ended: false };
     let mut response = route::respond(shared, head, &mut body).instrument(span).await;
     if skips_continue || !(body.ended || body.incoming.is_end_stream()) {
         response.set_static(CONNECTION, "close");
@@ -106,6 +109,8 @@ async fn respond(
 pub struct RequestBody {
     incoming: Incoming,
     timeout: Duration,
+    /// The time spent waiting for the client, which excludes waiting for the bucket.
+    waited: Duration,
     received: u64,
     ended: bool,
 }
@@ -118,9 +123,12 @@ impl RequestBody {
 
     pub async fn next(&mut self) -> Result<Option<Bytes>> {
         while !self.ended && !self.incoming.is_end_stream() {
-            let frame = timeout(self.timeout, self.incoming.frame())
-                .await
-                .map_err(|_| Code::RequestTimeout.because("the client stopped sending the body"))?;
+            let (start, limit) =
+                (Instant::now(), max_pause(self.timeout, self.waited, self.received));
+            let frame = timeout(limit, self.incoming.frame()).await.map_err(|_| {
+                Code::RequestTimeout.because("the client stopped sending the body, or is too slow")
+            })?;
+            self.waited += start.elapsed();
             let frame = frame.transpose().map_err(|error| {
                 Code::IncompleteBody.because(format!("the body was not received: {error}"))
             })?;
@@ -132,6 +140,12 @@ impl RequestBody {
         }
         Ok(None)
     }
+}
+
+/// How long the client may take to send the next bytes of a body.
+fn max_pause(timeout: Duration, waited: Duration, received: u64) -> Duration {
+    let earned = Duration::from_millis(received.saturating_mul(1000) / MIN_BYTES_PER_SECOND);
+    timeout.saturating_sub(waited.saturating_sub(earned))
 }
 
 /// A socket whose writes fail when the client stops reading.
@@ -185,5 +199,19 @@ impl AsyncWrite for Socket<'_> {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut *self.stream).poll_shutdown(context)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_trickling_body_runs_out_of_time() {
+        let pause = |waited, received| {
+            max_pause(Duration::from_secs(60), Duration::from_secs(waited), received).as_secs()
+        };
+        assert_eq!([pause(0, 0), pause(3600, 1 << 30)], [60, 60]);
+        assert_eq!([pause(50, 10_000), pause(70, 10_000)], [20, 0]);
     }
 }

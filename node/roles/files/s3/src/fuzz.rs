@@ -52,7 +52,7 @@ pub fn request(text: &str, bucket: Arc<dyn Bucket>) {
         secret: Some("secret".to_owned()),
         bucket,
         public: Vec::new(),
-        domain: Some("files.test".to_owned()),
+        domains: vec!["files.test".to_owned()],
         origins: Vec::new(),
         site: None,
     }]);

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 
 use super::format::{Blob, BlobId};
+use crate::protocol::DiskSpace;
 use crate::state::lock;
 
 /// The number of subdirectories.
@@ -20,13 +21,28 @@ const SCRUB_FILE: &str = "scrub";
 /// The disk that all buckets share.
 pub(crate) struct Disk {
     keep_free: u64,
-    /// Bytes that admitted transfers have yet to write.
+    /// Whether less than `keep_free` was free at the last measurement.
+    is_full: AtomicBool,
+    /// Bytes that admitted transfers are about to write.
     pub reserved: AtomicU64,
 }
 
 impl Disk {
     pub fn new(keep_free: u64) -> Self {
-        Self { keep_free, reserved: AtomicU64::new(0) }
+        Self { keep_free, is_full: AtomicBool::new(false), reserved: AtomicU64::new(0) }
+    }
+
+    /// Does not block. Each replica's actor refreshes it twice a second.
+    pub fn is_full(&self) -> bool {
+        self.is_full.load(Relaxed)
+    }
+
+    /// The free bytes of the disk that holds `dir`.
+    pub fn measure(&self, dir: &Path) -> io::Result<u64> {
+        let disk = rustix::fs::statvfs(dir)?;
+        let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+        self.is_full.store(free < self.keep_free, Relaxed);
+        Ok(free)
     }
 }
 
@@ -105,25 +121,26 @@ impl BlobStore {
         Ok(())
     }
 
-    fn free_bytes(&self) -> io::Result<u64> {
-        let disk = rustix::fs::statvfs(&self.dir)?;
-        Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
-    }
-
-    /// Reserves disk space, which the caller returns as it writes.
-    pub fn admit(&self, bytes: u64) -> io::Result<()> {
-        let available = self.free_bytes()?.saturating_sub(self.disk.keep_free);
-        let reserve = |reserved: u64| reserved.checked_add(bytes).filter(|sum| *sum <= available);
+    /// Checks that `needed` bytes fit, and reserves `bytes` of them. The caller returns those as it
+    /// writes.
+    pub fn admit(&self, needed: u64, bytes: u64) -> io::Result<()> {
+        let available = self.disk.measure(&self.dir)?.saturating_sub(self.disk.keep_free);
+        let reserve =
+            |reserved: u64| (reserved.checked_add(needed)? <= available).then(|| reserved + bytes);
         self.disk.reserved.fetch_update(Relaxed, Relaxed, reserve).map(drop).map_err(|_| {
-            self.refused.fetch_or(bytes > available, Relaxed);
+            self.refused.fetch_or(needed > available, Relaxed);
             io::Error::new(ErrorKind::StorageFull, "the disk has too little free space")
         })
     }
 
-    /// Whether the disk is nearly full, or was too full for a blob since the last call.
-    pub fn is_low(&self) -> io::Result<bool> {
-        let refused = self.refused.swap(false, Relaxed);
-        Ok(refused || self.free_bytes()? < self.disk.keep_free.saturating_mul(2))
+    /// A refused blob counts only for the next call.
+    pub fn space(&self) -> io::Result<DiskSpace> {
+        let is_low = self.disk.measure(&self.dir)? < self.disk.keep_free.saturating_mul(2);
+        Ok(match (is_low, self.refused.swap(false, Relaxed)) {
+            (true, _) => DiskSpace::Low,
+            (false, true) => DiskSpace::Refused,
+            (false, false) => DiskSpace::Enough,
+        })
     }
 
     pub fn is_receiving(&self, id: BlobId) -> bool {

@@ -16,6 +16,10 @@ use crate::state::lock;
 
 /// Writeback is started after this many bytes, so that the final sync is short.
 const WRITEBACK_BYTES: u64 = 4 << 20;
+/// Disk space is reserved in steps that grow with the bytes received, so that a slow client cannot
+/// hold much more than it has sent.
+const MIN_RESERVATION: u64 = 4 << 20;
+const MAX_RESERVATION: u64 = 64 << 20;
 
 /// Dropping an unfinished writer deletes its file.
 pub(crate) struct BlobWriter {
@@ -39,11 +43,12 @@ impl BlobWriter {
         self.written == self.blob.file_size() && self.file.is_none()
     }
 
-    /// Reserves disk space and creates the temporary file.
+    /// Checks that the whole blob fits, and creates the temporary file.
     pub fn open(&mut self) -> io::Result<()> {
         self.store.prepare()?;
-        self.store.admit(self.blob.file_size())?;
-        self.reserved = self.blob.file_size();
+        let size = self.blob.file_size();
+        self.store.admit(size, size.min(MIN_RESERVATION))?;
+        self.reserved = size.min(MIN_RESERVATION);
         let path = self.store.temporary_path();
         let file = File::options().write(true).create_new(true).mode(0o600).open(&path)?;
         self.file = Some((file, path));
@@ -55,16 +60,22 @@ impl BlobWriter {
         if self.written == 0 && self.file.is_none() {
             self.open()?;
         }
-        let len = bytes.len() as u64;
-        let Some((file, _)) = self.file.as_mut().filter(|_| len <= self.reserved) else {
+        let (len, remaining) = (bytes.len() as u64, self.blob.file_size() - self.written);
+        let Some((file, _)) = self.file.as_mut().filter(|_| len <= remaining) else {
             return Err(io::Error::other("a blob is longer than declared"));
         };
+        if len > self.reserved {
+            let step = self.written.clamp(MIN_RESERVATION, MAX_RESERVATION);
+            let more = step.clamp(len, remaining) - self.reserved;
+            self.store.admit(more, more)?;
+            self.reserved += more;
+        }
         file.write_all(bytes)?;
         self.written += len;
         self.store.partial_bytes.fetch_add(len, Relaxed);
         self.reserved -= len;
         self.store.disk.reserved.fetch_sub(len, Relaxed);
-        if self.reserved == 0 {
+        if len == remaining {
             return self.finish();
         }
         if self.written - self.flushed >= WRITEBACK_BYTES {
@@ -117,5 +128,28 @@ impl Drop for BlobWriter {
             Some(writers) if *writers > 1 => *writers -= 1,
             _ => drop(receiving.remove(&self.blob.id)),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::blob::format::BlobId;
+    use crate::blob::store::Disk;
+
+    #[test]
+    fn space_is_reserved_as_the_bytes_arrive() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Arc::new(BlobStore::new(dir.path().join("app.1"), Arc::new(Disk::new(0))));
+        let writer = |size| BlobWriter::new(&store, Blob { id: BlobId::random(), size });
+        assert_eq!(writer(1 << 60).open().unwrap_err().kind(), io::ErrorKind::StorageFull);
+        let mut writer = writer(10 << 20);
+        for piece in vec![0; writer.blob.file_size() as usize].chunks(1_000_000) {
+            assert!(!writer.is_finished());
+            writer.write(piece).unwrap();
+            assert!(store.disk.reserved.load(Relaxed) <= writer.written.max(MIN_RESERVATION));
+        }
+        assert!(writer.is_finished() && store.path(writer.blob.id).exists());
+        assert_eq!(store.disk.reserved.load(Relaxed), 0);
     }
 }

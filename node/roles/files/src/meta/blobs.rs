@@ -5,7 +5,7 @@ use rusqlite::{Connection, Row, params};
 
 use super::{Extents, Writer, execute, int, select_all, select_one, uint};
 use crate::blob::format::{Blob, BlobId};
-use crate::protocol::{NewContent, Refusal, RowState};
+use crate::protocol::{DiskSpace, NewContent, Refusal, RowState};
 
 const EXPIRE_BATCH: usize = 1000;
 
@@ -116,21 +116,22 @@ impl Writer<'_> {
     }
 
     /// Low disk space shortens the retention of stored blobs only: a staged one may be uploading.
-    pub(super) fn expire_blobs(&mut self, disk_is_low: bool) -> rusqlite::Result<bool> {
+    pub(super) fn expire_blobs(&mut self, space: DiskSpace) -> rusqlite::Result<bool> {
         let limits = self.cx.limits;
         let staged_before = self.ago(limits.unreferenced);
-        let (before, through) = match (disk_is_low, self.cx.settings.offsite) {
-            (true, _) => (self.ago(limits.unreferenced_when_full).max(staged_before), i64::MAX),
-            (false, true) => (staged_before, int(self.counters.offsite)),
-            (false, false) => (staged_before, i64::MAX),
+        let before = match space {
+            DiskSpace::Enough => staged_before,
+            _ => self.ago(limits.unreferenced_when_full).max(staged_before),
         };
+        let awaits_backup = self.cx.settings.offsite && space != DiskSpace::Low;
+        let through = if awaits_backup { int(self.counters.offsite) } else { i64::MAX };
         let sql = "SELECT id FROM blobs INDEXED BY blobs_unused WHERE unused_since <= ?1
             AND (sequence <= ?2 OR sequence IS NULL AND unused_since <= ?3) LIMIT ?4";
         let bounds = [before, through, staged_before, EXPIRE_BATCH as i64];
         let ids = select_all(self.db, sql, bounds, |row| row.get(0).map(BlobId::from_bytes))?;
         let mut not_uploaded = 0;
         for id in &ids {
-            if disk_is_low && self.cx.settings.offsite {
+            if space == DiskSpace::Low && self.cx.settings.offsite {
                 let sequence = sequence(self.db, *id)?.flatten();
                 not_uploaded += u32::from(sequence > Some(self.counters.offsite));
             }

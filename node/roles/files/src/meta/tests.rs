@@ -5,6 +5,7 @@ use rung_proto::{GroupId, NodeId};
 
 use super::*;
 use crate::blob::format::BlobId;
+use crate::protocol::DiskSpace::{Enough, Low, Refused};
 use crate::protocol::{NewContent, RequestId};
 
 const DAY_MS: u64 = 24 * 3600 * 1000;
@@ -15,6 +16,7 @@ struct Primary {
     generation: u64,
     voters: BTreeSet<NodeId>,
     settings: BucketSettings,
+    disk_is_full: bool,
     number: u64,
 }
 
@@ -49,6 +51,7 @@ impl Primary {
                 hold: false,
                 offsite: false,
             },
+            disk_is_full: false,
             number: 0,
         }
     }
@@ -56,7 +59,8 @@ impl Primary {
     fn request(&self, id: RequestId, mutation: &Mutation) -> Reply {
         let members = Members { voters: self.voters.clone(), ..Members::default() };
         let (now_ms, generation, limits) = (self.now_ms, self.generation, &Limits::default());
-        let cx = Context { now_ms, generation, members, settings: &self.settings, limits };
+        let (settings, disk_is_full) = (&self.settings, self.disk_is_full);
+        let cx = Context { now_ms, generation, members, disk_is_full, settings, limits };
         let transaction = self.db.unchecked_transaction().unwrap();
         let reply = apply_once(&self.db, &cx, id, mutation)?;
         transaction.commit().unwrap();
@@ -83,11 +87,11 @@ impl Primary {
     fn expire<const N: usize>(
         &mut self,
         ms: u64,
-        disk_is_low: bool,
+        space: DiskSpace,
         of: [Blob; N],
     ) -> [RowState; N] {
         self.now_ms += ms;
-        self.run(Mutation::Expire { disk_is_low }).unwrap();
+        self.run(Mutation::Expire(space)).unwrap();
         of.map(|blob| blobs::state(&self.db, blob.id).unwrap())
     }
 }
@@ -128,7 +132,7 @@ fn a_commit_needs_the_row_and_a_majority_of_the_current_voters() {
     let blob = primary.reserve();
     primary.voters = nodes(&[2, 3, 4]);
     assert!(matches!(primary.run(put_blob("a", blob, &[1, 2])), Err(Refusal::TooFewHolders(_))));
-    assert_eq!(primary.expire(DAY_MS, false, [blob]), [RowState::Absent]);
+    assert_eq!(primary.expire(DAY_MS, Enough, [blob]), [RowState::Absent]);
     primary.run(put_blob("a", blob, &[2, 3])).unwrap_err();
     assert_eq!(counters(&primary.db).unwrap().bytes, 0);
 }
@@ -147,16 +151,60 @@ fn rows_expire_unless_referenced_held_or_awaiting_a_backup() {
     primary.run(Mutation::SetOffsiteThrough(saved)).unwrap();
     primary.run(delete("saved")).unwrap();
     primary.run(delete("unsaved")).unwrap();
-    assert_eq!(primary.expire(DAY_MS - 1, false, all), [Stored; 3]);
+    assert_eq!(primary.expire(DAY_MS - 1, Enough, all), [Stored; 3]);
     primary.settings.hold = true;
-    assert_eq!(primary.expire(1, true, all), [Stored; 3]);
+    assert_eq!(primary.expire(1, Low, all), [Stored; 3]);
     primary.settings.hold = false;
-    assert_eq!(primary.expire(0, false, all), [Stored, Absent, Stored]);
+    assert_eq!(primary.expire(0, Enough, all), [Stored, Absent, Stored]);
+    assert_eq!(primary.expire(0, Refused, all), [Stored, Absent, Stored]);
     let uploading = primary.reserve();
     assert_eq!(
-        primary.expire(DAY_MS / 2, true, [all[0], all[2], uploading]),
+        primary.expire(DAY_MS / 2, Low, [all[0], all[2], uploading]),
         [Stored, Absent, Staged]
     );
+}
+
+fn create_upload() -> Mutation {
+    Mutation::CreateUpload("upload".into(), rung_bucket::Attributes::new())
+}
+
+#[test]
+fn a_full_disk_allows_only_mutations_that_add_nothing() {
+    let mut primary = Primary::new();
+    primary.run(put("a", "12")).unwrap();
+    primary.disk_is_full = true;
+    for mutation in [put("a", "123"), put("b", ""), create_upload()] {
+        assert!(matches!(primary.run(mutation), Err(Refusal::Bucket(BucketError::DiskFull))));
+    }
+    primary.run(put("a", "1")).unwrap();
+    primary.run(delete("a")).unwrap();
+}
+
+#[test]
+fn a_quota_limits_the_number_of_objects_uploads_and_parts() {
+    let mut primary = Primary::new();
+    primary.settings.quota = Some(10_000);
+    let Ok(Response::Upload(upload)) = primary.run(create_upload()) else { panic!() };
+    let name = || (&*upload.key, &*upload.id).into();
+    let part = |number| Mutation::PutPart {
+        upload: name(),
+        number,
+        etag: String::new(),
+        content: NewContent::default(),
+    };
+    primary.run(part(1)).unwrap();
+    for key in 2..MIN_QUOTA_ROWS {
+        primary.run(put(&key.to_string(), "")).unwrap();
+    }
+    for mutation in [put("new", ""), create_upload(), part(2)] {
+        let reply = primary.run(mutation);
+        assert!(matches!(reply, Err(Refusal::Bucket(BucketError::QuotaExceeded(_)))));
+    }
+    primary.run(part(1)).unwrap();
+    primary.run(Mutation::AbortUpload(name())).unwrap();
+    primary.run(put("new", "")).unwrap();
+    let counters = counters(&primary.db).unwrap();
+    assert_eq!((counters.unfinished, counters.bytes), (0, 0));
 }
 
 #[test]

@@ -70,6 +70,7 @@ impl Writer<'_> {
         let id = format!("{:016x}{:016x}", self.next_number(), rand::random::<u64>());
         let row = params![key.as_bytes(), id, int(self.cx.now_ms), encoding::encode(attributes)];
         execute(self.db, "INSERT INTO uploads VALUES (?1, ?2, ?3, ?4)", row)?;
+        self.counters.unfinished += 1;
         Ok(Upload { key: key.to_owned(), id, created_ms: self.cx.now_ms })
     }
 
@@ -83,8 +84,9 @@ impl Writer<'_> {
         attributes(self.db, upload)?;
         let extents = self.store(content)?;
         self.add_reference(&extents)?;
-        if let Some((_, replaced)) = part(self.db, &upload.id, number)? {
-            self.remove_reference(&replaced)?;
+        match part(self.db, &upload.id, number)? {
+            Some((_, replaced)) => self.remove_reference(&replaced)?,
+            None => self.counters.unfinished += 1,
         }
         let (size, modified_ms) = (extents.size(), self.cx.now_ms);
         let row = params![
@@ -138,7 +140,8 @@ impl Writer<'_> {
         for extents in parts.query_map([&upload.id], |row| decoded(row, 0))? {
             self.remove_reference(&extents?)?;
         }
-        execute(db, "DELETE FROM parts WHERE upload = ?1", [&upload.id])?;
+        let deleted = execute(db, "DELETE FROM parts WHERE upload = ?1", [&upload.id])?;
+        self.counters.unfinished -= 1 + deleted as u64;
         Ok(())
     }
 

@@ -11,7 +11,7 @@ use rung_shard::Shard;
 
 use crate::blob::format::BlobId;
 use crate::blob::store::FOLDERS;
-use crate::protocol::{Mutation, Query, Request, Response, RowState, expect_response};
+use crate::protocol::{DiskSpace, Mutation, Query, Request, Response, RowState, expect_response};
 use crate::server;
 use crate::state::BucketState;
 
@@ -65,17 +65,18 @@ pub(super) async fn run(
     shard: &Shard,
     is_due: bool,
 ) -> Result<Option<u64>, BucketError> {
-    let is_low = state.with_store(|store| store.prepare().and_then(|()| store.is_low()));
-    let is_low = is_low.await.map_err(disk_error)?;
-    if !(is_due || is_low) || state.settings().hold || !state.is_current(shard) {
+    let space = state.with_store(|store| store.prepare().and_then(|()| store.space()));
+    let space = space.await.map_err(disk_error)?;
+    if (!is_due && space == DiskSpace::Enough) || state.settings().hold || !state.is_current(shard)
+    {
         return Ok(None);
     }
     // A witness or learner with a small disk must not shorten the retention for the others.
-    let disk_is_low = is_low && state.serves(state.me());
+    let space = if state.serves(state.me()) { space } else { DiskSpace::Enough };
     let is_primary = shard.state().borrow().is_primary();
-    let mut more = disk_is_low || is_primary;
+    let mut more = space != DiskSpace::Enough || is_primary;
     while more {
-        let response = state.mutate(Mutation::Expire { disk_is_low }).await?;
+        let response = state.mutate(Mutation::Expire(space)).await?;
         more = expect_response!(response, Response::Expired { more } => more)?;
     }
     let mut deleted = 0;

@@ -23,7 +23,7 @@ use rung_admin::{Answer, RoleRequest};
 use rung_control_plane::{State, View};
 use rung_host::doctor::closed_ports;
 use rung_host::role_log::LogTargets;
-use rung_host::{Host, NodeRole, Port, PortSpec};
+use rung_host::{HTTP_PORT, HTTPS_PORT, Host, NodeRole, Port, PortSpec};
 use rung_lb::{AccessLog, Balancer, Cache, LbConfig};
 use rung_proto::api::Finding;
 use rung_proto::{Incarnation, NodeId, Role};
@@ -34,8 +34,6 @@ use tokio::time::timeout;
 /// Whose log lines are those of the role.
 pub const LOGS: LogTargets = (Role::Lb, &["rung_lb", "rung_lb_role"]);
 
-const HTTP_PORT: PortSpec = PortSpec::public(8080);
-const HTTPS_PORT: PortSpec = PortSpec::public(8443);
 const CDN_PORT: PortSpec = PortSpec::public(8081);
 
 /// Which version of each node's soft state the balancer routes by.

@@ -292,3 +292,11 @@ fn idle_stalled_and_excess_connections_are_closed() {
     let taken = Server::start(ServerConfig { listen, threads: 1, spool, limits });
     assert!(matches!(taken, Err(ServerError::Listen { .. })));
 }
+
+#[test]
+fn every_domain_of_a_bucket_serves_only_that_bucket() {
+    let it = Fixture::start(Limits::default());
+    it.store("public/a", b"data");
+    it.expect(&plain("GET /public/a", "app.next.app.test", &[]), 200, &["data"]);
+    it.expect(&plain("GET /other/public/a", "next.app.test", &[]), 404, &["NoSuchBucket"]);
+}
