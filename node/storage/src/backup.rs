@@ -24,6 +24,8 @@ use crate::work::{ScratchDir, blocking};
 pub const BACKUPS: &str = "backups";
 /// Pages that are copied before others may have their turn: 16 MiB.
 const STEP_PAGES: i32 = 4096;
+const MAX_RETRIES: u32 = 10;
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 const PATIENCE: Duration = Duration::from_secs(3600);
 
 /// The first shard, which holds a whole database for as long as there are no more, and the
@@ -221,15 +223,27 @@ pub(crate) async fn restore_store(
     let dir = storage.private_dir(BACKUPS).await?;
     let last_shard = sharded::last_shard(storage, database)?;
     let cancel = Cancel::new();
-    let work = shard.replace(PATIENCE, &cancel, move |executor| {
-        let mut prepared = prepare(executor, &path, &dir)?;
-        if last_shard > 0 {
-            sharded::prepare(&mut prepared.0, executor, last_shard)?;
+    let attempt = || {
+        let (path, dir) = (path.clone(), dir.clone());
+        shard.replace(PATIENCE, &cancel, move |executor| {
+            let mut prepared = prepare(executor, &path, &dir)?;
+            if last_shard > 0 {
+                sharded::prepare(&mut prepared.0, executor, last_shard)?;
+            }
+            let restored = copy(prepared.0.connection(), executor.connection_mut());
+            restored.map_err(|error| failed("the database was not restored", error))
+        })
+    };
+    let mut result = attempt().await;
+    for _ in 0..MAX_RETRIES {
+        // A busy primary may lose contact with its quorum for a moment. Nothing was changed then.
+        if !matches!(result, Err(ShardError::NoQuorum | ShardError::Lost)) {
+            break;
         }
-        let restored = copy(prepared.0.connection(), executor.connection_mut());
-        restored.map_err(|error| failed("the database was not restored", error))
-    });
-    match work.await {
+        tokio::time::sleep(RETRY_DELAY).await;
+        result = attempt().await;
+    }
+    match result {
         Ok((Ok(()), token)) => {
             tracing::warn!(database, position = %token, "restored a database from a backup");
             if last_shard > 0 {
