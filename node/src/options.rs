@@ -13,8 +13,6 @@ use rung_host::{Start, timing};
 use rung_proto::{Code, Failure};
 use serde::Deserialize;
 
-use crate::restore::RestoreOptions;
-
 pub const DEFAULT_CLUSTER: &str = "rung";
 
 const AFTER_HELP: &str = "\
@@ -162,6 +160,43 @@ struct ListenFile {
 /// What is wrong, with the line.
 pub fn parse_settings(text: &str) -> Result<SettingsFile, String> {
     toml::from_str(text).map_err(|error| error.to_string())
+}
+
+#[derive(clap::Args, Clone, Debug)]
+#[command(next_help_heading = "Disaster recovery")]
+pub struct RestoreOptions {
+    /// Create a new cluster from the backups at s3://BUCKET/PREFIX or in a directory. Resumes an
+    /// interrupted restore, and has no effect after a complete one
+    #[arg(long, value_name = "TARGET", requires = "key", conflicts_with = "join")]
+    pub restore: Option<String>,
+    /// File with the recovery key from `ctl backup setup`
+    #[arg(long, value_name = "FILE", requires = "restore")]
+    pub key: Option<PathBuf>,
+    /// URL of the S3 service [default: AWS]
+    #[arg(long, value_name = "URL", requires = "restore")]
+    pub endpoint: Option<String>,
+    /// Region of the bucket
+    #[arg(long, requires = "restore")]
+    pub region: Option<String>,
+    /// AWS credentials file, or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY as NAME=value lines
+    #[arg(long, value_name = "FILE", requires = "restore")]
+    pub credentials_file: Option<PathBuf>,
+    /// Point in time to restore, such as 2026-11-29T12:00:00Z [default: latest]
+    #[arg(long, value_name = "TIME", requires = "restore", value_parser = parse_point)]
+    pub at: Option<Point>,
+}
+
+/// Milliseconds since 1970, or `None` for the latest point.
+#[derive(Clone, Copy, Debug)]
+pub struct Point(pub Option<u64>);
+
+fn parse_point(text: &str) -> Result<Point, &'static str> {
+    if text == "latest" {
+        return Ok(Point(None));
+    }
+    let time = text.parse::<jiff::Timestamp>().ok();
+    let ms = time.and_then(|time| u64::try_from(time.as_millisecond()).ok());
+    ms.map(|ms| Point(Some(ms))).ok_or("expected latest, or a time such as 2026-11-29T12:00:00Z")
 }
 
 impl Options {

@@ -59,7 +59,8 @@ fn skeleton(folder: &Path) {
 #[tokio::test]
 async fn processes_share_a_directory_that_begins_with_the_releases_files() {
     let Some(as_root) = privileged().await else { return };
-    for bench in [as_root, Bench::start_as(policy(), UserPolicy::Same).await] {
+    let benches = vec![as_root, Bench::start_as(policy(), UserPolicy::Same).await];
+    for bench in benches {
         // The last file is still open when its process is killed.
         let first = "cd var/media && grep -q shipped thumbs/.htaccess && echo own > thumbs/.htaccess \
                      && grep -q 'media .*nosuid,nodev.* fuse.rung' /proc/self/mountinfo \

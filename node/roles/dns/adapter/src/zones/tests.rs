@@ -55,6 +55,7 @@ fn state() -> State {
         staged_env: None,
         cron: Default::default(),
         paused: false,
+        restoring: false,
     };
     let nodes = [record(1, "east"), record(2, "east"), record(3, "west")];
     let mut state = State { index: 7, ..State::default() };
