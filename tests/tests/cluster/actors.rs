@@ -16,13 +16,16 @@ use rung_tests::{Cluster, eventually, http, run, until};
 const APP: &str = "hello";
 const EMBEDDED: &str = "ledger";
 const POSTGRES: &str = "shop";
-const MANIFEST: &str = "\n[queue]\n[cache]\n[cdn]\n[worker.idle]\ncommand = \"sleep 3600\"";
+const MANIFEST: &str =
+    "\n[queue]\n[cache]\n[cdn]\n[files]\n[worker.idle]\ncommand = \"sleep 3600\"";
 
 /// Kinds that must be in the tree. Whatever else is found there is crashed too.
-const REQUIRED: [&str; 15] = [
+const REQUIRED: [&str; 20] = [
     "archiver",
     "autoscaler",
     "broker",
+    "bucket",
+    "catalog-uploader",
     "cdn-routes",
     "certificates",
     "coordinator",
@@ -33,8 +36,11 @@ const REQUIRED: [&str; 15] = [
     "membership",
     "replica",
     "role",
+    "s3",
     "slots",
     "soft-state",
+    "trial-restore",
+    "uploader",
 ];
 
 fn trees(cluster: &Cluster) -> BTreeMap<String, Vec<ActorStatus>> {
@@ -111,6 +117,9 @@ fn every_kind_of_actor_is_restarted_after_a_crash_and_no_acknowledged_write_is_l
         std::fs::create_dir(&archive).expect("a directory");
         cluster.ctl(&["db", "archive", database, "--to", archive.to_str().unwrap()]).expect(0);
     }
+    let [target, key] =
+        ["target", "key"].map(|name| cluster.dir().join(name).display().to_string());
+    cluster.ctl(&["backup", "setup", &target, "--key-out", &key]).expect(0);
     let nodes = cluster.running();
     let databases = [(EMBEDDED, true), (POSTGRES, false)].map(|(database, is_rung)| {
         let mix = Mix { writers: 1, is_rung, ..Mix::WRITERS };
@@ -153,6 +162,8 @@ fn every_kind_of_actor_is_restarted_after_a_crash_and_no_acknowledged_write_is_l
     cluster.wait_healthy(APP, 3);
     cluster.wait_serving(EMBEDDED, 2);
     cluster.wait_serving(POSTGRES, 2);
+    cluster.ctl(&["files", "cp", &key, &format!("{APP}:key")]).expect(0);
+    cluster.ctl(&["backup", "now"]).expect(0);
     jobs.end().expect_sound();
     for (writes, doors) in databases {
         let attempted = writes.stop().rows;
