@@ -1,5 +1,8 @@
 """A bucket of Rung and SeaweedFS under the same load. See bench-files.sh."""
 
+# db_contenders has no annotations.
+# mypy: allow-untyped-calls
+
 import argparse
 import contextlib
 import json
