@@ -87,9 +87,9 @@ mod tests {
 
     #[test]
     fn unknown_roles_are_omitted() {
-        let roles: Vec<Role> = parse(br#"["files", "web", "redis"]"#).unwrap();
+        let roles: Vec<Role> = parse(br#"["mail", "web", "redis"]"#).unwrap();
         assert_eq!(roles, [Role::Web]);
-        let counts: BTreeMap<Role, u32> = parse(br#"{"files": 1, "web": 2}"#).unwrap();
+        let counts: BTreeMap<Role, u32> = parse(br#"{"mail": 1, "web": 2}"#).unwrap();
         assert_eq!(counts, BTreeMap::from([(Role::Web, 2)]));
     }
 

@@ -54,7 +54,9 @@ pub enum FilesCommand {
         location: Option<String>,
     },
     /// Print the S3 settings of an app's bucket as NAME=value lines, including the secret key
-    #[command(after_help = "Example:\n  env $(ctl files env photos) aws s3 ls s3://photos")]
+    #[command(
+        after_help = "Examples:\n  ctl files env photos\n  env $(ctl files env photos) aws s3 ls s3://photos"
+    )]
     Env {
         /// App name
         app: String,
