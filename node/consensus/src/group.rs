@@ -37,6 +37,8 @@ use crate::status::GroupStatus;
 
 /// Between two questions to a replica that does not answer.
 const ASK_AGAIN: Duration = Duration::from_millis(50);
+/// The timeout of the first attempt to confirm a read. It doubles with each further one.
+const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A proposal that was committed and applied on this node.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -177,9 +179,27 @@ impl Group {
         Ok(index)
     }
 
+    /// openraft releases a waiting read only when a follower responds, so the read is stranded if
+    /// the leader becomes the only voter meanwhile. A new attempt then succeeds at once.
     async fn read_index(&self, deadline: Duration) -> Result<Option<u64>, ReadError> {
+        let (until, mut timeout) = (Instant::now() + deadline, FIRST_READ_TIMEOUT);
+        loop {
+            let left = until.saturating_duration_since(Instant::now());
+            match self.try_read_index(timeout.min(left), left).await {
+                Err(ReadError::Deadline) if timeout < left => timeout *= 2,
+                result => return result,
+            }
+        }
+    }
+
+    /// openraft waits up to `deadline`, so that an earlier `timeout` is not a lack of quorum.
+    async fn try_read_index(
+        &self,
+        timeout: Duration,
+        deadline: Duration,
+    ) -> Result<Option<u64>, ReadError> {
         let option = LinearizerOption::new(Some(Duration::ZERO), true).with_wait_timeout(deadline);
-        match tokio::time::timeout(deadline, self.0.raft.get_read_linearizer(option)).await {
+        match tokio::time::timeout(timeout, self.0.raft.get_read_linearizer(option)).await {
             Err(_) => Err(ReadError::Deadline),
             Ok(Ok(linearizer)) => Ok(Some(linearizer.read_log_id().index())),
             Ok(Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(to)))) => {

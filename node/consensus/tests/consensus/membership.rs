@@ -177,3 +177,35 @@ async fn an_interrupted_change_ends_by_asking_for_the_voters_that_are_shown() {
     retry_change(&groups, |group| async move { group.change_voters(both, PATIENCE).await }).await;
     wait_for(group, "changed", |status| !status.changing && status.voters == *both).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_read_completes_when_the_leader_becomes_the_only_voter() {
+    // In memory, the change commits before the former voter's response arrives.
+    let cluster = Cluster::start_in("/dev/shm".as_ref(), 2);
+    // Without elections, the same node leads throughout.
+    let config =
+        GroupConfig { election: (Duration::from_secs(2), Duration::from_secs(3)), ..quick(1) };
+    let groups = cluster.create(&config, &[1, 2]).await;
+    let group = leader(&groups).await.0.clone();
+    let me = group.status().borrow().leader.unwrap();
+    let other = NodeId(3 - me.0);
+    let (stop, mut readers) = (Arc::new(AtomicBool::new(false)), tokio::task::JoinSet::new());
+    for _ in 0..4 {
+        let (group, stop) = (group.clone(), Arc::clone(&stop));
+        readers.spawn(async move {
+            while !stop.load(Ordering::Relaxed) {
+                let _ = group.read_barrier(Duration::from_secs(3600)).await;
+            }
+        });
+    }
+    let (alone, both) = (&BTreeSet::from([me]), &ids(&[1, 2]));
+    for round in 0..5 {
+        if round > 0 {
+            retry_change(&groups, |it| async move { it.add_learner(other, PATIENCE).await }).await;
+            retry_change(&groups, |it| async move { it.change_voters(both, PATIENCE).await }).await;
+        }
+        retry_change(&groups, |it| async move { it.change_voters(alone, PATIENCE).await }).await;
+    }
+    stop.store(true, Ordering::Relaxed);
+    tokio::time::timeout(PATIENCE, readers.join_all()).await.expect("every read has returned");
+}

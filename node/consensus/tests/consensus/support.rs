@@ -149,8 +149,12 @@ pub struct Cluster {
 
 impl Cluster {
     pub fn start(count: u64) -> Self {
+        Self::start_in(&std::env::temp_dir(), count)
+    }
+
+    pub fn start_in(parent: &Path, count: u64) -> Self {
         let ca = CertificateAuthority::create(ClusterId(1)).unwrap();
-        let root = tempfile::tempdir().unwrap();
+        let root = tempfile::tempdir_in(parent).unwrap();
         let mut cluster = Self { ca, root, nodes: Vec::new() };
         (1..=count).for_each(|id| cluster.start_node(id));
         cluster
