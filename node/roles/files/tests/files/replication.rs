@@ -196,6 +196,13 @@ async fn an_upload_needs_free_space_on_a_majority() {
             limits.keep_free = if id > 3 - full { u64::MAX } else { 0 };
         };
         let cluster = Cluster::start(3, 3, limits).await;
+        // A primary without free space refuses every upload, so the first node must lead.
+        let (first, mut attempts) = (cluster.nodes[0].id, 0);
+        while let Some(primary) = Some(cluster.announce().await).filter(|it| it.id != first) {
+            let result = primary.shard().unwrap().hand_over(first, TIMEOUT).await;
+            attempts += 1;
+            assert!(attempts < 20, "{result:?}");
+        }
         for len in [5000, 8 * MIB] {
             let error = cluster.nodes[0].put("key", &data(1, len)).await.err();
             assert_eq!(error, (full == 2).then_some(BucketError::DiskFull));
