@@ -99,6 +99,8 @@ impl FilesAttack {
     pub fn begin() -> Self {
         let builder = Cluster::builder().nodes(3).alone().dcs(&["east", "west", "north"]);
         let mut cluster = builder.on_machines().variable("RUNG_FILES_GRACE", GRACE).start();
+        // Renames go through n1's load balancer, which must return to it after a fault.
+        cluster.ctl(&["scale", "lb", "3"]).expect(0);
         let folder = cluster.new_folder();
         fs::create_dir(&folder).expect("a folder");
         fs::write(folder.join("rung.toml"), MANIFEST).expect("a file");
