@@ -82,8 +82,11 @@ def load(binaries: str, server: Server, operation: str, **options: object) -> di
 
 
 def compare(options: argparse.Namespace, servers: list[Server]) -> None:
+    # SeaweedFS creates its volumes at the first upload, which takes seconds.
+    for server in servers:
+        load(options.rung, server, "put", prefix="warm/", keys=16, bytes=8192, seconds=60)
     idle = {server.name: server.memory() for server in servers}
-    say(f"{'':10}{'':10}{'requests/s':>11}{'MiB/s':>8}{'p99 ms':>9}{'CPU ms':>9}{'extra MiB':>10}{'ratio':>7}")
+    say(f"{'':10}{'':10}{'requests/s':>11}{'MiB/s':>8}{'p99 ms':>9}{'CPU ms':>11}{'extra MiB':>10}{'ratio':>7}")
     for label in options.sizes.split(","):
         size, clients = SIZES[label]
         shape = {"bytes": size, "clients": clients, "seconds": options.seconds}
@@ -99,7 +102,7 @@ def compare(options: argparse.Namespace, servers: list[Server]) -> None:
             rate, p99, cpu = (statistics.median(it[key] for it in rounds) for key in ("rate", "p99_ms", "cpu_ms"))
             extra = max(it["peak"] for it in rounds) - idle[name]
             ratio = rate / statistics.median(it["rate"] for it in reports[operation, "SeaweedFS"])
-            figures = f"{rate:11.2f}{rate * size / 2**20:8.0f}{p99:9.1f}{cpu:9.3f}{extra:10.0f}{ratio:7.2f}"
+            figures = f"{rate:11.2f}{rate * size / 2**20:8.0f}{p99:9.1f}{cpu:11.3f}{extra:10.0f}{ratio:7.2f}"
             say(f"{operation} {label:6}{name:10}{figures}")
 
 
