@@ -52,7 +52,7 @@ pub async fn run(screen: &Screen, client: &Client, command: DnsCommand) -> Resul
             (Change::Dns { domain: read.domain, change: DnsChange::Set(read.records) }, options)
         }
         DnsCommand::Rm { name, kind, options } => {
-            let read = ask(client, &DnsText::Name { name }).await?;
+            let read = ask(client, &DnsText::Name { name, kind: None }).await?;
             let kind = kind.map(|kind| kind.to_ascii_uppercase());
             let change = DnsChange::Remove { name: read.name, kind };
             (Change::Dns { domain: read.domain, change }, options)

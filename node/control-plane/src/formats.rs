@@ -144,7 +144,8 @@ impl Command {
             Command::SetShares { .. } => 3,
             Command::SetNear { .. } | Command::LimitCaches { .. } => 7,
             Command::SetVerifier { role, .. } => role.format().max(4),
-            Command::Purge(_) | Command::Dns { .. } => 4,
+            Command::Purge(_) => 4,
+            Command::Dns { change, .. } => change.format(),
             Command::Certificates(_) => 5,
             Command::Backup(_) => 10,
             // Those two bring the format that they name.

@@ -35,6 +35,8 @@
 //! | `POST /api/v1/roles/lb/certificates/read` with [`CertificateFiles`] | an [`IssuedCertificate`] |
 //! | `GET /api/v1/roles/dns` | a list of [`DnsZone`] |
 //! | `GET /api/v1/roles/dns/files/DOMAIN` | its zone file |
+//! | `GET /api/v1/roles/dns/check/DOMAIN` | a list of [`Finding`] about its records |
+//! | `GET /api/v1/roles/dns/ds/DOMAIN[/RESOLVER]` | a [`Finding`] about its DS record |
 //! | `POST /api/v1/roles/dns/read` with a [`DnsText`] | a [`DnsRead`] |
 //! | `GET /api/v1/roles/web/cron` | a list of [`CronJob`] |
 //! | `GET /api/v1/roles/files` | a list of [`BucketInfo`] |
@@ -109,7 +111,7 @@ pub use databases::{
     BackupDone, BackupRequest, DatabaseReplica, DatabaseShard, DatabaseTop, DatabaseUrl, Engine,
     HotKey, HotKeys, MoveDone, MoveRequest, RestoreDone, SlowStatement, SqlNode, StatementTop,
 };
-pub use dns::{DnsChange, DnsRead, DnsRecord, DnsServerName, DnsText, DnsZone};
+pub use dns::{DnsChange, DnsDiff, DnsRead, DnsRecord, DnsServerName, DnsText, DnsZone};
 pub use files::{BucketAccess, BucketInfo};
 pub use metrics::{AppMetric, MetricValue};
 pub use postgres::{DatabaseSetting, Locale, PostgresStatement, RestoreReport, UnsupportedLocale};

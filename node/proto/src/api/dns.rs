@@ -15,6 +15,14 @@ pub struct DnsRecord {
     pub data: String,
 }
 
+impl DnsRecord {
+    /// Whether the data is in the generic form of RFC 3597, `\# LENGTH HEX`. Nodes before
+    /// format 11 would reject it or serve it as text.
+    pub fn is_generic(&self) -> bool {
+        self.data.starts_with("\\# ")
+    }
+}
+
 /// What is to become of the records of a domain.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -25,6 +33,16 @@ pub enum DnsChange {
     Set(Vec<DnsRecord>),
     /// Those of a name, or of one type there.
     Remove { name: String, kind: Option<String> },
+}
+
+impl DnsChange {
+    /// The oldest cluster format whose nodes serve these records correctly.
+    pub fn format(&self) -> u32 {
+        match self {
+            Self::Import(new) | Self::Set(new) if new.iter().any(DnsRecord::is_generic) => 11,
+            _ => 4,
+        }
+    }
 }
 
 /// A zone file, or a single name, that a node is to read.
@@ -44,7 +62,12 @@ pub enum DnsText {
         data: Vec<String>,
     },
     /// Only where it belongs.
-    Name { name: String },
+    Name {
+        name: String,
+        /// Selects the domain that stores this type, if the name is in several.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        kind: Option<String>,
+    },
 }
 
 /// What was read: a domain, and records in it.
@@ -57,6 +80,24 @@ pub struct DnsRead {
     /// What of a file does not count here, and why.
     #[serde(default)]
     pub left_out: Vec<String>,
+    /// Records that are accepted, but may not behave as they did at the previous provider.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+    /// What importing the file would change. Absent for single names, and from older nodes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub diff: Option<DnsDiff>,
+}
+
+/// The difference between a domain's stored records and those of a zone file.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct DnsDiff {
+    pub added: Vec<DnsRecord>,
+    /// The old and the new version of records with the same name and type.
+    pub changed: Vec<(DnsRecord, DnsRecord)>,
+    pub removed: Vec<DnsRecord>,
+    pub unchanged: usize,
+    /// Every stored record would be removed, and the file is empty or only a fragment of a zone.
+    pub wipes: bool,
 }
 
 /// A domain that the cluster answers for.

@@ -51,18 +51,39 @@ fn read(state: &State, text: DnsText) -> Result<DnsRead, Failure> {
         DnsText::File { text, domain } => {
             let file = read_zone_file(&text, domain.as_deref()).map_err(unreadable)?;
             let (domain, records, left_out) = (file.apex, file.records, file.left_out);
-            Ok(DnsRead { domain, name: "@".to_owned(), records, left_out })
+            Ok(DnsRead {
+                domain,
+                name: "@".to_owned(),
+                records,
+                left_out,
+                warnings: Vec::new(),
+                diff: None,
+            })
         }
         DnsText::Record { name, kind, ttl, data } => {
             let (domain, name) = place(state, &name)?;
             let read = |data: &String| read_record(&domain, &name, &kind, ttl, data);
             let records: Result<Vec<_>, _> = data.iter().map(read).collect();
             let records = records.map_err(unreadable)?;
-            Ok(DnsRead { domain, name, records, left_out: Vec::new() })
+            Ok(DnsRead {
+                domain,
+                name,
+                records,
+                left_out: Vec::new(),
+                warnings: Vec::new(),
+                diff: None,
+            })
         }
-        DnsText::Name { name } => {
+        DnsText::Name { name, .. } => {
             let (domain, name) = place(state, &name)?;
-            Ok(DnsRead { domain, name, records: Vec::new(), left_out: Vec::new() })
+            Ok(DnsRead {
+                domain,
+                name,
+                records: Vec::new(),
+                left_out: Vec::new(),
+                warnings: Vec::new(),
+                diff: None,
+            })
         }
     }
 }
