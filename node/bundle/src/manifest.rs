@@ -21,6 +21,7 @@ mod files;
 mod image;
 mod limits;
 mod metrics;
+mod proxy;
 mod reader;
 mod routing;
 mod runs;
@@ -34,6 +35,7 @@ pub use files::Files;
 pub use image::Image;
 pub use limits::ResourceLimits;
 pub use metrics::MAX_METRICS;
+pub use proxy::Proxy;
 pub use routing::{Balance, Rate, Routing};
 pub use runs::{Build, CronJob, RunLimits, Task};
 pub use web::{Strategy, Web};
@@ -189,6 +191,7 @@ impl Manifest {
             self.cache.is_some() || on_postgres || self.cdn.is_some() || self.files.is_some();
         let is_new_cache = |cache: Cache| cache.scope == CacheScope::Cluster || cache.headroom > 0;
         match (is_newest, is_new) {
+            _ if web.proxy.is_some() => 11,
             _ if self.bucket.is_some() => 10,
             _ if self.needs_format_9() => 9,
             _ if self.has_new_units => 8,

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use rung_proto::{Code, Digest, Failure};
 
 use crate::archive::{self, ArchiveError, Limits};
+use crate::error_pages::MAX_PAGE_BYTES;
 use crate::ignore::{self, IgnoreList};
 use crate::manifest::{self, Manifest, ManifestError, read_manifest};
 use crate::writer::Writer;
@@ -35,6 +36,13 @@ pub enum PackError {
          `sed -i 's/\\r$//' {0}`"
     )]
     LineEnds(String),
+    #[error(
+        "the error page {0} is not a regular file in the bundle; create it before the deploy, and \
+         check that .rungignore does not exclude it"
+    )]
+    ErrorPageMissing(String),
+    #[error("the error page {0} is larger than 256 KiB; load its images from another host")]
+    ErrorPageTooLarge(String),
     #[error("{0} is neither a file, a directory nor a symbolic link")]
     Special(PathBuf),
     #[error("the name of {0} is not UTF-8")]
@@ -121,6 +129,7 @@ pub fn pack_with<W: Write>(
         let is_same = |other: fs::Metadata| (other.dev(), other.ino()) == (file.dev(), file.ino());
         found.retain(|entry| !fs::metadata(folder.join(&entry.path)).is_ok_and(is_same));
     }
+    check_error_pages(&manifest, &found)?;
     // The manifest comes first, so that the leader need not read a large bundle to its end.
     let is_later = |entry: &Found| entry.path != manifest::FILE_NAME;
     found.sort_by(|a, b| (is_later(a), &a.path).cmp(&(is_later(b), &b.path)));
@@ -146,6 +155,20 @@ pub fn pack_with<W: Write>(
     });
     let warnings = warnings.collect();
     Ok(Packed { digest, bytes, entries: found.len(), manifest, warnings })
+}
+
+fn check_error_pages(manifest: &Manifest, found: &[Found]) -> Result<(), PackError> {
+    for path in manifest.web.proxy.iter().flat_map(|proxy| proxy.error_pages.values()) {
+        let is_page = |it: &&Found| it.path == *path && matches!(it.kind, FoundKind::File { .. });
+        match found.iter().find(is_page) {
+            None => return Err(PackError::ErrorPageMissing(path.clone())),
+            Some(page) if page.size > MAX_PAGE_BYTES => {
+                return Err(PackError::ErrorPageTooLarge(path.clone()));
+            }
+            Some(_) => {}
+        }
+    }
+    Ok(())
 }
 
 /// Warns of a virtual environment, which names the interpreter and paths of this machine.

@@ -202,6 +202,7 @@ impl Attempt<'_> {
             | Command::ResetApp { .. }
             | Command::SetDiscoveredQueues { .. }
             | Command::SetVerifier { .. }
+            | Command::SetMaintenance { .. }
             | Command::StartRemoval { .. }
             | Command::RemoveApp { .. } => self.app_command(command)?,
             Command::Database { database, change } => self.database(database, change)?,

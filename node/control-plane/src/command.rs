@@ -223,6 +223,10 @@ pub enum Command {
         role: Role,
         verifier: String,
     },
+    SetMaintenance {
+        app: String,
+        on: bool,
+    },
     /// Takes an app down; its record goes when the last instance has.
     StartRemoval {
         app: String,

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use rung_proto::format::FORMAT;
 use rung_proto::{Code, Failure, Role};
 
-use crate::command::{Command, DatabaseCommand};
+use crate::command::{BackupCommand, Command, DatabaseCommand};
 use crate::idempotency::{self, Decision};
 use crate::operation::{NewOperation, StepRecord, Work};
 use crate::rules::rules;
@@ -130,6 +130,7 @@ impl Command {
                 change: DatabaseCommand::SetLocale { .. } | DatabaseCommand::Configure { .. },
                 ..
             } => 8,
+            Command::SetMaintenance { .. } => 11,
             Command::SetScale { .. } | Command::SetWant { .. } => 2,
             Command::SaveEnv { .. }
             | Command::RestoreEnv { .. }
@@ -147,6 +148,10 @@ impl Command {
             Command::Purge(_) => 4,
             Command::Dns { change, .. } => change.format(),
             Command::Certificates(_) => 5,
+            Command::Backup(BackupCommand::PutApp(app)) => {
+                let releases = app.releases.values().map(|release| release.manifest.format());
+                newest(releases).max(if app.maintenance { 11 } else { 10 })
+            }
             Command::Backup(_) => 10,
             // Those two bring the format that they name.
             Command::CreateCluster { .. } | Command::SetFormat { .. } => 1,

@@ -18,6 +18,7 @@ mod database_settings;
 mod databases;
 mod deploy;
 mod edges;
+mod maintenance;
 mod nodes;
 mod recovery;
 mod restore;
@@ -74,6 +75,7 @@ pub fn plan(
         Change::Rollback { app, release } => apps::rollback(app, *release, state, view),
         Change::SetEnv { app, .. } => apps::set_env(app, prepared, state, view),
         Change::RemoveApp { app } => apps::remove_app(app, state),
+        Change::SetMaintenance { app, on } => maintenance::set(app, *on, state),
         Change::ScaleWeb { app, count } => scale::web(app.as_deref(), *count, state, view),
         Change::ScaleProcesses { app, process, min, max, target_wait_ms } => {
             let asked = scale::Asked {

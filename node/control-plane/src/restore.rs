@@ -66,6 +66,9 @@ pub struct RestoredApp {
     pub web_scale: Option<Scale>,
     pub workers: BTreeMap<String, WorkerRecord>,
     pub paused: bool,
+    /// Turns maintenance mode on. A restore never turns it off.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub maintenance: bool,
 }
 
 /// Work on a backup that one node does for a step of an operation.

@@ -226,6 +226,9 @@ pub struct App {
     pub release: u32,
     #[serde(default)]
     pub domain: Option<String>,
+    /// Whether load balancers respond with 503 instead of forwarding its requests.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub maintenance: bool,
     pub web: Web,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub workers: Vec<Workers>,

@@ -255,6 +255,7 @@ pub fn status() -> Status {
             name: "photos".to_owned(),
             release: 4,
             domain: Some("photos.test".to_owned()),
+            maintenance: false,
             workers: Vec::new(),
             web: Web {
                 range: None,

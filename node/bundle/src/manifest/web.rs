@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use toml::Spanned;
 
 use super::limits::{ResourceLimits, limits};
+use super::proxy::{self, Proxy};
 use super::{
     Instances, ManifestError, RawInstances, Reader, Routing, check_command, instances_of,
     milliseconds, parse_duration, parse_size, routing,
@@ -73,6 +74,8 @@ pub struct Web {
     /// More of its requests, if it says more.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub routing: Option<Routing>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub proxy: Option<Proxy>,
     /// The folder that the node's PHP server serves, instead of a command.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub document_root: Option<String>,
@@ -100,6 +103,7 @@ impl Web {
             start_timeout_ms: None,
             https_only: false,
             routing: None,
+            proxy: None,
             document_root: None,
             port: None,
             strategy: Strategy::default(),
@@ -109,6 +113,11 @@ impl Web {
 
     pub(super) fn needs_format_9(&self) -> bool {
         self.command.is_empty() || self.port.is_some() || !self.limits.is_empty()
+    }
+
+    /// Whether its instances speak cleartext HTTP/2 instead of HTTP/1.1.
+    pub fn is_h2c(&self) -> bool {
+        self.proxy.as_ref().is_some_and(|proxy| proxy.h2c)
     }
 
     /// [`Web::drain_timeout_ms`] as a duration.
@@ -138,7 +147,10 @@ pub(super) struct RawWeb {
     cpu: Option<Spanned<f64>>,
     processes: Option<Spanned<u32>>,
     instances: Option<Spanned<RawInstances>>,
-    health: Option<Spanned<String>>,
+    pub health: Option<Spanned<String>>,
+    pub protocol: Option<Spanned<String>>,
+    pub trusted_proxies: Option<Vec<Spanned<String>>>,
+    pub error_pages: Option<proxy::RawErrorPages>,
     #[serde(default)]
     allow_public_listen: bool,
     test: Option<Spanned<String>>,
@@ -186,9 +198,13 @@ pub(super) fn web(reader: Reader<'_>, section: Spanned<RawWeb>) -> Result<Web, M
         }
         port => Ok(*port),
     });
+    let health = reader.optional(&raw.health, |text| match proxy::grpc_service(text) {
+        Some(_) => Ok(None),
+        None => health_path(text).map(Some),
+    });
     Ok(Web {
         command: reader.optional(&raw.command, command)?.unwrap_or_default(),
-        health: reader.optional(&raw.health, |path| health_path(path))?,
+        health: health?.flatten(),
         test: reader.optional(&raw.test, command)?,
         instances: reader.optional(&raw.instances, instances_of)?.unwrap_or(Instances::fixed(1)),
         allow_public_listen: raw.allow_public_listen,
@@ -198,6 +214,7 @@ pub(super) fn web(reader: Reader<'_>, section: Spanned<RawWeb>) -> Result<Web, M
         buffer_bytes: reader.optional(&raw.buffer, |text| parse_size(text))?,
         https_only: https?.unwrap_or(false),
         routing: routing::routing(reader.0, &raw)?,
+        proxy: proxy::proxy(reader, &raw)?,
         document_root: reader.optional(&raw.document_root, |path| document_root(path))?,
         port: port?,
         strategy: raw.strategy.unwrap_or_default(),

@@ -84,6 +84,13 @@ impl Attempt<'_> {
                 self.put_app(app);
                 Ok(())
             }
+            Command::SetMaintenance { app, on } => {
+                let record = self.app(app)?;
+                self.put_app(AppRecord { maintenance: *on, ..record });
+                let message = format!("maintenance mode is {}", if *on { "on" } else { "off" });
+                self.event("maintenance", format!("{app}: {message}"), None, Some(app.clone()));
+                Ok(())
+            }
             Command::StartRemoval { app } => {
                 let mut app = self.app(app)?;
                 app.removing = true;

@@ -36,6 +36,7 @@ impl Attempt<'_> {
         app.releases.extend(restored.releases.clone());
         app.last_release = app.last_release.max(restored.last_release).max(app.next_release() - 1);
         (app.paused, app.restoring) = (restored.paused, false);
+        app.maintenance |= restored.maintenance;
         self.put_app(app);
         let Some(current) = restored.current else { return Ok(()) };
         self.set_current(name, current)?;

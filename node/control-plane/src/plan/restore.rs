@@ -284,10 +284,13 @@ impl Planner<'_> {
             web_scale: saved.web_scale,
             workers: saved.workers.clone(),
             paused: true,
+            maintenance: saved.maintenance,
         };
         let Some(existing) = self.existing().filter(|app| !app.releases.is_empty()) else {
             return restored;
         };
+        // The app keeps the mode that it has when the restore ends.
+        restored.maintenance = false;
         restored.paused = existing.paused || self.request.name != self.request.original;
         let release = saved.current.and_then(|number| saved.releases.get(&number));
         let number = release.map(|release| {

@@ -125,6 +125,9 @@ pub struct AppRecord {
     pub staged_env: Option<StagedEnv>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub cron: BTreeMap<String, CronRecord>,
+    /// Load balancers respond with 503 instead of forwarding its requests. Its processes run.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub maintenance: bool,
     /// Set by a restore: its workers and cron jobs do not run until an operator resumes them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub paused: bool,

@@ -54,6 +54,11 @@ pub enum Change {
     RemoveApp {
         app: String,
     },
+    /// Turns maintenance mode on or off. While it is on, load balancers respond with 503.
+    SetMaintenance {
+        app: String,
+        on: bool,
+    },
     /// `scale web 4`: instances of an app. The app may be left out while there is one.
     ScaleWeb {
         app: Option<String>,

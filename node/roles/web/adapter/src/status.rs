@@ -28,6 +28,7 @@ pub fn app(name: &str, state: &State, view: &View) -> Option<App> {
         name: name.to_owned(),
         release: record.current.unwrap_or(0),
         domain: manifest.and_then(|manifest| manifest.domains().next().cloned()),
+        maintenance: record.maintenance,
         web: Web {
             want: record.want(None),
             healthy,

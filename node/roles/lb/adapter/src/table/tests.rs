@@ -51,6 +51,7 @@ fn state() -> State {
         last_release: 1,
         staged_env: None,
         cron: Default::default(),
+        maintenance: false,
         paused: false,
         restoring: false,
     };
