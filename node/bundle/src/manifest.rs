@@ -124,7 +124,7 @@ pub struct Manifest {
 impl Manifest {
     /// Whether the app has web processes.
     pub fn has_web(&self) -> bool {
-        !self.web.command.is_empty() || self.web.document_root.is_some()
+        self.web.has_processes()
     }
 
     /// How a deploy replaces the web processes (`None`) or the workers of a name.
@@ -192,6 +192,7 @@ impl Manifest {
         let is_new_cache = |cache: Cache| cache.scope == CacheScope::Cluster || cache.headroom > 0;
         match (is_newest, is_new) {
             _ if web.proxy.is_some() => 11,
+            _ if self.has_static_site_keys() => 11,
             _ if self.bucket.is_some() => 10,
             _ if self.needs_format_9() => 9,
             _ if self.has_new_units => 8,
@@ -377,13 +378,19 @@ pub fn parse_manifest(text: &str) -> Result<Manifest, ManifestError> {
     let reader = Reader(text);
     reader.read(&raw.name, |name| check_name(name))?;
     let whole = |message: &str| ManifestError { line: None, message: message.to_owned() };
+    let has_background = !raw.worker.is_empty() || !raw.cron.is_empty();
+    let has_static = raw.files.is_some();
     let (domain, aliases) = match &raw.domain {
         Some(domain) => routing::domains(text, domain)?,
-        None if raw.web.is_some() => return Err(whole("missing field `domain`")),
+        None if raw.web.is_some() || (has_static && !has_background) => {
+            return Err(whole("missing field `domain`"));
+        }
         None => Default::default(),
     };
-    if raw.web.is_none() && raw.worker.is_empty() && raw.cron.is_empty() {
-        return Err(whole("the app runs nothing; add [web], [worker.NAME] or [cron.NAME]"));
+    if raw.web.is_none() && !has_static && !has_background {
+        return Err(whole(
+            "the app runs nothing; add [web], [static], [worker.NAME] or [cron.NAME]",
+        ));
     }
     if raw.image.is_some() && (raw.build.is_some() || raw.files.is_some()) {
         return Err(whole("an image runs as it is; remove [build] and [static]"));
@@ -394,7 +401,8 @@ pub fn parse_manifest(text: &str) -> Result<Manifest, ManifestError> {
         .any(|duration| !duration.get_ref().ends_with(['s', 'm']));
     let has_strategy_key = raw.web.as_ref().is_some_and(|web| web.get_ref().strategy.is_some())
         || raw.worker.values().any(|worker| worker.strategy.is_some());
-    let web = raw.web.map_or_else(|| Ok(Web::absent()), |web| web::web(reader, web))?;
+    let web = raw.web.map_or_else(|| Ok(Web::absent()), |web| web::web(reader, web, has_static))?;
+    let has_processes = has_background || web.has_processes();
     let (env, env_refs) = env::env(reader, raw.env)?;
     let metrics = metrics::metrics(text, raw.metrics, raw.db.is_some())?;
     let db = raw.db.map(|db| db_of(&db).map_err(|(offset, message)| at(offset, message)));
@@ -413,7 +421,7 @@ pub fn parse_manifest(text: &str) -> Result<Manifest, ManifestError> {
         queue: raw.queue.map(|raw| workers::queue(text, raw)).transpose()?,
         workers: workers::workers(text, raw.worker)?,
         cdn: raw.cdn.map(|RawCdn {}| Cdn {}),
-        files: raw.files.map(files::files).transpose().map_err(|(offset, why)| at(offset, why))?,
+        files: raw.files.map(|raw| files::files(reader, &raw, has_processes)).transpose()?,
         metrics,
         build: raw.build.map(|raw| runs::build(reader, raw)).transpose()?,
         release: raw.release.map(|raw| runs::release(reader, raw)).transpose()?,
@@ -425,6 +433,7 @@ pub fn parse_manifest(text: &str) -> Result<Manifest, ManifestError> {
         let (hosts, has_image) = (manifest.hosts(), manifest.image.is_some());
         manifest.bucket = Some(bucket::bucket(reader, raw, &hosts, has_image)?);
     }
+    manifest.check_shared_static()?;
     Ok(manifest)
 }
 

@@ -1,18 +1,27 @@
-//! `[static]`: files that balancers and edges give out.
+//! `[static]`: files that load balancers and edges serve without a process.
 
 use serde::{Deserialize, Serialize};
 use toml::Spanned;
 
+use super::{Manifest, ManifestError, Reader, Web};
+
 /// Longest path, in bytes.
 const MAX_PATH: usize = 1024;
+const MAX_EXCLUDED: usize = 32;
 
 /// Files of an app that the section `[static]` names.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Files {
     /// Their folder in the app's.
     pub dir: String,
-    /// Where they are on the site, without a final slash.
+    /// Their URL prefix, without a final slash. Empty for the root of the site.
     pub path: String,
+    /// The page of a single-page app, relative to `dir`. It is served for routes that are no file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fallback: Option<String>,
+    /// URL prefixes, without a final slash, that never get the fallback page.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub fallback_except: Vec<String>,
 }
 
 #[derive(Deserialize)]
@@ -20,25 +29,144 @@ pub struct Files {
 pub(super) struct RawFiles {
     dir: Spanned<String>,
     path: Option<Spanned<String>>,
+    fallback: Option<Spanned<String>>,
+    fallback_except: Option<Spanned<Vec<String>>>,
 }
 
-/// The folder and its place on the site; the error names where in the text it is.
-pub(super) fn files(raw: RawFiles) -> Result<Files, (usize, String)> {
+impl Manifest {
+    /// Whether load balancers route requests to the app: it has web processes or static files.
+    pub fn has_site(&self) -> bool {
+        self.has_web() || (self.files.is_some() && !self.domain.is_empty())
+    }
+
+    /// Whether the app uses settings for static sites or compression, which need format 11.
+    pub(super) fn has_static_site_keys(&self) -> bool {
+        let has_only_files = !self.has_web()
+            && (self.web != Web::absent() || (self.workers.is_empty() && self.cron.is_empty()));
+        let is_new = |it: &Files| it.path.is_empty() || it.fallback.is_some() || has_only_files;
+        self.web.compress.is_some() || self.files.as_ref().is_some_and(is_new)
+    }
+
+    /// A shared directory is read from the bucket on each request, so it cannot be a whole site.
+    pub(super) fn check_shared_static(&self) -> Result<(), ManifestError> {
+        let Some((files, bucket)) = self.files.as_ref().zip(self.local_bucket()) else {
+            return Ok(());
+        };
+        if bucket.shares(&files.dir) && (files.path.is_empty() || files.fallback.is_some()) {
+            let message = "[static] in a shared directory needs a `path` such as \"/media\", \
+                           and cannot have a `fallback`";
+            return Err(ManifestError { line: None, message: message.to_owned() });
+        }
+        Ok(())
+    }
+}
+
+/// `has_processes` decides the default path: a site without processes is served at the root.
+pub(super) fn files(
+    reader: Reader<'_>,
+    raw: &RawFiles,
+    has_processes: bool,
+) -> Result<Files, ManifestError> {
+    let dir = reader.read(&raw.dir, |dir| match dir.trim_end_matches('/') {
+        dir if is_relative(dir) => Ok(dir.to_owned()),
+        _ => Err("expected a folder in the app's, such as \"static\" or \"web/public\"".to_owned()),
+    })?;
+    let path = reader.optional(&raw.path, |path| match path.as_str() {
+        "/" => Ok(String::new()),
+        path => prefix(path).ok_or_else(|| "expected a path such as \"/\" or \"/assets\"".into()),
+    })?;
+    let fallback = reader.optional(&raw.fallback, |page| {
+        let page = page.strip_prefix('/').unwrap_or(page.as_str());
+        match is_relative(page) && !page.split('/').any(|part| part.starts_with('.')) {
+            true => Ok(page.to_owned()),
+            false => Err("expected a file in `dir`, such as \"index.html\"".to_owned()),
+        }
+    })?;
+    let except = reader.optional(&raw.fallback_except, |paths| {
+        if fallback.is_none() {
+            return Err("`fallback_except` needs a `fallback`".to_owned());
+        }
+        let prefixes: Option<Vec<String>> = paths.iter().map(|path| prefix(path)).collect();
+        prefixes.filter(|all| all.len() <= MAX_EXCLUDED).ok_or_else(|| {
+            format!("expected at most {MAX_EXCLUDED} paths, such as [\"/api\", \"/login\"]")
+        })
+    })?;
+    let default_path = if has_processes { "/static" } else { "" };
+    Ok(Files {
+        dir,
+        path: path.unwrap_or_else(|| default_path.to_owned()),
+        fallback,
+        fallback_except: except.unwrap_or_default(),
+    })
+}
+
+/// An absolute path other than the root, without its final slash.
+fn prefix(path: &str) -> Option<String> {
+    let path = path.trim_end_matches('/');
+    path.strip_prefix('/').is_some_and(is_relative).then(|| path.to_owned())
+}
+
+fn is_relative(path: &str) -> bool {
     let is_name = |part: &str| {
         let letters =
             part.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
         letters && !part.is_empty() && part != "." && part != ".."
     };
-    let dir = raw.dir.get_ref().trim_end_matches('/');
-    if dir.len() > MAX_PATH || !dir.split('/').all(is_name) {
-        let why = "expected a folder in the app's, such as \"static\" or \"web/public\"";
-        return Err((raw.dir.span().start, why.to_owned()));
+    path.len() <= MAX_PATH && path.split('/').all(is_name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::parse_manifest;
+
+    const WEB: &str = "[web]\ncommand = 'x'\n";
+
+    fn read(sections: &str) -> Result<Manifest, ManifestError> {
+        parse_manifest(&format!("name = 'a'\ndomain = 'a.test'\n{sections}"))
     }
-    let path = raw.path.as_ref().map_or("/static", |path| path.get_ref().trim_end_matches('/'));
-    let plain = path.strip_prefix('/').is_some_and(|rest| rest.split('/').all(is_name));
-    if path.len() > MAX_PATH || !plain {
-        let start = raw.path.as_ref().map_or(0, |path| path.span().start);
-        return Err((start, "expected a path such as \"/static\" or \"/assets\"".to_owned()));
+
+    #[test]
+    fn new_keys_need_format_11() {
+        let format = |sections: &str| read(&format!("{WEB}{sections}")).unwrap().format();
+        assert_eq!(format("[static]\ndir = 'dist'"), 4);
+        assert_eq!(format("[static]\ndir = 'dist'\npath = '/'"), 11);
+        assert_eq!(format("[static]\ndir = 'dist'\nfallback = 'index.html'"), 11);
+        assert_eq!(format("compress = true"), 11);
+        assert_eq!(format("compress = false"), 11);
     }
-    Ok(Files { dir: dir.to_owned(), path: path.to_owned() })
+
+    #[test]
+    fn a_fallback_is_a_file_in_the_folder() {
+        let files = |keys: &str| read(&format!("{WEB}[static]\ndir = 'dist'\n{keys}"));
+        let manifest = files("fallback = '/app.html'\nfallback_except = ['/api/']").unwrap();
+        let parsed = manifest.files.unwrap();
+        assert_eq!(parsed.fallback.as_deref(), Some("app.html"));
+        assert_eq!(parsed.fallback_except, ["/api"]);
+        for bad in [
+            "fallback = '../index.html'",
+            "fallback = '.env'",
+            "fallback_except = ['/api']",
+            "fallback_except = ['api']\nfallback = 'index.html'",
+            "path = ''",
+        ] {
+            assert_eq!(files(bad).unwrap_err().line, Some(7), "{bad}");
+        }
+        assert!(files("path = '/'\n[files]\ndirs = ['dist']").is_err());
+    }
+
+    #[test]
+    fn a_site_needs_no_process() {
+        for web in ["", "[web]\nhttps = 'redirect'\n"] {
+            let site = read(&format!("{web}[static]\ndir = 'dist'")).unwrap();
+            assert!(site.has_site() && !site.has_web());
+            assert_eq!((site.web.instances.max, site.format()), (0, 11));
+            assert_eq!(site.web.https_only, !web.is_empty());
+            assert_eq!(site.files.unwrap().path, "");
+        }
+        let error = read("[web]\ninstances = 2\n[static]\ndir = 'dist'").unwrap_err();
+        assert!(error.message.contains("`command`"), "{error}");
+        let error = parse_manifest("name = 'a'\n[static]\ndir = 'dist'").unwrap_err();
+        assert!(error.message.contains("`domain`"), "{error}");
+    }
 }

@@ -276,11 +276,18 @@ fn files_have_a_folder_and_a_place_on_the_site() {
         let text = format!("name = \"a\"\ndomain = \"a.test\"\n[web]\ncommand = \"x\"\n{section}");
         parse_manifest(&text).map(|manifest| manifest.files)
     };
-    let files = |dir: &str, path: &str| Some(Files { dir: dir.into(), path: path.into() });
+    let files = |dir: &str, path: &str| {
+        Some(Files {
+            dir: dir.into(),
+            path: path.into(),
+            fallback: None,
+            fallback_except: Vec::new(),
+        })
+    };
     assert_eq!(read("[static]\ndir = \"public/\"").unwrap(), files("public", "/static"));
     let elsewhere = read("[static]\ndir = \"web/public\"\npath = \"/assets/\"").unwrap();
     assert_eq!(elsewhere, files("web/public", "/assets"));
-    for bad in ["dir = \"../x\"", "dir = \"/etc\"", "dir = \"\"", "dir = \"x\"\npath = \"/\"", ""] {
+    for bad in ["dir = \"../x\"", "dir = \"/etc\"", "dir = \"\"", "dir = \"x\"\npath = \"x\"", ""] {
         let error = read(&format!("[static]\n{bad}")).unwrap_err();
         assert!(error.line.is_some(), "{bad}: {error}");
     }

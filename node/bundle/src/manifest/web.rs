@@ -76,6 +76,9 @@ pub struct Web {
     pub routing: Option<Routing>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proxy: Option<Proxy>,
+    /// Whether load balancers compress its responses. Older nodes reject the key even if false.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub compress: Option<bool>,
     /// The folder that the node's PHP server serves, instead of a command.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub document_root: Option<String>,
@@ -104,11 +107,16 @@ impl Web {
             https_only: false,
             routing: None,
             proxy: None,
+            compress: None,
             document_root: None,
             port: None,
             strategy: Strategy::default(),
             limits: ResourceLimits::default(),
         }
+    }
+
+    pub(super) fn has_processes(&self) -> bool {
+        !self.command.is_empty() || self.document_root.is_some()
     }
 
     pub(super) fn needs_format_9(&self) -> bool {
@@ -157,6 +165,7 @@ pub(super) struct RawWeb {
     drain_timeout: Option<Spanned<String>>,
     idle_timeout: Option<Spanned<String>>,
     buffer: Option<Spanned<String>>,
+    compress: Option<bool>,
     start_timeout: Option<Spanned<String>>,
     https: Option<Spanned<String>>,
     pub path: Option<Spanned<routing::Texts>>,
@@ -171,11 +180,33 @@ impl RawWeb {
     pub(super) fn durations(&self) -> [&Option<Spanned<String>>; 3] {
         [&self.drain_timeout, &self.start_timeout, &self.idle_timeout]
     }
+
+    /// Whether a key describes a process, rather than how requests are handled.
+    fn has_process_keys(&self) -> bool {
+        let texts = [&self.command, &self.document_root, &self.health, &self.test, &self.memory];
+        texts.iter().any(|text| text.is_some())
+            || self.instances.is_some()
+            || self.port.is_some()
+            || self.strategy.is_some()
+            || self.cpu.is_some()
+            || self.processes.is_some()
+            || self.drain_timeout.is_some()
+            || self.start_timeout.is_some()
+            || self.allow_public_listen
+    }
 }
 
-pub(super) fn web(reader: Reader<'_>, section: Spanned<RawWeb>) -> Result<Web, ManifestError> {
+/// With `[static]`, the section may lack a command and only configure the site's requests.
+pub(super) fn web(
+    reader: Reader<'_>,
+    section: Spanned<RawWeb>,
+    has_static: bool,
+) -> Result<Web, ManifestError> {
+    let is_static_site = has_static && !section.get_ref().has_process_keys();
     reader.read(&section, |raw| match (&raw.command, &raw.document_root) {
-        (None, None) => Err("missing field `command`, or `document_root` for PHP".to_owned()),
+        (None, None) if !is_static_site => {
+            Err("missing field `command`, or `document_root` for PHP".to_owned())
+        }
         (Some(_), Some(_)) => Err("set either `command` or `document_root`".to_owned()),
         _ => Ok(()),
     })?;
@@ -202,11 +233,12 @@ pub(super) fn web(reader: Reader<'_>, section: Spanned<RawWeb>) -> Result<Web, M
         Some(_) => Ok(None),
         None => health_path(text).map(Some),
     });
+    let default_instances = Instances::fixed(u32::from(!is_static_site));
     Ok(Web {
         command: reader.optional(&raw.command, command)?.unwrap_or_default(),
         health: health?.flatten(),
         test: reader.optional(&raw.test, command)?,
-        instances: reader.optional(&raw.instances, instances_of)?.unwrap_or(Instances::fixed(1)),
+        instances: reader.optional(&raw.instances, instances_of)?.unwrap_or(default_instances),
         allow_public_listen: raw.allow_public_listen,
         drain_timeout_ms: reader.duration(raw.drain_timeout.as_ref(), DEFAULT_DRAIN)?,
         start_timeout_ms: reader.optional(&raw.start_timeout, duration)?.map(milliseconds),
@@ -215,6 +247,7 @@ pub(super) fn web(reader: Reader<'_>, section: Spanned<RawWeb>) -> Result<Web, M
         https_only: https?.unwrap_or(false),
         routing: routing::routing(reader.0, &raw)?,
         proxy: proxy::proxy(reader, &raw)?,
+        compress: raw.compress,
         document_root: reader.optional(&raw.document_root, |path| document_root(path))?,
         port: port?,
         strategy: raw.strategy.unwrap_or_default(),

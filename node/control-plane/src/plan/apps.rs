@@ -1,6 +1,7 @@
 //! Plans for apps: roll back, variables, scale, remove.
 
 use rung_bundle::Manifest;
+use rung_proto::api::Purge;
 use rung_proto::{Code, Failure, Role};
 
 use super::{Planned, Prepared, STEP_MS, databases, find_app, no_candidate, runs};
@@ -116,12 +117,15 @@ pub(super) fn roll_out(
     steps
 }
 
-pub(super) fn make_current(app: &str, release: u32) -> StepRecord {
-    StepRecord::new(
-        format!("make release {release} the current one"),
-        Work::Apply(vec![Command::SetCurrent { app: app.to_owned(), release }]),
-        STEP_MS,
-    )
+/// Also purges the app's cached pages, which may link to assets that only another release has.
+pub(super) fn make_current(app: &str, release: u32, state: &State) -> StepRecord {
+    let mut commands = vec![Command::SetCurrent { app: app.to_owned(), release }];
+    let purge = Command::Purge(Purge::pages(app));
+    if state.format >= purge.format() {
+        commands.push(purge);
+    }
+    let name = format!("make release {release} the current one");
+    StepRecord::new(name, Work::Apply(commands), STEP_MS)
 }
 
 pub(super) fn rollback(
@@ -156,9 +160,9 @@ pub(super) fn rollback(
     refuse_without_hosts(&record.manifest, state, view)?;
     let drain = drain_ms(app);
     let mut steps = roll_out(name, Some(release), ("start", Order::Forth), drain, state);
-    steps.push(make_current(name, release));
+    steps.push(make_current(name, release, state));
     let mut compensation = roll_out(name, Some(current), ("put back", Order::Back), drain, state);
-    compensation.push(make_current(name, current));
+    compensation.push(make_current(name, current, state));
     Ok(Some(NewOperation {
         kind: "rollback".to_owned(),
         summary: format!("go back to release {release} of {name}"),

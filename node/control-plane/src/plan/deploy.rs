@@ -45,7 +45,7 @@ pub(super) fn deploy(prepared: Prepared, state: &State, view: &View) -> Result<P
         steps.push(runs::step("run the release command", &app, number, RunKind::Release));
     }
     steps.extend(roll_out(&app, Some(number), ("start", Order::Forth), drain, state));
-    steps.push(make_current(&app, number));
+    steps.push(make_current(&app, number, state));
     let mut compensation = compensation(existing, &app, number, drain, state);
     let has_runs = manifest.build.is_some() || manifest.release.is_some();
 
@@ -170,7 +170,7 @@ fn compensation(
         return steps;
     };
     let mut steps = roll_out(app, Some(current), ("put back", Order::Back), drain, state);
-    steps.push(make_current(app, current));
+    steps.push(make_current(app, current, state));
     steps.push(forget(Command::DropRelease { app: app.to_owned(), release: number }));
     steps
 }

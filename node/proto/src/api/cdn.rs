@@ -21,18 +21,28 @@ pub enum Purge {
 }
 
 impl Purge {
-    /// Reads a URL, with or without its scheme.
+    /// Followed by an app's name, the tag of its cached pages. Older nodes match nothing with it.
+    pub const PAGES_TAG: &'static str = "rung:pages:";
+
+    /// The responses of an app that can link to the assets of one release.
+    pub fn pages(app: &str) -> Purge {
+        Purge::Tag(format!("{}{app}", Self::PAGES_TAG))
+    }
+
+    /// Reads a URL, with or without its scheme. Spaces and non-ASCII characters in the path are
+    /// percent-encoded, as a browser sends them.
     ///
     /// # Errors
     /// Says what is wrong with it.
     pub fn url(text: &str) -> Result<Purge, &'static str> {
-        let rest = text.split_once("://").map_or(text, |(_, rest)| rest);
+        let scheme = text.split_once("://").filter(|(scheme, _)| !scheme.contains('/'));
+        let rest = scheme.map_or(text, |(_, rest)| rest);
         let (authority, path) = match rest.find('/') {
             Some(slash) => rest.split_at(slash),
             None => (rest, "/"),
         };
         // A fragment never leaves the browser.
-        let path = path.split('#').next().unwrap_or("/").to_owned();
+        let path = percent_encoded(path.split('#').next().unwrap_or("/"));
         let host = without_port(authority).to_ascii_lowercase();
         let purge = Purge::Url { host, path };
         purge.check().map(|()| purge)
@@ -56,6 +66,18 @@ impl Purge {
             Purge::Url { .. } | Purge::Tag(_) | Purge::App(_) => Ok(()),
         }
     }
+}
+
+fn percent_encoded(path: &str) -> String {
+    let mut encoded = String::with_capacity(path.len());
+    for byte in path.bytes() {
+        if byte == b' ' || !byte.is_ascii() {
+            encoded.push_str(&format!("%{byte:02X}"));
+        } else {
+            encoded.push(char::from(byte));
+        }
+    }
+    encoded
 }
 
 /// `host:port` without its port; `[::1]` has colons of its own.
@@ -155,7 +177,9 @@ mod tests {
         }
         let root = Purge::Url { host: "[::1]".into(), path: "/".into() };
         assert_eq!(Purge::url("http://[::1]:8080"), Ok(root));
-        for bad in ["", "/a.png", "http:///x", "photos.test/a b", "photos.test/\u{e4}"] {
+        let encoded = Purge::Url { host: "a.test".into(), path: "/%C3%A4%20b?u=http://b".into() };
+        assert_eq!(Purge::url("a.test/\u{e4} b?u=http://b"), Ok(encoded));
+        for bad in ["", "/a.png", "http:///x", "photos.test/a\nb", "photos test/"] {
             assert!(Purge::url(bad).is_err(), "{bad:?}");
         }
     }

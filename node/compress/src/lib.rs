@@ -1,0 +1,1 @@
+//! HTTP content codings: negotiation, and gzip and zstd encoders.

@@ -1,0 +1,1 @@
+//! Static sites: the files of a release, their URLs and their compressed variants.
