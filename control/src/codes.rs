@@ -144,6 +144,12 @@ pub const EXPLAINED: &[(Code, &str)] = &[
          For ctl, the socket belongs to another user; run ctl as the user that runs rungd.",
     ),
     (
+        Code::Forbidden,
+        "The operator's role does not permit this request. Nothing was changed. The error names \
+         the role or app that it needs. Commands that use paths on a node are not available \
+         remotely; run them on the node with --data.",
+    ),
+    (
         Code::DataInUse,
         "Another process is using this data directory. Two nodes would corrupt a shared \
          directory, so the second one does not start. Stop the first, or give each node its own \

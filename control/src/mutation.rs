@@ -32,7 +32,13 @@ pub async fn run(
 
 /// An unconditional request for a change.
 pub fn request(change: Change) -> ChangeRequest {
-    ChangeRequest { change, dry_run: false, if_index: None, requested_by: requested_by() }
+    ChangeRequest {
+        change,
+        dry_run: false,
+        if_index: None,
+        requested_by: requested_by(),
+        token_hash: None,
+    }
 }
 
 /// Submits a change, and waits for the response until Ctrl-C or the deadline.

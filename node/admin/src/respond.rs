@@ -135,6 +135,7 @@ pub fn method_not_allowed(allowed: &'static str) -> Reply {
 pub fn status_of(code: Code) -> StatusCode {
     match code {
         Code::Usage | Code::InvalidManifest | Code::InvalidBundle => StatusCode::BAD_REQUEST,
+        Code::Forbidden => StatusCode::FORBIDDEN,
         Code::NotFound => StatusCode::NOT_FOUND,
         Code::AlreadyExists
         | Code::IndexChanged

@@ -21,6 +21,7 @@ pub(crate) mod domains;
 mod env;
 mod nodes;
 mod operations;
+mod operators;
 mod processes;
 mod recovery;
 mod restores;
@@ -176,6 +177,8 @@ impl Attempt<'_> {
                 self.create_token(*hash, *expires_ms, *uses)?;
             }
             Command::RevokeToken { id } => self.revoke_token(id)?,
+            Command::PutOperator(operator) => self.put_operator(operator)?,
+            Command::RemoveOperator { name } => self.put(Update::Operator(name.clone(), None)),
             Command::SetShares { shares } => self.put(Update::Shares(shares.clone())),
             Command::SetNear { dc, networks } => {
                 let networks = (!networks.is_empty()).then(|| Box::new(networks.clone()));

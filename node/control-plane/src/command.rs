@@ -116,6 +116,11 @@ pub enum Command {
     RevokeToken {
         id: String,
     },
+    /// Adds or replaces an operator. An empty `created_by` stands for the proposer.
+    PutOperator(Box<rung_proto::api::Operator>),
+    RemoveOperator {
+        name: String,
+    },
     PutRelease {
         app: String,
         release: u32,

@@ -148,6 +148,7 @@ impl Command {
             Command::Purge(_) => 4,
             Command::Dns { change, .. } => change.format(),
             Command::Certificates(_) => 5,
+            Command::PutOperator(_) | Command::RemoveOperator { .. } => 11,
             Command::Backup(BackupCommand::PutApp(app)) => {
                 let releases = app.releases.values().map(|release| release.manifest.format());
                 newest(releases).max(if app.maintenance { 11 } else { 10 })

@@ -24,6 +24,7 @@ pub mod idempotency;
 mod instances;
 pub mod losses;
 pub mod operation;
+pub mod operators;
 pub mod placement;
 pub mod plan;
 pub mod reconcile;

@@ -20,6 +20,7 @@ mod deploy;
 mod edges;
 mod maintenance;
 mod nodes;
+mod operators;
 mod recovery;
 mod restore;
 mod roles;
@@ -145,6 +146,7 @@ pub fn plan(
         Change::Purge { purge } => edges::purge(purge, state),
         Change::Shards { database, change } => shards::change(database, change, state),
         Change::Certificates { change } => certificates::change(change, prepared, state),
+        Change::Operator { change } => operators::change(change, state, view),
         Change::Backup { change } => backups::change(change, prepared, state),
     }?;
     if let Some(operation) = &planned {

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, SocketAddr};
 
-use rung_proto::api::{AuditEntry, CertificateAuthority, DnsRecord, Event, Purge};
+use rung_proto::api::{AuditEntry, CertificateAuthority, DnsRecord, Event, Operator, Purge};
 use rung_proto::format::first_format;
 use rung_proto::soft::first_generation;
 use rung_proto::{
@@ -176,6 +176,9 @@ pub struct State {
     pub proofs: BTreeMap<String, ProofRecord>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupRecord>,
+    /// By name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub operators: BTreeMap<String, Operator>,
     pub operations: BTreeMap<OperationId, OperationRecord>,
     /// The latest decisions on changes with idempotency keys, the oldest first.
     #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
@@ -217,6 +220,7 @@ impl Default for State {
             certificates: BTreeMap::new(),
             proofs: BTreeMap::new(),
             backup: None,
+            operators: BTreeMap::new(),
             operations: BTreeMap::new(),
             decisions: VecDeque::new(),
             events: VecDeque::new(),
@@ -250,6 +254,7 @@ pub enum Update {
     Certificate(String, Option<Box<CertificateRecord>>),
     Proof(String, Option<Box<ProofRecord>>),
     Backup(Option<Box<BackupRecord>>),
+    Operator(String, Option<Box<Operator>>),
     Operation(OperationId, Option<Box<OperationRecord>>),
     Decision(DecisionRecord),
     Event(Event),
@@ -325,6 +330,7 @@ impl State {
             }
             Update::Proof(token, record) => put_or_delete(&mut self.proofs, token, record),
             Update::Backup(record) => self.backup = record.map(|record| *record),
+            Update::Operator(name, record) => put_or_delete(&mut self.operators, name, record),
             Update::Operation(id, record) => put_or_delete(&mut self.operations, id, record),
             Update::Decision(record) => push_bounded(&mut self.decisions, record, MAX_DECISIONS),
             Update::Event(event) => push_bounded(&mut self.events, event, MAX_EVENTS),

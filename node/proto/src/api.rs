@@ -52,12 +52,17 @@
 //! | `GET /api/v1/tokens` | a list of [`Token`] |
 //! | `POST /api/v1/tokens` with a [`TokenRequest`] | [`TokenCreated`] |
 //! | `DELETE /api/v1/tokens/ID` | the revoked [`Token`] |
+//! | `GET /api/v1/operators` | [`Operators`] |
+//! | `GET /api/v1/login` | [`Login`] |
 //! | `POST /api/v1/sessions` | [`SessionLink`] |
 //!
 //! A refusal is a [`Failure`](crate::Failure) with the status 400 (asked for
 //! wrongly), 404, 405, 409 (a precondition), 503 (no quorum, unreachable,
 //! outcome unknown) or 500. Lines are newline-delimited JSON; a stream that is
 //! cut off has no final chunk.
+//!
+//! The port of `rungd --admin` serves it over TLS to operators, who send an
+//! [`OperatorToken`] as a bearer token; `rung_admin::access` lists their rights.
 //!
 //! All of it is served on the unix socket. On TCP a browser with a session may
 //! GET `status`, `events`, `operations` and `top`, without `follow`, and a
@@ -76,6 +81,7 @@ mod databases;
 mod dns;
 mod files;
 mod metrics;
+mod operators;
 mod postgres;
 mod queues;
 mod scaling;
@@ -114,6 +120,10 @@ pub use databases::{
 pub use dns::{DnsChange, DnsDiff, DnsRead, DnsRecord, DnsServerName, DnsText, DnsZone};
 pub use files::{BucketAccess, BucketInfo};
 pub use metrics::{AppMetric, MetricValue};
+pub use operators::{
+    Grant, Login, Operator, OperatorChange, OperatorRole, OperatorToken, OperatorTokenError,
+    Operators, TUNNEL_PROTOCOL,
+};
 pub use postgres::{DatabaseSetting, Locale, PostgresStatement, RestoreReport, UnsupportedLocale};
 pub use queues::{
     Death, JobsRemoved, JobsReplayed, Queue, QueueDeletion, QueueDetail, QueueList, QueueUrl,

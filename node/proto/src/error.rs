@@ -39,6 +39,8 @@ pub enum Code {
     NameTaken,
     ClockSkew,
     IdentityRefused,
+    /// The operator's role does not permit the request.
+    Forbidden,
     // The machine under a node.
     DataInUse,
     DataNewer,

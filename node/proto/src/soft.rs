@@ -474,6 +474,9 @@ pub struct NodeSoftState {
     /// on the platform that built it.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub platform: String,
+    /// Whether apps run here without a Unix user for each, as they do without root.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub apps_share_user: bool,
     /// The replicas of buckets here.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub buckets: Vec<BucketStatus>,
@@ -513,6 +516,7 @@ impl NodeSoftState {
             shards: Vec::new(),
             runs: Vec::new(),
             platform: String::new(),
+            apps_share_user: false,
             buckets: Vec::new(),
             unsaved: Vec::new(),
             backups: Vec::new(),

@@ -19,6 +19,7 @@ fn drain_request() -> String {
         dry_run: false,
         if_index: None,
         requested_by: "ada".to_owned(),
+        token_hash: None,
     };
     serde_json::to_string(&request).unwrap()
 }

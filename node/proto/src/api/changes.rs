@@ -222,6 +222,10 @@ pub enum Change {
     Certificates {
         change: CertificateChange,
     },
+    /// Adds or removes an operator.
+    Operator {
+        change: super::OperatorChange,
+    },
     /// Changes the setup of off-site backups, or resumes restored apps.
     Backup {
         change: BackupChange,
@@ -249,6 +253,10 @@ pub struct ChangeRequest {
     /// Who asks, as `ctl` names the user; the audit log adds what the socket proves.
     #[serde(default)]
     pub requested_by: String,
+    /// The token of a remote operator, whose rights the leader checks again. The node that
+    /// receives the request always overwrites it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub token_hash: Option<Digest>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
