@@ -19,6 +19,7 @@ mod certificates;
 mod databases;
 pub(crate) mod domains;
 mod env;
+mod name_servers;
 mod nodes;
 mod operations;
 mod operators;
@@ -96,6 +97,7 @@ impl Attempt<'_> {
             return Err(formats::not_yet(&describe(&self.proposal.command), &[]));
         }
         let answer = self.command(&self.proposal.command.clone(), 0)?;
+        self.number_name_servers();
         if !self.proposal.by.is_empty() {
             let entry = AuditEntry {
                 index: self.index,
@@ -132,13 +134,14 @@ impl Attempt<'_> {
             Command::AdmitNode { token, key, node } => {
                 return self.admit_by_token(*token, *key, node);
             }
-            Command::UpdateNode { node, incarnation, mesh, admin, public, version } => {
+            Command::UpdateNode { node, incarnation, mesh, admin, public, addresses, version } => {
                 let mut record = self.node(*node)?;
                 if *incarnation < record.incarnation {
                     return refuse(Code::Precondition, "a later start of this node was seen");
                 }
                 record.incarnation = *incarnation;
                 (record.mesh, record.admin, record.public) = (*mesh, *admin, *public);
+                record.addresses.clone_from(addresses);
                 record.version.clone_from(version);
                 self.put_node(record);
             }
@@ -173,6 +176,7 @@ impl Attempt<'_> {
                     self.put(Update::Role(*role, record));
                 }
             }
+            Command::ConfirmNameServers => self.confirm_name_servers(),
             Command::CreateToken { hash, expires_ms, uses } => {
                 self.create_token(*hash, *expires_ms, *uses)?;
             }

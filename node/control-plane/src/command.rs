@@ -22,7 +22,8 @@ use crate::restore::RestoredApp;
 use crate::sealed::Sealed;
 use crate::secrets::Hash;
 use crate::state::{
-    ClusterRecord, DiscoveredQueues, NodeRecord, Pin, Scale, SlotRanges, StoreKind, Trouble,
+    ClusterRecord, DiscoveredQueues, NodeRecord, Pin, PublicAddress, Scale, SlotRanges, StoreKind,
+    Trouble,
 };
 
 /// One entry of the control log.
@@ -78,6 +79,9 @@ pub enum Command {
         mesh: SocketAddr,
         admin: SocketAddr,
         public: IpAddr,
+        /// See [`NodeRecord::addresses`].
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        addresses: Vec<PublicAddress>,
         version: String,
     },
     SetPin {
@@ -108,6 +112,8 @@ pub enum Command {
         role: Role,
         node: NodeId,
     },
+    /// Records that registrars have the current names and addresses of the name servers.
+    ConfirmNameServers,
     CreateToken {
         hash: Hash,
         expires_ms: u64,

@@ -14,7 +14,7 @@ use crate::command::{BackupCommand, Command, DatabaseCommand};
 use crate::idempotency::{self, Decision};
 use crate::operation::{NewOperation, StepRecord, Work};
 use crate::rules::rules;
-use crate::state::{NodeRecord, Pin, RoleRecord, State, role_of};
+use crate::state::{NodeRecord, Pin, PublicAddress, RoleRecord, State, role_of};
 use crate::view::View;
 
 /// What keeps the cluster from speaking a newer format, a node each: `n2 runs 0.1.0`.
@@ -97,6 +97,9 @@ impl Command {
     /// The format that the cluster speaks at least when this may be in its log.
     pub fn format(&self) -> u32 {
         match self {
+            Command::AdmitNode { node, .. } if !node.addresses.is_empty() => PublicAddress::FORMAT,
+            Command::UpdateNode { addresses, .. } if !addresses.is_empty() => PublicAddress::FORMAT,
+            Command::ConfirmNameServers => crate::name_servers::FORMAT,
             Command::AdmitNode { node, .. } => newest(node.pins.keys().map(|role| role.format())),
             Command::SetPin { role, .. }
             | Command::SetRoleWant { role, .. }

@@ -23,6 +23,7 @@ pub mod generation;
 pub mod idempotency;
 mod instances;
 pub mod losses;
+pub mod name_servers;
 pub mod operation;
 pub mod operators;
 pub mod placement;

@@ -22,6 +22,7 @@ mod maintenance;
 mod nodes;
 mod operators;
 mod recovery;
+mod registrar;
 mod restore;
 mod roles;
 mod runs;
@@ -94,6 +95,7 @@ pub fn plan(
         Change::Move { role, node, from } => {
             roles::move_role(*role, node, from.as_deref(), state, view)
         }
+        Change::ConfirmNameServers => Ok(registrar::confirm(state)),
         Change::Drain { node } => nodes::drain(node, state, view),
         Change::Cordon { node, on } => nodes::cordon(node, *on, state),
         Change::RemoveNode { node } => nodes::remove_node(node, state, view),
@@ -149,6 +151,7 @@ pub fn plan(
         Change::Operator { change } => operators::change(change, state, view),
         Change::Backup { change } => backups::change(change, prepared, state),
     }?;
+    let planned = planned.map(|operation| registrar::add_reminder(operation, state, view));
     if let Some(operation) = &planned {
         if operation.format() > state.format {
             let waited_for = formats::waited_for(state, view);

@@ -51,6 +51,7 @@ pub fn node(number: u64, dc: &str) -> NodeRecord {
         mesh: SocketAddr::new(address, 7400),
         admin: SocketAddr::new(address, 7401),
         public: address,
+        addresses: Vec::new(),
         pins: BTreeMap::new(),
         cordoned: false,
         draining: false,

@@ -18,8 +18,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::formats;
 use crate::idempotency::{DecisionRecord, MAX_DECISIONS};
+use crate::name_servers::NameServers;
 use crate::operation::OperationRecord;
 
+mod addresses;
 mod apps;
 mod backups;
 mod bucket_routes;
@@ -28,6 +30,7 @@ mod certificates;
 mod runs;
 mod stores;
 
+pub use addresses::PublicAddress;
 pub use apps::{
     AppRecord, BuildRecord, DiscoveredQueues, InstanceRecord, ReleaseRecord, Scale, StagedEnv,
     WorkerRecord, role_of,
@@ -98,6 +101,10 @@ pub struct NodeRecord {
     pub admin: SocketAddr,
     /// The address that clients reach its load balancer, DNS and CDN at.
     pub public: IpAddr,
+    /// Every public address, starting with `public`. Empty if that is the only one and the node
+    /// listens on it; see [`NodeRecord::public_addresses`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub addresses: Vec<PublicAddress>,
     #[serde(default)]
     pub pins: BTreeMap<Role, Pin>,
     #[serde(default)]
@@ -143,6 +150,8 @@ pub struct State {
     /// Nodes that were removed, with the index of the removal.
     pub removed: BTreeMap<NodeId, u64>,
     pub roles: BTreeMap<Role, RoleRecord>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub name_servers: NameServers,
     pub apps: BTreeMap<String, AppRecord>,
     pub instances: BTreeMap<InstanceId, InstanceRecord>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -207,6 +216,7 @@ impl Default for State {
             nodes: BTreeMap::new(),
             removed: BTreeMap::new(),
             roles: formats::new_roles(0, first_format()).collect(),
+            name_servers: NameServers::new(),
             apps: BTreeMap::new(),
             instances: BTreeMap::new(),
             runs: BTreeMap::new(),
@@ -241,6 +251,7 @@ pub enum Update {
     Node(NodeId, Option<Box<NodeRecord>>),
     Removed(NodeId, u64),
     Role(Role, RoleRecord),
+    NameServers(NameServers),
     App(String, Option<Box<AppRecord>>),
     Instance(InstanceId, Option<Box<InstanceRecord>>),
     Run(InstanceId, Option<Box<RunRecord>>),
@@ -310,6 +321,7 @@ impl State {
             Update::Role(role, record) => {
                 self.roles.insert(role, record);
             }
+            Update::NameServers(records) => self.name_servers = records,
             Update::App(name, record) => put_or_delete(&mut self.apps, name, record),
             Update::Instance(id, record) => put_or_delete(&mut self.instances, id, record),
             Update::Run(id, record) => put_or_delete(&mut self.runs, id, record),

@@ -172,6 +172,7 @@ fn create(
         mesh: addresses.mesh,
         admin: addresses.admin,
         public: addresses.public,
+        addresses: Vec::new(),
         pins: parse_pins(&settings.roles)?,
         cordoned: false,
         draining: false,

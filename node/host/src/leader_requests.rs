@@ -94,8 +94,15 @@ impl LeaderRequests {
             LeaderRequest::Started { node, incarnation, mesh, admin, public, version, format } => {
                 formats::refuse_older(format, &version, &self.control.state())
                     .map_err(ProposeFailure::Refused)?;
-                let update =
-                    Command::UpdateNode { node, incarnation, mesh, admin, public, version };
+                let update = Command::UpdateNode {
+                    node,
+                    incarnation,
+                    mesh,
+                    admin,
+                    public,
+                    addresses: Vec::new(),
+                    version,
+                };
                 self.control.propose(update, "", None).await?;
                 Ok(LeaderAnswer::Index(self.control.state().index))
             }
@@ -392,6 +399,7 @@ impl LeaderRequests {
             mesh: joiner.mesh,
             admin: joiner.admin,
             public: joiner.public,
+            addresses: Vec::new(),
             pins: joiner.pins.clone(),
             cordoned: false,
             draining: false,

@@ -67,6 +67,7 @@ fn node(record: &NodeRecord, state: &State, view: &View) -> Node {
         id: record.id,
         dc: record.dc.clone(),
         address: record.mesh.to_string(),
+        public: record.advertised(),
         // A member that was never heard of, or is forgotten, is down to us.
         state: view.members.get(&record.id).map_or(NodeState::Down, |member| member.state),
         roles,

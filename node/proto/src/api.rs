@@ -213,6 +213,9 @@ pub struct Node {
     pub dc: String,
     /// Its mesh address.
     pub address: String,
+    /// The addresses at which clients reach it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub public: Vec<std::net::IpAddr>,
     /// What the answering node's membership says of it.
     pub state: NodeState,
     pub roles: Vec<Role>,

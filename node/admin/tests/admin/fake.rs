@@ -189,6 +189,7 @@ fn node(number: u64, dc: &str, state: NodeState, roles: &[Role], control: Contro
         id: NodeId(number),
         dc: dc.to_owned(),
         address: format!("127.0.0.1{number}:7400"),
+        public: Vec::new(),
         state,
         roles: roles.to_vec(),
         control,

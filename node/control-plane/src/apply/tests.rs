@@ -109,6 +109,7 @@ fn a_later_start_of_a_node_wins_over_an_earlier_one() {
         mesh: "127.0.0.99:7400".parse().unwrap(),
         admin: "127.0.0.99:7401".parse().unwrap(),
         public: "127.0.0.99".parse().unwrap(),
+        addresses: Vec::new(),
         version: "0.2.0".to_owned(),
     };
     machine.done(update(3));
@@ -394,6 +395,7 @@ fn any_command(random: &mut Random, depth: u32) -> Command {
             mesh: "127.0.0.1:1".parse().unwrap(),
             admin: "127.0.0.1:2".parse().unwrap(),
             public: "::1".parse().unwrap(),
+            addresses: Vec::new(),
             version: "0.1.0".to_owned(),
         },
         4 => Command::SetPin {

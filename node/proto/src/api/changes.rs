@@ -96,6 +96,8 @@ pub enum Change {
         node: String,
         from: Option<String>,
     },
+    /// Records that registrars have the current names and addresses of the name servers.
+    ConfirmNameServers,
     Drain {
         node: String,
     },

@@ -114,6 +114,7 @@ mod tests {
             mesh: address,
             admin: address,
             public: address.ip(),
+            addresses: Vec::new(),
             pins: BTreeMap::new(),
             cordoned: false,
             draining: false,

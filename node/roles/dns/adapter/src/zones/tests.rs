@@ -20,6 +20,7 @@ fn record(number: u8, dc: &str) -> NodeRecord {
         mesh: SocketAddr::new(public, 7400),
         admin: SocketAddr::new(public, 7401),
         public,
+        addresses: Vec::new(),
         pins: BTreeMap::new(),
         cordoned: false,
         draining: false,
