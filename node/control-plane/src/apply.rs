@@ -17,6 +17,7 @@ mod apps;
 mod backups;
 mod certificates;
 mod databases;
+mod dns;
 pub(crate) mod domains;
 mod env;
 mod name_servers;
@@ -97,6 +98,7 @@ impl Attempt<'_> {
             return Err(formats::not_yet(&describe(&self.proposal.command), &[]));
         }
         let answer = self.command(&self.proposal.command.clone(), 0)?;
+        self.advance_zone_serial();
         self.number_name_servers();
         if !self.proposal.by.is_empty() {
             let entry = AuditEntry {
@@ -188,6 +190,8 @@ impl Attempt<'_> {
                 let networks = (!networks.is_empty()).then(|| Box::new(networks.clone()));
                 self.put(Update::Near(dc.clone(), networks))
             }
+            Command::Geo(command) => self.geo(command),
+            Command::Secondary(command) => self.secondary(command)?,
             Command::LimitCaches { node, bytes } => {
                 let mut limits = self.machine.state.cache_limits.clone();
                 limits.set(*node, *bytes);

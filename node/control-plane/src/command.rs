@@ -16,6 +16,7 @@ use rung_proto::{
 };
 use serde::{Deserialize, Serialize};
 
+pub use self::dns::{GeoCommand, SecondaryCommand};
 use crate::idempotency::{Decision, IdempotencyKey};
 use crate::operation::{NewOperation, StepUpdate};
 use crate::restore::RestoredApp;
@@ -25,6 +26,8 @@ use crate::state::{
     ClusterRecord, DiscoveredQueues, NodeRecord, Pin, PublicAddress, Scale, SlotRanges, StoreKind,
     Trouble,
 };
+
+mod dns;
 
 /// One entry of the control log.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -144,6 +147,8 @@ pub enum Command {
         dc: String,
         networks: Vec<Prefix>,
     },
+    Geo(GeoCommand),
+    Secondary(SecondaryCommand),
     /// What caches may take on a node, or on every node that has no limit of its own.
     LimitCaches {
         node: Option<NodeId>,

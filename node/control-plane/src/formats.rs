@@ -147,6 +147,7 @@ impl Command {
             | Command::CancelOperation { .. } => 9,
             Command::SetShares { .. } => 3,
             Command::SetNear { .. } | Command::LimitCaches { .. } => 7,
+            Command::Geo(_) | Command::Secondary(_) => 11,
             Command::SetVerifier { role, .. } => role.format().max(4),
             Command::Purge(_) => 4,
             Command::Dns { change, .. } => change.format(),

@@ -18,6 +18,7 @@ mod database_settings;
 mod databases;
 mod deploy;
 mod edges;
+mod geo;
 mod maintenance;
 mod nodes;
 mod operators;
@@ -27,6 +28,7 @@ mod restore;
 mod roles;
 mod runs;
 mod scale;
+mod secondaries;
 mod shards;
 
 pub use backups::not_set_up as no_backups;
@@ -103,6 +105,9 @@ pub fn plan(
         Change::FailOver { dc, consent } => data_centers::fail_over(dc, *consent, state, view),
         Change::SplitTraffic { shares } => data_centers::split(shares, state),
         Change::SetNear { dc, networks } => data_centers::set_near(dc, networks, state),
+        Change::SetGeoDatabase { database } => geo::set_database(database.as_ref(), state),
+        Change::LocateDc { dc, location } => geo::locate(dc, location, state),
+        Change::Secondary { change } => secondaries::change(change, prepared, state),
         Change::LimitCaches { node, bytes } => nodes::limit_caches(node.as_deref(), *bytes, state),
         Change::UndrainDc { dc } => data_centers::undrain(dc, state),
         Change::Promote { node, database, shard, consent } => {

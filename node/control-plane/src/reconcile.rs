@@ -43,6 +43,7 @@ pub fn reconcile(me: NodeId, state: &State, view: &View) -> Vec<Action> {
     let placements: Vec<Command> = placements.filter(|it| !waits_for(it, &commands)).collect();
     commands.extend(placements);
     commands.extend(databases::changes(state, view));
+    commands.extend(state.omission_change(view));
     commands.extend(runs::changes(state, view));
     commands.extend(orphans(state));
     commands.truncate(MAX_COMMANDS);

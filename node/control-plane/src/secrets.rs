@@ -57,6 +57,9 @@ pub struct Secrets {
     /// The public key that each node was admitted with: only who holds it may
     /// renew that node's certificate.
     pub node_keys: BTreeMap<NodeId, Hash>,
+    /// The secrets of TSIG keys, by key name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub tsig: BTreeMap<String, Sealed>,
     /// The keys of the certificates that balancers show, by domain.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub certificate_keys: BTreeMap<String, Sealed>,
@@ -76,6 +79,11 @@ pub fn token_id(hash: &Hash) -> String {
 /// What a ciphertext of an app's variables is sealed for.
 pub fn env_purpose(app: &str) -> String {
     format!("env/{app}")
+}
+
+/// The purpose for which the secret of a TSIG key is sealed.
+pub fn tsig_purpose(name: &str) -> String {
+    format!("tsig/{name}")
 }
 
 /// What the ciphertext of a certificate's key is sealed for.

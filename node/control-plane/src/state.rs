@@ -7,7 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, SocketAddr};
 
-use rung_proto::api::{AuditEntry, CertificateAuthority, DnsRecord, Event, Operator, Purge};
+use rung_proto::api::{
+    AuditEntry, CertificateAuthority, DnsRecord, Event, GeoRouting, Operator, Purge,
+};
 use rung_proto::format::first_format;
 use rung_proto::soft::first_generation;
 use rung_proto::{
@@ -29,6 +31,7 @@ mod caches;
 mod certificates;
 mod runs;
 mod stores;
+mod transfers;
 
 pub use addresses::PublicAddress;
 pub use apps::{
@@ -45,6 +48,7 @@ pub use stores::{
     DatabaseRecord, MAX_RETIRED, MAX_SHARDS, PostgresRecord, RecoveryRecord, RetiredGroup, SLOTS,
     ShardRecord, SlotRanges, StoreKind, ranges,
 };
+pub use transfers::{MAX_SECONDARIES, SecondaryRecord, ZoneTransfers};
 
 /// Events and audit entries that are kept.
 pub const MAX_EVENTS: usize = 1000;
@@ -168,6 +172,10 @@ pub struct State {
     /// The networks whose clients are near to a data center, as somebody has said.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub near: BTreeMap<String, Vec<Prefix>>,
+    #[serde(default, skip_serializing_if = "GeoRouting::is_empty")]
+    pub geo: GeoRouting,
+    #[serde(default, skip_serializing_if = "ZoneTransfers::is_unused")]
+    pub transfers: ZoneTransfers,
     /// What caches may take on nodes.
     #[serde(default, skip_serializing_if = "CacheLimits::are_none")]
     pub cache_limits: CacheLimits,
@@ -224,6 +232,8 @@ impl Default for State {
             dropped: BTreeMap::new(),
             shares: BTreeMap::new(),
             near: BTreeMap::new(),
+            geo: GeoRouting::default(),
+            transfers: ZoneTransfers::default(),
             cache_limits: CacheLimits::default(),
             domains: BTreeMap::new(),
             authority: None,
@@ -259,6 +269,9 @@ pub enum Update {
     Dropped(GroupId, Option<Box<String>>),
     Shares(BTreeMap<String, u32>),
     Near(String, Option<Box<Vec<Prefix>>>),
+    Geo(Box<GeoRouting>),
+    Transfers(Box<ZoneTransfers>),
+    ZoneSerial(u32),
     CacheLimits(CacheLimits),
     Domain(String, Option<Box<Vec<DnsRecord>>>),
     Authority(Option<Box<CertificateAuthority>>),
@@ -335,6 +348,9 @@ impl State {
             Update::Shares(shares) => self.shares = shares,
             Update::CacheLimits(limits) => self.cache_limits = limits,
             Update::Near(dc, networks) => put_or_delete(&mut self.near, dc, networks),
+            Update::Geo(geo) => self.geo = *geo,
+            Update::Transfers(transfers) => self.transfers = *transfers,
+            Update::ZoneSerial(serial) => self.transfers.serial = Some(serial),
             Update::Domain(name, records) => put_or_delete(&mut self.domains, name, records),
             Update::Authority(record) => self.authority = record.map(|record| *record),
             Update::Certificate(name, record) => {

@@ -236,7 +236,8 @@ impl Bundles {
                 let state = state.borrow_and_update();
                 let releases = state.apps.values().flat_map(|app| app.releases.values());
                 let releases = releases.chain(state.releases_being_restored());
-                let wanted: BTreeSet<Digest> = releases.flat_map(|it| it.digests()).collect();
+                let digests = releases.flat_map(|it| it.digests());
+                let wanted: BTreeSet<Digest> = digests.chain(state.geo.digest()).collect();
                 (state.index > 0, wanted)
             };
             let mut missing = false;

@@ -2,6 +2,7 @@
 
 mod apps;
 mod backups;
+mod dns;
 mod restores;
 mod retry;
 
@@ -121,6 +122,7 @@ impl LeaderRequests {
                 let (secrets, revision) = self.backup_secrets().map_err(ProposeFailure::Refused)?;
                 Ok(LeaderAnswer::BackupSecrets { secrets, revision })
             }
+            LeaderRequest::TsigSecrets => self.tsig_secrets().map_err(ProposeFailure::Refused),
             LeaderRequest::Restore(request) => self.restore(&request).await,
             LeaderRequest::RestoreSource { operation, key } => {
                 self.restore_source(operation, &key).await
@@ -232,6 +234,8 @@ impl LeaderRequests {
             Change::SetEnv { app, set, unset } => {
                 Ok(Prepared { env: self.seal_env(app, set, unset)?, ..Prepared::default() })
             }
+            Change::SetGeoDatabase { database: Some(database) } => self.prepare_geo(database).await,
+            Change::Secondary { change } => self.prepare_secondary(change),
             Change::Certificates { change } => {
                 let secret = match change {
                     CertificateChange::Automatic { external, .. } => {

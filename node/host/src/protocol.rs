@@ -197,6 +197,8 @@ pub enum LeaderRequest {
     },
     /// The secrets of the backup target. Format 10.
     BackupSecrets,
+    /// The secrets of all TSIG keys, for a name server. Format 11.
+    TsigSecrets,
     /// Starts a restore. Format 10.
     Restore(Box<RestoreRequest>),
     /// Permission to start a job of a restore, by its key. Format 10.
@@ -250,6 +252,7 @@ impl LeaderRequest {
             | LeaderRequest::Members
             | LeaderRequest::Password { .. }
             | LeaderRequest::Scaling
+            | LeaderRequest::TsigSecrets
             | LeaderRequest::BackupSecrets
             | LeaderRequest::RestoreSource { .. }
             | LeaderRequest::CertificateKey { .. } => true,
@@ -275,6 +278,8 @@ pub enum LeaderAnswer {
     #[serde(rename = "database_password")]
     Password(String),
     Scaling(Vec<Scaling>),
+    /// By key name, each with its version.
+    TsigSecrets(BTreeMap<String, (u64, rung_proto::api::TsigSecret)>),
     /// In PEM, and the version of the certificate that it belongs to.
     CertificateKey {
         key: String,

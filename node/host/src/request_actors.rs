@@ -106,6 +106,10 @@ async fn serve_leader(
         let why = "keys are given to load balancers only";
         return Err(Failure::new(Code::IdentityRefused, why));
     }
+    if matches!(request, LeaderRequest::TsigSecrets) && !state.owns(from, Role::Dns) {
+        let why = "TSIG secrets are given to name servers only";
+        return Err(Failure::new(Code::IdentityRefused, why));
+    }
     Ok(node.leader_requests.serve(request).await)
 }
 

@@ -34,6 +34,8 @@
 //! | `GET /api/v1/roles/lb/certificates` | [`Certificates`] |
 //! | `POST /api/v1/roles/lb/certificates/read` with [`CertificateFiles`] | an [`IssuedCertificate`] |
 //! | `GET /api/v1/roles/dns` | a list of [`DnsZone`] |
+//! | `GET /api/v1/roles/dns/geo` | a [`GeoRouting`] |
+//! | `GET /api/v1/roles/dns/secondaries` | a list of [`Secondary`] |
 //! | `GET /api/v1/roles/dns/files/DOMAIN` | its zone file |
 //! | `GET /api/v1/roles/dns/check/DOMAIN` | a list of [`Finding`] about its records |
 //! | `GET /api/v1/roles/dns/ds/DOMAIN[/RESOLVER]` | a [`Finding`] about its DS record |
@@ -80,11 +82,13 @@ mod cron;
 mod databases;
 mod dns;
 mod files;
+mod geo;
 mod metrics;
 mod operators;
 mod postgres;
 mod queues;
 mod scaling;
+mod secondaries;
 mod shards;
 mod tails;
 mod traces;
@@ -119,6 +123,7 @@ pub use databases::{
 };
 pub use dns::{DnsChange, DnsDiff, DnsRead, DnsRecord, DnsServerName, DnsText, DnsZone};
 pub use files::{BucketAccess, BucketInfo};
+pub use geo::{Coordinates, CoordinatesError, DcLocation, GeoDatabase, GeoRouting};
 pub use metrics::{AppMetric, MetricValue};
 pub use operators::{
     Grant, Login, Operator, OperatorChange, OperatorRole, OperatorToken, OperatorTokenError,
@@ -130,6 +135,7 @@ pub use queues::{
     ReplayRequest, WaitingJob, WaitingJobs,
 };
 pub use scaling::Scaling;
+pub use secondaries::{Secondary, SecondaryChange, TsigAlgorithm, TsigSecret};
 pub use shards::{
     AdvisedStatement, HotShardKey, HotShardKeys, KeyPlace, KeyRequest, ShardAdvice, ShardChange,
     ShardInfo, ShardProposal, Shards, StatementFate, TableSpread, TableSpreadRequest,

@@ -17,7 +17,7 @@ use crate::view::View;
 /// Networks that can be near to data centers. They are in the state of every node.
 const MOST_NETWORKS: usize = 10_000;
 
-fn nodes_in<'a>(dc: &str, state: &'a State) -> Result<Vec<&'a NodeRecord>, Failure> {
+pub(super) fn nodes_in<'a>(dc: &str, state: &'a State) -> Result<Vec<&'a NodeRecord>, Failure> {
     let nodes: Vec<&NodeRecord> = state.nodes.values().filter(|node| node.dc == dc).collect();
     if nodes.is_empty() {
         let known = state.data_centers().join(", ");

@@ -7,8 +7,10 @@ use rung_control_plane::State;
 use rung_control_plane::command::Environment;
 use rung_control_plane::plan::no_backups;
 use rung_control_plane::sealed::Sealed;
-use rung_control_plane::secrets::{ACME_PURPOSE, BACKUP_PURPOSE, certificate_purpose, env_purpose};
-use rung_proto::api::BackupSecrets;
+use rung_control_plane::secrets::{
+    ACME_PURPOSE, BACKUP_PURPOSE, certificate_purpose, env_purpose, tsig_purpose,
+};
+use rung_proto::api::{BackupSecrets, TsigSecret};
 use rung_proto::{Code, Failure, encoding};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -22,6 +24,9 @@ use crate::protocol::AcmeAccount;
 pub struct OpenedSecrets {
     /// The variables of `ctl env`, by app.
     pub env: BTreeMap<String, Environment>,
+    /// By key name.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub tsig: BTreeMap<String, TsigSecret>,
     /// In PEM, by domain.
     pub certificate_keys: BTreeMap<String, String>,
     pub acme_account: Option<AcmeAccount>,
@@ -57,6 +62,10 @@ impl LeaderRequests {
         for (app, record) in secrets.env {
             let variables = self.open_encoded(&env_purpose(&app), &record.sealed)?;
             opened.env.insert(app, variables);
+        }
+        for (name, sealed) in secrets.tsig {
+            let secret = self.open_encoded(&tsig_purpose(&name), &sealed)?;
+            opened.tsig.insert(name, secret);
         }
         for (domain, sealed) in secrets.certificate_keys {
             let key = self.open(&certificate_purpose(&domain), &sealed)?;

@@ -128,6 +128,19 @@ pub enum Change {
         dc: String,
         networks: Vec<Prefix>,
     },
+    /// Replaces or removes the database that locates clients.
+    SetGeoDatabase {
+        database: Option<super::GeoDatabase>,
+    },
+    /// Replaces the location of a data center. An empty one removes it.
+    LocateDc {
+        dc: String,
+        location: super::DcLocation,
+    },
+    /// Adds or removes the TSIG key of a secondary name server.
+    Secondary {
+        change: super::SecondaryChange,
+    },
     /// What the caches of all apps may take on a node, or on every node that has no limit of
     /// its own.
     LimitCaches {
