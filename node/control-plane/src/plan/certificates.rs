@@ -4,10 +4,11 @@ use rung_proto::api::{CertificateChange, IssuedCertificate};
 use rung_proto::{Code, Failure};
 
 use super::{Planned, Prepared};
-use crate::certificates::{hosts, only_certificates};
+use crate::certificates::{ManagedNames, covers, only_certificates, shown};
 use crate::command::{CertificateCommand, Command};
 use crate::operation::{NewOperation, StepRecord, Work};
-use crate::state::State;
+use crate::sealed::Sealed;
+use crate::state::{CertificateRecord, State};
 
 /// An authority that is busy says so; this is for one that says nothing.
 const RENEWAL_MS: u64 = 300_000;
@@ -51,28 +52,56 @@ pub(super) fn change(
             "certificates".to_owned(),
             CertificateCommand::SetAuthority { authority: None, account: None },
         ),
-        CertificateChange::Add { certificate, .. } => {
-            let domain = certificate.names.first().cloned().unwrap_or_default();
-            // An older node may have read the files, and left the key in the chain.
-            let chain = only_certificates(&certificate.chain);
-            let (certificate, key) =
-                (IssuedCertificate { chain, ..certificate.clone() }, secret()?);
-            operation(
-                format!("show a certificate for {}", certificate.names.join(", ")),
-                subject(&domain),
-                CertificateCommand::Put { domain, certificate, key, given: true },
-            )
-        }
-        CertificateChange::Remove { domain } => {
-            if !state.certificates.contains_key(domain) {
-                return Err(unknown(domain, state));
-            }
-            let command = CertificateCommand::Remove { domain: domain.clone() };
-            operation(format!("remove the certificate of {domain}"), subject(domain), command)
-        }
+        CertificateChange::Add { certificate, .. } => add(certificate, secret()?, state),
+        CertificateChange::Remove { domain } => remove(domain, state)?,
         CertificateChange::Renew { domain } => return renew(domain, state).map(Some),
     };
     Ok(Some(planned))
+}
+
+/// Installs a certificate, and removes the records whose names it covers completely.
+fn add(certificate: &IssuedCertificate, key: Sealed, state: &State) -> NewOperation {
+    let domain = certificate.names.first().cloned().unwrap_or_default();
+    let mut summary = format!("show a certificate for {}", certificate.names.join(", "));
+    let overwritten = state.certificates.get(&domain).and_then(|record| record.issued.as_ref());
+    let names = overwritten.into_iter().flat_map(|issued| &issued.names);
+    let lost: Vec<&str> = names.filter(|it| !covers(certificate, it)).map(String::as_str).collect();
+    if !lost.is_empty() {
+        summary = format!("{summary}; the one it replaces also covered {}", lost.join(", "));
+    }
+    let is_replaced = |name: &str, record: &CertificateRecord| match &record.issued {
+        Some(issued) => issued.names.iter().all(|name| covers(certificate, name)),
+        None => covers(certificate, name),
+    };
+    let removals: Vec<Command> = (state.certificates.iter())
+        .filter(|(name, record)| **name != domain && !record.wanted && is_replaced(name, record))
+        .map(|(name, _)| Command::Certificates(CertificateCommand::Remove { domain: name.clone() }))
+        .collect();
+    // An older node may have read the files, and left the key in the chain.
+    let chain = only_certificates(&certificate.chain);
+    let (certificate, subject) =
+        (IssuedCertificate { chain, ..certificate.clone() }, subject(&domain));
+    let put = CertificateCommand::Put { domain, certificate, key, given: true };
+    let mut planned = operation(summary, subject, put);
+    planned.initial.extend(removals);
+    planned
+}
+
+/// Removes the record of `name`, or else the added certificate that lists it.
+fn remove(name: &str, state: &State) -> Result<NewOperation, Failure> {
+    let own = state.certificates.get_key_value(name);
+    let found = own.or_else(|| listing(name, state).filter(|(_, record)| record.given));
+    let (domain, record) = found.ok_or_else(|| unknown(name, state))?;
+    let names = record.issued.as_ref().map_or_else(|| domain.clone(), |it| it.names.join(", "));
+    let command = CertificateCommand::Remove { domain: domain.clone() };
+    Ok(operation(format!("remove the certificate of {names}"), subject(domain), command))
+}
+
+/// The certificate that is served for `name`, unless it covers it only with a wildcard.
+fn listing<'a>(name: &str, state: &'a State) -> Option<(&'a String, &'a CertificateRecord)> {
+    shown(name, state, 0).filter(|(_, record)| {
+        record.issued.as_ref().is_some_and(|issued| issued.names.iter().any(|it| it == name))
+    })
 }
 
 fn renew(domain: &str, state: &State) -> Result<NewOperation, Failure> {
@@ -80,9 +109,13 @@ fn renew(domain: &str, state: &State) -> Result<NewOperation, Failure> {
         return Err(Failure::new(Code::Precondition, "no authority is asked for certificates")
             .next("`ctl cert auto`"));
     }
-    if !hosts(state).iter().any(|host| host == domain) {
+    let names = ManagedNames::of(state);
+    if !names.contains(domain) {
         return Err(unknown(domain, state));
     }
+    // A companion is renewed with the certificate that it is part of.
+    let owner = listing(domain, state).filter(|(it, record)| !record.given && names.contains(it));
+    let domain = owner.map_or(domain, |(owner, _)| owner.as_str());
     let command = CertificateCommand::Want { domain: domain.to_owned() };
     let work = Work::Certified { domain: domain.to_owned(), after: state.index };
     let step = StepRecord::new("ask the authority", work, RENEWAL_MS);

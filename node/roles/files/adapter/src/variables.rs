@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use rung_control_plane::State;
-use rung_control_plane::certificates::{is_public, shown};
+use rung_control_plane::certificates::{has_certificate, is_public};
 use rung_host::bindings::Process;
 use rung_host::settings::Settings;
 use rung_host::{HTTP_PORT, HTTPS_PORT};
@@ -16,7 +16,7 @@ type Variables = Vec<(&'static str, String)>;
 /// The URL of `[files] domain`. It is HTTPS if the domain has a certificate or is about to get one.
 pub fn public_endpoint(domain: &str, state: &State, settings: &Settings) -> String {
     let is_secure =
-        shown(domain, state).is_some() || state.authority.is_some() && is_public(domain);
+        has_certificate(domain, state) || state.authority.is_some() && is_public(domain);
     let (scheme, standard, chosen, default) = match is_secure {
         true => ("https", 443, settings.ports.https, HTTPS_PORT),
         false => ("http", 80, settings.ports.http, HTTP_PORT),

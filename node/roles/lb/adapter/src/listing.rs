@@ -63,7 +63,7 @@ fn domains(state: &State) -> Vec<DomainCertificate> {
 }
 
 fn domain(domain: String, state: &State) -> DomainCertificate {
-    let record = shown(&domain, state).map(|(_, record)| record);
+    let record = shown(&domain, state, now_ms()).map(|(_, record)| record);
     let trouble = state.certificates.get(&domain).and_then(|own| own.trouble.as_ref());
     DomainCertificate {
         source: match record {

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use rung_acme::{Account, AcmeError, Authority, Proof};
 use rung_control_plane::State;
-use rung_control_plane::certificates::{due, trouble};
+use rung_control_plane::certificates::{Windows, due, trouble};
 use rung_host::Host;
 use rung_host::clock::now_ms;
 use rung_proto::api::IssuedCertificate;
@@ -65,7 +65,8 @@ impl Actor for Orders {
 impl Orders {
     /// Orders what is due, one after the other.
     async fn order_due(&mut self, state: &State) {
-        for name in due(state, now_ms()) {
+        for order in due(state, &Windows::new(), now_ms()) {
+            let name = order.domain;
             let is_asked_for = state.certificates.get(&name).is_some_and(|it| it.wanted);
             if !is_asked_for && name.starts_with("www.") && !self.has_address(&name).await {
                 continue;

@@ -1,0 +1,151 @@
+use rung_bundle::manifest::Bucket;
+use rung_proto::api::{CertificateAuthority, CertificateChange, Change};
+
+use super::*;
+use crate::Machine;
+use crate::command::{CertificateCommand, Command};
+use crate::plan::{Prepared, plan};
+use crate::samples::{Applies, cluster, put_release, view};
+use crate::sealed::ClusterKey;
+
+const MINUTE_MS: u64 = 60_000;
+const DAY: u64 = 86_400_000;
+
+fn due_names(state: &State, now_ms: u64) -> Vec<String> {
+    due(state, &Windows::new(), now_ms).into_iter().map(|order| order.domain).collect()
+}
+
+/// A cluster with the app `photos`, whose domain is `photos.test`.
+fn with_authority(ca: Option<&str>) -> Machine {
+    let mut machine = cluster(&["east"]);
+    machine.done(put_release("photos", 1, 1));
+    machine.done(Command::SetCurrent { app: "photos".to_owned(), release: 1 });
+    let authority = CertificateAuthority {
+        directory: "https://ca.example.org/dir".to_owned(),
+        ca: ca.map(str::to_owned),
+        email: None,
+    };
+    let change = CertificateChange::Automatic { authority, external: None };
+    begin(&mut machine, change);
+    machine
+}
+
+fn begin(machine: &mut Machine, change: CertificateChange) {
+    let (seen, change) = (view(&machine.state), Change::Certificates { change });
+    let sealed = ClusterKey::generate().seal("x", b"x");
+    let prepared = Prepared { secret: Some(sealed), ..Prepared::default() };
+    let new = plan(&change, prepared, &machine.state, &seen).unwrap().unwrap();
+    for command in new.initial {
+        machine.done(command);
+    }
+}
+
+fn put(machine: &mut Machine, names: &[&str], given: bool) {
+    let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
+    machine.done(Command::Certificates(CertificateCommand::Put {
+        domain: names[0].clone(),
+        certificate: IssuedCertificate {
+            names,
+            chain: "PEM".to_owned(),
+            from_ms: 0,
+            until_ms: 90 * DAY,
+        },
+        key: ClusterKey::generate().seal("x", b"x"),
+        given,
+    }));
+}
+
+const CERTIFICATE: &str = "-----BEGIN CERTIFICATE-----\npublic\n-----END CERTIFICATE-----\n";
+
+fn with_key() -> IssuedCertificate {
+    let chain = format!("{CERTIFICATE}-----BEGIN PRIVATE KEY-----\nsecret\n");
+    IssuedCertificate { names: vec!["photos.test".to_owned()], chain, from_ms: 0, until_ms: DAY }
+}
+
+#[test]
+fn a_key_in_a_chain_is_never_proposed() {
+    let mut machine = cluster(&["east"]);
+    begin(&mut machine, CertificateChange::Add { certificate: with_key(), key: String::new() });
+    let record = &machine.state.certificates["photos.test"];
+    assert_eq!(record.issued.as_ref().unwrap().chain, CERTIFICATE);
+    assert!(!record.key_was_exposed);
+}
+
+#[test]
+fn a_key_that_is_stored_in_a_chain_is_removed_with_format_8() {
+    let mut machine = cluster(&["east"]);
+    machine.state.format = 7;
+    machine.done(Command::Certificates(CertificateCommand::Put {
+        domain: "photos.test".to_owned(),
+        certificate: with_key(),
+        key: ClusterKey::generate().seal("x", b"x"),
+        given: true,
+    }));
+    let before = machine.state.certificates["photos.test"].version;
+    machine.done(Command::SetFormat { format: 8 });
+    let record = &machine.state.certificates["photos.test"];
+    assert_eq!(record.issued.as_ref().unwrap().chain, CERTIFICATE);
+    assert!(record.key_was_exposed && record.version > before);
+    put(&mut machine, &["photos.test"], true);
+    assert!(!machine.state.certificates["photos.test"].key_was_exposed);
+}
+
+#[test]
+fn public_names_are_those_that_the_world_can_look_up() {
+    for name in ["photos.org", "www.shop.example.org", "test.dev"] {
+        assert!(is_public(name), "{name}");
+    }
+    for name in ["photos.test", "photos", "a.localhost", "nas.home.arpa", "b.internal"] {
+        assert!(!is_public(name), "{name}");
+    }
+}
+
+#[test]
+fn every_host_of_an_app_has_one_and_it_is_renewed_at_two_thirds_of_its_life() {
+    assert_eq!(due_names(&with_authority(None).state, DAY), [""; 0]);
+    let mut machine = with_authority(Some("PEM"));
+    assert_eq!(due_names(&machine.state, DAY), ["photos.test"]);
+    put(&mut machine, &["photos.test"], false);
+    assert_eq!(due_names(&machine.state, 56 * DAY), ["www.photos.test"]);
+    assert_eq!(due_names(&machine.state, 60 * DAY), ["photos.test"]);
+    // What somebody gives is his to renew.
+    put(&mut machine, &["photos.test", "*.photos.test"], true);
+    assert_eq!(due_names(&machine.state, 80 * DAY), [""; 0]);
+    begin(&mut machine, CertificateChange::Renew { domain: "photos.test".to_owned() });
+    assert_eq!(due_names(&machine.state, 0), ["photos.test"]);
+    begin(&mut machine, CertificateChange::Manual);
+    assert_eq!(due_names(&machine.state, 80 * DAY), [""; 0]);
+    assert!(machine.state.certificates["photos.test"].issued.is_some());
+}
+
+#[test]
+fn both_hosts_of_a_bucket_get_a_certificate() {
+    let mut machine = with_authority(Some("PEM"));
+    let release = machine.state.apps.get_mut("photos").unwrap().releases.get_mut(&1).unwrap();
+    let domain = Some("files.test".to_owned());
+    release.manifest.bucket = Some(Bucket { domain, ..Bucket::default() });
+    let expected = ["files.test", "photos.files.test", "photos.test"];
+    assert_eq!(due_names(&machine.state, DAY), expected);
+}
+
+#[test]
+fn a_failure_is_not_repeated_at_once_unless_somebody_asks() {
+    let mut machine = with_authority(Some("PEM"));
+    let host = "photos.test";
+    let fail = |machine: &mut Machine, least_ms| {
+        let trouble = trouble(host, "no".to_owned(), least_ms, &machine.state, DAY);
+        let next_ms = trouble.next_ms;
+        let domain = host.to_owned();
+        machine.done(Command::Certificates(CertificateCommand::Failed { domain, trouble }));
+        next_ms - DAY
+    };
+    let waits: Vec<u64> = (0..7).map(|_| fail(&mut machine, 0) / MINUTE_MS).collect();
+    for (wait, base) in waits.into_iter().zip([1, 5, 15, 60, 360, 1440, 1440]) {
+        assert!((base..=base + base / 5).contains(&wait), "{wait} minutes for {base}");
+    }
+    assert!(fail(&mut machine, 2 * DAY) >= 2 * DAY);
+    assert_eq!(due_names(&machine.state, 2 * DAY), ["www.photos.test"]);
+    assert_eq!(due_names(&machine.state, 4 * DAY), [host]);
+    begin(&mut machine, CertificateChange::Renew { domain: host.to_owned() });
+    assert_eq!(due_names(&machine.state, DAY), [host]);
+}
