@@ -80,12 +80,16 @@ pub struct Options {
     /// Read rate per replica during a scrub, in MiB/s [default: 4]
     #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u64).range(1..=10_000))]
     pub scrub_rate: Option<u64>,
+    /// Maximum size of the CDN cache on disk, such as `50GB`, or `off`. `auto` is 10GB, or a quarter
+    /// of a smaller disk [default: auto]
+    #[arg(long, value_name = "SIZE")]
+    pub cdn_disk: Option<String>,
     /// Maximum round-trip time between any two nodes, from 150ms to 400ms. Use the same value on
     /// all nodes. Higher values slow down failure detection [default: 150ms]
     #[arg(long, value_name = "DURATION")]
     pub round_trip: Option<String>,
     /// TOML settings file; command-line options take precedence. Keys: name, dc, bind, public,
-    /// port_offset, roles, cluster, round_trip, metrics; under [listen]: `http = 80`, https, dns,
+    /// port_offset, roles, cluster, round_trip, metrics, cdn_disk; under [listen]: `http = 80`, https, dns,
     /// `postgres = true`; under [db]: slow_statement, scrub_every, scrub_rate
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
@@ -128,6 +132,7 @@ pub struct SettingsFile {
     roles: Option<String>,
     cluster: Option<String>,
     round_trip: Option<String>,
+    cdn_disk: Option<String>,
     metrics: Option<String>,
     #[serde(default)]
     listen: ListenFile,
@@ -299,6 +304,10 @@ impl Options {
                 .or(file.db.scrub_rate)
                 .or(remembered.map(|known| known.scrub_rate))
                 .unwrap_or_else(settings::default_scrub_rate),
+            cdn_disk_bytes: match self.cdn_disk.as_ref().or(file.cdn_disk.as_ref()) {
+                Some(given) => settings::parse_cdn_disk(given)?,
+                None => remembered.and_then(|known| known.cdn_disk_bytes),
+            },
             round_trip_ms: match self.round_trip.as_ref().or(file.round_trip.as_ref()) {
                 Some(given) => parse_round_trip(given)?,
                 None => remembered

@@ -42,6 +42,9 @@ pub struct Settings {
     /// MiB that each copy reads in a second of such a scrub.
     #[serde(default = "default_scrub_rate")]
     pub scrub_rate: u64,
+    /// Maximum size of the CDN's disk tier. Zero disables it; `None` derives it from the disk.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cdn_disk_bytes: Option<u64>,
     /// Milliseconds that a round trip between nodes may take.
     #[serde(default = "default_round_trip")]
     pub round_trip_ms: u64,
@@ -95,6 +98,23 @@ pub fn check_name(what: &str, name: &str) -> Result<(), Failure> {
         .next("use 1 to 63 of a-z, 0-9 and -, not - at an end"))
 }
 
+/// Parses the size of the CDN's disk tier: `None` for `auto`, and zero for `off`.
+///
+/// # Errors
+/// When `given` is none of these.
+pub fn parse_cdn_disk(given: &str) -> Result<Option<u64>, Failure> {
+    let size = [("MB", 20), ("GB", 30), ("TB", 40)].into_iter().find_map(|(unit, power)| {
+        given.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(1 << power)
+    });
+    match (given, size) {
+        ("auto", _) => Ok(None),
+        ("off", _) => Ok(Some(0)),
+        (_, Some(size)) => Ok(Some(size)),
+        _ => Err(Failure::new(Code::Config, format!("{given:?} is not a size for --cdn-disk"))
+            .next("use a size such as 500MB, 50GB or 2TB, or auto, or off")),
+    }
+}
+
 /// What `--roles` pins: nothing for `auto`, otherwise every role, one way or the other.
 /// Roles that not every cluster knows are left out unless they are named; where they are
 /// known, they are excluded like the others.
@@ -128,6 +148,16 @@ mod tests {
         assert_eq!(pins[&Role::Lb], Pin::Include);
         assert_eq!(pins[&Role::Web], Pin::Exclude);
         assert!(parse_pins("lb,shard").is_err());
+    }
+
+    #[test]
+    fn disk_sizes_have_a_unit() {
+        assert_eq!(parse_cdn_disk("auto").unwrap(), None);
+        assert_eq!(parse_cdn_disk("off").unwrap(), Some(0));
+        assert_eq!(parse_cdn_disk("50GB").unwrap(), Some(50 << 30));
+        for wrong in ["", "50", "GB", "-1GB", "1.5GB", "99999999999TB"] {
+            assert!(parse_cdn_disk(wrong).is_err(), "{wrong}");
+        }
     }
 
     #[test]

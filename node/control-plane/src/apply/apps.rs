@@ -1,11 +1,13 @@
 //! Commands about apps, their releases and their instances.
 
+use rung_proto::api::Purge;
 use rung_proto::{Code, Failure, InstanceId, NodeId};
 
 use super::{Attempt, processes, refuse, runs};
 use crate::command::Command;
 use crate::state::{
-    AppRecord, InstanceRecord, MAX_APPS, MAX_INSTANCES, MAX_RELEASES, ReleaseRecord, Update,
+    AppRecord, InstanceRecord, MAX_APPS, MAX_INSTANCES, MAX_RELEASES, PurgeRecord, ReleaseRecord,
+    Update,
 };
 
 impl Attempt<'_> {
@@ -119,6 +121,12 @@ impl Attempt<'_> {
                 self.machine.secrets.saved_env.remove(app);
                 self.machine.secrets.staged_env.remove(app);
                 self.put(Update::App(app.clone(), None));
+                // A later app with this name must not inherit cached responses, not even on a
+                // node that is down now.
+                if self.machine.state.format >= 11 {
+                    let purge = Purge::App(app.clone());
+                    self.put(Update::Purge(PurgeRecord { index: self.index, purge }));
+                }
                 self.event("app-removed", format!("{app} is gone"), None, Some(app.clone()));
                 Ok(())
             }
