@@ -10,15 +10,15 @@ use std::io::{self, Read};
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{AtFlags, CWD, Gid, Mode, OFlags, Uid};
+use rustix::fs::{AtFlags, CWD, Gid, Mode, OFlags, RawMode, Uid};
 use rustix::io::Errno;
 
 use crate::archive::{ArchiveError, Item, Limits, Summary, visit};
 
 /// A release is for one user alone: it holds the app's variables, and files that were
 /// private where it was packed.
-const DIRECTORY_MODE: u32 = 0o700;
-const FILE_MODE: u32 = 0o600;
+const DIRECTORY_MODE: RawMode = 0o700;
+const FILE_MODE: RawMode = 0o600;
 
 /// User and group that files are given to; the caller's own if absent.
 pub type Owner = Option<(u32, u32)>;
@@ -53,7 +53,10 @@ pub(crate) fn unpack_if<R: Read>(
     }
     // One flush of the whole file system instead of one for each file: after a
     // power cut a release directory is either absent or complete.
+    #[cfg(target_os = "linux")]
     rustix::fs::syncfs(&root).map_err(|e| write_error(&building.path, e.into()))?;
+    #[cfg(not(target_os = "linux"))]
+    rustix::fs::sync();
     building.rename(target)?;
     Ok(summary)
 }
