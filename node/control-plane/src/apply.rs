@@ -277,6 +277,9 @@ fn describe(command: &Command) -> String {
         }
         Command::AdmitNode { node, .. } => format!("admit {}", node.name),
         Command::CreateToken { uses, .. } => format!("create a token for {uses} nodes"),
+        Command::Note { kind, message, .. } if kind == crate::operators::ACCESS_NOTE => {
+            message.clone()
+        }
         Command::RevokeToken { id } => format!("revoke token {id}"),
         Command::Database { database, change: DatabaseCommand::Create { .. }, .. } => {
             format!("create the database {database}")

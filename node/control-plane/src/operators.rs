@@ -11,6 +11,9 @@ use crate::state::{NodeRecord, Pin, State};
 use crate::view::View;
 
 pub const MAX_OPERATORS: usize = 256;
+/// The kind of the notes that record an operator's access to secrets or data. Their message is
+/// also their entry in the audit log.
+pub const ACCESS_NOTE: &str = "operator-access";
 
 impl State {
     /// The operator whose token has this hash.
