@@ -147,6 +147,15 @@ impl Store {
         if got == digest { Ok(bytes) } else { Err(StoreError::WrongDigest { wanted: digest, got }) }
     }
 
+    /// Removes a damaged bundle, so that it is fetched again.
+    ///
+    /// # Errors
+    /// When the file cannot be removed.
+    pub fn remove(&self, digest: Digest) -> Result<(), StoreError> {
+        let path = self.path(digest);
+        fs::remove_file(&path).map_err(disk(&path))
+    }
+
     /// Every stored bundle.
     ///
     /// # Errors

@@ -1,4 +1,6 @@
-//! Skips, sizes and seeds, shared by the tests of all crates.
+//! Skips, sizes, seeds and fixtures, shared by the tests of all crates.
+
+pub mod mmdb;
 
 use std::fmt::Display;
 use std::io::Write;

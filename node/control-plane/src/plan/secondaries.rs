@@ -10,7 +10,7 @@ use crate::command::{Command, SecondaryCommand};
 use crate::operation::NewOperation;
 use crate::state::{MAX_DOMAINS, MAX_SECONDARIES, State};
 
-const MAX_NOTIFY_ADDRESSES: usize = 16;
+const MAX_SERVERS: usize = 16;
 const SECRET_BYTES: RangeInclusive<usize> = 16..=512;
 
 pub(super) fn change(
@@ -57,14 +57,17 @@ pub(super) fn change(
 
 fn check(secondary: &Secondary, secret: &TsigSecret) -> Result<(), Failure> {
     let usage = |what: String| Failure::new(Code::Usage, what);
-    let mut names = std::iter::once(&secondary.name).chain(&secondary.domains);
+    let mut names =
+        std::iter::once(&secondary.name).chain(&secondary.domains).chain(&secondary.name_servers);
     if let Some(name) = names.find(|name| !is_domain_name(name)) {
         return Err(usage(format!("{name:?} is not a valid domain name"))
             .next("use letters, digits, hyphens and underscores, in labels separated by dots"));
     }
-    if secondary.domains.len() > MAX_DOMAINS || secondary.notify.len() > MAX_NOTIFY_ADDRESSES {
+    let servers = secondary.notify.len().max(secondary.name_servers.len());
+    if secondary.domains.len() > MAX_DOMAINS || servers > MAX_SERVERS {
         return Err(usage(format!(
-            "a key can have {MAX_DOMAINS} domains and {MAX_NOTIFY_ADDRESSES} NOTIFY addresses"
+            "a key can have {MAX_DOMAINS} domains, {MAX_SERVERS} NOTIFY addresses and \
+             {MAX_SERVERS} name servers"
         )));
     }
     for address in &secondary.notify {

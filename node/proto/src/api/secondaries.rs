@@ -18,6 +18,9 @@ pub struct Secondary {
     /// The servers that receive a NOTIFY when a zone changes.
     #[serde(default)]
     pub notify: BTreeSet<SocketAddr>,
+    /// The host names that are added to the NS records of its zones.
+    #[serde(default)]
+    pub name_servers: BTreeSet<String>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
