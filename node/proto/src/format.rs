@@ -15,9 +15,10 @@
 //! | 8 | 0.2 | locales and settings of PostgreSQL databases, queue lists of workers, composite shard keys, cache and queue handover messages |
 //! | 9 | 0.2 | builds, release commands, consoles, cron jobs, images, resource limits, canceled operations |
 //! | 10 | 0.2 | buckets, off-site backups, paused apps |
+//! | 11 | 0.2 | trusted proxies, maintenance, gRPC, static sites, compression, GeoIP, zone transfers, operators |
 
 /// The newest format that this program understands.
-pub const FORMAT: u32 = 10;
+pub const FORMAT: u32 = 11;
 
 /// The HTTP header in which `ctl` announces the newest format that it understands.
 pub const FORMAT_HEADER: &str = "rung-format";
