@@ -43,6 +43,11 @@ pub enum PackError {
     ErrorPageMissing(String),
     #[error("the error page {0} is larger than 256 KiB; load its images from another host")]
     ErrorPageTooLarge(String),
+    #[error(
+        "{0}, which [static] names, is not in the bundle; build the site before the deploy or add \
+         [build], and check that .rungignore does not exclude it"
+    )]
+    StaticMissing(String),
     #[error("{0} is neither a file, a directory nor a symbolic link")]
     Special(PathBuf),
     #[error("the name of {0} is not UTF-8")]
@@ -130,6 +135,7 @@ pub fn pack_with<W: Write>(
         found.retain(|entry| !fs::metadata(folder.join(&entry.path)).is_ok_and(is_same));
     }
     check_error_pages(&manifest, &found)?;
+    check_static_site(&manifest, &found)?;
     // The manifest comes first, so that the leader need not read a large bundle to its end.
     let is_later = |entry: &Found| entry.path != manifest::FILE_NAME;
     found.sort_by(|a, b| (is_later(a), &a.path).cmp(&(is_later(b), &b.path)));
@@ -169,6 +175,23 @@ fn check_error_pages(manifest: &Manifest, found: &[Found]) -> Result<(), PackErr
         }
     }
     Ok(())
+}
+
+/// Refuses to replace a whole site with an empty one.
+fn check_static_site(manifest: &Manifest, found: &[Found]) -> Result<(), PackError> {
+    let Some(files) = manifest.files.as_ref().filter(|_| manifest.build.is_none()) else {
+        return Ok(());
+    };
+    let required = match &files.fallback {
+        Some(page) => format!("{}/{page}", files.dir),
+        None if files.path.is_empty() => files.dir.clone(),
+        None => return Ok(()),
+    };
+    let provides = |entry: &Found| match entry.kind {
+        FoundKind::Symlink { .. } => Path::new(&required).starts_with(&entry.path),
+        _ => entry.path == required,
+    };
+    if found.iter().any(provides) { Ok(()) } else { Err(PackError::StaticMissing(required)) }
 }
 
 /// Warns of a virtual environment, which names the interpreter and paths of this machine.

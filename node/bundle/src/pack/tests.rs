@@ -32,6 +32,19 @@ fn names(folder: &Path) -> Vec<String> {
 }
 
 #[test]
+fn a_static_site_must_be_in_the_bundle() {
+    let folder = folder();
+    let missing = |keys: &str| {
+        fs::write(folder.path().join("rung.toml"), format!("{MANIFEST}[static]\n{keys}")).unwrap();
+        matches!(pack_to_vec(folder.path(), &Limits::default()), Err(PackError::StaticMissing(_)))
+    };
+    assert!(missing("dir = 'dist'\npath = '/'"));
+    assert!(missing("dir = 'static'\nfallback = 'index.html'"));
+    assert!(!missing("dir = 'static'\npath = '/'"));
+    assert!(!missing("dir = 'dist'"));
+}
+
+#[test]
 fn what_is_packed_unpacks_the_same() {
     let folder = folder();
     let (packed, bytes) = pack_to_vec(folder.path(), &Limits::default()).unwrap();
