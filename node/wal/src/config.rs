@@ -56,7 +56,7 @@ impl WalConfig {
             segment_bytes: 64 << 20,
             max_record_bytes: 16 << 20,
             max_queue_bytes: 64 << 20,
-            cache_bytes: 32 << 20,
+            cache_bytes: 8 << 20,
             driver: Driver::Threads,
         }
     }

@@ -23,7 +23,7 @@ use crate::protocol::{Members, Transfer};
 use crate::state::BucketState;
 
 /// The batches that may wait for one member.
-const QUEUE: usize = 4;
+const QUEUE: usize = 2;
 /// A member outside the majority may delay an upload by this, plus a quarter of its duration.
 /// Then it is dropped, and fetches the blob later.
 const LAG_ALLOWANCE: Duration = Duration::from_millis(250);

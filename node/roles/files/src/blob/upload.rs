@@ -21,7 +21,7 @@ use crate::state::{BucketState, Node, lock};
 const BATCH_BYTES: u64 = 256 << 10;
 /// Smaller pieces are copied together, because each one costs a system call and pins a buffer.
 const MIN_PIECE_BYTES: usize = 16 << 10;
-const MD5_QUEUE: usize = 3;
+const MD5_QUEUE: usize = 2;
 
 pub(crate) type Batch = Arc<Pieces>;
 
