@@ -12,6 +12,7 @@
 #![allow(clippy::disallowed_methods, reason = "a data plane, whose tasks move bytes")]
 
 mod access_log;
+mod attempt;
 mod balance;
 mod balancer;
 pub mod body;

@@ -1,0 +1,249 @@
+//! One attempt of a request on one connection, and whether another may follow its failure.
+
+use std::future::poll_fn;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+use crate::bucket::NOT_IN_BUCKET;
+use crate::client::ClientError;
+use crate::delivery::Delivery;
+use crate::error_page::ErrorPage;
+use crate::exchange::{Exchange, ExchangeContext, Failure, Finish};
+use crate::forwarding::{Forwarding, Record, Refusal, Tries, Tunnelled};
+use crate::health::Outcome;
+use crate::instance::InFlight;
+use crate::metrics::count;
+use crate::request_body::RequestBody;
+use crate::rewrite::{RequestExtras, write_request};
+use crate::route::App;
+use crate::table::Place;
+use crate::upstream::{Connection, NotForwarded};
+
+const CLOSED: ErrorPage =
+    ErrorPage::new(502, "The instance closed the connection without a response");
+const LOST: ErrorPage = ErrorPage::new(502, "The instance was lost while it had the request");
+const OUT_OF_TRIES: ErrorPage = ErrorPage::new(502, "Several instances failed to respond");
+const NO_RESPONSE: ErrorPage = ErrorPage::new(504, "The instance did not respond in time");
+const STALLED: ErrorPage = ErrorPage::new(504, "The instance did not take the request in time");
+const BODY_TIMEOUT: ErrorPage = ErrorPage::new(408, "The body of the request came too slowly");
+const BODY_LOST: ErrorPage =
+    ErrorPage::new(500, "The body of the request was lost on the disk of the load balancer");
+
+/// One try with one connection.
+pub(crate) struct Attempt {
+    pub at: InFlight,
+    pub connection: Box<Connection>,
+    pub cookie: Option<String>,
+}
+
+impl Forwarding<'_> {
+    /// `None`: another attempt may follow.
+    pub(crate) async fn attempt(
+        &mut self,
+        app: &App,
+        attempt: Attempt,
+        body: &mut RequestBody<'_>,
+        tries: &mut Tries,
+        record: &mut Record,
+    ) -> Option<Result<Tunnelled, Refusal>> {
+        let Attempt { mut at, mut connection, cookie } = attempt;
+        let shared = &self.worker.shared;
+        let expects = self.request.expect_continue && body.received == 0 && !body.has_ended();
+        let extras = RequestExtras {
+            forwarded: &self.session.forwarded,
+            id: self.id,
+            expects,
+            keeps_expect: app.bucket_of.is_some(),
+            site: self.site.as_ref().map(|site| site.name.as_str()),
+            default_host: self.session.server_name.as_deref().unwrap_or(&app.domain),
+        };
+        write_request(self.request, &extras, connection.output.tail());
+        body.replay();
+        // A request that must not be sent twice waits for its own instance, and
+        // so does one that was sent to a suspected node for want of a better.
+        let idempotent = self.request.method.is_idempotent();
+        let remote = at.instance.place == Place::Remote;
+        let avoidable = idempotent && remote && !at.instance.avoided.load(Relaxed);
+        let sent_at = if record.attempts == 1 { self.started } else { Instant::now() };
+        let context = ExchangeContext {
+            request: self.request,
+            id: self.id,
+            cookie: cookie.as_deref(),
+            cache_status: self.cache_status,
+            stopping: &shared.stopping,
+            limits: &shared.config.limits.head,
+            idle: self.idle_timeout(app),
+            first_byte: app.idle_timeout.unwrap_or(shared.config.timeouts.first_byte),
+            expects,
+            hides_not_found: self.site.is_some(),
+            suspected: avoidable.then_some(&*at.instance.avoided),
+            started: sent_at,
+        };
+        let mut delivery = Delivery::new(body.buffers(), app.buffer);
+        let mut exchange = Exchange::new(
+            context,
+            self.client,
+            &mut connection,
+            body,
+            &mut delivery,
+            &mut self.session.response,
+            &mut self.session.deadline,
+        );
+        exchange.recorder = self.recorder.take();
+        let result = poll_fn(|cx| exchange.poll(cx)).await;
+        record.sent = exchange.sent;
+        self.recorder = exchange.recorder.take();
+        let (responding, first_byte_at) = (exchange.responding, exchange.first_byte_at);
+        if responding {
+            record.status = self.session.response.status;
+        }
+        match result {
+            Ok(finish) if !responding => {
+                self.succeeded(app, at, connection, finish, sent_at.elapsed());
+                Some(Err(Refusal::Page(NOT_IN_BUCKET)))
+            }
+            Ok(finish) => {
+                if let Some(recorder) = self.recorder.take() {
+                    recorder.end();
+                }
+                let first_byte_at = first_byte_at.unwrap_or_else(Instant::now);
+                // A small response ends where it begins.
+                record.ended = (record.sent < 16_384).then_some(first_byte_at);
+                let waited = first_byte_at.saturating_duration_since(sent_at);
+                record.answered = Some((sent_at, waited));
+                // From here on the instance is free for others.
+                let tunnelled = self.succeeded(app, at, connection, finish, waited);
+                let delivered = self.deliver(&mut delivery, self.idle_timeout(app)).await;
+                if delivered.is_err() {
+                    record.problem = "the client did not take the whole response";
+                }
+                Some(delivered.map(|()| tunnelled).map_err(|_| Refusal::Abort))
+            }
+            Err(failure) if responding => {
+                record.problem = "the response was cut off";
+                let outcome = match failure {
+                    Failure::Client(_) | Failure::ClientSlow => Outcome::Unknown,
+                    _ => Outcome::Bad,
+                };
+                self.note(app, &mut at, outcome);
+                Some(Err(Refusal::Abort))
+            }
+            Err(failure) => {
+                let replayable = body.can_replay();
+                let reused = connection.reused;
+                drop(connection);
+                let verdict = self.judge(failure, replayable, reused, app, &mut at, tries);
+                verdict.map(Err)
+            }
+        }
+    }
+
+    fn succeeded(
+        &self,
+        app: &App,
+        mut at: InFlight,
+        connection: Box<Connection>,
+        finish: Finish,
+        waited: Duration,
+    ) -> Tunnelled {
+        let shared = &self.worker.shared;
+        let response = &self.session.response;
+        let outcome = if response.status >= 500 { Outcome::Bad } else { Outcome::Good };
+        self.note(app, &mut at, outcome);
+        if outcome == Outcome::Good {
+            let now_ms = shared.ms(self.started + waited);
+            at.instance.record_latency(waited.as_micros() as u64, now_ms);
+        }
+        match finish {
+            Finish::Tunnel => return Some((connection, at)),
+            Finish::Response { reusable: false } => {}
+            Finish::Response { reusable: true } => {
+                let mut connection = connection;
+                // Half a second before the instance closes it itself.
+                let own = response.idle_timeout.map_or(Duration::MAX, |seconds| {
+                    Duration::from_millis(u64::from(seconds) * 1000)
+                        .saturating_sub(Duration::from_millis(500))
+                });
+                connection.idle_limit = own.min(shared.config.timeouts.instance_idle);
+                let most = shared.config.limits.idle_per_instance;
+                connection.keep(&at.instance, self.worker.index, self.started + waited, most);
+            }
+        }
+        None
+    }
+
+    /// What follows from a failure before any response: `None` is another
+    /// attempt.
+    fn judge(
+        &self,
+        failure: Failure,
+        replayable: bool,
+        reused: bool,
+        app: &App,
+        at: &mut InFlight,
+        tries: &mut Tries,
+    ) -> Option<Refusal> {
+        let page = |page: ErrorPage| Some(Refusal::Page(page));
+        let again = app.may_repeat(self.request.method) && replayable;
+        let now_ms = self.worker.shared.ms(Instant::now());
+        match failure {
+            Failure::NotForwarded(why) => {
+                let outcome = match why {
+                    NotForwarded::Refused => Outcome::Unknown,
+                    NotForwarded::Unreachable => Outcome::Unreachable,
+                };
+                self.note(app, at, outcome);
+                tries.tried.push(at.instance.id);
+                tries.connect_failures += 1;
+                if replayable { None } else { page(LOST) }
+            }
+            // An instance may close a kept connection at any time; that says
+            // nothing about it, and costs nothing to try again.
+            Failure::Closed if reused && again => {
+                self.note(app, at, Outcome::Unknown);
+                tries.fresh_only = true;
+                None
+            }
+            Failure::Closed | Failure::Suspected => {
+                self.note(app, at, Outcome::Unreachable);
+                tries.tried.push(at.instance.id);
+                tries.seen += 1;
+                if !again {
+                    return page(if failure == Failure::Closed { CLOSED } else { LOST });
+                }
+                let within = tries.seen < self.worker.shared.config.limits.attempts;
+                if within && app.lasting.budget.spend(now_ms) { None } else { page(OUT_OF_TRIES) }
+            }
+            Failure::NoResponse => {
+                self.note(app, at, Outcome::Bad);
+                page(NO_RESPONSE)
+            }
+            Failure::Stalled => {
+                self.note(app, at, Outcome::Bad);
+                page(STALLED)
+            }
+            Failure::BadResponse(what) => {
+                self.note(app, at, Outcome::Bad);
+                tracing::info!(role = "lb", app = %app.name, instance = %at.instance.id, what, "a response breaks HTTP");
+                page(ErrorPage::new(502, what))
+            }
+            Failure::CutOff | Failure::Client(_) | Failure::ClientSlow | Failure::BodyLost => {
+                Some(self.refusal(failure))
+            }
+        }
+    }
+
+    /// What follows from a failure that says nothing of an instance.
+    pub(crate) fn refusal(&self, failure: Failure) -> Refusal {
+        match failure {
+            Failure::Client(ClientError::Gone) => Refusal::Abort,
+            Failure::Client(ClientError::BadBody(bad)) => {
+                count(&self.worker.shared.totals.bad_requests);
+                Refusal::Page(ErrorPage::new(400, bad.0))
+            }
+            Failure::ClientSlow => Refusal::Page(BODY_TIMEOUT),
+            Failure::BodyLost => Refusal::Page(BODY_LOST),
+            _ => Refusal::Page(CLOSED),
+        }
+    }
+}
