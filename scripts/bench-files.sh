@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# Measures a bucket beside SeaweedFS, in turns on one machine, each as one server that syncs
-# uploads to disk: PUT and GET of 4 KiB, 1 MiB and 1 GiB. Prints the medians of the rounds, the
-# server's CPU time per request and its extra memory, and then the time of Rung's listings.
+# Measures a bucket beside SeaweedFS, in turns on one machine, each as one server: PUT and GET of
+# 4 KiB, 1 MiB and 1 GiB. Prints the medians of the rounds, the server's CPU time per request and
+# its extra memory, and then the time of Rung's listings. Rung syncs every upload. SeaweedFS is
+# configured to, but version 4.18 ignores that for S3 uploads, which favors it.
 #
 #   scripts/bench-files.sh [--seconds 5] [--rounds 3] [--sizes 4KiB,1MiB,1GiB] [--keys 1000000]
 #
