@@ -9,7 +9,7 @@
 #
 # Local node nK listens on 127.0.0.(10+K). Its data directory is DIR/nK, its PID file
 # is DIR/nK/rungd.pid, and its log is DIR/nK/rungd.log. Each line of hosts.txt describes
-# one host: name, address, data center and SSH target.
+# one host: name, address, data center, SSH target, and optionally its public addresses.
 set -euo pipefail
 
 root=$(cd "$(dirname "$0")/.." && pwd)
@@ -287,19 +287,25 @@ fi
 REMOTE
 }
 
-# Prints the hosts of a file with single blanks between their four words, whatever the
+# Prints the hosts of a file with single blanks between their words, whatever the
 # editor that saved it: comments, tabs, carriage returns and byte order marks are left out.
 hosts_of() { # FILE
     python3 - "$1" <<'PY'
-import re, sys
+import ipaddress, re, sys
 data = open(sys.argv[1], "rb").read()
 marks = (b"\xff\xfe", b"\xfe\xff")
 text = data.decode("utf-16" if data.startswith(marks) else "utf-8-sig")
+def is_address(word):
+    try:
+        ipaddress.ip_address(word)
+    except ValueError:
+        return False
+    return "%" not in word
 for number, line in enumerate(text.splitlines(), 1):
     words = re.sub(r"(^|\s)#.*", "", line).split()
-    if words and len(words) != 4:
+    if words and not (4 <= len(words) <= 6 and all(map(is_address, words[4:]))):
         sys.exit(f"launch: line {number} of {sys.argv[1]} has {len(words)} words, not name, address, "
-                 "data center and ssh target")
+                 "data center and ssh target, optionally followed by a public IPv4 and IPv6 address")
     if words:
         print(*words)
 PY
@@ -336,7 +342,7 @@ ssh_cluster() {
     list=$(hosts_of "$hosts") || exit 1
     [ -n "$list" ] || die "there is no host in $hosts"
     build
-    local name address dc target first= first_address= token count=0
+    local name address dc target public second first= first_address= token count=0
     remote_all_alive() {
         ssh "${ssh_options[@]}" "$first" "$first_dir/ctl --data $first_dir/data status -o json" |
             python3 -c '
@@ -344,19 +350,22 @@ import json, sys
 nodes = json.load(sys.stdin)["nodes"]
 sys.exit(len(nodes) < int(sys.argv[1]) or any(n["state"] != "alive" for n in nodes))' "$count"
     }
-    while read -r name address dc target <&3; do
+    while read -r name address dc target public second <&3; do
+        local settings=(--name "$name" --dc "$dc" --bind "$address")
+        [ -z "$public" ] || settings+=(--public "$public")
+        [ -z "$second" ] || settings+=(--public "$second")
         say "copying to $name ($target) ..."
         local here="$dir/$name"
         copy_to "$target" "$here"
         if [ -z "$first" ]; then
             first=$target first_address=$address first_dir=$here
-            remote_start "$target" "$here" --name "$name" --dc "$dc" --bind "$address"
+            remote_start "$target" "$here" "${settings[@]}"
             wait_for 30 "$name to create the cluster" \
                 ssh "${ssh_options[@]}" "$target" "$here/ctl --data $here/data status"
             token=$(ssh "${ssh_options[@]}" "$target" "$here/ctl --data $here/data token create --uses 100 --ttl 1h")
         else
             ssh "${ssh_options[@]}" "$target" "umask 077; cat >$(printf %q "$here/token")" <<<"$token"
-            remote_start "$target" "$here" --name "$name" --dc "$dc" --bind "$address" \
+            remote_start "$target" "$here" "${settings[@]}" \
                 --join "$first_address:7400" --token-file "$here/token"
         fi
         count=$((count + 1))

@@ -3,36 +3,47 @@
 //! When a machine boots they may come later than the node does.
 
 use std::fs;
-use std::io;
-use std::net::{IpAddr, UdpSocket};
+use std::net::IpAddr;
 use std::time::Duration;
 
+use rung_host::listening::{self, AddressError, Interfaces, Kernel};
 use rung_host::settings::Settings;
-use rung_proto::{Code, Failure};
+use rung_proto::Failure;
 use tokio::time::{Instant, sleep};
 
 const PATIENCE: Duration = Duration::from_secs(600);
 const LOOK: Duration = Duration::from_millis(300);
 
-/// Resolves when the node's addresses are this machine's.
+/// Chooses the local address for each public address. `previous` are the settings of the last
+/// start of a node that has joined; only such a node waits for addresses that are absent.
 ///
 /// # Errors
-/// When they are not for ten minutes.
-pub async fn present(settings: &Settings) -> Result<(), Failure> {
+/// When an address is absent: at once for a new node, otherwise after ten minutes.
+pub async fn resolve(settings: &mut Settings, previous: Option<&Settings>) -> Result<(), Failure> {
     let end = Instant::now() + PATIENCE;
-    for address in [settings.bind, settings.public] {
-        if is_present(address) {
-            continue;
+    let mut logged = None;
+    settings.translated = loop {
+        let attempt = match previous.is_none() || Kernel.holds(settings.bind) {
+            true => listening::translate(settings, previous, &Kernel),
+            false => Err(AddressError::Missing(settings.bind)),
+        };
+        let error = match attempt {
+            Ok(translated) => break translated,
+            Err(error) if previous.is_none() || Instant::now() >= end => return Err(error.into()),
+            Err(error) => error,
+        };
+        if logged.replace(error) != Some(error) {
+            let next = Failure::from(error).next;
+            tracing::warn!(next, "{error}; waiting for it");
         }
-        tracing::warn!(%address, "this machine does not have the node's address; waiting for it");
-        while !is_present(address) {
-            if Instant::now() >= end {
-                let what = format!("this machine does not have the address {address}");
-                return Err(Failure::new(Code::Config, what)
-                    .next("see `ip address`, and start the node with another --bind or --public"));
-            }
-            sleep(LOOK).await;
-        }
+        sleep(LOOK).await;
+    };
+    for address in &settings.translated {
+        tracing::info!(
+            public = %address.advertised,
+            local = %address.local,
+            "listening on a local address for the public one (NAT); --public-bind selects it"
+        );
     }
     Ok(())
 }
@@ -70,23 +81,9 @@ fn search_domains(resolver: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// Other problems than a missing address are told by whoever listens there.
-fn is_present(address: IpAddr) -> bool {
-    let bound = UdpSocket::bind((address, 0));
-    !bound.is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn an_address_of_another_machine_is_not_present() {
-        assert!(is_present("127.0.0.1".parse().unwrap()));
-        assert!(is_present("0.0.0.0".parse().unwrap()));
-        // Kept for documentation: nobody has it.
-        assert!(!is_present("192.0.2.1".parse().unwrap()));
-    }
 
     #[test]
     fn a_machine_knows_its_names() {

@@ -183,7 +183,7 @@ async fn serve(
     let config = AdminConfig {
         socket_dir: host.data.path().to_owned(),
         upload_dir: host.data.join("uploads"),
-        tcp: host.addresses.admin,
+        tcp: host.addresses.admin_listener,
         names: addresses::own_names(&host.settings),
         metrics: host.settings.metrics,
         limits: rung_admin::Limits::default(),
@@ -223,20 +223,17 @@ async fn start(
     recovery: Option<Recovery>,
 ) -> Result<(Node, Storage, Option<ChildSpec>), Failure> {
     let mut start = options.start(&data)?;
-    let has_joined = data.node_file()?.is_some_and(|known| known.joined);
+    let previous = data.node_file()?.filter(|known| known.joined).map(|known| known.settings);
     if let Some(recovery) = &recovery {
         recovery.begin(&data)?;
         if start.settings.cluster == options::DEFAULT_CLUSTER
             && options.cluster.is_none()
-            && !has_joined
+            && previous.is_none()
         {
             recovery.cluster_name().clone_into(&mut start.settings.cluster);
         }
     }
-    // A new node rather says at once that its address is wrong.
-    if has_joined {
-        addresses::present(&start.settings).await?;
-    }
+    addresses::resolve(&mut start.settings, previous.as_ref()).await?;
     let (host, opening) = Host::start(&start, data, role_log).await?;
     let state = host.control.watch_state();
     host.consensus.adapt_elections(move || state.borrow().format >= ADAPTIVE_ELECTIONS_SINCE);

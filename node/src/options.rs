@@ -1,6 +1,10 @@
 //! The command line of `rungd`, and what a node remembers of it.
 
-use std::net::{IpAddr, Ipv4Addr};
+// The fuzzer includes this file by its path, which changes where submodules are looked for.
+#[path = "options/addresses.rs"]
+mod addresses;
+
+use std::net::IpAddr;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,6 +16,8 @@ use rung_host::settings::{self, Ports, Settings, check_name, parse_pins};
 use rung_host::{Start, timing};
 use rung_proto::{Code, Failure};
 use serde::Deserialize;
+
+use addresses::{AddressOptions, OneOrMany};
 
 pub const DEFAULT_CLUSTER: &str = "rung";
 
@@ -44,12 +50,8 @@ pub struct Options {
     /// Data center of the node [default: dc1]
     #[arg(long)]
     pub dc: Option<String>,
-    /// Private address for the mesh and the admin port [default: 127.0.0.1]
-    #[arg(long, value_name = "IP")]
-    pub bind: Option<IpAddr>,
-    /// Public address for HTTP, HTTPS and DNS [default: --bind]
-    #[arg(long, value_name = "IP")]
-    pub public: Option<IpAddr>,
+    #[command(flatten)]
+    pub addresses: AddressOptions,
     /// Offset added to the default ports, to run several nodes on one address
     #[arg(long, value_name = "N")]
     pub port_offset: Option<u16>,
@@ -88,9 +90,10 @@ pub struct Options {
     /// all nodes. Higher values slow down failure detection [default: 150ms]
     #[arg(long, value_name = "DURATION")]
     pub round_trip: Option<String>,
-    /// TOML settings file; command-line options take precedence. Keys: name, dc, bind, public,
-    /// port_offset, roles, cluster, round_trip, metrics, cdn_disk; under [listen]: `http = 80`, https, dns,
-    /// `postgres = true`; under [db]: slow_statement, scrub_every, scrub_rate
+    /// TOML settings file; command-line options take precedence. Keys: name, dc, bind, advertise,
+    /// public, public_bind, port_offset, roles, cluster, round_trip, metrics, cdn_disk; under
+    /// [listen]: `http = 80`, https, dns, `postgres = true`; under [db]: slow_statement,
+    /// scrub_every, scrub_rate
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
     /// Mesh address of a node in the cluster to join; an existing member uses it to reconnect
@@ -127,7 +130,9 @@ pub struct SettingsFile {
     name: Option<String>,
     dc: Option<String>,
     bind: Option<IpAddr>,
-    public: Option<IpAddr>,
+    advertise: Option<String>,
+    public: Option<OneOrMany<IpAddr>>,
+    public_bind: Option<OneOrMany<String>>,
     port_offset: Option<u16>,
     roles: Option<String>,
     cluster: Option<String>,
@@ -246,19 +251,22 @@ impl Options {
                 .next("leave --name and --dc out, or join as a new node with an empty --data"));
             }
         }
-        let bind = self
-            .bind
-            .or(file.bind)
-            .or(remembered.map(|known| known.bind))
-            .unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
-        // A public address that equals the private one moves with it.
-        let separate = remembered.filter(|known| known.public != known.bind);
-        let public = self.public.or(file.public).or(separate.map(|known| known.public));
+        let from_file = AddressOptions {
+            bind: file.bind,
+            advertise: file.advertise,
+            public: OneOrMany::into_vec(file.public),
+            public_bind: OneOrMany::into_vec(file.public_bind),
+        };
+        let addresses = self.addresses.clone().or(from_file).settings(remembered)?;
         let settings = Settings {
             name: name.or(remembered.map(|known| known.name.clone())).unwrap_or_else(host_name),
             dc: dc.or(remembered.map(|known| known.dc.clone())).unwrap_or_else(|| "dc1".to_owned()),
-            bind,
-            public: public.unwrap_or(bind),
+            bind: addresses.bind,
+            advertise: addresses.advertise,
+            public: addresses.public,
+            second_public: addresses.second_public,
+            public_bind: addresses.public_bind,
+            translated: Vec::new(),
             port_offset: self
                 .port_offset
                 .or(file.port_offset)
@@ -429,140 +437,5 @@ fn host_name() -> String {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn options(arguments: &[&str]) -> Options {
-        Options::parse_from(["rungd", "--data", "d"].iter().chain(arguments))
-    }
-
-    #[test]
-    fn what_is_remembered_serves_until_the_command_line_says_otherwise() {
-        let first = options(&["--name", "n1", "--dc", "east", "--bind", "127.0.0.11"]);
-        let settings = first.settings(None).unwrap();
-        assert_eq!(settings.public, settings.bind);
-        let again = options(&[]).settings(Some((&settings, true))).unwrap();
-        assert_eq!(again, settings);
-        let moved = options(&["--bind", "127.0.0.12"]).settings(Some((&settings, true))).unwrap();
-        assert_eq!(moved.bind.to_string(), "127.0.0.12");
-        assert_eq!(moved.public, moved.bind);
-        let separate = options(&["--public", "192.0.2.1"]).settings(Some((&moved, true))).unwrap();
-        let moved = options(&["--bind", "127.0.0.13"]).settings(Some((&separate, true))).unwrap();
-        assert_eq!(moved.public, separate.public);
-        let renamed = options(&["--name", "n2"]).settings(Some((&settings, true))).unwrap_err();
-        assert_eq!(renamed.code, Code::Config);
-        // Nobody knows it by that name yet.
-        let renamed = options(&["--name", "n2"]).settings(Some((&settings, false))).unwrap();
-        assert_eq!(renamed.name, "n2");
-    }
-
-    #[test]
-    fn a_port_is_opened_to_others_only_when_asked() {
-        let listens = |arguments: &[&str], known| {
-            let settings = options(arguments).settings(known);
-            settings.map(|settings| settings.listen_postgres)
-        };
-        assert_eq!(listens(&[], None), Ok(false));
-        let open = options(&["--listen", "postgres"]).settings(None).unwrap();
-        assert!(open.listen_postgres);
-        assert_eq!(listens(&[], Some((&open, true))), Ok(true));
-        assert_eq!(listens(&["--listen", "none"], Some((&open, true))), Ok(false));
-        assert!(listens(&["--listen", "redis"], None).is_err());
-        assert!(listens(&["--listen", "postgres", "--bind", "0.0.0.0"], None).is_err());
-        let file = parse_settings("[listen]\npostgres = true").unwrap();
-        assert_eq!(file.listen.postgres, Some(true));
-        assert!(parse_settings("[listen]\nredis = true").is_err());
-    }
-
-    #[test]
-    fn the_ports_of_a_site_are_opened_when_asked_and_remembered() {
-        let ports = |arguments: &[&str], known| {
-            options(arguments).settings(known).map(|settings| settings.ports)
-        };
-        assert_eq!(ports(&[], None), Ok(Ports::default()));
-        let site = options(&["--http", "80", "--dns", "53"]).settings(None).unwrap();
-        assert_eq!(site.ports, Ports { http: Some(80), https: None, dns: Some(53) });
-        assert_eq!(ports(&[], Some((&site, true))), Ok(site.ports));
-        let closed = ports(&["--http", "none", "--https", "443"], Some((&site, true))).unwrap();
-        assert_eq!(closed, Ports { http: None, https: Some(443), dns: Some(53) });
-        for wrong in ["", "0", "65536", "http", "-1"] {
-            assert!(ports(&[&format!("--http={wrong}")], None).is_err(), "{wrong}");
-        }
-        assert!(ports(&["--http", "443", "--https", "443"], None).is_err());
-        assert_eq!(parse_settings("[listen]\nhttp = 80").unwrap().listen.http, Some(80));
-        // Settings that an older version remembered open nothing.
-        let mut old = serde_json::to_value(&site).unwrap();
-        old.as_object_mut().unwrap().remove("ports");
-        assert_eq!(serde_json::from_value::<Settings>(old).unwrap().ports, Ports::default());
-    }
-
-    #[test]
-    fn metrics_are_where_they_were_put() {
-        let place = |arguments: &[&str], known| {
-            options(arguments).settings(known).map(|settings| settings.metrics)
-        };
-        assert_eq!(place(&[], None), Ok(MetricsPort::Admin));
-        let moved = options(&["--metrics", "10.0.0.1:9100"]).settings(None).unwrap();
-        assert_eq!(moved.metrics, MetricsPort::At("10.0.0.1:9100".parse().unwrap()));
-        assert_eq!(place(&[], Some((&moved, true))), Ok(moved.metrics));
-        assert_eq!(place(&["--metrics", "none"], Some((&moved, true))), Ok(MetricsPort::Closed));
-        assert_eq!(place(&["--metrics", "admin"], Some((&moved, true))), Ok(MetricsPort::Admin));
-        assert!(place(&["--metrics", "9100"], None).is_err());
-        // They are remembered as JSON.
-        let text = serde_json::to_string(&moved).unwrap();
-        assert_eq!(serde_json::from_str::<Settings>(&text).unwrap(), moved);
-    }
-
-    #[test]
-    fn slow_statements_are_those_over_a_second_unless_said() {
-        let limit = |arguments: &[&str]| {
-            options(arguments).settings(None).map(|settings| settings.slow_statement_ms)
-        };
-        assert_eq!(limit(&[]), Ok(Some(1000)));
-        assert_eq!(limit(&["--slow-statement", "250ms"]), Ok(Some(250)));
-        assert_eq!(limit(&["--slow-statement", "off"]), Ok(None));
-        assert!(limit(&["--slow-statement", "soon"]).is_err());
-        let off = options(&["--slow-statement", "off"]).settings(None).unwrap();
-        assert_eq!(options(&[]).settings(Some((&off, true))).unwrap().slow_statement_ms, None);
-        // Settings that an older version remembered have no word of it.
-        let mut old = serde_json::to_value(&off).unwrap();
-        old.as_object_mut().unwrap().remove("slow_statement_ms");
-        let read: Settings = serde_json::from_value(old).unwrap();
-        assert_eq!(read.slow_statement_ms, Some(1000));
-        let file = parse_settings("[db]\nslow_statement = \"2s\"").unwrap();
-        assert_eq!(file.db.slow_statement.as_deref(), Some("2s"));
-    }
-
-    #[test]
-    fn scrubs_are_made_once_a_day_unless_said() {
-        let often = |arguments: &[&str]| {
-            let settings = options(arguments).settings(None);
-            settings.map(|settings| (settings.scrub_every_ms, settings.scrub_rate))
-        };
-        assert_eq!(often(&[]), Ok((Some(86_400_000), 4)));
-        let given = ["--scrub-every", "7d", "--scrub-rate", "32"];
-        assert_eq!(often(&given), Ok((Some(604_800_000), 32)));
-        assert_eq!(often(&["--scrub-every", "off"]), Ok((None, 4)));
-        for wrong in ["", "h", "0s", "1.5h", "+1h", "1w", "400d", "99999999999999999999d", "1ü"] {
-            assert!(often(&["--scrub-every", wrong]).is_err(), "{wrong}");
-        }
-        let file = parse_settings("[db]\nscrub_every = \"1h\"\nscrub_rate = 8").unwrap();
-        assert_eq!((file.db.scrub_every.as_deref(), file.db.scrub_rate), (Some("1h"), Some(8)));
-    }
-
-    #[test]
-    fn round_trips_are_remembered_and_bounded() {
-        let longest = |arguments: &[&str]| {
-            options(arguments).settings(None).map(|settings| settings.round_trip_ms)
-        };
-        assert_eq!(longest(&[]), Ok(150));
-        assert_eq!(longest(&["--round-trip", "300ms"]), Ok(300));
-        for wrong in ["149ms", "1s", "300", "far"] {
-            assert!(longest(&["--round-trip", wrong]).is_err(), "{wrong}");
-        }
-        let far = options(&["--round-trip", "400ms"]).settings(None).unwrap();
-        assert_eq!(options(&[]).settings(Some((&far, true))).unwrap().round_trip_ms, 400);
-        let file = parse_settings("round_trip = \"200ms\"").unwrap();
-        assert_eq!(file.round_trip.as_deref(), Some("200ms"));
-    }
-}
+#[path = "options/tests.rs"]
+mod tests;

@@ -49,7 +49,7 @@ fn roles(node: &Node) -> String {
 pub fn nodes(nodes: &[Node], wide: bool) -> Table {
     let mut headings = vec!["NODE", "DC", "STATE", "CONTROL", "ROLES", "ADDRESS"];
     if wide {
-        headings.extend(["ID", "STARTS", "VERSION"]);
+        headings.extend(["ID", "STARTS", "VERSION", "PUBLIC"]);
     }
     let mut table = Table::new(&headings);
     for node in nodes {
@@ -66,6 +66,7 @@ pub fn nodes(nodes: &[Node], wide: bool) -> Table {
                 node.id.to_string().into(),
                 node.incarnation.to_string().into(),
                 node.version.as_str().into(),
+                words(&node.public).into(),
             ]);
         }
         table.row(row);

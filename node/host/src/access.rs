@@ -28,7 +28,9 @@ pub fn verifier(password: &str) -> String {
 /// The names by which clients find a node: on it, and from elsewhere.
 pub fn server_names(node: &NodeRecord) -> ServerNames {
     let dns = ["localhost".to_owned(), node.name.clone()].into();
-    ServerNames { dns, addresses: server_addresses(node.mesh.ip(), node.public) }
+    let mut addresses = server_addresses(node.mesh.ip(), node.public);
+    addresses.extend(node.addresses.iter().flat_map(|it| [it.advertised, it.local]));
+    ServerNames { dns, addresses }
 }
 
 pub fn server_addresses(bind: IpAddr, public: IpAddr) -> BTreeSet<IpAddr> {

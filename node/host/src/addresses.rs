@@ -2,6 +2,8 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
+use rung_control_plane::state::PublicAddress;
+
 use crate::settings::Settings;
 
 /// The ports of load balancers, which the URLs of other roles name too.
@@ -11,19 +13,31 @@ const MESH: PortSpec = PortSpec::private(7400);
 const ADMIN: PortSpec = PortSpec::private(7401);
 
 /// The addresses that every node has, whatever its roles.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Addresses {
+    /// Where other nodes reach the mesh and the admin port.
     pub mesh: SocketAddr,
     pub admin: SocketAddr,
+    /// Where the node listens for them. These differ with `--advertise`.
+    pub mesh_listener: SocketAddr,
+    pub admin_listener: SocketAddr,
     pub public: IpAddr,
+    /// The value of `NodeRecord::addresses`.
+    pub recorded: Vec<PublicAddress>,
 }
 
 impl Addresses {
     pub fn of(settings: &Settings) -> Self {
+        let (mesh_listener, admin_listener) = (MESH.address(settings), ADMIN.address(settings));
+        let advertised = settings.advertise.unwrap_or(settings.bind);
+        let is_plain = settings.second_public.is_none() && settings.translated.is_empty();
         Self {
-            mesh: MESH.address(settings),
-            admin: ADMIN.address(settings),
+            mesh: SocketAddr::new(advertised, mesh_listener.port()),
+            admin: SocketAddr::new(advertised, admin_listener.port()),
+            mesh_listener,
+            admin_listener,
             public: settings.public,
+            recorded: if is_plain { Vec::new() } else { settings.public_addresses() },
         }
     }
 }
@@ -53,7 +67,8 @@ impl PortSpec {
         Self { number, interface: Interface::Private }
     }
 
-    /// A port on the `--public` address.
+    /// A port on the local address for the first `--public`. [`Settings::second_listener`] returns
+    /// the same port for the other IP version.
     pub const fn public(number: u16) -> Self {
         Self { number, interface: Interface::Public }
     }
@@ -76,7 +91,7 @@ impl PortSpec {
             // Nodes that share a machine each bind a loopback address of their own.
             Interface::Loopback if !settings.bind.is_loopback() => Ipv4Addr::LOCALHOST.into(),
             Interface::Loopback | Interface::Private => settings.bind,
-            Interface::Public => settings.public,
+            Interface::Public => settings.local_for(settings.public),
         }
     }
 }
@@ -100,6 +115,22 @@ mod tests {
         assert_eq!(at(PortSpec::loopback(5432), "127.0.0.11"), "127.0.0.11:5442");
         assert_eq!(at(PortSpec::private(5432), "10.0.0.1"), "10.0.0.1:5442");
         assert_eq!(at(PortSpec::public(8080), "10.0.0.1"), "192.0.2.1:8090");
+    }
+
+    #[test]
+    fn behind_nat_ports_are_opened_on_local_addresses_and_others_are_advertised() {
+        let mut nat = settings("10.0.0.1", 0);
+        assert!(Addresses::of(&nat).recorded.is_empty());
+        nat.advertise = Some(nat.public);
+        nat.second_public = "2001:db8::1".parse().ok();
+        nat.translated = vec![PublicAddress { advertised: nat.public, local: nat.bind }];
+        let http = HTTP_PORT.address(&nat);
+        assert_eq!(http.to_string(), "10.0.0.1:8080");
+        assert_eq!(nat.second_listener(http), "[2001:db8::1]:8080".parse().ok());
+        let addresses = Addresses::of(&nat);
+        assert_eq!(addresses.mesh.to_string(), "192.0.2.1:7400");
+        assert_eq!(addresses.mesh_listener.to_string(), "10.0.0.1:7400");
+        assert_eq!(addresses.recorded.len(), 2);
     }
 
     #[test]

@@ -8,6 +8,7 @@ use rung_proto::{Failure, Role};
 
 use crate::clock::now_ms;
 use crate::host::Host;
+use crate::listening::{self, Kernel};
 use crate::node::Node;
 use crate::timing::Timing;
 
@@ -66,6 +67,7 @@ pub fn examine(running: &Node, view: &View) -> Vec<Finding> {
         let peer = state.node_name(link.node);
         findings.extend(link.rtt.and_then(|rtt| distance(node.name(), &peer, rtt, timing)));
     }
+    findings.extend(listening::findings(&node.settings, &Kernel));
     findings.push(certificate(node));
     if findings.iter().all(|finding| finding.severity == Severity::Ok) {
         let message = format!("{} nodes, nothing to complain about", state.nodes.len());

@@ -228,8 +228,14 @@ impl Host {
         let generations = Generations::load(&data)?;
         let generation = Generation(generations.current);
         let (wal, recovery) = open_log(&data)?;
-        let parts =
-            start_mesh(&beginning, addresses.mesh, incarnation, &published, generation, &cell)?;
+        let parts = start_mesh(
+            &beginning,
+            addresses.mesh_listener,
+            incarnation,
+            &published,
+            generation,
+            &cell,
+        )?;
         let mesh = parts.mesh;
         let (membership, membership_actor) = start_membership(
             &beginning,

@@ -18,7 +18,7 @@ use rung_control_plane::sealed::Sealed;
 use rung_control_plane::secrets::{
     ACME_PURPOSE, CA_PURPOSE, Hash, Secrets, certificate_purpose, token_id,
 };
-use rung_control_plane::state::NodeRecord;
+use rung_control_plane::state::{NodeRecord, PublicAddress};
 use rung_control_plane::{Answer, Command, State, formats, plan as plan_change};
 use rung_membership::Membership;
 use rung_proto::api::{
@@ -92,16 +92,26 @@ impl LeaderRequests {
                 Ok(LeaderAnswer::Welcome(Box::new(welcome)))
             }
             LeaderRequest::CertifyServer { node, csr } => self.certify_server(node, &csr),
-            LeaderRequest::Started { node, incarnation, mesh, admin, public, version, format } => {
+            LeaderRequest::Started {
+                node,
+                incarnation,
+                mesh,
+                admin,
+                public,
+                addresses,
+                version,
+                format,
+            } => {
                 formats::refuse_older(format, &version, &self.control.state())
                     .map_err(ProposeFailure::Refused)?;
+                let addresses = self.recordable(addresses);
                 let update = Command::UpdateNode {
                     node,
                     incarnation,
                     mesh,
                     admin,
                     public,
-                    addresses: Vec::new(),
+                    addresses,
                     version,
                 };
                 self.control.propose(update, "", None).await?;
@@ -381,6 +391,14 @@ impl LeaderRequests {
             .map_err(|error| internal(&error.to_string()))
     }
 
+    /// The public addresses to record for a node. It announces them again when the format rises.
+    fn recordable(&self, mut addresses: Vec<PublicAddress>) -> Vec<PublicAddress> {
+        let is_known = self.control.state().format >= PublicAddress::FORMAT;
+        // One for each IP version.
+        addresses.truncate(if is_known { 2 } else { 0 });
+        addresses
+    }
+
     async fn admit(&self, joiner: Joiner) -> Result<LeaderAnswer, ProposeFailure> {
         check_clock(joiner.now_ms).map_err(ProposeFailure::Refused)?;
         for (what, name) in [("name", &joiner.name), ("data center", &joiner.dc)] {
@@ -403,7 +421,7 @@ impl LeaderRequests {
             mesh: joiner.mesh,
             admin: joiner.admin,
             public: joiner.public,
-            addresses: Vec::new(),
+            addresses: self.recordable(joiner.addresses.clone()),
             pins: joiner.pins.clone(),
             cordoned: false,
             draining: false,

@@ -27,6 +27,7 @@ mod issuing;
 mod kept_logs;
 mod leader;
 mod leader_requests;
+pub mod listening;
 mod logs;
 mod metrics;
 mod node;

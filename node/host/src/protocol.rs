@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 use rung_control_plane::bindings::{ByRole, password_fields};
 use rung_control_plane::idempotency::IdempotencyKey;
 use rung_control_plane::restore::Restore;
-use rung_control_plane::state::Pin;
+use rung_control_plane::state::{Pin, PublicAddress};
 use rung_control_plane::{Delta, State};
 use rung_proto::api::{
     ChangeAnswer, ChangeRequest, ExternalAccount, Scaling, Token, TokenCreated, TokenRequest,
@@ -107,6 +107,9 @@ pub struct Joiner {
     pub mesh: SocketAddr,
     pub admin: SocketAddr,
     pub public: IpAddr,
+    /// See `NodeRecord::addresses`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub addresses: Vec<PublicAddress>,
     pub pins: BTreeMap<Role, Pin>,
     pub version: String,
     /// The newest format that it understands.
@@ -176,6 +179,9 @@ pub enum LeaderRequest {
         mesh: SocketAddr,
         admin: SocketAddr,
         public: IpAddr,
+        /// See `NodeRecord::addresses`.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        addresses: Vec<PublicAddress>,
         version: String,
         /// The newest format that it understands.
         #[serde(default = "first_format")]

@@ -1,11 +1,11 @@
 //! What a node remembers of its settings.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use rung_admin::MetricsPort;
-use rung_control_plane::state::Pin;
+use rung_control_plane::state::{Pin, PublicAddress};
 use rung_proto::format::first_format;
 use rung_proto::{Code, Failure, Role};
 use serde::{Deserialize, Serialize};
@@ -18,7 +18,20 @@ pub struct Settings {
     pub name: String,
     pub dc: String,
     pub bind: IpAddr,
+    /// The address at which other nodes reach `bind`, if it is translated.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub advertise: Option<IpAddr>,
     pub public: IpAddr,
+    /// The public address of the other IP version.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub second_public: Option<IpAddr>,
+    /// The local addresses that `--public-bind` specified.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub public_bind: Vec<IpAddr>,
+    /// The public addresses that are served on another local address. Each start computes them;
+    /// see [`crate::listening`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub translated: Vec<PublicAddress>,
     pub port_offset: u16,
     pub cluster: String,
     /// What `--roles` said at the first start.
@@ -77,6 +90,27 @@ pub fn default_round_trip() -> u64 {
 }
 
 impl Settings {
+    /// The public addresses, the primary one first.
+    pub fn advertised(&self) -> impl Iterator<Item = IpAddr> + use<> {
+        std::iter::once(self.public).chain(self.second_public)
+    }
+
+    /// The public addresses with their local ones.
+    pub fn public_addresses(&self) -> Vec<PublicAddress> {
+        let pair = |advertised| PublicAddress { advertised, local: self.local_for(advertised) };
+        self.advertised().map(pair).collect()
+    }
+
+    /// The local address that receives the traffic for a public address.
+    pub fn local_for(&self, public: IpAddr) -> IpAddr {
+        self.translated.iter().find(|it| it.advertised == public).map_or(public, |it| it.local)
+    }
+
+    /// Where to open a public port for the other IP version, if the node has both.
+    pub fn second_listener(&self, first: SocketAddr) -> Option<SocketAddr> {
+        self.second_public.map(|public| SocketAddr::new(self.local_for(public), first.port()))
+    }
+
     pub fn timing(&self) -> Timing {
         Timing::new(Duration::from_millis(self.round_trip_ms))
     }

@@ -8,6 +8,8 @@ mod state_cache;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rung_control_plane::State;
+use rung_control_plane::state::PublicAddress;
 use rung_proto::Role;
 use rung_proto::format::FORMAT;
 use rung_runtime::{ChildSpec, Shutdown, TaskResult};
@@ -95,17 +97,14 @@ async fn announce(node: Arc<Host>) -> TaskResult {
         mesh: node.addresses.mesh,
         admin: node.addresses.admin,
         public: node.addresses.public,
+        addresses: node.addresses.recorded.clone(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         format: FORMAT,
     };
     let mut state = node.control.watch_state();
     let mut pause = ANNOUNCE.0;
     loop {
-        let known = state
-            .borrow_and_update()
-            .nodes
-            .get(&node.id)
-            .is_some_and(|record| record.incarnation >= node.incarnation);
+        let known = is_announced(&node, &state.borrow_and_update());
         if known {
             state.changed().await?;
             continue;
@@ -114,11 +113,15 @@ async fn announce(node: Arc<Host>) -> TaskResult {
             tracing::debug!(%failure, "the leader does not know of this start yet");
         }
         // A node that follows late must not fill the log by repeating itself.
-        let known = state.wait_for(|state| {
-            let record = state.nodes.get(&node.id);
-            record.is_some_and(|record| record.incarnation >= node.incarnation)
-        });
+        let known = state.wait_for(|state| is_announced(&node, state));
         let _ = timeout(pause, known).await;
         pause = (pause * 2).min(ANNOUNCE.1);
     }
+}
+
+fn is_announced(node: &Host, state: &State) -> bool {
+    let Some(record) = state.nodes.get(&node.id) else { return false };
+    let has_addresses =
+        state.format < PublicAddress::FORMAT || record.addresses == node.addresses.recorded;
+    record.incarnation > node.incarnation || record.incarnation == node.incarnation && has_addresses
 }

@@ -80,6 +80,7 @@ fn the_status_in_json_has_the_documented_fields() {
         "incarnation",
         "name",
         "pinned",
+        "public",
         "roles",
         "state",
         "version",

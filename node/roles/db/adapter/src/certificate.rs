@@ -193,7 +193,8 @@ impl Keeper {
 
     /// Asks for a certificate if there is none, or it is old or of other addresses.
     async fn renew(&mut self) {
-        let needed = server_addresses(self.role.host.settings.bind, self.role.host.settings.public);
+        let own = &self.role.host.addresses;
+        let needed = server_addresses(own.mesh.ip(), own.public);
         let good =
             self.issued.as_ref().is_some_and(|issued| issued.addresses().is_superset(&needed));
         if good && now_ms() < self.due_ms {

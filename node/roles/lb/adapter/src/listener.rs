@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rung_host::clock::now_ms;
-use rung_lb::Balancer;
+use rung_host::settings::Settings;
+use rung_lb::{Balancer, LbConfig};
 use rung_proto::Role;
 use rung_runtime::{Actor, Child, ChildSpec, Context, TaskResult};
 use tokio::sync::watch;
@@ -49,7 +50,8 @@ impl Actor for Listener {
         let (role, host) = (&self.role, &self.role.host);
         // From here on, only what the balancer routes by is acknowledged.
         role.routed.send_replace(Some(Routed::new()));
-        let (config, mesh) = (role.config(), host.mesh.clone());
+        let (mut config, mesh) = (role.config(), host.mesh.clone());
+        add_second_ip_version(&mut config, &host.settings);
         let started = tokio::task::spawn_blocking(move || Balancer::start(config, Some(mesh)));
         let balancer = Arc::new(started.await?.map_err(|error| error.failure())?);
         role.port.keep(Some(Arc::clone(&balancer)));
@@ -91,6 +93,16 @@ impl Actor for Listener {
         if let Some(balancer) = self.role.port.take().await {
             balancer.stop(if cx.is_stopping() { DRAIN_TIMEOUT } else { CRASH_DRAIN_TIMEOUT }).await;
         }
+    }
+}
+
+/// Opens every port also on the node's other public address, if it has one.
+fn add_second_ip_version(config: &mut LbConfig, settings: &Settings) {
+    let mut ports = vec![(config.http, false)];
+    ports.extend(config.https.map(|address| (address, true)));
+    ports.extend(&config.others);
+    for (first, tls) in ports {
+        config.others.extend(settings.second_listener(first).map(|second| (second, tls)));
     }
 }
 

@@ -16,8 +16,7 @@ const MAX_HEAD: usize = 64 * 1024;
 
 /// Asks the load balancer at an address for a page, under a trace of its own.
 pub async fn visit(host: &Host, to: &str, name: &str, path: &str) -> Result<Visit, Failure> {
-    let is_ours = |ip: &IpAddr| host.control.state().nodes.values().any(|it| it.public == *ip);
-    let address = to.parse::<IpAddr>().ok().filter(is_ours).ok_or_else(|| {
+    let address = to.parse().ok().and_then(|public| route(host, public)).ok_or_else(|| {
         Failure::new(Code::Precondition, format!("{to} is no node of this cluster"))
             .next("records of your own lead there; ask whoever answers there")
     })?;
@@ -49,6 +48,15 @@ pub async fn visit(host: &Host, to: &str, name: &str, path: &str) -> Result<Visi
         name.eq_ignore_ascii_case("location").then(|| value.trim().to_owned())
     });
     Ok(Visit { trace, status, took_us, location })
+}
+
+/// Where this node connects to reach a public address of the cluster.
+fn route(host: &Host, public: IpAddr) -> Option<IpAddr> {
+    let state = host.control.state();
+    state.nodes.values().find_map(|node| {
+        let address = node.public_addresses().find(|it| it.advertised == public)?;
+        Some(node.internal_route(address, node.id == host.id))
+    })
 }
 
 /// Reads the whole response, and gives its beginning.
