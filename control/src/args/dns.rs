@@ -63,6 +63,12 @@ pub enum DnsCommand {
         #[command(flatten)]
         options: ChangeOptions,
     },
+    /// Record that registrars have the current name servers, which clears the warning of doctor
+    #[command(after_help = "Example:\n  ctl dns confirm")]
+    Confirm {
+        #[command(flatten)]
+        options: ChangeOptions,
+    },
     /// Remove the records of a name
     #[command(after_help = "Examples:\n  ctl dns rm www.photos.test\n  ctl dns rm photos.test TXT")]
     Rm {

@@ -51,6 +51,7 @@ pub async fn run(screen: &Screen, client: &Client, command: DnsCommand) -> Resul
             let read = ask(client, &DnsText::Record { name, kind, ttl, data }).await?;
             (Change::Dns { domain: read.domain, change: DnsChange::Set(read.records) }, options)
         }
+        DnsCommand::Confirm { options } => (Change::ConfirmNameServers, options),
         DnsCommand::Rm { name, kind, options } => {
             let read = ask(client, &DnsText::Name { name, kind: None }).await?;
             let kind = kind.map(|kind| kind.to_ascii_uppercase());

@@ -25,6 +25,7 @@ use crate::{Machine, plan};
 
 mod faults;
 mod losses;
+mod name_servers;
 mod nodes;
 mod operations;
 mod retiring;

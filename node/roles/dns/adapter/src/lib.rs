@@ -3,8 +3,10 @@
 
 mod lookup;
 mod metrics;
+mod registrar;
 mod requests;
 mod server;
+mod starting;
 mod zones;
 
 use std::sync::Arc;
@@ -41,9 +43,11 @@ impl NodeRole for DnsRole {
         vec![server::spec(self)]
     }
 
-    fn findings(&self, _state: &State, _view: &View) -> Vec<Finding> {
+    fn findings(&self, state: &State, _view: &View) -> Vec<Finding> {
         let server = self.port.server();
-        server.map_or_else(Vec::new, |server| closed_ports(server.closed()))
+        let mut findings = server.map_or_else(Vec::new, |server| closed_ports(server.closed()));
+        findings.extend(registrar::findings(state));
+        findings
     }
 
     fn request(&self, request: RoleRequest) -> Answer<'_, Bytes> {
@@ -73,6 +77,9 @@ impl DnsRole {
         let host = &self.host;
         let mut config = DnsConfig::new(DNS_PORT.address(&host.settings));
         config.others.extend(DNS_PORT.alias(host.settings.ports.dns, &host.settings));
+        for first in [vec![config.listen], config.others.clone()].concat() {
+            config.others.extend(host.settings.second_listener(first));
+        }
         config
     }
 }

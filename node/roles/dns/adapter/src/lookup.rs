@@ -24,7 +24,9 @@ pub async fn ask(host: &Host, name: &str) -> Result<NameAnswer, Failure> {
     let (began, at_us) = (Instant::now(), now_us());
     let mut why = "none of the nodes that are up has the role dns".to_owned();
     for node in zones::owners(Role::Dns, &state).into_iter().filter(|node| alive(node.id)) {
-        let server = SocketAddr::new(node.public, crate::DNS_PORT.address(&host.settings).port());
+        let Some(public) = node.public_addresses().next() else { continue };
+        let address = node.internal_route(public, node.id == host.id);
+        let server = SocketAddr::new(address, crate::DNS_PORT.address(&host.settings).port());
         let answer = timeout(ANSWER, look_up(server, name)).await;
         match answer.unwrap_or_else(|_| Err("it did not answer".to_owned())) {
             Ok(addresses) => {

@@ -1,17 +1,20 @@
 //! The actor that owns the name server and keeps its zones current.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rung_dns::DnsServer;
-use rung_proto::Role;
+use rung_proto::{NodeId, Role};
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult};
 use tokio::task::AbortHandle;
 
-use crate::{DnsRole, zones};
+use crate::{DnsRole, starting, zones};
 
 enum DnsMessage {
     /// The control state or the membership has changed.
     InputChanged,
+    /// A node has published its soft state, which rarely changes the zones.
+    SoftStateChanged,
     /// A thread of the server has exited, for this reason.
     Failed(String),
 }
@@ -20,13 +23,17 @@ struct NameServer {
     role: Arc<DnsRole>,
     /// Holds the server while it waits for a failure.
     failure: Option<AbortHandle>,
+    /// The load balancers that the served zones omit because they do not listen.
+    closed: BTreeSet<NodeId>,
 }
 
 pub fn spec(role: Arc<DnsRole>) -> ChildSpec {
     ChildSpec::actor("dns", move |cx| {
         cx.watch(role.host.control.watch_state(), || DnsMessage::InputChanged);
         cx.watch(role.host.membership.watch(), || DnsMessage::InputChanged);
-        NameServer { role: Arc::clone(&role), failure: None }
+        cx.watch(role.host.soft.watch_mine(), || DnsMessage::SoftStateChanged);
+        cx.watch(role.host.soft.watch_others(), || DnsMessage::SoftStateChanged);
+        NameServer { role: Arc::clone(&role), failure: None, closed: BTreeSet::new() }
     })
 }
 
@@ -45,6 +52,12 @@ impl Actor for NameServer {
     async fn handle(&mut self, message: DnsMessage, _: &Context<DnsMessage>) -> TaskResult {
         match message {
             DnsMessage::InputChanged => self.update_zones(),
+            DnsMessage::SoftStateChanged => {
+                let host = &self.role.host;
+                if starting::closed_balancers(host, &host.control.state()) != self.closed {
+                    self.update_zones();
+                }
+            }
             DnsMessage::Failed(reason) => return Err(reason.into()),
         }
         Ok(())
@@ -59,10 +72,13 @@ impl Actor for NameServer {
 }
 
 impl NameServer {
-    fn update_zones(&self) {
+    fn update_zones(&mut self) {
         let (host, Some(server)) = (&self.role.host, self.role.port.server()) else { return };
         let state = host.control.state();
-        if let Err(error) = server.update(zones::zones(host.id, &state, &host.membership.view())) {
+        let mut zones = zones::zones(host.id, &state, &host.membership.view());
+        self.closed = starting::closed_balancers(host, &state);
+        starting::omit(&mut zones, &self.closed, &state);
+        if let Err(error) = server.update(zones) {
             tracing::warn!(%error, "the zones could not be replaced; the last ones are served");
         } else if let Some(last) = state.proofs.values().map(|proof| proof.index).max() {
             host.soft.update(|mine| mine.proves_names = last);

@@ -27,11 +27,11 @@ pub fn owners(role: Role, state: &State) -> Vec<&NodeRecord> {
 
 /// Who answers for a domain.
 pub fn name_servers(domain: &str, state: &State) -> Vec<NameServer> {
-    let server = |(position, node): (usize, &NodeRecord)| NameServer {
-        name: format!("ns{}.{domain}", position + 1),
-        addresses: vec![node.public],
+    let server = |(number, node): (u32, &NodeRecord)| NameServer {
+        name: format!("ns{number}.{domain}"),
+        addresses: node.advertised(),
     };
-    owners(Role::Dns, state).into_iter().enumerate().map(server).collect()
+    rung_control_plane::name_servers::numbered(state).into_iter().map(server).collect()
 }
 
 /// Every domain that is answered for, with the app that has it.
@@ -98,13 +98,10 @@ pub fn zones(me: NodeId, state: &State, members: &MembershipView) -> Zones {
     let alive = |node: &&NodeRecord| {
         node.id == me || members.state(node.id).is_some_and(|state| state == MemberState::Alive)
     };
-    let targets: Vec<LbTarget> = owners(Role::Lb, state)
-        .into_iter()
-        .filter(alive)
-        .map(|node| LbTarget { address: node.public, dc: node.dc.clone() })
-        .collect();
+    let targets: Vec<LbTarget> =
+        owners(Role::Lb, state).into_iter().filter(alive).flat_map(lb_targets).collect();
     let edges: Vec<DnsRecord> =
-        owners(Role::Cdn, state).into_iter().filter(alive).map(edge).collect();
+        owners(Role::Cdn, state).into_iter().filter(alive).flat_map(edge).collect();
     let my_dc = state.nodes.get(&me).map(|node| node.dc.clone()).unwrap_or_default();
     let mut zones = Vec::new();
     let domains = domains(state);
@@ -165,13 +162,17 @@ fn proofs<'s>(zone: &'s str, state: &'s State) -> impl Iterator<Item = DnsRecord
     })
 }
 
-fn edge(node: &NodeRecord) -> DnsRecord {
-    DnsRecord {
+fn lb_targets(node: &NodeRecord) -> impl Iterator<Item = LbTarget> + '_ {
+    node.advertised().into_iter().map(|address| LbTarget { address, dc: node.dc.clone() })
+}
+
+fn edge(node: &NodeRecord) -> impl Iterator<Item = DnsRecord> + use<> {
+    node.advertised().into_iter().map(|address| DnsRecord {
         name: EDGE_NAME.to_owned(),
-        kind: if node.public.is_ipv4() { "A" } else { "AAAA" }.to_owned(),
+        kind: if address.is_ipv4() { "A" } else { "AAAA" }.to_owned(),
         ttl: EDGE_TTL,
-        data: node.public.to_string(),
-    }
+        data: address.to_string(),
+    })
 }
 
 pub fn serial(state: &State) -> u32 {

@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use rung_control_plane::state::{AppRecord, NodeRecord, ReleaseRecord};
+use rung_control_plane::state::{AppRecord, NodeRecord, PublicAddress, ReleaseRecord};
 use rung_membership::{Member, Text};
 use rung_proto::{Digest, Epoch, Incarnation};
 
@@ -104,6 +104,37 @@ fn a_zone_lists_its_name_servers_and_the_balancers_that_are_alive() {
     };
     assert_eq!(zone.targets, [target(1), target(3)]);
     assert_eq!(zones.locations.default, ["east"]);
+}
+
+#[test]
+fn a_node_is_listed_with_its_advertised_address_of_each_ip_version() {
+    let mut state = state();
+    for role in [Role::Dns, Role::Lb, Role::Cdn] {
+        owners(&mut state, role, &[1]);
+    }
+    let node = state.nodes.get_mut(&ME).unwrap();
+    let both = [node.public, "2001:db8::1".parse().unwrap()];
+    let translated = PublicAddress { advertised: both[0], local: "10.0.0.1".parse().unwrap() };
+    node.addresses = vec![translated, PublicAddress::direct(both[1])];
+    let zone = zones(ME, &state, &members(&[])).zones.remove(0);
+    assert_eq!(zone.name_servers[0].addresses, both);
+    assert_eq!(zone.targets.iter().map(|it| it.address).collect::<Vec<_>>(), both);
+    let edges: Vec<_> = zone.records.iter().map(|it| format!("{} {}", it.kind, it.data)).collect();
+    assert_eq!(edges, ["A 192.0.2.1", "AAAA 2001:db8::1"]);
+}
+
+#[test]
+fn a_balancer_that_does_not_listen_is_omitted_unless_none_does() {
+    let mut state = state();
+    owners(&mut state, Role::Dns, &[1]);
+    owners(&mut state, Role::Lb, &[1, 2]);
+    let listed = |closed: &[NodeId]| {
+        let mut zones = zones(ME, &state, &members(&[(2, 1, Alive)]));
+        crate::starting::omit(&mut zones, &closed.iter().copied().collect(), &state);
+        zones.zones[0].targets.iter().map(|it| it.address.to_string()).collect::<Vec<_>>()
+    };
+    assert_eq!(listed(&[NodeId(2)]), ["192.0.2.1"]);
+    assert_eq!(listed(&[ME, NodeId(2)]), ["192.0.2.1", "192.0.2.2"]);
 }
 
 #[test]
