@@ -19,6 +19,14 @@ install_packages() {
     DEBIAN_FRONTEND=noninteractive apt-get install -y -qq "$@"
 }
 
+disable_service() {
+    if [ -d /run/systemd/system ]; then
+        systemctl disable --now "$1"
+    elif service "$1" status >/dev/null 2>&1; then
+        service "$1" stop
+    fi
+}
+
 # For the newest PostgreSQL, which nodes make databases with.
 install_extensions() {
     local major module missing=()
@@ -32,7 +40,7 @@ install_extensions() {
 
 # The tools that the tests use as a user does, by the names of Debian's packages.
 install_tools() {
-    local missing=()
+    local service missing=()
     have curl || missing+=(curl)
     have dig || missing+=(bind9-dnsutils)
     have python3 || missing+=(python3)
@@ -65,6 +73,9 @@ install_tools() {
     shared bundle || missing+=(ruby-bundler)
     shared composer || missing+=(composer)
     shared go || missing+=(golang-go)
+    # An outer proxy and a resolver.
+    have nginx || [ -x /usr/sbin/nginx ] || missing+=(nginx)
+    have unbound || [ -x /usr/sbin/unbound ] || missing+=(unbound)
     # An authority that gives certificates.
     have pebble || missing+=(pebble)
     # For the example in Python, which Rung starts as another user.
@@ -78,10 +89,10 @@ install_tools() {
         have iptables || missing+=(iptables)
     fi
     install_packages "${missing[@]}"
-    # The service that the package has just started would hold port 5672 on every address.
-    if [[ " ${missing[*]} " = *" rabbitmq-server "* && -d /run/systemd/system ]]; then
-        systemctl disable --now rabbitmq-server
-    fi
+    # The services that these packages have just started would hold ports 5672, 80 and 53.
+    for service in rabbitmq-server nginx unbound; do
+        [[ " ${missing[*]} " != *" $service "* ]] || disable_service "$service"
+    done
     install_extensions
 }
 

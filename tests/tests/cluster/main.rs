@@ -38,6 +38,7 @@ mod limits;
 mod lost_responses;
 mod mediawiki;
 mod name_server;
+mod nat;
 mod nodes;
 mod operations;
 mod overload;
