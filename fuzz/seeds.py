@@ -539,6 +539,8 @@ def images() -> Iterator[bytes]:
 
 
 def main():
+    seed("proxy_header", "PROXY TCP4 192.0.2.1 10.0.0.1 1 80\r\n", "PROXY TCP6 ::1 ::2 1 80\r\n", "PROXY UNKNOWN\r\n",
+         b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x14" + bytes(12) + b"\x20\0\5\1\0\0\0\0", "192.0.2.9:1, [::1], 10.0.0.2")
     seed("http_request_head", *(text.encode("latin-1") for text in request_heads()))
     seed("http_response_head", *response_heads())
     seed("http_body", *bodies())

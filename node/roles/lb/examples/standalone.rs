@@ -1,7 +1,7 @@
 //! The load balancer alone: proxies a port to given addresses. For measuring,
 //! and for trying it against any server.
 //!
-//! `standalone LISTEN UPSTREAM... [--threads N] [--log FILE]`
+//! `standalone LISTEN UPSTREAM... [--threads N] [--log FILE] [--h2c]`
 
 use std::net::SocketAddr;
 use std::process::ExitCode;
@@ -10,16 +10,18 @@ use std::time::Duration;
 use rung_lb::{AccessLog, AppRoute, Balancer, LbConfig, Place, RoutingTable, Target, TargetState};
 use rung_proto::{InstanceId, NodeId};
 
-const USAGE: &str = "usage: standalone LISTEN UPSTREAM... [--threads N] [--log FILE]";
+const USAGE: &str = "usage: standalone LISTEN UPSTREAM... [--threads N] [--log FILE] [--h2c]";
 
 struct Arguments {
     addresses: Vec<SocketAddr>,
     threads: usize,
     log: AccessLog,
+    h2c: bool,
 }
 
 fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments, String> {
-    let mut parsed = Arguments { addresses: Vec::new(), threads: 0, log: AccessLog::Off };
+    let mut parsed =
+        Arguments { addresses: Vec::new(), threads: 0, log: AccessLog::Off, h2c: false };
     while let Some(word) = words.next() {
         let mut value = || words.next().ok_or(format!("{word} needs a value"));
         match word.as_str() {
@@ -27,6 +29,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments, String> {
                 let text = value()?;
                 parsed.threads = text.parse().map_err(|_| format!("{text:?} is no number"))?;
             }
+            "--h2c" => parsed.h2c = true,
             "--log" => {
                 let path = value()?.into();
                 parsed.log = AccessLog::File { path, max_bytes: 256 << 20, keep: 1 };
@@ -59,7 +62,11 @@ async fn serve(arguments: Arguments) -> Result<(), String> {
             since_ms: 0,
         })
         .collect();
-    let apps = vec![AppRoute::new("app", Vec::new(), instances)];
+    let mut app = AppRoute::new("app", Vec::new(), instances);
+    if arguments.h2c {
+        app.h2c_instances = app.instances.iter().map(|target| target.id).collect();
+    }
+    let apps = vec![app];
     balancer.update(RoutingTable { version: 1, apps }).await;
     println!("listening on {}", balancer.http_address());
     tokio::select! {

@@ -12,6 +12,7 @@ use crate::exchange::{Exchange, ExchangeContext, Failure, Finish};
 use crate::forwarding::{Forwarding, Record, Refusal, Tries, Tunnelled};
 use crate::health::Outcome;
 use crate::instance::InFlight;
+use crate::link::Link;
 use crate::metrics::count;
 use crate::request_body::RequestBody;
 use crate::rewrite::{RequestExtras, write_request};
@@ -111,6 +112,11 @@ impl Forwarding<'_> {
                 record.ended = (record.sent < 16_384).then_some(first_byte_at);
                 let waited = first_byte_at.saturating_duration_since(sent_at);
                 record.answered = Some((sent_at, waited));
+                if let Link::Http2(upstream) = &mut connection.stream
+                    && let Some(trailers) = upstream.take_trailers()
+                {
+                    self.client.set_trailers(&trailers, self.request);
+                }
                 // From here on the instance is free for others.
                 let tunnelled = self.succeeded(app, at, connection, finish, waited);
                 let delivered = self.deliver(&mut delivery, self.idle_timeout(app)).await;

@@ -2,13 +2,17 @@
 
 use std::task::{Context, Poll};
 
+use http::HeaderMap;
+
 use crate::body::BadBody;
+use crate::fields::{classify, list_elements};
 use crate::http1_client::Http1Client;
 use crate::http2_client::Http2Client;
 use crate::request_body::RequestBody;
 use crate::request_head::RequestHead;
 use crate::request_id::RequestId;
 use crate::response_head::ResponseHead;
+use crate::rewrite::response_field_goes_on;
 
 /// What went wrong on the client's side.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -118,6 +122,23 @@ impl Client {
             Client::Http1(client) => client.poll_write_body(cx, data),
             Client::Http2(client) => client.poll_write_body(cx, data),
             Client::Cache => Poll::Ready(Ok(data.len())),
+        }
+    }
+
+    /// Sets the trailers that end the response. An HTTP/1.1 client gets them only if it sent
+    /// `TE: trailers`, and only after a chunked body.
+    pub fn set_trailers(&mut self, trailers: &HeaderMap, request: &RequestHead) {
+        let forwarded = trailers
+            .iter()
+            .filter(|(name, _)| response_field_goes_on(classify(name.as_str().as_bytes())));
+        let trailers = forwarded.map(|(name, value)| (name.clone(), value.clone())).collect();
+        let mut accepted = list_elements(request.named(b"te").unwrap_or_default());
+        match self {
+            Client::Http1(client) if accepted.any(|it| it.eq_ignore_ascii_case(b"trailers")) => {
+                client.trailers = Some(Box::new(trailers));
+            }
+            Client::Http2(client) => client.trailers = Some(Box::new(trailers)),
+            _ => {}
         }
     }
 

@@ -10,6 +10,7 @@ use rung_proto::{Code, Failure, NodeId};
 
 use crate::cache::Cache;
 use crate::head::HeadLimits;
+use crate::networks::Networks;
 use crate::table::RateLimit;
 
 /// Where a balancer listens and how much it takes.
@@ -23,6 +24,8 @@ pub struct LbConfig {
     /// Ports that are open beside these, and whether clients speak TLS there. One that
     /// cannot be opened stays closed.
     pub others: Vec<(SocketAddr, bool)>,
+    /// Peers that must begin every connection with a PROXY protocol header.
+    pub proxy_protocol: Networks,
     /// Data-plane threads; 0 means one for each core.
     pub threads: usize,
     pub limits: Limits,
@@ -45,6 +48,7 @@ impl LbConfig {
             http,
             https: None,
             others: Vec::new(),
+            proxy_protocol: Networks::default(),
             threads: 0,
             limits: Limits::default(),
             timeouts: Timeouts::default(),

@@ -1,10 +1,16 @@
 //! What the balancer answers itself.
 
+use bytes::Bytes;
+
+use crate::custom_pages::CustomPage;
 use crate::date::http_date;
 use crate::fields::FieldKind;
 use crate::request_head::{Method, RequestHead};
 use crate::request_id::RequestId;
 use crate::rewrite::{write_decimal, write_field, write_status};
+
+pub(crate) const MAINTENANCE: ErrorPage =
+    ErrorPage::new(503, "The app is down for maintenance").retry_after(60);
 
 /// An answer of the balancer's own.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -26,24 +32,38 @@ impl ErrorPage {
     }
 
     /// Content type and body, in the form that the client prefers.
-    pub fn body(&self, json: bool, id: &RequestId) -> (&'static str, String) {
+    pub fn body(
+        &self,
+        custom: Option<&CustomPage>,
+        json: bool,
+        id: &RequestId,
+    ) -> (&'static str, Bytes) {
+        if let Some(custom) = custom {
+            return (custom.content_type, custom.body.clone());
+        }
         let (status, reason, what, id) = (self.status, reason(self.status), self.what, id.as_str());
         if json {
             let body = format!(
                 "{{\"status\":{status},\"error\":\"{reason}\",\"message\":\"{what}\",\"request_id\":\"{id}\"}}\n"
             );
-            return ("application/json", body);
+            return ("application/json", body.into());
         }
         let body = format!(
             "<!doctype html><meta charset=utf-8><title>{status} {reason}</title>\n\
              <h1>{status} {reason}</h1>\n<p>{what}.</p>\n<p><small>request {id}</small></p>\n"
         );
-        ("text/html; charset=utf-8", body)
+        ("text/html; charset=utf-8", body.into())
     }
 
     /// Appends the whole response as HTTP/1.1.
-    pub fn write(&self, page: &PageStyle, id: &RequestId, out: &mut Vec<u8>) {
-        let (content_type, body) = self.body(page.json, id);
+    pub fn write(
+        &self,
+        custom: Option<&CustomPage>,
+        page: &PageStyle,
+        id: &RequestId,
+        out: &mut Vec<u8>,
+    ) {
+        let (content_type, body) = self.body(custom, page.json, id);
         write_status(self.status, reason(self.status).as_bytes(), out);
         write_field(b"date", &http_date(), out);
         write_field(b"content-type", content_type.as_bytes(), out);
@@ -64,7 +84,7 @@ impl ErrorPage {
         write_field(b"x-request-id", id.as_bytes(), out);
         out.extend_from_slice(b"\r\n");
         if !page.head_only {
-            out.extend_from_slice(body.as_bytes());
+            out.extend_from_slice(&body);
         }
     }
 }

@@ -341,6 +341,9 @@ impl<'a, 'b> Exchange<'a, 'b> {
                 if let Some(why) = error.and_then(nothing_was_forwarded) {
                     return Err(Failure::NotForwarded(why));
                 }
+                if let Some(failure) = error.and_then(crate::http2_upstream::failure_of) {
+                    return Err(failure);
+                }
                 if self.connection.input.is_empty() && self.interims == 0 {
                     return Err(Failure::Closed);
                 }

@@ -13,7 +13,7 @@ use crate::balance::{Choice, choose, eject};
 use crate::bucket::NOT_IN_BUCKET;
 use crate::cache::Recorder;
 use crate::client::Client;
-use crate::error_page::ErrorPage;
+use crate::error_page::{ErrorPage, MAINTENANCE};
 use crate::hash_ring::hash_key;
 use crate::health::Outcome;
 use crate::instance::{InFlight, Instance};
@@ -116,8 +116,14 @@ impl Forwarding<'_> {
 
     pub async fn run(&mut self, record: &mut Record) -> Result<Tunnelled, Refusal> {
         let shared = &self.worker.shared;
+        let routed = self.route();
+        if let Ok(app) = &routed
+            && app.trusted_proxies.contains(self.session.client)
+        {
+            self.session.trust_proxy(self.request, &app.trusted_proxies);
+        }
         self.admit(shared.rate_limiter.as_ref())?;
-        let app = self.route().map_err(|page| {
+        let app = routed.map_err(|page| {
             count(&shared.totals.unrouted);
             Refusal::Page(page)
         })?;
@@ -127,6 +133,9 @@ impl Forwarding<'_> {
             && Box::pin(self.answer_itself(&app, record)).await?
         {
             return Ok(None);
+        }
+        if app.maintenance {
+            return Err(Refusal::Page(MAINTENANCE));
         }
         if app.is_shared_static(self.request) && Box::pin(self.ask_bucket(&app, record)).await? {
             return Ok(None);
@@ -288,15 +297,11 @@ impl Forwarding<'_> {
                 return kept;
             }
         }
-        let flags = if upgrades { LONG_LIVED } else { 0 };
-        let opened = Box::pin(Connection::open(
-            &at.instance,
-            self.worker.shared.mesh.as_ref(),
-            flags,
-            config.timeouts.connect,
-            config.timeouts.instance_idle,
-        ))
-        .await;
+        let h2c = app.h2c_instances.contains(&at.instance.id);
+        // HTTP/2 sends frames at any time, which the relay must not take for new requests.
+        let flags = if upgrades || h2c { LONG_LIVED } else { 0 };
+        let mesh = self.worker.shared.mesh.as_ref();
+        let opened = Box::pin(Connection::open(&at.instance, mesh, flags, h2c, config)).await;
         // The instance may have begun to drain meanwhile, and the balancer may
         // have said that it sends nothing more there.
         if at.instance.retired.load(Relaxed) {

@@ -3,6 +3,7 @@
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
+use http::HeaderMap;
 use rung_net::Stream;
 use tokio::io::AsyncWrite;
 
@@ -13,7 +14,9 @@ use crate::head::BodyLength;
 use crate::request_body::RequestBody;
 use crate::request_head::RequestHead;
 use crate::response_head::ResponseHead;
-use crate::rewrite::{ResponseExtras, response_framing, write_interim, write_response};
+use crate::rewrite::{
+    ResponseExtras, response_framing, write_field, write_interim, write_response,
+};
 
 /// Data up to this size is copied behind the head, so that both go out in one
 /// call; larger data is written from where it was read.
@@ -33,6 +36,7 @@ pub(crate) struct Http1Client {
     pub keep_alive: bool,
     /// The response was cut off.
     pub aborted: bool,
+    pub trailers: Option<Box<HeaderMap>>,
 }
 
 impl Http1Client {
@@ -46,6 +50,7 @@ impl Http1Client {
             framing: BodyFraming::Plain,
             keep_alive: false,
             aborted: false,
+            trailers: None,
         }
     }
 
@@ -145,7 +150,17 @@ impl Http1Client {
     }
 
     pub fn finish_response(&mut self) {
-        self.framing.finish(self.output.tail());
+        let out = self.output.tail();
+        match (self.trailers.take(), self.framing) {
+            (Some(trailers), BodyFraming::Chunked) => {
+                out.extend_from_slice(b"0\r\n");
+                for (name, value) in trailers.iter() {
+                    write_field(name.as_str().as_bytes(), value.as_bytes(), out);
+                }
+                out.extend_from_slice(b"\r\n");
+            }
+            _ => self.framing.finish(out),
+        }
     }
 
     pub fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ClientError>> {

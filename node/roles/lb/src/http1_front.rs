@@ -1,6 +1,7 @@
 //! An HTTP/1 client's connection: request after request.
 
 use std::future::poll_fn;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::Poll;
@@ -15,15 +16,18 @@ use crate::fields::is_token;
 use crate::head::{BadHead, HeadScanner, bad, refused};
 use crate::http1_client::Http1Client;
 use crate::linger::{LONGEST, Linger, PAUSE};
+use crate::link::Rewound;
 use crate::metrics::count;
 use crate::proxy::{Served, Session, flush, serve};
 use crate::request_head::{RequestHead, leading_empty_lines};
 use crate::request_id::RequestId;
 use crate::shared::Worker;
-use crate::tunnel;
+use crate::{http2_front, tunnel};
 
 /// How long a client is listened to whose request was read to its end.
 const LINGER_AFTER_END: Duration = Duration::from_secs(1);
+/// The part of HTTP/2's connection preface that looks like a request.
+const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\n";
 
 /// What came instead of a request, or with it.
 enum Next {
@@ -31,6 +35,8 @@ enum Next {
     /// The client is done, or was idle for too long.
     Closed,
     TimedOut,
+    /// The preface of HTTP/2, which is still in the buffer.
+    Http2,
     Bad(BadHead),
 }
 
@@ -39,6 +45,7 @@ pub(crate) async fn run(worker: Arc<Worker>, mut session: Session, stream: Strea
     let mut client = Client::Http1(Http1Client::new(stream));
     let mut request = RequestHead::default();
     let mut since = Instant::now();
+    let mut is_first = true;
     loop {
         let Client::Http1(http1) = &mut client else { return };
         match read_head(&worker, &mut session, http1, &mut request, since).await {
@@ -48,8 +55,17 @@ pub(crate) async fn run(worker: Arc<Worker>, mut session: Session, stream: Strea
                 let late = refused(408, "The head of the request came too slowly");
                 return refuse(&worker, &mut session, client, late).await;
             }
+            Next::Http2 if is_first && matches!(http1.stream, Stream::Tcp(_)) => {
+                return serve_http2(worker, session, client).await;
+            }
+            Next::Http2 => {
+                let late =
+                    refused(505, "HTTP/2 begins with the connection, and needs ALPN with TLS");
+                return refuse(&worker, &mut session, client, late).await;
+            }
             Next::Bad(bad) => return refuse(&worker, &mut session, client, bad).await,
         }
+        is_first = false;
         http1.begin(&request);
         match serve(&worker, &mut session, &mut client, &request).await {
             Served::Response(ended) => since = ended,
@@ -70,6 +86,19 @@ pub(crate) async fn run(worker: Arc<Worker>, mut session: Session, stream: Strea
         http1.output.shrink();
         http1.input.shrink();
     }
+}
+
+/// Continues as cleartext HTTP/2 with prior knowledge (RFC 9113, 3.3).
+fn serve_http2(
+    worker: Arc<Worker>,
+    session: Session,
+    client: Client,
+) -> Pin<Box<impl Future<Output = ()>>> {
+    Box::pin(async move {
+        let Client::Http1(Http1Client { stream, input, .. }) = client else { return };
+        let stream = Rewound { buffered: input, stream };
+        http2_front::run(worker, session.client, session.forwarded, None, stream).await;
+    })
 }
 
 async fn read_head(
@@ -100,6 +129,9 @@ async fn read_head(
             match scanner.find_end(input) {
                 Ok(Some(end)) => {
                     let read = request.read(&input[..end], &config.limits.head);
+                    if read.is_err() && input.starts_with(HTTP2_PREFACE) {
+                        return Poll::Ready(Next::Http2);
+                    }
                     client.input.consume(end);
                     return Poll::Ready(read.map_or_else(Next::Bad, |()| Next::Request));
                 }
@@ -138,6 +170,7 @@ async fn refuse(worker: &Worker, session: &mut Session, mut client: Client, bad:
     let id = RequestId::new(&mut session.random);
     if let Client::Http1(client) = &mut client {
         ErrorPage::new(bad.status, bad.reason).write(
+            None,
             &PageStyle::UNREADABLE,
             &id,
             client.output.tail(),

@@ -6,13 +6,15 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use h2::server::SendResponse;
 use h2::{Reason, RecvStream, SendStream};
-use http::{HeaderName, HeaderValue, Response, StatusCode};
+use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
 
 use crate::body::BadBody;
 use crate::client::{ClientError, ResponseContext};
+use crate::custom_pages::CustomPage;
 use crate::date::http_date;
 use crate::deadline::Deadline;
 use crate::error_page::{ErrorPage, PageStyle};
+use crate::grpc;
 use crate::head::BodyLength;
 use crate::linger::{LONGEST, Linger};
 use crate::request_body::RequestBody;
@@ -24,6 +26,7 @@ use crate::rewrite::response_field_goes_on;
 const PIECE: usize = 32 * 1024;
 const TOO_LONG: ClientError = ClientError::BadBody(BadBody("more body than content-length says"));
 const TOO_SHORT: ClientError = ClientError::BadBody(BadBody("less body than content-length says"));
+const CUT_OFF: ErrorPage = ErrorPage::new(502, "The response of the instance was cut off");
 
 pub(crate) struct Http2Client {
     receive: RecvStream,
@@ -32,6 +35,8 @@ pub(crate) struct Http2Client {
     /// The response has no body, so its head was its end.
     finished: bool,
     continue_due: bool,
+    is_grpc: bool,
+    pub trailers: Option<Box<HeaderMap>>,
     /// The client gave the stream up before it had the response.
     pub reset: bool,
 }
@@ -41,6 +46,7 @@ impl Http2Client {
         receive: RecvStream,
         respond: SendResponse<Bytes>,
         expect_continue: bool,
+        is_grpc: bool,
     ) -> Http2Client {
         Http2Client {
             receive,
@@ -48,6 +54,8 @@ impl Http2Client {
             send: None,
             finished: false,
             continue_due: expect_continue,
+            is_grpc,
+            trailers: None,
             reset: false,
         }
     }
@@ -149,7 +157,11 @@ impl Http2Client {
         }
         self.finished = true;
         let Some(send) = &mut self.send else { return Err(ClientError::Gone) };
-        send.send_data(Bytes::new(), true).map_err(|_| ClientError::Gone)
+        let sent = match self.trailers.take() {
+            Some(trailers) => send.send_trailers(*trailers),
+            None => send.send_data(Bytes::new(), true),
+        };
+        sent.map_err(|_| ClientError::Gone)
     }
 
     /// The connection's own task writes; here is only seen whether the client
@@ -160,14 +172,25 @@ impl Http2Client {
 
     pub fn abort_response(&mut self) {
         match &mut self.send {
+            // Clients retry UNAVAILABLE, but report a reset as an internal error.
+            Some(send) if self.is_grpc => _ = send.send_trailers(grpc::status(&CUT_OFF)),
             Some(send) => send.send_reset(Reason::INTERNAL_ERROR),
             None => self.respond.send_reset(Reason::INTERNAL_ERROR),
         }
     }
 
     /// Answers with a page of the balancer's own.
-    pub fn send_page(&mut self, page: &ErrorPage, style: &PageStyle, id: &RequestId) {
-        let (content_type, body) = page.body(style.json, id);
+    pub fn send_page(
+        &mut self,
+        page: &ErrorPage,
+        custom: Option<&CustomPage>,
+        style: &PageStyle,
+        id: &RequestId,
+    ) {
+        if self.is_grpc {
+            return self.send_grpc_status(page, id);
+        }
+        let (content_type, body) = page.body(custom, style.json, id);
         let mut response = Response::builder()
             .status(page.status)
             .header("content-type", content_type)
@@ -183,9 +206,22 @@ impl Http2Client {
         if let Ok(mut send) = self.respond.send_response(response, style.head_only)
             && !style.head_only
         {
-            let _ = send.send_data(body.into(), true);
+            let _ = send.send_data(body, true);
         }
         // Resetting the stream here would take the page back.
+        self.finished = true;
+    }
+
+    /// Reports an error as a gRPC "trailers-only" response.
+    fn send_grpc_status(&mut self, page: &ErrorPage, id: &RequestId) {
+        let response = Response::builder()
+            .header("content-type", "application/grpc")
+            .header("cache-control", "no-store")
+            .header("x-request-id", id.as_str());
+        let Ok(mut response) = response.body(()) else { return };
+        response.headers_mut().extend(grpc::status(page));
+        // A client that is gone needs no response.
+        let _ = self.respond.send_response(response, true);
         self.finished = true;
     }
 

@@ -14,13 +14,13 @@ use h2::{Reason, RecvStream};
 use http::Request;
 use http::request::Parts;
 
-use rung_net::Stream;
-
 use crate::client::Client;
 use crate::deadline::Deadline;
 use crate::error_page::{ErrorPage, PageStyle};
+use crate::grpc;
 use crate::head::{BadHead, bad, refused};
 use crate::http2_client::Http2Client;
+use crate::link::Rewound;
 use crate::metrics::count;
 use crate::proxy::{Session, serve};
 use crate::rate_limit::Bucket;
@@ -43,17 +43,29 @@ const RESETS: usize = 32;
 /// the "rapid reset" attack does (CVE-2023-44487), and ends the connection.
 const GIVEN_UP: RateLimit = RateLimit { per_second: 10.0, burst: 200 };
 
+/// The allowance for h2's bookkeeping that lets a peer fill `window` with empty gRPC messages,
+/// each in its own DATA frame. h2 charges up to 256 bytes per frame, and closes the connection
+/// when the allowance is used up.
+pub(crate) fn frame_budget(window: u32) -> usize {
+    const SMALLEST_MESSAGE: usize = 5;
+    window as usize / SMALLEST_MESSAGE * 256
+}
+
 /// Serves the connection until it ends.
 pub(crate) async fn run(
     worker: Arc<Worker>,
     client: std::net::IpAddr,
     forwarded: Arc<ForwardedBy>,
     server_name: Option<Arc<str>>,
-    stream: Stream,
+    stream: Rewound,
 ) {
     let limits = &worker.shared.config.limits;
     let timeouts = &worker.shared.config.timeouts;
-    let handshake = h2::server::Builder::new()
+    let mut builder = h2::server::Builder::new();
+    if worker.shared.snapshot.load().apps.iter().any(|app| !app.h2c_instances.is_empty()) {
+        builder.data_frame_budget(frame_budget(STREAM_WINDOW));
+    }
+    let handshake = builder
         .max_concurrent_streams(limits.http2_streams)
         .initial_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
@@ -135,12 +147,13 @@ async fn serve_stream(
     let mut head = RequestHead::default();
     let read = write_head(&parts, receive.is_end_stream())
         .and_then(|bytes| head.read(&bytes, &worker.shared.config.limits.head));
-    let mut http2 = Http2Client::new(receive, respond, head.expect_continue);
+    let is_grpc = parts.method == http::Method::POST && grpc::is_call(&parts.headers);
+    let mut http2 = Http2Client::new(receive, respond, head.expect_continue, is_grpc);
     if let Err(bad) = read {
         count(&worker.shared.totals.bad_requests);
         let id = RequestId::new(&mut session.random);
         let style = PageStyle { keep_alive: true, ..PageStyle::UNREADABLE };
-        http2.send_page(&ErrorPage::new(bad.status, bad.reason), &style, &id);
+        http2.send_page(&ErrorPage::new(bad.status, bad.reason), None, &style, &id);
         http2.linger(&mut session.deadline).await;
         return false;
     }

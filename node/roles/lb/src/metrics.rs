@@ -136,6 +136,8 @@ pub struct LbMetrics {
     pub unrouted: u64,
     pub rate_limited: u64,
     pub tls_failures: u64,
+    /// Connections that were closed for a missing or invalid PROXY protocol header.
+    pub bad_proxy_headers: u64,
     /// Lines that the access log could not take in time.
     pub log_lines_dropped: u64,
     /// Requests that wait for a healthy instance now.
@@ -153,6 +155,7 @@ pub(crate) struct Totals {
     pub unrouted: AtomicU64,
     pub rate_limited: AtomicU64,
     pub tls_failures: AtomicU64,
+    pub bad_proxy_headers: AtomicU64,
 }
 
 /// Counts one more.

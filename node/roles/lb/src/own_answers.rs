@@ -48,11 +48,13 @@ impl Forwarding<'_> {
         }
         let given = self.request.bytes(self.request.host);
         let host = String::from_utf8(host_key(given)).ok()?;
-        if !self.worker.shared.certificates.has_issued(&host) {
+        let by_proxy = self.session.forwarded.is_scheme_from_proxy && !host.is_empty();
+        if !by_proxy && !self.worker.shared.certificates.has_issued(&host) {
             return None;
         }
         // Clients that see a port here see ours there too.
         let port = match (split_port(given).1, self.worker.shared.config.https) {
+            _ if by_proxy => String::new(),
             (b"" | b"80", _) | (_, None) => String::new(),
             (_, Some(https)) => format!(":{}", https.port()),
         };

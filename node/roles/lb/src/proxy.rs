@@ -10,8 +10,9 @@ use rung_proto::trace::{self, TraceId};
 
 use crate::access_log::Entry;
 use crate::client::Client;
+use crate::custom_pages::{self, CustomPage};
 use crate::deadline::Deadline;
-use crate::error_page::{ErrorPage, PageStyle};
+use crate::error_page::{ErrorPage, PageStyle, prefers_json};
 use crate::forwarding::{Forwarding, Record, Refusal};
 use crate::instance::InFlight;
 use crate::random::Random;
@@ -27,6 +28,8 @@ use crate::upstream::Connection;
 pub(crate) struct Session {
     pub client: IpAddr,
     pub forwarded: Arc<ForwardedBy>,
+    /// The connection's own `client` and `forwarded`, while a trusted proxy's report replaces them.
+    pub peer: Option<(IpAddr, Arc<ForwardedBy>)>,
     /// The host name that the client asked for in TLS.
     pub server_name: Option<Arc<str>>,
     pub deadline: Deadline,
@@ -43,6 +46,7 @@ impl Session {
         Session {
             client,
             forwarded,
+            peer: None,
             server_name,
             deadline: Deadline::new(Instant::now()),
             random: Random::new(),
@@ -89,7 +93,9 @@ pub(crate) async fn serve(
             record.status = page.status;
             record.problem = page.what;
             let Forwarding { session, client, .. } = forwarding;
-            send_page(worker, session, client, request, &page, &id).await;
+            let pages = record.app.as_ref().map_or(&[][..], |app| &app.error_pages);
+            let custom = custom_pages::find(pages, &page, prefers_json(request));
+            send_page(worker, session, client, request, &page, custom, &id).await;
             None
         }
         Err(Refusal::Abort) => {
@@ -99,6 +105,7 @@ pub(crate) async fn serve(
     };
     let ended = record.ended.unwrap_or_else(Instant::now);
     finish(worker, session, client, request, &id, &record, (started, ended - started));
+    session.restore_peer();
     match tunnel {
         Some((connection, in_flight)) => {
             let of_app = record.app.as_ref().and_then(|app| app.idle_timeout);
@@ -183,6 +190,7 @@ async fn send_page(
     client: &mut Client,
     request: &RequestHead,
     page: &ErrorPage,
+    custom: Option<&CustomPage>,
     id: &RequestId,
 ) {
     let stopping = worker.shared.stopping.load(Relaxed);
@@ -190,9 +198,9 @@ async fn send_page(
         Client::Http1(client) => {
             client.keep_alive &= client.request_ended() && !stopping;
             let style = PageStyle::of(request, client.keep_alive);
-            page.write(&style, id, client.output.tail());
+            page.write(custom, &style, id, client.output.tail());
         }
-        Client::Http2(client) => client.send_page(page, &PageStyle::of(request, true), id),
+        Client::Http2(client) => client.send_page(page, custom, &PageStyle::of(request, true), id),
         Client::Cache => {}
     }
     flush(worker, session, client).await;

@@ -242,7 +242,7 @@ fn explain(error: httparse::Error) -> BadHead {
         httparse::Error::NewLine => bad("a line does not end in CR LF"),
         httparse::Error::Token => bad("the request line is not well formed"),
         httparse::Error::TooManyHeaders => refused(431, "too many header fields"),
-        httparse::Error::Version => refused(505, "only HTTP/1.0, HTTP/1.1 and, by TLS, HTTP/2"),
+        httparse::Error::Version => refused(505, "only HTTP/1.0, HTTP/1.1 and HTTP/2"),
         _ => bad("the head is not well formed"),
     }
 }

@@ -18,6 +18,8 @@ pub(crate) struct ForwardedBy {
     prefix: Vec<u8>,
     /// The client came by TLS.
     pub https: bool,
+    /// A trusted proxy reported the scheme, so it is the proxy that serves HTTPS.
+    pub is_scheme_from_proxy: bool,
 }
 
 impl ForwardedBy {
@@ -33,7 +35,7 @@ impl ForwardedBy {
             "x-forwarded-for: {client}\r\nx-forwarded-proto: {proto}\r\n\
              forwarded: for={node};proto={proto}"
         );
-        ForwardedBy { prefix: prefix.into_bytes(), https: tls }
+        ForwardedBy { prefix: prefix.into_bytes(), https: tls, is_scheme_from_proxy: false }
     }
 }
 

@@ -1,14 +1,18 @@
 //! From host and path to an app.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
+use rung_proto::InstanceId;
+
 use crate::budget::RetryBudget;
+use crate::custom_pages::CustomPage;
 use crate::hash_ring::HashRing;
 use crate::instance::Instance;
 use crate::metrics::Counters;
+use crate::networks::Networks;
 use crate::rate_limit::RateLimiter;
 use crate::request_head::split_port;
 use crate::table::{AppRoute, Policy};
@@ -38,6 +42,10 @@ pub(crate) struct App {
     pub policy: Policy,
     pub max_in_flight: Option<usize>,
     pub rate_limiter: Option<Arc<RateLimiter>>,
+    pub trusted_proxies: Networks,
+    pub maintenance: bool,
+    pub error_pages: Vec<CustomPage>,
+    pub h2c_instances: BTreeSet<InstanceId>,
     pub sticky: bool,
     pub idle_timeout: Option<Duration>,
     /// Bytes of a body that are kept for slow clients.
@@ -219,6 +227,10 @@ mod tests {
                     policy: Policy::default(),
                     max_in_flight: None,
                     rate_limiter: None,
+                    trusted_proxies: Default::default(),
+                    maintenance: false,
+                    error_pages: Vec::new(),
+                    h2c_instances: Default::default(),
                     sticky: false,
                     idle_timeout: None,
                     buffer: 0,

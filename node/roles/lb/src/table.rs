@@ -1,9 +1,13 @@
 //! What a balancer routes by: a whole that replaces a whole.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use rung_proto::{InstanceId, NodeId};
+
+use crate::custom_pages::CustomPage;
+use crate::networks::Networks;
 
 /// Also limits the wait for a response, which follows the sync of a whole upload.
 const BUCKET_IDLE_TIMEOUT: Duration = Duration::from_secs(600);
@@ -33,6 +37,13 @@ pub struct AppRoute {
     pub max_in_flight: Option<usize>,
     /// For each client address; more are answered 429.
     pub rate: Option<RateLimit>,
+    /// Peers whose `X-Forwarded-For` and `X-Forwarded-Proto` are believed.
+    pub trusted_proxies: Networks,
+    /// Every request gets 503, except for ACME challenges and redirects to HTTPS.
+    pub maintenance: bool,
+    pub error_pages: Vec<CustomPage>,
+    /// The instances that speak cleartext HTTP/2. During a deploy, the others may not.
+    pub h2c_instances: BTreeSet<InstanceId>,
     /// Binds a client to an instance by a cookie.
     pub sticky: bool,
     /// How long a request, a response or a tunnel may be silent; the balancer's own
@@ -64,6 +75,10 @@ impl AppRoute {
             policy: Policy::default(),
             max_in_flight: None,
             rate: None,
+            trusted_proxies: Networks::default(),
+            maintenance: false,
+            error_pages: Vec::new(),
+            h2c_instances: BTreeSet::new(),
             sticky: false,
             idle_timeout: None,
             buffer: None,

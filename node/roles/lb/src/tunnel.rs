@@ -6,8 +6,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
-use rung_net::Stream;
-use tokio::io::AsyncWrite;
+use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::buffer::ReadBuffer;
 use crate::deadline::Deadline;
@@ -84,9 +83,9 @@ pub(crate) async fn run(
 /// One direction; ready when it has ended.
 fn pass(
     cx: &mut Context<'_>,
-    from: &mut Stream,
+    from: &mut (impl AsyncRead + Unpin),
     buffer: &mut ReadBuffer,
-    to: &mut Stream,
+    to: &mut (impl AsyncWrite + Unpin),
     way: &mut Way,
     passed: &mut u64,
 ) -> Poll<io::Result<()>> {

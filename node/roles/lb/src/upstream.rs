@@ -12,10 +12,13 @@ use rung_transport::{CallError, Mesh, StreamKind};
 use tokio::net::TcpStream;
 
 use crate::buffer::{ReadBuffer, WriteBuffer};
+use crate::config::LbConfig;
+use crate::http2_upstream::Http2Upstream;
 use crate::instance::{Idle, Instance};
+use crate::link::Link;
 use crate::table::Place;
 
-/// Mesh streams that carry HTTP/1.1 connections to instances.
+/// Mesh streams that carry HTTP connections to instances.
 ///
 /// The opener sends [`stream_header`]; the owner maps the stream to one TCP
 /// connection to that instance and copies bytes both ways.
@@ -28,7 +31,7 @@ pub const REFUSED: u32 = 0x21;
 /// The owner could not connect to the instance; nothing was forwarded.
 pub const UNREACHABLE: u32 = 0x22;
 
-/// Flag of [`stream_header`]: the stream may live long, it is for an upgrade.
+/// Flag of [`stream_header`]: the stream may live long, it is for an upgrade or for HTTP/2.
 pub const LONG_LIVED: u8 = 1;
 
 /// The header of a proxy stream: the instance, 8 bytes big-endian, and flags.
@@ -50,7 +53,7 @@ pub fn parse_stream_header(header: &[u8]) -> Option<(InstanceId, u8)> {
 
 /// A connection to an instance; at most one request at a time.
 pub(crate) struct Connection {
-    pub stream: Stream,
+    pub stream: Link,
     pub input: ReadBuffer,
     pub output: WriteBuffer,
     /// It has served a request before, so it may have been closed by the
@@ -79,9 +82,10 @@ impl Connection {
         instance: &Instance,
         mesh: Option<&Mesh>,
         flags: u8,
-        limit: Duration,
-        idle_limit: Duration,
+        h2c: bool,
+        config: &LbConfig,
     ) -> Result<Box<Connection>, ConnectError> {
+        let (limit, idle_limit) = (config.timeouts.connect, config.timeouts.instance_idle);
         let stream = match instance.place {
             Place::Local { address } => {
                 let connected = tokio::time::timeout(limit, TcpStream::connect(address)).await;
@@ -94,6 +98,13 @@ impl Connection {
                 let header = stream_header(instance.id, flags);
                 Stream::Mesh(mesh.open_stream(instance.node, PROXY_STREAM, header, limit).await?)
             }
+        };
+        let stream = if h2c {
+            let start = Box::pin(Http2Upstream::start(stream, &config.limits.head));
+            let started = tokio::time::timeout(limit, start).await;
+            Link::Http2(Box::new(started.map_err(|_| ConnectError::Timeout(limit))??))
+        } else {
+            Link::Http1(stream)
         };
         Ok(Box::new(Connection {
             stream,
@@ -135,7 +146,7 @@ impl Connection {
     /// Whether the kernel has bytes or an end for us, which an idle connection
     /// must not have.
     fn has_news(&self) -> bool {
-        let Stream::Tcp(stream) = &self.stream else { return false };
+        let Link::Http1(Stream::Tcp(stream)) = &self.stream else { return false };
         let mut byte = [std::mem::MaybeUninit::uninit()];
         !matches!(
             socket2::SockRef::from(stream).peek(&mut byte),
@@ -175,7 +186,7 @@ impl Connection {
 impl Drop for Connection {
     fn drop(&mut self) {
         // A mesh stream would otherwise end as if it were complete.
-        if let Stream::Mesh(stream) = &mut self.stream {
+        if let Link::Http1(Stream::Mesh(stream)) = &mut self.stream {
             stream.abort(CANCELLED);
         }
     }

@@ -12,10 +12,13 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, oneshot};
 use tokio_rustls::TlsAcceptor;
 
+use crate::buffer::ReadBuffer;
 use crate::config::LbError;
 use crate::instance::Instance;
+use crate::link::Rewound;
 use crate::metrics::count;
 use crate::proxy::Session;
+use crate::proxy_protocol::{self, ProxyHeader, ProxyHeaderError};
 use crate::rewrite::ForwardedBy;
 use crate::shared::{Shared, Worker};
 use crate::upstream::Connection;
@@ -198,14 +201,21 @@ async fn take(
 
 async fn serve_connection(
     worker: Arc<Worker>,
-    stream: TcpStream,
-    client: SocketAddr,
+    mut stream: TcpStream,
+    peer: SocketAddr,
     tls: Option<TlsAcceptor>,
     _slot: ConnectionSlot,
 ) {
-    let forwarded = Arc::new(ForwardedBy::new(client.ip(), tls.is_some()));
+    let (mut client, mut https) = (peer.ip(), tls.is_some());
+    if worker.shared.config.proxy_protocol.contains(client) {
+        let header = Box::pin(read_proxy_header(&worker.shared, &mut stream, peer)).await;
+        let Some(header) = header else { return };
+        client = header.client.unwrap_or(client);
+        https |= header.tls;
+    }
+    let forwarded = Arc::new(ForwardedBy::new(client, https));
     let Some(acceptor) = tls else {
-        let session = Session::new(client.ip(), forwarded, None);
+        let session = Session::new(client, forwarded, None);
         return http1_front::run(worker, session, Stream::Tcp(stream)).await;
     };
     let limit = worker.shared.config.timeouts.client_head;
@@ -218,10 +228,33 @@ async fn serve_connection(
     let http2 = connection.alpn_protocol() == Some(b"h2");
     let stream = Stream::Tls(Box::new(stream));
     if http2 {
-        Box::pin(http2_front::run(worker, client.ip(), forwarded, server_name, stream)).await;
+        let stream = Rewound { buffered: ReadBuffer::default(), stream };
+        Box::pin(http2_front::run(worker, client, forwarded, server_name, stream)).await;
     } else {
-        let session = Session::new(client.ip(), forwarded, server_name);
+        let session = Session::new(client, forwarded, server_name);
         http1_front::run(worker, session, stream).await;
+    }
+}
+
+/// Returns `None` if the connection must be closed. The header is never optional: a proxy that
+/// sent none would let its clients send their own.
+async fn read_proxy_header(
+    shared: &Shared,
+    stream: &mut TcpStream,
+    peer: SocketAddr,
+) -> Option<ProxyHeader> {
+    let limit = shared.config.timeouts.client_head;
+    match tokio::time::timeout(limit, proxy_protocol::read(stream)).await {
+        Ok(Ok(header)) => Some(header),
+        // TCP health checks send nothing.
+        Ok(Err(ProxyHeaderError::Closed(_))) | Err(_) => None,
+        Ok(Err(error)) => {
+            // Logged ever more rarely, since a misconfigured proxy causes it for every client.
+            if (shared.totals.bad_proxy_headers.fetch_add(1, Relaxed) + 1).is_power_of_two() {
+                tracing::warn!(role = "lb", %peer, %error, "closed a connection from a --proxy-protocol network");
+            }
+            None
+        }
     }
 }
 

@@ -53,6 +53,11 @@ async fn secure_with(config: LbConfig, table: RoutingTable, domains: &[&str]) ->
 
 impl Secure {
     async fn connect(&self, name: &str, alpn: &[u8]) -> TlsStream<TcpStream> {
+        let stream = TcpStream::connect(self.balancer.https_address().unwrap()).await.unwrap();
+        self.handshake(stream, name, alpn).await
+    }
+
+    async fn handshake(&self, stream: TcpStream, name: &str, alpn: &[u8]) -> TlsStream<TcpStream> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let mut config = rustls::ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
@@ -60,7 +65,6 @@ impl Secure {
             .with_root_certificates(self.roots.clone())
             .with_no_client_auth();
         config.alpn_protocols = vec![alpn.to_vec()];
-        let stream = TcpStream::connect(self.balancer.https_address().unwrap()).await.unwrap();
         let name = ServerName::try_from(name.to_owned()).unwrap();
         TlsConnector::from(Arc::new(config)).connect(name, stream).await.unwrap()
     }
@@ -475,4 +479,20 @@ async fn http2_leaves_a_signed_request_for_a_bucket_unchanged() {
     assert!(head.starts_with(expected), "{head}");
     let (response, _) = secure.http2("shop.test").await.send_request(signed(), true).unwrap();
     assert_eq!(within(response).await.unwrap().status(), StatusCode::MISDIRECTED_REQUEST);
+}
+
+#[tokio::test]
+async fn grpc_is_served_over_tls_after_a_proxy_protocol_header() {
+    use tokio::io::AsyncWriteExt;
+    let (instance, _) = crate::grpc::server().await;
+    let proxy_protocol = crate::proxies::networks("127.0.0.0/8");
+    let table = crate::grpc::with_h2c(one_app(&[instance.address]));
+    let config = LbConfig { proxy_protocol, ..https_config() };
+    let secure = secure_with(config, table, &["shop.test"]).await;
+    let mut stream = TcpStream::connect(secure.balancer.https_address().unwrap()).await.unwrap();
+    stream.write_all(b"PROXY TCP4 192.0.2.1 10.0.0.1 1 443\r\n").await.unwrap();
+    let stream = secure.handshake(stream, "shop.test", b"h2").await;
+    let (mut client, connection) = h2::client::handshake(stream).await.unwrap();
+    tokio::spawn(connection);
+    assert_eq!(crate::grpc::call(&mut client, "/echo", b"ping").await, (b"ping".to_vec(), 0));
 }

@@ -5,11 +5,14 @@
 mod bodies;
 mod buckets;
 mod caching;
+mod error_pages;
 mod failures;
 mod forwarding;
+mod grpc;
 mod harness;
 mod https;
 mod limits;
+mod proxies;
 mod remote;
 mod slow_clients;
 mod strictness;

@@ -237,3 +237,17 @@ async fn upgrades_pass_the_mesh_on_a_stream_of_their_own() {
     within(tokio::io::AsyncReadExt::read_to_end(&mut client.stream, &mut echoed)).await.unwrap();
     assert_eq!(echoed, b"frame");
 }
+
+#[tokio::test]
+async fn grpc_passes_the_mesh_and_avoids_an_owner_that_refuses() {
+    let (balancer, two, three) = cluster();
+    let (instance, _) = crate::grpc::server().await;
+    three.has(2, instance.address);
+    balancer.update(crate::grpc::with_h2c(table(vec![remote(1, 2), remote(2, 3)]))).await;
+    let mut client = crate::grpc::connect(&balancer).await;
+    for _ in 0..6 {
+        assert_eq!(crate::grpc::call(&mut client, "/echo", b"ping").await, (b"ping".to_vec(), 0));
+    }
+    assert!(two.streams.load(SeqCst) > 0);
+    assert_eq!(three.streams.load(SeqCst), 1);
+}
