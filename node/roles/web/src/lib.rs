@@ -23,6 +23,7 @@ mod family;
 mod folders;
 mod gate;
 pub mod health;
+pub mod health_h2c;
 mod hostname;
 mod image_root;
 mod instance;

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rung_bundle::Manifest;
 use tokio::process::Child;
 
 use super::resources::LimitEvents;
@@ -12,6 +13,7 @@ use super::{InstanceSpec, off_thread};
 use crate::bind_hook::HookError;
 use crate::family::Family;
 use crate::gate::Gate;
+use crate::health_h2c::{self, Probe};
 use crate::lifecycle::Event;
 use crate::procfs::ListenerError;
 use crate::{disk, health, procfs};
@@ -21,6 +23,8 @@ use crate::{disk, health, procfs};
 pub(super) enum CheckError {
     #[error("{0}")]
     Unhealthy(String),
+    #[error(transparent)]
+    Http2(#[from] health_h2c::Unhealthy),
     #[error("{0}")]
     Listener(ListenerError),
     /// It is filling the disk, and is killed at once.
@@ -77,7 +81,7 @@ impl Check {
         let web = &spec.manifest.web;
         let public = web.allow_public_listen;
         let own_sockets = move || procfs::socket_inodes(&family.processes());
-        match health::check(address, &spec.manifest.domain, web.health.as_deref()).await {
+        match check_health(address, &spec.manifest).await {
             Ok(()) if self.inspect => {
                 let listeners = off_thread(move || {
                     let own = own_sockets();
@@ -86,16 +90,30 @@ impl Check {
                 listeners.await.map(CheckError::Listener).map_or(Ok(()), Err)
             }
             Ok(()) => Ok(()),
-            Err(problem) if self.is_serving => Err(CheckError::Unhealthy(problem)),
+            Err(problem) if self.is_serving => Err(problem),
             Err(problem) => {
                 let elsewhere = off_thread(move || {
                     let own = own_sockets();
                     procfs::listens_elsewhere(&procfs::sockets(), &own, address)
                 });
-                Err(elsewhere.await.map_or(CheckError::Unhealthy(problem), CheckError::Listener))
+                Err(elsewhere.await.map_or(problem, CheckError::Listener))
             }
         }
     }
+}
+
+/// Checks the instance in the protocol that it speaks.
+async fn check_health(address: SocketAddr, manifest: &Manifest) -> Result<(), CheckError> {
+    let (host, web) = (&manifest.domain, &manifest.web);
+    let service = web.proxy.as_ref().and_then(|proxy| proxy.grpc_health.as_deref());
+    let probe = match (service, web.health.as_deref()) {
+        (Some(service), _) => Probe::Grpc(service),
+        (None, Some(path)) if web.is_h2c() => Probe::Get(path),
+        (None, path) => {
+            return health::check(address, host, path).await.map_err(CheckError::Unhealthy);
+        }
+    };
+    Ok(Box::pin(health_h2c::check(address, host, probe)).await?)
 }
 
 /// Waits for the first process to exit, and describes how it did.
