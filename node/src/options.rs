@@ -64,6 +64,10 @@ pub struct Options {
     /// Additional DNS port, usually 53, or `none` [default: none]
     #[arg(long, value_name = "PORT")]
     pub dns: Option<String>,
+    /// Addresses or networks of TCP load balancers that send a PROXY protocol header, or `none`.
+    /// In the settings file: `proxy_protocol` under [listen] [default: none]
+    #[arg(long, value_name = "CIDR,...", value_delimiter = ',')]
+    pub proxy_protocol: Option<Vec<String>>,
     /// Where to serve /metrics: a dedicated address and port, `admin` (port 7401) or `none`
     /// [default: admin]
     #[arg(long, value_name = "IP:PORT")]
@@ -162,6 +166,7 @@ struct ListenFile {
     https: Option<u16>,
     dns: Option<u16>,
     postgres: Option<bool>,
+    proxy_protocol: Option<Vec<String>>,
 }
 
 /// Parses a settings file.
@@ -285,6 +290,14 @@ impl Options {
                 .or(remembered.map(|known| known.roles.clone()))
                 .unwrap_or_else(|| "auto".to_owned()),
             ports: self.ports(&file.listen, remembered.map(|known| known.ports))?,
+            proxy_protocol: match self
+                .proxy_protocol
+                .as_ref()
+                .or(file.listen.proxy_protocol.as_ref())
+            {
+                Some(given) => settings::parse_proxy_protocol(given)?,
+                None => remembered.map(|known| known.proxy_protocol.clone()).unwrap_or_default(),
+            },
             metrics: match self.metrics.as_ref().or(file.metrics.as_ref()) {
                 Some(given) => parse_metrics(given)?,
                 None => remembered.map(|known| known.metrics).unwrap_or_default(),

@@ -7,7 +7,7 @@ use std::time::Duration;
 use rung_admin::MetricsPort;
 use rung_control_plane::state::{Pin, PublicAddress};
 use rung_proto::format::first_format;
-use rung_proto::{Code, Failure, Role};
+use rung_proto::{Code, Failure, Prefix, Role};
 use serde::{Deserialize, Serialize};
 
 use crate::timing::{self, Timing};
@@ -39,6 +39,9 @@ pub struct Settings {
     /// Ports on the public address that are open beside the usual ones.
     #[serde(default)]
     pub ports: Ports,
+    /// Peers that begin their HTTP and HTTPS connections with a PROXY protocol header.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub proxy_protocol: Vec<Prefix>,
     /// Where others may read metrics.
     #[serde(default)]
     pub metrics: MetricsPort,
@@ -69,6 +72,26 @@ pub struct Ports {
     pub http: Option<u16>,
     pub https: Option<u16>,
     pub dns: Option<u16>,
+}
+
+/// Parses the values of `--proxy-protocol`: addresses and networks, or `none`.
+///
+/// # Errors
+/// When one of them is neither.
+pub fn parse_proxy_protocol(values: &[String]) -> Result<Vec<Prefix>, Failure> {
+    if values == ["none"] {
+        return Ok(Vec::new());
+    }
+    let parse = |text: &str| match text.parse::<IpAddr>() {
+        Ok(address) => Prefix::new(address, if address.is_ipv4() { 32 } else { 128 }),
+        Err(_) => text.parse(),
+    };
+    let networks: Result<_, _> = values.iter().map(|text| parse(text.trim())).collect();
+    networks.map_err(|error| {
+        Failure::new(Code::Config, "--proxy-protocol is invalid")
+            .because(error)
+            .next("list the addresses or networks of the proxy, or use `none`")
+    })
 }
 
 #[allow(clippy::unnecessary_wraps)] // as serde wants it

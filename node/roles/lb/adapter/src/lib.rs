@@ -2,6 +2,7 @@
 //! table current. The role `cdn` has one of the same kind, on a port of its own.
 
 mod certificates;
+mod error_pages;
 mod kept;
 mod listener;
 mod listing;
@@ -153,6 +154,7 @@ impl LbRole {
                 max_bytes: ACCESS_LOG_BYTES,
                 keep: ACCESS_LOGS,
             },
+            proxy_protocol: rung_lb::Networks::new(&settings.proxy_protocol),
             buffer_directory: Some(node.data.join(bodies)),
             cache: Some(Arc::clone(&self.cache)),
             ..LbConfig::new(node.id, node.dc(), http.address(settings))

@@ -14,6 +14,7 @@ pub fn render(metrics: &LbMetrics, state: &State, out: &mut String) {
         .count(&[("outcome", "refused")], metrics.connections_refused);
     counter(out, "rung_lb_rejected_total", "Requests that reached no app.")
         .count(&[("reason", "bad-request")], metrics.bad_requests)
+        .count(&[("reason", "bad-proxy-header")], metrics.bad_proxy_headers)
         .count(&[("reason", "unrouted")], metrics.unrouted)
         .count(&[("reason", "rate-limited")], metrics.rate_limited);
     let mut requests = counter(out, "rung_lb_requests_total", "Requests of an app, by status.");

@@ -13,7 +13,7 @@ use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 use tokio::sync::watch;
 
 use crate::certificates::{self, Fingerprint};
-use crate::{LbRole, Routed, table};
+use crate::{LbRole, Routed, error_pages, table};
 
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// How often the certificate files are checked for changes by the operator.
@@ -32,6 +32,7 @@ struct Routes {
     balancer: Arc<Balancer>,
     is_update_queued: bool,
     retry: Timer,
+    error_pages: watch::Receiver<error_pages::Loaded>,
     /// Whether the balancer avoids each node.
     avoided: BTreeMap<NodeId, bool>,
     /// The domains and files of the installed certificates.
@@ -46,6 +47,9 @@ pub fn spec(role: Arc<LbRole>, balancer: Arc<Balancer>, files: watch::Receiver<(
         cx.watch(host.soft.watch_mine(), changed);
         cx.watch(host.soft.watch_others(), changed);
         cx.watch(files.clone(), || RoutesMessage::CheckCertificates);
+        let (loaded, error_pages) = watch::channel(error_pages::Loaded::new());
+        cx.watch(error_pages.clone(), changed);
+        cx.child(error_pages::spec(role.role, Arc::clone(host), loaded)).keep();
         cx.notify(RoutesMessage::Update);
         cx.every(CERTIFICATE_POLL, || RoutesMessage::CheckCertificates);
         Routes {
@@ -53,6 +57,7 @@ pub fn spec(role: Arc<LbRole>, balancer: Arc<Balancer>, files: watch::Receiver<(
             balancer: Arc::clone(&balancer),
             is_update_queued: true,
             retry: cx.timer(changed),
+            error_pages,
             avoided: BTreeMap::new(),
             installed: None,
         }
@@ -95,6 +100,7 @@ impl Routes {
         if role == Role::Cdn {
             table.apps.iter_mut().for_each(|app| app.cached = true);
         }
+        error_pages::add_to(&mut table, &self.error_pages.borrow());
         table.apps.extend(table::bucket_routes(host.id, &state, host.offers.s3_address()));
         let domains: Vec<_> = table.apps.iter().flat_map(|app| app.domains.clone()).collect();
         if !self.balancer.update(table).await {

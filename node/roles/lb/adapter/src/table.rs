@@ -1,13 +1,15 @@
 //! What the balancer of this node routes by, computed from the state and from what the
 //! nodes say of themselves.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use rung_bundle::Balance;
 use rung_control_plane::State;
 use rung_control_plane::state::AppRecord;
-use rung_lb::{AppRoute, HashKey, Place, Policy, RateLimit, RoutingTable, Target, TargetState};
+use rung_lb::{
+    AppRoute, HashKey, Networks, Place, Policy, RateLimit, RoutingTable, Target, TargetState,
+};
 use rung_membership::MembershipView;
 use rung_proto::soft::{InstanceState, InstanceStatus, NodeSoftState};
 use rung_proto::{InstanceId, NodeId};
@@ -58,6 +60,9 @@ pub fn routing_table(
             paths: routing.paths,
             policy: policy(routing.balance),
             max_in_flight: routing.in_flight.map(|most| most as usize),
+            trusted_proxies: trusted_proxies(app),
+            maintenance: app.maintenance,
+            h2c_instances: h2c_instances(app, soft),
             sticky: routing.sticky,
             rate: routing.rate.map(|rate| RateLimit {
                 per_second: f64::from(rate.requests) / f64::from(rate.per_s),
@@ -79,10 +84,25 @@ pub fn bucket_routes(me: NodeId, state: &State, s3: Option<SocketAddr>) -> Vec<A
         (!hosts.is_empty() || app.shared_static().is_some()).then(|| AppRoute {
             cached: manifest.cdn.is_some(),
             https_only: manifest.web.https_only,
+            trusted_proxies: trusted_proxies(app),
             ..AppRoute::bucket(&app.name, hosts, server)
         })
     };
     state.apps.values().filter_map(route).collect()
+}
+
+fn trusted_proxies(app: &AppRecord) -> Networks {
+    let proxy = app.manifest().and_then(|manifest| manifest.web.proxy.as_ref());
+    proxy.map(|proxy| Networks::new(&proxy.trusted_proxies)).unwrap_or_default()
+}
+
+/// An instance speaks the protocol of its own release, which need not be the current one.
+fn h2c_instances(app: &AppRecord, soft: &BTreeMap<NodeId, NodeSoftState>) -> BTreeSet<InstanceId> {
+    let is_h2c = |status: &&InstanceStatus| {
+        status.app == app.name
+            && app.releases.get(&status.release).is_some_and(|it| it.manifest.web.is_h2c())
+    };
+    soft.values().flat_map(|node| &node.instances).filter(is_h2c).map(|status| status.id).collect()
 }
 
 fn policy(balance: Option<Balance>) -> Policy {
