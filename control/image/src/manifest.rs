@@ -58,6 +58,11 @@ impl Template {
         &self.manifest.name
     }
 
+    /// The files that `[web.error_pages]` names.
+    pub fn error_pages(&self) -> impl Iterator<Item = &String> {
+        self.manifest.web.proxy.iter().flat_map(|proxy| proxy.error_pages.values())
+    }
+
     /// Returns the `rung.toml` to deploy. The user's settings take precedence.
     ///
     /// # Errors

@@ -70,6 +70,23 @@ pub enum AppCommand {
         /// App name
         app: String,
     },
+    /// Turn maintenance mode on or off
+    #[command(
+        after_help = "While it is on, load balancers respond with 503 and the app's maintenance page.\n\
+        The app's processes keep running, and deploys work.\n\n\
+        Examples:\n  \
+        ctl app maintenance photos on\n  \
+        ctl app maintenance photos off"
+    )]
+    Maintenance {
+        /// App name
+        app: String,
+        /// New mode
+        #[arg(value_parser = ["on", "off"])]
+        mode: String,
+        #[command(flatten)]
+        options: ChangeOptions,
+    },
     /// Stop an app and remove it with its releases and environment variables
     #[command(
         after_help = "By default, the app's database, jobs and bucket are retained for a future app of\n\

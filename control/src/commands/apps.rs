@@ -117,6 +117,10 @@ pub async fn app(screen: &Screen, client: &Client, command: AppCommand) -> Resul
             );
         }
         AppCommand::Metrics { app } => return show_metrics(screen, client, &app).await,
+        AppCommand::Maintenance { app, mode, options } => {
+            let change = Change::SetMaintenance { app, on: mode == "on" };
+            return mutation::run(screen, client, change, &options).await;
+        }
         AppCommand::Rm { app, with_data, options } => {
             if !with_data {
                 return mutation::run(screen, client, Change::RemoveApp { app }, &options).await;

@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io::Read;
 use std::path::Path;
 
+use rung_bundle::error_pages::MAX_PAGE_BYTES;
 use rung_bundle::manifest::{FILE_NAME, MAX_BYTES};
 use rung_bundle::{Limits, PackError, Packed};
 use rung_image::{Flattened, Image, ImageError, Progress, RegistryOptions, Source, Template};
@@ -20,8 +21,8 @@ struct Converted {
     bundle: (Packed, File),
 }
 
-/// Uploads the image's layer and returns the bundle to deploy. Only `rung.toml` is read from
-/// `folder`.
+/// Uploads the image's layer and returns the bundle to deploy. Only `rung.toml` and its error
+/// pages are read from `folder`.
 pub async fn pack(
     screen: &Screen,
     client: &Client,
@@ -30,12 +31,13 @@ pub async fn pack(
 ) -> Result<(Packed, File), Trouble> {
     let source = Source::parse(image).map_err(Failure::from)?;
     let template = read_template(folder).map_err(Failure::from)?;
+    let bundle_folder = copy_error_pages(folder, &template).map_err(Failure::from)?;
     if let Source::Registry(reference) = &source {
         screen.note(&format!("pulling {reference}"));
     }
     let (report, status) = watch::channel("reading the image".to_owned());
     let converting = tokio::task::spawn_blocking(move || {
-        convert(&source, &template, &mut |progress| {
+        convert(&source, &template, bundle_folder.path(), &mut |progress| {
             report.send_replace(match progress {
                 Progress::Reading { layer, layers, size } => {
                     format!("reading layer {layer} of {layers}, {}", bytes(size))
@@ -62,9 +64,30 @@ fn read_template(folder: &Path) -> Result<Template, PackError> {
     }
 }
 
+/// Creates the folder that becomes the bundle, with the app's error pages in it.
+fn copy_error_pages(folder: &Path, template: &Template) -> Result<tempfile::TempDir, PackError> {
+    let target = tempfile::tempdir().map_err(PackError::Write)?;
+    for page in template.error_pages() {
+        let (path, copy) = (folder.join(page), target.path().join(page));
+        if !path.is_file() {
+            return Err(PackError::ErrorPageMissing(page.clone()));
+        }
+        let mut bytes = Vec::new();
+        let read =
+            File::open(&path).and_then(|it| it.take(MAX_PAGE_BYTES + 1).read_to_end(&mut bytes));
+        if read.map_err(|source| PackError::Read { path, source })? as u64 > MAX_PAGE_BYTES {
+            return Err(PackError::ErrorPageTooLarge(page.clone()));
+        }
+        let parent = copy.parent().map_or(Ok(()), fs::create_dir_all);
+        parent.and_then(|()| fs::write(&copy, bytes)).map_err(PackError::Write)?;
+    }
+    Ok(target)
+}
+
 fn convert(
     source: &Source,
     template: &Template,
+    folder: &Path,
     progress: &mut dyn FnMut(Progress),
 ) -> Result<Converted, Failure> {
     let (limits, options) = (Limits::default(), RegistryOptions::from_env());
@@ -74,11 +97,10 @@ fn convert(
     let mut layer_file = tempfile::tempfile().map_err(ImageError::Spool)?;
     let layer = image.flatten(template.app(), &mut layer_file, progress)?;
 
-    let folder = tempfile::tempdir().map_err(ImageError::Spool)?;
     let manifest = template.complete(&image.config, layer.digest)?;
-    fs::write(folder.path().join(FILE_NAME), manifest).map_err(ImageError::Spool)?;
+    fs::write(folder.join(FILE_NAME), manifest).map_err(ImageError::Spool)?;
     let mut file = tempfile::tempfile().map_err(ImageError::Spool)?;
-    let mut packed = rung_bundle::pack(folder.path(), &mut file, &limits)?;
+    let mut packed = rung_bundle::pack(folder, &mut file, &limits)?;
     packed.warnings = [layer.warnings.clone(), template.warnings(&image.config)].concat();
     Ok(Converted { layer: (layer, layer_file), bundle: (packed, file) })
 }

@@ -90,6 +90,10 @@ pub fn apps(apps: &[App]) -> Table {
     if have_workers {
         headings.insert(3, "WORKERS");
     }
+    let has_maintenance = apps.iter().any(|app| app.maintenance);
+    if has_maintenance {
+        headings.push("MAINTENANCE");
+    }
     let mut table = Table::new(&headings);
     for app in apps {
         let mut row = vec![
@@ -102,6 +106,9 @@ pub fn apps(apps: &[App]) -> Table {
             row.push(healthy(sum(|workers| workers.healthy), sum(|workers| workers.want)));
         }
         row.push(app.domain.as_deref().unwrap_or("-").into());
+        if has_maintenance {
+            row.push(if app.maintenance { Cell::toned("on", Tone::Warning) } else { "off".into() });
+        }
         table.row(row);
     }
     table

@@ -199,6 +199,10 @@ async fn each_command_asks_for_its_change() {
             Change::ScaleWeb { app: Some(photos()), count: 4 },
         ),
         (vec!["scale", "control", "3"], Change::ScaleRole { role: Role::Control, count: 3 }),
+        (
+            vec!["app", "maintenance", "photos", "on"],
+            Change::SetMaintenance { app: photos(), on: true },
+        ),
         (vec!["app", "rm", "photos"], Change::RemoveApp { app: photos() }),
         (vec!["rollback", "photos"], Change::Rollback { app: photos(), release: None }),
         (

@@ -1,8 +1,11 @@
 //! Which requests an app gets: by its domains, its paths and its limits.
 
+use std::cell::Cell;
+use std::process::Command;
+
 use rung_tests::app::Hello;
 use rung_tests::cluster::SOON;
-use rung_tests::{Cluster, eventually, http};
+use rung_tests::{Cluster, eventually, http, run};
 
 #[test]
 fn apps_share_a_domain_by_paths_and_limit_their_clients() {
@@ -31,4 +34,31 @@ fn apps_share_a_domain_by_paths_and_limit_their_clients() {
     eventually("it has had enough", SOON, || get("hello.test", "/bytes?n=1").status == 429);
     assert_eq!(get("x.shops.test", "/bytes?n=1").status, 429);
     assert_eq!(get("hello.test", "/up").status, 200, "the other app has no limit");
+
+    std::fs::write(api.path().join("down.html"), "back soon").expect("the page");
+    let keys = "[web]\npath = \"/bytes\"\nrate = \"50/h\"\ntrusted_proxies = [\"127.0.0.0/8\"]\n\
+                error_pages = { 503 = \"down.html\" }";
+    std::fs::write(&manifest, shares.replace("[web]", keys)).expect("the manifest");
+    cluster.ctl(&["app", "maintenance", "api", "on"]).expect(0);
+    cluster.deploy(&api).expect(0);
+    maintenance_survives_a_deploy_and_visitors_have_their_own_limit(&cluster);
+}
+
+/// The test's own address has used up the rate limit of the app `api`.
+fn maintenance_survives_a_deploy_and_visitors_have_their_own_limit(cluster: &Cluster) {
+    let url = format!("http://{}/bytes?n=1", cluster.http("n1"));
+    let visitors = Cell::new(0_u16);
+    let visit = || {
+        let [high, low] = visitors.replace(visitors.get() + 1).to_be_bytes();
+        let visitor = format!("X-Forwarded-For: 10.0.{high}.{low}");
+        let mut curl = Command::new("curl");
+        curl.args(["-s", "-w", " %{http_code}", "-H", "Host: api.test", "-H", &visitor, &url]);
+        run(&mut curl, SOON).stdout
+    };
+    eventually("the maintenance page is served", SOON, || visit() == "back soon 503");
+    assert!(cluster.app("api").maintenance);
+    assert_eq!(cluster.healthy("api").len(), 1);
+    cluster.ctl(&["app", "show", "api"]).expect(0).saying("MAINTENANCE");
+    cluster.ctl(&["app", "maintenance", "api", "off"]).expect(0);
+    eventually("the app responds again", SOON, || visit().ends_with(" 200"));
 }

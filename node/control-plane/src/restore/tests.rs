@@ -149,6 +149,24 @@ impl World {
 }
 
 #[test]
+fn maintenance_mode_is_restored_only_to_a_cluster_without_the_app() {
+    let mut saved = Restore { accept_data_loss: true, ..backup() };
+    saved.app.as_mut().unwrap().maintenance = true;
+    let mut world = World::new();
+    world.restore(&saved).unwrap();
+    assert!(world.machine.state.apps["shop"].maintenance);
+    for on in [false, true] {
+        let change = Change::SetMaintenance { app: "shop".to_owned(), on };
+        let new = plan::plan(&change, Prepared::default(), &world.machine.state, &world.view);
+        world.apply(Command::StartOperation(Box::new(new.unwrap().unwrap())));
+        world.settle();
+        saved.app.as_mut().unwrap().maintenance = !on;
+        assert_eq!(world.restore(&saved).unwrap().state, OperationState::Done);
+        assert_eq!(world.machine.state.apps["shop"].maintenance, on);
+    }
+}
+
+#[test]
 fn a_restored_app_serves_without_a_release_command_and_is_paused_until_resumed() {
     let mut world = World::new();
     let operation = world.restore(&backup()).unwrap();
