@@ -183,3 +183,14 @@ fn addresses_that_do_not_fit_together_are_refused() {
         assert_eq!(options(&arguments).settings(None).unwrap_err().code, Code::Config, "{wrong}");
     }
 }
+
+#[test]
+fn proxy_protocol_networks_are_remembered_until_cleared() {
+    let given = options(&["--proxy-protocol", "10.0.8.0/24,::1"]).settings(None).unwrap();
+    let networks: Vec<String> = given.proxy_protocol.iter().map(ToString::to_string).collect();
+    assert_eq!(networks, ["10.0.8.0/24", "::1/128"]);
+    let again = |arguments: &[&str]| options(arguments).settings(Some((&given, true)));
+    assert_eq!(again(&[]).unwrap().proxy_protocol, given.proxy_protocol);
+    assert_eq!(again(&["--proxy-protocol", "none"]).unwrap().proxy_protocol, []);
+    assert_eq!(again(&["--proxy-protocol", "yes"]).unwrap_err().code, Code::Config);
+}
