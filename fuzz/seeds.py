@@ -567,6 +567,10 @@ def main():
          "</AccessControlList></AccessControlPolicy>",
          '{"expiration":"2030-01-01T00:00:00Z","conditions":[{"bucket":"app"},["starts-with","$key",""],'
          '["content-length-range",1,"9"]]}')
+    seed("dns_zone_file",
+         '$ORIGIN a.test.\n$TTL 1h\n@ SOA ns h ( 1 2 3 4 5 )\n MX 10 @\n* A 192.0.2.1\nb ALIAS c.test.\n',
+         'a.test 1 IN SOA a. b. 1 2 3 4 5 ; cf_tags=\nk TXT "a\\;\\200" b\n@ CAA 0 issue ";"\n',
+         '@ HTTPS 1 . alpn="h3,h2" key7=x\n_s SRV 0 0 0 a_b\nc TYPE1 \\# 4 c0000201\n')
     seed("dns_question", *dns_queries())
     seed("dns_respond", *(bytes([n % 8, n]) + query for n, query in enumerate(dns_queries() * 2)))
     seed("bucket_message", pack({"app": "a", "identity": 1, "message": {"Query": {"Head": "k"}}}), pack({"Ok": "Done"}))

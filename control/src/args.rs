@@ -34,7 +34,7 @@ pub use self::certificates::CertCommand;
 pub use self::data_centers::{ChaosCommand, DcCommand, LinkArguments};
 pub use self::databases::DbCommand;
 pub use self::deploy::DeployArguments;
-pub use self::dns::DnsCommand;
+pub use self::dns::{DnsCommand, DnsImport};
 pub use self::files::{CopyArguments, FilesCommand};
 pub use self::init::InitArguments;
 pub use self::queues::QueueCommand;

@@ -1,8 +1,9 @@
 //! `ctl dns`.
 
+use std::net::{AddrParseError, SocketAddr};
 use std::path::PathBuf;
 
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 
 use super::ChangeOptions;
 
@@ -16,22 +17,17 @@ pub enum DnsCommand {
     },
     /// Import a zone file, replacing the domain's records
     #[command(
-        after_help = "Export the zone file from your current DNS provider. Its SOA and NS records are\n\
-        skipped, because Rung supplies its own. If it has address records for the apex\n\
-        or for www, the app is not reachable under those names until you remove them.\n\n\
+        after_help = "Export the zone file from your current DNS provider. The command lists the records\n\
+        that it adds, changes and removes, and by line those that it leaves out. On a\n\
+        terminal, it asks before it removes an MX record or most of the records.\n\
+        If the file has address records for the apex or for www, the app is not reachable\n\
+        under those names until you remove them.\n\n\
         Examples:\n  \
+        ctl dns import --dry-run photos.test.zone\n  \
         ctl dns import photos.test.zone\n  \
         ctl dns import --domain photos.test -  < records"
     )]
-    Import {
-        /// Zone file, or - for standard input
-        file: PathBuf,
-        /// Domain of the records, if the file has no $ORIGIN
-        #[arg(long, value_name = "DOMAIN")]
-        domain: Option<String>,
-        #[command(flatten)]
-        options: ChangeOptions,
-    },
+    Import(DnsImport),
     /// Print a domain's records as a zone file
     #[command(after_help = "Example:\n  ctl dns export photos.test > photos.test.zone")]
     Export {
@@ -80,10 +76,37 @@ pub enum DnsCommand {
         #[command(flatten)]
         options: ChangeOptions,
     },
-    /// Show the settings for the registrar, and check for missing records
+    /// Show the settings for the registrar, and check the records, CAA and DNSSEC
     #[command(after_help = "Example:\n  ctl dns check photos.test")]
     Check {
         /// Domain name
         domain: String,
+        /// Resolver that the node asks for the DS record [default: those in its /etc/resolv.conf]
+        #[arg(long, value_name = "IP[:PORT]", value_parser = parse_resolver)]
+        resolver: Option<SocketAddr>,
+        /// Do not look up the DS record
+        #[arg(long, conflicts_with = "resolver")]
+        offline: bool,
     },
+}
+
+#[derive(Args, Debug)]
+pub struct DnsImport {
+    /// Zone file, or - for standard input
+    pub file: PathBuf,
+    /// Domain of the records; required if the file does not specify it
+    #[arg(long, value_name = "DOMAIN")]
+    pub domain: Option<String>,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    pub yes: bool,
+    /// Allow an empty or partial file to remove every record of the domain
+    #[arg(long)]
+    pub accept_data_loss: bool,
+    #[command(flatten)]
+    pub options: ChangeOptions,
+}
+
+fn parse_resolver(text: &str) -> Result<SocketAddr, AddrParseError> {
+    text.parse().or_else(|_| text.parse().map(|address| SocketAddr::new(address, 53)))
 }

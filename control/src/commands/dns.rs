@@ -1,12 +1,15 @@
 //! Domains and their records.
 
+mod check;
+mod import;
+
 use http::Method;
-use rung_proto::api::{Change, DnsChange, DnsRead, DnsText, DnsZone};
+use rung_proto::api::{Change, ChangeAnswer, ChangeRequest, DnsChange, DnsRead, DnsText, DnsZone};
 use rung_proto::{Code, Failure};
 
-use crate::args::DnsCommand;
+use crate::args::{ChangeOptions, DnsCommand};
 use crate::client::Client;
-use crate::files::read_text;
+use crate::deadline::Deadline;
 use crate::mutation;
 use crate::output::{Exit, Screen, Trouble};
 use crate::render::dns;
@@ -34,32 +37,44 @@ pub async fn run(screen: &Screen, client: &Client, command: DnsCommand) -> Resul
             screen.show(&file, |_| vec![domain.clone()], String::clone);
             return Ok(Exit::Done);
         }
-        DnsCommand::Check { domain } => {
-            let zone = find(client.get(DNS).await?, &domain)?;
-            screen.show(&zone, |zone| vec![zone.domain.clone()], dns::check);
-            return Ok(Exit::Done);
+        DnsCommand::Check { domain, resolver, offline } => {
+            return check::run(screen, client, &domain, resolver, offline).await;
         }
-        DnsCommand::Import { file, domain, options } => {
-            let text = read_text(&file)?;
-            let read = ask(client, &DnsText::File { text, domain }).await?;
-            for what in &read.left_out {
-                screen.note(&format!("left out: {what}"));
-            }
-            (Change::Dns { domain: read.domain, change: DnsChange::Import(read.records) }, options)
-        }
+        DnsCommand::Import(args) => return import::run(screen, client, args).await,
         DnsCommand::Set { name, kind, records: data, ttl, options } => {
             let read = ask(client, &DnsText::Record { name, kind, ttl, data }).await?;
             (Change::Dns { domain: read.domain, change: DnsChange::Set(read.records) }, options)
         }
         DnsCommand::Confirm { options } => (Change::ConfirmNameServers, options),
         DnsCommand::Rm { name, kind, options } => {
-            let read = ask(client, &DnsText::Name { name, kind: None }).await?;
             let kind = kind.map(|kind| kind.to_ascii_uppercase());
+            let read = ask(client, &DnsText::Name { name, kind: kind.clone() }).await?;
             let change = DnsChange::Remove { name: read.name, kind };
             (Change::Dns { domain: read.domain, change }, options)
         }
     };
-    mutation::run(screen, client, change, &options).await
+    apply(screen, client, change, &options, Vec::new()).await
+}
+
+/// Applies a change to records, or plans it. The node's plan has no steps, because the change is
+/// a single write, so `steps` (or the summary) is filled in.
+async fn apply(
+    screen: &Screen,
+    client: &Client,
+    change: Change,
+    options: &ChangeOptions,
+    steps: Vec<String>,
+) -> Result<Exit, Trouble> {
+    let deadline = Deadline::start(options.patience);
+    let (dry_run, if_index) = (options.dry_run, options.if_index);
+    let request = ChangeRequest { dry_run, if_index, ..mutation::request(change) };
+    let mut answer = mutation::send(screen, client, &request, deadline).await?;
+    if let ChangeAnswer::Plan { summary, steps: planned, .. } = &mut answer
+        && planned.is_empty()
+    {
+        *planned = if steps.is_empty() { vec![summary.clone()] } else { steps };
+    }
+    mutation::conclude(screen, client, answer, deadline).await
 }
 
 /// Has a node read what was written; nothing is changed by that.

@@ -1,5 +1,7 @@
 //! The name server, asked by dig.
 
+mod zone_files;
+
 use std::process::Command;
 use std::time::Duration;
 
@@ -77,6 +79,8 @@ fn dig_finds_the_balancers_near_first_and_not_those_that_died() {
     let aaaa = dig(&cluster, "n1", &["hello.test", "AAAA"]).expect(0);
     aaaa.clone().saying("status: NOERROR");
     aaaa.saying("ANSWER: 0");
+
+    zone_files::import_and_check(&cluster);
 
     let (victim, _) = lbs.iter().find(|(name, _)| name != "n1").expect("another balancer");
     let gone = cluster.ip(victim).to_string();

@@ -14,10 +14,14 @@
 
 #![allow(clippy::disallowed_methods, reason = "a data plane, whose tasks move bytes")]
 
+mod check;
 mod choice;
 mod cookie;
+mod ds_lookup;
 mod edns;
 mod fast;
+mod host_name;
+mod inherit;
 mod locations;
 mod lookup;
 mod metrics;
@@ -36,15 +40,21 @@ mod tcp;
 mod udp;
 mod zones;
 
+pub use check::ZoneCheck;
 pub use cookie::{Cookie, CookieSecret};
+pub use ds_lookup::{DsLookupError, configured_resolvers, has_ds_record};
 pub use edns::{Edns, Options, Subnet};
+pub use inherit::inherit_records;
 pub use locations::Locations;
 pub use lookup::look_up;
 pub use metrics::{AnswersByCode, DnsMetrics};
 pub use name::NameError;
 pub use question::{NotOrdinary, Question, parse_question};
 pub use rate_limit::RateLimit;
-pub use records::{USUAL_TTL, ZoneFile, read_record, read_zone_file, write_zone_file};
+pub use records::{
+    Existing, Omission, RecordError, USUAL_TTL, ZoneFile, ZoneFileError, diff, read_record,
+    read_zone_file, readable, write_zone_file,
+};
 pub use respond::{Asker, Transport, respond};
 pub use server::{DnsConfig, DnsError, DnsServer, Limits};
 pub use snapshot::Snapshot;

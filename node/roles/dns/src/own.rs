@@ -62,7 +62,7 @@ pub(crate) fn names(zone: &Zone) -> BTreeMap<Vec<u8>, OwnName> {
                 set.data.push(data);
             }
             Err(why) => {
-                tracing::error!(zone = zone.apex, ?record, why, "a record cannot be served");
+                tracing::error!(zone = zone.apex, ?record, %why, "a record cannot be served");
             }
         }
     }

@@ -1,6 +1,7 @@
 //! The role `dns` on a node: runs the name server while the node has the role, and keeps
 //! its zones current.
 
+mod checks;
 mod lookup;
 mod metrics;
 mod registrar;
@@ -47,6 +48,7 @@ impl NodeRole for DnsRole {
         let server = self.port.server();
         let mut findings = server.map_or_else(Vec::new, |server| closed_ports(server.closed()));
         findings.extend(registrar::findings(state));
+        findings.extend(checks::of_cluster(&self.host, state));
         findings
     }
 
@@ -55,6 +57,10 @@ impl NodeRole for DnsRole {
             let (verb, path) = request.parts();
             match (verb, &path[..]) {
                 (Verb::Get, ["addresses", name]) => json(&lookup::ask(&self.host, name).await?),
+                (Verb::Get, ["check", name]) => json(&checks::of_domain(&self.host, name)?),
+                (Verb::Get, ["ds", name, resolver @ ..]) if resolver.len() < 2 => {
+                    json(&checks::ds_record(&self.host, name, resolver.first().copied()).await?)
+                }
                 _ => requests::answer(&self.host.control.state(), &request),
             }
         })

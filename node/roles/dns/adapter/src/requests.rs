@@ -3,9 +3,10 @@
 use bytes::Bytes;
 use rung_admin::{RoleRequest, Verb};
 use rung_control_plane::State;
-use rung_dns::{read_record, read_zone_file, write_zone_file};
+use rung_control_plane::certificates::hosts;
+use rung_dns::{Existing, diff, read_record, readable, write_zone_file};
 use rung_host::role::{json, unknown_request};
-use rung_proto::api::{DnsRead, DnsServerName, DnsText, DnsZone};
+use rung_proto::api::{DnsRead, DnsRecord, DnsServerName, DnsText, DnsZone};
 use rung_proto::{Code, Failure, Role};
 
 use crate::zones;
@@ -29,8 +30,9 @@ fn list(state: &State) -> Vec<DnsZone> {
             name: server.name,
             addresses: server.addresses.iter().map(ToString::to_string).collect(),
         });
-        let (servers, records) = (servers.collect(), state.domains.get(&domain).cloned());
-        DnsZone { domain, app, records: records.unwrap_or_default(), servers }
+        let (servers, records) =
+            (servers.collect(), stored(state, &domain).iter().map(readable).collect());
+        DnsZone { domain, app, records, servers }
     };
     zones::domains(state).into_iter().map(zone).collect()
 }
@@ -44,52 +46,64 @@ fn file(state: &State, domain: &str) -> Result<String, Failure> {
     Ok(write_zone_file(&domain, &servers, zones::serial(state), records))
 }
 
+fn stored<'a>(state: &'a State, domain: &str) -> &'a [DnsRecord] {
+    state.domains.get(domain).map(Vec::as_slice).unwrap_or_default()
+}
+
 fn read(state: &State, text: DnsText) -> Result<DnsRead, Failure> {
-    let unreadable =
-        |why: String| Failure::new(Code::Usage, "it cannot be read as DNS records").because(why);
+    let single = |(domain, name), records| DnsRead {
+        domain,
+        name,
+        records,
+        left_out: Vec::new(),
+        warnings: Vec::new(),
+        diff: None,
+    };
     match text {
-        DnsText::File { text, domain } => {
-            let file = read_zone_file(&text, domain.as_deref()).map_err(unreadable)?;
-            let (domain, records, left_out) = (file.apex, file.records, file.left_out);
-            Ok(DnsRead {
-                domain,
-                name: "@".to_owned(),
-                records,
-                left_out,
-                warnings: Vec::new(),
-                diff: None,
-            })
-        }
+        DnsText::File { text, domain } => read_file(state, &text, domain.as_deref()),
         DnsText::Record { name, kind, ttl, data } => {
             let (domain, name) = place(state, &name)?;
-            let read = |data: &String| read_record(&domain, &name, &kind, ttl, data);
-            let records: Result<Vec<_>, _> = data.iter().map(read).collect();
-            let records = records.map_err(unreadable)?;
-            Ok(DnsRead {
-                domain,
-                name,
-                records,
-                left_out: Vec::new(),
-                warnings: Vec::new(),
-                diff: None,
-            })
+            let records = data.iter().map(|data| read_record(&domain, &name, &kind, ttl, data));
+            let records = records.collect::<Result<Vec<_>, _>>().map_err(|error| {
+                Failure::new(Code::Usage, "the record cannot be set").because(error)
+            })?;
+            Ok(single((domain, name), records))
         }
-        DnsText::Name { name, .. } => {
-            let (domain, name) = place(state, &name)?;
-            Ok(DnsRead {
-                domain,
-                name,
-                records: Vec::new(),
-                left_out: Vec::new(),
-                warnings: Vec::new(),
-                diff: None,
-            })
+        DnsText::Name { name, kind } => {
+            // The zone of an app also serves records that an enclosing domain stores.
+            let holder = places(state, &name)?.into_iter().find(|(domain, name)| {
+                let has_kind = |record: &DnsRecord| kind.iter().all(|kind| *kind == record.kind);
+                stored(state, domain).iter().any(|record| record.name == *name && has_kind(record))
+            });
+            Ok(single(holder.map_or_else(|| place(state, &name), Ok)?, Vec::new()))
         }
     }
 }
 
-/// The domain that a name lies in, and what it is called there.
-fn place(state: &State, name: &str) -> Result<(String, String), Failure> {
+fn read_file(state: &State, text: &str, domain: Option<&str>) -> Result<DnsRead, Failure> {
+    let existing = Existing { domains: &state.domains, hosts: &hosts(state) };
+    let file = existing.read(text, domain).map_err(|error| {
+        Failure::new(Code::Usage, "the zone file cannot be imported")
+            .because(error)
+            .next("nothing was changed; correct this and import the file again")
+    })?;
+    Ok(DnsRead {
+        diff: Some(diff(stored(state, &file.apex), &file)),
+        domain: file.apex,
+        name: "@".to_owned(),
+        records: file.records,
+        left_out: file.left_out,
+        warnings: file.warnings,
+    })
+}
+
+/// The innermost domain that a name is in, and the name relative to it.
+pub fn place(state: &State, name: &str) -> Result<(String, String), Failure> {
+    Ok(places(state, name)?.swap_remove(0))
+}
+
+/// The same for every domain that the name is in, innermost first. Never empty.
+pub fn places(state: &State, name: &str) -> Result<Vec<(String, String)>, Failure> {
     let name = name.trim_end_matches('.').to_ascii_lowercase();
     let known = zones::domains(state);
     let within = known.keys().filter_map(|domain| {
@@ -101,19 +115,19 @@ fn place(state: &State, name: &str) -> Result<(String, String), Failure> {
         };
         Some((domain.clone(), relative.to_owned()))
     });
-    // Of several the innermost one answers.
-    within.max_by_key(|(domain, _)| domain.len()).ok_or_else(|| {
-        let names: Vec<&str> = known.keys().map(String::as_str).collect();
-        let why = match names[..] {
-            [] => "there is none yet".to_owned(),
-            _ => format!("the domains are {}", names.join(", ")),
-        };
-        Failure::new(Code::NotFound, format!("{name} is in no domain of this cluster"))
-            .because(why)
-            .next(
-                "import its zone file with `ctl dns import`, or deploy an app that has the domain",
-            )
-    })
+    let mut within: Vec<(String, String)> = within.collect();
+    within.sort_by_key(|(domain, _)| std::cmp::Reverse(domain.len()));
+    if !within.is_empty() {
+        return Ok(within);
+    }
+    let names: Vec<&str> = known.keys().map(String::as_str).collect();
+    let why = match names[..] {
+        [] => "there is none yet".to_owned(),
+        _ => format!("the domains are {}", names.join(", ")),
+    };
+    Err(Failure::new(Code::NotFound, format!("{name} is in no domain of this cluster"))
+        .because(why)
+        .next("import its zone file with `ctl dns import`, or deploy an app that has the domain"))
 }
 
 #[cfg(test)]

@@ -126,6 +126,7 @@ pub fn zones(me: NodeId, state: &State, members: &MembershipView) -> Zones {
         zone.serial = serial(state);
         zone.targets.clone_from(&targets);
         zone.weights.clone_from(&state.shares);
+        rung_dns::inherit_records(&mut zone, &state.domains);
         zones.push(zone);
     }
     Zones {

@@ -1,5 +1,7 @@
-use proptest::prelude::*;
+mod providers;
+mod round_trip;
 
+use super::reader::MAX_FILE_BYTES;
 use super::*;
 
 const FILE: &str = r#"
@@ -78,8 +80,8 @@ fn single_records_are_completed_and_checked() {
     let long = read("@", "TXT", &key).unwrap().data;
     assert_eq!(long.replace("\" \"", ""), format!("\"{key}\""));
     let unsplit = format!("\"{key}\"");
+    assert_eq!(read("@", "TXT", &unsplit).unwrap().data, long);
     for (name, kind, data) in [
-        ("@", "TXT", unsplit.as_str()),
         ("@", "A", "192.0.2.256"),
         ("@", "MX", "mail"),
         ("@", "NONSENSE", "x"),
@@ -109,27 +111,84 @@ fn what_would_be_syntax_in_a_zone_file_is_written_in_quotes() {
 #[test]
 fn files_of_the_machine_are_not_read() {
     for text in ["$INCLUDE /etc/passwd\n", "$include /etc/passwd\n@ A 192.0.2.1\n"] {
-        assert!(read_zone_file(text, Some("photos.test")).unwrap_err().contains("INCLUDE"));
+        assert!(
+            read_zone_file(text, Some("photos.test")).unwrap_err().to_string().contains("INCLUDE")
+        );
     }
     assert!(read_zone_file("www A 192.0.2.1\n", None).is_err());
-    assert!(read_zone_file(&" ".repeat(MAX_FILE + 1), Some("a.test")).is_err());
+    assert!(read_zone_file(&" ".repeat(MAX_FILE_BYTES + 1), Some("a.test")).is_err());
 }
 
 #[test]
-fn parentheses_and_comments_are_taken_out_where_they_are_no_text() {
-    let text = "a TXT ( \"x;(\\\"y\" ; z)\n b\\;c ) ; d (\ne";
-    assert_eq!(one_line_each(text), "a TXT   \"x;(\\\"y\"    b\\;c    \ne");
+fn errors_name_the_line() {
+    for (line, expected) in [
+        ("c A 192.0.2", "\"192.0.2\" is not an IPv4 address"),
+        ("c A 192.0.2.1 192.0.2.2", "unexpected \"192.0.2.2\""),
+        ("c 192.0.2.1", "is not a record type"),
+        ("c AAA ::1", "\"AAA\" is not a record type"),
+        ("c 1x A 192.0.2.1", "is not a TTL"),
+        ("c MX mail", "is not a priority"),
+        ("c MX 10", "a host name is missing"),
+        ("c CNAME https://a.test/", "is not a host name"),
+        ("c TXT \"open", "a quote is not closed"),
+        ("c TXT ( \"a\"", "a parenthesis is not closed"),
+        ("c TXT a )", "no opening one"),
+        ("c TXT \"\\256\"", "invalid escape"),
+        ("c TXT “a”", "typographic quote"),
+        ("c TXT \\# 3 01", "hex of the given length"),
+        ("c..d A 192.0.2.1", "a valid domain name"),
+        ("a CNAME b", "has a CNAME and another record (line 3)"),
+        ("other.test. SOA a. b. 1 2 3 4 5", "is for other.test, not for photos.test"),
+        ("$GENERATE 1-9 h$ A 192.0.2.$", "$GENERATE is not supported"),
+    ] {
+        let text = format!("; comment\n\na TXT ( \"x\" ; y\n \"z\" )\n{line}\nd A 192.0.2.1\n");
+        let error = read_zone_file(&text, Some("photos.test")).unwrap_err().to_string();
+        assert!(error.starts_with("line 5: ") && error.contains(expected), "{line}: {error}");
+    }
 }
 
-proptest! {
-    #[test]
-    fn whatever_is_read_is_written_and_read_again_as_it_was(
-        text in r#"(@|www|\*|a\\.b)? ([0-9]{1,4} )?(IN )?(TXT|MX|CAA|SRV|HINFO|A) [a-z0-9"\\; ().]{0,40}"#,
-    ) {
-        if let Ok(file) = read_zone_file(&text, Some("photos.test")) {
-            let written = write_zone_file(&file.apex, &[], 1, &file.records);
-            let again = read_zone_file(&written, None).unwrap();
-            prop_assert_eq!(again.records, file.records);
-        }
+#[test]
+fn a_byte_order_mark_and_other_line_ends_change_nothing() {
+    let clean = read_zone_file(FILE.trim_start(), None).unwrap();
+    for end in ["\r\n", "\r"] {
+        let text = format!("\u{feff}{}", FILE.trim_start().replace('\n', end));
+        assert_eq!(read_zone_file(&text, None).unwrap(), clean);
     }
+}
+
+#[test]
+fn the_domain_is_never_guessed_wrongly() {
+    let apex = |text, domain| read_zone_file(text, domain).map(|file| file.apex).ok();
+    let two = "$ORIGIN a.test.\n@ MX 10 m.\n$ORIGIN sub\nx A 192.0.2.1\n";
+    assert_eq!(apex(two, None).unwrap(), "a.test");
+    assert_eq!(apex("$ORIGIN bücher.test.\n", None).unwrap(), "xn--bcher-kva.test");
+    assert_eq!(apex(two, Some("b.test")), None);
+    assert_eq!(apex("a.test SOA a. b. 1 2 3 4 5\n", Some("b.test")), None);
+    assert_eq!(apex("other.test. 300 IN MX 10 mx.mail.test.\n", Some("a.test")), None);
+    for unusable in ["$ORIGIN .\n", "$ORIGIN *.test.\n", "$ORIGIN a/b.test.\n", ". SOA a. b. 1\n"] {
+        assert_eq!(apex(unusable, None), None, "{unusable}");
+    }
+}
+
+#[test]
+fn the_diff_pairs_records_and_detects_a_wipe() {
+    let read = |text: &str| read_zone_file(text, Some("photos.test")).unwrap();
+    let old = read("@ MX 10 a.\n@ MX 20 b.\n@ TXT x\nwww A 192.0.2.1\n").records;
+    let changes = diff(&old, &read("@ MX 10 a.\n@ MX 20 c.\nnew A 192.0.2.2\n@ 60 TXT x\n"));
+    let changed: Vec<_> = changes.changed.iter().map(|(a, b)| (&*a.data, &*b.data)).collect();
+    assert_eq!(changed, [("20 b.", "20 c."), ("\"x\"", "\"x\"")]);
+    assert_eq!((&*changes.added[0].name, &*changes.removed[0].name), ("new", "www"));
+    assert_eq!((changes.added.len(), changes.removed.len(), changes.unchanged), (1, 1, 1));
+    let soa = "@ SOA a. b. 1 2 3 4 5\n";
+    for (text, wipes) in [
+        ("", true),
+        (soa, true),
+        ("new A 192.0.2.2\n", true),
+        (&format!("{soa}new A 192.0.2.2\n"), false),
+        ("@ MX 30 d.\n", false),
+        ("a TXT a\nb TXT b\nc TXT c\n", false),
+    ] {
+        assert_eq!(diff(&old, &read(text)).wipes, wipes, "{text}");
+    }
+    assert!(!diff(&[], &read("")).wipes);
 }

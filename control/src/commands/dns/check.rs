@@ -1,0 +1,85 @@
+//! `ctl dns check`.
+
+use std::net::SocketAddr;
+
+use rung_proto::api::{DnsRecord, DnsZone, Finding, Severity};
+use rung_proto::{Code, Failure};
+use serde::Serialize;
+
+use super::{DNS, find};
+use crate::client::Client;
+use crate::output::{Exit, Screen, Trouble};
+use crate::render::dns;
+use crate::render::text::clean;
+use crate::wire::encode;
+
+#[derive(Serialize)]
+struct Report {
+    #[serde(flatten)]
+    zone: DnsZone,
+    findings: Vec<Finding>,
+}
+
+/// Findings do not affect the exit code.
+pub async fn run(
+    screen: &Screen,
+    client: &Client,
+    domain: &str,
+    resolver: Option<SocketAddr>,
+    offline: bool,
+) -> Result<Exit, Trouble> {
+    let zones: Vec<DnsZone> = client.get(DNS).await?;
+    let zone = find(zones.clone(), domain)?;
+    let findings = match findings(client, &zone.domain, resolver, offline).await {
+        Err(failure) if matches!(failure.code, Code::NotFound | Code::Usage) => {
+            screen.note("this node runs an older version: CAA, DS and aliases were not checked");
+            Vec::new()
+        }
+        result => result?,
+    };
+    screen.show(
+        &Report { zone, findings },
+        |report| vec![report.zone.domain.clone()],
+        |report| {
+            let lines: String = report.findings.iter().map(line).collect();
+            dns::check(&with_inherited_mail(&report.zone, &zones)) + &lines
+        },
+    );
+    Ok(Exit::Done)
+}
+
+async fn findings(
+    client: &Client,
+    domain: &str,
+    resolver: Option<SocketAddr>,
+    offline: bool,
+) -> Result<Vec<Finding>, Failure> {
+    let domain = encode(domain);
+    let mut findings: Vec<Finding> = client.get(&format!("{DNS}/check/{domain}")).await?;
+    if !offline {
+        let resolver = resolver.map(|address| format!("/{}", encode(&address.to_string())));
+        let path = format!("{DNS}/ds/{domain}{}", resolver.unwrap_or_default());
+        findings.push(client.get(&path).await?);
+    }
+    Ok(findings)
+}
+
+fn line(finding: &Finding) -> String {
+    let (message, next) = (clean(&finding.message), clean(&finding.next));
+    match finding.severity {
+        Severity::Ok => format!("{message}.\n"),
+        Severity::Warning | Severity::Problem => format!("! {message}\n  next: {next}\n"),
+    }
+}
+
+/// The zone with the MX records that an enclosing domain has for its apex.
+fn with_inherited_mail(zone: &DnsZone, zones: &[DnsZone]) -> DnsZone {
+    let mut zone = zone.clone();
+    for parent in zones {
+        let Some(name) = zone.domain.strip_suffix(&format!(".{}", parent.domain)) else { continue };
+        let mail = parent.records.iter().filter(|it| it.kind == "MX" && it.name == name);
+        let mail = mail.map(|record| DnsRecord { name: "@".to_owned(), ..record.clone() });
+        zone.records.extend(mail);
+    }
+    zone
+}
