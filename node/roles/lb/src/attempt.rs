@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::bucket::NOT_IN_BUCKET;
 use crate::client::ClientError;
+use crate::compress::restore_etags;
 use crate::delivery::Delivery;
 use crate::error_page::ErrorPage;
 use crate::exchange::{Exchange, ExchangeContext, Failure, Finish};
@@ -58,7 +59,12 @@ impl Forwarding<'_> {
             site: self.site.as_ref().map(|site| site.name.as_str()),
             default_host: self.session.server_name.as_deref().unwrap_or(&app.domain),
         };
-        write_request(self.request, &extras, connection.output.tail());
+        let restored = app.compress.then(|| restore_etags(self.request)).flatten();
+        write_request(
+            restored.as_deref().unwrap_or(self.request),
+            &extras,
+            connection.output.tail(),
+        );
         body.replay();
         // A request that must not be sent twice waits for its own instance, and
         // so does one that was sent to a suspected node for want of a better.
@@ -76,6 +82,7 @@ impl Forwarding<'_> {
             idle: self.idle_timeout(app),
             first_byte: app.idle_timeout.unwrap_or(shared.config.timeouts.first_byte),
             expects,
+            compress: app.compress,
             hides_not_found: self.site.is_some(),
             suspected: avoidable.then_some(&*at.instance.avoided),
             started: sent_at,

@@ -15,7 +15,7 @@ impl App {
     pub fn is_shared_static(&self, request: &RequestHead) -> bool {
         let Some(prefix) = &self.shared_static else { return false };
         let rest = request.path().strip_prefix(prefix.as_bytes());
-        rest.is_some_and(|rest| rest.starts_with(b"/"))
+        rest.is_some_and(|rest| rest.starts_with(b"/") && !is_hidden(rest))
             && matches!(request.method, Method::Get | Method::Head)
             && request.is_without_body()
             && request.upgrade.is_none()
@@ -54,6 +54,15 @@ impl Forwarding<'_> {
     }
 }
 
+/// Whether a segment of the path starts with a dot, in any spelling.
+fn is_hidden(path: &[u8]) -> bool {
+    let path = path.split(|byte| *byte == b'?').next().unwrap_or_default();
+    let path = String::from_utf8_lossy(path).to_ascii_lowercase();
+    let path = path.replace("%2f", "/").replace("%2e", ".");
+    let mut segments = path.split('/').enumerate();
+    segments.any(|(index, name)| name.starts_with('.') && (index, name) != (1, ".well-known"))
+}
+
 /// Whether a request may carry an S3 signature, in a header or in its query.
 pub(crate) fn is_signed(request: &RequestHead) -> bool {
     request.named_fields().any(|(name, _)| name.eq_ignore_ascii_case(b"authorization"))
@@ -75,6 +84,16 @@ fn has_signed_query(target: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn hidden_files_are_recognized_in_every_spelling() {
+        for hidden in ["/.env", "/a/%2Egit/config", "/a%2F.env", "/.well-known/.key"] {
+            assert!(is_hidden(hidden.as_bytes()), "{hidden}");
+        }
+        for visible in ["/a.txt?b=/.c", "/.well-known/a"] {
+            assert!(!is_hidden(visible.as_bytes()), "{visible}");
+        }
+    }
 
     #[test]
     fn a_signature_in_the_query_is_recognized_in_every_spelling() {

@@ -40,6 +40,14 @@ impl ReadBuffer {
         }
     }
 
+    /// Appends bytes as if they had been read.
+    pub fn push(&mut self, bytes: &[u8]) {
+        let end = self.end + bytes.len();
+        self.data.resize(self.data.len().max(end), 0);
+        self.data[self.end..end].copy_from_slice(bytes);
+        self.end = end;
+    }
+
     /// Gives back memory that only a large message needed.
     pub fn shrink(&mut self) {
         if self.is_empty() && self.data.len() > FIRST_SIZE {
@@ -62,7 +70,7 @@ impl ReadBuffer {
     }
 
     fn make_room(&mut self) {
-        if self.data.is_empty() {
+        if self.data.len() < FIRST_SIZE {
             self.data.resize(FIRST_SIZE, 0);
         }
         if self.data.len() - self.end >= self.data.len() / 2 {

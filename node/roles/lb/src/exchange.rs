@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use crate::body::BodyDecoder;
 use crate::cache::Recorder;
 use crate::client::{Client, ClientError, ResponseContext};
+use crate::compress::{self, Compressor};
 use crate::deadline::Deadline;
 use crate::delivery::Delivery;
 use crate::fields::list_elements;
@@ -96,6 +97,7 @@ pub(crate) struct ExchangeContext<'a> {
     pub first_byte: Duration,
     /// The client waits to be asked for its body, and the instance was told.
     pub expects: bool,
+    pub compress: bool,
     /// A 404 ends the exchange without a response to the client.
     pub hides_not_found: bool,
     /// Set when the instance's node is suspected, and the request may go
@@ -116,6 +118,8 @@ pub(crate) struct Exchange<'a, 'b> {
     /// The send side waits for the client rather than for the instance.
     wants_client: bool,
     phase: Phase,
+    /// Between the connection and its input, while the body is compressed.
+    compressor: Option<Box<Compressor>>,
     interims: u32,
     /// Data of the response at the start of the connection's input.
     pending: usize,
@@ -158,6 +162,7 @@ impl<'a, 'b> Exchange<'a, 'b> {
             sending: Sending::Going,
             wants_client: false,
             phase: Phase::Head(HeadScanner::default()),
+            compressor: None,
             interims: 0,
             pending: 0,
             polled: false,
@@ -316,7 +321,12 @@ impl<'a, 'b> Exchange<'a, 'b> {
 
     /// Reads more from the instance.
     fn fill(&mut self, cx: &mut Context<'_>) -> Result<Step, Failure> {
-        match self.connection.input.poll_fill(cx, &mut self.connection.stream) {
+        let Connection { input, stream, .. } = &mut *self.connection;
+        let filled = match &mut self.compressor {
+            Some(compressor) => compressor.poll_fill(cx, stream, input),
+            None => input.poll_fill(cx, stream),
+        };
+        match filled {
             Poll::Ready(Ok(0)) => self.ended(None),
             Poll::Ready(Ok(_)) => Ok(Step::On),
             Poll::Ready(Err(error)) => self.ended(Some(&error)),
@@ -375,6 +385,10 @@ impl<'a, 'b> Exchange<'a, 'b> {
         self.first_byte_at = Some(if self.polled { Instant::now() } else { self.context.started });
         if self.response.status == 101 {
             self.check_upgrade()?;
+        }
+        if self.context.compress {
+            let input = &mut self.connection.input;
+            self.compressor = compress::start(self.context.request, self.response, input);
         }
         let cache_status = self.show_to_cache()?;
         let context = ResponseContext {

@@ -21,7 +21,7 @@ use crate::metrics::count;
 use crate::proxy::Session;
 use crate::rate_limit::RateLimiter;
 use crate::request_body::RequestBody;
-use crate::request_head::RequestHead;
+use crate::request_head::{Method, RequestHead};
 use crate::request_id::RequestId;
 use crate::route::{App, Routed, host_key};
 use crate::shared::{Counted, Worker};
@@ -63,6 +63,7 @@ const UNKNOWN_HOST: ErrorPage = ErrorPage::new(404, "No app has this host name a
 const AMBIGUOUS_PATH: ErrorPage = ErrorPage::new(400, "The path can be read in more than one way");
 const MISDIRECTED: ErrorPage =
     ErrorPage::new(421, "The TLS connection was made for the host of another app");
+const READ_ONLY: ErrorPage = ErrorPage::new(405, "A static site supports only GET and HEAD");
 const RATE_LIMITED: ErrorPage = ErrorPage::new(429, "Too many requests from this address");
 const SHED: ErrorPage =
     ErrorPage::new(503, "The app has as many requests as it may have").retry_after(1);
@@ -139,6 +140,9 @@ impl Forwarding<'_> {
         }
         if app.is_shared_static(self.request) && Box::pin(self.ask_bucket(&app, record)).await? {
             return Ok(None);
+        }
+        if app.is_static_only && !matches!(self.request.method, Method::Get | Method::Head) {
+            return Err(Refusal::Page(READ_ONLY));
         }
         if app.cached
             && let Some(cache) = &shared.config.cache

@@ -22,6 +22,7 @@ mod buffer;
 mod cache;
 mod cached;
 mod client;
+mod compress;
 mod config;
 mod custom_pages;
 mod date;

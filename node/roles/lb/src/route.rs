@@ -51,6 +51,8 @@ pub(crate) struct App {
     /// Bytes of a body that are kept for slow clients.
     pub buffer: u64,
     pub cached: bool,
+    pub compress: bool,
+    pub is_static_only: bool,
     pub https_only: bool,
     pub bucket_of: Option<String>,
     pub shared_static: Option<String>,
@@ -235,6 +237,8 @@ mod tests {
                     idle_timeout: None,
                     buffer: 0,
                     cached: false,
+                    compress: false,
+                    is_static_only: false,
                     https_only: false,
                     bucket_of: route.bucket_of.clone(),
                     shared_static: None,

@@ -188,6 +188,8 @@ impl Shared {
                 idle_timeout: route.idle_timeout,
                 buffer: route.buffer.unwrap_or(self.config.limits.buffer),
                 cached: route.cached,
+                compress: route.compress,
+                is_static_only: route.is_static_only,
                 https_only: route.https_only,
                 bucket_of: route.bucket_of.clone(),
                 shared_static: route.shared_static.clone(),

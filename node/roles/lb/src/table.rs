@@ -54,6 +54,10 @@ pub struct AppRoute {
     pub buffer: Option<u64>,
     /// The cache is asked about its requests.
     pub cached: bool,
+    /// Responses of its instances are compressed for clients that accept it.
+    pub compress: bool,
+    /// The app has no web processes, so only GET and HEAD can succeed.
+    pub is_static_only: bool,
     /// Plain HTTP is sent on to HTTPS once there is a certificate that an authority gave.
     pub https_only: bool,
     /// Set if this route leads to the S3 server, for the bucket of the named app. Such a route
@@ -83,6 +87,8 @@ impl AppRoute {
             idle_timeout: None,
             buffer: None,
             cached: false,
+            compress: false,
+            is_static_only: false,
             https_only: false,
             bucket_of: None,
             shared_static: None,

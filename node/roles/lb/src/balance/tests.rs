@@ -46,6 +46,8 @@ fn app(policy: Policy, dcs: &[&str]) -> App {
         idle_timeout: None,
         buffer: 0,
         cached: false,
+        compress: false,
+        is_static_only: false,
         https_only: false,
         bucket_of: None,
         shared_static: None,
