@@ -545,6 +545,9 @@ def main():
     seed("http_response_head", *response_heads())
     seed("http_body", *bodies())
     seed("cdn_cache", *cdn_messages())
+    seed("static_request",
+         "GET /a/ HTTP/1.1\r\nHost: a\r\nAccept-Encoding: gzip;q=0.5, br\r\n\r\n",
+         "GET /@1/a/%2eenv HTTP/1.1\r\nHost: a\r\nAccept: text/html\r\nRange: bytes=1-\r\n\r\n")
     seed("resp_wire", *cache_commands())
     seed("memcached_wire",
          "set a 1 60 2\r\n10\r\nget a b\r\ngets a\r\nincr a 5\r\ndecr a 99 noreply\r\ndelete a\r\n",

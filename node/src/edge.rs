@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use rung_cdn::{Cache, Request};
-use rung_cdn_role::files::{Content, Files, Found, Wanted};
+use rung_cdn_role::files::{Files, Found, Wanted};
 use rung_edge::Edge;
 use rung_lb::{CachedBody, CachedResponse, Looked};
+use rung_static::{Content, Response};
 
 /// What balancers ask before they ask an app.
 pub fn edge(cache: &Arc<Cache>, files: &Arc<Files>) -> Arc<dyn rung_lb::Cache> {
@@ -23,11 +24,11 @@ fn file(cache: &Cache, files: &Files, request: &Request<'_>) -> Option<Looked> {
     match files.look(&Wanted { app, path, head_only, fields }) {
         Found::Nothing => None,
         Found::Wait(turn) => Some(Looked::Load(turn)),
-        Found::File { head, content, range } => {
-            cache.served_file(range.len());
-            let body = match content {
-                Content::Memory(bytes) => CachedBody::Memory(bytes.slice(range)),
-                Content::Disk(file) => CachedBody::File(file, range.start as u64..range.end as u64),
+        Found::File(Response { head, body }) => {
+            cache.served_file(body.size());
+            let body = match body {
+                Content::Memory(bytes) => CachedBody::Memory(bytes),
+                Content::Disk(file, range) => CachedBody::File(file, range),
             };
             Some(Looked::Answer(CachedResponse { head, body }))
         }

@@ -27,7 +27,7 @@ pub fn routing_table(
     local: impl Fn(InstanceId) -> Option<SocketAddr>,
 ) -> RoutingTable {
     let mut apps = Vec::new();
-    for app in state.apps.values().filter(|app| app.manifest().is_some_and(|it| it.has_web())) {
+    for app in state.apps.values().filter(|app| app.manifest().is_some_and(|it| it.has_site())) {
         let mut targets = Vec::new();
         for (node, told) in soft {
             // What a node said before it started again is of instances that are gone.
@@ -53,8 +53,9 @@ pub fn routing_table(
         apps.push(AppRoute {
             idle_timeout: manifest.and_then(|manifest| manifest.web.idle_timeout()),
             buffer: manifest.and_then(|manifest| manifest.web.buffer_bytes),
-            cached: manifest
-                .is_some_and(|manifest| manifest.cdn.is_some() || manifest.files.is_some()),
+            cached: manifest.is_some_and(|it| it.cdn.is_some()) || has_static_files(app),
+            compress: manifest.is_some_and(|it| it.web.compress == Some(true)),
+            is_static_only: manifest.is_some_and(|it| !it.has_web()),
             https_only: manifest.is_some_and(|manifest| manifest.web.https_only),
             shared_static: app.shared_static().map(|(path, _)| path),
             paths: routing.paths,
@@ -103,6 +104,12 @@ fn h2c_instances(app: &AppRecord, soft: &BTreeMap<NodeId, NodeSoftState>) -> BTr
             && app.releases.get(&status.release).is_some_and(|it| it.manifest.web.is_h2c())
     };
     soft.values().flat_map(|node| &node.instances).filter(is_h2c).map(|status| status.id).collect()
+}
+
+/// A release that is being rolled out counts too, because its pages already name its files.
+fn has_static_files(app: &AppRecord) -> bool {
+    let incoming = app.targets.values().filter_map(|number| app.releases.get(number));
+    incoming.map(|release| &release.manifest).chain(app.manifest()).any(|it| it.files.is_some())
 }
 
 fn policy(balance: Option<Balance>) -> Policy {

@@ -1,0 +1,79 @@
+//! The index of one release's static files.
+
+use std::collections::{HashMap, VecDeque};
+use std::fs;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use rung_compress::Coding;
+
+use crate::asset::Asset;
+use crate::storage::{MemoryBudget, Storage, Stored};
+
+const MAX_FILES: usize = 20_000;
+/// How deep folders may be nested.
+const MAX_DEPTH: usize = 16;
+/// The only name with a leading dot that is served (RFC 8615).
+const WELL_KNOWN: &str = ".well-known";
+
+/// The files of one release, by their paths relative to its static directory.
+#[derive(Debug, Default)]
+pub struct FileSet {
+    assets: HashMap<String, Arc<Asset>>,
+}
+
+impl FileSet {
+    /// Reads and hashes the files below `dir`, except for links and hidden files. Content that
+    /// exceeds the budget goes to an unnamed file in `scratch`. This blocks.
+    ///
+    /// # Errors
+    /// When a file cannot be read, or `scratch` cannot be written.
+    pub fn index(dir: &Path, scratch: &Path, budget: &Arc<MemoryBudget>) -> io::Result<Self> {
+        let storage = Arc::new(Storage::new(budget, scratch));
+        let mut files: HashMap<String, Stored> = HashMap::new();
+        for name in list(dir)? {
+            let stored = storage.add_file(&dir.join(&name))?;
+            files.insert(name, stored);
+        }
+        let asset = |(name, stored): (&String, &Stored)| {
+            let sibling = |coding: Coding| {
+                Some((coding, files.get(&format!("{name}{}", coding.suffix()))?.clone()))
+            };
+            let precompressed = Coding::ALL.into_iter().filter_map(sibling).collect();
+            (name.clone(), Arc::new(Asset::new(name, stored.clone(), precompressed, &storage)))
+        };
+        Ok(Self { assets: files.iter().map(asset).collect() })
+    }
+
+    pub(crate) fn get(&self, name: &str) -> Option<&Arc<Asset>> {
+        self.assets.get(name)
+    }
+}
+
+/// Lists breadth first and in sorted order, so that every node omits the same files at the limit.
+fn list(dir: &Path) -> io::Result<Vec<String>> {
+    let mut names = Vec::new();
+    let mut folders = VecDeque::from([(String::new(), 0)]);
+    while let Some((prefix, depth)) = folders.pop_front() {
+        let mut entries = fs::read_dir(dir.join(&prefix))?.collect::<io::Result<Vec<_>>>()?;
+        entries.sort_by_cached_key(fs::DirEntry::file_name);
+        for entry in entries {
+            let Ok(name) = entry.file_name().into_string() else { continue };
+            let kind = entry.file_type()?;
+            if name.starts_with('.') && !(depth == 0 && name == WELL_KNOWN && kind.is_dir()) {
+                continue;
+            }
+            if kind.is_dir() && depth < MAX_DEPTH {
+                folders.push_back((format!("{prefix}{name}/"), depth + 1));
+            } else if kind.is_file() && names.len() == MAX_FILES {
+                let dir = dir.display();
+                tracing::warn!(%dir, max = MAX_FILES, "too many static files; the rest is not served");
+                return Ok(names);
+            } else if kind.is_file() {
+                names.push(format!("{prefix}{name}"));
+            }
+        }
+    }
+    Ok(names)
+}

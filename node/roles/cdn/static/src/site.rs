@@ -1,0 +1,223 @@
+//! From a request to a file of one of an app's releases.
+
+use std::sync::Arc;
+
+use rung_cdn::Field;
+
+use crate::asset::{Asset, Compression};
+use crate::file_set::FileSet;
+use crate::names::{below, decode, extension, is_fingerprinted};
+use crate::response::Response;
+
+const INDEX_PAGE: &str = "index.html";
+const NOT_FOUND_PAGE: &str = "404.html";
+
+/// The files of a release, which the caller loads on demand.
+pub trait Release {
+    fn files(&self) -> Availability<'_>;
+}
+
+pub enum Availability<'a> {
+    Ready(&'a FileSet),
+    NotLoaded,
+    /// Loading has failed, and no request should wait for another attempt.
+    Failed,
+}
+
+/// A release with the settings of its `[static]` section.
+#[derive(Debug)]
+pub struct Mount<R> {
+    pub release: Arc<R>,
+    /// Identifies the release in URLs: `PREFIX/@VERSION/NAME`.
+    pub version: String,
+    /// Without a final slash, so empty for the root.
+    pub prefix: String,
+    pub fallback: Option<String>,
+    pub fallback_except: Vec<String>,
+}
+
+/// The static files of an app.
+#[derive(Debug)]
+pub struct Site<R> {
+    /// Whether a web process handles the requests that match no file.
+    pub has_app: bool,
+    pub current: Option<Mount<R>>,
+    /// Releases that are being rolled out. Their pages already name their files.
+    pub incoming: Vec<Mount<R>>,
+    /// Releases whose pages may still be open in browsers.
+    pub recent: Vec<Mount<R>>,
+    /// The other retained releases, which are reachable only by their versioned URLs.
+    pub older: Vec<Mount<R>>,
+}
+
+/// The result of a lookup.
+#[derive(Debug)]
+pub enum Lookup<'a, R> {
+    Response(Response),
+    /// The request is for the app.
+    Miss,
+    /// Load these releases, and look again.
+    Load(Vec<&'a Arc<R>>),
+    /// Wait for the compression, and look again.
+    Compress(Compression),
+}
+
+/// A GET or HEAD request.
+struct Request<'a> {
+    path: &'a [u8],
+    /// Empty, or with its `?`.
+    query: &'a [u8],
+    head_only: bool,
+    fields: &'a [Field<'a>],
+}
+
+/// Why a file is the response to a request.
+#[derive(Clone, Copy, PartialEq)]
+enum Purpose {
+    Plain,
+    Versioned,
+    Fallback,
+    NotFound,
+}
+
+impl<R: Release> Site<R> {
+    pub fn mounts(&self) -> impl Iterator<Item = &Mount<R>> {
+        self.current.iter().chain(&self.incoming).chain(&self.recent).chain(&self.older)
+    }
+
+    /// Finds the response to a GET or HEAD request. `target` is its path and query.
+    ///
+    /// A request has to look again at most three times: for the current release, for all other
+    /// releases together, and for a compression.
+    pub fn look(&self, target: &[u8], head_only: bool, fields: &[Field<'_>]) -> Lookup<'_, R> {
+        let query_start = target.iter().position(|byte| *byte == b'?');
+        let (path, query) = target.split_at(query_start.unwrap_or(target.len()));
+        let request = Request { path, query, head_only, fields };
+        if let Some((mount, rest)) = self.mounts().find_map(|it| Some((it, it.versioned(path)?))) {
+            let found =
+                mount.with_files(|files| self.find(files, rest, Purpose::Versioned, &request));
+            return found.unwrap_or_else(|| self.not_found(&request));
+        }
+        let current = self.current.as_ref().and_then(|it| Some((it, below(path, &it.prefix)?)));
+        let in_current = |(mount, rest): (_, _)| {
+            Mount::with_files(mount, |files| self.find(files, rest, Purpose::Plain, &request))
+        };
+        (current.and_then(in_current))
+            .or_else(|| self.find_in_other_releases(&request))
+            .or_else(|| self.fallback(current?.0, &request))
+            .unwrap_or_else(|| self.not_found(&request))
+    }
+
+    /// `rest` is the path below the prefix.
+    fn find(
+        &self,
+        files: &FileSet,
+        rest: &[u8],
+        purpose: Purpose,
+        request: &Request<'_>,
+    ) -> Option<Lookup<'_, R>> {
+        let decoded = decode(rest)?;
+        let name = decoded.strip_prefix('/').unwrap_or(&decoded);
+        if decoded.ends_with('/') {
+            return Some(request.serve(files.get(&format!("{name}{INDEX_PAGE}"))?, purpose));
+        }
+        // Static site generators link to `about.html` as `/about`.
+        let page = || (!self.has_app).then(|| files.get(&format!("{name}.html"))).flatten();
+        if let Some(asset) = files.get(name).or_else(page) {
+            return Some(request.serve(asset, purpose));
+        }
+        files.get(&format!("{decoded}/{INDEX_PAGE}")[1..])?;
+        Some(Lookup::Response(Response::add_slash(request.path, request.query)))
+    }
+
+    fn find_in_other_releases(&self, request: &Request<'_>) -> Option<Lookup<'_, R>> {
+        let incoming = self.incoming.iter().map(|mount| (mount, true));
+        let mut not_loaded = Vec::new();
+        for (mount, is_incoming) in incoming.chain(self.recent.iter().map(|it| (it, false))) {
+            let rest = below(request.path, &mount.prefix).and_then(|rest| rest.get(1..));
+            let Some(name) = rest.and_then(decode) else { continue };
+            if !is_incoming && !is_fingerprinted(&name) {
+                continue;
+            }
+            match mount.release.files() {
+                Availability::Ready(files) => {
+                    if let Some(asset) = files.get(&name) {
+                        return Some(request.serve(asset, Purpose::Plain));
+                    }
+                }
+                // The app's routes must not stall while a deploy unpacks the next release.
+                Availability::NotLoaded
+                    if mount.prefix.is_empty() && extension(&name).is_none() => {}
+                Availability::NotLoaded => not_loaded.push(&mount.release),
+                Availability::Failed => {}
+            }
+        }
+        (!not_loaded.is_empty()).then_some(Lookup::Load(not_loaded))
+    }
+
+    /// The page of a single-page app, if the request is for one of its routes.
+    fn fallback<'a>(&self, mount: &'a Mount<R>, request: &Request<'_>) -> Option<Lookup<'a, R>> {
+        let page = mount.fallback.as_ref()?;
+        let path = decode(request.path)?;
+        let is_excepted = |prefix: &String| below(path.as_bytes(), prefix).is_some();
+        // Link previews and crawlers accept `*/*`. So do API calls, which need the app.
+        let is_route = request.accepts_html() || (!self.has_app && extension(&path).is_none());
+        if !is_route || path.contains("/.") || mount.fallback_except.iter().any(is_excepted) {
+            return None;
+        }
+        mount.with_files(|files| Some(request.serve(files.get(page)?, Purpose::Fallback)))
+    }
+
+    fn not_found(&self, request: &Request<'_>) -> Lookup<'_, R> {
+        if self.has_app {
+            return Lookup::Miss;
+        }
+        let page =
+            |files: &FileSet| Some(request.serve(files.get(NOT_FOUND_PAGE)?, Purpose::NotFound));
+        (self.current.as_ref().and_then(|mount| mount.with_files(page)))
+            .unwrap_or_else(|| Lookup::Response(Response::not_found(request.head_only)))
+    }
+}
+
+impl<R: Release> Mount<R> {
+    /// The rest of a path that starts with `PREFIX/@VERSION`.
+    fn versioned<'a>(&self, path: &'a [u8]) -> Option<&'a [u8]> {
+        below(path.strip_prefix(self.prefix.as_bytes())?.strip_prefix(b"/@")?, &self.version)
+    }
+
+    /// Unless the files are loaded, nothing can be concluded about which of them exist.
+    fn with_files<'a>(
+        &'a self,
+        find: impl FnOnce(&FileSet) -> Option<Lookup<'a, R>>,
+    ) -> Option<Lookup<'a, R>> {
+        match self.release.files() {
+            Availability::Ready(files) => find(files),
+            Availability::NotLoaded => Some(Lookup::Load(vec![&self.release])),
+            Availability::Failed => Some(Lookup::Miss),
+        }
+    }
+}
+
+impl Request<'_> {
+    fn serve<'a, R>(&self, asset: &Arc<Asset>, purpose: Purpose) -> Lookup<'a, R> {
+        let variant = match asset.select(self.fields) {
+            Ok(variant) => variant,
+            Err(compression) => return Lookup::Compress(compression),
+        };
+        // Conditions and ranges do not apply to an error page.
+        let fields = if purpose == Purpose::NotFound { &[] } else { self.fields };
+        let mut response = variant.respond(fields, self.head_only, purpose == Purpose::Versioned);
+        match purpose {
+            Purpose::Fallback => response.vary_by_accept(),
+            Purpose::NotFound => response.set_status_not_found(),
+            Purpose::Plain | Purpose::Versioned => {}
+        }
+        Lookup::Response(response)
+    }
+
+    fn accepts_html(&self) -> bool {
+        let accept = self.fields.iter().filter(|(name, _)| name.eq_ignore_ascii_case(b"accept"));
+        let mut types = accept.flat_map(|(_, value)| value.split(|byte| b",;".contains(byte)));
+        types.any(|essence| essence.trim_ascii().eq_ignore_ascii_case(b"text/html"))
+    }
+}
