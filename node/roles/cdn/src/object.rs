@@ -276,6 +276,7 @@ fn tags(fields: &[Field<'_>]) -> Box<[Box<[u8]>]> {
     keys.chain(elements(fields, "cache-tag"))
         .filter(|tag| !tag.is_empty())
         .take(MAX_TAGS)
+        .chain(crate::purge::page_tag(fields))
         .map(Box::from)
         .collect()
 }

@@ -1,9 +1,13 @@
 //! Which stored responses a purge names.
 
-use rung_proto::api::{Purge, without_port};
+mod matching;
+
+use rung_proto::api::Purge;
 
 use crate::cache::parts;
 use crate::store::Page;
+pub use matching::page_tag;
+use matching::{matches_url, stored_tag};
 
 /// Whether a purge is about what is stored under `key`.
 pub fn names(purge: &Purge, key: &[u8], page: &Page) -> bool {
@@ -11,16 +15,13 @@ pub fn names(purge: &Purge, key: &[u8], page: &Page) -> bool {
     match purge {
         Purge::App(name) => app == name,
         Purge::Url { host: wanted, path: wanted_path } => {
-            without_port(host) == wanted
-                && match wanted_path.strip_suffix('*') {
-                    Some(start) => path.starts_with(start),
-                    None => path == wanted_path,
-                }
+            matches_url((wanted, wanted_path), (host, path))
         }
         Purge::Tag(tag) => match page {
             Page::Passing => false,
             Page::Objects(objects) => {
-                objects.iter().flat_map(|object| &object.tags).any(|own| **own == *tag.as_bytes())
+                let wanted = stored_tag(tag, app);
+                objects.iter().flat_map(|object| &object.tags).any(|own| **own == *wanted)
             }
         },
     }
