@@ -52,9 +52,10 @@ async fn roles(
     let cache = rung_cdn_role::cache();
     let files = Files::new(host);
     let edge = edge::edge(&cache, &files);
-    let port = LbRole::of_edge(host, &edge);
+    let lb = LbRole::new(host, &edge);
+    let port = lb.edge();
     Ok(vec![
-        LbRole::new(host, &edge),
+        lb,
         rung_cdn_role::CdnRole::new(host, cache, files, port)?,
         rung_dns_role::DnsRole::new(host),
         rung_db_role::DbRole::new(host, storage)?,

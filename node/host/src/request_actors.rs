@@ -102,8 +102,9 @@ async fn serve_leader(
         return Err(speaks_for(from, *about));
     }
     let state = node.control.state();
-    if matches!(request, LeaderRequest::CertificateKey { .. }) && !state.owns(from, Role::Lb) {
-        let why = "keys are given to load balancers only";
+    let serves_tls = state.owns(from, Role::Lb) || state.owns(from, Role::Cdn);
+    if matches!(request, LeaderRequest::CertificateKey { .. }) && !serves_tls {
+        let why = "keys are given to load balancers and edges only";
         return Err(Failure::new(Code::IdentityRefused, why));
     }
     if matches!(request, LeaderRequest::TsigSecrets) && !state.owns(from, Role::Dns) {

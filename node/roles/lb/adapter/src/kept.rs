@@ -9,7 +9,7 @@ use std::time::Duration;
 use rung_host::Host;
 use rung_host::data_dir::DataDir;
 use rung_host::protocol::{LeaderAnswer, LeaderRequest};
-use rung_proto::{Code, Failure};
+use rung_proto::{Code, Failure, Role};
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 use tokio::sync::watch;
 
@@ -59,6 +59,11 @@ impl Actor for CertificateFiles {
 impl CertificateFiles {
     async fn reconcile(&self) -> Result<(), Failure> {
         let state = self.host.control.state();
+        // Leaders older than format 11 give no keys to edges.
+        let owns = |role| state.owns(self.host.id, role);
+        if !(owns(Role::Lb) || (owns(Role::Cdn) && state.format >= 11)) {
+            return Ok(());
+        }
         let issued = state.certificates.iter().filter(|(_, record)| record.issued.is_some());
         let wanted: BTreeSet<u64> = issued.clone().map(|(_, record)| record.version).collect();
         let stored = self.on_disk(|data| Ok(stored_versions(data))).await?;

@@ -2,6 +2,7 @@
 //! table current. The role `cdn` has one of the same kind, on a port of its own.
 
 mod certificates;
+mod edge_hosts;
 mod error_pages;
 mod kept;
 mod listener;
@@ -10,6 +11,7 @@ mod load;
 mod metrics;
 mod orders;
 mod routes;
+mod site_ports;
 mod table;
 mod visit;
 
@@ -24,7 +26,7 @@ use rung_admin::{Answer, RoleRequest};
 use rung_control_plane::{State, View};
 use rung_host::doctor::closed_ports;
 use rung_host::role_log::LogTargets;
-use rung_host::{HTTP_PORT, HTTPS_PORT, Host, NodeRole, Port, PortSpec};
+use rung_host::{Host, NodeRole, Port};
 use rung_lb::{AccessLog, Balancer, Cache, LbConfig};
 use rung_proto::api::Finding;
 use rung_proto::{Incarnation, NodeId, Role};
@@ -34,8 +36,6 @@ use tokio::time::timeout;
 
 /// Whose log lines are those of the role.
 pub const LOGS: LogTargets = (Role::Lb, &["rung_lb", "rung_lb_role"]);
-
-const CDN_PORT: PortSpec = PortSpec::public(8081);
 
 /// Which version of each node's soft state the balancer routes by.
 type Routed = BTreeMap<NodeId, (Incarnation, u64)>;
@@ -52,6 +52,15 @@ pub struct LbRole {
     cache: Arc<dyn Cache>,
     routed: watch::Sender<Option<Routed>>,
     port: Port<Balancer>,
+    shared: Arc<Shared>,
+}
+
+/// What the load balancer and the edge of a node have in common.
+#[derive(Default)]
+struct Shared {
+    site_ports: site_ports::SitePorts,
+    /// Signaled when the files of the cluster's certificates have changed.
+    certificate_files: watch::Sender<()>,
 }
 
 impl NodeRole for LbRole {
@@ -64,7 +73,8 @@ impl NodeRole for LbRole {
     }
 
     fn everywhere(self: Arc<Self>) -> Vec<ChildSpec> {
-        vec![orders::spec(Arc::clone(&self.host)).role(Role::Lb)]
+        let files = kept::spec(Arc::clone(&self.host), self.shared.certificate_files.clone());
+        vec![orders::spec(Arc::clone(&self.host)).role(Role::Lb), files.role(Role::Lb)]
     }
 
     fn request(&self, request: RoleRequest) -> Answer<'_, Bytes> {
@@ -118,37 +128,32 @@ impl NodeRole for LbRole {
 impl LbRole {
     /// The balancer of the role `lb`. It asks the cache about requests of apps that say so.
     pub fn new(host: &Arc<Host>, cache: &Arc<dyn Cache>) -> Arc<Self> {
-        Self::of(Role::Lb, host, cache)
+        Self::of(Role::Lb, host, cache, Arc::default())
     }
 
-    /// That of the role `cdn`, which asks the cache about every request.
-    pub fn of_edge(host: &Arc<Host>, cache: &Arc<dyn Cache>) -> Arc<Self> {
-        Self::of(Role::Cdn, host, cache)
+    /// That of the role `cdn` on the same node, which asks the cache about every request.
+    pub fn edge(&self) -> Arc<Self> {
+        Self::of(Role::Cdn, &self.host, &self.cache, Arc::clone(&self.shared))
     }
 
-    fn of(role: Role, host: &Arc<Host>, cache: &Arc<dyn Cache>) -> Arc<Self> {
+    fn of(role: Role, host: &Arc<Host>, cache: &Arc<dyn Cache>, shared: Arc<Shared>) -> Arc<Self> {
         let (routed, port) = (watch::Sender::new(None), Port::new(role, "balancer"));
-        Arc::new(Self { host: Arc::clone(host), role, cache: Arc::clone(cache), routed, port })
+        let (host, cache) = (Arc::clone(host), Arc::clone(cache));
+        Arc::new(Self { host, role, cache, routed, port, shared })
     }
 
     /// Where the balancer listens, and where it keeps its files.
-    fn config(&self) -> LbConfig {
+    fn config(&self, site_ports: &site_ports::Claim) -> LbConfig {
         let node = &self.host;
         let settings = &node.settings;
-        let site = [
-            (HTTP_PORT.alias(settings.ports.http, settings), false),
-            (HTTPS_PORT.alias(settings.ports.https, settings), true),
-        ];
-        let (http, https, others, log, bodies) = match self.role {
-            Role::Cdn => (CDN_PORT, None, Vec::new(), "logs/access-cdn.log", "bodies-cdn"),
-            _ => {
-                let others = site.into_iter().filter_map(|(at, tls)| Some((at?, tls))).collect();
-                (HTTP_PORT, Some(HTTPS_PORT.address(settings)), others, "logs/access.log", "bodies")
-            }
+        let (http, https) = site_ports::own_ports(self.role);
+        let (log, bodies) = match self.role {
+            Role::Cdn => ("logs/access-cdn.log", "bodies-cdn"),
+            _ => ("logs/access.log", "bodies"),
         };
         LbConfig {
-            https,
-            others,
+            https: Some(https.address(settings)),
+            others: site_ports.addresses.clone(),
             access_log: AccessLog::File {
                 path: node.data.join(log),
                 max_bytes: ACCESS_LOG_BYTES,

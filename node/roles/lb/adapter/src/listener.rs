@@ -9,10 +9,10 @@ use rung_host::settings::Settings;
 use rung_lb::{Balancer, LbConfig};
 use rung_proto::Role;
 use rung_runtime::{Actor, Child, ChildSpec, Context, TaskResult};
-use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
-use crate::{LbRole, Routed, kept, load, routes};
+use crate::site_ports::Claim;
+use crate::{LbRole, Routed, load, routes};
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// How long open requests may take when the balancer stops.
@@ -23,6 +23,8 @@ const ROUTES_STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 enum ListenerMessage {
     ReportDue,
+    /// Only for an edge: the node may have gained or lost its load balancer.
+    RolesChanged,
     /// A data-plane thread has exited, for this reason.
     Failed(String),
 }
@@ -33,6 +35,7 @@ struct Listener {
     since_ms: u64,
     /// The child and the task that hold the balancer.
     users: Option<(Child, AbortHandle)>,
+    site_ports: Option<Claim>,
 }
 
 pub fn spec(role: Arc<LbRole>) -> ChildSpec {
@@ -40,6 +43,7 @@ pub fn spec(role: Arc<LbRole>) -> ChildSpec {
         role: Arc::clone(&role),
         since_ms: now_ms(),
         users: None,
+        site_ports: None,
     })
 }
 
@@ -48,20 +52,27 @@ impl Actor for Listener {
 
     async fn started(&mut self, cx: &Context<ListenerMessage>) -> TaskResult {
         let (role, host) = (&self.role, &self.role.host);
+        let site_ports = &role.shared.site_ports;
+        if role.role == Role::Lb {
+            site_ports.set_lb_runs(true);
+        } else {
+            cx.watch(host.control.watch_state(), || ListenerMessage::RolesChanged);
+            cx.watch(site_ports.watch_lb(), || ListenerMessage::RolesChanged);
+        }
+        let claim = self.site_ports.insert(site_ports.claim(role.role, host).await);
         // From here on, only what the balancer routes by is acknowledged.
         role.routed.send_replace(Some(Routed::new()));
-        let (mut config, mesh) = (role.config(), host.mesh.clone());
+        let (mut config, mesh) = (role.config(claim), host.mesh.clone());
         add_second_ip_version(&mut config, &host.settings);
         let started = tokio::task::spawn_blocking(move || Balancer::start(config, Some(mesh)));
         let balancer = Arc::new(started.await?.map_err(|error| error.failure())?);
         role.port.keep(Some(Arc::clone(&balancer)));
         host.soft.set_serving(role.role, true);
-        let (files_changed, files) = watch::channel(());
+        let files = role.shared.certificate_files.subscribe();
         let routes = cx.child(routes::spec(Arc::clone(role), Arc::clone(&balancer), files));
         let failure = cx.pipe(async move { ListenerMessage::Failed(balancer.failed().await) });
         self.users = Some((routes, failure));
         if role.role == Role::Lb {
-            cx.child(kept::spec(Arc::clone(host), files_changed)).keep();
             cx.every(REPORT_INTERVAL, || ListenerMessage::ReportDue);
         }
         Ok(())
@@ -70,10 +81,17 @@ impl Actor for Listener {
     async fn handle(
         &mut self,
         message: ListenerMessage,
-        _: &Context<ListenerMessage>,
+        cx: &Context<ListenerMessage>,
     ) -> TaskResult {
         match message {
             ListenerMessage::Failed(reason) => return Err(reason.into()),
+            ListenerMessage::RolesChanged => {
+                let wanted = self.role.shared.site_ports.wanted(self.role.role, &self.role.host);
+                if self.site_ports.as_ref().is_some_and(|claim| claim.addresses != wanted) {
+                    // The supervisor starts it again, with the other ports.
+                    cx.finish();
+                }
+            }
             ListenerMessage::ReportDue => {
                 let state = self.role.host.control.state();
                 let balancer = self.role.port.server().filter(|_| load::is_asked_for(&state));
@@ -109,12 +127,13 @@ fn add_second_ip_version(config: &mut LbConfig, settings: &Settings) {
 /// Even after a kill, no node may wait for acknowledgements of a balancer that is gone.
 impl Drop for Listener {
     fn drop(&mut self) {
-        let LbRole { host, role, routed, port, .. } = &*self.role;
+        let LbRole { host, role, routed, port, shared, .. } = &*self.role;
         routed.send_replace(None);
         port.keep(None);
         host.soft.set_serving(*role, false);
         host.soft.acknowledge_here(*role, None);
         if *role == Role::Lb {
+            shared.site_ports.set_lb_runs(false);
             host.soft.update(|mine| mine.loads.clear());
         }
     }

@@ -13,7 +13,7 @@ use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 use tokio::sync::watch;
 
 use crate::certificates::{self, Fingerprint};
-use crate::{LbRole, Routed, error_pages, table};
+use crate::{LbRole, Routed, edge_hosts, error_pages, table};
 
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// How often the certificate files are checked for changes by the operator.
@@ -102,6 +102,10 @@ impl Routes {
         }
         error_pages::add_to(&mut table, &self.error_pages.borrow());
         table.apps.extend(table::bucket_routes(host.id, &state, host.offers.s3_address()));
+        edge_hosts::add(&mut table.apps, |app, domain| {
+            let manifest = state.apps.get(app).and_then(|app| app.manifest());
+            manifest.is_some_and(|manifest| manifest.domains().any(|own| own == domain))
+        });
         let domains: Vec<_> = table.apps.iter().flat_map(|app| app.domains.clone()).collect();
         if !self.balancer.update(table).await {
             tracing::error!("a data-plane thread did not take the routing table");
@@ -133,7 +137,7 @@ impl Routes {
         let responses = state.proofs.iter().map(|(token, it)| (token.clone(), it.answer.clone()));
         self.balancer.set_proofs(responses.collect());
         if let Some(last) = state.proofs.values().map(|proof| proof.index).max()
-            && self.role.role == Role::Lb
+            && (self.role.role == Role::Lb || !state.owns(self.role.host.id, Role::Lb))
         {
             self.role.host.soft.update(|mine| mine.proves = last);
         }

@@ -31,8 +31,10 @@ pub async fn visit(host: &Host, to: &str, name: &str, path: &str) -> Result<Visi
         trace.to_header(rand::random())
     );
     let began = Instant::now();
-    let asked =
-        ask(SocketAddr::new(address, crate::HTTP_PORT.address(&host.settings).port()), &request);
+    let asked = ask(
+        SocketAddr::new(address, rung_host::HTTP_PORT.address(&host.settings).port()),
+        &request,
+    );
     let answer =
         timeout(PATIENCE, asked).await.unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into()));
     let head = answer.map_err(|error| {
