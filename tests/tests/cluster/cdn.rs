@@ -12,6 +12,8 @@ use rung_tests::app::{AppFolder, Hello};
 use rung_tests::cluster::SOON;
 use rung_tests::{Cluster, eventually, http, run};
 
+mod sites;
+
 /// A purge reaches every edge within this, the time of `ctl` included, on a busy machine.
 const PURGED: Duration = Duration::from_secs(10);
 
@@ -90,6 +92,7 @@ fn what_apps_allow_is_kept_until_it_is_purged_everywhere() {
     };
     eventually("the edge that was away has forgotten it", SOON, purged);
     cluster.ctl(&["cdn", "purge", "--app", "nothing"]).expect(5);
+    sites::an_edge_serves_a_site_through_its_deploys(&cluster);
 }
 
 /// The edges that a name server knows.
