@@ -131,8 +131,8 @@ pub(crate) fn assigned(state: &State) -> NameServers {
         return confirmed(state);
     }
     let mut records = state.name_servers.clone();
-    let has_number = |node: &&NodeRecord| records.values().any(|it| it.node == node.id);
-    let (with_number, waiting): (Vec<_>, Vec<_>) = owners(state).into_iter().partition(has_number);
+    let (with_number, waiting): (Vec<_>, Vec<_>) =
+        owners(state).into_iter().partition(|node| has_number(node.id, state));
     for node in waiting.into_iter().take(wanted(state).saturating_sub(with_number.len())) {
         let addresses = sorted_addresses(node);
         // A new machine with the address of an old one needs no change at the registrar.
@@ -146,13 +146,22 @@ pub(crate) fn assigned(state: &State) -> NameServers {
     records
 }
 
+pub(crate) fn has_number(node: NodeId, state: &State) -> bool {
+    state.name_servers.values().any(|it| it.node == node)
+}
+
+/// Whether `ctl move dns` is running.
+pub(crate) fn is_moving(state: &State) -> bool {
+    let subject = format!("role/{}", Role::Dns);
+    let mut running = state.operations.values().filter(|it| !it.state.is_finished());
+    running.any(|it| it.kind == "move" && it.subjects.contains(&subject))
+}
+
 /// How many name servers the cluster has once replacements are complete.
 fn wanted(state: &State) -> usize {
     let want = state.role(Role::Dns).want as usize;
-    let subject = format!("role/{}", Role::Dns);
-    let mut running = state.operations.values().filter(|it| !it.state.is_finished());
     // During a move, the old and the new node can both be pinned.
-    if running.any(|it| it.kind == "move" && it.subjects.contains(&subject)) {
+    if is_moving(state) {
         return want;
     }
     let is_pinned = |node: &&NodeRecord| node.pins.get(&Role::Dns) == Some(&Pin::Include);

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use rung_proto::{NodeId, Role};
 
 use crate::instances;
+use crate::name_servers;
 use crate::rules::{NODE_GRACE_MS, Owners, rules};
 use crate::state::{AppRecord, InstanceRecord, NodeRecord, Pin, State, role_of};
 use crate::view::View;
@@ -100,12 +101,19 @@ pub fn role_owners(role: Role, state: &State, view: &View) -> BTreeSet<NodeId> {
         }
         Owners::Voters | Owners::Asked => {
             let want = state.role(role).want as usize;
-            spread(&pool, role, want, |node| {
+            let mut chosen = spread(&pool, role, want, |node| {
                 // An owner stays, whether it votes or not: voters give way to
                 // public nodes, and the first node of all votes at first.
                 let owner = owners.contains_key(&node.id);
-                (!owner, !owner && view.voters.contains(&node.id))
-            })
+                let is_unnamed = role == Role::Dns && !name_servers::has_number(node.id, state);
+                (!owner, !owner && view.voters.contains(&node.id), owner && is_unnamed)
+            });
+            // The target of a move is one owner too many until the move excludes its source.
+            // Releasing another one meanwhile would rename that name server.
+            if role == Role::Dns && name_servers::is_moving(state) {
+                chosen.extend(pool.iter().filter(|node| owners.contains_key(&node.id)));
+            }
+            chosen
         }
     };
     chosen.into_iter().map(|node| node.id).collect()

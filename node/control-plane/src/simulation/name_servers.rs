@@ -52,8 +52,9 @@ fn the_target_of_a_move_inherits_the_number_and_the_other_server_keeps_its_own()
     for seed in 0..seeds(5) {
         let mut world = site(FORMAT, seed);
         assert_eq!(name_servers::unconfirmed(world.state()), []);
-        // From the third move on, both name servers are pinned.
-        for index in [0, 1, 0, 1] {
+        // A move pins its target: first no name server is pinned, then the source, the other
+        // one, and both.
+        for index in [0, 0, 1, 0] {
             let (mut expected, to) = (numbers(&world), without_role(&world));
             let changes = run(&mut world, &move_to(&to, &expected[index].1));
             expected[index].1 = to;

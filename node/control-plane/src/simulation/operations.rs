@@ -237,7 +237,19 @@ fn finish(world: &mut World, case: &Case) -> End {
         // Asked for again, a step that is finished is refused.
         assert_eq!(*times, 1, "{}: {name:?} was carried out {times} times", case.name);
     }
-    end(world)
+    let mut end = end(world);
+    // Voters and web processes return at the same time, and new processes avoid voters. So their
+    // data centers are determined, but their nodes depend on which node leads.
+    if matches!(change, Change::UndrainDc { .. }) {
+        let state = world.state();
+        let dc = |node: u64| u64::from(state.nodes[&NodeId(node)].dc == "east");
+        let web = Role::ALL.iter().position(|role| *role == Role::Web).unwrap();
+        end.owners[web].iter_mut().for_each(|node| *node = dc(*node));
+        end.owners[web].sort_unstable();
+        end.instances.iter_mut().for_each(|instance| instance.3 = instance.3.map(dc));
+        end.instances.sort();
+    }
+    end
 }
 
 #[test]
