@@ -104,7 +104,9 @@ fn what_an_older_node_would_not_understand_waits_for_it() {
     }
     // Whoever proposes it all the same changes nothing.
     let assign = || Command::AssignRole { role: Role::Worker, node: NodeId(1) };
-    let new = deploy(&workers, &cluster(&["east"; 3]), &seen).unwrap().unwrap();
+    let mut upgraded = old();
+    upgraded.done(Command::SetFormat { format: 2 });
+    let new = deploy(&workers, &upgraded, &seen).unwrap().unwrap();
     for command in [assign(), Command::All(vec![assign()]), Command::StartOperation(new.into())] {
         assert_eq!(command.format(), 2);
         assert_eq!(machine.run(command).unwrap_err().code, Code::Precondition);
