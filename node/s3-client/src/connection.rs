@@ -16,14 +16,11 @@ use http_body_util::BodyExt;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::{ClientConfig, RootCertStore};
+use rung_outbound::{ConnectError, Connector, Environment, Trust};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, Sleep, sleep, timeout, timeout_at};
-use tokio_rustls::TlsConnector;
 
 use crate::endpoint::Endpoint;
 use crate::{ErrorKind, Limits, S3Error};
@@ -32,12 +29,11 @@ const MAX_POOLED: usize = 16;
 /// Services close idle connections after about 20 seconds.
 const MAX_POOLED_TIME: Duration = Duration::from_secs(15);
 const FRAME_BYTES: usize = 16 << 10;
-const SYSTEM_ROOTS: &str = "/etc/ssl/certs/ca-certificates.crt";
 
 #[derive(Default)]
 pub(crate) struct Pool {
     idle: Mutex<Vec<(Connection, Instant)>>,
-    tls: OnceCell<TlsConnector>,
+    tls: OnceCell<Connector>,
 }
 
 impl Pool {
@@ -75,40 +71,28 @@ impl Pool {
     }
 
     async fn connect(&self, endpoint: &Endpoint, idle: Duration) -> Result<Connection, S3Error> {
-        let failed =
-            |kind, error| S3Error::new(kind, format_args!("{}: {error}", endpoint.authority));
-        let stream = TcpStream::connect((endpoint.host.as_str(), endpoint.port)).await;
-        let stream = stream.map_err(|error| failed(ErrorKind::Connection, error))?;
-        stream.set_nodelay(true).map_err(|error| failed(ErrorKind::Connection, error))?;
+        let failed = |kind, error: &dyn Error| {
+            S3Error::new(kind, format_args!("{}: {error}", endpoint.authority))
+        };
         if !endpoint.tls {
+            let stream = TcpStream::connect((endpoint.host.as_str(), endpoint.port)).await;
+            let stream = stream.and_then(|stream| stream.set_nodelay(true).map(|()| stream));
+            let stream = stream.map_err(|error| failed(ErrorKind::Connection, &error))?;
             return Connection::start(stream, idle).await;
         }
-        let name = ServerName::try_from(endpoint.host.clone()).map_err(tls_error)?;
         let load = || async { tokio::task::spawn_blocking(connector).await.map_err(tls_error)? };
-        match self.tls.get_or_try_init(load).await?.connect(name, stream).await {
+        match self.tls.get_or_try_init(load).await?.connect(&endpoint.host, endpoint.port).await {
             Ok(stream) => Connection::start(stream, idle).await,
-            Err(error) if error.kind() == std::io::ErrorKind::InvalidData => {
-                Err(failed(ErrorKind::Tls, error))
+            Err(error @ (ConnectError::Tls(_) | ConnectError::InvalidHost(_))) => {
+                Err(failed(ErrorKind::Tls, &error))
             }
-            Err(error) => Err(failed(ErrorKind::Connection, error)),
+            Err(error) => Err(failed(ErrorKind::Connection, &error)),
         }
     }
 }
 
-/// Trusts the public CAs, and those of `SSL_CERT_FILE` or else of the system.
-fn connector() -> Result<TlsConnector, S3Error> {
-    let mut roots = RootCertStore { roots: webpki_roots::TLS_SERVER_ROOTS.to_vec() };
-    let file = std::env::var_os("SSL_CERT_FILE").unwrap_or_else(|| SYSTEM_ROOTS.into());
-    if let Ok(certificates) = CertificateDer::pem_file_iter(file) {
-        roots.add_parsable_certificates(certificates.map_while(Result::ok));
-    }
-    let config =
-        ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into())
-            .with_safe_default_protocol_versions()
-            .map_err(tls_error)?
-            .with_root_certificates(roots)
-            .with_no_client_auth();
-    Ok(TlsConnector::from(Arc::new(config)))
+fn connector() -> Result<Connector, S3Error> {
+    Connector::new(Trust::System, &Environment::of_process()).map_err(tls_error)
 }
 
 pub(crate) struct Connection {

@@ -2,9 +2,7 @@
 
 use std::error::Error;
 use std::io::{self, Read};
-use std::path::Path;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -13,13 +11,10 @@ use http::{HeaderMap, HeaderValue, Request, StatusCode, Uri};
 use http_body_util::{BodyExt, Empty};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
-use rustls::{ClientConfig, RootCertStore};
-use rustls_pki_types::pem::PemObject;
-use rustls_pki_types::{CertificateDer, ServerName};
+use rung_outbound::{Connector, Environment, Trust};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::runtime::Runtime;
-use tokio_rustls::TlsConnector;
 
 use super::{RegistryError, RegistryOptions};
 use crate::ImageError;
@@ -35,7 +30,7 @@ type Cause = Box<dyn Error + Send + Sync>;
 
 pub(super) struct Client {
     driver: Rc<Driver>,
-    tls: TlsConnector,
+    tls: Connector,
 }
 
 /// Runs futures to completion within the timeouts.
@@ -59,17 +54,18 @@ impl Client {
     pub fn new(options: &RegistryOptions) -> Result<Self, RegistryError> {
         let failed =
             |source: Cause| RegistryError::Connection { host: "the registry".into(), source };
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let config = ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .map_err(|error| failed(error.into()))?
-            .with_root_certificates(roots(options.ca_file.as_deref())?)
-            .with_no_client_auth();
+        let ca_file = options.ca_file.as_deref();
+        let trust = ca_file.map_or(Trust::System, Trust::SystemAnd);
+        let tls =
+            Connector::new(trust, &Environment::of_process()).map_err(|error| match ca_file {
+                Some(path) => RegistryError::File { path: path.to_owned(), why: error.to_string() },
+                None => failed(error.into()),
+            })?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| failed(error.into()))?;
         let driver =
             Driver { runtime, timeout: options.timeout, deadline: Instant::now() + MAX_PULL };
-        Ok(Self { driver: Rc::new(driver), tls: TlsConnector::from(Arc::new(config)) })
+        Ok(Self { driver: Rc::new(driver), tls })
     }
 
     pub fn get(&self, url: &Uri, auth: Option<&HeaderValue>) -> Result<Response, RegistryError> {
@@ -87,9 +83,7 @@ impl Client {
                 let stream = TcpStream::connect((name, url.port_u16().unwrap_or(80))).await?;
                 return send(stream, request).await;
             }
-            let stream = TcpStream::connect((name, url.port_u16().unwrap_or(443))).await?;
-            let stream = self.tls.connect(ServerName::try_from(name.to_owned())?, stream).await?;
-            send(stream, request).await
+            send(self.tls.connect(name, url.port_u16().unwrap_or(443)).await?, request).await
         })?;
         let (http::response::Parts { status, headers, .. }, body) = response.into_parts();
         let driver = Rc::clone(&self.driver);
@@ -106,19 +100,6 @@ async fn send(
     // The connection's errors also reach the response and its body.
     tokio::spawn(connection);
     Ok(sender.send_request(request).await?)
-}
-
-fn roots(ca_file: Option<&Path>) -> Result<RootCertStore, RegistryError> {
-    let mut roots = RootCertStore { roots: webpki_roots::TLS_SERVER_ROOTS.to_vec() };
-    let Some(path) = ca_file else { return Ok(roots) };
-    let unusable = |why: String| RegistryError::File { path: path.to_owned(), why };
-    let certificates = CertificateDer::pem_file_iter(path)
-        .and_then(Iterator::collect::<Result<Vec<_>, _>>)
-        .map_err(|error| unusable(error.to_string()))?;
-    match roots.add_parsable_certificates(certificates) {
-        (0, _) => Err(unusable("it contains no certificate".to_owned())),
-        _ => Ok(roots),
-    }
 }
 
 impl Driver {
