@@ -124,13 +124,17 @@ impl Forwarding<'_> {
             self.session.trust_proxy(self.request, &app.trusted_proxies);
         }
         self.admit(shared.rate_limiter.as_ref())?;
+        if !shared.proofs.load().is_empty() && Box::pin(self.answer_challenge(record)).await? {
+            return Ok(None);
+        }
         let app = routed.map_err(|page| {
             count(&shared.totals.unrouted);
             Refusal::Page(page)
         })?;
         record.app = Some(app.clone());
         self.admit(app.rate_limiter.as_deref())?;
-        if (app.https_only && !self.session.forwarded.https || !shared.proofs.load().is_empty())
+        if app.https_only
+            && !self.session.forwarded.https
             && Box::pin(self.answer_itself(&app, record)).await?
         {
             return Ok(None);

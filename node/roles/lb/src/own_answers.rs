@@ -13,25 +13,28 @@ use crate::route::{App, host_key};
 const PROOFS: &[u8] = b"/.well-known/acme-challenge/";
 
 impl Forwarding<'_> {
-    /// Whether the request was answered.
+    /// Serves a pending ACME challenge for any host, also if no app has the request's path.
+    /// Returns whether it did.
+    pub(crate) async fn answer_challenge(&mut self, record: &mut Record) -> Result<bool, Refusal> {
+        let reads = matches!(self.request.method, Method::Get | Method::Head);
+        let proof = self.proof().filter(|_| reads && self.request.is_without_body());
+        // The app supplies only the timeout for sending.
+        let app = self.worker.shared.snapshot.load().any_app().cloned();
+        let Some((proof, app)) = proof.zip(app) else { return Ok(false) };
+        self.answer(response(b"200 OK", None, proof), &app, record).await
+    }
+
+    /// Redirects to HTTPS if the app demands it. Returns whether it did.
     pub(crate) async fn answer_itself(
         &mut self,
         app: &App,
         record: &mut Record,
     ) -> Result<bool, Refusal> {
-        let reads = matches!(self.request.method, Method::Get | Method::Head);
-        let proof = self.proof().filter(|_| reads && self.request.is_without_body());
-        let answer = match proof {
-            Some(proof) => response(b"200 OK", None, proof),
-            None => match self.secure_url(app) {
-                // Whatever the method, it is to be repeated there as it is.
-                Some(url) if self.request.is_without_body() => {
-                    response(b"308 Permanent Redirect", Some(&url), String::new())
-                }
-                _ => return Ok(false),
-            },
-        };
-        self.answer(answer, app, record).await
+        let url = self.secure_url(app).filter(|_| self.request.is_without_body());
+        let Some(url) = url else { return Ok(false) };
+        // Whatever the method, it is to be repeated there as it is.
+        let redirect = response(b"308 Permanent Redirect", Some(&url), String::new());
+        self.answer(redirect, app, record).await
     }
 
     /// What an authority wants to read at this path.

@@ -128,6 +128,11 @@ impl Snapshot {
         Snapshot { version, apps, buckets, hosts }
     }
 
+    /// Any route, for responses that belong to no app.
+    pub fn any_app(&self) -> Option<&Arc<App>> {
+        self.apps.first().or_else(|| self.buckets.values().next())
+    }
+
     /// The route to an app's bucket.
     pub fn bucket(&self, app: &str) -> Option<&Arc<App>> {
         self.buckets.get(app)

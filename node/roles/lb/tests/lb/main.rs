@@ -5,6 +5,7 @@
 mod bodies;
 mod buckets;
 mod caching;
+mod challenges;
 mod compression;
 mod error_pages;
 mod failures;
