@@ -403,6 +403,21 @@ def wal_logs():
     ]
 
 
+def certificate_files():
+    """Made by openssl, once: each run would give others."""
+    if os.path.isdir(os.path.join(HERE, "corpus", "certificate_files")):
+        return []
+    with tempfile.TemporaryDirectory() as place:
+        def openssl(arguments):
+            return subprocess.run(["openssl", *arguments.split()], cwd=place, check=True, capture_output=True).stdout
+        openssl("req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout key -out crt -subj /CN=a "
+                "-addext subjectAltName=DNS:a.test")
+        key, key_der = openssl("pkey -in key"), openssl("pkey -in key -outform DER")
+        return [openssl("x509 -in crt") + key, openssl("x509 -in crt -outform DER") + key_der,
+                key + openssl("crl2pkcs7 -nocrl -certfile crt"), openssl("pkey -in key -aes256 -passout pass:abcd"),
+                openssl("pkcs12 -export -in crt -inkey key -passout pass:")]
+
+
 def certificates():
     """Made by openssl, once: each run would give others."""
     out = []
@@ -584,6 +599,7 @@ def main():
     uri = "spiffe://000000000000000a/dc/east-1/node/000000000000000b"
     seed("peer_uri", uri, uri + "/", uri.replace("a", "A"), uri.replace("east", ""), "spiffe://")
     seed("certificate", *certificates())
+    seed("certificate_files", *certificate_files())
     seed("stream_header", q(5)[::-1] + b"\0", q(5)[::-1] + b"\1", q(5)[::-1] + b"\2", q(5))
     seed("fastcgi_response", b"\1\6\0\1\0\x11\0\0Status: 404\r\n\r\nno\1\3\0\1\0\0\0\0",
          b"\1\7\0\1\0\1\1\0e\0\1\6\0\1\0\4\0\0Loca\1\6\0\1\0\x09\0\0tion: /\n\n")

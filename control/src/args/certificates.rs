@@ -29,7 +29,7 @@ pub enum CertCommand {
         /// ACME directory URL [default: Let's Encrypt]
         #[arg(long, value_name = "URL")]
         authority: Option<String>,
-        /// Root certificate of the ACME server, if it is not publicly trusted
+        /// Root certificate of the ACME server, if the nodes' trust stores lack it
         #[arg(long, value_name = "FILE", requires = "authority")]
         ca: Option<PathBuf>,
         /// Key ID for external account binding (EAB)
@@ -46,17 +46,20 @@ pub enum CertCommand {
     },
     /// Install your own certificate on all load balancers
     #[command(
-        after_help = "Both files must be PEM. The first contains the full chain, starting with your\n\
-        certificate. The certificate is used for all names that it covers, and is not\n\
-        renewed automatically.\n\n\
-        Example:\n  \
-        ctl cert add fullchain.pem privkey.pem"
+        after_help = "The files may be PEM or DER, with the certificates in any order. The certificate\n\
+        replaces older ones for all names that it covers, and is not renewed automatically.\n\n\
+        Examples:\n  \
+        ctl cert add fullchain.pem privkey.pem\n  \
+        ctl cert add site.cer site.key --chain intermediates.p7b"
     )]
     Add {
         /// Certificate chain file
         certificate: PathBuf,
         /// Private key file [default: the key in the certificate file]
         key: Option<PathBuf>,
+        /// File with intermediate certificates; may be repeated
+        #[arg(long, value_name = "FILE")]
+        chain: Vec<PathBuf>,
         #[command(flatten)]
         options: ChangeOptions,
     },

@@ -1,8 +1,10 @@
 //! Certificates of apps' domains.
 
-use std::path::Path;
+use std::fmt::Display;
+use std::path::{Path, PathBuf};
 
 use http::Method;
+use rung_certificate::{CertificateError, Material};
 use rung_proto::api::{
     CertificateAuthority, CertificateChange, CertificateFiles, Certificates, Change,
     ExternalAccount, IssuedCertificate,
@@ -11,7 +13,7 @@ use rung_proto::{Code, Failure};
 
 use crate::args::CertCommand;
 use crate::client::Client;
-use crate::files::read_text;
+use crate::files::{read_bytes, read_text};
 use crate::mutation;
 use crate::output::{Exit, Screen, Trouble, now_ms};
 use crate::render::certificates;
@@ -41,17 +43,17 @@ pub async fn run(screen: &Screen, client: &Client, command: CertCommand) -> Resu
             };
             (CertificateChange::Automatic { authority, external }, options)
         }
-        CertCommand::Add { certificate, key, options } => {
-            let chain = read_text(&certificate)?;
-            let key = key.map_or_else(|| Ok(chain.clone()), |key| read_text(&key))?;
-            let files = CertificateFiles { chain, key };
+        CertCommand::Add { certificate, key, chain, options } => {
+            let files = read_files([certificate].into_iter().chain(key).chain(chain))?;
             let path = format!("{CERTIFICATES}/read");
             let certificate: IssuedCertificate = client.change(Method::POST, &path, &files).await?;
-            if certificate.chain.matches("-----BEGIN CERTIFICATE").count() == 1 {
-                screen.note(
-                    "the file has one certificate; browsers also need those between it and the \
-                     authority, if there are any",
-                );
+            match [&files.chain, &certificate.chain].map(|it| it.matches("-----BEGIN").count()) {
+                [_, 1] => screen.note(
+                    "there is only one certificate; if the CA also sent intermediate \
+                     certificates, add them with --chain, or clients will not trust it",
+                ),
+                [1, _] => screen.note("using the intermediate certificates that the cluster has"),
+                _ => {}
             }
             (CertificateChange::Add { certificate, key: files.key }, options)
         }
@@ -63,6 +65,23 @@ pub async fn run(screen: &Screen, client: &Client, command: CertCommand) -> Resu
         }
     };
     mutation::run(screen, client, Change::Certificates { change }, &options).await
+}
+
+/// Converts the files to an ordered PEM chain and a PEM key, which nodes of every version read.
+fn read_files(paths: impl Iterator<Item = PathBuf>) -> Result<CertificateFiles, Failure> {
+    let unusable = |what: &dyn Display, error: CertificateError| {
+        let failure = Failure::new(Code::Usage, format!("{what} cannot be used"));
+        failure.because(&error).next(error.remedy())
+    };
+    let mut paths: Vec<PathBuf> = paths.collect();
+    // Standard input can be read only once.
+    paths.dedup();
+    let mut material = Material::default();
+    for path in paths {
+        material.add(&read_bytes(&path)?).map_err(|error| unusable(&path.display(), error))?;
+    }
+    let keyed = material.assemble().map_err(|error| unusable(&"the certificate", error))?;
+    Ok(CertificateFiles { chain: keyed.chain_pem(), key: keyed.key_pem() })
 }
 
 fn lower(domain: &str) -> String {
