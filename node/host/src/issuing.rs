@@ -59,6 +59,14 @@ impl Host {
         self.certificates(CertificateCommand::Put { domain, certificate, key, given }).await
     }
 
+    /// Removes a certificate that another one has made redundant.
+    ///
+    /// # Errors
+    /// When this node does not lead.
+    pub async fn remove_certificate(&self, domain: String) -> Result<(), Failure> {
+        self.certificates(CertificateCommand::Remove { domain }).await
+    }
+
     /// Remembers that there is no certificate, and why.
     ///
     /// # Errors

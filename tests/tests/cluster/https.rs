@@ -66,6 +66,13 @@ fn domains_get_certificates_by_themselves_and_every_balancer_shows_them() {
         assert!(answer.head.contains("location: https://hello.test/x?y=1\r\n"), "{}", answer.head);
     }
 
+    // The same certificate covers `www.`.
+    let mut command = Command::new("curl");
+    command.args(["-sf", "--connect-to", &format!("www.hello.test:443:{}:8443", cluster.ip("n1"))]);
+    command.arg("--cacert").arg(&root).args(["-w", "%{certs}", "https://www.hello.test/up"]);
+    let serial = shown(&cluster, "n1", &root).expect("a certificate");
+    assert!(run(&mut command, SOON).stdout.contains(&serial));
+
     // One for all names of a domain is proved by the name servers.
     eventually("a name of the other domain has one", SOON, || {
         let to = format!("x.shops.test:443:{}:8443", cluster.ip("n1"));
@@ -88,7 +95,7 @@ fn domains_get_certificates_by_themselves_and_every_balancer_shows_them() {
     eventually("a new balancer shows it", SOON, || shown(&cluster, third, &root) == renewed);
 
     drop(authority);
-    cluster.ctl(&["cert", "renew", "hello.test"]).expect(1).saying("cannot be asked");
+    cluster.ctl(&["cert", "renew", "hello.test"]).expect(1).saying("cannot reach the CA");
     cluster.ctl(&["doctor"]).saying("no new certificate for hello.test");
     assert_eq!(shown(&cluster, "n1", &root), renewed);
     cluster.ctl(&["cert", "renew", "other.test"]).expect(5);
@@ -113,12 +120,32 @@ fn a_certificate_of_ones_own_is_shown_for_all_its_names() {
     let (chain, key) = (file("own.crt", chain), file("own.key", made.signing_key.serialize_pem()));
     let wrong = file("wrong.key", other.signing_key.serialize_pem());
     cluster.ctl(&["cert", "add", &chain, &wrong]).expect(2).saying("another certificate");
-    cluster.ctl(&["cert", "add", &key, &chain]).expect(2);
-    cluster.ctl(&["cert", "add", &chain, &key]).expect(0);
+    let mut params = rcgen::CertificateParams::new(["hello.test".to_owned()]).unwrap();
+    params.not_after = rcgen::date_time_ymd(2020, 1, 1);
+    let expired = file("expired.crt", params.self_signed(&made.signing_key).unwrap().pem());
+    cluster.ctl(&["cert", "add", &expired, &key]).expect(2).saying("expired");
+    cluster.ctl(&["cert", "add", &key, &chain]).expect(0);
     let root = std::path::PathBuf::from(file("root.crt", made.cert.pem()));
     eventually("it is shown", SOON, || shown(&cluster, "n1", &root).is_some());
     let listed = certificates(&cluster);
     assert_eq!(listed.domains[0].source, CertificateSource::Added);
+
+    // A renewal in DER with its names in another order, while `tls/` has a mismatched pair.
+    let tls = cluster.data("n1").join("tls");
+    std::fs::create_dir_all(&tls).unwrap();
+    std::fs::copy(&chain, tls.join("bad.test.crt")).unwrap();
+    std::fs::copy(&wrong, tls.join("bad.test.key")).unwrap();
+    let names = ["www.hello.test".to_owned(), "hello.test".to_owned()];
+    let renewed = rcgen::generate_simple_self_signed(names).unwrap();
+    let der = cluster.dir().join("renewed.der");
+    std::fs::write(&der, [renewed.cert.der(), renewed.signing_key.serialized_der()].concat())
+        .unwrap();
+    cluster.ctl(&["cert", "add", der.to_str().unwrap()]).expect(0);
+    let root = std::path::PathBuf::from(file("renewed.crt", renewed.cert.pem()));
+    eventually("the renewed one is shown", SOON, || shown(&cluster, "n1", &root).is_some());
+    eventually("doctor names the pair", SOON, || {
+        cluster.ctl(&["doctor"]).stdout.contains("bad.test.crt")
+    });
     cluster.kill("n1");
     cluster.restart("n1");
     eventually("it is shown after a start", SOON, || shown(&cluster, "n1", &root).is_some());

@@ -134,7 +134,10 @@ async fn configure(host: &Host, catalog: &Catalog) -> Result<(), Failure> {
     }
     let near = catalog.near.clone().into_iter();
     commands.extend(near.map(|(dc, networks)| Command::SetNear { dc, networks }));
-    for (domain, record) in catalog.certificates.clone() {
+    // The most recently installed certificate is served, so their order must survive.
+    let mut certificates: Vec<_> = catalog.certificates.clone().into_iter().collect();
+    certificates.sort_by_key(|(_, record)| record.version);
+    for (domain, record) in certificates {
         let key = catalog.secrets.certificate_keys.get(&domain);
         let (Some(certificate), Some(key)) = (record.issued, key) else { continue };
         if !state.certificates.contains_key(&domain) {

@@ -1,4 +1,5 @@
 use rung_bundle::manifest::Bucket;
+use rung_proto::Role;
 use rung_proto::api::{CertificateAuthority, CertificateChange, Change};
 
 use super::*;
@@ -148,4 +149,92 @@ fn a_failure_is_not_repeated_at_once_unless_somebody_asks() {
     assert_eq!(due_names(&machine.state, 4 * DAY), [host]);
     begin(&mut machine, CertificateChange::Renew { domain: host.to_owned() });
     assert_eq!(due_names(&machine.state, DAY), [host]);
+}
+
+fn served_by<'a>(machine: &'a Machine, host: &str) -> &'a str {
+    shown(host, &machine.state, DAY).unwrap().0
+}
+
+fn add(machine: &mut Machine, names: &[&str]) {
+    let names = names.iter().map(|name| (*name).to_owned()).collect();
+    let certificate = IssuedCertificate { names, until_ms: 30 * DAY, ..with_key() };
+    begin(machine, CertificateChange::Add { certificate, key: String::new() });
+}
+
+#[test]
+fn an_added_certificate_replaces_older_ones_for_every_name_that_it_covers() {
+    let mut machine = cluster(&["east"]);
+    add(&mut machine, &["a.test", "www.a.test"]);
+    add(&mut machine, &["x.a.test", "b.test"]);
+    add(&mut machine, &["*.a.test", "a.test"]);
+    assert!(machine.state.certificates.keys().eq(["*.a.test", "x.a.test"]));
+    for host in ["a.test", "www.a.test", "x.a.test"] {
+        assert_eq!(served_by(&machine, host), "*.a.test");
+    }
+    assert_eq!(served_by(&machine, "b.test"), "x.a.test");
+    // An automatic wildcard takes over only when the added certificate has expired.
+    put(&mut machine, &["*.test"], false);
+    assert_eq!(served_by(&machine, "b.test"), "x.a.test");
+    assert_eq!(shown("b.test", &machine.state, 30 * DAY).unwrap().0, "*.test");
+    begin(&mut machine, CertificateChange::Remove { domain: "b.test".to_owned() });
+    assert!(!machine.state.certificates.contains_key("x.a.test"));
+}
+
+#[test]
+fn an_expired_added_certificate_is_replaced_automatically() {
+    let mut machine = with_authority(Some("PEM"));
+    add(&mut machine, &["photos.test", "www.photos.test"]);
+    assert_eq!(due_names(&machine.state, 29 * DAY), [""; 0]);
+    assert_eq!(due_names(&machine.state, 30 * DAY), ["photos.test"]);
+}
+
+#[test]
+fn companions_share_the_order_and_are_dropped_only_after_three_failures() {
+    let (mut machine, domain) = (with_authority(Some("PEM")), "photos.test".to_owned());
+    let order = |machine: &Machine, day| due(&machine.state, &Windows::new(), day * DAY).remove(0);
+    assert_eq!(order(&machine, 1).optional, ["www.photos.test"]);
+    let node = *machine.state.nodes.keys().next().unwrap();
+    for role in [Role::Dns, Role::Cdn] {
+        machine.state.roles.entry(role).or_default().owners.insert(node, Default::default());
+    }
+    machine.state.format = 11;
+    assert_eq!(order(&machine, 1).optional, ["www.photos.test", "cdn.photos.test"]);
+
+    put(&mut machine, &["photos.test", "www.photos.test"], false);
+    let edge = order(&machine, 1);
+    assert_eq!((edge.domain.as_str(), edge.is_implicit), ("cdn.photos.test", true));
+    for _ in 0..3 {
+        let renewal = order(&machine, 61);
+        assert_eq!(
+            [renewal.required, renewal.optional],
+            [["www.photos.test"], ["cdn.photos.test"]]
+        );
+        let trouble = trouble(&domain, "no".to_owned(), 0, &machine.state, 60 * DAY);
+        let failed = CertificateCommand::Failed { domain: domain.clone(), trouble };
+        machine.done(Command::Certificates(failed));
+    }
+    assert_eq!(order(&machine, 61).optional, ["www.photos.test", "cdn.photos.test"]);
+    begin(&mut machine, CertificateChange::Renew { domain: "www.photos.test".to_owned() });
+    assert_eq!((order(&machine, 1).domain, order(&machine, 1).is_requested), (domain, true));
+}
+
+#[test]
+fn the_separate_certificate_of_a_companion_is_merged_at_the_renewal() {
+    let mut machine = with_authority(Some("PEM"));
+    put(&mut machine, &["www.photos.test"], false);
+    put(&mut machine, &["photos.test", "www.photos.test"], false);
+    let issued = machine.state.certificates["photos.test"].issued.as_ref().unwrap();
+    assert_eq!(merged_companions("photos.test", issued, &machine.state), ["www.photos.test"]);
+}
+
+#[test]
+fn the_window_of_the_ca_moves_the_renewal() {
+    let mut machine = with_authority(Some("PEM"));
+    put(&mut machine, &["photos.test", "www.photos.test"], false);
+    let version = machine.state.certificates["photos.test"].version;
+    for start in [2, 70] {
+        let window = schedule::Period { start_ms: start * DAY, end_ms: (start + 1) * DAY };
+        let count = |day| due(&machine.state, &[(version, window)].into(), day * DAY).len();
+        assert_eq!([count(start - 1), count(start + 1)], [0, 1]);
+    }
 }

@@ -75,7 +75,7 @@ pub use custom_pages::{CustomPage, PageKind};
 pub use metrics::{AppMetrics, InstanceMetrics, LATENCY_BOUNDS_US, LbMetrics, RequestMetrics};
 pub use networks::Networks;
 pub use table::{AppRoute, HashKey, Place, Policy, RateLimit, RoutingTable, Target, TargetState};
-pub use tls::{Certificate, CertificateFacts, covers, names_in, read_pem};
+pub use tls::{Certificate, covers};
 pub use trusted_proxy::client_address;
 pub use upstream::{
     CANCELLED, LONG_LIVED, PROXY_STREAM, REFUSED, UNREACHABLE, parse_stream_header, stream_header,

@@ -8,9 +8,7 @@ use rustls::ServerConfig;
 use rustls::crypto::CryptoProvider;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
-use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
-use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::config::LbError;
@@ -50,7 +48,7 @@ impl Certificates {
             let key = CertifiedKey::from_der(certificate.chain, certificate.key, &provider)
                 .map_err(|source| LbError::Certificate { domain: domain.clone(), source })?;
             let key = Arc::new(key);
-            if key.cert.first().and_then(facts).is_none_or(|facts| facts.self_signed) {
+            if key.cert.first().is_none_or(is_self_signed) {
                 by_name.self_signed.push(Arc::clone(&key));
             }
             others.extend(names.map(|name| (name, key.clone())));
@@ -93,64 +91,16 @@ fn wildcard(name: &str) -> Option<String> {
     Some(format!("*.{}", name.split_once('.')?.1))
 }
 
-/// What a certificate says of itself.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct CertificateFacts {
-    /// The host names that it is made for, in lower case.
-    pub names: Vec<String>,
-    /// From when until when it is valid, milliseconds since 1970.
-    pub from_ms: u64,
-    pub until_ms: u64,
-    /// No authority stands behind it.
-    pub self_signed: bool,
-}
-
-/// Reads a chain and its key, both PEM.
-///
-/// # Errors
-/// When something is missing, or the key is that of another certificate.
-pub fn read_pem(chain: &str, key: &str) -> Result<CertificateFacts, String> {
-    let pem = |text: &str| text.trim_start_matches('\u{feff}').as_bytes().to_vec();
-    let chain: Vec<CertificateDer<'static>> = CertificateDer::pem_slice_iter(&pem(chain))
-        .collect::<Result<_, _>>()
-        .map_err(|error| format!("the certificate cannot be read: {error}"))?;
-    let facts = chain.first().and_then(facts).ok_or("there is no certificate in PEM")?;
-    let key = PrivateKeyDer::from_pem_slice(&pem(key))
-        .map_err(|error| format!("there is no key in PEM: {error}"))?;
-    CertifiedKey::from_der(chain, key, &provider()).map_err(|error| match error {
-        rustls::Error::InconsistentKeys(_) => "the key belongs to another certificate".to_owned(),
-        error => format!("the certificate cannot be used: {error}"),
-    })?;
-    Ok(facts)
-}
-
-/// Reads a certificate.
-pub fn facts(certificate: &CertificateDer<'_>) -> Option<CertificateFacts> {
-    let (_, read) = X509Certificate::from_der(certificate).ok()?;
-    let ms = |seconds: i64| u64::try_from(seconds).unwrap_or_default() * 1000;
-    Some(CertificateFacts {
-        names: names_in(certificate),
-        from_ms: ms(read.validity().not_before.timestamp()),
-        until_ms: ms(read.validity().not_after.timestamp()),
-        self_signed: read.issuer() == read.subject(),
-    })
-}
-
-/// The host names that a certificate is made for, in lower case.
-pub fn names_in(certificate: &CertificateDer<'_>) -> Vec<String> {
-    let Ok((_, certificate)) = X509Certificate::from_der(certificate) else { return Vec::new() };
-    let Ok(Some(names)) = certificate.subject_alternative_name() else { return Vec::new() };
-    let names = names.value.general_names.iter().filter_map(|name| match name {
-        GeneralName::DNSName(name) => Some(name.to_ascii_lowercase()),
-        _ => None,
-    });
-    names.collect()
+/// Whether no CA stands behind a certificate.
+fn is_self_signed(certificate: &CertificateDer<'_>) -> bool {
+    let parsed = X509Certificate::from_der(certificate).ok();
+    parsed.is_none_or(|(_, parsed)| parsed.issuer() == parsed.subject())
 }
 
 /// Whether one of `names`, such as `*.example.test`, is `host`'s.
 pub fn covers(names: &[String], host: &str) -> bool {
-    let wildcard = wildcard(host);
-    names.iter().any(|name| name == host || Some(name) == wildcard.as_ref())
+    let parent = host.split_once('.').map(|(_, parent)| parent);
+    names.iter().any(|name| name == host || (parent.is_some() && name.strip_prefix("*.") == parent))
 }
 
 impl ResolvesServerCert for Certificates {

@@ -6,6 +6,7 @@ use std::fs;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rung_control_plane::state::CertificateRecord;
 use rung_host::Host;
 use rung_host::data_dir::DataDir;
 use rung_host::protocol::{LeaderAnswer, LeaderRequest};
@@ -70,18 +71,13 @@ impl CertificateFiles {
         if stored == wanted {
             return Ok(());
         }
+        let mut result = Ok(());
         for (domain, record) in issued.filter(|(_, record)| !stored.contains(&record.version)) {
-            let request = LeaderRequest::CertificateKey { domain: domain.clone() };
-            let response = self.host.ask_leader(&request).await?;
-            let LeaderAnswer::CertificateKey { key, version } = response else {
-                return Err(Failure::new(Code::Internal, "the leader did not return a key"));
-            };
-            // With another version, a newer certificate is about to arrive in the state.
-            if let Some(issued) = record.issued.as_ref().filter(|_| version == record.version) {
-                let chain = issued.chain.clone();
-                self.on_disk(move |data| store(data, version, &key, &chain)).await?;
-            }
+            // One missing key must not hold back the other certificates.
+            result = result.and(self.fetch(domain, record).await);
         }
+        // The old files serve until their successors are stored.
+        result.inspect_err(|_| self.changed.send_replace(()))?;
         let changed = self.changed.clone();
         self.on_disk(move |data| {
             for version in stored.difference(&wanted) {
@@ -92,6 +88,19 @@ impl CertificateFiles {
             Ok(())
         })
         .await
+    }
+
+    async fn fetch(&self, domain: &str, record: &CertificateRecord) -> Result<(), Failure> {
+        let request = LeaderRequest::CertificateKey { domain: domain.to_owned() };
+        let LeaderAnswer::CertificateKey { key, version } = self.host.ask_leader(&request).await?
+        else {
+            return Err(Failure::new(Code::Internal, "the leader did not return a key"));
+        };
+        let Some(issued) = record.issued.as_ref().filter(|_| version == record.version) else {
+            return Err(Failure::new(Code::Internal, format!("{domain} has a newer certificate")));
+        };
+        let chain = issued.chain.clone();
+        self.on_disk(move |data| store(data, version, &key, &chain)).await
     }
 
     async fn on_disk<T: Send + 'static>(

@@ -52,6 +52,7 @@ pub struct LbRole {
     cache: Arc<dyn Cache>,
     routed: watch::Sender<Option<Routed>>,
     port: Port<Balancer>,
+    certificates: watch::Sender<certificates::Report>,
     shared: Arc<Shared>,
 }
 
@@ -106,6 +107,12 @@ impl NodeRole for LbRole {
             Some(balancer) => closed_ports(balancer.closed()),
             None => Vec::new(),
         };
+        // On a node with both roles, the load balancer reports the files.
+        if state.owns(self.host.id, self.role)
+            && (self.role == Role::Lb || !state.owns(self.host.id, Role::Lb))
+        {
+            findings.extend_from_slice(&self.certificates.borrow().findings);
+        }
         if self.role == Role::Lb {
             findings.extend(listing::findings(state));
         }
@@ -138,8 +145,8 @@ impl LbRole {
 
     fn of(role: Role, host: &Arc<Host>, cache: &Arc<dyn Cache>, shared: Arc<Shared>) -> Arc<Self> {
         let (routed, port) = (watch::Sender::new(None), Port::new(role, "balancer"));
-        let (host, cache) = (Arc::clone(host), Arc::clone(cache));
-        Arc::new(Self { host, role, cache, routed, port, shared })
+        let (host, cache, certificates) = (Arc::clone(host), Arc::clone(cache), Default::default());
+        Arc::new(Self { host, role, cache, routed, port, certificates, shared })
     }
 
     /// Where the balancer listens, and where it keeps its files.

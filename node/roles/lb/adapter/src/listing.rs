@@ -1,9 +1,12 @@
 //! What `ctl cert` and `ctl doctor` show of certificates.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use rung_admin::{RoleRequest, Verb};
+use rung_certificate::{CertificateError, KeyedChain};
 use rung_control_plane::State;
-use rung_control_plane::certificates::{hosts, only_certificates, shown};
+use rung_control_plane::certificates::{ManagedNames, shown};
 use rung_host::Host;
 use rung_host::clock::now_ms;
 use rung_host::role::{json, unknown_request};
@@ -13,7 +16,7 @@ use rung_proto::api::{
 };
 use rung_proto::{Code, Failure, Role};
 
-use crate::certificates::own_file;
+use crate::certificates::{Pair, best_own, overrides_names, own_files};
 use crate::visit::visit;
 
 const DAY_MS: u64 = 86_400_000;
@@ -24,42 +27,61 @@ pub async fn answer(host: &Host, request: RoleRequest) -> Result<Bytes, Failure>
     let (verb, path) = request.parts();
     match (verb, &path[..]) {
         (Verb::Get, ["certificates"]) => {
-            let state = host.control.state();
+            let (own, state) = (own_files(&host.data).await, host.control.state());
             let mut domains = domains(&state);
-            // A few small files.
-            for domain in domains.iter_mut().filter(|domain| own_file(&host.data, &domain.domain)) {
-                domain.source = CertificateSource::File;
-            }
+            domains.iter_mut().for_each(|domain| apply_own_file(domain, &own, &state));
             json(&Certificates { authority: state.authority.clone(), domains })
         }
         (Verb::Get, ["visits", to, name, path]) => json(&visit(host, to, name, path).await?),
         (Verb::Post, ["certificates", "read"]) => {
             let files: CertificateFiles = request.json()?;
-            let facts = rung_lb::read_pem(&files.chain, &files.key).map_err(|why| {
-                Failure::new(Code::Usage, "the certificate cannot be shown").because(why)
+            let state = host.control.state();
+            let read = tokio::task::spawn_blocking(move || read(&files, &state)).await;
+            let read = read.map_err(|error| {
+                Failure::new(Code::Internal, "the certificate was not read").because(error)
             })?;
-            if facts.names.is_empty() {
-                return Err(Failure::new(Code::Usage, "the certificate is for no host name"));
-            }
-            json(&IssuedCertificate {
-                names: facts.names,
-                chain: only_certificates(&files.chain),
-                from_ms: facts.from_ms,
-                until_ms: facts.until_ms,
-            })
+            json(&read.map_err(|error| {
+                let failure = Failure::new(Code::Usage, "the certificate cannot be used");
+                failure.because(&error).next(error.remedy())
+            })?)
         }
         _ => Err(unknown_request(Role::Lb, &request)),
     }
 }
 
-/// Every host of an app; `www.` only where something is known of it.
+/// Checks an operator's certificate, and adds its issuers if the cluster has them.
+fn read(files: &CertificateFiles, state: &State) -> Result<IssuedCertificate, CertificateError> {
+    let mut keyed = rung_certificate::read(&[files.chain.as_bytes(), files.key.as_bytes()])?;
+    let known = state.certificates.values().flat_map(|record| &record.issued);
+    keyed.complete(known.map(|issued| issued.chain.as_str()), now_ms());
+    keyed.check(now_ms())?;
+    Ok(issued(&keyed))
+}
+
+/// The public part, which the control state stores unencrypted.
+pub fn issued(keyed: &KeyedChain) -> IssuedCertificate {
+    let (names, chain) = (keyed.names.clone(), keyed.chain_pem());
+    IssuedCertificate { names, chain, from_ms: keyed.from_ms, until_ms: keyed.until_ms }
+}
+
+fn apply_own_file(listed: &mut DomainCertificate, own: &[Pair], state: &State) {
+    let (name, now) = (listed.domain.as_str(), now_ms());
+    let Some(pair) = best_own(own, name, now) else { return };
+    let cluster = shown(name, state, now).and_then(|(_, record)| record.issued.as_ref());
+    if cluster.is_none_or(|it| overrides_names(pair, &it.names, it.until_ms, name, now)) {
+        (listed.source, listed.until_ms) = (CertificateSource::File, Some(pair.keyed.until_ms));
+    }
+}
+
+/// Every name that an app lists. Its `www.` and `cdn.` appear once they have a certificate or an
+/// error.
 fn domains(state: &State) -> Vec<DomainCertificate> {
-    let mut names = hosts(state);
-    names.retain(|name| !name.starts_with("www.") || state.certificates.contains_key(name));
-    names.extend(state.certificates.keys().cloned());
-    names.sort();
-    names.dedup();
-    names.into_iter().map(|name| domain(name, state)).collect()
+    let managed = ManagedNames::of(state);
+    let issued = state.certificates.values().flat_map(|record| &record.issued);
+    let certified: BTreeSet<&String> = issued.flat_map(|issued| &issued.names).collect();
+    let names = managed.iter().filter(|name| managed.is_explicit(name) || certified.contains(name));
+    let names: BTreeSet<&String> = names.chain(state.certificates.keys()).collect();
+    names.into_iter().map(|name| domain(name.clone(), state)).collect()
 }
 
 fn domain(domain: String, state: &State) -> DomainCertificate {
@@ -88,6 +110,10 @@ pub fn findings(state: &State) -> Vec<Finding> {
             (Some(why), _) => {
                 let next = format!("`ctl cert renew {}` asks again at once", it.domain);
                 (format!("no new certificate for {}: {why}", it.domain), next)
+            }
+            (None, Some(0)) if is_given => {
+                let message = format!("the certificate of {} has expired", it.domain);
+                (message, "`ctl cert add` a new one".to_owned())
             }
             (None, Some(left)) if is_given && left < SOON_MS => {
                 let message =

@@ -1,36 +1,76 @@
 //! The actor that orders certificates from the certificate authority (CA). It runs on every
 //! node, and orders only on the control leader. An order that a crash interrupts starts over.
 
-use std::collections::HashMap;
+mod challenges;
+mod windows;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use rung_acme::{Account, AcmeError, Authority, Proof};
+use rung_acme::{AcmeError, Authority, Client, Request};
+use rung_certificate::CertificateError;
 use rung_control_plane::State;
-use rung_control_plane::certificates::{Windows, due, trouble};
+use rung_control_plane::certificates::{Order, covers, due, merged_companions, trouble};
 use rung_host::Host;
 use rung_host::clock::now_ms;
-use rung_proto::api::IssuedCertificate;
-use rung_proto::{Failure, Role};
+use rung_proto::Failure;
+use rung_proto::api::{CertificateAuthority, IssuedCertificate};
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
+
+use self::challenges::ClusterHooks;
+use self::windows::RenewalWindows;
 
 /// How often renewals are checked for while the control state does not change.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(30);
-/// A whole order, from the first question to the certificate.
-const ORDER: Duration = Duration::from_secs(300);
-/// How long balancers may take to know a proof.
-const PROVE: Duration = Duration::from_secs(20);
-const LOOK_FOR_PROOF: Duration = Duration::from_millis(50);
-/// How long a name is left alone that nobody has given an address.
-const UNKNOWN_NAME: Duration = Duration::from_secs(600);
+/// A whole order, including its repetitions with fewer names.
+const ORDER_TIMEOUT: Duration = Duration::from_secs(480);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a name without an address is not looked up again.
+const NO_ADDRESS_DELAY: Duration = Duration::from_secs(600);
+/// Prevents a loop if a new certificate is due at once, for example because a clock is wrong.
+const MIN_RENEWAL_GAP: Duration = Duration::from_secs(3600);
+/// How long renewal information is not queried after the CA was unreachable.
+const POLL_RETRY_DELAY: Duration = Duration::from_secs(900);
+
+#[derive(Debug, thiserror::Error)]
+enum OrderError {
+    #[error(transparent)]
+    Acme(#[from] AcmeError),
+    #[error("the CA sent an unusable certificate: {0}")]
+    Unusable(#[from] CertificateError),
+    #[error("the CA sent a certificate for other names")]
+    WrongNames,
+    #[error(transparent)]
+    Cluster(#[from] Failure),
+}
+
+impl OrderError {
+    fn retry_after(&self) -> Duration {
+        match self {
+            Self::Acme(error) => error.retry_after(),
+            _ => Duration::ZERO,
+        }
+    }
+}
 
 struct Orders {
     host: Arc<Host>,
-    /// The account, with the authority that it is with.
-    account: Option<(Authority, Account)>,
-    /// When names were looked up that have no address.
-    nowhere: HashMap<String, Instant>,
+    /// The CA to which `pacing` and `windows` apply.
+    authority: Option<CertificateAuthority>,
+    pacing: Pacing,
+    windows: RenewalWindows,
+}
+
+/// The times before which something is not attempted. `ctl cert renew` ignores them.
+#[derive(Default)]
+struct Pacing {
+    /// Any order, after the CA has announced downtime.
+    orders: Option<Instant>,
+    polls: Option<Instant>,
+    lookups: BTreeMap<String, Instant>,
+    renewals: BTreeMap<String, Instant>,
 }
 
 enum OrdersMessage {
@@ -42,7 +82,8 @@ pub fn spec(host: Arc<Host>) -> ChildSpec {
     ChildSpec::actor("certificates", move |cx| {
         cx.watch(host.control.watch_state(), || OrdersMessage::Reconcile);
         cx.every(RENEWAL_INTERVAL, || OrdersMessage::Reconcile);
-        Orders { host: Arc::clone(&host), account: None, nowhere: HashMap::new() }
+        let (pacing, windows) = Default::default();
+        Orders { host: Arc::clone(&host), authority: None, pacing, windows }
     })
 }
 
@@ -55,145 +96,162 @@ impl Actor for Orders {
         OrdersMessage::Reconcile: OrdersMessage,
         _: &Context<OrdersMessage>,
     ) -> TaskResult {
-        if self.host.leads() {
-            self.order_due(&self.host.control.state()).await;
+        if let Err(failure) = Box::pin(self.reconcile()).await {
+            tracing::warn!(role = "lb", %failure, "the result of an order was not stored");
         }
         Ok(())
     }
 }
 
 impl Orders {
-    /// Orders what is due, one after the other.
-    async fn order_due(&mut self, state: &State) {
-        for order in due(state, &Windows::new(), now_ms()) {
-            let name = order.domain;
-            let is_asked_for = state.certificates.get(&name).is_some_and(|it| it.wanted);
-            if !is_asked_for && name.starts_with("www.") && !self.has_address(&name).await {
-                continue;
+    /// Places the due orders one after the other. Each is planned from the current state, since
+    /// the previous one may have covered its name.
+    async fn reconcile(&mut self) -> Result<(), Failure> {
+        let mut attempted = BTreeSet::new();
+        while self.host.leads() {
+            let state = self.host.control.state();
+            if self.authority != state.authority {
+                self.authority.clone_from(&state.authority);
+                (self.pacing, self.windows) = Default::default();
             }
-            tracing::info!(role = "lb", name, "asking for a certificate");
-            let ordered = timeout(ORDER, self.order(&name, state)).await;
-            let ordered = ordered.unwrap_or_else(|_| Err(took_too_long()));
-            let kept = match ordered {
-                Ok(()) => Ok(()),
-                Err(error) => {
-                    let wait = u64::try_from(error.wait.as_millis()).unwrap_or(u64::MAX);
-                    let trouble = trouble(&name, error.why, wait, state, now_ms());
-                    self.host.no_certificate(name, trouble).await
-                }
+            let Some(authority) = &state.authority else { break };
+            self.pacing.expire(&state);
+            let is_next =
+                |order: &Order| !attempted.contains(&order.domain) && self.pacing.allows(order);
+            let Some(order) = due(&state, &self.windows.known, now_ms()).into_iter().find(is_next)
+            else {
+                self.poll_windows(authority, &state).await;
+                break;
             };
-            // Another node leads, and goes on.
-            if let Err(failure) = kept {
-                tracing::warn!(role = "lb", %failure, "what became of a certificate was not kept");
-                return;
+            attempted.insert(order.domain.clone());
+            if order.is_requested || !order.is_implicit || self.has_address(&order.domain).await {
+                self.place(&order, authority, &state).await?;
             }
         }
+        Ok(())
     }
 
-    /// Few sites have an address at `www.` as well, and authorities count failures.
+    /// Few sites have an address at `www.` as well, and CAs count failures.
     async fn has_address(&mut self, name: &str) -> bool {
-        if self.nowhere.get(name).is_some_and(|since| since.elapsed() < UNKNOWN_NAME) {
-            return false;
-        }
-        let found = timeout(Duration::from_secs(5), tokio::net::lookup_host((name, 80))).await;
+        let found = timeout(LOOKUP_TIMEOUT, tokio::net::lookup_host((name, 80))).await;
         let found =
             found.is_ok_and(|found| found.is_ok_and(|mut addresses| addresses.next().is_some()));
         if !found {
-            self.nowhere.insert(name.to_owned(), Instant::now());
+            self.pacing.lookups.insert(name.to_owned(), Instant::now() + NO_ADDRESS_DELAY);
         }
         found
     }
 
-    #[tracing::instrument(skip(self, state))]
-    async fn order(&mut self, name: &str, state: &State) -> Result<(), AcmeError> {
-        let host = Arc::clone(&self.host);
-        let account = self.open(state).await?;
-        let certified = account.certify(name, |proof| prove(&host, name, proof)).await?;
-        let facts = rung_lb::read_pem(&certified.chain, &certified.key).map_err(unusable)?;
-        let certificate = IssuedCertificate {
-            names: facts.names,
-            chain: certified.chain,
-            from_ms: facts.from_ms,
-            until_ms: facts.until_ms,
-        };
-        let kept = host.keep_certificate(name.to_owned(), certificate, &certified.key);
-        kept.await.map_err(unkept)
-    }
-
-    /// The cluster's account with the authority; a new one if there is none.
-    async fn open(&mut self, state: &State) -> Result<&Account, AcmeError> {
-        let Some(wanted) = &state.authority else { return Err(unusable("no authority")) };
-        let mut known = self.host.acme_account().map_err(unkept)?;
-        let authority = Authority {
-            directory: wanted.directory.clone(),
-            ca: wanted.ca.clone(),
-            email: wanted.email.clone(),
-            external: known.external.clone().map(|external| (external.id, external.key)),
-        };
-        if self.account.as_ref().is_none_or(|(other, _)| *other != authority) {
-            let account = match &known.credentials {
-                Some(credentials) => Account::open(&authority, credentials).await?,
-                None => {
-                    let (account, credentials) = Account::create(&authority).await?;
-                    known.credentials = Some(credentials);
-                    self.host.keep_acme_account(&known).await.map_err(unkept)?;
-                    account
-                }
-            };
-            self.account = Some((authority, account));
+    /// Stores the certificate, or the cause of the failure.
+    #[tracing::instrument(skip_all, fields(domain = order.domain))]
+    async fn place(
+        &mut self,
+        order: &Order,
+        authority: &CertificateAuthority,
+        state: &State,
+    ) -> Result<(), Failure> {
+        tracing::info!(role = "lb", "ordering a certificate");
+        let ordered = timeout(ORDER_TIMEOUT, Box::pin(self.order(order, authority, state))).await;
+        let timed_out = |_| Err(AcmeError::Timeout { retry_after: Duration::ZERO }.into());
+        let Err(error) = ordered.unwrap_or_else(timed_out) else { return Ok(()) };
+        if matches!(error, OrderError::Acme(AcmeError::Unavailable { .. })) {
+            self.pacing.orders = Some(Instant::now() + error.retry_after());
         }
-        self.account.as_ref().map(|(_, account)| account).ok_or_else(|| unusable("no account"))
+        let delay_ms = u64::try_from(error.retry_after().as_millis()).unwrap_or(u64::MAX);
+        let trouble = trouble(&order.domain, error.to_string(), delay_ms, state, now_ms());
+        self.host.no_certificate(order.domain.clone(), trouble).await
     }
-}
 
-fn unusable(why: impl Into<String>) -> AcmeError {
-    AcmeError { why: why.into(), wait: Duration::ZERO }
-}
-
-fn unkept(failure: Failure) -> AcmeError {
-    unusable(failure.to_string())
-}
-
-fn took_too_long() -> AcmeError {
-    unusable("the authority took too long")
-}
-
-/// Returns once every balancer that is up gives the answer, or every name server for a whole
-/// domain.
-async fn prove(host: &Host, name: &str, proof: Proof) -> Result<(), String> {
-    let Proof { token, answer } = proof;
-    let by = if name.starts_with("*.") { Role::Dns } else { Role::Lb };
-    if host.control.state().role(by).owners.is_empty() {
-        return Err(format!("no node has the role {by}, which proves that it is ours"));
+    async fn order(
+        &mut self,
+        order: &Order,
+        authority: &CertificateAuthority,
+        state: &State,
+    ) -> Result<(), OrderError> {
+        let Order { domain, required, optional, .. } = order;
+        let required = [std::slice::from_ref(domain), required].concat();
+        let current = state.certificates.get(domain).filter(|record| !record.given);
+        let replaces = current.and_then(|it| it.issued.as_ref()).map(|it| it.chain.as_str());
+        let request = Request { required: &required, optional, replaces };
+        let hooks = ClusterHooks { host: &self.host, domain };
+        let certified = self.client(authority).await?.certify(request, &hooks).await?;
+        for (name, cause) in &certified.omitted {
+            tracing::info!(role = "lb", name, cause, "a name was left out of the certificate");
+        }
+        let keyed =
+            rung_certificate::read(&[certified.chain.as_bytes(), certified.key.as_bytes()])?;
+        let issued = crate::listing::issued(&keyed);
+        if !covers(&issued, domain) {
+            return Err(OrderError::WrongNames);
+        }
+        let lifetime = Duration::from_millis(issued.until_ms.saturating_sub(issued.from_ms));
+        let next = Instant::now() + MIN_RENEWAL_GAP.min(lifetime / 4);
+        self.store(domain, issued, &keyed.key_pem(), state).await?;
+        self.pacing.renewals.insert(domain.clone(), next);
+        Ok(())
     }
-    let given = host.prove(name.to_owned(), token.clone(), answer).await;
-    given.map_err(|failure| failure.to_string())?;
-    let until = Instant::now() + PROVE;
-    loop {
-        let missing = missing(host, by, &token);
-        if missing.is_empty() {
+
+    /// `before` is the state from which the order was planned.
+    async fn store(
+        &self,
+        domain: &str,
+        issued: IssuedCertificate,
+        key: &str,
+        before: &State,
+    ) -> Result<(), Failure> {
+        let state = self.host.control.state();
+        let version = |state: &State| state.certificates.get(domain).map(|record| record.version);
+        let is_added = state.certificates.get(domain).is_some_and(|record| record.given);
+        if is_added && version(&state) != version(before) {
+            tracing::info!(role = "lb", "keeping the certificate that was added during the order");
             return Ok(());
         }
-        if Instant::now() >= until {
-            return Err(format!("{} cannot prove anything yet", missing.join(", ")));
+        let merged = merged_companions(domain, &issued, &state);
+        self.host.keep_certificate(domain.to_owned(), issued, key).await?;
+        for companion in merged {
+            self.host.remove_certificate(companion).await?;
         }
-        sleep(LOOK_FOR_PROOF).await;
+        Ok(())
+    }
+
+    async fn poll_windows(&mut self, authority: &CertificateAuthority, state: &State) {
+        let due = self.windows.due(state);
+        if due.is_empty() || self.pacing.polls.is_some() || self.pacing.orders.is_some() {
+            return;
+        }
+        let polled = match self.client(authority).await {
+            Ok(client) => self.windows.poll(&client, &due).await.map_err(OrderError::from),
+            Err(error) => Err(error),
+        };
+        if let Err(error) = polled {
+            tracing::warn!(role = "lb", %error, "renewal information is unavailable");
+            self.pacing.polls = Some(Instant::now() + POLL_RETRY_DELAY.max(error.retry_after()));
+        }
+    }
+
+    /// A new client each time, so that changes of the account and the trust store apply.
+    async fn client(&self, authority: &CertificateAuthority) -> Result<Client, OrderError> {
+        let account = self.host.acme_account()?;
+        let CertificateAuthority { directory, ca, email } = authority.clone();
+        let external = account.external.map(|external| (external.id, external.key));
+        let authority = Authority { directory, ca, email, external };
+        Ok(Client::open(authority, account.credentials.as_deref()).await?)
     }
 }
 
-/// The nodes with a role that do not know the answer yet.
-fn missing(host: &Host, by: Role, token: &str) -> Vec<String> {
-    let (state, view) = (host.control.state(), host.view());
-    let Some(index) = state.proofs.get(token).map(|proof| proof.index) else {
-        return vec![host.name().to_owned()];
-    };
-    let owners = state.role(by).owners.into_keys().filter(|node| view.is_up(*node));
-    let late = owners.filter(|node| {
-        let proves = view.soft.get(node).map(|soft| match by {
-            Role::Dns => soft.proves_names,
-            _ => soft.proves,
-        });
-        proves.is_none_or(|proves| proves < index)
-    });
-    late.map(|node| state.node_name(node)).collect()
+impl Pacing {
+    fn expire(&mut self, state: &State) {
+        let now = Instant::now();
+        self.orders.take_if(|until| *until <= now);
+        self.polls.take_if(|until| *until <= now);
+        self.lookups.retain(|_, until| *until > now);
+        self.renewals.retain(|name, until| *until > now && state.certificates.contains_key(name));
+    }
+
+    fn allows(&self, order: &Order) -> bool {
+        let is_delayed = self.orders.is_some()
+            || self.renewals.contains_key(&order.domain)
+            || (order.is_implicit && self.lookups.contains_key(&order.domain));
+        order.is_requested || !is_delayed
+    }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rung_control_plane::State;
+use rung_host::clock::now_ms;
 use rung_lb::Balancer;
 use rung_membership::{MemberState, MembershipView};
 use rung_proto::{NodeId, Role};
@@ -143,12 +144,13 @@ impl Routes {
         }
     }
 
-    /// Does nothing unless the domains or the files have changed.
+    /// Does nothing unless the domains or the files have changed, or a certificate has expired.
     async fn install_certificates(&mut self, domains: Vec<String>) {
-        let data = &self.role.host.data;
-        let wanted = (domains, certificates::fingerprint(data).await);
-        if self.installed.as_ref() != Some(&wanted) {
-            certificates::install(data, &wanted.0, &self.balancer).await;
+        let (host, report) = (&self.role.host, &self.role.certificates);
+        let wanted = (domains, certificates::fingerprint(&host.data).await);
+        let is_outdated = report.borrow().outdated_ms.is_some_and(|time| time <= now_ms());
+        if is_outdated || self.installed.as_ref() != Some(&wanted) {
+            report.send_replace(certificates::install(host, &wanted.0, &self.balancer).await);
             self.installed = Some(wanted);
         }
     }

@@ -22,7 +22,6 @@ fn https_config() -> LbConfig {
 fn certificate(names: &str) -> Certificate {
     let names: Vec<String> = names.split(' ').map(str::to_owned).collect();
     let made = rcgen::generate_simple_self_signed(names.clone()).unwrap();
-    assert_eq!(rung_lb::names_in(made.cert.der()), names);
     Certificate {
         domains: names,
         chain: vec![made.cert.der().clone()],
