@@ -36,12 +36,15 @@ pub fn inherit_records(zone: &mut Zone, stored: &BTreeMap<String, Vec<DnsRecord>
     let app_names = zone.names.iter().chain(generated).map(|name| absolute(name, &apex)).collect();
     let mut heir = Heir::new(zone, app_names);
     let mut all = tree(&apex, own);
+    let mut inherited = BTreeSet::new();
     for (parent, records) in &parents {
         for (name, records) in tree(parent, records) {
-            heir.inherit(&name, &records);
+            heir.copy(&name, &records);
+            inherited.insert(name.clone());
             all.entry(name).or_insert(records);
         }
     }
+    heir.keep_app_wildcards(&inherited, &own_names);
     heir.extend_wildcards(&all);
 }
 
@@ -76,19 +79,23 @@ impl<'a> Heir<'a> {
         Self { zone, app_names, kinds }
     }
 
-    /// Copies the records of one name from an enclosing domain.
-    fn inherit(&mut self, name: &str, records: &[&DnsRecord]) {
-        let Some(short) = relative(name, &self.zone.apex) else { return };
-        let is_new = !self.kinds.contains_key(short) && !self.app_names.contains(name);
-        self.copy(name, records);
-        // The name now exists, so an app's wildcard no longer matches it.
-        let is_host = !short.starts_with(['_', '*']) && !short.contains("._");
-        if is_new
-            && is_host
-            && !records.iter().any(|record| directs_traffic(&record.kind))
-            && self.app_names.iter().any(|pattern| matches(pattern, name))
-        {
-            self.zone.names.push(short.to_owned());
+    /// An app's wildcard does not match a name that exists, even if only a name below it has
+    /// records. Gives the app the `inherited` names and their ancestors that it would lose.
+    fn keep_app_wildcards(&mut self, inherited: &BTreeSet<String>, own: &BTreeSet<&String>) {
+        let existing: BTreeSet<&str> = inherited.iter().flat_map(|name| ancestors(name)).collect();
+        for name in existing.into_iter().filter(|name| !self.app_names.contains(*name)) {
+            let Some(short) = relative(name, &self.zone.apex).map(str::to_owned) else { continue };
+            // Earlier releases stored invalid names, and one in `names` would stop zone updates.
+            let is_host = !short.starts_with(['_', '*'])
+                && !short.contains("._")
+                && crate::name::from_text(name).is_ok();
+            if is_host
+                && !own.contains(&short)
+                && !self.kinds.get(&short).into_iter().flatten().any(|kind| directs_traffic(kind))
+                && self.app_names.iter().any(|pattern| matches(pattern, name))
+            {
+                self.zone.names.push(short);
+            }
         }
     }
 

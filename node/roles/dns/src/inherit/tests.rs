@@ -86,6 +86,25 @@ fn wildcard_records_still_match_the_names_of_apps_and_buckets() {
 }
 
 #[test]
+fn an_inherited_record_does_not_take_the_name_above_it_from_an_app() {
+    let parent = "_dmarc.eu.shop TXT policy\n_dmarc.mail.shop TXT x\nmail.shop A 192.0.2.25";
+    assert_served(
+        &[("z.test", parent, &[]), ("shop.z.test", "", &["@", "*"])],
+        &[("eu.shop", "app"), ("_dmarc.eu.shop", "policy"), ("mail.shop", "192.0.2.25")],
+    );
+}
+
+#[test]
+fn an_invalid_stored_name_does_not_stop_zone_updates() {
+    let (mut zones, _) = cluster(&[("shop.z.test", "", &["@", "*"])]);
+    let (name, kind) = ("a.*.shop".to_owned(), "TXT".to_owned());
+    let record = DnsRecord { name, kind, ttl: 60, data: "x".to_owned() };
+    inherit_records(&mut zones[0], &[("z.test".to_owned(), vec![record])].into());
+    let zones = Zones { zones, ..Zones::default() };
+    Snapshot::new(zones, CookieSecret::random(), Duration::ZERO).unwrap();
+}
+
+#[test]
 fn a_delegated_zone_inherits_nothing() {
     let parent = "shop NS ns.other.test.\nstale.shop TXT x\n* MX 10 m.";
     assert_served(
