@@ -81,7 +81,7 @@ pub enum DnsCommand {
     Check {
         /// Domain name
         domain: String,
-        /// Resolver that the node asks for the DS record [default: those in its /etc/resolv.conf]
+        /// Resolver that the node queries for the DS record [default: those in its /etc/resolv.conf]
         #[arg(long, value_name = "IP[:PORT]", value_parser = parse_resolver)]
         resolver: Option<SocketAddr>,
         /// Do not look up the DS record

@@ -1,4 +1,4 @@
-//! Asks a recursive resolver whether a domain's parent publishes a DS record for it.
+//! Queries a recursive resolver for the DS record that a domain's parent publishes.
 //!
 //! Rung does not sign zones. If the DS record of the previous provider stays, validating
 //! resolvers reject all of Rung's responses for the domain.
