@@ -30,6 +30,30 @@ pub async fn run(
     conclude(screen, client, answer, deadline).await
 }
 
+/// Like [`run`], for a change that is a single write. The node's plan has no steps, which would
+/// read as "nothing to do", so `steps` (or the summary) is filled in.
+///
+/// # Errors
+/// As [`run`].
+pub async fn run_single_write(
+    screen: &Screen,
+    client: &Client,
+    change: Change,
+    options: &ChangeOptions,
+    steps: Vec<String>,
+) -> Result<Exit, Trouble> {
+    let deadline = Deadline::start(options.patience);
+    let (dry_run, if_index) = (options.dry_run, options.if_index);
+    let request = ChangeRequest { dry_run, if_index, ..request(change) };
+    let mut answer = send(screen, client, &request, deadline).await?;
+    if let ChangeAnswer::Plan { summary, steps: planned, .. } = &mut answer
+        && planned.is_empty()
+    {
+        *planned = if steps.is_empty() { vec![summary.clone()] } else { steps };
+    }
+    conclude(screen, client, answer, deadline).await
+}
+
 /// An unconditional request for a change.
 pub fn request(change: Change) -> ChangeRequest {
     ChangeRequest {

@@ -119,7 +119,7 @@ pub async fn app(screen: &Screen, client: &Client, command: AppCommand) -> Resul
         AppCommand::Metrics { app } => return show_metrics(screen, client, &app).await,
         AppCommand::Maintenance { app, mode, options } => {
             let change = Change::SetMaintenance { app, on: mode == "on" };
-            return mutation::run(screen, client, change, &options).await;
+            return mutation::run_single_write(screen, client, change, &options, Vec::new()).await;
         }
         AppCommand::Rm { app, with_data, options } => {
             if !with_data {

@@ -4,12 +4,11 @@ mod check;
 mod import;
 
 use http::Method;
-use rung_proto::api::{Change, ChangeAnswer, ChangeRequest, DnsChange, DnsRead, DnsText, DnsZone};
+use rung_proto::api::{Change, DnsChange, DnsRead, DnsText, DnsZone};
 use rung_proto::{Code, Failure};
 
-use crate::args::{ChangeOptions, DnsCommand};
+use crate::args::DnsCommand;
 use crate::client::Client;
-use crate::deadline::Deadline;
 use crate::mutation;
 use crate::output::{Exit, Screen, Trouble};
 use crate::render::dns;
@@ -53,28 +52,7 @@ pub async fn run(screen: &Screen, client: &Client, command: DnsCommand) -> Resul
             (Change::Dns { domain: read.domain, change }, options)
         }
     };
-    apply(screen, client, change, &options, Vec::new()).await
-}
-
-/// Applies a change to records, or plans it. The node's plan has no steps, because the change is
-/// a single write, so `steps` (or the summary) is filled in.
-async fn apply(
-    screen: &Screen,
-    client: &Client,
-    change: Change,
-    options: &ChangeOptions,
-    steps: Vec<String>,
-) -> Result<Exit, Trouble> {
-    let deadline = Deadline::start(options.patience);
-    let (dry_run, if_index) = (options.dry_run, options.if_index);
-    let request = ChangeRequest { dry_run, if_index, ..mutation::request(change) };
-    let mut answer = mutation::send(screen, client, &request, deadline).await?;
-    if let ChangeAnswer::Plan { summary, steps: planned, .. } = &mut answer
-        && planned.is_empty()
-    {
-        *planned = if steps.is_empty() { vec![summary.clone()] } else { steps };
-    }
-    mutation::conclude(screen, client, answer, deadline).await
+    mutation::run_single_write(screen, client, change, &options, Vec::new()).await
 }
 
 /// Has a node read what was written; nothing is changed by that.

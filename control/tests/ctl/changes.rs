@@ -104,6 +104,8 @@ async fn exit_3_when_the_plan_of_a_dry_run_has_changes() {
     assert!(world.fake.state().changes[0].dry_run);
     world.fake.state().script = Script::Plan(Vec::new());
     assert_eq!(world.ctl(&["scale", "web", "4", "--dry-run"]).await.code, 0);
+    let ran = world.ctl(&["app", "maintenance", "photos", "on", "--dry-run"]).await;
+    assert!(ran.code == 3 && !ran.out.contains("nothing to do"), "{ran:?}");
 }
 
 #[tokio::test]

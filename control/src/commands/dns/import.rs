@@ -5,10 +5,11 @@ use std::io::{self, IsTerminal};
 use rung_proto::api::{Change, DnsChange, DnsDiff, DnsRead, DnsRecord, DnsText, DnsZone};
 use rung_proto::{Code, Failure};
 
-use super::{DNS, apply, ask};
+use super::{DNS, ask};
 use crate::args::DnsImport;
 use crate::client::Client;
 use crate::files::read_text;
+use crate::mutation;
 use crate::output::{Exit, Screen, Trouble};
 use crate::render::text::clean;
 
@@ -39,7 +40,7 @@ pub async fn run(screen: &Screen, client: &Client, args: DnsImport) -> Result<Ex
         }
     }
     let change = Change::Dns { domain: read.domain, change: DnsChange::Import(read.records) };
-    apply(screen, client, change, &options, lines).await
+    mutation::run_single_write(screen, client, change, &options, lines).await
 }
 
 async fn compare(client: &Client, text: &DnsText) -> Result<(DnsRead, DnsDiff), Failure> {
