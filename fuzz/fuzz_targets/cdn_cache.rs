@@ -3,7 +3,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use rung_cdn::{Cache, CacheConfig, Field, Look, Request, Response};
+use rung_cdn::{Body, Cache, CacheConfig, Field, Look, Request, Response, Verdict};
 use rung_lb::head::HeadLimits;
 use rung_lb::request_head::Method;
 use rung_lb::response_head::parse_response;
@@ -35,13 +35,11 @@ fuzz_target!(|input: &[u8]| {
     let mut messages = input.splitn(3, |byte| *byte == 0).map(fields);
     let [first, response, second] = [(); 3].map(|()| messages.next().unwrap_or_default());
     let cache = Cache::new(CacheConfig { memory: 1 << 20 });
-    let (mut fill, sent) = match cache.look(&request(&first), NOW) {
-        Look::Record(fill) => (fill, &first[..]),
-        Look::Fetch(fill) => (fill, &[][..]),
-        _ => return,
-    };
-    let head = Response { status: 200, reason: b"OK", fields: &response, length: None };
-    if fill.head(sent, &head, NOW) && fill.data(b"0123456789") {
+    let Look::Record(mut fill) = cache.look(&request(&first), NOW) else { return };
+    let is_partial = response.iter().any(|field| field.0.eq_ignore_ascii_case(b"content-range"));
+    let status = if is_partial { 206 } else { 200 };
+    let head = Response { status, reason: b"OK", fields: &response, length: None };
+    if matches!(fill.head(&first, &head, NOW), Verdict::Consume(_)) && fill.data(b"0123456789") {
         fill.end(NOW);
     } else {
         drop(fill);
@@ -62,6 +60,7 @@ fuzz_target!(|input: &[u8]| {
     assert_eq!(length, answer.head.len());
     assert!([200, 206, 304, 416].contains(&head.status));
     if head.status != 304 {
-        assert_eq!(head.content_length, Some(answer.body.len() as u64));
+        let Body::Memory(body) = answer.body else { panic!("the body is not in memory") };
+        assert_eq!(head.content_length, Some(body.len() as u64));
     }
 });

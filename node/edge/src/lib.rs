@@ -1,14 +1,15 @@
 //! The cache of the role `cdn` in the path of the role `lb`: neither knows the other.
 
-use std::fmt;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::{SystemTime, UNIX_EPOCH};
+use std::{fmt, io};
 
-use rung_cdn::{Cache, Field, Fill, Look, Request, Response};
+use rung_cdn::{Body, Cache, Field, Fill, Look, Reader, Request, Response, Verdict};
 use rung_lb::head::BodyLength;
 use rung_lb::request_head::RequestHead;
 use rung_lb::response_head::ResponseHead;
-use rung_lb::{Asked, CachedBody, CachedResponse, Looked, Recorder};
+use rung_lb::{Asked, BodyStream, CachedBody, CachedResponse, Looked, Recorded, Recorder, Rewrite};
 
 /// Answers requests for files of apps; `None` where there is none.
 type FindFile = Box<dyn Fn(&Request<'_>) -> Option<Looked> + Send + Sync>;
@@ -63,37 +64,61 @@ impl rung_lb::Cache for Edge {
             }
             Look::Wait(turn) => Looked::Wait(Box::pin(turn.over())),
             Look::Record(fill) => Looked::Record(Box::new(Recording(fill))),
-            Look::Fetch(fill) => Looked::Fetch(Box::new(Recording(fill))),
         }
     }
 }
 
 fn response(answer: rung_cdn::Answer) -> CachedResponse {
-    CachedResponse { head: answer.head, body: CachedBody::Memory(answer.body) }
+    CachedResponse { head: answer.head, body: body(answer.body) }
+}
+
+fn body(body: Body) -> CachedBody {
+    match body {
+        Body::Memory(bytes) => CachedBody::Memory(bytes),
+        Body::File(file, range) => CachedBody::File(file, range),
+        Body::Stream(reader) => CachedBody::Stream(Box::new(Stream(reader))),
+    }
+}
+
+#[derive(Debug)]
+struct Stream(Reader);
+
+impl BodyStream for Stream {
+    fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Option<CachedBody>>> {
+        self.0.poll_next(cx).map_ok(|piece| piece.map(body))
+    }
 }
 
 struct Recording(Fill);
 
 impl Recorder for Recording {
-    fn conditions(&self) -> Vec<(&'static str, Vec<u8>)> {
-        self.0.conditions()
+    fn rewrite(&self) -> Option<Rewrite> {
+        self.0.rewrite().map(|rung_cdn::Rewrite { remove, add }| Rewrite { remove, add })
     }
 
-    fn head(&mut self, request: &RequestHead, response: &ResponseHead) -> bool {
+    fn head(&mut self, request: &RequestHead, head: &ResponseHead) -> Recorded {
         let request: Vec<Field<'_>> = request.named_fields().collect();
-        let mut fields: Vec<Field<'_>> = response.forwarded().collect();
+        let mut fields: Vec<Field<'_>> = head.forwarded().collect();
         // Whether such a body came to its end, or its app to its own, nobody can tell.
-        if response.body() == BodyLength::UntilClose {
+        if head.body() == BodyLength::UntilClose {
             fields.push((b"cache-control", b"no-store"));
             fields.push((b"cdn-cache-control", b"no-store"));
         }
-        let response = Response {
-            status: response.status,
-            reason: response.bytes(response.reason),
+        let received = Response {
+            status: head.status,
+            reason: head.bytes(head.reason),
             fields: &fields,
-            length: response.content_length,
+            length: if head.status == 204 { Some(0) } else { head.content_length },
         };
-        self.0.head(&request, &response, now_ms())
+        match self.0.head(&request, &received, now_ms()) {
+            Verdict::Forward => Recorded::Forward,
+            Verdict::Replace(answer) => Recorded::Replace(response(answer)),
+            Verdict::Consume(answer) => Recorded::Consume(response(answer)),
+        }
+    }
+
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        self.0.poll_ready(cx)
     }
 
     fn data(&mut self, data: &[u8]) -> bool {
@@ -104,7 +129,7 @@ impl Recorder for Recording {
         self.0.end(now_ms());
     }
 
-    fn fail(mut self: Box<Self>) {
-        self.0.fail(now_ms());
+    fn fail(mut self: Box<Self>) -> Option<CachedResponse> {
+        self.0.fail(now_ms()).map(response)
     }
 }

@@ -93,6 +93,36 @@ fn what_apps_allow_is_kept_until_it_is_purged_everywhere() {
     eventually("the edge that was away has forgotten it", SOON, purged);
     cluster.ctl(&["cdn", "purge", "--app", "nothing"]).expect(5);
     sites::an_edge_serves_a_site_through_its_deploys(&cluster);
+    cached_responses_survive_a_restart_unless_purged_meanwhile(&mut cluster, &away);
+}
+
+fn cached_responses_survive_a_restart_unless_purged_meanwhile(cluster: &mut Cluster, node: &str) {
+    let serves = |cluster: &Cluster| status(cluster, node, 8081, "/bytes?n=5").starts_with("200 ");
+    // A pinned role does not move while its node is down.
+    eventually("it is an edge", SOON, || cluster.ctl(&["role", "add", node, "cdn"]).code == 0);
+    eventually("it serves", SOON, || serves(cluster));
+    let [stays, purged] = ["/bytes?n=200000&age=600", "/bytes?n=300000&age=600"];
+    for path in [stays, purged] {
+        assert_eq!(status(cluster, node, 8081, path), "200 fwd=uri-miss");
+    }
+    eventually("both are on disk", SOON, || {
+        let files = std::fs::read_dir(cluster.data(node).join("cdn")).unwrap().flatten();
+        let complete = files.filter(|file| file.path().extension().is_none());
+        complete.filter(|file| file.metadata().is_ok_and(|it| it.len() > 200_000)).count() == 2
+    });
+    cluster.kill(node);
+    let url = format!("http://hello.test{purged}");
+    cluster.ctl(&["cdn", "purge", &url, "--timeout", "60s"]).expect(0);
+    cluster.restart(node);
+    // Without a request, which could cache it again.
+    eventually("the node has applied the purge to its files", SOON, || {
+        let top = cluster.ctl_of(node, &["cdn", "top", "-o", "json"]).stdout;
+        let assets = serde_json::from_str::<CdnStored>(&top).unwrap_or_default().assets;
+        let has = |path: &str| assets.iter().any(|asset| asset.url.ends_with(path));
+        has(stays) && !has(purged)
+    });
+    eventually("it serves again", SOON, || serves(cluster));
+    assert_eq!(status(cluster, node, 8081, stays), "200 hit");
 }
 
 /// The edges that a name server knows.

@@ -1,24 +1,20 @@
-//! What to do with a request.
+//! The cache and its keys.
 
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use rung_proto::api::Purge;
 
-use crate::conditional::{is_conditional, is_for_the_app};
+use crate::disk::{Disk, DiskConfig, PurgePosition};
 use crate::fields::Field;
 use crate::fill::Fill;
-use crate::freshness::Use;
-use crate::object::{Answer, Object};
+use crate::object::Answer;
 use crate::purge::names;
 use crate::statistics::{Asset, Counts, Totals, add};
-use crate::storable::is_personal;
-use crate::store::{Page, Store};
-use crate::turns::{Mine, Turn, Turns};
-
-/// After a failure, an app is asked again for the same thing only this much later.
-const ASK_AGAIN_MS: u64 = 2_000;
+use crate::store::Store;
+use crate::turns::{Turn, Turns};
 
 #[derive(Clone, Copy, Debug)]
 pub struct CacheConfig {
@@ -44,26 +40,26 @@ pub enum Look {
     /// It is the app's alone.
     Pass,
     Answer(Answer),
-    /// The answer is past its time, but may be given. Then the app is to be asked for a new
-    /// one on behalf of the cache.
+    /// The answer is stale but may be served. Revalidate it in the background, with a `GET` that
+    /// has none of the client's credentials, conditions or range.
     AnswerAndFetch(Answer, Fill),
-    /// Another request fetches it: wait for that, and look again.
+    /// Another request is fetching the response, or its file is being opened. Wait, and look
+    /// again.
     Wait(Turn),
-    /// Forward the request as it is, and show the response.
+    /// Forward the request with its own method, and pass the response to the fill.
     Record(Fill),
-    /// Ask the app on behalf of the cache: for all of it, without what the request says of
-    /// its sender and of what that has already. Then look again.
-    Fetch(Fill),
 }
 
 /// A shared cache of responses.
 pub struct Cache {
     pub(crate) store: Store,
     pub(crate) totals: Totals,
-    turns: Arc<Turns>,
+    pub(crate) turns: Arc<Turns>,
     /// Bytes of bodies that are on their way in, and how many there may be.
     filling: AtomicU64,
     may_fill: u64,
+    /// Memory for the index of the disk tier.
+    index_memory: u64,
 }
 
 impl Cache {
@@ -74,135 +70,51 @@ impl Cache {
             turns: Arc::default(),
             filling: AtomicU64::new(0),
             may_fill: config.memory / 4,
+            index_memory: config.memory / 2,
         })
     }
 
-    /// Decides about a request that has no body.
-    pub fn look(self: &Arc<Self>, request: &Request<'_>, now_ms: u64) -> Look {
-        let head_only = match request.method {
-            b"GET" => false,
-            b"HEAD" => true,
-            _ => return self.changes(request, now_ms),
-        };
-        if is_for_the_app(request.fields) {
-            return self.pass();
-        }
-        let key = key(request);
-        let personal = is_personal(request.fields);
-        // Whoever wants less than everything gets it from here, or from the app itself.
-        let partial = head_only || is_conditional(request.fields);
-        let page = self.store.find(&key);
-        let known = match &page {
-            Some(Page::Objects(objects)) => objects.iter().find(|object| {
-                (object.shared || !personal) && object.variant.matches(request.fields)
-            }),
-            _ => None,
-        };
-        if let Some(object) = known {
-            return self.use_object(object, &key, request, now_ms);
-        }
-        if matches!(page, Some(Page::Passing)) || personal {
-            if partial {
-                return self.pass();
-            }
-            // Nobody waits for it, but it may turn out to be for everybody.
-            return self.miss(Look::Record(self.fill(&key, None, None, now_ms)));
-        }
-        match self.turns.take(&key) {
-            Err(other) => self.wait(other),
-            Ok(mine) => {
-                let fill = self.fill(&key, Some(mine), None, now_ms);
-                self.miss(if partial { Look::Fetch(fill) } else { Look::Record(fill) })
-            }
-        }
+    /// Announces [`Cache::open_disk`]. Call it before the first request, so that the files of URLs
+    /// that change until then are dropped.
+    pub fn expect_disk(&self) {
+        self.store.expect_disk();
     }
 
-    fn use_object(
-        self: &Arc<Self>,
-        object: &Arc<Object>,
-        key: &[u8],
-        request: &Request<'_>,
-        now_ms: u64,
-    ) -> Look {
-        let failed_ms = object.failed_ms.load(Relaxed);
-        let good_for = object.freshness().good_for(now_ms);
-        let covers = good_for == Use::OnErrors && failed_ms > 0;
-        let answer = || {
-            let answer = object.answer(request.fields, request.method == b"HEAD", now_ms);
-            object.usage.hit(answer.body.len(), now_ms);
-            add(&self.totals.hits, 1);
-            add(&self.totals.saved_bytes, answer.body.len() as u64);
-            answer
-        };
-        if good_for == Use::Fresh {
-            return Look::Answer(answer());
-        }
-        let mine = self.turns.take(key);
-        if good_for == Use::WhileFetching || covers {
-            add(&self.totals.stale, 1);
-            let asked_lately = now_ms.saturating_sub(failed_ms) < ASK_AGAIN_MS;
-            return match mine {
-                Ok(mine) if !asked_lately => {
-                    let fill = self.fill(key, Some(mine), Some(object), now_ms);
-                    Look::AnswerAndFetch(answer(), fill)
-                }
-                _ => Look::Answer(answer()),
-            };
-        }
-        match mine {
-            Ok(mine) => self.miss(Look::Fetch(self.fill(key, Some(mine), Some(object), now_ms))),
-            Err(other) => self.wait(other),
-        }
+    /// Opens the disk tier, and returns the last purge that was applied to it. Blocks while it
+    /// reads the headers of all files. Responses are written from now on, but none is served from
+    /// disk before [`Cache::serve_from_disk`].
+    ///
+    /// # Errors
+    /// When the directory cannot be used. The cache then works in memory only.
+    pub fn open_disk(&self, config: DiskConfig) -> io::Result<PurgePosition> {
+        let opened = Disk::open(config, self.index_memory);
+        self.store.attach(opened.as_ref().ok().map(|(disk, _)| Arc::clone(disk)));
+        opened.map(|(_, position)| position)
     }
 
-    /// A request that may change what is at its URL (RFC 9111, 4.4).
-    fn changes(self: &Arc<Self>, request: &Request<'_>, now_ms: u64) -> Look {
-        let safe = matches!(request.method, b"OPTIONS" | b"TRACE");
-        let key = key(request);
-        if safe || !(self.store.knows(&key) || self.store.knows(&other_scheme(&key))) {
-            return self.pass();
-        }
-        let mut fill = self.fill(&key, None, None, now_ms);
-        fill.changes = true;
-        Look::Record(fill)
+    /// Declares that the purges which were issued while the process was down have been applied.
+    pub fn serve_from_disk(&self) {
+        self.store.disk().inspect(|disk| disk.start_serving());
     }
 
-    fn fill(
-        self: &Arc<Self>,
-        key: &[u8],
-        turn: Option<Mine>,
-        former: Option<&Arc<Object>>,
-        now_ms: u64,
-    ) -> Fill {
-        Fill {
-            cache: Arc::clone(self),
-            key: key.into(),
-            turn,
-            epoch: self.store.epoch(),
-            asked_ms: now_ms,
-            former: former.cloned(),
-            changes: false,
-            building: None,
-        }
+    /// Records on disk that all purges up to `position` have been applied.
+    pub fn record_purges(&self, position: PurgePosition) {
+        self.store.disk().inspect(|disk| disk.checkpoint(position));
     }
 
-    fn pass(&self) -> Look {
-        add(&self.totals.passed, 1);
-        Look::Pass
+    /// Blocks until the queued writes and deletions are done.
+    pub fn flush_disk(&self) {
+        self.store.disk().inspect(|disk| disk.flush());
     }
 
-    fn miss(&self, look: Look) -> Look {
-        add(&self.totals.misses, 1);
-        look
+    /// Removes the responses of apps that `exists` rejects. Returns the number of URLs.
+    pub fn retain_apps(&self, exists: impl Fn(&str) -> bool) -> u64 {
+        self.store.purge(|key, _| {
+            let app = key.split(|byte| *byte == 0).next().unwrap_or_default();
+            !std::str::from_utf8(app).is_ok_and(&exists)
+        })
     }
 
-    fn wait(&self, other: Turn) -> Look {
-        add(&self.totals.waited, 1);
-        Look::Wait(other)
-    }
-}
-
-impl Cache {
     /// Forgets what `purge` names; how many URLs that were.
     pub fn purge(&self, purge: &Purge) -> u64 {
         self.store.purge(|key, page| names(purge, key, page))
@@ -220,7 +132,9 @@ impl Cache {
     }
 
     pub fn counts(&self) -> Counts {
-        self.totals.read(self.store.bytes(), self.store.len())
+        let mut counts = self.totals.read(self.store.bytes(), self.store.len());
+        self.store.disk().inspect(|disk| disk.add_counts(&mut counts));
+        counts
     }
 
     /// The `most` stored responses that come first when they are sorted by `order`. Looks at
@@ -230,7 +144,7 @@ impl Cache {
         self.store.each(|key, object| {
             if let Some((app, _, host, path)) = parts(key) {
                 let url = format!("{host}{path}");
-                assets.push(object.usage.asset(app.to_owned(), url, object.weight()));
+                assets.push(object.usage.asset(app.to_owned(), url, object.size()));
             }
         });
         assets.sort_by_cached_key(order);
@@ -240,27 +154,26 @@ impl Cache {
 
     /// Bytes of the largest body that is stored.
     pub fn largest(&self) -> u64 {
-        self.store.largest()
+        self.store.largest().max(self.store.disk().map_or(0, |disk| disk.largest()))
     }
 
-    /// Whether so much more may be held of responses that are on their way.
-    pub(crate) fn may_fill(&self, bytes: usize) -> bool {
-        let bytes = bytes as u64;
+    /// Takes `bytes` of the memory for fills in progress, if that much is left.
+    pub(crate) fn reserve_for_fill(&self, bytes: u64) -> bool {
         if self.filling.fetch_add(bytes, Relaxed) + bytes <= self.may_fill {
             return true;
         }
-        self.filling.fetch_sub(bytes, Relaxed);
+        self.release_from_fill(bytes);
         false
     }
 
-    pub(crate) fn filled(&self, bytes: usize) {
-        self.filling.fetch_sub(bytes as u64, Relaxed);
+    pub(crate) fn release_from_fill(&self, bytes: u64) {
+        self.filling.fetch_sub(bytes, Relaxed);
     }
 }
 
 /// What a response is stored under. HTTP and HTTPS are apart: many apps answer the one with
 /// the way to the other.
-fn key(request: &Request<'_>) -> Vec<u8> {
+pub(crate) fn key(request: &Request<'_>) -> Vec<u8> {
     let length = request.app.len() + request.host.len() + request.path.len() + 4;
     let mut key = Vec::with_capacity(length);
     key.extend_from_slice(request.app.as_bytes());
@@ -289,4 +202,4 @@ pub(crate) fn other_scheme(key: &[u8]) -> Vec<u8> {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -3,7 +3,34 @@
 
 use std::ops::Range;
 
-use crate::fields::{Field, date_ms, elements, has, only};
+use crate::date::date_ms;
+use crate::fields::{Field, elements, has, only};
+use crate::fill::Response;
+
+/// The fields with which a request selects less than the whole response.
+pub const SELECTORS: [&str; 4] = ["range", "if-none-match", "if-modified-since", "if-range"];
+
+/// The bytes that a partial response holds.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Part {
+    pub range: Range<u64>,
+    pub total: u64,
+}
+
+impl Part {
+    /// Parses the `Content-Range` of a 206, which must agree with its `Content-Length`.
+    pub fn of(response: &Response<'_>) -> Option<Part> {
+        let text = std::str::from_utf8(only(response.fields, "content-range")?).ok()?;
+        let (range, total) = text.strip_prefix("bytes ")?.split_once('/')?;
+        let (first, last) = range.split_once('-')?;
+        let [first, last, total] = [first, last, total].map(|number| number.parse::<u64>().ok());
+        let (range, total) = (first?..last?.checked_add(1)?, total?);
+        let is_valid = !range.is_empty()
+            && range.end <= total
+            && response.length.is_none_or(|length| length == range.end - range.start);
+        is_valid.then_some(Part { range, total })
+    }
+}
 
 /// What a client is to get.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -20,13 +47,8 @@ pub enum Wanted {
 pub struct Validators<'a> {
     pub etag: Option<&'a [u8]>,
     pub last_modified: Option<&'a [u8]>,
-}
-
-/// Whether a request depends on what its sender has, or wants a part.
-pub fn is_conditional(request: &[Field<'_>]) -> bool {
-    ["range", "if-none-match", "if-modified-since", "if-range"]
-        .iter()
-        .any(|name| has(request, name))
+    /// Stands in for a missing `Last-Modified` (RFC 9111, 4.3.2).
+    pub date: Option<&'a [u8]>,
 }
 
 /// Whether only the app can judge a request.
@@ -44,7 +66,7 @@ pub fn wanted(request: &[Field<'_>], stored: Validators<'_>, length: usize) -> W
             return Wanted::NotModified;
         }
     } else if let Some(since) = only(request, "if-modified-since").and_then(date_ms)
-        && let Some(modified) = stored.last_modified.and_then(date_ms)
+        && let Some(modified) = stored.last_modified.or(stored.date).and_then(date_ms)
         && modified <= since
     {
         return Wanted::NotModified;
@@ -110,7 +132,7 @@ mod tests {
     const LATER: &[u8] = b"Sun, 06 Nov 1994 08:49:38 GMT";
     const EARLIER: &[u8] = b"Sun, 06 Nov 1994 08:49:36 GMT";
     const STORED: Validators<'_> =
-        Validators { etag: Some(b"\"v1\""), last_modified: Some(MODIFIED) };
+        Validators { etag: Some(b"\"v1\""), last_modified: Some(MODIFIED), date: Some(LATER) };
 
     fn want(request: &[Field<'_>]) -> Wanted {
         wanted(request, STORED, 100)
@@ -128,6 +150,8 @@ mod tests {
         let both: [Field<'_>; 2] = [(b"if-none-match", b"\"v2\""), (b"if-modified-since", LATER)];
         assert_eq!(want(&both), Wanted::Whole, "the tag counts alone");
         assert_eq!(wanted(&both[..1], Validators::default(), 1), Wanted::Whole);
+        let only_dated = Validators { last_modified: None, ..STORED };
+        assert_eq!(wanted(&both[1..], only_dated, 1), Wanted::NotModified);
     }
 
     #[test]

@@ -1,9 +1,10 @@
 //! What a response says of how it may be cached (RFC 9111, 5.2.2).
 
-use crate::fields::{Field, elements, has};
+use crate::fields::{Field, elements, values};
+use crate::structured::{Member, dictionary};
 
 /// A lifetime that is too long for its number (RFC 9111, 1.2.2).
-const FOREVER: u64 = 1 << 31;
+pub const FOREVER: u64 = 1 << 31;
 
 /// Directives of a response. Those with an argument are `None` when they are missing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -14,6 +15,7 @@ pub struct Directives {
     pub public: bool,
     /// `must-revalidate` or `proxy-revalidate`.
     pub must_revalidate: bool,
+    pub must_understand: bool,
     pub max_age: Option<u64>,
     pub s_maxage: Option<u64>,
     pub stale_while_revalidate: Option<u64>,
@@ -21,16 +23,38 @@ pub struct Directives {
 }
 
 impl Directives {
-    /// `CDN-Cache-Control` speaks to caches like this one and counts alone where it is
-    /// there (RFC 9213).
+    /// Returns the directives, and whether they come from `CDN-Cache-Control`, which takes
+    /// precedence if it is valid (RFC 9213).
     pub fn of(response: &[Field<'_>]) -> (Directives, bool) {
-        let targeted = has(response, "cdn-cache-control");
-        let name = if targeted { "cdn-cache-control" } else { "cache-control" };
-        let mut directives = Directives::default();
-        for element in elements(response, name) {
-            directives.take(element);
+        let read = |name| {
+            let mut directives = Directives::default();
+            elements(response, name).for_each(|element| directives.take(element));
+            directives
+        };
+        let targeted = values(response, "cdn-cache-control").collect::<Vec<_>>().join(&b","[..]);
+        if let Some(directives) = dictionary(&targeted).as_deref().and_then(Directives::targeted) {
+            return (directives, true);
         }
-        (directives, targeted)
+        // A typo must not publish a private page, so an invalid field can still forbid caching.
+        let (mut directives, invalid) = (read("cache-control"), read("cdn-cache-control"));
+        directives.private |= invalid.private;
+        directives.no_store |= invalid.no_store;
+        directives.no_cache |= invalid.no_cache;
+        (directives, false)
+    }
+
+    /// The last of several members counts. Returns `None` if a lifetime is not an integer.
+    fn targeted(members: &[Member<'_>]) -> Option<Directives> {
+        let mut directives = Directives::default();
+        for (name, value) in members.iter().rev().filter(|member| member.1 != b"?0") {
+            let is_lifetime = name.ends_with(b"age") || name.starts_with(b"stale-");
+            let before = directives;
+            directives.take(&[name, &b"="[..], value].concat());
+            if is_lifetime && directives != before && !value.iter().all(u8::is_ascii_digit) {
+                return None;
+            }
+        }
+        Some(directives)
     }
 
     /// Where a directive is repeated, the first one counts.
@@ -49,6 +73,7 @@ impl Directives {
             b"private" => self.private = true,
             b"public" => self.public = true,
             b"must-revalidate" | b"proxy-revalidate" => self.must_revalidate = true,
+            b"must-understand" => self.must_understand = true,
             b"max-age" => first(&mut self.max_age),
             b"s-maxage" => first(&mut self.s_maxage),
             b"stale-while-revalidate" => first(&mut self.stale_while_revalidate),
@@ -112,5 +137,20 @@ mod tests {
         let (directives, targeted) = Directives::of(&fields);
         assert!(targeted && !directives.no_store);
         assert_eq!(directives.max_age, Some(9));
+    }
+
+    #[test]
+    fn an_invalid_cdn_cache_control_is_ignored_unless_it_forbids_caching() {
+        let with = |value: &'static str| {
+            Directives::of(&[
+                (b"cache-control", b"max-age=1"),
+                (b"cdn-cache-control", value.as_bytes()),
+            ])
+        };
+        for invalid in ["", "max-age=9, &&&", "max-age =9", "max-age=\"9\"", "max-age=-9"] {
+            assert_eq!(with(invalid), (read("max-age=1"), false), "{invalid}");
+        }
+        assert!(with("Private").0.private && with("no-store, &&&").0.no_store);
+        assert_eq!(with("max-age=5, other=\"x\", max-age=9"), (read("max-age=9"), true));
     }
 }

@@ -56,13 +56,6 @@ fn element_end(list: &[u8]) -> usize {
     list.len()
 }
 
-/// When an HTTP date is, in milliseconds since 1970.
-pub fn date_ms(value: &[u8]) -> Option<u64> {
-    let time = httpdate::parse_http_date(std::str::from_utf8(value).ok()?).ok()?;
-    let since = time.duration_since(std::time::UNIX_EPOCH).ok()?;
-    u64::try_from(since.as_millis()).ok()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -77,18 +70,5 @@ mod tests {
         assert_eq!(split(r#"x="\", y", z"#), [r#"x="\", y""#, "z"]);
         assert_eq!(split(r#"x="open, y"#), [r#"x="open, y"#]);
         assert_eq!(split(""), [""; 0]);
-    }
-
-    #[test]
-    fn dates_are_read_in_every_form() {
-        for date in [
-            "Sun, 06 Nov 1994 08:49:37 GMT",
-            "Sunday, 06-Nov-94 08:49:37 GMT",
-            "Sun Nov  6 08:49:37 1994",
-        ] {
-            assert_eq!(date_ms(date.as_bytes()), Some(784_111_777_000), "{date}");
-        }
-        assert_eq!(date_ms(b"0"), None);
-        assert_eq!(date_ms(b"\xff"), None);
     }
 }

@@ -1,14 +1,17 @@
-//! A response on its way from the app, which may be kept.
+//! A response on its way from the app, which may be stored.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::task::{Context, Poll};
 
 use crate::cache::{Cache, other_scheme};
-use crate::fields::Field;
-use crate::freshness::Freshness;
-use crate::object::{Judged, Object};
-use crate::statistics::add;
-use crate::storable::{Refusal, is_personal, storable};
+use crate::conditional::{Part, SELECTORS};
+use crate::fields::{Field, has};
+use crate::freshness::{Freshness, Use};
+use crate::incoming::Incoming;
+use crate::live::{LiveBody, Mode};
+use crate::object::{Answer, Content, Judged, Object, Opened, Outcome};
+use crate::storable::{is_personal, is_specific_to_request, storable};
 use crate::turns::Mine;
 use crate::vary::Variant;
 
@@ -22,70 +25,123 @@ pub struct Response<'a> {
     pub length: Option<u64>,
 }
 
-/// Takes a response in. Dropping it at any time keeps nothing, and lets those go on who wait
-/// for it.
+/// Changes to the header fields of a request. Its method never changes.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Rewrite {
+    pub remove: &'static [&'static str],
+    pub add: Vec<(&'static str, Vec<u8>)>,
+}
+
+/// What to do with the app's response.
+#[derive(Debug)]
+pub enum Verdict {
+    /// Forward it to the client. The cache needs no more of it.
+    Forward,
+    /// Discard it, and send this stored response instead.
+    Replace(Answer),
+    /// Pass its body to [`Fill::data`], and send this response, which reads from the fill.
+    Consume(Answer),
+}
+
+/// Why a request goes to the app.
+pub(crate) enum Purpose {
+    Miss,
+    /// A range request for a response that is known to be cacheable fetches all of it.
+    Widen,
+    /// This stored response is stale.
+    Revalidate(Opened),
+    /// The request may change the resource at its URL.
+    Invalidate,
+}
+
+/// Receives a response. Dropping it stores nothing, releases the requests that wait for it, and
+/// aborts the responses that read from it.
 pub struct Fill {
     pub(crate) cache: Arc<Cache>,
     pub(crate) key: Box<[u8]>,
+    pub(crate) purpose: Purpose,
     pub(crate) turn: Option<Mine>,
     pub(crate) epoch: u64,
     pub(crate) asked_ms: u64,
-    /// What it is to replace.
-    pub(crate) former: Option<Arc<Object>>,
-    /// The request changes what is at its URL.
-    pub(crate) changes: bool,
-    pub(crate) building: Option<Building>,
+    pub(crate) head_only: bool,
+    /// The client's range and conditions, which a [`Rewrite`] may hide from the app.
+    pub(crate) selectors: Vec<(&'static str, Vec<u8>)>,
+    pub(crate) incoming: Option<Incoming>,
 }
 
-pub(crate) struct Building {
-    object: Object,
-    body: Vec<u8>,
-    length: Option<u64>,
+/// Copies the fields that select what a client gets of a stored response.
+pub(crate) fn selectors(request: &[Field<'_>]) -> Vec<(&'static str, Vec<u8>)> {
+    let copy = |field: &Field<'_>| {
+        let name = SELECTORS.iter().find(|name| field.0.eq_ignore_ascii_case(name.as_bytes()))?;
+        Some((*name, field.1.to_vec()))
+    };
+    request.iter().filter_map(copy).collect()
 }
 
 impl Fill {
-    /// Fields for a request that is made for the cache itself: then a 304 is an answer too.
-    pub fn conditions(&self) -> Vec<(&'static str, Vec<u8>)> {
-        let Some(former) = &self.former else { return Vec::new() };
-        let known = former.validators();
-        let tag = known.etag.map(|etag| ("if-none-match", etag.to_vec()));
-        let date = known.last_modified.map(|date| ("if-modified-since", date.to_vec()));
-        tag.into_iter().chain(date).collect()
+    /// How the request must differ from the client's.
+    pub fn rewrite(&self) -> Option<Rewrite> {
+        match &self.purpose {
+            Purpose::Widen => Some(Rewrite { remove: &["range", "if-range"], add: Vec::new() }),
+            Purpose::Revalidate(stale) => {
+                let known = stale.object.validators();
+                let tag = known.etag.map(|etag| ("if-none-match", etag.to_vec()));
+                let date = known.last_modified.map(|date| ("if-modified-since", date.to_vec()));
+                let add: Vec<_> = tag.into_iter().chain(date).collect();
+                let remove = &["if-none-match", "if-modified-since"];
+                (!add.is_empty()).then_some(Rewrite { remove, add })
+            }
+            Purpose::Miss | Purpose::Invalidate => None,
+        }
     }
 
-    /// Takes the head, as an answer to `request`. False when the body is not wanted; then
-    /// everything has been done.
-    pub fn head(&mut self, request: &[Field<'_>], response: &Response<'_>, now_ms: u64) -> bool {
-        if self.changes {
+    /// Takes the head of the response to `request`, as it was sent to the app.
+    pub fn head(&mut self, request: &[Field<'_>], response: &Response<'_>, now_ms: u64) -> Verdict {
+        let verdict = self.decide(request, response, now_ms);
+        self.turn = None;
+        verdict
+    }
+
+    fn decide(&mut self, request: &[Field<'_>], response: &Response<'_>, now_ms: u64) -> Verdict {
+        if matches!(self.purpose, Purpose::Invalidate) {
             if response.status < 400 {
                 self.cache.store.remove(&self.key);
                 self.cache.store.remove(&other_scheme(&self.key));
             }
-            return false;
+            return Verdict::Forward;
         }
-        if response.status >= 500 {
-            self.fail(now_ms);
-            return false;
+        let stored = match response.status {
+            304 if self.rewrite().is_some() => self.revalidated(request, response, now_ms),
+            500.. => self.fail(now_ms),
+            _ => None,
+        };
+        if let Some(answer) = stored {
+            return Verdict::Replace(answer);
         }
-        if response.status == 304 {
-            self.still_good(request, response, now_ms);
-            self.turn = None;
-            return false;
+        if self.head_only || is_specific_to_request(response.status) {
+            return Verdict::Forward;
         }
-        match self.judge(request, response.status, response.fields, now_ms) {
-            Ok(judged) if !self.is_too_large(response.length) => {
-                self.begin(response, judged);
-                true
+        let judged = self.judge(request, response.status, response.fields, now_ms);
+        let answer = match judged {
+            Some(judged) => self.store(request, response, judged, now_ms),
+            None => {
+                // An error says nothing about the URL.
+                if response.status < 500 {
+                    self.refuse(request);
+                }
+                None
             }
-            Err(Refusal::Personal) if is_personal(request) => {
-                // Others may get something else there.
-                self.turn = None;
-                false
-            }
-            _ => {
-                self.give_up();
-                false
-            }
+        };
+        answer.or_else(|| self.relay(response, now_ms)).map_or(Verdict::Forward, Verdict::Consume)
+    }
+
+    /// Records that the response is not cacheable, so that later requests do not wait for each
+    /// other. Anonymous clients may still get a cacheable one if `request` has credentials.
+    fn refuse(&self, request: &[Field<'_>]) {
+        if !is_personal(request) {
+            self.cache.store.pass(&self.key);
+        } else if let Purpose::Revalidate(stale) = &self.purpose {
+            self.cache.store.supersede(&self.key, &stale.object.variant);
         }
     }
 
@@ -95,94 +151,134 @@ impl Fill {
         status: u16,
         fields: &[Field<'_>],
         now_ms: u64,
-    ) -> Result<Judged, Refusal> {
-        let (lifetime, shared) = storable(request, status, fields, now_ms)?;
-        let variant = Variant::of(request, fields).ok_or(Refusal::Personal)?;
+    ) -> Option<Judged> {
+        let (lifetime, shared) = storable(request, status, fields, now_ms).ok()?;
+        let variant = Variant::of(request, fields)?;
         let freshness = Freshness::of(lifetime, fields, self.asked_ms, now_ms);
-        Ok(Judged { variant, shared, freshness })
+        Some(Judged { variant, shared, freshness })
     }
 
-    fn is_too_large(&self, length: Option<u64>) -> bool {
-        length.is_some_and(|length| length > self.cache.largest())
+    fn selectors(&self) -> Vec<Field<'_>> {
+        self.selectors.iter().map(|(name, value)| (name.as_bytes(), &value[..])).collect()
     }
 
-    fn begin(&mut self, response: &Response<'_>, judged: Judged) {
-        let usage = self.former.as_ref().map_or_else(Arc::default, |it| Arc::clone(&it.usage));
-        let object = Object::new(response.status, response.reason, response.fields, judged, usage);
-        let room = response.length.unwrap_or(0);
-        let body = Vec::with_capacity(usize::try_from(room).unwrap_or(0));
-        self.building = Some(Building { object, body, length: response.length });
+    fn answer(&self, opened: &Opened, outcome: Outcome, now_ms: u64) -> Option<Answer> {
+        let selection = opened.object.select(&self.selectors(), self.head_only)?;
+        opened.object.answer(opened.file.as_ref(), selection, outcome, now_ms)
     }
 
-    /// The response that is stored is good for some more time, if the app says so now.
-    fn still_good(&mut self, request: &[Field<'_>], response: &Response<'_>, now_ms: u64) {
-        let Some(former) = self.former.take() else { return };
-        let fields = former.fields_with(response.fields);
-        match self.judge(request, former.status(), &fields, now_ms) {
-            Ok(judged) => {
-                let object = Arc::new(former.refreshed(response.fields, judged));
-                self.cache.store.put(&self.key, object, self.epoch);
+    /// Starts to store a cacheable response. Returns the client's view of it.
+    fn store(
+        &mut self,
+        request: &[Field<'_>],
+        response: &Response<'_>,
+        judged: Judged,
+        now_ms: u64,
+    ) -> Option<Answer> {
+        let mut usage = Arc::default();
+        if let Purpose::Revalidate(stale) = &self.purpose {
+            usage = Arc::clone(&stale.object.usage);
+            // Otherwise it is served until its successor is complete, as far as it may be.
+            if response.status == 206 || judged.variant != stale.object.variant {
+                self.cache.store.supersede(&self.key, &stale.object.variant);
             }
-            Err(_) => self.cache.store.pass(&self.key),
         }
+        let (response, part) = match response.status {
+            // A response to `If-Range` may omit the fields that the client already has.
+            206 if has(request, "if-range") => return None,
+            206 => {
+                let part = Part::of(response)?;
+                let length = Some(part.range.end - part.range.start);
+                let is_complete = length == Some(part.total);
+                let response = Response { status: 200, reason: b"OK", length, ..*response };
+                (response, Some(part).filter(|_| !is_complete))
+            }
+            _ => (*response, None),
+        };
+        let content = Content::Live(LiveBody::new(response.length, Mode::Memory));
+        let object = Object { part, usage, ..Object::new(&response, judged, content, now_ms) };
+        let opened = Opened { object: Arc::new(object), file: None };
+        let answer = match self.answer(&opened, Outcome::Stored, now_ms) {
+            Some(answer) => answer,
+            None if opened.object.part.is_some() => return None,
+            // The app ignored a range that the fill cannot provide soon.
+            None => {
+                let whole = opened.object.select(&[], false)?;
+                opened.object.answer(None, whole, Outcome::Stored, now_ms)?
+            }
+        };
+        let incoming = Incoming::store(&self.cache, &self.key, &opened.object, self.epoch, now_ms);
+        self.incoming = Some(incoming?);
+        Some(answer)
+    }
+
+    /// Extracts the client's range from a response that was widened but cannot be stored.
+    fn relay(&mut self, response: &Response<'_>, now_ms: u64) -> Option<Answer> {
+        if !matches!(self.purpose, Purpose::Widen)
+            || response.status != 200
+            || response.length.is_none()
+        {
+            return None;
+        }
+        let live = LiveBody::new(response.length, Mode::Relay);
+        let content = Content::Live(Arc::clone(&live));
+        let object = Arc::new(Object::new(response, Judged::unstored(), content, now_ms));
+        let opened = Opened { object, file: None };
+        let answer = self.answer(&opened, Outcome::Forwarded, now_ms)?;
+        self.incoming = Some(Incoming::relay(&self.cache, &self.key, opened.object, live));
+        Some(answer)
+    }
+
+    /// Handles a 304 to the cache's own conditions (RFC 9111, 4.3.4).
+    fn revalidated(
+        &self,
+        request: &[Field<'_>],
+        response: &Response<'_>,
+        now_ms: u64,
+    ) -> Option<Answer> {
+        let Purpose::Revalidate(stale) = &self.purpose else { return None };
+        let fields = stale.object.fields_with(response.fields);
+        let judged = self.judge(request, stale.object.status(), &fields, now_ms);
+        let is_storable = judged.is_some();
+        let judged = judged.unwrap_or_else(Judged::unstored);
+        let object = Arc::new(stale.object.refreshed(&fields, judged, now_ms));
+        if is_storable {
+            self.cache.store.refresh(&self.key, Arc::clone(&object), self.epoch);
+        } else {
+            self.refuse(request);
+        }
+        let opened = Opened { object, file: stale.file.clone() };
+        self.answer(&opened, Outcome::Revalidated, now_ms)
+    }
+
+    /// Ready when [`Fill::data`] may be called. It waits for the disk, never for a client, unless
+    /// the body turned out not to be storable.
+    pub fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        self.incoming.as_ref().map_or(Poll::Ready(()), |incoming| incoming.poll_ready(cx))
     }
 
     /// Takes more of the body. False when no more is wanted.
     pub fn data(&mut self, data: &[u8]) -> bool {
-        let Some(building) = &mut self.building else { return false };
-        let length = (building.body.len() + data.len()) as u64;
-        if length > self.cache.largest() {
-            self.give_up();
-            return false;
-        }
-        if !self.cache.may_fill(data.len()) {
-            self.drop_body();
-            self.turn = None;
-            return false;
-        }
-        building.body.extend_from_slice(data);
-        true
+        self.incoming.as_mut().is_some_and(|incoming| incoming.push(data))
     }
 
     /// The body is complete: it is stored.
-    pub fn end(mut self, now_ms: u64) {
-        let Some(mut building) = self.building.take() else { return };
-        let length = building.body.len();
-        self.cache.filled(length);
-        if building.length.is_some_and(|said| said != length as u64) {
-            return;
+    pub fn end(self, now_ms: u64) {
+        if let Some(incoming) = self.incoming {
+            incoming.finish(now_ms);
         }
-        building.body.shrink_to_fit();
-        building.object.body = building.body.into();
-        building.object.usage.fetched(length, now_ms);
-        add(&self.cache.totals.fetched_bytes, length as u64);
-        self.cache.store.put(&self.key, Arc::new(building.object), self.epoch);
     }
 
-    /// There is no response to be had now: what is stored covers for it where that is allowed.
-    pub fn fail(&mut self, now_ms: u64) {
-        if let Some(former) = &self.former {
-            former.failed_ms.store(now_ms, Relaxed);
-        }
+    /// Reports that the app has failed. Returns the stale response, if it may be served instead.
+    pub fn fail(&mut self, now_ms: u64) -> Option<Answer> {
+        let Purpose::Revalidate(stale) = &self.purpose else { return None };
+        stale.object.failed_ms.store(now_ms, Relaxed);
         self.turn = None;
-    }
-
-    /// Responses of this URL are not kept: nobody waits for them.
-    fn give_up(&mut self) {
-        self.drop_body();
-        self.cache.store.pass(&self.key);
-        self.turn = None;
-    }
-
-    fn drop_body(&mut self) {
-        if let Some(building) = self.building.take() {
-            self.cache.filled(building.body.len());
+        let is_purged = self.cache.store.epoch() != self.epoch
+            && !self.cache.store.holds(&self.key, &stale.object);
+        if is_purged || stale.object.freshness().good_for(now_ms) == Use::Never {
+            return None;
         }
-    }
-}
-
-impl Drop for Fill {
-    fn drop(&mut self) {
-        self.drop_body();
+        self.answer(stale, Outcome::Hit, now_ms)
     }
 }

@@ -1,6 +1,9 @@
 //! How old a stored response is, and what that makes it good for (RFC 9111, 4.2).
 
-use crate::fields::{Field, date_ms, only};
+use crate::date::date_ms;
+use crate::directives::FOREVER;
+use crate::encoding::{Decoder, Encoder};
+use crate::fields::{Field, elements, only};
 use crate::storable::Lifetime;
 
 /// What a response is good for at some moment.
@@ -26,8 +29,7 @@ impl Freshness {
     pub fn of(lifetime: Lifetime, response: &[Field<'_>], asked_ms: u64, now_ms: u64) -> Freshness {
         let since_date =
             only(response, "date").and_then(date_ms).map_or(0, |date| now_ms.saturating_sub(date));
-        let age = only(response, "age").and_then(|age| std::str::from_utf8(age).ok()?.parse().ok());
-        let told = age.map_or(0, |age: u32| u64::from(age) * 1000);
+        let told = age_s(response).unwrap_or(0) * 1000;
         let by_age = told + now_ms.saturating_sub(asked_ms);
         // Without either it is as old as its way here, which was short.
         let age_ms = if told == 0 { since_date } else { by_age.max(since_date) };
@@ -38,6 +40,17 @@ impl Freshness {
     pub fn always_new(fresh_s: u64) -> Freshness {
         let lifetime = Lifetime { fresh_s, revalidate_s: 0, errors_s: 0 };
         Freshness { made_ms: u64::MAX, lifetime }
+    }
+
+    pub fn encode(&self, out: &mut Encoder) {
+        let Lifetime { fresh_s, revalidate_s, errors_s } = self.lifetime;
+        [self.made_ms, fresh_s, revalidate_s, errors_s].into_iter().for_each(|it| out.number(it));
+    }
+
+    pub fn decode(input: &mut Decoder<'_>) -> Option<Freshness> {
+        let (made_ms, fresh_s) = (input.number()?, input.number()?);
+        let (revalidate_s, errors_s) = (input.number()?, input.number()?);
+        Some(Freshness { made_ms, lifetime: Lifetime { fresh_s, revalidate_s, errors_s } })
     }
 
     pub fn age_s(&self, now_ms: u64) -> u64 {
@@ -62,6 +75,12 @@ impl Freshness {
             Use::Never
         }
     }
+}
+
+/// Parses `Age`. The first member of a list counts, and an invalid one is ignored (RFC 9111, 5.1).
+fn age_s(response: &[Field<'_>]) -> Option<u64> {
+    let age = elements(response, "age").next().filter(|age| age.iter().all(u8::is_ascii_digit))?;
+    Some(std::str::from_utf8(age).ok()?.parse().unwrap_or(FOREVER).min(FOREVER))
 }
 
 #[cfg(test)]
@@ -96,6 +115,20 @@ mod tests {
         assert_eq!(aged.age_s(NOW), 52);
         let by_date = Freshness::of(LIFETIME, &[(b"date", DATE)], NOW + 39_000, NOW + 40_000);
         assert_eq!(by_date.age_s(NOW + 40_000), 40);
+    }
+
+    #[test]
+    fn the_first_age_counts_and_an_invalid_one_is_ignored() {
+        for (age, expected) in [
+            ("7200, 0", Some(7200)),
+            ("0, 7200", Some(0)),
+            ("99999999999999999999999", Some(FOREVER)),
+            ("-7200", None),
+            ("7200.0", None),
+            ("abc", None),
+        ] {
+            assert_eq!(age_s(&[(b"age", age.as_bytes()), (b"age", b"5")]), expected, "{age}");
+        }
     }
 
     #[test]

@@ -1,15 +1,22 @@
 //! A stored response, and how it is given out.
 
-use std::io::Write;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 
-use crate::conditional::{Validators, Wanted, wanted};
-use crate::fields::{Field, elements, only, values};
+use crate::body::{Body, Reader, Source};
+use crate::conditional::{Part, Validators, Wanted};
+use crate::disk::{DiskBody, DiskFile};
+use crate::encoding::{Decoder, Encoder};
+use crate::fields::{Field, elements, has, values};
+use crate::fill::Response;
 use crate::freshness::Freshness;
+use crate::head::Head;
+pub use crate::head::Outcome;
+use crate::live::LiveBody;
 use crate::statistics::Usage;
 use crate::vary::Variant;
 
@@ -17,33 +24,31 @@ use crate::vary::Variant;
 const MAX_TAGS: usize = 64;
 
 /// What is sent: a whole head of HTTP/1.1, and the body behind it.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Debug)]
 pub struct Answer {
     pub head: Vec<u8>,
-    pub body: Bytes,
+    pub body: Body,
 }
 
-/// The head of something that is given out, whole or in parts.
-#[derive(Debug)]
-pub struct Head {
-    status: u16,
-    reason: Box<[u8]>,
-    /// Lines of the head. The first `of_304` bytes go with a 304 as well.
-    lines: Box<[u8]>,
-    of_304: usize,
-    etag: Option<Box<[u8]>>,
-    last_modified: Option<Box<[u8]>>,
-    freshness: Freshness,
+/// Where the body of a stored response is.
+#[derive(Clone, Debug)]
+pub enum Content {
+    Memory(Bytes),
+    Disk(Arc<DiskBody>),
+    /// It is still arriving.
+    Live(Arc<LiveBody>),
 }
 
 #[derive(Debug)]
 pub struct Object {
-    head: Head,
+    pub head: Head,
     pub tags: Box<[Box<[u8]>]>,
     pub variant: Variant,
     /// It is for those too who tell who they are.
     pub shared: bool,
-    pub body: Bytes,
+    pub content: Content,
+    /// Set if the content is only a part of the complete body.
+    pub part: Option<Part>,
     pub usage: Arc<Usage>,
     /// When there was last no new one to be had; zero for never.
     pub failed_ms: AtomicU64,
@@ -57,129 +62,77 @@ pub struct Judged {
     pub freshness: Freshness,
 }
 
-impl Head {
-    /// That of a file, which is as good as new for so long.
-    pub fn of_file(fields: &[Field<'_>], fresh_s: u64) -> Head {
-        Head::new(200, b"OK", fields, Freshness::always_new(fresh_s))
+impl Judged {
+    /// For a response that goes to one client and is not stored.
+    pub fn unstored() -> Judged {
+        Judged { variant: Variant::default(), shared: false, freshness: Freshness::always_new(0) }
     }
+}
 
-    /// `fields` are those of the response.
-    fn new(status: u16, reason: &[u8], fields: &[Field<'_>], freshness: Freshness) -> Head {
-        let listed: Vec<&[u8]> = elements(fields, "connection").collect();
-        let stays = |field: &&Field<'_>| {
-            !is_for_one_connection(field.0)
-                && !listed.iter().any(|name| name.eq_ignore_ascii_case(field.0))
-        };
-        let (with_304, others): (Vec<_>, Vec<_>) =
-            fields.iter().filter(stays).partition(|field| goes_with_304(field.0));
-        let mut lines = Vec::new();
-        let mut of_304 = 0;
-        for (fields, short) in [(with_304, true), (others, false)] {
-            for (name, value) in fields {
-                for part in [name, &b": "[..], value, b"\r\n"] {
-                    lines.extend_from_slice(part);
-                }
-            }
-            if short {
-                of_304 = lines.len();
-            }
-        }
-        let copy = |name: &str| only(fields, name).map(Box::from);
-        Head {
-            status,
-            reason: reason.into(),
-            lines: lines.into(),
-            of_304,
-            etag: copy("etag"),
-            last_modified: copy("last-modified"),
-            freshness,
-        }
-    }
+/// What one request gets of a stored response.
+pub struct Selection {
+    wanted: Wanted,
+    /// Offsets in the content. The end is `u64::MAX` while its length is unknown.
+    pub bytes: Range<u64>,
+}
 
-    pub fn validators(&self) -> Validators<'_> {
-        Validators { etag: self.etag.as_deref(), last_modified: self.last_modified.as_deref() }
-    }
-
-    /// The head that a request for it gets, and which of `length` bytes follow.
-    pub fn respond(
-        &self,
-        request: &[Field<'_>],
-        head_only: bool,
-        length: usize,
-        now_ms: u64,
-    ) -> (Vec<u8>, Range<usize>) {
-        let mut wanted = match self.status {
-            200 => wanted(request, self.validators(), length),
-            _ => Wanted::Whole,
-        };
-        if head_only && wanted != Wanted::NotModified {
-            wanted = Wanted::Whole;
-        }
-        let all = &self.lines[..];
-        let (status, lines, range) = match wanted {
-            Wanted::Whole => (self.status, all, 0..length),
-            Wanted::NotModified => (304, &all[..self.of_304], 0..0),
-            Wanted::Part(range) => (206, all, range),
-            Wanted::NoSuchPart => (416, &[][..], 0..0),
-        };
-        let head = self.write(status, lines, &range, length, now_ms);
-        (head, if head_only { 0..0 } else { range })
-    }
-
-    fn write(
-        &self,
-        status: u16,
-        lines: &[u8],
-        range: &Range<usize>,
-        total: usize,
-        now_ms: u64,
-    ) -> Vec<u8> {
-        let mut head = Vec::with_capacity(lines.len() + 192);
-        let reason: &[u8] = match status {
-            206 => b"Partial Content",
-            304 => b"Not Modified",
-            416 => b"Range Not Satisfiable",
-            _ => &self.reason,
-        };
-        let (age, left) = (self.freshness.age_s(now_ms), self.freshness.ttl_s(now_ms));
-        // Writing to memory does not fail.
-        let _ = write!(head, "HTTP/1.1 {status} ");
-        head.extend_from_slice(reason);
-        head.extend_from_slice(b"\r\n");
-        head.extend_from_slice(lines);
-        let _ = write!(head, "age: {age}\r\ncache-status: rung; hit; ttl={left}\r\n");
-        if status == 206 {
-            let last = range.end.saturating_sub(1);
-            let _ = write!(head, "content-range: bytes {}-{last}/{total}\r\n", range.start);
-        } else if status == 416 {
-            let _ = write!(head, "content-range: bytes */{total}\r\n");
-        }
-        if !matches!(status, 204 | 304) {
-            let _ = write!(head, "content-length: {}\r\n", range.len());
-        }
-        head.extend_from_slice(b"\r\n");
-        head
+impl Selection {
+    /// Zero if it is unknown.
+    pub fn known_length(&self) -> u64 {
+        if self.bytes.end == u64::MAX { 0 } else { self.bytes.end - self.bytes.start }
     }
 }
 
 impl Object {
-    /// `fields` are those of the response.
-    pub fn new(
-        status: u16,
-        reason: &[u8],
-        fields: &[Field<'_>],
-        judged: Judged,
-        usage: Arc<Usage>,
+    pub fn new(response: &Response<'_>, judged: Judged, content: Content, now_ms: u64) -> Object {
+        let (date, dated);
+        let mut fields = response.fields;
+        // RFC 9110, 6.6.1
+        if !has(fields, "date") {
+            date = httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_millis(now_ms));
+            dated = [fields, &[(b"date", date.as_bytes())]].concat();
+            fields = &dated;
+        }
+        let head = Head::new(response.status, response.reason, fields, judged.freshness);
+        Object::from_parts(head, tags(fields), judged.variant, judged.shared, content)
+    }
+
+    fn from_parts(
+        head: Head,
+        tags: Box<[Box<[u8]>]>,
+        variant: Variant,
+        shared: bool,
+        content: Content,
     ) -> Object {
+        let (usage, failed_ms) = (Arc::default(), AtomicU64::new(0));
+        Object { head, tags, variant, shared, content, part: None, usage, failed_ms }
+    }
+
+    /// The same response in another tier.
+    pub fn with_content(&self, content: Content) -> Object {
         Object {
-            head: Head::new(status, reason, fields, judged.freshness),
-            tags: tags(fields),
-            variant: judged.variant,
-            shared: judged.shared,
-            body: Bytes::new(),
-            usage,
+            head: self.head.clone(),
+            tags: self.tags.clone(),
+            variant: self.variant.clone(),
+            shared: self.shared,
+            content,
+            part: self.part.clone(),
+            usage: Arc::clone(&self.usage),
             failed_ms: AtomicU64::new(0),
         }
+    }
+
+    /// Encodes everything but the content of a complete response.
+    pub fn encode(&self, out: &mut Encoder) {
+        self.head.encode(out);
+        self.variant.encode(out);
+        out.number(u64::from(self.shared));
+    }
+
+    pub fn decode(input: &mut Decoder<'_>, content: Content) -> Option<Object> {
+        let (head, variant) = (Head::decode(input)?, Variant::decode(input)?);
+        let tags = tags(&head.fields());
+        Some(Object::from_parts(head, tags, variant, input.number()? == 1, content))
     }
 
     pub fn status(&self) -> u16 {
@@ -194,80 +147,128 @@ impl Object {
         self.head.validators()
     }
 
-    /// The same response after a 304 to a question about it (RFC 9111, 4.3.4): what that
-    /// says replaces what was said.
-    pub fn refreshed(&self, news: &[Field<'_>], judged: Judged) -> Object {
-        let own = lines(&self.head.lines);
-        let told = |field: &&Field<'_>| values_differ(field.0, news);
-        let mut fields: Vec<Field<'_>> = own.iter().filter(told).copied().collect();
-        fields.extend(news.iter().filter(|field| !field.0.eq_ignore_ascii_case(b"content-length")));
-        let usage = Arc::clone(&self.usage);
-        let mut object = Object::new(self.head.status, &self.head.reason, &fields, judged, usage);
-        object.body = self.body.clone();
-        object
+    pub fn disk_body(&self) -> Option<&Arc<DiskBody>> {
+        if let Content::Disk(body) = &self.content { Some(body) } else { None }
     }
 
-    /// What its fields are now, with those of a 304 over them.
-    pub fn fields_with<'a>(&'a self, news: &[Field<'a>]) -> Vec<Field<'a>> {
-        let own = lines(&self.head.lines).into_iter().filter(|field| values_differ(field.0, news));
-        own.chain(news.iter().copied()).collect()
+    pub fn disk_id(&self) -> Option<u64> {
+        self.disk_body().map(|body| body.id)
+    }
+
+    /// Its fields, updated by those of a 304 (RFC 9111, 3.2). The fields that identify the stored
+    /// bytes do not change.
+    pub fn fields_with<'a>(&'a self, update: &[Field<'a>]) -> Vec<Field<'a>> {
+        let is = |field: &Field<'_>, name: &[u8]| field.0.eq_ignore_ascii_case(name);
+        let updates = |field: &&Field<'a>| !is(field, b"content-encoding") && !is(field, b"etag");
+        let update: Vec<Field<'a>> = update.iter().filter(updates).copied().collect();
+        let mut fields = self.head.fields();
+        // The old date would make it look old.
+        fields.retain(|own| !is(own, b"date") && !update.iter().any(|new| is(new, own.0)));
+        fields.extend(update);
+        fields
+    }
+
+    /// The same content with the `fields` that [`Object::fields_with`] returned.
+    pub fn refreshed(&self, fields: &[Field<'_>], judged: Judged, now_ms: u64) -> Object {
+        let Head { status, reason, .. } = &self.head;
+        let response = Response { status: *status, reason, fields, length: None };
+        let usage = Arc::clone(&self.usage);
+        Object { usage, ..Object::new(&response, judged, self.content.clone(), now_ms) }
+    }
+
+    /// The approximate memory of everything but the body.
+    pub fn head_weight(&self) -> u64 {
+        self.head.len() as u64 + 512
     }
 
     /// Bytes of memory that it takes, about.
     pub fn weight(&self) -> u64 {
-        (self.body.len() + self.head.lines.len() + 512) as u64
+        self.head_weight()
+            + match &self.content {
+                Content::Memory(body) => body.len() as u64,
+                // Its checksums.
+                Content::Disk(body) => body.length >> 15,
+                Content::Live(_) => 0,
+            }
     }
 
-    /// What a request for it gets.
-    pub fn answer(&self, request: &[Field<'_>], head_only: bool, now_ms: u64) -> Answer {
-        let (head, range) = self.head.respond(request, head_only, self.body.len(), now_ms);
-        Answer { head, body: self.body.slice(range) }
+    /// The approximate size in either tier.
+    pub fn size(&self) -> u64 {
+        self.head_weight() + self.content_length().unwrap_or(0)
     }
-}
 
-/// Whether `news` is silent about a field.
-fn values_differ(name: &[u8], news: &[Field<'_>]) -> bool {
-    !news.iter().any(|field| field.0.eq_ignore_ascii_case(name))
-}
-
-/// The fields in lines that [`Object::new`] wrote.
-fn lines(lines: &[u8]) -> Vec<Field<'_>> {
-    let mut fields = Vec::new();
-    for line in lines.split(|byte| *byte == b'\n') {
-        let line = line.strip_suffix(b"\r").unwrap_or(line);
-        if let Some(colon) = line.iter().position(|byte| *byte == b':') {
-            fields.push((&line[..colon], line[colon + 1..].trim_ascii()));
+    fn content_length(&self) -> Option<u64> {
+        match &self.content {
+            Content::Memory(body) => Some(body.len() as u64),
+            Content::Disk(body) => Some(body.length),
+            Content::Live(body) => body.length,
         }
     }
-    fields
+
+    /// The length of the complete body.
+    fn total(&self) -> Option<u64> {
+        self.part.as_ref().map(|part| part.total).or_else(|| self.content_length())
+    }
+
+    /// Whether the content at `offset` is here or will be soon.
+    pub fn is_available_soon(&self, offset: u64) -> bool {
+        !matches!(&self.content, Content::Live(body) if !body.arrives_soon(offset))
+    }
+
+    /// The first byte of the complete body that a range request wants.
+    pub fn range_start(&self, request: &[Field<'_>]) -> Option<u64> {
+        match self.head.wanted(request, false, self.total()? as usize) {
+            Wanted::Part(range) => Some(range.start as u64),
+            _ => None,
+        }
+    }
+
+    /// Evaluates a request's range and conditions. Returns `None` if the content lacks the bytes
+    /// that it wants, or will not have them soon.
+    pub fn select(&self, request: &[Field<'_>], head_only: bool) -> Option<Selection> {
+        let total = self.total();
+        let wanted = self.head.wanted(request, head_only, total.unwrap_or(u64::MAX) as usize);
+        let bytes = match (&wanted, &self.part) {
+            (Wanted::Part(_) | Wanted::NoSuchPart, _) if total.is_none() => return None,
+            (Wanted::Part(range), None) => range.start as u64..range.end as u64,
+            (Wanted::Part(range), Some(Part { range: held, .. })) => {
+                let start = (range.start as u64).checked_sub(held.start)?;
+                (range.end as u64 <= held.end).then(|| start..start + range.len() as u64)?
+            }
+            (_, Some(_)) => return None,
+            (Wanted::Whole, None) if !head_only => 0..total.unwrap_or(u64::MAX),
+            _ => 0..0,
+        };
+        self.is_available_soon(bytes.start).then_some(Selection { wanted, bytes })
+    }
+
+    /// `file` is needed if the content is on disk. Returns `None` if the content is a fill that
+    /// takes no more readers.
+    pub fn answer(
+        &self,
+        file: Option<&DiskFile>,
+        selection: Selection,
+        outcome: Outcome,
+        now_ms: u64,
+    ) -> Option<Answer> {
+        let Selection { wanted, bytes } = selection;
+        let body = match &self.content {
+            _ if bytes.is_empty() => Body::Memory(Bytes::new()),
+            Content::Memory(body) => {
+                Body::Memory(body.slice(bytes.start as usize..bytes.end as usize))
+            }
+            Content::Disk(_) => file?.read(bytes),
+            Content::Live(body) => Body::Stream(Reader(Source::Live(body.reader(bytes)?))),
+        };
+        Some(Answer { head: self.head.write(&wanted, self.total(), outcome, now_ms), body })
+    }
 }
 
-/// Fields that are not kept: those of one connection (RFC 9111, 3.1), and those that are
-/// written anew with each answer.
-fn is_for_one_connection(name: &[u8]) -> bool {
-    [
-        "connection",
-        "keep-alive",
-        "proxy-authenticate",
-        "proxy-authentication-info",
-        "proxy-connection",
-        "te",
-        "trailer",
-        "transfer-encoding",
-        "upgrade",
-        "content-length",
-        "age",
-        "cache-status",
-    ]
-    .iter()
-    .any(|known| name.eq_ignore_ascii_case(known.as_bytes()))
-}
-
-/// What a client needs to hear again (RFC 9110, 15.4.5). Of the rest it has a copy.
-fn goes_with_304(name: &[u8]) -> bool {
-    !name.get(..8).is_some_and(|start| start.eq_ignore_ascii_case(b"content-"))
-        || name.eq_ignore_ascii_case(b"content-location")
-        || name.eq_ignore_ascii_case(b"content-security-policy")
+/// A stored response that is ready to be served.
+pub struct Opened {
+    pub object: Arc<Object>,
+    /// Set if its content is on disk.
+    pub file: Option<DiskFile>,
 }
 
 /// `Surrogate-Key` separates tags by blanks, `Cache-Tag` by commas.

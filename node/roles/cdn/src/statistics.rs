@@ -12,17 +12,21 @@ pub struct Usage {
 }
 
 impl Usage {
-    pub fn hit(&self, bytes: usize, now_ms: u64) {
+    pub fn hit(&self, bytes: u64, now_ms: u64) {
         self.hits.fetch_add(1, Relaxed);
-        self.saved.fetch_add(bytes as u64, Relaxed);
+        self.saved.fetch_add(bytes, Relaxed);
         // A cache line that all threads write costs more than all else here.
         if now_ms.saturating_sub(self.used_ms.load(Relaxed)) >= 1000 {
             self.used_ms.store(now_ms, Relaxed);
         }
     }
 
-    pub fn fetched(&self, bytes: usize, now_ms: u64) {
-        self.fetched.fetch_add(bytes as u64, Relaxed);
+    pub fn hits(&self) -> u64 {
+        self.hits.load(Relaxed)
+    }
+
+    pub fn fetched(&self, bytes: u64, now_ms: u64) {
+        self.fetched.fetch_add(bytes, Relaxed);
         self.used_ms.store(now_ms, Relaxed);
     }
 
@@ -73,14 +77,23 @@ pub struct Counts {
     pub waited: u64,
     pub saved_bytes: u64,
     pub fetched_bytes: u64,
-    /// What is stored now.
+    /// What is in memory now.
     pub stored_bytes: u64,
     pub stored: u64,
+    /// Hits that were served from a file.
+    pub disk_hits: u64,
+    /// Responses on disk, their size, and its current limit.
+    pub disk_stored: u64,
+    pub disk_bytes: u64,
+    pub disk_limit_bytes: u64,
+    /// Files that were damaged or could not be written.
+    pub disk_errors: u64,
 }
 
 #[derive(Debug, Default)]
 pub struct Totals {
     pub hits: AtomicU64,
+    pub disk_hits: AtomicU64,
     pub stale: AtomicU64,
     pub misses: AtomicU64,
     pub passed: AtomicU64,
@@ -102,6 +115,8 @@ impl Totals {
             fetched_bytes: get(&self.fetched_bytes),
             stored_bytes,
             stored,
+            disk_hits: get(&self.disk_hits),
+            ..Counts::default()
         }
     }
 }

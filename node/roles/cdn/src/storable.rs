@@ -1,7 +1,8 @@
 //! Whether a response may be given to others than the one who asked (RFC 9111, 3).
 
+use crate::date::date_ms;
 use crate::directives::Directives;
-use crate::fields::{Field, date_ms, has, only};
+use crate::fields::{Field, has, only};
 
 /// How long a response without a word about it covers for an app that does not answer.
 const ERRORS_S: u64 = 3600;
@@ -42,7 +43,8 @@ pub fn storable(
     if directives.private || has(response, "set-cookie") {
         return Err(Refusal::Personal);
     }
-    if directives.no_store || directives.no_cache || !understood(status) {
+    let is_unknown = directives.must_understand && !is_understood(status);
+    if directives.no_store || directives.no_cache || is_unknown || is_specific_to_request(status) {
         return Err(Refusal::Passing);
     }
     // Said for shared caches, so meant for everybody.
@@ -58,7 +60,7 @@ pub fn storable(
             Lifetime { fresh_s, revalidate_s: 0, errors_s: 0 }
         }
         _ => {
-            let silent = if directives.s_maxage.is_some() { 0 } else { ERRORS_S };
+            let silent = if directives.s_maxage.is_some() || status >= 500 { 0 } else { ERRORS_S };
             Lifetime {
                 fresh_s,
                 revalidate_s: directives.stale_while_revalidate.unwrap_or(0),
@@ -72,9 +74,16 @@ pub fn storable(
     Ok((lifetime, shared))
 }
 
-/// Final statuses whose meaning for a cache is known here. Errors of a server pass.
-fn understood(status: u16) -> bool {
-    matches!(status, 200 | 203 | 204 | 300 | 301 | 302 | 303 | 307 | 308 | 404 | 405 | 410 | 414)
+/// Whether a status describes the request or its sender rather than the resource. Caching it would
+/// let one client deny the resource to all others.
+pub fn is_specific_to_request(status: u16) -> bool {
+    matches!(status, ..200 | 304 | 401 | 403 | 406..=408 | 411..=413 | 415..=417 | 421 | 425 | 426)
+        || matches!(status, 428 | 429 | 431 | 511)
+}
+
+/// Whether RFC 9110 defines the status.
+fn is_understood(status: u16) -> bool {
+    matches!(status, 200..=206 | 300..=305 | 307 | 308 | 400..=417 | 421 | 422 | 426 | 500..=505)
 }
 
 /// `Expires` against the date of the response. A date that cannot be read is in the past.
@@ -165,11 +174,17 @@ mod tests {
     }
 
     #[test]
-    fn errors_and_parts_are_not_kept() {
+    fn any_status_with_explicit_freshness_is_stored_unless_it_is_about_the_request() {
         let fields: [Field<'_>; 1] = [(b"cache-control", b"public, max-age=60")];
-        for status in [100, 201, 206, 304, 400, 401, 403, 429, 500, 502, 503, 504] {
+        for status in [100, 304, 401, 403, 412, 416, 429, 431] {
             assert_eq!(storable(&[], status, &fields, NOW), Err(Refusal::Passing), "{status}");
         }
-        assert!(storable(&[], 404, &fields, NOW).is_ok());
+        for status in [201, 299, 400, 404, 451, 500, 503, 599] {
+            assert!(storable(&[], status, &fields, NOW).is_ok(), "{status}");
+            assert!(storable(&[], status, &[], NOW).is_err(), "{status}");
+        }
+        let strict: [Field<'_>; 1] = [(b"cache-control", b"max-age=60, must-understand")];
+        assert!(storable(&[], 200, &strict, NOW).is_ok());
+        assert!(storable(&[], 599, &strict, NOW).is_err());
     }
 }

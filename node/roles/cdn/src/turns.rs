@@ -1,7 +1,9 @@
 //! One fetch for many who miss the same.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
@@ -9,15 +11,67 @@ use tokio::sync::watch;
 #[derive(Debug, Default)]
 pub struct Turns(Mutex<HashMap<Box<[u8]>, watch::Receiver<()>>>);
 
-/// Another request's turn.
+/// Something that a request waits for, usually another request's turn, and a deadline.
 #[derive(Debug)]
-pub struct Turn(watch::Receiver<()>);
+pub struct Turn(watch::Receiver<()>, Option<Instant>);
 
 impl Turn {
+    /// A turn that is already over.
+    pub(crate) fn ready() -> Turn {
+        Turn(watch::channel(()).1, None)
+    }
+
+    /// Runs `work` in the blocking pool. The turn is over when it returns.
+    pub(crate) fn of_blocking(work: impl FnOnce() + Send + 'static) -> Turn {
+        let (sender, receiver) = watch::channel(());
+        tokio::task::spawn_blocking(move || {
+            work();
+            drop(sender);
+        });
+        Turn(receiver, None)
+    }
+
     /// Returns when it is over, however it went.
     pub async fn over(mut self) {
-        // The sender says nothing; it goes.
-        let _ = self.0.changed().await;
+        match self.1 {
+            Some(deadline) => {
+                drop(tokio::time::timeout_at(deadline.into(), self.0.changed()).await)
+            }
+            None => drop(self.0.changed().await),
+        }
+    }
+}
+
+/// A condition that becomes true once. Requests wait for it only until a deadline.
+#[derive(Debug)]
+pub struct Gate {
+    is_open: AtomicBool,
+    opened: watch::Sender<()>,
+    deadline: Instant,
+}
+
+impl Gate {
+    pub fn new(timeout: Duration) -> Gate {
+        let (is_open, opened) = (AtomicBool::new(false), watch::Sender::new(()));
+        Gate { is_open, opened, deadline: Instant::now() + timeout }
+    }
+
+    pub fn is_open(&self) -> bool {
+        self.is_open.load(Ordering::SeqCst)
+    }
+
+    pub fn open(&self) {
+        self.is_open.store(true, Ordering::SeqCst);
+        self.opened.send_replace(());
+    }
+
+    /// Returns `None` after the deadline.
+    pub fn turn(&self) -> Option<Turn> {
+        let turn = Turn(self.opened.subscribe(), Some(self.deadline));
+        if self.is_open() {
+            return Some(Turn::ready());
+        }
+        (Instant::now() < self.deadline).then_some(turn)
     }
 }
 
@@ -34,7 +88,7 @@ impl Turns {
     pub fn take(self: &Arc<Self>, key: &[u8]) -> Result<Mine, Turn> {
         let mut running = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(other) = running.get(key) {
-            return Err(Turn(other.clone()));
+            return Err(Turn(other.clone(), None));
         }
         let (sender, receiver) = watch::channel(());
         running.insert(key.into(), receiver);

@@ -1,10 +1,16 @@
 //! Which requests a response is an answer to, beside those for the same URL (RFC 9111, 4.1).
 
-use crate::fields::{Field, elements, has, values};
+use crate::encoding::{Decoder, Encoder};
+use crate::fields::{Field, elements, has};
 
 /// A response that depends on more than this is not kept.
 const MAX_NAMES: usize = 8;
 const MAX_VALUE: usize = 256;
+/// The content codings that distinguish variants. Each is a bit of a set, which cache files store.
+const CODINGS: [&str; 7] = ["gzip", "br", "zstd", "deflate", "dcb", "dcz", "identity"];
+const IDENTITY: u8 = 1 << 6;
+/// The bit for `*`.
+const ANY: u8 = 1 << 7;
 
 /// What the request of a response said in the fields that the response depends on.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -31,6 +37,13 @@ impl Variant {
         if names.len() > MAX_NAMES {
             return None;
         }
+        // Unknown codings are not part of the key, so other clients might not accept them.
+        let is_accepted = |coding| coding_bit(coding) & codings(request) & !ANY != 0;
+        if names.iter().any(|name| &**name == "accept-encoding")
+            && !elements(response, "content-encoding").all(is_accepted)
+        {
+            return None;
+        }
         let mut said = Vec::with_capacity(names.len());
         for name in names {
             let value = said_of(request, &name);
@@ -44,45 +57,77 @@ impl Variant {
 
     /// Whether `request` says the same.
     pub fn matches(&self, request: &[Field<'_>]) -> bool {
-        self.0.iter().all(|(name, value)| said_of(request, name).as_deref() == value.as_deref())
+        self.0.iter().all(|(name, value)| match &**name {
+            // Most hits take this branch, which does not allocate.
+            "accept-encoding" => value.as_deref() == Some(&[codings(request)]),
+            _ => said_of(request, name).as_deref() == value.as_deref(),
+        })
+    }
+
+    pub fn encode(&self, out: &mut Encoder) {
+        out.number(self.0.len() as u64);
+        for (name, value) in &self.0 {
+            out.bytes(name.as_bytes());
+            out.number(u64::from(value.is_some()));
+            out.bytes(value.as_deref().unwrap_or_default());
+        }
+    }
+
+    pub fn decode(input: &mut Decoder<'_>) -> Option<Variant> {
+        let fields = (0..input.number()?).map(|_| {
+            let name = std::str::from_utf8(input.bytes()?).ok()?;
+            let (is_present, value) = (input.number()? != 0, input.bytes()?);
+            Some((name.into(), is_present.then(|| value.into())))
+        });
+        fields.collect::<Option<_>>().map(Variant)
     }
 }
 
-/// What a request says in one field, in a form that is the same where it means the same.
+/// Normalizes a request field: joins its lines, drops the spaces around commas, and ignores case
+/// where that has no meaning.
 fn said_of(request: &[Field<'_>], name: &str) -> Option<Vec<u8>> {
     if name == "accept-encoding" {
-        return Some(codings(request));
+        return Some(vec![codings(request)]);
     }
     if !has(request, name) {
         return None;
     }
-    let mut all = Vec::new();
-    for value in values(request, name) {
-        if !all.is_empty() {
-            all.push(b',');
-        }
-        all.extend_from_slice(value.trim_ascii());
+    let mut all = elements(request, name).collect::<Vec<_>>().join(&b","[..]);
+    if matches!(name, "accept-language" | "accept-charset") {
+        all.retain(|byte| !byte.is_ascii_whitespace());
+        all.make_ascii_lowercase();
     }
     Some(all)
 }
 
-/// The codings that a client takes, in one order. Browsers differ in how they say it, and
-/// each way would be stored by itself.
-fn codings(request: &[Field<'_>]) -> Vec<u8> {
-    let mut taken: Vec<Vec<u8>> = Vec::new();
+/// Zero for an unknown coding.
+fn coding_bit(coding: &[u8]) -> u8 {
+    let coding = if coding.eq_ignore_ascii_case(b"x-gzip") { b"gzip" } else { coding };
+    match CODINGS.iter().position(|known| coding.eq_ignore_ascii_case(known.as_bytes())) {
+        Some(position) => 1 << position,
+        None if coding == b"*" => ANY,
+        None => 0,
+    }
+}
+
+/// The set of known codings that a client accepts, regardless of order and weights.
+fn codings(request: &[Field<'_>]) -> u8 {
+    let (mut accepted, mut refused) = (0, 0);
     for element in elements(request, "accept-encoding") {
         let mut parts = element.split(|byte| *byte == b';').map(<[u8]>::trim_ascii);
-        let coding = parts.next().unwrap_or_default().to_ascii_lowercase();
-        let refused = parts.any(|part| {
+        let bit = coding_bit(parts.next().unwrap_or_default());
+        let is_refused = parts.any(|part| {
             let weight = part.strip_prefix(b"q=").or_else(|| part.strip_prefix(b"Q="));
             weight.is_some_and(|weight| weight.iter().all(|byte| b"0.".contains(byte)))
         });
-        let coding = if refused { [b"!", &coding[..]].concat() } else { coding };
-        taken.push(coding);
+        *(if is_refused { &mut refused } else { &mut accepted }) |= bit;
     }
-    taken.sort();
-    taken.dedup();
-    taken.join(&b","[..])
+    let implied = match (accepted & ANY, refused & ANY) {
+        (ANY, _) => u8::MAX,
+        (_, ANY) => 0,
+        _ => IDENTITY,
+    };
+    (accepted | implied) & !refused
 }
 
 #[cfg(test)]
@@ -110,9 +155,31 @@ mod tests {
         let kept = variant(&[(b"accept-encoding", b"gzip, deflate, br")], "accept-encoding");
         let kept = kept.unwrap();
         assert!(kept.matches(&[(b"accept-encoding", b"br,GZIP;q=0.5, deflate")]));
+        assert!(kept.matches(&[(b"accept-encoding", b"x-gzip, br, sdch, deflate, zstd;q=0")]));
         assert!(!kept.matches(&[(b"accept-encoding", b"gzip")]));
         assert!(!kept.matches(&[(b"accept-encoding", b"gzip;q=0, deflate, br")]));
         assert!(!kept.matches(&[]));
+    }
+
+    #[test]
+    fn a_coding_that_is_not_part_of_the_key_is_not_stored() {
+        let stored = |accepts: &'static [u8], coding: &'static [u8]| {
+            let response: [Field<'_>; 2] =
+                [(b"vary", b"Accept-Encoding"), (b"content-encoding", coding)];
+            Variant::of(&[(b"accept-encoding", accepts)], &response).is_some()
+        };
+        assert!(stored(b"gzip", b"gzip") && stored(b"*", b"br"));
+        assert!(!stored(b"sdch", b"sdch") && !stored(b"gzip", b"br") && !stored(b"*", b"sdch"));
+    }
+
+    #[test]
+    fn spaces_lines_and_the_case_of_languages_do_not_matter() {
+        let kept = variant(&[(b"accept-language", b"en-US, de;q=0.5")], "accept-language").unwrap();
+        assert!(
+            kept.matches(&[(b"accept-language", b"EN-us"), (b"accept-language", b"de; q=0.5")])
+        );
+        let kept = variant(&[(b"x", b"a,b")], "x").unwrap();
+        assert!(kept.matches(&[(b"x", b"a , b")]) && !kept.matches(&[(b"x", b"A,b")]));
     }
 
     #[test]

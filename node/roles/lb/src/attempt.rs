@@ -97,7 +97,7 @@ impl Forwarding<'_> {
             &mut self.session.response,
             &mut self.session.deadline,
         );
-        exchange.recorder = self.recorder.take();
+        exchange.recorder = self.recorder.take().map(|recorder| recorder.for_attempt(record));
         let result = poll_fn(|cx| exchange.poll(cx)).await;
         record.sent = exchange.sent;
         self.recorder = exchange.recorder.take();

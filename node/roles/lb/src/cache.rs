@@ -4,9 +4,11 @@
 use std::fmt::Debug;
 use std::fs::File;
 use std::future::Future;
+use std::io;
 use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 
 use bytes::Bytes;
 
@@ -26,18 +28,29 @@ pub struct Asked<'a> {
 }
 
 /// What a cache answers: a whole head of HTTP/1.1, and the body behind it.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct CachedResponse {
     pub head: Vec<u8>,
     pub body: CachedBody,
 }
 
 /// Where the body of a stored response is.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub enum CachedBody {
     Memory(Bytes),
     /// These bytes of a file, read as the client takes them.
     File(Arc<File>, Range<u64>),
+    /// A body that is not all there yet.
+    Stream(Box<dyn BodyStream>),
+}
+
+/// Yields a body piece by piece.
+pub trait BodyStream: Debug + Send {
+    /// Returns the next piece, which must not be a stream, or `None` at the end of the body.
+    ///
+    /// # Errors
+    /// When the rest of the body is lost. The response is then aborted.
+    fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Option<CachedBody>>>;
 }
 
 /// Ends when another request has fetched what this one wants.
@@ -48,16 +61,14 @@ pub enum Looked {
     /// It is the app's alone.
     Pass,
     Answer(CachedResponse),
-    /// The answer is good for now; the app is asked for a new one.
+    /// The answer is stale, and an anonymous `GET` revalidates it in the background.
     AnswerAndFetch(CachedResponse, Box<dyn Recorder>),
     /// Look again afterwards.
     Wait(Turn),
     /// The same for files that are being unpacked. The app does not have them, so it waits longer.
     Load(Turn),
-    /// The app answers, and the cache sees it.
+    /// The request goes to the app, once and with its own method, and the cache sees the response.
     Record(Box<dyn Recorder>),
-    /// The app is asked for the cache alone; look again afterwards.
-    Fetch(Box<dyn Recorder>),
 }
 
 /// A cache.
@@ -65,13 +76,34 @@ pub trait Cache: Debug + Send + Sync {
     fn look(&self, asked: &Asked<'_>) -> Looked;
 }
 
+/// Changes to the header fields of a `GET` or `HEAD` request.
+#[derive(Clone, Debug, Default)]
+pub struct Rewrite {
+    pub remove: &'static [&'static str],
+    pub add: Vec<(&'static str, Vec<u8>)>,
+}
+
+/// What a cache does with a response of an app.
+#[derive(Debug)]
+pub enum Recorded {
+    /// Nothing more. The client gets it from the app.
+    Forward,
+    /// The client gets this response instead, and the app's body is not needed.
+    Replace(CachedResponse),
+    /// The recorder takes the body at the app's pace, and the client gets this response.
+    Consume(CachedResponse),
+}
+
 /// Sees one response on its way from an app. Dropping it keeps nothing.
 pub trait Recorder: Send {
-    /// Fields for a request that is made for the cache alone.
-    fn conditions(&self) -> Vec<(&'static str, Vec<u8>)>;
+    /// How the request to the app differs from the client's.
+    fn rewrite(&self) -> Option<Rewrite>;
 
-    /// The head of the response; whether the body is wanted as well.
-    fn head(&mut self, request: &RequestHead, response: &ResponseHead) -> bool;
+    /// Takes the head of the response to `request`, as it was sent to the app.
+    fn head(&mut self, request: &RequestHead, response: &ResponseHead) -> Recorded;
+
+    /// Ready when it can take more of the body.
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<()>;
 
     /// More of the body; whether the rest is wanted.
     fn data(&mut self, data: &[u8]) -> bool;
@@ -79,6 +111,6 @@ pub trait Recorder: Send {
     /// The response is complete.
     fn end(self: Box<Self>);
 
-    /// There is no response.
-    fn fail(self: Box<Self>);
+    /// The app has failed. Returns a stale response that may be served instead.
+    fn fail(self: Box<Self>) -> Option<CachedResponse>;
 }

@@ -7,13 +7,13 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use crate::body::BodyDecoder;
-use crate::cache::Recorder;
 use crate::client::{Client, ClientError, ResponseContext};
 use crate::compress::{self, Compressor};
 use crate::deadline::Deadline;
 use crate::delivery::Delivery;
 use crate::fields::list_elements;
 use crate::head::{BodyLength, HeadLimits, HeadScanner};
+use crate::recording::Recording;
 use crate::request_body::RequestBody;
 use crate::request_head::RequestHead;
 use crate::request_id::RequestId;
@@ -130,7 +130,7 @@ pub(crate) struct Exchange<'a, 'b> {
     /// When the balancer itself asks the client for its body.
     ask_at: Option<Instant>,
     /// Sees the response for a cache; gone once it wants no more.
-    pub recorder: Option<Box<dyn Recorder>>,
+    pub recorder: Option<Recording>,
     /// The client was sent something of the final response.
     pub responding: bool,
     /// Bytes of the response's body.
@@ -428,11 +428,10 @@ impl<'a, 'b> Exchange<'a, 'b> {
     /// Shows the head of the response to the cache. What the client is told of that.
     fn show_to_cache(&mut self) -> Result<Option<&'static str>, Failure> {
         let Some(recorder) = &mut self.recorder else { return Ok(self.context.cache_status) };
-        if recorder.head(self.context.request, self.response) {
-            return Ok(Some("rung; fwd=uri-miss; stored"));
+        if !recorder.head(self.context.request, self.response, self.client, self.context.cookie) {
+            self.recorder = None;
+            self.end_without_reader()?;
         }
-        self.recorder = None;
-        self.end_without_reader()?;
         Ok(Some("rung; fwd=uri-miss"))
     }
 
@@ -486,6 +485,9 @@ impl<'a, 'b> Exchange<'a, 'b> {
                 Poll::Ready(Err(error)) => Err(Failure::Client(error)),
                 Poll::Pending => Ok(Step::Wait),
             };
+        }
+        if self.recorder.as_mut().is_some_and(|recorder| recorder.poll_ready(cx).is_pending()) {
+            return Ok(Step::Wait);
         }
         let step = decoder
             .decode(self.connection.input.filled())

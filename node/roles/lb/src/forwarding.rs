@@ -11,7 +11,6 @@ use rung_proto::InstanceId;
 use crate::attempt::Attempt;
 use crate::balance::{Choice, choose, eject};
 use crate::bucket::NOT_IN_BUCKET;
-use crate::cache::Recorder;
 use crate::client::Client;
 use crate::error_page::{ErrorPage, MAINTENANCE};
 use crate::hash_ring::hash_key;
@@ -20,6 +19,7 @@ use crate::instance::{InFlight, Instance};
 use crate::metrics::count;
 use crate::proxy::Session;
 use crate::rate_limit::RateLimiter;
+use crate::recording::Recording;
 use crate::request_body::RequestBody;
 use crate::request_head::{Method, RequestHead};
 use crate::request_id::RequestId;
@@ -81,7 +81,7 @@ pub(crate) struct Forwarding<'a> {
     pub id: &'a RequestId,
     pub started: Instant,
     /// Sees the response for a cache.
-    pub recorder: Option<Box<dyn Recorder>>,
+    pub recorder: Option<Recording>,
     /// What the client is told of the cache.
     pub cache_status: Option<&'static str>,
     /// Set while a static file is requested from the bucket of this app.

@@ -21,6 +21,7 @@ mod budget;
 mod buffer;
 mod cache;
 mod cached;
+mod cached_body;
 mod client;
 mod compress;
 mod config;
@@ -51,6 +52,7 @@ mod proxy;
 pub mod proxy_protocol;
 mod random;
 mod rate_limit;
+mod recording;
 mod request_body;
 pub mod request_head;
 mod request_id;
@@ -69,7 +71,9 @@ mod upstream;
 mod worker;
 
 pub use balancer::Balancer;
-pub use cache::{Asked, Cache, CachedBody, CachedResponse, Looked, Recorder, Turn};
+pub use cache::{
+    Asked, BodyStream, Cache, CachedBody, CachedResponse, Looked, Recorded, Recorder, Rewrite, Turn,
+};
 pub use config::{AccessLog, HealthConfig, LbConfig, LbError, Limits, Timeouts};
 pub use custom_pages::{CustomPage, PageKind};
 pub use metrics::{AppMetrics, InstanceMetrics, LATENCY_BOUNDS_US, LbMetrics, RequestMetrics};

@@ -3,6 +3,7 @@
 //!
 //! The cache itself is there on every node, since balancers ask it too.
 
+mod disk;
 pub mod files;
 mod metrics;
 mod purges;
@@ -21,6 +22,7 @@ use rung_proto::api::{CdnOrder, CdnWanted};
 use rung_proto::{Failure, Incarnation, NodeId, Role};
 use rung_runtime::{ChildSpec, Shutdown, TaskResult};
 
+use crate::disk::DiskTier;
 use crate::files::Files;
 
 /// Whose log lines are those of the role.
@@ -42,6 +44,7 @@ pub fn cache() -> Arc<Cache> {
 pub struct CdnRole {
     host: Arc<Host>,
     cache: Arc<Cache>,
+    disk: DiskTier,
     files: Arc<Files>,
     /// Takes requests while the node has the role.
     port: Arc<dyn NodeRole>,
@@ -60,7 +63,8 @@ impl CdnRole {
         host.bindings.provide(Role::Cdn, move |process| {
             Vec::from_iter(own.url(process.app, process.instance).map(|url| ("CDN_URL", url)))
         });
-        let role = Arc::new(Self { host: Arc::clone(host), cache, files, port });
+        let disk = DiskTier::new(host, &cache);
+        let role = Arc::new(Self { host: Arc::clone(host), cache, disk, files, port });
         stored::serve(&role)?;
         Ok(role)
     }

@@ -17,4 +17,13 @@ pub fn render(counts: &Counts, out: &mut String) {
     gauge(out, "rung_cdn_stored_bytes", "Memory that stored responses take.")
         .count(&[], counts.stored_bytes);
     gauge(out, "rung_cdn_stored", "URLs that are known.").count(&[], counts.stored);
+    counter(out, "rung_cdn_disk_hits_total", "Hits that were served from the disk tier.")
+        .count(&[], counts.disk_hits);
+    counter(out, "rung_cdn_disk_errors_total", "Cache files that were damaged or not writable.")
+        .count(&[], counts.disk_errors);
+    gauge(out, "rung_cdn_disk_stored", "Responses on disk.").count(&[], counts.disk_stored);
+    gauge(out, "rung_cdn_disk_bytes", "Disk space that stored responses take.")
+        .count(&[], counts.disk_bytes);
+    gauge(out, "rung_cdn_disk_limit_bytes", "Disk space that stored responses may take now.")
+        .count(&[], counts.disk_limit_bytes);
 }

@@ -1,21 +1,15 @@
 //! Purges: the control state keeps the last ones, and every node does those that it has not
 //! done, whether it hears of them at once or after it was away.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use rung_control_plane::state::{MAX_PURGES, PurgeRecord};
+use rung_cdn::PurgePosition as Done;
+use rung_control_plane::state::{MAX_PURGES, PurgeRecord, State};
 use rung_proto::api::Purge;
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult};
 
 use crate::CdnRole;
-
-/// Up to where this node has done what was asked for.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-struct Done {
-    generation: u64,
-    index: u64,
-}
 
 /// What is still to be done.
 #[derive(PartialEq, Eq, Debug)]
@@ -43,14 +37,16 @@ enum PurgesMessage {
 /// After a crash it does not know what it has applied, and purges again or clears the cache.
 struct Purges {
     role: Arc<CdnRole>,
-    done: Done,
+    /// Up to where this node has applied purges; `None` until the disk tier is open.
+    done: Option<Done>,
+    apps: Option<BTreeSet<String>>,
 }
 
 pub fn spec(role: Arc<CdnRole>) -> ChildSpec {
     ChildSpec::actor("cdn-purges", move |cx| {
         cx.watch(role.host.control.watch_state(), || PurgesMessage::StateChanged);
         cx.notify(PurgesMessage::StateChanged);
-        Purges { role: Arc::clone(&role), done: Done::default() }
+        Purges { role: Arc::clone(&role), done: None, apps: None }
     })
 }
 
@@ -62,14 +58,34 @@ impl Actor for Purges {
         PurgesMessage::StateChanged: PurgesMessage,
         _: &Context<PurgesMessage>,
     ) -> TaskResult {
-        let CdnRole { host, cache, .. } = &*self.role;
+        let CdnRole { host, disk, .. } = &*self.role;
+        let done = match self.done {
+            Some(done) => done,
+            None => disk.open().await,
+        };
         let state = host.control.state();
+        self.done = Some(self.apply(done, &state));
+        if disk.is_current(&state) {
+            disk.follow(&state, &mut self.apps);
+        }
+        Ok(())
+    }
+}
+
+impl Purges {
+    /// Applies the purges after `done`, and returns the new position.
+    fn apply(&self, done: Done, state: &State) -> Done {
+        let CdnRole { host, cache, disk, .. } = &*self.role;
         let index = state.purges.back().map_or(0, |last| last.index);
         let latest = Done { generation: state.generation, index };
-        if latest == self.done {
-            return Ok(());
+        // After a start, the control state may be older than the files on disk.
+        if latest == done || (latest < done && !disk.is_current(state)) {
+            if self.done.is_none() {
+                host.soft.update(|mine| mine.purged = done.index);
+            }
+            return done;
         }
-        match due(self.done, state.generation, &state.purges) {
+        match due(done, state.generation, &state.purges) {
             Due::Everything => drop(cache.clear()),
             Due::These(purges) => {
                 for purge in purges {
@@ -78,9 +94,9 @@ impl Actor for Purges {
                 }
             }
         }
-        self.done = latest;
+        cache.record_purges(latest);
         host.soft.update(|mine| mine.purged = index);
-        Ok(())
+        latest
     }
 }
 

@@ -1,10 +1,16 @@
+use std::task::{Context, Poll, Waker};
+
 use proptest::prelude::*;
 
 use super::*;
-use crate::fill::Response;
+use crate::body::Body;
+use crate::fill::{Response, Verdict};
+use crate::storable::is_personal;
 
-const NOW: u64 = 1_800_000_000_000;
-const FOR_ALL: Field<'static> = (b"cache-control", b"public, max-age=60");
+mod fills;
+
+pub(crate) const NOW: u64 = 1_800_000_000_000;
+pub(crate) const FOR_ALL: Field<'static> = (b"cache-control", b"public, max-age=60");
 const FOR_NOBODY_KNOWN: Field<'static> = (b"cache-control", b"max-age=60");
 const ALICE: Field<'static> = (b"cookie", b"session=alice");
 
@@ -12,7 +18,7 @@ fn cache() -> Arc<Cache> {
     Cache::new(CacheConfig { memory: 64 << 20 })
 }
 
-fn get<'a>(path: &'a str, fields: &'a [Field<'a>]) -> Request<'a> {
+pub(crate) fn get<'a>(path: &'a str, fields: &'a [Field<'a>]) -> Request<'a> {
     Request {
         app: "photos",
         https: false,
@@ -23,19 +29,41 @@ fn get<'a>(path: &'a str, fields: &'a [Field<'a>]) -> Request<'a> {
     }
 }
 
-fn ok<'a>(fields: &'a [Field<'a>]) -> Response<'a> {
+pub(crate) fn ok<'a>(fields: &'a [Field<'a>]) -> Response<'a> {
     Response { status: 200, reason: b"OK", fields, length: None }
 }
 
 /// Gives the response to whoever wants to record one, as an app would.
 fn respond(look: Look, request: &[Field<'_>], response: &Response<'_>, body: &[u8], now: u64) {
-    let (Look::Record(mut fill) | Look::Fetch(mut fill) | Look::AnswerAndFetch(_, mut fill)) = look
-    else {
+    let (Look::Record(mut fill) | Look::AnswerAndFetch(_, mut fill)) = look else {
         panic!("nobody asks the app")
     };
-    if fill.head(request, response, now) && fill.data(body) {
+    if matches!(fill.head(request, response, now), Verdict::Consume(_)) && fill.data(body) {
         fill.end(now);
     }
+}
+
+/// The bytes of a body in memory that are available now, and whether it has ended, has failed
+/// (`Some(false)`) or is still arriving.
+fn available(body: &mut Body) -> (Vec<u8>, Option<bool>) {
+    let mut bytes = Vec::new();
+    loop {
+        let next = match body {
+            Body::Memory(all) => return (all.to_vec(), Some(true)),
+            Body::File(..) => panic!("it is on disk"),
+            Body::Stream(reader) => reader.poll_next(&mut Context::from_waker(Waker::noop())),
+        };
+        match next {
+            Poll::Ready(Ok(Some(mut piece))) => bytes.extend(available(&mut piece).0),
+            Poll::Ready(end) => return (bytes, Some(end.is_ok())),
+            Poll::Pending => return (bytes, None),
+        }
+    }
+}
+
+fn text(mut answer: Answer) -> (String, String) {
+    let (body, _) = available(&mut answer.body);
+    (String::from_utf8(answer.head).unwrap(), String::from_utf8(body).unwrap())
 }
 
 /// Fetches `path` once as `request`.
@@ -53,10 +81,7 @@ fn fetch(
 /// The head and body that a request gets from the cache.
 fn answer(cache: &Arc<Cache>, request: &Request<'_>, now: u64) -> Option<(String, String)> {
     match cache.look(request, now) {
-        Look::Answer(answer) | Look::AnswerAndFetch(answer, _) => Some((
-            String::from_utf8(answer.head).unwrap(),
-            String::from_utf8(answer.body.to_vec()).unwrap(),
-        )),
+        Look::Answer(answer) | Look::AnswerAndFetch(answer, _) => Some(text(answer)),
         _ => None,
     }
 }
@@ -136,6 +161,7 @@ fn an_answer_tells_its_age_and_comes_in_parts_or_not_at_all() {
     assert_eq!(
         head,
         "HTTP/1.1 200 OK\r\ncache-control: public, max-age=60\r\nETag: \"v1\"\r\n\
+         date: Fri, 15 Jan 2027 08:00:00 GMT\r\n\
          Content-Type: image/png\r\nage: 10\r\ncache-status: rung; hit; ttl=50\r\n\
          content-length: 10\r\n\r\n"
     );
@@ -186,13 +212,12 @@ async fn nobody_waits_for_what_is_not_kept() {
     let cache = cache();
     let Look::Record(mut fill) = cache.look(&get("/feed", &[]), NOW) else { panic!() };
     let Look::Wait(turn) = cache.look(&get("/feed", &[]), NOW) else { panic!() };
-    assert!(!fill.head(&[], &ok(&[]), NOW));
+    assert!(matches!(fill.head(&[], &ok(&[]), NOW), Verdict::Forward));
     // The response still runs; its head was enough.
     turn.over().await;
     for _ in 0..3 {
         assert!(matches!(cache.look(&get("/feed", &[]), NOW), Look::Record(_)));
     }
-    assert!(matches!(cache.look(&get("/feed", &[(b"range", b"bytes=0-")]), NOW), Look::Pass));
     fetch(&cache, "/feed", &[], &[FOR_ALL], "now it is kept");
     assert!(body(&cache, "/feed", &[]).is_some());
 }
@@ -206,10 +231,10 @@ fn a_stale_answer_is_given_while_one_request_fetches_a_new_one() {
     let at = NOW + 70_000;
     let Look::AnswerAndFetch(answer, mut fill) = cache.look(&get("/a", &[]), at) else { panic!() };
     assert!(String::from_utf8(answer.head).unwrap().contains("hit; ttl=-10"));
-    assert_eq!(fill.conditions(), [("if-none-match", b"\"v1\"".to_vec())]);
+    assert_eq!(fill.rewrite().unwrap().add, [("if-none-match", b"\"v1\"".to_vec())]);
     assert!(matches!(cache.look(&get("/a", &[]), at), Look::Answer(_)), "one fetch is enough");
     let unchanged = Response { status: 304, reason: b"", fields: &[stale], length: None };
-    assert!(!fill.head(&[], &unchanged, at));
+    assert!(matches!(fill.head(&[], &unchanged, at), Verdict::Replace(_)));
     drop(fill);
     let (head, body) = super::tests::answer(&cache, &get("/a", &[]), at + 5_000).unwrap();
     assert_eq!(body, "old");
@@ -222,9 +247,10 @@ fn an_app_that_fails_is_covered_by_what_it_said_before() {
     let cache = cache();
     fetch(&cache, "/a", &[], &[FOR_ALL], "old");
     let at = NOW + 100_000;
-    let Look::Fetch(mut fill) = cache.look(&get("/a", &[]), at) else { panic!() };
+    let Look::Record(mut fill) = cache.look(&get("/a", &[]), at) else { panic!() };
     let down = Response { status: 503, reason: b"", fields: &[], length: None };
-    assert!(!fill.head(&[], &down, at));
+    let Verdict::Replace(stale) = fill.head(&[], &down, at) else { panic!() };
+    assert_eq!(text(stale).1, "old");
     drop(fill);
     // Nobody waits for an app that has just failed, and it is asked again now and then.
     assert!(matches!(cache.look(&get("/a", &[]), at + 100), Look::Answer(_)));
@@ -233,7 +259,7 @@ fn an_app_that_fails_is_covered_by_what_it_said_before() {
     respond(again, &[], &ok(&[FOR_ALL]), b"new", at + 3_000);
     assert_eq!(answer(&cache, &get("/a", &[]), at + 3_000).unwrap().1, "new");
     // Not for ever.
-    assert!(matches!(cache.look(&get("/a", &[]), at + 4_000_000), Look::Fetch(_)));
+    assert!(matches!(cache.look(&get("/a", &[]), at + 4_000_000), Look::Record(_)));
 }
 
 #[test]
@@ -241,7 +267,7 @@ fn a_response_that_was_cut_off_is_not_kept() {
     let cache = cache();
     let Look::Record(mut fill) = cache.look(&get("/a", &[]), NOW) else { panic!() };
     let long = Response { length: Some(10), ..ok(&[FOR_ALL]) };
-    assert!(fill.head(&[], &long, NOW) && fill.data(b"0123"));
+    assert!(matches!(fill.head(&[], &long, NOW), Verdict::Consume(_)) && fill.data(b"0123"));
     drop(fill);
     respond(cache.look(&get("/a", &[]), NOW), &[], &long, b"0123", NOW);
     assert_eq!(body(&cache, "/a", &[]), None);
@@ -255,7 +281,7 @@ fn what_is_too_large_passes() {
     let known = Response { length: Some(large as u64), ..ok(&[FOR_ALL]) };
     respond(cache.look(&get("/film", &[]), NOW), &[], &known, b"", NOW);
     let look = cache.look(&get("/film", &[(b"range", b"bytes=5-")]), NOW);
-    assert!(matches!(look, Look::Pass));
+    assert!(matches!(look, Look::Record(fill) if fill.rewrite().is_none()));
     respond(cache.look(&get("/other", &[]), NOW), &[], &ok(&[FOR_ALL]), &vec![0; large], NOW);
     assert_eq!(body(&cache, "/other", &[]), None);
     assert_eq!(cache.filling.load(Relaxed), 0);
@@ -359,13 +385,8 @@ proptest! {
     ) {
         let cache = cache();
         let look = cache.look(&get("/a", &first), NOW);
-        // A fetch for the cache itself says nothing of who asked.
-        let for_cache = matches!(look, Look::Fetch(_));
         let anonymous = |fields: &[Field<'_>]| !is_personal(fields);
-        if !matches!(look, Look::Pass) {
-            let sent: &[Field<'_>] = if for_cache { &[] } else { &first };
-            respond(look, sent, &ok(&response), b"body", NOW);
-        }
+        respond(look, &first, &ok(&response), b"body", NOW);
         let Some((_, _)) = answer(&cache, &get("/a", &second), NOW + later_s * 1000) else {
             return Ok(());
         };

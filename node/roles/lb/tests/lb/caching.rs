@@ -2,23 +2,30 @@
 //! clients get of it.
 
 use std::collections::HashMap;
-use std::io::Write;
+use std::io::{self, Write};
 use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use rung_lb::request_head::RequestHead;
 use rung_lb::response_head::ResponseHead;
 use rung_lb::{
-    AppRoute, Asked, Cache, CachedBody, CachedResponse, LbConfig, Looked, Recorder, RoutingTable,
+    AppRoute, Asked, BodyStream, Cache, CachedBody, CachedResponse, LbConfig, Looked, Recorded,
+    Recorder, Rewrite, RoutingTable,
 };
 
 use crate::harness::*;
 
-type Stored = Arc<Mutex<HashMap<String, CachedResponse>>>;
+/// Bodies by path.
+type Stored = Arc<Mutex<HashMap<String, Vec<u8>>>>;
 
-/// Keeps everything for ever. What it does not have below `/whole` it fetches by itself.
+/// Keeps everything for ever, and treats responses below `/stale` as stale.
 #[derive(Clone, Debug, Default)]
 struct Keeps(Stored);
+
+fn head(length: usize) -> Vec<u8> {
+    format!("HTTP/1.1 200 Kept\r\nage: 7\r\ncontent-length: {length}\r\n\r\n").into_bytes()
+}
 
 impl Cache for Keeps {
     fn look(&self, asked: &Asked<'_>) -> Looked {
@@ -28,13 +35,19 @@ impl Cache for Keeps {
             return Looked::Pass;
         }
         let known = self.0.lock().unwrap().get(&path).cloned();
-        let whole = path.starts_with("/whole");
-        let (head, body) = (Vec::new(), Vec::new());
-        let recording = Box::new(Recording { stored: self.0.clone(), path, head, body });
-        match known {
-            Some(response) => Looked::Answer(response),
-            None if whole => Looked::Fetch(recording),
-            None => Looked::Record(recording),
+        let recording = Recording { stored: self.0.clone(), path: path.clone(), body: Vec::new() };
+        let Some(bytes) = known else { return Looked::Record(Box::new(recording)) };
+        let head = head(bytes.len());
+        let body = if path.starts_with("/file") {
+            let mut file = tempfile::tempfile().unwrap();
+            file.write_all(&bytes).unwrap();
+            CachedBody::File(Arc::new(file), 0..bytes.len() as u64)
+        } else {
+            CachedBody::Memory(bytes.into())
+        };
+        match path.starts_with("/stale") {
+            true => Looked::AnswerAndFetch(CachedResponse { head, body }, Box::new(recording)),
+            false => Looked::Answer(CachedResponse { head, body }),
         }
     }
 }
@@ -42,21 +55,38 @@ impl Cache for Keeps {
 struct Recording {
     stored: Stored,
     path: String,
-    head: Vec<u8>,
     body: Vec<u8>,
 }
 
+/// Yields the body of a path once it is stored.
+#[derive(Debug)]
+struct WhenStored(Stored, Option<String>);
+
+impl BodyStream for WhenStored {
+    fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Option<CachedBody>>> {
+        let Some(path) = &self.1 else { return Poll::Ready(Ok(None)) };
+        let Some(body) = self.0.lock().unwrap().get(path).cloned() else {
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
+        };
+        self.1 = None;
+        Poll::Ready(Ok(Some(CachedBody::Memory(body.into()))))
+    }
+}
+
 impl Recorder for Recording {
-    fn conditions(&self) -> Vec<(&'static str, Vec<u8>)> {
-        vec![("if-none-match", b"\"v1\"".to_vec())]
+    fn rewrite(&self) -> Option<Rewrite> {
+        Some(Rewrite { remove: &["x-removed"], add: vec![("if-none-match", b"\"v1\"".to_vec())] })
     }
 
-    fn head(&mut self, _request: &RequestHead, response: &ResponseHead) -> bool {
-        self.head = format!("HTTP/1.1 {} Kept\r\nage: 7\r\n", response.status).into_bytes();
-        for (name, value) in response.forwarded() {
-            self.head.extend_from_slice(&[name, b": ", value, b"\r\n"].concat());
-        }
-        response.status == 200
+    fn head(&mut self, _request: &RequestHead, response: &ResponseHead) -> Recorded {
+        let body = Box::new(WhenStored(self.stored.clone(), Some(self.path.clone())));
+        let head = head(response.content_length.unwrap() as usize);
+        Recorded::Consume(CachedResponse { head, body: CachedBody::Stream(body) })
+    }
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<()> {
+        Poll::Ready(())
     }
 
     fn data(&mut self, data: &[u8]) -> bool {
@@ -64,22 +94,13 @@ impl Recorder for Recording {
         true
     }
 
-    fn end(mut self: Box<Self>) {
-        let length = format!("content-length: {}\r\n\r\n", self.body.len());
-        self.head.extend_from_slice(length.as_bytes());
-        let body = match self.path.starts_with("/file") {
-            false => CachedBody::Memory(self.body.into()),
-            true => {
-                let mut file = tempfile::tempfile().unwrap();
-                file.write_all(&self.body).unwrap();
-                CachedBody::File(Arc::new(file), 0..self.body.len() as u64)
-            }
-        };
-        let response = CachedResponse { head: self.head, body };
-        self.stored.lock().unwrap().insert(self.path, response);
+    fn end(self: Box<Self>) {
+        self.stored.lock().unwrap().insert(self.path, self.body);
     }
 
-    fn fail(self: Box<Self>) {}
+    fn fail(self: Box<Self>) -> Option<CachedResponse> {
+        None
+    }
 }
 
 /// An instance that answers each path with a body of its own, and the heads that it got.
@@ -127,11 +148,10 @@ async fn what_the_cache_has_seen_it_answers() {
     let mut client = Client::connect(&balancer).await;
     for path in ["/small", "/large", "/file"] {
         let first = client.get(path).await;
-        assert_eq!(first.header("cache-status"), Some("rung; fwd=uri-miss; stored"));
+        assert!(first.text().starts_with(path));
         for _ in 0..2 {
             let again = client.get(path).await;
             assert_eq!((again.status, again.header("age")), (200, Some("7")));
-            assert_eq!(again.header("x-app"), Some("1"));
             assert!(again.body == first.body, "{path}");
         }
     }
@@ -149,20 +169,22 @@ async fn what_is_fetched_for_the_cache_says_nothing_of_who_asked() {
     let (instance, heads) = shop(str::to_owned).await;
     let balancer = cached(&instance).await;
     let mut client = Client::connect(&balancer).await;
+    client.get("/stale?x=1").await;
     client
         .send(
-            "GET /whole?x=1 HTTP/1.1\r\nHost: shop.test\r\nCookie: a=1\r\nAuthorization: b\r\n\
-             Range: bytes=1-\r\nIf-Range: x\r\nIf-Modified-Since: y\r\nAccept: z\r\n\r\n",
+            "GET /stale?x=1 HTTP/1.1\r\nHost: shop.test\r\nCookie: a=1\r\nAuthorization: b\r\n\
+             Range: bytes=1-\r\nIf-Range: x\r\nIf-Modified-Since: y\r\nAccept: z\r\nX-Removed: 1\r\n\r\n",
         )
         .await;
     let response = client.response().await.unwrap();
-    assert_eq!((response.text(), response.header("age")), ("/whole?x=1", Some("7")));
+    assert_eq!((response.text(), response.header("age")), ("/stale?x=1", Some("7")));
+    eventually("it is revalidated", || heads.lock().unwrap().len() == 2).await;
     let heads = heads.lock().unwrap();
-    let [head] = &heads[..] else { panic!("{heads:?}") };
+    let [_, head] = &heads[..] else { panic!("{heads:?}") };
     let head = head.to_lowercase();
-    assert!(head.starts_with("get /whole?x=1 http/1.1\r\nhost: shop.test\r\n"), "{head}");
+    assert!(head.starts_with("get /stale?x=1 http/1.1\r\nhost: shop.test\r\n"), "{head}");
     assert!(head.contains("\r\naccept: z\r\n") && head.contains("\r\nif-none-match: \"v1\"\r\n"));
-    for personal in ["cookie", "authorization", "range", "modified"] {
+    for personal in ["cookie", "authorization", "range", "modified", "x-removed"] {
         assert!(!head.contains(personal), "{personal} in {head}");
     }
 }
