@@ -2,13 +2,17 @@
 # Measures what a node gives out from its cache beside Varnish and nginx: the same app
 # behind them, the same load, in turns on the same machine. Prints medians over the
 # rounds of requests per second, requests per second of CPU time of the cache, and
-# latencies.
+# latencies. Then it measures the first byte of a 1 GiB file that is not cached yet.
 #
 #   scripts/bench-cdn.sh [seconds per run, default 5] [rounds, default 3]
+#
+# RUNG_EDGE names a prebuilt `standalone` example of rung-edge. The caches take about
+# 4 GiB in TMPDIR, which should be on a disk.
 #
 # Figures of one machine say little; the ratios of one run say something. What
 # loses is shown like what wins.
 set -euo pipefail
+[ -z "${RUNG_EDGE:-}" ] || RUNG_EDGE=$(realpath "$RUNG_EDGE")
 cd "$(dirname "$0")/.."
 
 seconds=${1:-5}
@@ -32,16 +36,31 @@ if [ ${#missing[@]} -gt 0 ]; then
     apt-get update -qq >&2
     DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${missing[@]}" >&2
 fi
-cargo build --quiet --profile dist -p rung-edge --example standalone
-edge=${CARGO_TARGET_DIR:-target}/dist/examples/standalone
+edge=${RUNG_EDGE:-}
+if [ -z "$edge" ]; then
+    cargo build --quiet --profile dist -p rung-edge --example standalone
+    edge=${CARGO_TARGET_DIR:-target}/dist/examples/standalone
+fi
+[ -x "$edge" ] || die "$edge is not a program"
+# The caches keep their files open.
+ulimit -Sn 16384 || true
 
-pid_rung='' pid_varnish='' pid_nginx=''
+pid_rung='' pid_disk='' pid_varnish='' pid_nginx=''
 start() { # name, command...
     local name=$1
     shift
     "$@" >"$dir/$name.out" 2>&1 &
     pids+=($!)
     declare -g "pid_$name=$!"
+}
+stop() { # pid
+    local pid running=()
+    kill "$1"
+    wait "$1" 2>/dev/null || true
+    for pid in "${pids[@]}"; do
+        [ "$pid" = "$1" ] || running+=("$pid")
+    done
+    pids=("${running[@]}")
 }
 answers() { curl -fsS -m 2 -o /dev/null "$1" 2>/dev/null; }
 wait_for() { # what, command...
@@ -61,6 +80,16 @@ mkdir "$dir/www"
 head -c 1024 /dev/zero | tr '\0' x >"$dir/www/small"
 head -c 102400 /dev/zero | tr '\0' x >"$dir/www/large"
 truncate -s 1G "$dir/www/huge"
+# 100 KiB of text that compresses about as well as a page.
+awk 'BEGIN { for (n = 0; n < 3200; n++) printf "<li id=%06d>item %07d</li>\n", n, n * n % 9973 }' >"$dir/www/text"
+cat >"$dir/gzip.lua" <<'LUA'
+wrk.path = "/text"
+wrk.headers["Accept-Encoding"] = "gzip, deflate, br, zstd"
+LUA
+files=500
+cat >"$dir/disk.lua" <<LUA
+request = function() return wrk.format(nil, "/large?" .. math.random($files)) end
+LUA
 # Each request for something else.
 cat >"$dir/miss.lua" <<'LUA'
 local n = math.random(1e12)
@@ -93,20 +122,39 @@ http {
 }
 NGINX
 }
-nginx_config app "server { listen $ip:$app; root $dir/www; add_header Cache-Control 'public, max-age=86400'; }"
-nginx_config nginx "proxy_cache_path $dir/cache keys_zone=all:10m;
+nginx_config app "server { listen $ip:$app; root $dir/www; add_header Cache-Control 'public, max-age=86400';
+    location = /text { default_type text/html; gzip on; gzip_vary on; gzip_proxied any; gzip_http_version 1.0; } }"
+nginx_config nginx "proxy_cache_path $dir/cache keys_zone=all:10m inactive=1d;
     server { listen $ip:18182 reuseport; location / { proxy_pass http://$ip:$app; proxy_cache all; } }"
 start app nginx -c "$dir/app.conf"
 start nginx nginx -c "$dir/nginx.conf"
-start rung "$edge" "$ip:18183" "$ip:$app"
+start rung "$edge" "$ip:18183" "$ip:$app" "$dir/rung"
+start disk "$edge" "$ip:18184" "$ip:$app" "$dir/disk"
 start varnish varnishd -F -n "$dir/varnish" -a "$ip:18181" -b "$ip:$app" -s malloc,256m
-caches="rung:$pid_rung:18183 varnish:$pid_varnish:18181 nginx:$pid_nginx:18182"
-for cache in $caches; do
-    port=${cache##*:}
+wait_for "the app does not start" answers "http://$ip:$app/small"
+for port in 18181 18182 18183 18184; do
     for path in /small /large; do
         wait_for "nothing answers on $port" answers "http://$ip:$port$path"
     done
+    curl -fsS -m 10 -o /dev/null -D "$dir/head" -H 'Accept-Encoding: gzip, deflate, br, zstd' "http://$ip:$port/text"
+    grep -qi '^content-encoding: gzip' "$dir/head" || die "the response on $port is not compressed"
 done
+
+# After a restart, Rung has these responses only on disk, as nginx always does. Both then read
+# them from the page cache.
+for port in 18182 18184; do
+    curl -fsS -m 300 "http://$ip:$port/large?[1-$files]" "http://$ip:$port/huge" >/dev/null
+done
+# Besides those, it has /small, /large, /text and /huge.
+is_written() { [ "$(find "$dir/disk" -type f ! -name '*.tmp' | wc -l)" -ge $((files + 4)) ]; }
+wait_for "the disk tier is incomplete; is the disk nearly full?" is_written
+stop "$pid_disk"
+start disk "$edge" "$ip:18184" "$ip:$app" "$dir/disk"
+wait_for "nothing answers after the restart" answers "http://$ip:18184/small"
+curl -fsS -m 300 -w '%{stderr}%header{cache-status}\n' "http://$ip:18184/large?[1-$files]" \
+    "http://$ip:18184/huge" >/dev/null 2>"$dir/statuses"
+[ "$(grep -c '^rung; hit' "$dir/statuses")" = $((files + 1)) ] || die "misses after the restart"
+sync
 
 # CPU time of a process and its children, in clock ticks.
 ticks() {
@@ -141,9 +189,15 @@ median() { # file, column
 }
 
 declare -A titles=([small]="hits of 1 KiB" [large]="hits of 100 KiB" [miss]="misses of 1 KiB"
-    [range]="64 KiB out of 1 GiB")
-for size in small large miss range; do
+    [gzip]="compressed hits of 100 KiB of text" [disk]="disk hits of 100 KiB, $files files"
+    [range]="disk hits of 64 KiB out of 1 GiB")
+# Misses come last, because they evict the other responses.
+for size in small large gzip disk range miss; do
     echo "${titles[$size]}"
+    case $size in
+    disk | range) caches="rung:$pid_disk:18184 nginx:$pid_nginx:18182" ;;
+    *) caches="rung:$pid_rung:18183 varnish:$pid_varnish:18181 nginx:$pid_nginx:18182" ;;
+    esac
     for _ in $(seq "$rounds"); do
         for cache in $caches; do
             IFS=: read -r label pid port <<<"$cache"
@@ -159,4 +213,69 @@ for size in small large miss range; do
         [ "$(awk '{ sum += $5 } END { print sum }' "$results")" = 0 ] || printf "  with errors"
         echo
     done
+done
+
+# An app that takes a given time for its headers. Against an origin that takes none, the ratio
+# shows only the cost of one more hop.
+cat >"$dir/film.py" <<'PYTHON'
+import socketserver, sys, time
+
+class Film(socketserver.StreamRequestHandler):
+    disable_nagle_algorithm = True
+
+    def handle(self):
+        delay_ms = int(self.rfile.readline().split()[1].split(b"/")[1])
+        while self.rfile.readline().strip():
+            pass
+        time.sleep(delay_ms / 1000)
+        head = b"HTTP/1.1 200 OK\r\nCache-Control: max-age=600\r\nConnection: close\r\n"
+        piece = bytes(1 << 16)
+        try:
+            self.wfile.write(head + b"Content-Length: %d\r\n\r\n" % (1 << 30) + piece)
+            for _ in range((1 << 14) - 1):
+                self.wfile.write(piece)
+        except OSError:
+            pass
+
+socketserver.ThreadingTCPServer.allow_reuse_address = True
+socketserver.ThreadingTCPServer((sys.argv[1], int(sys.argv[2])), Film).serve_forever()
+PYTHON
+# Prints the milliseconds until the first byte of the body, and reads the rest.
+cat >"$dir/first_byte.py" <<'PYTHON'
+import socket, sys, time
+
+with socket.create_connection((sys.argv[1], int(sys.argv[2])), timeout=60) as connection:
+    request = f"GET {sys.argv[3]} HTTP/1.1\r\nHost: film\r\nConnection: close\r\n\r\n".encode()
+    started, received = time.perf_counter(), b""
+    connection.sendall(request)
+    while not received.partition(b"\r\n\r\n")[2]:
+        received += connection.recv(4096) or sys.exit("no body")
+    print((time.perf_counter() - started) * 1000)
+    total, buffer = len(received.partition(b"\r\n\r\n")[2]), bytearray(1 << 20)
+    while count := connection.recv_into(buffer):
+        total += count
+    if total != 1 << 30:
+        sys.exit(f"the body has {total} bytes")
+PYTHON
+start film python3 "$dir/film.py" "$ip" 18185
+is_listening() { grep -q '^listening' "$dir/cold.out"; }
+wait_for "the film's origin does not start" curl -fsI -m 2 -o /dev/null "http://$ip:18185/0/"
+echo "first byte of a cold 1 GiB file"
+printf "%-16s %10s %10s %10s\n" "origin delay ms" "origin ms" "rung ms" ratio
+pid_cold=''
+for delay in 0 5 20; do
+    for round in $(seq "$rounds"); do
+        : >"$dir/cold.out"
+        start cold "$edge" "$ip:18186" "$ip:18185" "$dir/cold"
+        wait_for "the edge does not start" is_listening
+        # An uncacheable request, so that the process is warm and only the file is cold.
+        curl -fsI -m 10 -o /dev/null "http://$ip:18186/0/"
+        python3 "$dir/first_byte.py" "$ip" 18185 "/$delay/$round" >>"$dir/origin.first$delay"
+        python3 "$dir/first_byte.py" "$ip" 18186 "/$delay/$round" >>"$dir/rung.first$delay"
+        stop "$pid_cold"
+        rm -r "$dir/cold"
+    done
+    awk -v delay="$delay" -v origin="$(median "$dir/origin.first$delay" 1)" \
+        -v rung="$(median "$dir/rung.first$delay" 1)" \
+        'BEGIN { printf "%-16d %10.2f %10.2f %10.2f\n", delay, origin, rung, rung / origin }'
 done
