@@ -120,6 +120,25 @@ def dns_query(name, kind, opt=None, flags=0x0100, klass=1):
     return head + body
 
 
+def geo_files():
+    def text(value):
+        return bytes([0x40 | len(value)]) + value.encode()
+
+    def mapping(**fields):
+        return bytes([0xE0 | len(fields)]) + b"".join(text(key) + value for key, value in fields.items())
+
+    metadata = mapping(
+        binary_format_major_version=b"\xa1\2", binary_format_minor_version=b"\xa0", build_epoch=b"\0\2",
+        database_type=text("Test"), description=mapping(), ip_version=b"\xa1\4", languages=b"\0\4",
+        node_count=b"\xc1\1", record_size=b"\xa1\x18")
+    tree = b"\0\0\x11\0\0\1" + bytes(16)
+    return [
+        tree + mapping(country=mapping(iso_code=text("DE"))) + b"\xab\xcd\xefMaxMind.com" + metadata,
+        b"RUNGGEO\1\1EUDE\0\0\0\0\x64\0\x10\2\0\0\5\1\1\0\0",
+        "network,site\r\n192.0.2.0/24,a # b\n10.0.0.1 - 10.0.0.9 2001:db8::/32\n10.1.0.0,10.1.0.255\n",
+    ]
+
+
 def dns_queries():
     cookie = struct.pack(">HH", 10, 8) + b"\x24\x64\xc4\xab\xcf\x10\xc9\x57"
     long_cookie = struct.pack(">HH", 10, 24) + b"\x24\x64\xc4\xab\xcf\x10\xc9\x57" + b"\1\0\0\0" + bytes(12)
@@ -589,7 +608,11 @@ def main():
          '$ORIGIN a.test.\n$TTL 1h\n@ SOA ns h ( 1 2 3 4 5 )\n MX 10 @\n* A 192.0.2.1\nb ALIAS c.test.\n',
          'a.test 1 IN SOA a. b. 1 2 3 4 5 ; cf_tags=\nk TXT "a\\;\\200" b\n@ CAA 0 issue ";"\n',
          '@ HTTPS 1 . alpn="h3,h2" key7=x\n_s SRV 0 0 0 a_b\nc TYPE1 \\# 4 c0000201\n')
+    seed("dns_geo", *geo_files())
     seed("dns_question", *dns_queries())
+    tsig = b"\x0bhmac-sha256\0" + struct.pack(">HIHH32xHHH", 0, 1_000_000, 300, 32, 1, 0, 0)
+    signed = dns_query("a.test", 252) + b"\1k\0" + struct.pack(">HHIH", 250, 255, 0, len(tsig)) + tsig
+    seed("dns_respond", b"\1\0" + signed[:11] + b"\1" + signed[12:])
     seed("dns_respond", *(bytes([n % 8, n]) + query for n, query in enumerate(dns_queries() * 2)))
     seed("bucket_message", pack({"app": "a", "identity": 1, "message": {"Query": {"Head": "k"}}}), pack({"Ok": "Done"}))
     seed("mesh_frames", *frames())

@@ -21,8 +21,9 @@ static SNAPSHOT: LazyLock<Snapshot> = LazyLock::new(|| {
             ("10.20.0.0/16".parse().expect("a prefix"), order("west", "east")),
             ("2001:db8:20::/48".parse().expect("a prefix"), order("west", "east")),
         ],
+        geo: None,
     };
-    let zones = Zones { version: 1, zones: vec![small(), large()], locations };
+    let zones = Zones { version: 1, zones: vec![small(), large()], locations, ..Zones::default() };
     let cookies = CookieSecret { current: [9; 16], previous: Some([8; 16]) };
     Snapshot::new(zones, cookies, Duration::from_secs(10)).expect("zones that can be served")
 });

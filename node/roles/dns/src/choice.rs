@@ -94,8 +94,23 @@ pub(crate) fn in_data_center(zone: &Zone, family: Family, dc: &str) -> Candidate
     Candidates { near, far: Vec::new() }
 }
 
+/// The candidates for the clients of one of the location table's orders. A located client gets only
+/// its first data center that has a target, because resolvers shuffle addresses. Without such a
+/// data center it gets the default, which is the first order.
+pub(crate) fn for_order(
+    zone: &Zone,
+    family: Family,
+    orders: &[Vec<String>],
+    order: usize,
+) -> Candidates {
+    let preferred = if order == 0 { &[][..] } else { &orders[order][..] };
+    let mut groups = preferred.iter().map(|dc| in_data_center(zone, family, dc));
+    let first = groups.find(|candidates| !candidates.near.is_empty());
+    first.unwrap_or_else(|| by_location(zone, family, &orders[0]))
+}
+
 /// The candidates for a client that prefers data centers in this order.
-pub(crate) fn by_location(zone: &Zone, family: Family, order: &[String]) -> Candidates {
+fn by_location(zone: &Zone, family: Family, order: &[String]) -> Candidates {
     let mut present = data_centers(zone, family);
     let mut sequence: Vec<&str> = Vec::with_capacity(present.len());
     for dc in order {

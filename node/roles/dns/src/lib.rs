@@ -3,7 +3,7 @@
 //! the owners of the domains add.
 //!
 //! It is *not* a resolver (it asks no other servers, but for [`look_up`]), not a
-//! secondary of other primaries (no zone transfers), and holds no state: the node gives
+//! secondary of other primaries (it only sends zones), and holds no state: the node gives
 //! it whole [`Zones`] and it answers from them until it gets others.
 //!
 //! The hot path is a thread per core with its own socket, batches of 64 packets
@@ -20,6 +20,7 @@ mod cookie;
 mod ds_lookup;
 mod edns;
 mod fast;
+mod geo;
 mod host_name;
 mod inherit;
 mod locations;
@@ -27,6 +28,7 @@ mod lookup;
 mod metrics;
 mod mmsg;
 mod name;
+mod networks;
 mod own;
 mod prepared;
 mod question;
@@ -37,6 +39,7 @@ mod server;
 mod slow;
 mod snapshot;
 mod tcp;
+mod transfer;
 mod udp;
 mod zones;
 
@@ -44,11 +47,13 @@ pub use check::ZoneCheck;
 pub use cookie::{Cookie, CookieSecret};
 pub use ds_lookup::{DsLookupError, configured_resolvers, has_ds_record};
 pub use edns::{Edns, Options, Subnet};
+pub use geo::{CompiledMmdb, GeoMap, MmdbError, TableError, compile_mmdb, failover_order};
 pub use inherit::inherit_records;
 pub use locations::Locations;
 pub use lookup::look_up;
 pub use metrics::{AnswersByCode, DnsMetrics};
 pub use name::NameError;
+pub use networks::{NetworkListError, NetworkProblem, read_networks};
 pub use question::{NotOrdinary, Question, parse_question};
 pub use rate_limit::RateLimit;
 pub use records::{
@@ -58,4 +63,5 @@ pub use records::{
 pub use respond::{Asker, Transport, respond};
 pub use server::{DnsConfig, DnsError, DnsServer, Limits};
 pub use snapshot::Snapshot;
+pub use transfer::{Notification, NotifyError, TransferKey, Transfers, generate_secret};
 pub use zones::{FarTargets, LbTarget, NameServer, Zone, Zones, ZonesError};

@@ -3,8 +3,11 @@
 //! (RFC 7871 section 7.2.1).
 
 use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
 
 use rung_proto::Prefix;
+
+use crate::geo::GeoMap;
 
 /// Which data centers are near to which clients. The longest prefix that covers
 /// a client decides; of equal prefixes the last one.
@@ -14,8 +17,11 @@ pub struct Locations {
     /// center first. Data centers that an order does not name come after it, in
     /// the order of their names.
     pub default: Vec<String>,
-    /// Prefixes and their orders, in any sequence.
+    /// Prefixes and their orders, in any sequence. Their clients get the addresses of the first
+    /// data center in the order that has a target, or else the default response.
     pub entries: Vec<(Prefix, Vec<String>)>,
+    /// Locates the clients that no entry covers.
+    pub geo: Option<Arc<GeoMap>>,
 }
 
 /// The table made ready for lookups: disjoint address ranges in order.
@@ -23,7 +29,10 @@ pub struct Locations {
 pub(crate) struct LocationTable {
     v4: Ranges,
     v6: Ranges,
+    /// The default, then the orders of the entries, then those of `geo`.
     orders: Vec<Vec<String>>,
+    /// With the index of its first order.
+    geo: Option<(Arc<GeoMap>, usize)>,
 }
 
 /// The answer for a client's address.
@@ -42,7 +51,8 @@ impl LocationTable {
         let mut v4 = Vec::new();
         let mut v6 = Vec::new();
         for (prefix, order) in &locations.entries {
-            let index = orders.iter().position(|known| known == order).unwrap_or_else(|| {
+            let index = (1..orders.len()).find(|index| orders[*index] == *order);
+            let index = index.unwrap_or_else(|| {
                 orders.push(order.clone());
                 orders.len() - 1
             });
@@ -53,7 +63,9 @@ impl LocationTable {
                 IpAddr::V6(v6_address) => v6.push((v6_address.to_bits(), prefix.length(), index)),
             }
         }
-        Self { v4: Ranges::new(v4), v6: Ranges::new(v6), orders }
+        let geo = locations.geo.clone().map(|geo| (geo, orders.len()));
+        orders.extend(locations.geo.iter().flat_map(|geo| geo.orders()).cloned());
+        Self { v4: Ranges::new(v4), v6: Ranges::new(v6), orders, geo }
     }
 
     pub(crate) fn orders(&self) -> &[Vec<String>] {
@@ -61,10 +73,17 @@ impl LocationTable {
     }
 
     pub(crate) fn find(&self, address: IpAddr) -> Place {
-        match address {
+        let listed = match address {
             IpAddr::V4(v4) => self.v4.find(top_bits(v4)),
             IpAddr::V6(v6) => self.v6.find(v6.to_bits()),
-        }
+        };
+        let Some((geo, first_order)) = self.geo.as_ref().filter(|_| listed.order == 0) else {
+            return listed;
+        };
+        let (order, scope) = geo.find(address);
+        // The scope must also exclude the entries nearby.
+        let scope = scope.max(listed.scope);
+        Place { order: order.map_or(0, |order| first_order + order), scope }
     }
 }
 
@@ -97,18 +116,18 @@ impl Ranges {
     fn find(&self, address: u128) -> Place {
         let after = self.0.partition_point(|&(start, _)| start <= address);
         let (start, order) = self.0[after - 1];
-        let before = if start == 0 { None } else { Some(start - 1) };
         let next = self.0.get(after).map(|&(start, _)| start);
-        // The block must hold neither neighbour, so it is one bit longer than
-        // what the address has in common with the nearer of them.
-        let scope = [before, next]
-            .into_iter()
-            .flatten()
-            .map(|other| (address ^ other).leading_zeros() + 1)
-            .max()
-            .unwrap_or(0);
-        Place { order, scope: scope as u8 }
+        Place { order, scope: scope_between(address, start, next) }
     }
+}
+
+/// The length of the shortest prefix around `address` that lies in the range from `start` to just
+/// before `next`.
+pub(crate) fn scope_between(address: u128, start: u128, next: Option<u128>) -> u8 {
+    // The block must hold neither neighbour, so it is one bit longer than
+    // what the address has in common with the nearer of them.
+    let neighbours = [start.checked_sub(1), next].into_iter().flatten();
+    neighbours.map(|other| (address ^ other).leading_zeros() + 1).max().unwrap_or(0) as u8
 }
 
 /// Closes the prefixes that end before `start`: what covers them goes on behind.
@@ -152,6 +171,7 @@ mod tests {
         LocationTable::new(&Locations {
             default: order("home"),
             entries: entries.iter().map(|(p, dc)| (p.parse().unwrap(), order(dc))).collect(),
+            geo: None,
         })
     }
 
@@ -196,7 +216,7 @@ mod tests {
                 .filter(|(p, _)| mask(address, p.length()) == Some(p.address()))
                 .max_by_key(|(p, _)| p.length())
                 .map_or(order("home"), |(_, order)| order.clone());
-            let table = LocationTable::new(&Locations { default: order("home"), entries });
+            let table = LocationTable::new(&Locations { default: order("home"), entries, geo: None });
             let place = table.find(address);
             prop_assert_eq!(&table.orders()[place.order], &expected);
             // Both ends of the block that the scope names get the same order.

@@ -89,10 +89,9 @@ impl AddressTable {
             .collect();
         let total_share = weighted.iter().map(|(share, _)| share).sum();
         let mut distinct: Vec<Candidates> = Vec::new();
-        let by_order = orders
-            .iter()
+        let by_order = (0..orders.len())
             .map(|order| {
-                let candidates = choice::by_location(zone, family, order);
+                let candidates = choice::for_order(zone, family, orders, order);
                 distinct.iter().position(|known| *known == candidates).unwrap_or_else(|| {
                     distinct.push(candidates);
                     distinct.len() - 1

@@ -7,6 +7,7 @@ use crate::cookie;
 use crate::edns::{Edns, Options, Reply, Subnet};
 use crate::question::{self, HEADER, NotOrdinary, QR, RD, TC};
 use crate::snapshot::Snapshot;
+use crate::transfer::{self, SignedQuery};
 use crate::{fast, slow};
 
 /// Response codes (RFC 1035 section 4.1.1, RFC 6891 section 9).
@@ -103,7 +104,10 @@ pub(crate) fn respond_into(
         }
         Err(NotOrdinary::Short | NotOrdinary::Response) => return None,
         Err(NotOrdinary::Opcode) => Err(rcode::NOT_IMPLEMENTED),
-        Err(NotOrdinary::Unusual) => slow::Asked::decode(query),
+        Err(NotOrdinary::Unusual) => match SignedQuery::read(query) {
+            Some(signed) => return transfer::respond_signed(snapshot, &signed, asker, out),
+            None => slow::Asked::decode(query),
+        },
     };
     Some(match asked {
         Ok(asked) => slow::respond(snapshot, &asked, asker, out),

@@ -62,7 +62,7 @@ impl Asked {
         let is_signature =
             |record: &Record| matches!(record.record_type(), RecordType::TSIG | RecordType::SIG);
         if message.signature.is_some() || message.additionals.iter().any(is_signature) {
-            // We know no key (RFC 8945 section 5.2.1).
+            // A well-formed TSIG record has been removed before, and SIG(0) is not supported.
             return Err(rcode::NOT_AUTHORITATIVE);
         }
         let edns = message.edns.as_ref().map(read_edns);
@@ -413,9 +413,9 @@ fn addresses(
             let subnet = asked.edns.and_then(|e| e.options).and_then(|o| o.subnet);
             let (order, scope) = respond::locate(snapshot, subnet, asker);
             let orders = snapshot.locations.orders();
-            let candidates = choice::by_location(zone, family, &orders[order]);
+            let candidates = choice::for_order(zone, family, orders, order);
             let same_for_all =
-                orders.iter().all(|o| choice::by_location(zone, family, o) == candidates);
+                (0..orders.len()).all(|o| choice::for_order(zone, family, orders, o) == candidates);
             let scope = if same_for_all || candidates.near.is_empty() { 0 } else { scope };
             (candidates.pick(limit, rotation), zone.ttl, scope)
         }

@@ -27,6 +27,7 @@ pub struct Snapshot {
     /// One for each zone.
     pub(crate) apexes: Vec<ApexAnswers>,
     pub(crate) locations: LocationTable,
+    pub(crate) transfers: crate::transfer::Source,
     pub(crate) cookies: CookieSecret,
     /// What keepalive options announce, in units of 100 ms.
     pub(crate) tcp_idle: u16,
@@ -150,6 +151,7 @@ impl Snapshot {
             own: Vec::new(),
             apexes: Vec::new(),
             locations,
+            transfers: crate::transfer::Source::new(zones.transfers)?,
             cookies,
             tcp_idle: (tcp_idle.as_millis() / 100).try_into().unwrap_or(u16::MAX),
             nodes: HashMap::new(),

@@ -16,6 +16,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use crate::metrics::{Counters, count};
 use crate::respond::{self, Asker, Transport};
 use crate::server::{Shared, unix_seconds};
+use crate::transfer;
 
 /// Answers are written at the latest when so many bytes of them wait.
 const FLUSH: usize = 64 * 1024;
@@ -121,10 +122,16 @@ async fn converse(
         if !answers.is_empty() {
             timeout(limits.tcp_write, stream.write_all(&answers)).await??;
             answers.clear();
+            // A zone transfer may have enlarged it.
+            answers.shrink_to(2 * FLUSH);
         }
         match progress {
             Progress::Hangup => return Ok(()),
             Progress::More => continue,
+            Progress::Transferred => {
+                deadline = Instant::now() + limits.tcp_idle;
+                continue;
+            }
             Progress::Wait { answered: true } => deadline = Instant::now() + limits.tcp_idle,
             // A query must come whole within the idle time, or a client could
             // hold its connection with a byte now and then.
@@ -142,6 +149,8 @@ enum Progress {
     Wait { answered: bool },
     /// The answers are to be written before more queries are read.
     More,
+    /// As `More`, after a zone transfer.
+    Transferred,
     /// What came must not be answered, or is no question to us.
     Hangup,
 }
@@ -171,6 +180,10 @@ fn answer_all(
             now: unix_seconds(),
             ticket: shared.next_tcp_ticket(),
         };
+        if let Some(outcome) = transfer::stream(&snapshot, query, &asker, answers) {
+            admitted.counters().answer(&outcome);
+            break Progress::Transferred;
+        }
         let Some(outcome) = respond::respond_into(&snapshot, query, &asker, &mut out) else {
             count(&admitted.counters().ignored, 1);
             break Progress::Hangup;

@@ -8,6 +8,7 @@ use rung_proto::api::DnsRecord;
 
 use crate::locations::Locations;
 use crate::name::{self, NameError};
+use crate::transfer::Transfers;
 
 /// Everything that a server answers from.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -18,6 +19,8 @@ pub struct Zones {
     pub zones: Vec<Zone>,
     /// Which data centers are near to which clients.
     pub locations: Locations,
+    /// What secondary name servers may transfer.
+    pub transfers: Transfers,
 }
 
 /// One domain that we are authoritative for.
@@ -43,7 +46,7 @@ pub struct Zone {
     /// Records of the owner's own. Where they say something of a name and type, they count
     /// alone; one that cannot be read is left out.
     pub records: Vec<DnsRecord>,
-    /// Whether answers by location go on with farther data centers.
+    /// Whether responses to clients without a known location also list farther data centers.
     pub far: FarTargets,
     /// The most addresses in an answer, the nearest first; at least 1.
     pub max_addresses: u16,

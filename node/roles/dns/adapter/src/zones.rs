@@ -95,9 +95,12 @@ fn names(
 /// The zones that node `me` serves: the domain of each app, answered with the balancers that
 /// are alive, and what the owners of domains say.
 pub fn zones(me: NodeId, state: &State, members: &MembershipView) -> Zones {
-    let alive = |node: &&NodeRecord| {
-        node.id == me || members.state(node.id).is_some_and(|state| state == MemberState::Alive)
-    };
+    zones_with(me, state, |node| node == me || members.state(node) == Some(MemberState::Alive))
+}
+
+/// The zones with only those load balancers and edges for which `is_listed` holds.
+pub fn zones_with(me: NodeId, state: &State, is_listed: impl Fn(NodeId) -> bool) -> Zones {
+    let alive = |node: &&NodeRecord| is_listed(node.id);
     let targets: Vec<LbTarget> =
         owners(Role::Lb, state).into_iter().filter(alive).flat_map(lb_targets).collect();
     let edges: Vec<DnsRecord> =
@@ -132,14 +135,15 @@ pub fn zones(me: NodeId, state: &State, members: &MembershipView) -> Zones {
     Zones {
         version: state.index,
         zones,
-        locations: Locations { default: vec![my_dc], entries: near(state) },
+        locations: Locations { default: vec![my_dc], entries: near(state), geo: None },
+        ..Zones::default()
     }
 }
 
 /// Which data center is the nearest to whom; the others come after it.
 fn near(state: &State) -> Vec<(Prefix, Vec<String>)> {
     let of = |(dc, networks): (&String, &Vec<Prefix>)| {
-        let order = vec![dc.clone()];
+        let order = rung_dns::failover_order(dc, &state.geo.locations);
         networks.iter().map(|network| (*network, order.clone())).collect::<Vec<_>>()
     };
     state.near.iter().flat_map(of).collect()
@@ -177,7 +181,7 @@ fn edge(node: &NodeRecord) -> impl Iterator<Item = DnsRecord> + use<> {
 }
 
 pub fn serial(state: &State) -> u32 {
-    u32::try_from(state.index % u64::from(u32::MAX)).unwrap_or(1).max(1)
+    state.zone_serial()
 }
 
 #[cfg(test)]

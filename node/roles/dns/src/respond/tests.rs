@@ -52,11 +52,12 @@ fn locations() -> Locations {
             ("10.20.0.0/16".parse().unwrap(), order("west", "east")),
             ("2001:db8:20::/48".parse().unwrap(), order("west", "east")),
         ],
+        geo: None,
     }
 }
 
 fn snapshot(zones: Vec<Zone>) -> Snapshot {
-    let zones = Zones { version: 1, zones, locations: locations() };
+    let zones = Zones { version: 1, zones, locations: locations(), ..Zones::default() };
     let secret = CookieSecret { current: [9; 16], previous: None };
     Snapshot::new(zones, secret, Duration::from_secs(10)).unwrap()
 }
@@ -306,13 +307,13 @@ fn a_client_subnet_decides_the_location_and_comes_back_with_its_scope() {
         let subnet = ClientSubnet::new(address.parse().unwrap(), source, 0);
         ask(&snapshot, &with_options(query(name, kind), vec![EdnsOption::Subnet(subnet)]))
     };
-    let west_first = ["198.51.100.1", "192.0.2.1", "192.0.2.2"];
+    let only_west = ["198.51.100.1"];
     let answer = with_subnet("10.20.30.0", 24, "photos.test.", RecordType::A);
-    assert_eq!(addresses(&answer.answers), west_first);
+    assert_eq!(addresses(&answer.answers), only_west);
     let scope = subnet_of(&answer).unwrap();
     assert_eq!((scope.source_prefix(), scope.scope_prefix()), (24, 16));
     let answer = with_subnet("2001:db8:20::", 56, "photos.test.", RecordType::A);
-    assert_eq!(addresses(&answer.answers), west_first);
+    assert_eq!(addresses(&answer.answers), only_west);
     assert_eq!(subnet_of(&answer).unwrap().scope_prefix(), 48);
     let answer = with_subnet("10.21.0.0", 16, "photos.test.", RecordType::A);
     assert_eq!(addresses(&answer.answers)[0], "192.0.2.1");
@@ -329,6 +330,31 @@ fn a_client_subnet_decides_the_location_and_comes_back_with_its_scope() {
     }
     let answer = with_subnet("0.0.0.0", 0, "photos.test.", RecordType::A);
     assert_eq!(subnet_of(&answer).unwrap().scope_prefix(), 0, "the client wants no location");
+}
+
+#[test]
+fn a_located_client_gets_one_data_center_and_fails_over_in_its_order() {
+    let response = |order: &[&str], lost: &str, subnet: &str| {
+        let mut zone = photos();
+        zone.targets.push(target("203.0.113.1", "south"));
+        zone.targets.retain(|target| target.dc != lost);
+        let order = order.iter().map(|dc| (*dc).to_owned()).collect();
+        let entries = vec![("10.20.0.0/16".parse().unwrap(), order)];
+        let locations = Locations { default: vec!["west".to_owned()], entries, geo: None };
+        let zones = Zones { zones: vec![zone], locations, ..Zones::default() };
+        let snapshot = Snapshot::new(zones, CookieSecret::random(), Duration::ZERO).unwrap();
+        let subnet = EdnsOption::Subnet(ClientSubnet::new(subnet.parse().unwrap(), 24, 0));
+        let answer =
+            ask(&snapshot, &with_options(query("photos.test.", RecordType::A), vec![subnet]));
+        (addresses(&answer.answers).join(" "), subnet_of(&answer).unwrap().scope_prefix())
+    };
+    let all = "198.51.100.1 192.0.2.1 192.0.2.2 203.0.113.1";
+    assert_eq!(response(&["west"], "", "10.21.0.0"), (all.to_owned(), 16));
+    // The name server's own data center is no exception.
+    assert_eq!(response(&["west"], "", "10.20.0.0"), ("198.51.100.1".to_owned(), 16));
+    assert_eq!(response(&["west", "south"], "west", "10.20.0.0"), ("203.0.113.1".to_owned(), 16));
+    let remaining = "192.0.2.1 192.0.2.2 203.0.113.1";
+    assert_eq!(response(&["west"], "west", "10.20.0.0"), (remaining.to_owned(), 0));
 }
 
 #[test]

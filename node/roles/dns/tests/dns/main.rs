@@ -1,5 +1,7 @@
 //! A whole server on real sockets, asked with messages of hickory-proto.
 
+mod transfers;
+
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::time::{Duration, Instant};
