@@ -16,6 +16,7 @@ mod queues;
 mod recovery;
 mod runs;
 mod scaled;
+mod secondaries;
 mod shards;
 
 use std::path::PathBuf;
@@ -41,6 +42,7 @@ pub use self::queues::QueueCommand;
 pub use self::recovery::{ConsentOptions, RecoverOptions, TailCommand};
 pub use self::runs::{CronCommand, OpCommand, RunArguments};
 pub use self::scaled::{Count, Scaled};
+pub use self::secondaries::{AddSecondary, SecondaryCommand};
 pub use self::shards::ShardCommand;
 use crate::output::Format;
 use crate::render::time::parse_duration;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Args, Subcommand};
 use rung_proto::Prefix;
+use rung_proto::api::Coordinates;
 
 use super::ChangeOptions;
 use crate::render::time::parse_duration;
@@ -48,9 +49,9 @@ pub enum DcCommand {
     },
     /// Set or show the client networks that are routed to a data center (geo-DNS)
     #[command(
-        after_help = "For clients in these networks, DNS returns this data center's load balancers\n\
-        first. The list replaces the previous one. Other clients are routed to the data\n\
-        center of the name server that they query.\n\n\
+        after_help = "For clients in these networks, DNS returns only this data center's load\n\
+        balancers, as long as one is alive. The list replaces the previous one, and takes\n\
+        precedence over `ctl dc geo`.\n\n\
         Examples:\n  \
         ctl dc near\n  \
         ctl dc near east 198.51.100.0/24 2001:db8::/32\n  \
@@ -63,11 +64,58 @@ pub enum DcCommand {
         /// Client networks, such as 198.51.100.0/24
         #[arg(value_name = "NETWORK", requires = "dc")]
         networks: Vec<Prefix>,
-        /// File with one network per line; the rest of each line is ignored
+        /// Text or CSV file with networks, addresses or FIRST-LAST ranges
         #[arg(long, requires = "dc", conflicts_with = "networks")]
         file: Option<PathBuf>,
         /// Remove all networks of this data center
         #[arg(long, requires = "dc", conflicts_with_all = ["networks", "file"])]
+        none: bool,
+        #[command(flatten)]
+        options: ChangeOptions,
+    },
+    /// Set or show the MMDB database that locates clients (geo-DNS)
+    #[command(
+        after_help = "Use a GeoLite2, GeoIP2 or DB-IP country or city database, and give each data\n\
+        center a location with `ctl dc locate`. To update the database, run this again.\n\n\
+        Examples:\n  \
+        ctl dc geo\n  \
+        ctl dc geo GeoLite2-City.mmdb\n  \
+        ctl dc geo --none"
+    )]
+    Geo {
+        /// MMDB file, or - for standard input
+        file: Option<PathBuf>,
+        /// Remove the database
+        #[arg(long, conflicts_with = "file")]
+        none: bool,
+        #[command(flatten)]
+        options: ChangeOptions,
+    },
+    /// Set the coordinates of a data center, or the countries that it serves (geo-DNS)
+    #[command(
+        after_help = "A client gets the data center of its subdivision, country or continent, and\n\
+        otherwise the nearest one. The location replaces the previous one.\n\n\
+        Examples:\n  \
+        ctl dc locate east --at 39.04,-77.49\n  \
+        ctl dc locate west --country JP,US-CA,US-WA --continent OC\n  \
+        ctl dc locate west --none",
+        group = ArgGroup::new("location").required(true).multiple(true)
+            .args(["at", "countries", "continents", "none"])
+    )]
+    Locate {
+        /// Data center name
+        dc: String,
+        /// Latitude and longitude in decimal degrees; needs a city database
+        #[arg(long, value_name = "LAT,LON", allow_hyphen_values = true)]
+        at: Option<Coordinates>,
+        /// ISO 3166 codes of countries (DE) or subdivisions (US-CA)
+        #[arg(long = "country", value_name = "CODES", value_delimiter = ',')]
+        countries: Vec<String>,
+        /// Continents: AF, AN, AS, EU, NA, OC, SA
+        #[arg(long = "continent", value_name = "CODES", value_delimiter = ',')]
+        continents: Vec<String>,
+        /// Remove the location
+        #[arg(long, conflicts_with_all = ["at", "countries", "continents"])]
         none: bool,
         #[command(flatten)]
         options: ChangeOptions,

@@ -65,6 +65,9 @@ pub enum DnsCommand {
         #[command(flatten)]
         options: ChangeOptions,
     },
+    /// Manage secondary name servers, which transfer zones with AXFR and TSIG
+    #[command(subcommand)]
+    Secondary(super::SecondaryCommand),
     /// Remove the records of a name
     #[command(after_help = "Examples:\n  ctl dns rm www.photos.test\n  ctl dns rm photos.test TXT")]
     Rm {

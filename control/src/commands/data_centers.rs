@@ -1,20 +1,19 @@
 //! Data centers as wholes, what can be lost, and faults on purpose.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::time::Instant;
 
 use http::Method;
-use rung_proto::api::{CanLose, Change, ChaosDone, Fault, FaultRequest, Node, NodeState, Status};
-use rung_proto::prefix::PrefixError;
+use rung_proto::api::{
+    CanLose, Change, ChaosDone, DcLocation, Fault, FaultRequest, Node, NodeState, Status,
+};
 use rung_proto::{Code, Failure, Prefix, Role};
 use serde::Serialize;
 use tokio::time::sleep;
 
 use crate::args::{ChangeOptions, ChaosCommand, ConsentOptions, DcCommand, LinkArguments};
 use crate::client::Client;
-use crate::commands::{AGAIN, recover};
-use crate::files::read_text;
+use crate::commands::{AGAIN, geo, recover};
 use crate::mutation;
 use crate::output::{Exit, Screen, Trouble};
 use crate::render::table::{Cell, Table, Tone};
@@ -31,7 +30,7 @@ pub async fn dc(screen: &Screen, client: &Client, command: DcCommand) -> Result<
         DcCommand::Near { dc: None, .. } => return show_near(screen, client).await,
         DcCommand::Near { dc: Some(dc), networks, file, none, options } => {
             let networks = match file {
-                Some(file) => read_networks(&file)?,
+                Some(file) => geo::read_networks(&file)?,
                 None if networks.is_empty() && !none => {
                     let what = format!("which clients are near to {dc}?");
                     let next = "name networks, a --file of them, or --none";
@@ -40,6 +39,21 @@ pub async fn dc(screen: &Screen, client: &Client, command: DcCommand) -> Result<
                 None => networks,
             };
             (Change::SetNear { dc, networks }, options)
+        }
+        DcCommand::Geo { file: None, none: false, .. } => return geo::show(screen, client).await,
+        DcCommand::Geo { file, none: _, options } => {
+            let database = match file {
+                Some(file) => Some(geo::upload_database(screen, client, file).await?),
+                None => None,
+            };
+            return geo::change(screen, client, Change::SetGeoDatabase { database }, &options)
+                .await;
+        }
+        DcCommand::Locate { dc, at, countries, continents, none: _, options } => {
+            let [countries, continents] = [countries, continents]
+                .map(|codes| codes.iter().map(|code| code.trim().to_ascii_uppercase()).collect());
+            let location = DcLocation { coordinates: at, countries, continents };
+            return geo::change(screen, client, Change::LocateDc { dc, location }, &options).await;
         }
         DcCommand::Undrain { dc, options } => (Change::UndrainDc { dc }, options),
     };
@@ -60,21 +74,6 @@ async fn show_near(screen: &Screen, client: &Client) -> Result<Exit, Trouble> {
         screen.table(&table)
     });
     Ok(Exit::Done)
-}
-
-/// The first word of each line, as lists of networks by country have it.
-fn read_networks(path: &Path) -> Result<Vec<Prefix>, Failure> {
-    let text = read_text(path)?;
-    let lines = text.lines().enumerate().map(|(number, line)| (number + 1, line.trim()));
-    let lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
-    let network = |(number, line): (usize, &str)| {
-        let word = line.split([',', ';', ' ', '\t']).next().unwrap_or_default();
-        word.trim_matches('"').parse().map_err(|error: PrefixError| {
-            let what = format!("{}, line {number} has no network", path.display());
-            Failure::new(Code::Usage, what).because(error)
-        })
-    };
-    lines.map(network).collect()
 }
 
 /// One line of `ctl dc ls`.

@@ -31,6 +31,9 @@ pub async fn run(screen: &Screen, client: &Client, command: DnsCommand) -> Resul
             });
             return Ok(Exit::Done);
         }
+        DnsCommand::Secondary(command) => {
+            return super::secondaries::run(screen, client, command).await;
+        }
         DnsCommand::Export { domain } => {
             let file: String = client.get(&format!("{DNS}/files/{}", encode(&domain))).await?;
             screen.show(&file, |_| vec![domain.clone()], String::clone);

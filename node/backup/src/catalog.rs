@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use rung_control_plane::State;
 use rung_control_plane::state::{AppRecord, CertificateRecord, PostgresRecord, StoreKind};
 use rung_host::OpenedSecrets;
-use rung_proto::api::{CertificateAuthority, DnsRecord};
+use rung_proto::api::{CertificateAuthority, DnsRecord, GeoRouting, Secondary};
 use rung_proto::format::FORMAT;
 use rung_proto::{Code, Digest, Failure, Prefix};
 use rung_repository::Repository;
@@ -27,6 +27,10 @@ pub struct Catalog {
     pub stores: BTreeMap<String, CatalogStore>,
     pub domains: BTreeMap<String, Vec<DnsRecord>>,
     pub near: BTreeMap<String, Vec<Prefix>>,
+    #[serde(default, skip_serializing_if = "GeoRouting::is_empty")]
+    pub geo: GeoRouting,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub secondaries: Vec<Secondary>,
     pub authority: Option<CertificateAuthority>,
     pub certificates: BTreeMap<String, CertificateRecord>,
     pub secrets: OpenedSecrets,
@@ -71,22 +75,29 @@ impl Catalog {
             stores: stores.collect(),
             domains: state.domains.clone(),
             near: state.near.clone(),
+            geo: state.geo.clone(),
+            secondaries: state
+                .transfers
+                .secondaries
+                .values()
+                .map(|it| it.secondary.clone())
+                .collect(),
             authority: state.authority.clone(),
             certificates: certificates.collect(),
             secrets,
         }
     }
 
-    /// The bundles and layers of all its releases.
+    /// The bundles and layers of all its releases, and the geolocation database.
     pub fn digests(&self) -> BTreeSet<Digest> {
         let releases = self.apps.values().flat_map(|app| app.releases.values());
-        releases.flat_map(|release| release.digests()).collect()
+        releases.flat_map(|release| release.digests()).chain(self.geo.digest()).collect()
     }
 
-    /// The bundles and layers that its apps need to run.
+    /// The bundles and layers that its apps need to run, and the geolocation database.
     pub fn current_digests(&self) -> BTreeSet<Digest> {
         let releases = self.apps.values().filter_map(|app| app.releases.get(&app.current?));
-        releases.flat_map(|release| release.digests()).collect()
+        releases.flat_map(|release| release.digests()).chain(self.geo.digest()).collect()
     }
 
     /// The name of a bundle or layer in the target.

@@ -5,6 +5,7 @@
 
 mod bundles;
 mod cluster;
+mod dns;
 mod freshness;
 mod recovery;
 mod runner;

@@ -8,6 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use rung_proto::api::{BackupStatus, CronJob};
+use rung_test_support::mmdb;
 use rung_test_support::skipped;
 use rung_tests::clients::{installed, missing, python};
 use rung_tests::cluster::SOON;
@@ -16,6 +17,7 @@ use rung_tests::{Cluster, eventually, http, postgres, run, until};
 const MAX_LOSS_MS: u64 = 60_000;
 const MOTO_PORT: u16 = 5000;
 const OLD_PREFIX: &str = "s3://backups/old";
+const TSIG_SECRET: &str = "c2VjcmV0IG9mIHRoZSBkaXNhc3RlciB0ZXN0";
 const MANIFEST: &str = r#"
 name = "shop"
 domain = "shop.test"
@@ -114,6 +116,12 @@ fn create_site(cluster: &Cluster) -> String {
     let key = file(cluster, "shop.key", &made.signing_key.serialize_pem());
     cluster.ctl(&["cert", "add", &chain, &key]).expect(0);
     cluster.ctl(&["dns", "set", "shop.test", "MX", "10 mail.other.test."]).expect(0);
+    let database = cluster.dir().join("country.mmdb");
+    let networks = [("192.0.2.0/24", mmdb::Value::country("EU", "DE"))];
+    fs::write(&database, mmdb::build("GeoLite2-Country", &networks)).unwrap();
+    cluster.ctl(&["dc", "geo", database.to_str().unwrap()]).expect(0);
+    let secret = file(cluster, "tsig.txt", TSIG_SECRET);
+    cluster.ctl(&["dns", "secondary", "add", "outside", "--secret-file", &secret]).expect(0);
     cluster.wait_serving("shop", 2);
     chain
 }
@@ -143,6 +151,11 @@ fn expect_site(cluster: &Cluster, node: &str, certificate: &str) {
     let mut dig = Command::new("dig");
     dig.arg(format!("@{}", cluster.ip(node))).args(["-p", "5300", "+short", "shop.test", "MX"]);
     eventually("the record is served", SOON, || run(&mut dig, SOON).says("mail.other.test"));
+    let mut dig = Command::new("dig");
+    dig.arg(format!("@{}", cluster.ip(node))).args(["-p", "5300", "shop.test", "AXFR", "-y"]);
+    dig.arg(format!("hmac-sha256:outside:{TSIG_SECRET}"));
+    eventually("the zone is transferred", SOON, || run(&mut dig, SOON).says("mail.other.test"));
+    cluster.ctl_of(node, &["dc", "geo"]).expect(0).saying("GeoLite2-Country");
 }
 
 fn expect_paused_until_resumed(cluster: &Cluster, node: &str) {

@@ -30,6 +30,7 @@ mod files_attack;
 mod files_moves;
 mod formation;
 mod full_disk;
+mod geo_dns;
 mod https;
 mod images;
 mod inspection;

@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep};
 
 use super::recovery::{JOURNAL_FILE, Journal, Recovery};
 use super::{is_transient, selection, submit};
-use crate::{Backups, Catalog};
+use crate::Backups;
 
 const REQUESTED_BY: &str = "rungd --restore";
 const CONCURRENT_APPS: usize = 4;
@@ -30,12 +30,12 @@ const RETRY_DELAY: Duration = Duration::from_millis(300);
 const CANDIDATE_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) fn spec(backups: &Backups, recovery: Arc<Recovery>) -> ChildSpec {
-    let host = Arc::clone(&backups.host);
+    let backups = backups.clone();
     let task = ChildSpec::task("cluster-restore", move |mut shutdown| {
-        let (host, recovery) = (Arc::clone(&host), Arc::clone(&recovery));
+        let (backups, recovery) = (backups.clone(), Arc::clone(&recovery));
         async move {
             tokio::select! {
-                result = Box::pin(run(&host, &recovery)) => Ok(result?),
+                result = Box::pin(run(&backups, &recovery)) => Ok(result?),
                 () = shutdown.requested() => Ok(()),
             }
         }
@@ -51,7 +51,8 @@ enum Outcome {
     Failed(Failure),
 }
 
-async fn run(host: &Arc<Host>, recovery: &Arc<Recovery>) -> Result<(), Failure> {
+async fn run(backups: &Backups, recovery: &Arc<Recovery>) -> Result<(), Failure> {
+    let host = &backups.host;
     let mut journal: Journal = host.data.read_json(JOURNAL_FILE)?.unwrap_or_default();
     let mut names = selection::names(&recovery.catalog);
     names.retain(|name| match journal.is_finished {
@@ -60,7 +61,7 @@ async fn run(host: &Arc<Host>, recovery: &Arc<Recovery>) -> Result<(), Failure> 
     });
     tracing::info!(from = journal.target, apps = names.len(), "restoring the cluster");
     if !journal.is_configured {
-        configure(host, &recovery.catalog).await?;
+        configure(backups, recovery).await?;
         journal.is_configured = true;
         host.data.write_json(JOURNAL_FILE, &journal)?;
     }
@@ -124,7 +125,8 @@ async fn conclude(host: &Host, journal: &Journal, incomplete: &[String]) {
 
 /// Restores the DNS records and certificates. The certificate authority comes last and the apps
 /// after it, so that no certificate is ordered that the backup has.
-async fn configure(host: &Host, catalog: &Catalog) -> Result<(), Failure> {
+async fn configure(backups: &Backups, recovery: &Recovery) -> Result<(), Failure> {
+    let (host, catalog) = (&backups.host, &recovery.catalog);
     let (requests, state) = (&host.leader_requests, confirmed_state(host).await);
     let mut commands = Vec::new();
     for (domain, records) in catalog.domains.clone() {
@@ -134,6 +136,7 @@ async fn configure(host: &Host, catalog: &Catalog) -> Result<(), Failure> {
     }
     let near = catalog.near.clone().into_iter();
     commands.extend(near.map(|(dc, networks)| Command::SetNear { dc, networks }));
+    commands.extend(super::dns::commands(backups, recovery).await?);
     // The most recently installed certificate is served, so their order must survive.
     let mut certificates: Vec<_> = catalog.certificates.clone().into_iter().collect();
     certificates.sort_by_key(|(_, record)| record.version);

@@ -110,3 +110,32 @@ fn refuse_shared(
     Err(Failure::new(Code::Precondition, format!("{other} already serves the {kind} {code}"))
         .next(format!("run `ctl dc locate {other}` without it first")))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::samples::{Applies, cluster};
+
+    #[test]
+    fn a_location_needs_known_codes_that_no_other_data_center_has() {
+        let mut machine = cluster(&["east", "west"]);
+        let mut set = |dc: &str, countries: &str, continents: &str| {
+            let codes = |text: &str| text.split_whitespace().map(str::to_owned).collect();
+            let (countries, continents) = (codes(countries), codes(continents));
+            let location = DcLocation { coordinates: None, countries, continents };
+            let planned = locate(dc, &location, &machine.state).map_err(|it| it.code)?;
+            Ok(planned.map(|new| machine.done(Command::All(new.initial))).is_some())
+        };
+        assert_eq!(set("east", "US NA ZW", "EU"), Ok(true));
+        assert_eq!(set("east", "US NA ZW", "EU"), Ok(false));
+        assert_eq!(set("west", "US-CA", "NA"), Ok(true));
+        assert_eq!(set("west", "US", ""), Err(Code::Precondition));
+        assert_eq!(set("west", "", "EU"), Err(Code::Precondition));
+        for (countries, continents) in [("UK", ""), ("USA", ""), ("US-", ""), ("", "DE")] {
+            assert_eq!(set("west", countries, continents), Err(Code::Usage));
+        }
+        assert_eq!(set("south", "DE", ""), Err(Code::NotFound));
+        assert_eq!(set("east", "", ""), Ok(true));
+        assert_eq!(Vec::from_iter(machine.state.geo.locations.keys()), ["west"]);
+    }
+}

@@ -92,3 +92,6 @@ impl Update {
         )
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -12,8 +12,8 @@ use hickory_proto::rr::{DNSClass, RData, Record, RecordType};
 use hickory_proto::serialize::binary::BinEncodable;
 
 pub use self::notify::{Notification, NotifyError};
-pub(crate) use self::tsig::SignedQuery;
 use self::tsig::Key;
+pub(crate) use self::tsig::SignedQuery;
 pub use self::tsig::{TransferKey, generate_secret};
 use crate::cookie::CookieSecret;
 use crate::question::{HEADER, TC};

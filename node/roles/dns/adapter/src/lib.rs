@@ -2,12 +2,15 @@
 //! its zones current.
 
 mod checks;
+mod geo;
 mod lookup;
 mod metrics;
+mod notify;
 mod registrar;
 mod requests;
 mod server;
 mod starting;
+mod transfers;
 mod zones;
 
 use std::sync::Arc;
@@ -23,6 +26,7 @@ use rung_host::{Host, NodeRole, Port, PortSpec};
 use rung_proto::Role;
 use rung_proto::api::Finding;
 use rung_runtime::ChildSpec;
+use tokio::sync::watch;
 
 /// Whose log lines are those of the role.
 pub const LOGS: LogTargets = (Role::Dns, &["rung_dns", "rung_dns_role"]);
@@ -33,6 +37,11 @@ const DNS_PORT: PortSpec = PortSpec::public(5300);
 pub struct DnsRole {
     host: Arc<Host>,
     port: Port<DnsServer>,
+    geo: watch::Sender<geo::GeoStatus>,
+    secrets: watch::Sender<transfers::Secrets>,
+    /// Set after the server has the zones, so that a NOTIFY never precedes them.
+    recipients: watch::Sender<Vec<notify::Recipient>>,
+    notify_errors: watch::Sender<notify::Errors>,
 }
 
 impl NodeRole for DnsRole {
@@ -41,7 +50,9 @@ impl NodeRole for DnsRole {
     }
 
     fn tasks(self: Arc<Self>) -> Vec<ChildSpec> {
-        vec![server::spec(self)]
+        [geo::spec, transfers::spec, server::spec, notify::spec]
+            .map(|spec| spec(Arc::clone(&self)))
+            .into()
     }
 
     fn findings(&self, state: &State, _view: &View) -> Vec<Finding> {
@@ -49,6 +60,8 @@ impl NodeRole for DnsRole {
         let mut findings = server.map_or_else(Vec::new, |server| closed_ports(server.closed()));
         findings.extend(registrar::findings(state));
         findings.extend(checks::of_cluster(&self.host, state));
+        findings.extend(self.geo.borrow().finding());
+        findings.extend(notify::findings(&self.notify_errors.borrow()));
         findings
     }
 
@@ -76,7 +89,14 @@ impl NodeRole for DnsRole {
 
 impl DnsRole {
     pub fn new(host: &Arc<Host>) -> Arc<Self> {
-        Arc::new(Self { host: Arc::clone(host), port: Port::new(Role::Dns, "name server") })
+        Arc::new(Self {
+            host: Arc::clone(host),
+            port: Port::new(Role::Dns, "name server"),
+            geo: watch::Sender::default(),
+            secrets: watch::Sender::default(),
+            recipients: watch::Sender::default(),
+            notify_errors: watch::Sender::default(),
+        })
     }
 
     fn config(&self) -> DnsConfig {

@@ -18,6 +18,10 @@ pub fn answer(state: &State, request: &RoleRequest) -> Result<Bytes, Failure> {
     match (verb, &path[..]) {
         (Verb::Get, []) => json(&list(state)),
         (Verb::Get, ["near"]) => json(&state.near),
+        (Verb::Get, ["geo"]) => json(&state.geo),
+        (Verb::Get, ["secondaries"]) => {
+            json(&Vec::from_iter(state.transfers.secondaries.values().map(|it| &it.secondary)))
+        }
         (Verb::Get, ["files", domain]) => json(&file(state, domain)?),
         (Verb::Post, ["read"]) => json(&read(state, request.json()?)?),
         _ => Err(unknown_request(Role::Dns, request)),

@@ -8,10 +8,10 @@ use rung_proto::{NodeId, Role};
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult};
 use tokio::task::AbortHandle;
 
-use crate::{DnsRole, starting, zones};
+use crate::{DnsRole, notify, starting, transfers, zones};
 
 enum DnsMessage {
-    /// The control state or the membership has changed.
+    /// The control state, the membership, the geolocation map or a TSIG secret has changed.
     InputChanged,
     /// A node has published its soft state, which rarely changes the zones.
     SoftStateChanged,
@@ -30,6 +30,8 @@ struct NameServer {
 pub fn spec(role: Arc<DnsRole>) -> ChildSpec {
     ChildSpec::actor("dns", move |cx| {
         cx.watch(role.host.control.watch_state(), || DnsMessage::InputChanged);
+        cx.watch(role.geo.subscribe(), || DnsMessage::InputChanged);
+        cx.watch(role.secrets.subscribe(), || DnsMessage::InputChanged);
         cx.watch(role.host.membership.watch(), || DnsMessage::InputChanged);
         cx.watch(role.host.soft.watch_mine(), || DnsMessage::SoftStateChanged);
         cx.watch(role.host.soft.watch_others(), || DnsMessage::SoftStateChanged);
@@ -78,9 +80,17 @@ impl NameServer {
         let mut zones = zones::zones(host.id, &state, &host.membership.view());
         self.closed = starting::closed_balancers(host, &state);
         starting::omit(&mut zones, &self.closed, &state);
+        zones.locations.geo.clone_from(&self.role.geo.borrow().map);
+        transfers::add_to(&mut zones, host.id, &state, &self.role.secrets.borrow());
+        let recipients = notify::recipients(host.id, &state, &zones.transfers);
         if let Err(error) = server.update(zones) {
             tracing::warn!(%error, "the zones could not be replaced; the last ones are served");
-        } else if let Some(last) = state.proofs.values().map(|proof| proof.index).max() {
+            return;
+        }
+        if *self.role.recipients.borrow() != recipients {
+            self.role.recipients.send_replace(recipients);
+        }
+        if let Some(last) = state.proofs.values().map(|proof| proof.index).max() {
             host.soft.update(|mine| mine.proves_names = last);
         }
     }
