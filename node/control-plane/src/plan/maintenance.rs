@@ -13,9 +13,9 @@ pub(super) fn set(name: &str, on: bool, state: &State) -> Result<Planned, Failur
     if app.maintenance == on {
         return Ok(None);
     }
-    if on && !app.manifest().is_some_and(Manifest::has_web) {
+    if on && !app.manifest().is_some_and(Manifest::has_site) {
         return Err(Failure::new(Code::Precondition, format!("{name} serves no HTTP requests"))
-            .because("maintenance mode applies only to apps with a [web] section")
+            .because("maintenance mode applies only to apps with a [web] section or a static site")
             .next("to stop its workers, use `ctl scale workers 0`"));
     }
     Ok(Some(NewOperation {
