@@ -15,8 +15,11 @@ const MAX_RESPONSE_BYTES: usize = 16 << 10;
 /// Why the proxy did not open a tunnel. Messages never contain its password.
 #[derive(Debug, thiserror::Error)]
 pub enum ProxyError {
-    #[error("HTTPS_PROXY must have the form http://[USER:PASSWORD@]HOST:PORT")]
-    Unsupported,
+    #[error(
+        "the direct connection failed: {0}; HTTPS_PROXY was ignored because it does not have the \
+         form http://[USER:PASSWORD@]HOST:PORT"
+    )]
+    Unsupported(#[source] io::Error),
     #[error("the proxy {proxy} in HTTPS_PROXY failed: {source}")]
     Failed { proxy: String, source: io::Error },
     #[error(
@@ -27,7 +30,7 @@ pub enum ProxyError {
 }
 
 pub(crate) struct Proxy {
-    /// `None` if the variable is invalid. That is an error only for hosts that need the proxy.
+    /// `None` if the variable is invalid, or names another kind of proxy.
     server: Option<Intercept>,
     exceptions: Matcher,
 }
@@ -49,14 +52,16 @@ impl Proxy {
 
     /// Loopback is always reached directly, since the proxy's loopback is another machine's.
     pub fn applies_to(&self, host: &str) -> bool {
-        let is_loopback = host.eq_ignore_ascii_case("localhost")
-            || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback());
         let url = format!("https://{}", authority(host, 443)).parse::<Uri>();
-        !is_loopback && url.is_ok_and(|url| self.exceptions.intercept(&url).is_some())
+        !is_loopback(host) && url.is_ok_and(|url| self.exceptions.intercept(&url).is_some())
     }
 
+    /// Connects directly if the proxy is unsupported. Builds inherit the node's `HTTPS_PROXY`, so
+    /// it may be meant only for them, and must not stop certificate renewals.
     pub async fn tunnel(&self, host: &str, port: u16) -> Result<TcpStream, ProxyError> {
-        let server = self.server.as_ref().ok_or(ProxyError::Unsupported)?;
+        let Some(server) = &self.server else {
+            return TcpStream::connect((host, port)).await.map_err(ProxyError::Unsupported);
+        };
         let name = server.uri().host().unwrap_or_default().trim_matches(['[', ']']);
         let address = (name, server.uri().port_u16().unwrap_or(80));
         let proxy = authority(address.0, address.1);
@@ -77,6 +82,14 @@ impl Proxy {
             Err(source) => Err(ProxyError::Failed { proxy, source }),
         }
     }
+}
+
+/// Includes the names below `localhost` (RFC 6761, 6.3), and wildcard addresses.
+fn is_loopback(host: &str) -> bool {
+    let last_label = host.trim_end_matches('.').rsplit('.').next().unwrap_or_default();
+    let address = host.parse::<IpAddr>().map(|address| address.to_canonical());
+    last_label.eq_ignore_ascii_case("localhost")
+        || address.is_ok_and(|address| address.is_loopback() || address.is_unspecified())
 }
 
 fn authority(host: &str, port: u16) -> String {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use rustls::ServerConfig;
 use rustls_pki_types::PrivateKeyDer;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio_rustls::TlsAcceptor;
 
 use super::*;
@@ -100,9 +100,26 @@ async fn a_proxy_opens_a_tunnel_or_its_refusal_is_reported_without_the_password(
 }
 
 #[tokio::test]
-async fn no_proxy_and_loopback_bypass_the_proxy_even_an_unsupported_one() {
+async fn an_unsupported_proxy_is_ignored_and_named_if_the_direct_connection_fails() {
+    let server = Server::new().await;
+    // Bound but not listening, so it refuses connections.
+    let closed = TcpSocket::new_v4().unwrap();
+    closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let closed = closed.local_addr().unwrap();
+    for url in [format!("socks5://{closed}"), format!("https://{closed}"), "no url".to_owned()] {
+        let environment = Environment { https_proxy: Some(url), ..Environment::default() };
+        let proxy = Proxy::of(&environment).unwrap();
+        let stream = proxy.tunnel("127.0.0.1", server.port()).await.unwrap();
+        assert_eq!(stream.peer_addr().unwrap().port(), server.port());
+        let message = proxy.tunnel("127.0.0.1", closed.port()).await.unwrap_err().to_string();
+        assert!(message.contains("HTTPS_PROXY was ignored"), "{message}");
+    }
+}
+
+#[test]
+fn no_proxy_and_loopback_bypass_the_proxy() {
     let environment = |no_proxy: &str| Environment {
-        https_proxy: Some("socks5://127.0.0.1:1".to_owned()),
+        https_proxy: Some("http://proxy.test:3128".to_owned()),
         no_proxy: Some(no_proxy.to_owned()),
         ..Environment::default()
     };
@@ -112,9 +129,11 @@ async fn no_proxy_and_loopback_bypass_the_proxy_even_an_unsupported_one() {
     {
         assert!(!proxy.applies_to(host), "{host}");
     }
-    for host in ["ca.test", "mycorp.test", "198.51.100.1", "2001:db8::2"] {
+    for host in ["LocalHost.", "ca.localhost", "::ffff:127.0.0.1", "0.0.0.0"] {
+        assert!(!proxy.applies_to(host), "{host}");
+    }
+    for host in ["ca.test", "mycorp.test", "localhost.test", "198.51.100.1", "2001:db8::2"] {
         assert!(proxy.applies_to(host), "{host}");
     }
-    assert!(matches!(proxy.tunnel("ca.test", 443).await, Err(ProxyError::Unsupported)));
     assert!(Proxy::of(&environment("*")).is_none());
 }
