@@ -12,6 +12,7 @@ use rung_acme::{AcmeError, Authority, Client, Request};
 use rung_certificate::CertificateError;
 use rung_control_plane::State;
 use rung_control_plane::certificates::{Order, covers, due, merged_companions, trouble};
+use rung_control_plane::state::MAX_CERTIFICATES;
 use rung_host::Host;
 use rung_host::clock::now_ms;
 use rung_proto::Failure;
@@ -33,6 +34,8 @@ const NO_ADDRESS_DELAY: Duration = Duration::from_secs(600);
 const MIN_RENEWAL_GAP: Duration = Duration::from_secs(3600);
 /// How long renewal information is not queried after the CA was unreachable.
 const POLL_RETRY_DELAY: Duration = Duration::from_secs(900);
+/// How often the log repeats that the cluster has too many certificates.
+const LIMIT_WARNING_INTERVAL: Duration = Duration::from_secs(3600);
 
 #[derive(Debug, thiserror::Error)]
 enum OrderError {
@@ -69,6 +72,7 @@ struct Pacing {
     /// Any order, after the CA has announced downtime.
     orders: Option<Instant>,
     polls: Option<Instant>,
+    limit_warning: Option<Instant>,
     lookups: BTreeMap<String, Instant>,
     renewals: BTreeMap<String, Instant>,
 }
@@ -118,8 +122,10 @@ impl Orders {
             self.pacing.expire(&state);
             let is_next =
                 |order: &Order| !attempted.contains(&order.domain) && self.pacing.allows(order);
-            let Some(order) = due(&state, &self.windows.known, now_ms()).into_iter().find(is_next)
-            else {
+            let (orders, excess) = by_capacity(due(&state, &self.windows.known, now_ms()), &state);
+            let next = orders.into_iter().find(is_next);
+            self.warn_of_limit(&excess);
+            let Some(order) = next else {
                 self.poll_windows(authority, &state).await;
                 break;
             };
@@ -129,6 +135,17 @@ impl Orders {
             }
         }
         Ok(())
+    }
+
+    fn warn_of_limit(&mut self, excess: &[Order]) {
+        let (Some(order), None) = (excess.first(), self.pacing.limit_warning) else { return };
+        self.pacing.limit_warning = Some(Instant::now() + LIMIT_WARNING_INTERVAL);
+        tracing::warn!(
+            role = "lb",
+            domain = order.domain,
+            max = MAX_CERTIFICATES,
+            "the cluster has too many certificates to order another; `ctl cert rm` unused ones"
+        );
     }
 
     /// Few sites have an address at `www.` as well, and CAs count failures.
@@ -239,11 +256,20 @@ impl Orders {
     }
 }
 
+/// The orders whose result the control state can store, and the others. Without a stored result
+/// there is no back-off, so the CA would issue the same certificate until its rate limit.
+fn by_capacity(orders: Vec<Order>, state: &State) -> (Vec<Order>, Vec<Order>) {
+    let records = &state.certificates;
+    let fits = |it: &Order| records.len() < MAX_CERTIFICATES || records.contains_key(&it.domain);
+    orders.into_iter().partition(fits)
+}
+
 impl Pacing {
     fn expire(&mut self, state: &State) {
         let now = Instant::now();
         self.orders.take_if(|until| *until <= now);
         self.polls.take_if(|until| *until <= now);
+        self.limit_warning.take_if(|until| *until <= now);
         self.lookups.retain(|_, until| *until > now);
         self.renewals.retain(|name, until| *until > now && state.certificates.contains_key(name));
     }
@@ -253,5 +279,32 @@ impl Pacing {
             || self.renewals.contains_key(&order.domain)
             || (order.is_implicit && self.lookups.contains_key(&order.domain));
         order.is_requested || !is_delayed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rung_control_plane::state::CertificateRecord;
+
+    use super::*;
+
+    #[test]
+    fn at_the_limit_certificates_are_renewed_but_no_new_one_is_ordered() {
+        let order = |domain: &str| Order {
+            domain: domain.to_owned(),
+            required: Vec::new(),
+            optional: Vec::new(),
+            is_implicit: false,
+            is_requested: false,
+        };
+        let (new, renewal) = (order("new.test"), order("1.test"));
+        let both = vec![new.clone(), renewal.clone()];
+        let mut state = State::default();
+        for number in 1..MAX_CERTIFICATES {
+            state.certificates.insert(format!("{number}.test"), CertificateRecord::default());
+        }
+        assert_eq!(by_capacity(both.clone(), &state), (both.clone(), Vec::new()));
+        state.certificates.insert("last.test".to_owned(), CertificateRecord::default());
+        assert_eq!(by_capacity(both, &state), (vec![renewal], vec![new]));
     }
 }
