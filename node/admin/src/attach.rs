@@ -1,5 +1,6 @@
-//! Attaching to a run: an HTTP upgrade, after which bytes are relayed in both directions.
+//! Runs and tunnels: an HTTP upgrade, after which bytes are relayed in both directions.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use http::header::{CONNECTION, HeaderValue, UPGRADE};
@@ -7,11 +8,13 @@ use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
+use rung_proto::api::TUNNEL_PROTOCOL;
 use rung_proto::run::ATTACH_PROTOCOL;
 use rung_proto::{Code, Failure, InstanceId};
 use tokio::io::{copy, sink, split};
+use tokio::net::TcpStream;
 
-use crate::backend::Duplex;
+use crate::backend::{Answer, Duplex};
 use crate::respond::{Payload, Reply};
 use crate::server::{Shared, stopped, within};
 
@@ -25,14 +28,38 @@ pub async fn upgrade(
         Failure::new(Code::Usage, "the run ID is not a number")
             .next("use the field `run` of an operation's step")
     })?;
-    let protocol = request.headers().get(UPGRADE).map(HeaderValue::as_bytes);
-    if !protocol.is_some_and(|name| name.eq_ignore_ascii_case(ATTACH_PROTOCOL.as_bytes())) {
-        return Err(Failure::new(Code::Usage, "attaching to a run requires an HTTP upgrade")
-            .next(format!("send `Connection: upgrade` and `Upgrade: {ATTACH_PROTOCOL}`")));
+    switch(shared, ATTACH_PROTOCOL, request, shared.backend.attach(id)).await
+}
+
+/// Handles `GET /api/v1/tunnels/ROLE/APP`. The server at `address` still requires its password.
+pub async fn tunnel(
+    shared: &Shared,
+    address: Option<SocketAddr>,
+    request: Request<Incoming>,
+) -> Result<Reply, Failure> {
+    let unreachable = || Failure::new(Code::Unreachable, "this node does not serve that port now");
+    let connect = Box::pin(async {
+        let connected = TcpStream::connect(address.ok_or_else(unreachable)?).await;
+        let stream = connected.and_then(|stream| stream.set_nodelay(true).map(|()| stream));
+        Ok(Box::new(stream.map_err(|error| unreachable().because(error))?) as Box<dyn Duplex>)
+    });
+    switch(shared, TUNNEL_PROTOCOL, request, connect).await
+}
+
+async fn switch(
+    shared: &Shared,
+    protocol: &'static str,
+    request: Request<Incoming>,
+    connect: Answer<'_, Box<dyn Duplex>>,
+) -> Result<Reply, Failure> {
+    let requested = request.headers().get(UPGRADE).map(HeaderValue::as_bytes);
+    if !requested.is_some_and(|name| name.eq_ignore_ascii_case(protocol.as_bytes())) {
+        return Err(Failure::new(Code::Usage, "this request requires an HTTP upgrade")
+            .next(format!("send `Connection: upgrade` and `Upgrade: {protocol}`")));
     }
     let limits = &shared.config.limits;
     let (permit, mut stop) = shared.streams.reserve()?;
-    let run = within(limits.read, shared.backend.attach(id)).await?;
+    let run = within(limits.read, connect).await?;
     let relay = relay(hyper::upgrade::on(request), run, limits.stalled);
     shared.tasks.spawn(async move {
         tokio::select! {
@@ -44,7 +71,7 @@ pub async fn upgrade(
     let mut reply = Response::new(Payload::Whole(None));
     *reply.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     reply.headers_mut().insert(CONNECTION, HeaderValue::from_static("upgrade"));
-    reply.headers_mut().insert(UPGRADE, HeaderValue::from_static(ATTACH_PROTOCOL));
+    reply.headers_mut().insert(UPGRADE, HeaderValue::from_static(protocol));
     Ok(reply)
 }
 

@@ -7,8 +7,8 @@ use std::pin::Pin;
 use bytes::Bytes;
 use rung_proto::api::{
     AuditEntry, BundleStored, CanLose, ChangeAnswer, ChangeRequest, ChaosDone, ClusterRecovered,
-    EnvName, Event, FaultRequest, Finding, LogLine, Operation, RecoverRequest, Status, Token,
-    TokenCreated, TokenRequest, Top, TraceStep,
+    EnvName, Event, FaultRequest, Finding, LogLine, Operation, Operators, RecoverRequest, Status,
+    Token, TokenCreated, TokenRequest, Top, TraceStep,
 };
 use rung_proto::trace::TraceId;
 use rung_proto::{Code, Failure, InstanceId, OperationId, Role};
@@ -152,6 +152,11 @@ pub trait Backend: Send + Sync + 'static {
     fn tokens(&self) -> Answer<'_, Vec<Token>>;
     fn create_token(&self, request: TokenRequest) -> Answer<'_, TokenCreated>;
     fn revoke_token(&self, id: String, requested_by: String) -> Answer<'_, Token>;
+
+    /// The operators, and the hash of the CA that their tokens pin.
+    fn operators(&self) -> Answer<'_, Operators> {
+        Box::pin(async { Err(Failure::new(Code::NotFound, "this node has no operators")) })
+    }
 
     /// Checks and stores an uploaded bundle. The file may be moved away; what is
     /// left of it is removed afterwards.

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use rung_proto::api::{LogLine, Operation};
 use rung_proto::{Code, Failure, OperationId};
 use serde::Serialize;
+use tokio::io::AsyncReadExt;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 
 use crate::backend::Backend;
@@ -16,6 +17,7 @@ use crate::server::{stopped, within};
 
 /// Lines that wait for a slow reader.
 const BUFFER: usize = 64;
+const FILE_CHUNK_BYTES: usize = 64 << 10;
 
 /// Hands out streams.
 pub struct Streams {
@@ -67,8 +69,11 @@ impl Streams {
 
 impl Writer {
     async fn write<T: Serialize>(&self, value: &T) -> Result<(), Gone> {
-        let line = Bytes::from(respond::json_line(value));
-        match tokio::time::timeout(self.stalled, self.lines.send(Ok(line))).await {
+        self.send(Bytes::from(respond::json_line(value))).await
+    }
+
+    async fn send(&self, bytes: Bytes) -> Result<(), Gone> {
+        match tokio::time::timeout(self.stalled, self.lines.send(Ok(bytes))).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(_)) | Err(_) => Err(Gone),
         }
@@ -175,4 +180,24 @@ pub async fn logs(mut lines: mpsc::Receiver<LogLine>, mut writer: Writer) {
         }
     }
     writer.break_off(stopping()).await;
+}
+
+/// Sends a file to its end, or until the reader is gone.
+pub async fn file(file: std::fs::File, writer: Writer) {
+    let mut file = tokio::fs::File::from_std(file);
+    loop {
+        let mut chunk = Vec::with_capacity(FILE_CHUNK_BYTES);
+        match file.read_buf(&mut chunk).await {
+            Ok(0) => break,
+            Ok(_) if writer.send(chunk.into()).await.is_ok() => {}
+            Ok(_) => break,
+            Err(error) => {
+                let failure = Failure::new(Code::DiskFailed, "a file cannot be read");
+                break writer.break_off(failure.because(error)).await;
+            }
+        }
+    }
+    // Closing a large file that has no name frees its blocks, which takes time.
+    let file = file.into_std().await;
+    rung_sched::blocking(|| drop(file));
 }

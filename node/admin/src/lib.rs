@@ -7,6 +7,9 @@
 //! for strangers: it tells whether the node lives and is ready, gives metrics,
 //! and shows the dashboard, read only, to a browser that brings a one-time link.
 //!
+//! An optional third listener serves the endpoints of the socket over TLS to operators with a
+//! token; [`access`] lists their rights.
+//!
 //! What the answers are is the business of a [`Backend`]; this crate decides
 //! nothing about the cluster and stores nothing but dashboard sessions, in
 //! memory. It is *not* a general web server, and it is no path for application
@@ -15,10 +18,13 @@
 //! [`prometheus`] writes the text format that metrics are rendered in, and
 //! [`host`] reads the state of the machine from `/proc`.
 
+pub mod access;
 mod attach;
 pub mod backend;
+mod caller;
 mod client_format;
 mod dashboard;
+mod dumps;
 mod follow;
 pub mod host;
 mod local;
@@ -27,6 +33,7 @@ pub mod prometheus;
 mod public;
 pub mod query;
 mod read;
+mod remote;
 mod respond;
 mod server;
 mod session;
@@ -34,4 +41,5 @@ pub mod socket;
 mod upload;
 
 pub use backend::{Answer, Backend, ChangeOutcome, Duplex, LogQuery, RoleRequest, Verb};
+pub use remote::{RemoteBackend, RemoteConfig};
 pub use server::{AdminConfig, AdminServer, Limits, MetricsPort, StartError};

@@ -1,4 +1,4 @@
-//! The unix socket: every endpoint, for operators.
+//! Every endpoint, for the Unix socket and for remote requests that are authorized.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -8,26 +8,29 @@ use bytes::Bytes;
 use http::{Method, Request};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
-use rung_proto::api::{ChangeRequest, FaultRequest, RecoverRequest, SessionLink, TokenRequest};
+use rung_proto::api::{FaultRequest, RecoverRequest, SessionLink, TokenRequest};
 use rung_proto::{Code, Failure, Role};
 use serde::de::DeserializeOwned;
 
+use crate::access::Right;
 use crate::backend::{Backend, ChangeOutcome, LogQuery, RoleRequest, Verb};
+use crate::caller::Caller;
 use crate::client_format::ClientFormat;
 use crate::query::{Query, decode};
 use crate::respond::{self, Reply};
 use crate::server::{Shared, browser_address, within};
 use crate::upload::{self, Upload};
-use crate::{attach, follow, peer, public, read, session};
+use crate::{attach, dumps, follow, public, read, session};
 
 /// Lines of the past that `logs` gives when not told, and at most.
 const LOG_LINES: usize = 100;
 const MAX_LOG_LINES: usize = 10_000;
+pub const LOG_PARAMETERS: &[&str] = &["app", "role", "node", "lines", "follow"];
 
-/// Answers one request of the user that the socket proves.
+/// Responds to one request.
 pub async fn handle(
     shared: &Arc<Shared>,
-    user: &str,
+    caller: &Caller,
     format: ClientFormat,
     request: Request<Incoming>,
 ) -> Reply {
@@ -42,7 +45,7 @@ pub async fn handle(
                 read::answer(shared, read::Asker::Operator(format), &method, &segments, query);
             let answered = match known.await {
                 Some(answered) => answered,
-                None => route(shared, user, &segments, query, request).await,
+                None => route(shared, caller, &segments, query, request).await,
             };
             match answered {
                 Ok(reply) => reply,
@@ -52,13 +55,13 @@ pub async fn handle(
         None => public::probe(shared, path).unwrap_or_else(|| respond::not_found(path)),
     };
     let (status, took) = (reply.status().as_u16(), started.elapsed());
-    tracing::debug!(%method, path, user, status, ?took, "admin request");
+    tracing::debug!(%method, path, user = caller.requester(""), status, ?took, "admin request");
     reply
 }
 
 async fn route(
     shared: &Arc<Shared>,
-    user: &str,
+    caller: &Caller,
     path: &[&str],
     query: &str,
     request: Request<Incoming>,
@@ -72,16 +75,16 @@ async fn route(
     }
     let (head, body) = request.into_parts();
     match (head.method.as_str(), path) {
-        ("POST", ["operations"]) => change(shared, user, body).await,
+        ("POST", ["operations"]) => change(shared, caller, body).await,
         ("GET", ["idempotency-key"]) => Ok(respond::json(&shared.backend.idempotency_key())),
         ("POST", ["changes", key]) => {
-            Ok(respond::json(&keyed_change(shared, user, key, false, body).await??))
+            Ok(respond::json(&keyed_change(shared, caller, key, false, body).await??))
         }
         ("POST", ["changes", key, "retry"]) => {
-            Ok(respond::json(&keyed_change(shared, user, key, true, body).await?))
+            Ok(respond::json(&keyed_change(shared, caller, key, true, body).await?))
         }
         ("PUT", ["bundles"]) => put_bundle(shared, body).await,
-        ("GET", ["logs"]) => logs(shared, query).await,
+        ("GET", ["logs"]) => logs(shared, caller, query).await,
         ("GET", ["audit"]) => Ok(respond::json(&ask(shared, shared.backend.audit()).await?)),
         ("GET", ["doctor"]) => Ok(respond::json(&ask(shared, shared.backend.doctor()).await?)),
         ("GET", ["traces", id]) => {
@@ -93,18 +96,18 @@ async fn route(
             let wanted = wanted.iter().map(|name| segment(name)).collect::<Result<_, _>>()?;
             Ok(respond::json(&ask(shared, shared.backend.can_lose(wanted)).await?))
         }
-        ("POST", ["chaos"]) => make_fault(shared, user, body).await,
+        ("POST", ["chaos"]) => make_fault(shared, caller, body).await,
         ("GET", ["apps", app, "env"]) => {
             let app = segment(app)?;
             Ok(respond::json(&ask(shared, shared.backend.env(app)).await?))
         }
-        ("POST", ["recover"]) => recover(shared, user, body).await,
+        ("POST", ["recover"]) => recover(shared, caller, body).await,
         ("GET", ["databases"]) => look(shared, Role::Db, &[], Bytes::new()).await,
         ("GET", ["databases", about @ ..]) if allowed(path) == Some("GET") => {
             look(shared, Role::Db, about, Bytes::new()).await
         }
         ("POST", ["databases", about @ ..]) if allowed(path) == Some("POST") => {
-            act(shared, Role::Db, about, body).await
+            act(shared, caller, Role::Db, about, body).await
         }
         ("POST", ["archives"]) => {
             let body = read_body(shared, body).await?;
@@ -113,10 +116,17 @@ async fn route(
         ("GET", ["roles", role, about @ ..]) => {
             look(shared, role_named(role)?, about, Bytes::new()).await
         }
-        ("POST", ["roles", role, about @ ..]) => act(shared, role_named(role)?, about, body).await,
+        ("POST", ["roles", role, about @ ..]) => {
+            act(shared, caller, role_named(role)?, about, body).await
+        }
+        ("POST", ["dumps", database]) => dumps::download(shared, segment(database)?).await,
+        ("PUT", ["dumps", database]) => dumps::restore(shared, segment(database)?, body).await,
+        ("GET", ["operators"]) => {
+            Ok(respond::json(&ask(shared, shared.backend.operators()).await?))
+        }
         ("GET", ["tokens"]) => Ok(respond::json(&ask(shared, shared.backend.tokens()).await?)),
-        ("POST", ["tokens"]) => create_token(shared, user, body).await,
-        ("DELETE", ["tokens", id]) => revoke_token(shared, user, segment(id)?).await,
+        ("POST", ["tokens"]) => create_token(shared, caller, body).await,
+        ("DELETE", ["tokens", id]) => revoke_token(shared, caller, segment(id)?).await,
         ("POST", ["sessions"]) => Ok(open_session(shared)),
         (_, path) => Ok(match allowed(path) {
             Some(methods) => respond::method_not_allowed(methods),
@@ -140,7 +150,8 @@ fn allowed(path: &[&str]) -> Option<&'static str> {
         | ["archives" | "recover" | "chaos"] => "POST",
         ["can-lose", _, ..] | ["traces", _] | ["runs", _, "attach"] => "GET",
         ["databases", _, "tails", _] | ["databases", _, "shards", "advice" | "hot"] => "GET",
-        ["idempotency-key"] => "GET",
+        ["idempotency-key" | "operators"] => "GET",
+        ["dumps", _] => "POST, PUT",
         ["changes", _] | ["changes", _, "retry"] => "POST",
         ["tokens", _] => "DELETE",
         ["bundles"] => "PUT",
@@ -150,7 +161,7 @@ fn allowed(path: &[&str]) -> Option<&'static str> {
     })
 }
 
-fn segment(text: &str) -> Result<String, Failure> {
+pub fn segment(text: &str) -> Result<String, Failure> {
     decode(text)
         .filter(|decoded| !decoded.is_empty())
         .ok_or_else(|| Failure::new(Code::Usage, "the path is badly encoded"))
@@ -175,11 +186,13 @@ async fn look(shared: &Shared, role: Role, about: &[&str], body: Bytes) -> Resul
 /// Has a role do something.
 async fn act(
     shared: &Arc<Shared>,
+    caller: &Caller,
     role: Role,
     about: &[&str],
     body: Incoming,
 ) -> Result<Reply, Failure> {
     let request = request(Verb::Post, about, read_body(shared, body).await?)?;
+    let request = caller.admit_role_request(role, request)?;
     let work = |backend: Arc<dyn Backend>| async move { backend.ask_role(role, request).await };
     // It may copy a whole database.
     Ok(respond::written_json(run_change(shared, shared.config.limits.backup, work).await?))
@@ -194,7 +207,7 @@ async fn ask<T>(
 
 /// Runs a change in its own task, so that a client that goes away does not end it
 /// half way.
-async fn run_change<T, F>(
+pub async fn run_change<T, F>(
     shared: &Shared,
     deadline: Duration,
     make: impl FnOnce(Arc<dyn Backend>) -> F,
@@ -228,22 +241,20 @@ fn unknown(why: &str) -> Failure {
         .next("see `ctl op ls` and `ctl status` before you try again")
 }
 
-async fn change(shared: &Arc<Shared>, user: &str, body: Incoming) -> Result<Reply, Failure> {
-    let mut request: ChangeRequest = read_json(shared, body).await?;
-    request.requested_by = peer::requester(user, &request.requested_by);
+async fn change(shared: &Arc<Shared>, caller: &Caller, body: Incoming) -> Result<Reply, Failure> {
+    let request = caller.admit_change(read_json(shared, body).await?)?;
     let work = |backend: Arc<dyn Backend>| async move { backend.change(request).await };
     Ok(respond::json(&run_change(shared, shared.config.limits.change, work).await?))
 }
 
 async fn keyed_change(
     shared: &Arc<Shared>,
-    user: &str,
+    caller: &Caller,
     key: &str,
     is_retry: bool,
     body: Incoming,
 ) -> Result<ChangeOutcome, Failure> {
-    let mut request: ChangeRequest = read_json(shared, body).await?;
-    request.requested_by = peer::requester(user, &request.requested_by);
+    let request = caller.admit_change(read_json(shared, body).await?)?;
     let key = segment(key)?;
     let work = |backend: Arc<dyn Backend>| async move {
         backend.keyed_change(request, key, is_retry).await
@@ -251,29 +262,37 @@ async fn keyed_change(
     run_change(shared, shared.config.limits.change, work).await
 }
 
-async fn recover(shared: &Arc<Shared>, user: &str, body: Incoming) -> Result<Reply, Failure> {
+async fn recover(shared: &Arc<Shared>, caller: &Caller, body: Incoming) -> Result<Reply, Failure> {
     let mut request: RecoverRequest = read_json(shared, body).await?;
-    request.requested_by = peer::requester(user, &request.requested_by);
+    request.requested_by = caller.requester(&request.requested_by);
     let work = |backend: Arc<dyn Backend>| async move { backend.recover(request).await };
     Ok(respond::json(&run_change(shared, shared.config.limits.backup, work).await?))
 }
 
-async fn make_fault(shared: &Arc<Shared>, user: &str, body: Incoming) -> Result<Reply, Failure> {
+async fn make_fault(
+    shared: &Arc<Shared>,
+    caller: &Caller,
+    body: Incoming,
+) -> Result<Reply, Failure> {
     let mut request: FaultRequest = read_json(shared, body).await?;
-    request.requested_by = peer::requester(user, &request.requested_by);
+    request.requested_by = caller.requester(&request.requested_by);
     let work = |backend: Arc<dyn Backend>| async move { backend.make_fault(request).await };
     Ok(respond::json(&run_change(shared, shared.config.limits.change, work).await?))
 }
 
-async fn create_token(shared: &Arc<Shared>, user: &str, body: Incoming) -> Result<Reply, Failure> {
+async fn create_token(
+    shared: &Arc<Shared>,
+    caller: &Caller,
+    body: Incoming,
+) -> Result<Reply, Failure> {
     let mut request: TokenRequest = read_json(shared, body).await?;
-    request.requested_by = peer::requester(user, &request.requested_by);
+    request.requested_by = caller.requester(&request.requested_by);
     let work = |backend: Arc<dyn Backend>| async move { backend.create_token(request).await };
     Ok(respond::json(&run_change(shared, shared.config.limits.change, work).await?))
 }
 
-async fn revoke_token(shared: &Arc<Shared>, user: &str, id: String) -> Result<Reply, Failure> {
-    let user = user.to_owned();
+async fn revoke_token(shared: &Arc<Shared>, caller: &Caller, id: String) -> Result<Reply, Failure> {
+    let user = caller.requester("");
     let work = |backend: Arc<dyn Backend>| async move { backend.revoke_token(id, user).await };
     Ok(respond::json(&run_change(shared, shared.config.limits.change, work).await?))
 }
@@ -312,11 +331,12 @@ async fn receive_bundle(shared: &Shared, body: &mut Incoming) -> Result<Upload, 
     upload::receive(directory, body, limits.bundle_bytes, limits.stalled).await
 }
 
-async fn logs(shared: &Arc<Shared>, query: &str) -> Result<Reply, Failure> {
-    let query = Query::parse(query, &["app", "role", "node", "lines", "follow"])?;
+async fn logs(shared: &Arc<Shared>, caller: &Caller, query: &str) -> Result<Reply, Failure> {
+    let query = Query::parse(query, LOG_PARAMETERS)?;
     let wanted = LogQuery {
         app: query.text("app"),
-        role: query.value("role")?,
+        // The backend falls back to the role if the app does not exist.
+        role: query.value("role")?.filter(|_| caller.require(Right::Inspect(None)).is_ok()),
         node: query.text("node"),
         lines: query.value("lines")?.unwrap_or(LOG_LINES),
         follow: query.flag("follow")?,

@@ -1,4 +1,4 @@
-//! The two listeners and their connections.
+//! The listeners and their connections.
 
 use std::future::Future;
 use std::io;
@@ -19,12 +19,14 @@ use rung_runtime::{Task, TaskSet, spawn};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, UnixListener};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 
 use crate::backend::Backend;
+use crate::caller::Caller;
 use crate::client_format::ClientFormat;
 use crate::follow::Streams;
+use crate::remote::{self, RemoteBackend, RemoteConfig};
 use crate::respond::Reply;
 use crate::session::Sessions;
 use crate::{local, peer, public, socket, upload};
@@ -122,6 +124,8 @@ pub enum StartError {
     Port { address: SocketAddr, source: io::Error },
     #[error("cannot listen on {address} for metrics: {source}")]
     MetricsPort { address: SocketAddr, source: io::Error },
+    #[error("cannot listen on {address} for operators: {source}")]
+    RemotePort { address: SocketAddr, source: io::Error },
     #[error("cannot use {path} for uploads: {source}")]
     Uploads { path: PathBuf, source: io::Error },
 }
@@ -140,6 +144,10 @@ impl From<StartError> for Failure {
             StartError::MetricsPort { .. } => {
                 Failure::new(Code::Config, "the port for metrics cannot be opened")
                     .next("give another one with --metrics")
+            }
+            StartError::RemotePort { .. } => {
+                Failure::new(Code::Config, "the port for operators cannot be opened")
+                    .next("specify another address with --admin, or close it with --admin none")
             }
             _ => Failure::new(Code::Config, "the admin API cannot listen"),
         };
@@ -164,6 +172,27 @@ pub struct Shared {
 }
 
 impl Shared {
+    fn new(
+        backend: Arc<dyn Backend>,
+        config: AdminConfig,
+        tcp: SocketAddr,
+        stop: watch::Receiver<bool>,
+    ) -> Arc<Self> {
+        let limits = &config.limits;
+        Arc::new(Self {
+            backend,
+            tcp,
+            streams: Streams::new(limits.streams, limits.stalled, stop),
+            changes: Arc::new(Semaphore::new(limits.changes)),
+            tasks: TaskSet::new(),
+            uploads: Semaphore::new(limits.uploads),
+            sessions: Mutex::new(Sessions::new()),
+            local_requests: AtomicU64::new(0),
+            public_requests: AtomicU64::new(0),
+            config,
+        })
+    }
+
     /// Uses the sessions. A panic cannot leave them half changed.
     pub fn with_sessions<T>(&self, use_them: impl FnOnce(&mut Sessions) -> T) -> T {
         let mut sessions = self.sessions.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
@@ -175,7 +204,8 @@ impl Shared {
 pub struct AdminServer {
     tcp: SocketAddr,
     metrics: Option<SocketAddr>,
-    socket_dir: PathBuf,
+    config: AdminConfig,
+    backend: Arc<dyn Backend>,
     stop: watch::Sender<bool>,
     listeners: Vec<Task<()>>,
 }
@@ -204,19 +234,7 @@ impl AdminServer {
             socket::SocketError::Io { path: config.socket_dir.join(socket::FILE_NAME), source }
         })?;
         let (stop, stopped) = watch::channel(false);
-        let limits = &config.limits;
-        let shared = Arc::new(Shared {
-            backend,
-            tcp,
-            streams: Streams::new(limits.streams, limits.stalled, stopped.clone()),
-            changes: Arc::new(Semaphore::new(limits.changes)),
-            tasks: TaskSet::new(),
-            uploads: Semaphore::new(limits.uploads),
-            sessions: Mutex::new(Sessions::new()),
-            local_requests: AtomicU64::new(0),
-            public_requests: AtomicU64::new(0),
-            config: config.clone(),
-        });
+        let shared = Shared::new(Arc::clone(&backend), config.clone(), tcp, stopped.clone());
         let mut listeners = vec![
             spawn(serve_unix(unix_listener, Arc::clone(&shared), stopped.clone())),
             spawn(serve_tcp(tcp_listener, Arc::clone(&shared), false, stopped.clone())),
@@ -226,7 +244,25 @@ impl AdminServer {
             address
         });
         tracing::info!(%tcp, socket = %config.socket_dir.display(), "admin API listens");
-        Ok(Self { tcp, metrics, socket_dir: config.socket_dir, stop, listeners })
+        Ok(Self { tcp, metrics, config, backend, stop, listeners })
+    }
+
+    /// Also serves operators over TLS, and returns the address as it was bound.
+    ///
+    /// # Errors
+    /// When the address cannot be listened on.
+    pub fn listen_remote(
+        &mut self,
+        config: RemoteConfig,
+        operators: Arc<dyn RemoteBackend>,
+    ) -> Result<SocketAddr, StartError> {
+        let (backend, stop) = (Arc::clone(&self.backend), self.stop.subscribe());
+        let shared = Shared::new(backend, self.config.clone(), self.tcp, stop.clone());
+        let (address, finished) = remote::listen(config, shared, operators, stop)
+            .map_err(|source| StartError::RemotePort { address: config.address, source })?;
+        self.listeners.push(spawn(async move { finished.await.unwrap_or_default() }));
+        tracing::info!(%address, "admin API listens for operators");
+        Ok(address)
     }
 
     /// The TCP address that strangers and browsers use.
@@ -247,7 +283,7 @@ impl AdminServer {
             // A listener that panicked has no connections left to wait for.
             let _ = listener.await;
         }
-        if let Err(error) = socket::remove(&self.socket_dir) {
+        if let Err(error) = socket::remove(&self.config.socket_dir) {
             tracing::warn!(%error, "the admin socket could not be removed");
         }
     }
@@ -298,7 +334,7 @@ async fn serve_unix(listener: UnixListener, shared: Arc<Shared>, stop: watch::Re
         async move {
             shared.local_requests.fetch_add(1, Ordering::Relaxed);
             let format = ClientFormat::of(request.headers(), process);
-            local::handle(&shared, &user, format, request).await
+            local::handle(&shared, &Caller::Local(user), format, request).await
         }
     };
     accept_loop(accept, handle, &limits, stop).await;
@@ -374,12 +410,12 @@ async fn accept_loop<S, P, A, AF, H, HF>(
     let _ = tokio::time::timeout(limits.stop, finish).await;
 }
 
-async fn serve<S, H, HF>(
+pub async fn serve<S, H, HF>(
     stream: S,
     answer: H,
     limits: Limits,
     mut stop: watch::Receiver<bool>,
-    _permit: OwnedSemaphorePermit,
+    _permit: impl Send,
 ) where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     H: Fn(Request<Incoming>) -> HF,

@@ -12,7 +12,7 @@ use tokio::io::AsyncWriteExt;
 
 use crate::session::random_text;
 
-const PREFIX: &str = "upload-";
+pub const PREFIX: &str = "upload-";
 
 /// Twice the largest bundle; who sends more does not listen.
 const MAX_DISCARDED_BYTES: u64 = 8 << 30;
@@ -46,7 +46,10 @@ pub fn prepare(directory: &Path) -> io::Result<()> {
     for entry in std::fs::read_dir(directory)? {
         let entry = entry?;
         if entry.file_name().to_string_lossy().starts_with(PREFIX) {
-            std::fs::remove_file(entry.path())?;
+            match entry.file_type()?.is_dir() {
+                true => std::fs::remove_dir_all(entry.path())?,
+                false => std::fs::remove_file(entry.path())?,
+            }
         }
     }
     Ok(())

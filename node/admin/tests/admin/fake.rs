@@ -163,6 +163,15 @@ impl Fake {
     }
 }
 
+fn unsupported(request: &RoleRequest) -> Failure {
+    Failure::new(Code::NotFound, format!("the fake does not support {request:?}"))
+}
+
+/// The only backup that the fake writes to the upload directory, and restores from it.
+pub fn dump() -> Vec<u8> {
+    (0..60_000).flat_map(|row| format!("{row}\n").into_bytes()).collect()
+}
+
 pub fn event(index: u64, kind: &str, message: &str) -> Event {
     Event {
         index,
@@ -432,7 +441,9 @@ impl Backend for Fake {
             if role == Role::Web && request.path == ["cron"] {
                 return Ok(serde_json::to_vec(&self.state().cron_jobs).unwrap().into());
             }
-            assert_eq!(role, Role::Db, "the fake knows no other");
+            if role != Role::Db {
+                return Err(unsupported(&request));
+            }
             let answer = databases::respond(&request)?;
             Ok(serde_json::to_vec(&answer).unwrap().into())
         })

@@ -16,10 +16,16 @@ pub fn respond(request: &RoleRequest) -> Result<Value, Failure> {
         (Verb::Post, path) if path[1..] == ["backup"] => {
             let given = request.json::<BackupRequest>()?.path;
             let path = given.unwrap_or_else(|| format!("/backups/{}.db", path[0]));
+            if path.contains("/uploads/") {
+                std::fs::write(&path, dump()).unwrap();
+            }
             json!(BackupDone { path, bytes: 4096, position: "1.0.7.42".to_owned() })
         }
         (Verb::Post, path) if path[1..] == ["restore"] => {
             match request.json::<BackupRequest>()?.path {
+                Some(it) if it.contains("/uploads/") && std::fs::read(&it).unwrap() != dump() => {
+                    return Err(Failure::new(Code::Usage, "this is not a backup"));
+                }
                 Some(_) => json!(restored(None)),
                 None => return Err(Failure::new(Code::Usage, "a restore needs a path")),
             }
@@ -66,12 +72,12 @@ pub fn respond(request: &RoleRequest) -> Result<Value, Failure> {
             })
         }
         (Verb::Get, path) => {
-            let [database, "tails", file] = path[..] else { panic!("{path:?}") };
+            let [database, "tails", file] = path[..] else { return Err(unsupported(request)) };
             let (file, database) = (file.to_owned(), database.to_owned());
             let tail = Tail { file, database, ..Tail::default() };
             json!(TailPage { tail, lines: vec!["{}".to_owned()] })
         }
-        other => panic!("{other:?}"),
+        _ => return Err(unsupported(request)),
     })
 }
 

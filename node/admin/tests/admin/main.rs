@@ -4,6 +4,9 @@
 
 mod attach;
 mod fake;
+mod fake_remote;
 mod local;
 mod public;
+mod remote;
+mod rights;
 mod wire;
