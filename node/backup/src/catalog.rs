@@ -33,6 +33,8 @@ pub struct Catalog {
     pub secondaries: Vec<Secondary>,
     pub authority: Option<CertificateAuthority>,
     pub certificates: BTreeMap<String, CertificateRecord>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub operators: BTreeMap<String, rung_proto::api::Operator>,
     pub secrets: OpenedSecrets,
 }
 
@@ -84,6 +86,7 @@ impl Catalog {
                 .collect(),
             authority: state.authority.clone(),
             certificates: certificates.collect(),
+            operators: state.operators.clone(),
             secrets,
         }
     }

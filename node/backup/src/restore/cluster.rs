@@ -149,6 +149,8 @@ async fn configure(backups: &Backups, recovery: &Recovery) -> Result<(), Failure
             commands.push(Command::Certificates(put));
         }
     }
+    let operators = catalog.operators.values().cloned();
+    commands.extend(operators.map(|operator| Command::PutOperator(Box::new(operator))));
     if catalog.authority.is_some() && state.authority.is_none() {
         let account =
             requests.seal_account(&catalog.secrets.acme_account.clone().unwrap_or_default())?;
