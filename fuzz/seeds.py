@@ -619,6 +619,7 @@ def main():
     seed("join_answer", b"\0certificate", b"\1" + pack(FAILURE), b"\1" + pack({"code": "internal", "what": ""}), b"\2")
     part = "A" * 43
     seed("join_token", f"rung1.{part}.{part}", f"rung1.{part[1:]}_.{part[1:]}-", f"rung2.{part}.{part}")
+    seed("operator_token", f"rungop1.{part}.{part}", f"rungop1.{part[1:]}_.{part}", f"rung1.{part}.{part}")
     uri = "spiffe://000000000000000a/dc/east-1/node/000000000000000b"
     seed("peer_uri", uri, uri + "/", uri.replace("a", "A"), uri.replace("east", ""), "spiffe://")
     seed("certificate", *certificates())

@@ -190,7 +190,11 @@ async fn serve(
         limits: rung_admin::Limits::default(),
     };
     let backend = Arc::new(NodeBackend::new(node.clone()));
-    let admin = AdminServer::start(config, backend).await.map_err(Failure::from)?;
+    let mut admin = AdminServer::start(config, backend).await.map_err(Failure::from)?;
+    if let Some(address) = host.settings.admin {
+        let access = rung_host::RemoteAccess::start(host, rung_db_role::local_address(host));
+        admin.listen_remote(rung_admin::RemoteConfig::new(address), access)?;
+    }
     let (name, id) = (host.name(), host.id);
     tracing::info!(node = name, %id, incarnation = %host.incarnation, "serving");
     let mut log_failed = host.wal.failed();

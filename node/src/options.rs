@@ -68,6 +68,10 @@ pub struct Options {
     /// In the settings file: `proxy_protocol` under [listen] [default: none]
     #[arg(long, value_name = "CIDR,...", value_delimiter = ',')]
     pub proxy_protocol: Option<Vec<String>>,
+    /// Address for remote ctl, with TLS and operator tokens, such as 0.0.0.0:7443, or `none`
+    /// [default: none]
+    #[arg(long, value_name = "IP:PORT")]
+    pub admin: Option<String>,
     /// Where to serve /metrics: a dedicated address and port, `admin` (port 7401) or `none`
     /// [default: admin]
     #[arg(long, value_name = "IP:PORT")]
@@ -95,8 +99,8 @@ pub struct Options {
     #[arg(long, value_name = "DURATION")]
     pub round_trip: Option<String>,
     /// TOML settings file; command-line options take precedence. Keys: name, dc, bind, advertise,
-    /// public, public_bind, port_offset, roles, cluster, round_trip, metrics, cdn_disk; under
-    /// [listen]: `http = 80`, https, dns, `postgres = true`; under [db]: slow_statement,
+    /// public, public_bind, port_offset, roles, cluster, round_trip, admin, metrics, cdn_disk;
+    /// under [listen]: `http = 80`, https, dns, `postgres = true`; under [db]: slow_statement,
     /// scrub_every, scrub_rate
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
@@ -142,6 +146,7 @@ pub struct SettingsFile {
     cluster: Option<String>,
     round_trip: Option<String>,
     cdn_disk: Option<String>,
+    admin: Option<String>,
     metrics: Option<String>,
     #[serde(default)]
     listen: ListenFile,
@@ -298,6 +303,10 @@ impl Options {
                 Some(given) => settings::parse_proxy_protocol(given)?,
                 None => remembered.map(|known| known.proxy_protocol.clone()).unwrap_or_default(),
             },
+            admin: match self.admin.as_ref().or(file.admin.as_ref()) {
+                Some(given) => parse_admin(given)?,
+                None => remembered.and_then(|known| known.admin),
+            },
             metrics: match self.metrics.as_ref().or(file.metrics.as_ref()) {
                 Some(given) => parse_metrics(given)?,
                 None => remembered.map(|known| known.metrics).unwrap_or_default(),
@@ -381,6 +390,15 @@ impl Options {
         let bytes = std::fs::read(path).map_err(|error| cannot(error.to_string()))?;
         let text = rung_bundle::text::decode(&bytes).map_err(|error| cannot(error.to_string()))?;
         parse_settings(&text).map_err(cannot)
+    }
+}
+
+fn parse_admin(given: &str) -> Result<Option<std::net::SocketAddr>, Failure> {
+    match given.parse::<std::net::SocketAddr>() {
+        _ if given == "none" => Ok(None),
+        Ok(address) if address.port() > 0 => Ok(Some(address)),
+        _ => Err(Failure::new(Code::Config, format!("{given:?} is not an IP address and a port"))
+            .next("use --admin 0.0.0.0:7443, --admin [::]:7443 or --admin none")),
     }
 }
 

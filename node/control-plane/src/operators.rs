@@ -111,3 +111,6 @@ pub fn require_app_users(state: &State, view: &View) -> Result<(), Failure> {
         ))
         .next("run rungd as root on these nodes, or use a token with the role admin"))
 }
+
+#[cfg(test)]
+mod tests;

@@ -8,11 +8,11 @@ use rung_control_plane::idempotency::IdempotencyKey;
 use rung_control_plane::losses::{Loss, costs, think_through};
 use rung_proto::api::{
     AuditEntry, BundleStored, CanLose, ChangeAnswer, ChangeRequest, ChaosDone, ClusterRecovered,
-    EnvName, Event, FaultRequest, Finding, LogLine, NodeTop, Operation, RecoverRequest, Status,
-    Token, TokenCreated, TokenRequest, Top, TraceStep,
+    EnvName, Event, FaultRequest, Finding, LogLine, NodeTop, Operation, Operators, RecoverRequest,
+    Status, Token, TokenCreated, TokenRequest, Top, TraceStep,
 };
 use rung_proto::trace::TraceId;
-use rung_proto::{Code, Failure, InstanceId, OperationId, Role};
+use rung_proto::{Code, Digest, Failure, InstanceId, OperationId, Role};
 use tokio::sync::{mpsc, watch};
 
 use crate::node::Node;
@@ -234,6 +234,14 @@ impl Backend for NodeBackend {
                 LeaderAnswer::Token(token) => Ok(token),
                 _ => Err(unexpected()),
             }
+        })
+    }
+
+    fn operators(&self) -> Answer<'_, Operators> {
+        Box::pin(async {
+            let host = &self.node.host;
+            let operators = host.control.state().operators.values().cloned().collect();
+            Ok(Operators { ca_hash: Digest(host.identity().ca_hash()), operators })
         })
     }
 

@@ -3,6 +3,7 @@
 mod apps;
 mod backups;
 mod dns;
+mod operators;
 mod restores;
 mod retry;
 
@@ -118,6 +119,10 @@ impl LeaderRequests {
                 Ok(LeaderAnswer::Index(self.control.state().index))
             }
             LeaderRequest::Members => self.members().await,
+            LeaderRequest::Position => self.position().await,
+            LeaderRequest::RecordAccess { token_hash, action } => {
+                self.record_access(token_hash, action).await
+            }
             LeaderRequest::Password { credential } => {
                 let key = self.key().map_err(ProposeFailure::Refused)?;
                 Ok(LeaderAnswer::Password(access::password(&key, &credential)))
@@ -208,6 +213,7 @@ impl LeaderRequests {
                 .next("look at it again and repeat with the new index");
             return Err(ProposeFailure::Refused(failure));
         }
+        self.authorize(request, &state).await.map_err(refused)?;
         let prepared = self.prepare(&request.change).await.map_err(refused)?;
         let leadership = self.control.leadership();
         let view = observe::view(&state, &self.membership.view(), &self.soft, &leadership);

@@ -189,6 +189,13 @@ pub enum LeaderRequest {
     },
     /// Who takes part in the control group, confirmed by a quorum.
     Members,
+    /// The last entry of the control log, confirmed by a quorum. Format 11.
+    Position,
+    /// Writes a remote operator's access to secrets or data to the audit log. Format 11.
+    RecordAccess {
+        token_hash: Digest,
+        action: String,
+    },
     /// The password for a credential name, of any role.
     #[serde(rename = "database_password")]
     Password {
@@ -256,6 +263,8 @@ impl LeaderRequest {
             | LeaderRequest::CertifyServer { .. }
             | LeaderRequest::Started { .. }
             | LeaderRequest::Members
+            | LeaderRequest::Position
+            | LeaderRequest::RecordAccess { .. }
             | LeaderRequest::Password { .. }
             | LeaderRequest::Scaling
             | LeaderRequest::TsigSecrets
@@ -279,6 +288,10 @@ pub enum LeaderAnswer {
     /// In DER.
     ServerCertificate(serde_bytes::ByteBuf),
     Index(u64),
+    Position {
+        generation: u64,
+        index: u64,
+    },
     /// Voters and learners.
     Members(Vec<NodeId>),
     #[serde(rename = "database_password")]

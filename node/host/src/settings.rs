@@ -42,6 +42,9 @@ pub struct Settings {
     /// Peers that begin their HTTP and HTTPS connections with a PROXY protocol header.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub proxy_protocol: Vec<Prefix>,
+    /// The address of the operator port, if it is open.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub admin: Option<std::net::SocketAddr>,
     /// Where others may read metrics.
     #[serde(default)]
     pub metrics: MetricsPort,

@@ -194,3 +194,15 @@ fn proxy_protocol_networks_are_remembered_until_cleared() {
     assert_eq!(again(&["--proxy-protocol", "none"]).unwrap().proxy_protocol, []);
     assert_eq!(again(&["--proxy-protocol", "yes"]).unwrap_err().code, Code::Config);
 }
+
+#[test]
+fn the_operator_port_is_closed_by_default_and_remembered() {
+    let admin = |arguments: &[&str], known| options(arguments).settings(known).map(|it| it.admin);
+    assert_eq!(admin(&[], None), Ok(None));
+    let open = options(&["--admin", "[::]:7443"]).settings(None).unwrap();
+    assert_eq!(admin(&[], Some((&open, true))), Ok("[::]:7443".parse().ok()));
+    assert_eq!(admin(&["--admin", "none"], Some((&open, true))), Ok(None));
+    for wrong in ["7443", "0.0.0.0", "0.0.0.0:0"] {
+        assert!(admin(&["--admin", wrong], None).is_err(), "{wrong}");
+    }
+}

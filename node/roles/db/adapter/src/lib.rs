@@ -32,6 +32,7 @@ use rung_transport::IncomingCall;
 use tokio::sync::watch;
 
 use crate::certificate::Shown;
+pub use crate::url::local_address;
 
 /// Whose log lines are those of the role.
 pub const LOGS: LogTargets = (

@@ -149,6 +149,7 @@ impl WebRole {
             open_files: 65_536,
             policy: rung_web::Policy::default(),
         };
+        let apps_share_user = !matches!(config.user, UserPolicy::PerApp { .. });
         let bundles = host.bundles.clone();
         let fetch: rung_web::Fetch = Arc::new(move |digest| {
             let bundles = bundles.clone();
@@ -178,6 +179,7 @@ impl WebRole {
         })?;
         let platform = rung_sched::blocking(platform::detect);
         host.soft.update(|mine| mine.platform.clone_from(&platform));
+        host.soft.update(|mine| mine.apps_share_user = apps_share_user);
         let role = Arc::new(Self { host: Arc::clone(host), web, platform });
         let here = Arc::clone(&role);
         host.serve_streams(STREAM_RUN, move |_, header, stream| {

@@ -1,0 +1,108 @@
+use rung_proto::NodeId;
+use rung_proto::api::{Change, OperatorChange, OperatorRole};
+
+use super::*;
+use crate::Machine;
+use crate::command::{Answer, Command};
+use crate::plan::{Prepared, plan};
+use crate::samples::{Applies, cluster, put_release, release, view};
+
+const HASH: Digest = Digest([1; 32]);
+
+fn grant(role: OperatorRole, apps: &[&str], domains: &[&str]) -> Grant {
+    let set = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
+    Grant { role, apps: set(apps), domains: set(domains) }
+}
+
+fn add(name: &str, grant: Grant) -> Change {
+    let (name, ttl_ms) = (name.to_owned(), Some(1000));
+    Change::Operator { change: OperatorChange::Add { name, grant, token_hash: HASH, ttl_ms } }
+}
+
+fn start(machine: &mut Machine, change: &Change, prepared: Prepared) -> Result<Answer, Code> {
+    let planned = plan(change, prepared, &machine.state, &view(&machine.state));
+    let new = planned.map_err(|failure| failure.code)?.unwrap();
+    machine.run(Command::StartOperation(Box::new(new))).map_err(|failure| failure.code)
+}
+
+#[test]
+fn a_token_is_valid_until_it_expires_or_its_operator_is_removed() {
+    let mut machine = cluster(&["east"]);
+    let now_ms = view(&machine.state).now_ms;
+    let admin = || grant(OperatorRole::Admin, &[], &[]);
+    let mut change = |change: Change| start(&mut machine, &change, Prepared::default()).map(drop);
+    assert_eq!(change(add("ada@example.org", admin())), Ok(()));
+    assert_eq!(change(add("ada@example.org", admin())), Err(Code::AlreadyExists));
+    assert_eq!(change(add("same-token", admin())), Err(Code::AlreadyExists));
+    for (name, grant) in [
+        ("root (for ada)", admin()),
+        ("", admin()),
+        ("ci", grant(OperatorRole::Deployer, &[], &[])),
+        ("ci", grant(OperatorRole::Deployer, &["files/shop"], &[])),
+        ("ci", grant(OperatorRole::Deployer, &["shop"], &["*"])),
+        ("ci", grant(OperatorRole::Viewer, &["shop"], &[])),
+    ] {
+        assert_eq!(change(add(name, grant)), Err(Code::Usage), "{name}");
+    }
+    let code = |state: &State, hash, at| state.authenticate(hash, at).err().map(|it| it.code);
+    assert_eq!(code(&machine.state, HASH, now_ms + 999), None);
+    assert_eq!(code(&machine.state, HASH, now_ms + 1000), Some(Code::TokenExpired));
+    assert_eq!(code(&machine.state, Digest([2; 32]), now_ms), Some(Code::TokenInvalid));
+    let change = OperatorChange::Remove { name: "ada@example.org".to_owned() };
+    start(&mut machine, &Change::Operator { change }, Prepared::default()).unwrap();
+    assert_eq!(code(&machine.state, HASH, now_ms), Some(Code::TokenInvalid));
+}
+
+#[test]
+fn a_deployer_adds_only_granted_domains_and_takes_no_paths_from_other_apps() {
+    let mut machine = cluster(&["east"]);
+    let manifest = |name: &str, domains: &str, more: &str| {
+        let text = format!("name = '{name}'\ndomain = {domains}\n[web]\ncommand = 'x'\n{more}");
+        rung_bundle::parse_manifest(&text).unwrap()
+    };
+    let shared = "'site.test'";
+    for manifest in [manifest("site", shared, ""), manifest("shop", shared, "path = ['/shop']")] {
+        let (app, manifest) = (manifest.name.clone(), Box::new(manifest));
+        machine.done(Command::PutRelease { app, release: 1, digest: HASH, size: 1, manifest });
+    }
+    machine.done(put_release("shop", 2, 1));
+    let grant = grant(OperatorRole::Deployer, &["shop"], &["one.test", "*.shop.test"]);
+    for (domains, more, forbidden) in [
+        ("'shop.test'", "path = ['/any']", None),
+        ("['one.test', 'a.b.shop.test', '*.shop.test']", "", None),
+        (shared, "path = ['/shop']", None),
+        (shared, "path = ['/login']", Some("site.test")),
+        ("['shop.test', 'myshop.test']", "", Some("myshop.test")),
+        ("'a.one.test'", "", Some("a.one.test")),
+        ("'shop.test'", "[files]\ndomain = 'files.test'", Some("files.test")),
+    ] {
+        let new = manifest("shop", domains, more);
+        assert_eq!(forbidden_domain(&grant, &new, &machine.state), forbidden, "{domains} {more}");
+    }
+}
+
+#[test]
+fn deployers_are_refused_while_a_node_that_can_run_apps_shares_their_user() {
+    let mut machine = cluster(&["east", "east"]);
+    let mut view = view(&machine.state);
+    assert_eq!(require_app_users(&machine.state, &view), Ok(()));
+    view.soft.get_mut(&NodeId(2)).unwrap().apps_share_user = true;
+    for role in [Role::Web, Role::Worker] {
+        assert!(require_app_users(&machine.state, &view).unwrap_err().why.contains("n2"));
+        machine.done(Command::SetPin { node: NodeId(2), role, pin: Some(Pin::Exclude) });
+    }
+    assert_eq!(require_app_users(&machine.state, &view), Ok(()));
+}
+
+#[test]
+fn a_deploy_belongs_to_its_app_and_a_cluster_operation_to_none() {
+    let mut machine = cluster(&["east"]);
+    let prepared = Prepared { release: Some(release("shop", 1, 1)), ..Prepared::default() };
+    let cordon = Change::Cordon { node: "n1".to_owned(), on: true };
+    for (change, app) in [(Change::Deploy { bundle: HASH }, Some("shop")), (cordon, None)] {
+        let Ok(Answer::Operation(id)) = start(&mut machine, &change, prepared.clone()) else {
+            panic!("{change:?} was refused");
+        };
+        assert_eq!(machine.state.app_of_operation(id), app);
+    }
+}

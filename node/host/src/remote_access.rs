@@ -1,0 +1,116 @@
+//! Authentication of remote operators against this node's replica of the control state.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rung_admin::{Answer, RemoteBackend};
+use rung_control_plane::operators::require_app_users;
+use rung_proto::api::{Operator, OperatorRole};
+use rung_proto::{Code, Digest, Failure, InstanceId, Role};
+use rung_runtime::TaskResult;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::clock::now_ms;
+use crate::host::Host;
+use crate::protocol::{LeaderAnswer, LeaderRequest};
+use crate::tasks::endless;
+
+/// The first cluster format with operators.
+const OPERATORS_SINCE: u32 = 11;
+/// How long a node that is cut off from the control group may still accept a revoked token.
+const LEASE: Duration = Duration::from_secs(60);
+const RENEW_INTERVAL: Duration = Duration::from_secs(15);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The backend of the port of `rungd --admin`.
+pub struct RemoteAccess {
+    host: Arc<Host>,
+    sql: SocketAddr,
+    /// This node's state includes every change that was committed before this time.
+    confirmed_at: watch::Receiver<Option<Instant>>,
+}
+
+impl RemoteAccess {
+    /// Starts the actor `operator-lease`. `sql` is the address of the node's SQL port.
+    pub fn start(host: &Arc<Host>, sql: SocketAddr) -> Arc<Self> {
+        let (lease, confirmed_at) = watch::channel(None);
+        let node = Arc::clone(host);
+        let task = move || renew_lease(Arc::clone(&node), lease.clone());
+        host.supervise(endless("operator-lease", task)).keep();
+        Arc::new(Self { host: Arc::clone(host), sql, confirmed_at })
+    }
+}
+
+async fn renew_lease(host: Arc<Host>, lease: watch::Sender<Option<Instant>>) -> TaskResult {
+    loop {
+        let began = Instant::now();
+        // An older leader does not know the request.
+        let is_confirmed = host.control.state().format >= OPERATORS_SINCE
+            && timeout(RENEW_INTERVAL, catch_up(&host)).await == Ok(true);
+        if is_confirmed {
+            lease.send_replace(Some(began));
+        }
+        sleep(if is_confirmed { RENEW_INTERVAL } else { RETRY_INTERVAL }).await;
+    }
+}
+
+/// Waits until this node has applied everything that a quorum has committed so far.
+async fn catch_up(host: &Host) -> bool {
+    let Ok(LeaderAnswer::Position { generation, index }) =
+        host.ask_leader(&LeaderRequest::Position).await
+    else {
+        return false;
+    };
+    let mut states = host.control.watch_state();
+    states.wait_for(|state| (state.generation, state.index) >= (generation, index)).await.is_ok()
+}
+
+impl RemoteBackend for RemoteAccess {
+    fn certificate(&self) -> (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>) {
+        let identity = self.host.identity();
+        (identity.chain(), identity.private_key())
+    }
+
+    fn authenticate(&self, token_hash: Digest) -> Result<Operator, Failure> {
+        // Read first, so that the state is at least as recent as the lease.
+        let confirmed_at = *self.confirmed_at.borrow();
+        let state = self.host.control.state();
+        let operator = state.authenticate(token_hash, now_ms())?;
+        if confirmed_at.is_none_or(|at| at.elapsed() > LEASE) {
+            let what = format!("{} accepts no tokens now", self.host.name());
+            return Err(Failure::new(Code::Unreachable, what)
+                .because("it has no contact with the control group and may have missed revocations")
+                .next("use another node, or run ctl on a node with --data"));
+        }
+        if operator.grant.role == OperatorRole::Deployer {
+            require_app_users(&state, &self.host.view())?;
+        }
+        Ok(operator.clone())
+    }
+
+    fn record_access(&self, token_hash: Digest, action: String) -> Answer<'_, ()> {
+        Box::pin(async move {
+            let request = LeaderRequest::RecordAccess { token_hash, action };
+            self.host.ask_leader(&request).await.map(drop)
+        })
+    }
+
+    fn cluster_name(&self) -> String {
+        self.host.control.state().cluster.name.clone()
+    }
+
+    fn app_of_run(&self, run: InstanceId) -> Option<String> {
+        self.host.control.state().runs.get(&run).map(|run| run.app.clone())
+    }
+
+    fn client_address(&self, role: Role) -> Option<SocketAddr> {
+        match role {
+            Role::Db => Some(self.sql),
+            Role::Files => self.host.offers.s3_address(),
+            _ => None,
+        }
+    }
+}
