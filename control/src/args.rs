@@ -1,5 +1,6 @@
 //! The command line.
 
+mod access;
 mod apps;
 mod archives;
 mod backup;
@@ -12,6 +13,7 @@ mod deploy;
 mod dns;
 mod files;
 mod init;
+mod nodes;
 mod queues;
 mod recovery;
 mod runs;
@@ -26,6 +28,7 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{ArgMatches, Args, Parser, Subcommand};
 use rung_proto::{Failure, Role};
 
+pub use self::access::{AddOperatorArguments, ContextCommand, LoginArguments, OperatorCommand};
 pub use self::apps::{AppCommand, EnvCommand};
 pub use self::archives::{ArchiveArguments, ArchiveCommand};
 pub use self::backup::{BackupCommand, RestoreArguments, SetupArguments};
@@ -38,6 +41,7 @@ pub use self::deploy::DeployArguments;
 pub use self::dns::{DnsCommand, DnsImport};
 pub use self::files::{CopyArguments, FilesCommand};
 pub use self::init::InitArguments;
+pub use self::nodes::{NodeCommand, RoleCommand, TokenCommand};
 pub use self::queues::QueueCommand;
 pub use self::recovery::{ConsentOptions, RecoverOptions, TailCommand};
 pub use self::runs::{CronCommand, OpCommand, RunArguments};
@@ -106,6 +110,9 @@ Data centers:
 
 Operations and access:
   op           List, show, watch and cancel operations
+  operator     Manage operators and their tokens for remote access
+  login        Log in to a remote cluster and save it as a context
+  context      List and switch between saved logins
   ui           Print a link to the dashboard
   completions  Generate shell completions
 
@@ -117,6 +124,8 @@ const AFTER: &str = "\
 Every change runs on the cluster as an operation. ctl streams its steps, and
 Ctrl-C does not cancel it; `ctl op cancel` does. `--dry-run` shows the plan
 without applying it.
+
+A remote node is selected with `ctl login`, or with RUNG_URL and RUNG_TOKEN.
 
 Exit codes:
   0  success, or nothing to do   4  accepted, but did not converge in time
@@ -137,6 +146,9 @@ pub struct Arguments {
     /// Data directory of the node to connect to [default: ./.rung/n1 if it exists]
     #[arg(long, global = true, env = "RUNG_DATA", value_name = "DIR", hide_env_values = true)]
     pub data: Option<PathBuf>,
+    /// Saved login to use [default: the current one; see `ctl context`]
+    #[arg(long, global = true, value_name = "NAME")]
+    pub context: Option<String>,
     /// Output format: table (80 columns), wide (all columns), json, or name (names only)
     #[arg(short, long, global = true, value_name = "FORM", default_value = "table")]
     #[arg(hide_possible_values = true)]
@@ -464,6 +476,14 @@ pub enum Command {
     /// List, show, watch and cancel operations
     #[command(subcommand)]
     Op(OpCommand),
+    /// Manage operators and their tokens for remote access
+    #[command(subcommand)]
+    Operator(OperatorCommand),
+    /// Log in to a remote cluster and save it as a context
+    Login(LoginArguments),
+    /// List and switch between saved logins
+    #[command(subcommand)]
+    Context(ContextCommand),
     /// Print a link to the dashboard; it is valid once, for one minute
     #[command(after_help = "Example:\n  ctl ui")]
     Ui,
@@ -473,101 +493,6 @@ pub enum Command {
     Completions {
         /// Shell name
         shell: clap_complete::Shell,
-    },
-}
-
-#[derive(Subcommand, Debug)]
-pub enum NodeCommand {
-    /// List nodes
-    #[command(after_help = "Examples:\n  ctl node ls\n  ctl node ls -o wide")]
-    Ls,
-    /// Move all roles and instances off a node and place nothing new on it
-    #[command(after_help = "The node stays drained until `ctl node uncordon`.\n\n\
-        Example:\n  \
-        ctl node drain n2")]
-    Drain {
-        /// Node name
-        node: String,
-        #[command(flatten)]
-        options: ChangeOptions,
-    },
-    /// Place nothing new on a node; existing roles and instances stay
-    #[command(after_help = "Example:\n  ctl node cordon n2")]
-    Cordon {
-        /// Node name
-        node: String,
-        #[command(flatten)]
-        options: ChangeOptions,
-    },
-    /// Allow placement on a cordoned or drained node again
-    #[command(after_help = "Example:\n  ctl node uncordon n2")]
-    Uncordon {
-        /// Node name
-        node: String,
-        #[command(flatten)]
-        options: ChangeOptions,
-    },
-    /// Remove a node permanently; its identity is never accepted again
-    #[command(after_help = "If the node is still running, drain it first.\n\n\
-        Example:\n  \
-        ctl node remove n2")]
-    Remove {
-        /// Node name
-        node: String,
-        #[command(flatten)]
-        options: ChangeOptions,
-    },
-}
-
-#[derive(Subcommand, Debug)]
-pub enum RoleCommand {
-    /// Pin a role to a node; automatic placement never removes it
-    #[command(after_help = "Example:\n  ctl role add n3 web")]
-    Add {
-        /// Node name
-        node: String,
-        /// Role name
-        #[arg(value_parser = role_parser())]
-        role: Role,
-        #[command(flatten)]
-        options: ChangeOptions,
-    },
-    /// Remove a role from a node
-    #[command(after_help = "Example:\n  ctl role rm n3 web")]
-    Rm {
-        /// Node name
-        node: String,
-        /// Role name
-        #[arg(value_parser = role_parser())]
-        role: Role,
-        #[command(flatten)]
-        options: ChangeOptions,
-    },
-}
-
-#[derive(Subcommand, Debug)]
-pub enum TokenCommand {
-    /// Create a join token; it is shown only once
-    #[command(after_help = "Examples:\n  ctl token create > token\n  \
-        ctl token create --ttl 10m --uses 3\n\nThe other node then starts with\n  \
-        rungd --data DIR --join HOST:7400 --token-file token")]
-    Create {
-        /// How long the token is valid
-        #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parse_duration)]
-        ttl: Duration,
-        /// Number of nodes that can join with the token
-        #[arg(long, value_name = "N", default_value_t = 1)]
-        #[arg(value_parser = clap::value_parser!(u32).range(1..=10_000))]
-        uses: u32,
-    },
-    /// List valid tokens
-    #[command(after_help = "Example:\n  ctl token ls")]
-    Ls,
-    /// Revoke a token
-    #[command(after_help = "Example:\n  ctl token revoke 3fa29c01")]
-    Revoke {
-        /// Token ID, as shown by `ctl token ls`
-        id: String,
     },
 }
 

@@ -1,14 +1,20 @@
-//! Talks to a node over the unix socket in its data directory.
+//! Talks to a node: over the Unix socket in its data directory, or over TLS with a token.
 
+mod dumps;
+mod endpoint;
+#[cfg(test)]
+mod tests;
+
+use std::fmt;
 use std::fs::File;
 use std::future::Future;
 use std::io;
 use std::marker::PhantomData;
-use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
-use http::header::{CONNECTION, HeaderValue, UPGRADE};
+use http::header::{AUTHORIZATION, CONNECTION, HOST, HeaderValue, UPGRADE};
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
@@ -17,19 +23,20 @@ use hyper_util::rt::TokioIo;
 use rung_proto::api::BundleStored;
 use rung_proto::format::{FORMAT, FORMAT_HEADER};
 use rung_proto::{Code, Failure};
-use rustix::fs::{Mode, OFlags};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixStream;
 
+pub use self::endpoint::{Endpoint, parse_token, sha256};
 use crate::lenient;
 use crate::wire::Payload;
 
 const SOCKET: &str = "admin.sock";
-/// Where a node keeps its data when nobody says otherwise.
-const DEFAULT_DATA: &str = ".rung/n1";
 
 const CONNECT: Duration = Duration::from_secs(5);
+/// Includes the DNS lookup and the TLS handshake.
+const CONNECT_REMOTE: Duration = Duration::from_secs(10);
 /// Longer than the node's own deadlines, so that it is the node which tells.
 const QUESTION: Duration = Duration::from_secs(15);
 const CHANGE: Duration = Duration::from_secs(45);
@@ -52,30 +59,42 @@ enum Kind {
     LongChange,
     /// Storing a bundle changes nothing that runs.
     Upload,
+    /// The node writes a whole backup before it responds.
+    Download,
 }
 
-/// One node, by its data directory.
+/// One node.
 #[derive(Clone, Debug)]
-pub struct Client {
-    data: PathBuf,
+pub struct Client(Node);
+
+#[derive(Clone, Debug)]
+enum Node {
+    /// By its data directory.
+    Local(PathBuf),
+    Remote(Arc<Endpoint>),
+}
+
+impl fmt::Display for Client {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.0 {
+            Node::Local(data) => data.display().fmt(f),
+            Node::Remote(endpoint) => endpoint.fmt(f),
+        }
+    }
 }
 
 impl Client {
-    /// The node of the given directory, or of the default one if it exists.
-    ///
-    /// # Errors
-    /// [`Code::Usage`] when there is none.
-    pub fn find(data: Option<PathBuf>) -> Result<Self, Failure> {
-        if let Some(data) = data {
-            return Ok(Self { data });
-        }
-        let default = PathBuf::from(DEFAULT_DATA);
-        if default.is_dir() {
-            return Ok(Self { data: default });
-        }
-        Err(Failure::new(Code::Usage, "which node to ask is not known")
-            .because(format!("there is no --data, no RUNG_DATA, and no ./{DEFAULT_DATA} here"))
-            .next("give the data directory of a node: ctl --data DIR ..."))
+    pub fn local(data: PathBuf) -> Self {
+        Self(Node::Local(data))
+    }
+
+    pub fn remote(endpoint: Endpoint) -> Self {
+        Self(Node::Remote(Arc::new(endpoint)))
+    }
+
+    /// Whether the node may be on another machine, with other files and loopback ports.
+    pub fn is_remote(&self) -> bool {
+        matches!(self.0, Node::Remote(_))
     }
 
     /// Asks something.
@@ -186,25 +205,53 @@ impl Client {
     async fn send(
         &self,
         kind: Kind,
-        request: Request<Payload>,
+        mut request: Request<Payload>,
     ) -> Result<Response<Incoming>, Failure> {
-        let connected = tokio::time::timeout(CONNECT, connect(&self.data));
-        let stream = connected
-            .await
-            .map_err(|_| {
-                Failure::new(Code::Unreachable, "the node does not take the connection")
-                    .because(format!("waited {} s", CONNECT.as_secs()))
-                    .next("see whether it is stopped or overloaded")
-            })?
-            .map_err(|error| not_connected(&self.data, &error))?;
-        // Nothing is sent before the request, so an error up to here is certain.
-        let (mut sender, connection) =
-            hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(|error| {
-                Failure::new(Code::Unreachable, "the connection to the node failed").because(error)
-            })?;
-        tokio::spawn(connection.with_upgrades());
-        sender.send_request(request).await.map_err(|error| lost(kind, &error.to_string()))
+        let timed_out = |limit: Duration, next: &str| {
+            Failure::new(Code::Unreachable, "the node does not take the connection")
+                .because(format!("waited {} s", limit.as_secs()))
+                .next(next)
+        };
+        match &self.0 {
+            Node::Local(data) => {
+                let stream = tokio::time::timeout(CONNECT, connect(data))
+                    .await
+                    .map_err(|_| timed_out(CONNECT, "see whether it is stopped or overloaded"))?
+                    .map_err(|error| not_connected(data, &error))?;
+                send_on(Box::new(stream), kind, request).await
+            }
+            Node::Remote(endpoint) => {
+                let next = format!("check that no firewall blocks {}", endpoint.authority());
+                let stream = tokio::time::timeout(CONNECT_REMOTE, Box::pin(endpoint.connect()))
+                    .await
+                    .map_err(|_| timed_out(CONNECT_REMOTE, &next))??;
+                let bearer = format!("Bearer {}", endpoint.token);
+                for (name, value) in [(HOST, endpoint.authority()), (AUTHORIZATION, bearer)] {
+                    let value = value.try_into().expect("an authority and a token are ASCII");
+                    request.headers_mut().insert(name, value);
+                }
+                send_on(Box::new(stream), kind, request).await
+            }
+        }
     }
+}
+
+trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+
+async fn send_on(
+    stream: Box<dyn Stream>,
+    kind: Kind,
+    request: Request<Payload>,
+) -> Result<Response<Incoming>, Failure> {
+    // Nothing is sent before the request, so an error up to here is certain.
+    let (mut sender, connection) =
+        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(|error| {
+            Failure::new(Code::Unreachable, "the connection to the node failed").because(error)
+        })?;
+    tokio::spawn(connection.with_upgrades());
+    sender.send_request(request).await.map_err(|error| lost(kind, &error.to_string()))
 }
 
 /// Lines of a stream that goes on.
@@ -267,7 +314,7 @@ fn request(method: Method, path: &str, body: Payload) -> Request<Payload> {
     Request::builder()
         .method(method)
         .uri(path)
-        .header(http::header::HOST, "node")
+        .header(HOST, "node")
         .header(FORMAT_HEADER, FORMAT)
         .body(body)
         .expect("paths are encoded by their makers")
@@ -275,10 +322,20 @@ fn request(method: Method, path: &str, body: Payload) -> Request<Payload> {
 
 /// Connects through the opened directory, as the path may be longer than the
 /// address of a socket.
+#[cfg(target_os = "linux")]
 async fn connect(data: &Path) -> io::Result<UnixStream> {
+    use std::os::fd::AsRawFd;
+
+    use rustix::fs::{Mode, OFlags};
+
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let directory = rustix::fs::open(data, flags, Mode::empty())?;
     UnixStream::connect(format!("/proc/self/fd/{}/{SOCKET}", directory.as_raw_fd())).await
+}
+
+#[cfg(not(target_os = "linux"))]
+async fn connect(data: &Path) -> io::Result<UnixStream> {
+    UnixStream::connect(data.join(SOCKET)).await
 }
 
 fn not_connected(data: &Path, error: &io::Error) -> Failure {
@@ -307,7 +364,7 @@ fn not_connected(data: &Path, error: &io::Error) -> Failure {
 /// The answer was lost after the request may have been read.
 fn lost(kind: Kind, why: &str) -> Failure {
     match kind {
-        Kind::Question => {
+        Kind::Question | Kind::Download => {
             Failure::new(Code::Unreachable, "the connection to the node was lost").because(why)
         }
         Kind::Upload => Failure::new(Code::Unreachable, "the bundle was not stored")
@@ -328,7 +385,7 @@ async fn deadline<T>(
     let limit = match kind {
         Kind::Question => QUESTION,
         Kind::Change => CHANGE,
-        Kind::LongChange => LONG_CHANGE,
+        Kind::LongChange | Kind::Download => LONG_CHANGE,
         Kind::Upload => UPLOAD,
     };
     tokio::time::timeout(limit, work)

@@ -106,14 +106,14 @@ pub const EXPLAINED: &[(Code, &str)] = &[
     ),
     (
         Code::TokenInvalid,
-        "The join token is not valid for this cluster. It is incomplete, was revoked, or belongs \
-         to another cluster. Create a new one with `ctl token create` on a node of the cluster \
-         that you want to join.",
+        "The token is not valid for this cluster. It is incomplete, was revoked, or belongs to \
+         another cluster. Create a new join token with `ctl token create`, or a new operator \
+         token with `ctl operator add`, on a node of the cluster.",
     ),
     (
         Code::TokenExpired,
-        "The join token has expired. Create a new one with `ctl token create`, with a longer \
-         --ttl if necessary, and check that the clocks of both machines agree.",
+        "The token has expired. Create a new one with `ctl token create` or `ctl operator add`, \
+         with a longer --ttl if necessary, and check that the clocks of both machines agree.",
     ),
     (
         Code::TokenSpent,

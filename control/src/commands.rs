@@ -19,8 +19,10 @@ mod geo;
 mod image;
 mod init;
 mod inspect;
+mod login;
 mod move_engine;
 mod nodes;
+mod operators;
 mod queues;
 mod recover;
 mod restore;
@@ -42,6 +44,7 @@ use crate::client::Client;
 use crate::deadline::Deadline;
 use crate::output::{Exit, Screen, Trouble, now_ms};
 use crate::render::operation;
+use crate::target::Selection;
 use crate::{mutation, supersede};
 
 /// Runs one command.
@@ -49,9 +52,18 @@ use crate::{mutation, supersede};
 /// # Errors
 /// What went wrong and the exit code that it means.
 pub async fn run(screen: &Screen, arguments: Arguments) -> Result<Exit, Trouble> {
-    let data = arguments.data;
-    let client = || Client::find(data.clone());
-    match arguments.command {
+    let selection = Selection::new(arguments.data, arguments.context);
+    Box::pin(run_with(screen, arguments.command, &selection)).await
+}
+
+/// Like [`run`], without reading the environment.
+pub async fn run_with(
+    screen: &Screen,
+    command: Command,
+    selection: &Selection,
+) -> Result<Exit, Trouble> {
+    let client = || selection.client();
+    match command {
         Command::Completions { shell } => {
             let mut command = Arguments::command();
             // Into memory first: clap_complete panics when its writer fails.
@@ -113,6 +125,9 @@ pub async fn run(screen: &Screen, arguments: Arguments) -> Result<Exit, Trouble>
         Command::CanLose { what } => data_centers::can_lose(screen, &client()?, what).await,
         Command::Chaos(command) => data_centers::chaos(screen, &client()?, command).await,
         Command::Token(command) => tokens::run(screen, &client()?, command).await,
+        Command::Operator(command) => operators::run(screen, &client()?, command).await,
+        Command::Login(arguments) => login::login(screen, selection, arguments).await,
+        Command::Context(command) => login::context(screen, command),
         Command::Op(command) => op(screen, &client()?, command).await,
     }
 }

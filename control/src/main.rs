@@ -1,7 +1,7 @@
 //! `ctl`, the hand on the cluster: it asks a node and shows what it answers.
 //!
 //! Every change is an operation of the cluster, which goes on without this
-//! program. So `ctl` keeps no state and decides nothing: it sends, streams the
+//! program. So `ctl` stores only logins and decides nothing: it sends, streams the
 //! steps, and tells by its exit code how far it saw the operation come.
 //!
 //! | exit code | meaning |
@@ -21,8 +21,13 @@ mod attach;
 mod client;
 mod codes;
 mod commands;
+mod contexts;
 mod deadline;
 mod env_file;
+#[cfg(test)]
+#[allow(dead_code, reason = "shared with other tests")]
+#[path = "../../node/admin/tests/admin/fake.rs"]
+mod fake;
 mod files;
 mod lenient;
 mod meter;
@@ -33,6 +38,8 @@ mod render;
 mod run_output;
 mod submit;
 mod supersede;
+mod target;
+mod tunnel;
 mod watch;
 mod wire;
 

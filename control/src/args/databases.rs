@@ -24,7 +24,7 @@ pub enum DbCommand {
     },
     /// Write a backup file that includes every write acknowledged so far
     #[command(
-        after_help = "The connected node must hold a replica, and the file is written on its machine.\n\
+        after_help = "The connected node must hold a replica. A remote ctl downloads the file.\n\
         The backup is a SQLite file, or pg_dump output for a PostgreSQL database.\n\n\
         Examples:\n  \
         ctl db backup photos\n  \
@@ -33,7 +33,8 @@ pub enum DbCommand {
     Backup {
         /// Database name
         database: String,
-        /// Output file [default: a file in the node's data directory]
+        /// Output file [default: a file in the node's data directory, or
+        /// remotely in the current directory]
         #[arg(long, value_name = "FILE")]
         to: Option<PathBuf>,
     },
@@ -79,7 +80,7 @@ pub enum DbCommand {
     /// Restore a database from a backup, or to a point in time from an archive
     #[command(
         after_help = "A restore replaces the database's contents, so back it up first. The connected\n\
-        node must be the primary, and the file or directory must be on its machine. The\n\
+        node must be the primary. A remote ctl uploads the file; --archive is local. The\n\
         database is created if it does not exist. Point-in-time recovery includes\n\
         everything committed up to the target time, by the primary's clock.\n\n\
         Examples:\n  \
@@ -234,6 +235,21 @@ pub enum DbCommand {
         /// Write the CA certificate to this file, and print a URL that requires verified TLS
         #[arg(long, value_name = "FILE")]
         ca: Option<PathBuf>,
+    },
+    /// Forward a local port to a database on a remote node, and print its URL
+    #[command(after_help = "The port is open on 127.0.0.1 until Ctrl-C.\n\n\
+        Examples:\n  \
+        ctl db connect photos\n  \
+        ctl db connect photos --port 15432 --replica")]
+    Connect {
+        /// Database name; optional if there is only one
+        database: Option<String>,
+        /// Print the read-only URL, which uses a nearby replica
+        #[arg(long)]
+        replica: bool,
+        /// Local port [default: any free port]
+        #[arg(long)]
+        port: Option<u16>,
     },
     /// Open psql on a database
     #[command(after_help = "This runs the psql that is installed on this machine.\n\n\

@@ -1,13 +1,14 @@
 //! Databases.
 
+mod remote;
 mod settings;
 mod shell;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use rung_proto::api::{
-    ArchiveRestore, BackupDone, BackupRequest, Change, DatabaseShard, DatabaseTop, DatabaseUrl,
-    Engine, RestoreReport, Status,
+    ArchiveMoment, ArchiveRestore, BackupDone, BackupRequest, Change, DatabaseShard, DatabaseTop,
+    DatabaseUrl, Engine, RestoreReport, Status,
 };
 use rung_proto::{Code, Failure};
 
@@ -53,8 +54,12 @@ pub async fn run(screen: &Screen, client: &Client, command: DbCommand) -> Result
             );
         }
         DbCommand::Backup { database, to } => {
-            let to = to.map(|to| absolute(&to)).transpose()?;
-            let done = back_up(client, &database, to).await?;
+            let done = match client.is_remote() {
+                true => Box::pin(remote::download(screen, client, &database, to)).await?,
+                false => {
+                    back_up(client, &database, to.map(|to| absolute(&to)).transpose()?).await?
+                }
+            };
             screen.show(&done, |done| vec![done.path.clone()], |done| format!("{}\n", done.path));
             screen.note(&format!("{} at position {}", bytes(done.bytes), done.position));
         }
@@ -68,18 +73,9 @@ pub async fn run(screen: &Screen, client: &Client, command: DbCommand) -> Result
             return archives::change(screen, client, setting).await;
         }
         DbCommand::Restore { database, file, archive, at, replace: _ } => {
-            archives::ensure(screen, client, &database).await?;
-            let path = format!("/api/v1/databases/{}/", encode(&database));
-            let report: RestoreReport = match (archive, file) {
-                (Some(dir), _) => {
-                    let request = ArchiveRestore { dir: absolute(&dir)?, at };
-                    client.long_change(&format!("{path}restore-archive"), &request).await?
-                }
-                (None, file) => {
-                    let file = file.unwrap_or_default();
-                    let request = BackupRequest { path: Some(absolute(&file)?) };
-                    client.long_change(&format!("{path}restore"), &request).await?
-                }
+            let report = match client.is_remote() {
+                true => Box::pin(remote::restore(screen, client, &database, file)).await?,
+                false => restore(screen, client, &database, file, archive, at).await?,
             };
             screen.show(
                 &report,
@@ -149,7 +145,15 @@ pub async fn run(screen: &Screen, client: &Client, command: DbCommand) -> Result
         DbCommand::Shell { database, replica, arguments } => {
             let urls = urls(client, database).await?;
             let url = if replica { &urls.replica_url } else { &urls.url };
+            if client.is_remote() {
+                return Box::pin(remote::psql(client, url, &arguments)).await;
+            }
             return Err(shell::exec(url, &arguments).into());
+        }
+        DbCommand::Connect { database, replica, port } => {
+            let urls = urls(client, database).await?;
+            let url = if replica { &urls.replica_url } else { &urls.url };
+            return Box::pin(remote::connect(screen, client, url, port.unwrap_or(0))).await;
         }
         DbCommand::Url { database, replica, ca } => {
             let urls = urls(client, database).await?;
@@ -159,9 +163,35 @@ pub async fn run(screen: &Screen, client: &Client, command: DbCommand) -> Result
                 Some(file) => verified_url(&urls, replica, file)?,
             };
             screen.show(&urls, |_| vec![url.clone()], |_| format!("{url}\n"));
+            if client.is_remote() && ca.is_none() {
+                screen.note("this URL works only on the node; `ctl db connect` forwards a port");
+            }
         }
     }
     Ok(Exit::Done)
+}
+
+/// Restores from a file or an archive on the node's machine.
+async fn restore(
+    screen: &Screen,
+    client: &Client,
+    database: &str,
+    file: Option<PathBuf>,
+    archive: Option<PathBuf>,
+    at: ArchiveMoment,
+) -> Result<RestoreReport, Trouble> {
+    archives::ensure(screen, client, database).await?;
+    let path = format!("/api/v1/databases/{}/", encode(database));
+    Ok(match archive {
+        Some(dir) => {
+            let request = ArchiveRestore { dir: absolute(&dir)?, at };
+            client.long_change(&format!("{path}restore-archive"), &request).await?
+        }
+        None => {
+            let request = BackupRequest { path: Some(absolute(&file.unwrap_or_default())?) };
+            client.long_change(&format!("{path}restore"), &request).await?
+        }
+    })
 }
 
 async fn urls(client: &Client, database: Option<String>) -> Result<DatabaseUrl, Failure> {

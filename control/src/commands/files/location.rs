@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::PathBuf;
 
 use rung_proto::api::BucketAccess;
-use rung_proto::{Code, Failure};
+use rung_proto::{Code, Failure, Role};
 use rung_repository::{parse_credentials, s3_failure, split_s3_url};
 use rung_s3_client::{Client as S3Client, Config, ErrorKind, ListRequest, Listing, S3Error};
 
@@ -12,6 +12,7 @@ use crate::args::CopyArguments;
 use crate::client::Client;
 use crate::files::read_text;
 use crate::render::files::escape;
+use crate::tunnel::Tunnel;
 use crate::wire::encode;
 
 pub const BUCKETS: &str = "/api/v1/roles/files";
@@ -107,7 +108,13 @@ impl Remote {
     }
 
     async fn app(client: &Client, app: &str, key: &str) -> Result<Self, Failure> {
-        let access = access(client, app).await?;
+        let mut access = access(client, app).await?;
+        if client.is_remote() {
+            let tunnel = Tunnel::open(client, Role::Files, app, 0).await?;
+            access.endpoint = format!("http://{}", tunnel.address);
+            // It ends with this process. The S3 client sees only a closed port.
+            tokio::spawn(async { eprintln!("{}", escape(&tunnel.serve().await.to_string())) });
+        }
         let config = Config {
             bucket: access.bucket,
             endpoint: Some(access.endpoint),

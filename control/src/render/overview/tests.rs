@@ -2,10 +2,7 @@ use rung_proto::api::{NodeTop, OperationState};
 use rung_proto::soft::{ActorStatus, InstanceStatus};
 
 use super::*;
-
-#[path = "../../../../node/admin/tests/admin/fake.rs"]
-#[expect(dead_code, reason = "only its sample of a status is used here")]
-mod fake;
+use crate::fake;
 
 fn plain(status: &Status) -> String {
     super::status(status, Some(80), false, fake::NOW_MS)
