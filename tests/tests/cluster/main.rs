@@ -51,6 +51,7 @@ mod proxying;
 mod python_app;
 mod queues;
 mod released_data;
+mod remote;
 mod restarts;
 mod restores;
 mod routes;
