@@ -118,6 +118,12 @@ impl Fill {
         if let Some(answer) = stored {
             return Verdict::Replace(answer);
         }
+        // The resource is no longer public, so its stale response must not be served either.
+        if let (401 | 403, Purpose::Revalidate(stale)) = (response.status, &self.purpose)
+            && !is_personal(request)
+        {
+            self.cache.store.supersede(&self.key, &stale.object.variant);
+        }
         if self.head_only || is_specific_to_request(response.status) {
             return Verdict::Forward;
         }

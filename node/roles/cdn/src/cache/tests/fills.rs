@@ -2,6 +2,8 @@
 
 use super::*;
 
+const ALWAYS_STALE: Field<'static> = (b"cache-control", b"max-age=0, stale-while-revalidate=60");
+
 fn start(cache: &Arc<Cache>, request: &[Field<'_>], response: &Response<'_>) -> (Fill, Body) {
     let Look::Record(mut fill) = cache.look(&get("/a", request), NOW) else { panic!("no miss") };
     let Verdict::Consume(answer) = fill.head(request, response, NOW) else { panic!("not stored") };
@@ -126,4 +128,14 @@ fn a_304_that_sets_a_cookie_goes_to_its_own_client_only() {
     let (head, page) = text(own);
     assert!(head.starts_with("HTTP/1.1 200 ") && head.contains("session=alice") && page == "page");
     assert_eq!(answer(&cache, &get("/a", &[]), at), None);
+}
+
+#[test]
+fn a_stale_response_is_dropped_when_the_app_denies_anonymous_access() {
+    for (status, stays) in [(401, false), (403, false), (429, true)] {
+        let cache = cache();
+        fetch(&cache, "/a", &[], &[ALWAYS_STALE], "was public");
+        respond(cache.look(&get("/a", &[]), NOW), &[], &Response { status, ..ok(&[]) }, b"", NOW);
+        assert_eq!(body(&cache, "/a", &[]).is_some(), stays, "{status}");
+    }
 }
