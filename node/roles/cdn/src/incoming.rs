@@ -57,7 +57,8 @@ impl Incoming {
             return None;
         }
         let is_usable = |other: &Object| {
-            other.freshness().good_for(now_ms) == Use::Fresh && other.is_available_soon(0)
+            matches!(other.freshness().good_for(now_ms), Use::Fresh | Use::WhileFetching)
+                && other.is_available_soon(0)
         };
         if !cache.store.begin(key, object, epoch, is_usable) {
             return None;

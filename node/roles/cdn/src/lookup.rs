@@ -190,7 +190,7 @@ impl Lookup<'_> {
             return Look::Answer(answer);
         }
         add(&self.cache.totals.stale, 1);
-        let is_due = self.now_ms.saturating_sub(failed_ms) >= ASK_AGAIN_MS;
+        let is_due = self.now_ms.saturating_sub(failed_ms) >= ASK_AGAIN_MS && !self.is_filling();
         match is_due.then(|| self.cache.turns.take(self.key).ok()).flatten() {
             Some(mine) => {
                 let fill = self.fill(Purpose::Revalidate(opened), Some(mine));
@@ -199,6 +199,13 @@ impl Lookup<'_> {
             }
             None => Look::Answer(answer),
         }
+    }
+
+    /// Whether a complete response for this request is arriving.
+    fn is_filling(&self) -> bool {
+        let arrives =
+            |it: &Object| it.part.is_none() && self.matches(it) && it.is_available_soon(0);
+        self.cache.store.find_filling(self.key, arrives).is_some()
     }
 
     /// Returns a turn if the response's file must first be opened or verified.

@@ -139,3 +139,20 @@ fn a_stale_response_is_dropped_when_the_app_denies_anonymous_access() {
         assert_eq!(body(&cache, "/a", &[]).is_some(), stays, "{status}");
     }
 }
+
+#[test]
+fn a_fill_that_is_stale_on_arrival_is_neither_replaced_nor_repeated() {
+    let (cache, response) = (cache(), ok(&[ALWAYS_STALE]));
+    let (mut first, _) = start(&cache, &[], &response);
+    let Look::Record(mut second) = cache.look(&get("/a", &[]), NOW) else { panic!("no miss") };
+    assert!(matches!(second.head(&[], &response, NOW), Verdict::Forward));
+    assert!(first.data(b"old"));
+    first.end(NOW);
+
+    let Look::AnswerAndFetch(_, mut fill) = cache.look(&get("/a", &[]), NOW) else { panic!() };
+    assert!(matches!(fill.head(&[], &response, NOW), Verdict::Consume(_)));
+    assert!(matches!(cache.look(&get("/a", &[]), NOW), Look::Answer(_)));
+    assert!(fill.data(b"new"));
+    fill.end(NOW);
+    assert_eq!(body(&cache, "/a", &[]).as_deref(), Some("new"));
+}
