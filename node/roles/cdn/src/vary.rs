@@ -27,7 +27,7 @@ impl Variant {
             let name = std::str::from_utf8(name).ok()?.to_ascii_lowercase();
             // Everybody's cookies are their own.
             let personal = ["cookie", "authorization"].contains(&&*name) && has(request, &name);
-            if name == "*" || personal {
+            if name == "*" || personal || differs_at_the_app(request, &name) {
                 return None;
             }
             names.push(name.into());
@@ -81,6 +81,13 @@ impl Variant {
         });
         fields.collect::<Option<_>>().map(Variant)
     }
+}
+
+/// Whether the app sees another value of a field than the cache does. The load balancer writes the
+/// client's address, and removes the fields that `Connection` names.
+fn differs_at_the_app(request: &[Field<'_>], name: &str) -> bool {
+    matches!(name, "x-forwarded-for" | "forwarded")
+        || elements(request, "connection").any(|it| it.eq_ignore_ascii_case(name.as_bytes()))
 }
 
 /// Normalizes a request field: joins its lines, drops the spaces around commas, and ignores case
@@ -180,6 +187,16 @@ mod tests {
         );
         let kept = variant(&[(b"x", b"a,b")], "x").unwrap();
         assert!(kept.matches(&[(b"x", b"a , b")]) && !kept.matches(&[(b"x", b"A,b")]));
+    }
+
+    #[test]
+    fn a_response_is_not_stored_if_it_varies_by_a_field_that_the_balancer_changes() {
+        assert_eq!(variant(&[], "X-Forwarded-For"), None);
+        assert_eq!(variant(&[], "accept, Forwarded"), None);
+        let request: [Field<'_>; 2] =
+            [(b"accept-language", b"de"), (b"connection", b"close, Accept-Language")];
+        assert_eq!(variant(&request, "accept-language"), None);
+        assert!(variant(&request, "accept").is_some());
     }
 
     #[test]
