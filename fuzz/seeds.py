@@ -524,6 +524,19 @@ def node_messages():
             + [bytes([kind]) + json.dumps(value).encode() for kind, value in texts])
 
 
+def cdn_file(body):
+    """A file of the disk tier. Its checksums are zero, because the target ignores them."""
+    def string(data):
+        return struct.pack("<Q", len(data)) + data
+
+    lines = b'etag: "v1"\r\nvary: accept\r\ncache-tag: a, b\r\ncontent-type: text/html\r\n'
+    metadata = struct.pack("<Q", 1) + string(b"a\0p\0a.test\0/") + string(bytes(4 if body else 0))
+    metadata += struct.pack("<Q", 200) + string(b"OK") + string(lines) + struct.pack("<4Q", 0, 60, 0, 3600)
+    metadata += struct.pack("<Q", 1) + string(b"accept") + struct.pack("<Q", 1) + string(b"*/*")
+    metadata += struct.pack("<Q", 1)
+    return body + metadata + struct.pack("<II", len(metadata), 0) + b"rungcdn1"
+
+
 def cdn_messages():
     """How much later, then fields of a request, its response and another request."""
     responses = [
@@ -579,6 +592,7 @@ def main():
     seed("http_response_head", *response_heads())
     seed("http_body", *bodies())
     seed("cdn_cache", *cdn_messages())
+    seed("cdn_file", cdn_file(b""), cdn_file(b"body"))
     seed("static_request",
          "GET /a/ HTTP/1.1\r\nHost: a\r\nAccept-Encoding: gzip;q=0.5, br\r\n\r\n",
          "GET /@1/a/%2eenv HTTP/1.1\r\nHost: a\r\nAccept: text/html\r\nRange: bytes=1-\r\n\r\n")

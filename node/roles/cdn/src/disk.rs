@@ -21,6 +21,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use rustix::process::{Resource, getrlimit};
 
+pub use self::format::parse_any;
 use self::index::Index;
 use self::jobs::Job;
 pub use self::read::{DiskBody, DiskFile, DiskReader};

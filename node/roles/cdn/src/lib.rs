@@ -34,7 +34,7 @@ mod vary;
 
 pub use body::{Body, Reader};
 pub use cache::{Cache, CacheConfig, Look, Request};
-pub use disk::{DiskConfig, PurgePosition};
+pub use disk::{DiskConfig, PurgePosition, parse_any};
 pub use fields::Field;
 pub use fill::{Fill, Response, Rewrite, Verdict};
 pub use head::Head;

@@ -49,12 +49,7 @@ pub fn write_metadata(
     body: &DiskBody,
     checksums: &[u32],
 ) -> io::Result<()> {
-    let mut out = Encoder::default();
-    out.number(body.id);
-    out.bytes(key);
-    out.bytes(&checksums.iter().flat_map(|sum| sum.to_le_bytes()).collect::<Vec<u8>>());
-    object.encode(&mut out);
-    let mut bytes = out.finish();
+    let mut bytes = encode(body.id, key, checksums, object);
     let (length, checksum) = (bytes.len() as u32, crc32fast::hash(&bytes));
     bytes.extend(length.to_le_bytes().iter().chain(&checksum.to_le_bytes()).chain(MAGIC));
     file.write_all_at(&bytes, body.length)?;
@@ -66,17 +61,30 @@ pub fn read_metadata(file: &File, id: u64) -> io::Result<Stored> {
     let end = file.metadata()?.len().checked_sub(FOOTER).ok_or_else(damaged)?;
     let mut footer = [0; FOOTER as usize];
     file.read_exact_at(&mut footer, end)?;
-    let [l0, l1, l2, l3, c0, c1, c2, c3, magic @ ..] = footer;
-    let size = u64::from(u32::from_le_bytes([l0, l1, l2, l3]));
-    if magic != *MAGIC || size > MAX_METADATA.min(end) {
-        return Err(damaged());
-    }
+    let (size, checksum) = parse_footer(footer, end).ok_or_else(damaged)?;
     let mut metadata = vec![0; size as usize];
     file.read_exact_at(&mut metadata, end - size)?;
-    if crc32fast::hash(&metadata) != u32::from_le_bytes([c0, c1, c2, c3]) {
+    if crc32fast::hash(&metadata) != checksum {
         return Err(damaged());
     }
     decode(&metadata, id, end - size).ok_or_else(damaged)
+}
+
+/// Returns the size and the checksum of the metadata, which ends at offset `end`.
+fn parse_footer(footer: [u8; FOOTER as usize], end: u64) -> Option<(u64, u32)> {
+    let [l0, l1, l2, l3, c0, c1, c2, c3, magic @ ..] = footer;
+    let size = u64::from(u32::from_le_bytes([l0, l1, l2, l3]));
+    let is_valid = magic == *MAGIC && size <= MAX_METADATA.min(end);
+    is_valid.then_some((size, u32::from_le_bytes([c0, c1, c2, c3])))
+}
+
+fn encode(id: u64, key: &[u8], checksums: &[u32], object: &Object) -> Vec<u8> {
+    let mut out = Encoder::default();
+    out.number(id);
+    out.bytes(key);
+    out.bytes(&checksums.iter().flat_map(|sum| sum.to_le_bytes()).collect::<Vec<u8>>());
+    object.encode(&mut out);
+    out.finish()
 }
 
 fn decode(metadata: &[u8], id: u64, length: u64) -> Option<Stored> {
@@ -91,4 +99,28 @@ fn decode(metadata: &[u8], id: u64, length: u64) -> Option<Stored> {
     body.set_checksums(checksums.iter().map(|sum| u32::from_le_bytes(*sum)).collect());
     let object = Object::decode(&mut input, Content::Disk(Arc::new(body)))?;
     Some((key.into(), Arc::new(object)))
+}
+
+/// Parses a cache file for the fuzzer, which cannot guess its ID or the checksum of its metadata.
+/// Returns whether the file is accepted.
+///
+/// # Panics
+/// When accepted metadata does not round trip.
+#[doc(hidden)]
+pub fn parse_any(file: &[u8]) -> bool {
+    let parse = || {
+        let (rest, footer) = file.split_last_chunk()?;
+        let (size, _) = parse_footer(*footer, rest.len() as u64)?;
+        let (body, metadata) = rest.split_at(rest.len() - size as usize);
+        let (id, length) = (Decoder::new(metadata).number()?, body.len() as u64);
+        let normalize = |metadata: &[u8]| {
+            let (key, object) = decode(metadata, id, length)?;
+            object.head.respond(&[], false, body.len(), id);
+            Some(encode(id, &key, object.disk_body()?.checksums()?, &object))
+        };
+        let normalized = normalize(metadata)?;
+        assert_eq!(normalize(&normalized).as_ref(), Some(&normalized));
+        Some(())
+    };
+    parse().is_some()
 }

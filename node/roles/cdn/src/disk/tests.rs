@@ -153,6 +153,22 @@ async fn damaged_and_torn_files_are_never_served() {
 }
 
 #[tokio::test]
+async fn the_metadata_parser_survives_any_changed_byte() {
+    let directory = tempfile::tempdir().unwrap();
+    store(&open(directory.path()), "/a", &[(b"vary", b"accept-encoding, x")], 10).await;
+    let file = fs::read(&files(directory.path())[0]).unwrap();
+    assert!(parse_any(&file));
+    for offset in 0..file.len() {
+        assert!(!parse_any(&file[..offset]));
+        for byte in [0, b'\n', b':', 0xff] {
+            let mut changed = file.clone();
+            changed[offset] = byte;
+            parse_any(&changed);
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_file_that_changes_while_it_is_open_is_verified_again() {
     let directory = tempfile::tempdir().unwrap();
     let cache = open(directory.path());
