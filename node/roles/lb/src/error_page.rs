@@ -20,15 +20,21 @@ pub(crate) struct ErrorPage {
     pub what: &'static str,
     /// `Retry-After`, in seconds.
     pub retry_after: Option<u32>,
+    /// `Allow`: the methods that the resource supports.
+    pub allow: Option<&'static str>,
 }
 
 impl ErrorPage {
     pub const fn new(status: u16, what: &'static str) -> ErrorPage {
-        ErrorPage { status, what, retry_after: None }
+        ErrorPage { status, what, retry_after: None, allow: None }
     }
 
     pub const fn retry_after(self, seconds: u32) -> ErrorPage {
         ErrorPage { retry_after: Some(seconds), ..self }
+    }
+
+    pub const fn allow(self, methods: &'static str) -> ErrorPage {
+        ErrorPage { allow: Some(methods), ..self }
     }
 
     /// Content type and body, in the form that the client prefers.
@@ -75,6 +81,9 @@ impl ErrorPage {
             out.extend_from_slice(b"retry-after: ");
             write_decimal(u64::from(seconds), out);
             out.extend_from_slice(b"\r\n");
+        }
+        if let Some(methods) = self.allow {
+            write_field(b"allow", methods.as_bytes(), out);
         }
         if !page.keep_alive {
             out.extend_from_slice(b"connection: close\r\n");

@@ -63,7 +63,8 @@ const UNKNOWN_HOST: ErrorPage = ErrorPage::new(404, "No app has this host name a
 const AMBIGUOUS_PATH: ErrorPage = ErrorPage::new(400, "The path can be read in more than one way");
 const MISDIRECTED: ErrorPage =
     ErrorPage::new(421, "The TLS connection was made for the host of another app");
-const READ_ONLY: ErrorPage = ErrorPage::new(405, "A static site supports only GET and HEAD");
+const READ_ONLY: ErrorPage =
+    ErrorPage::new(405, "A static site supports only GET and HEAD").allow("GET, HEAD");
 const RATE_LIMITED: ErrorPage = ErrorPage::new(429, "Too many requests from this address");
 const SHED: ErrorPage =
     ErrorPage::new(503, "The app has as many requests as it may have").retry_after(1);

@@ -201,6 +201,9 @@ impl Http2Client {
         if let Some(seconds) = page.retry_after {
             response = response.header("retry-after", seconds);
         }
+        if let Some(methods) = page.allow {
+            response = response.header("allow", methods);
+        }
         let Ok(response) = response.body(()) else { return };
         // A client that is gone needs no answer.
         if let Ok(mut send) = self.respond.send_response(response, style.head_only)

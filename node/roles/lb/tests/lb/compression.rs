@@ -216,4 +216,5 @@ async fn a_site_without_processes_refuses_other_methods_at_once() {
     balancer.update(RoutingTable { version: 1, apps }).await;
     let response = request(&mut Client::connect(&balancer).await, "POST /", "").await;
     assert_eq!(response.status, 405);
+    assert_eq!(response.header("allow"), Some("GET, HEAD"));
 }
