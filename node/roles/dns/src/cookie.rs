@@ -5,6 +5,7 @@
 use std::fmt;
 use std::hash::Hasher;
 use std::net::IpAddr;
+use std::time::SystemTime;
 
 /// How long a server cookie is accepted, in seconds (RFC 9018 section 4.3).
 const VALID: i32 = 3600;
@@ -13,6 +14,12 @@ const AHEAD: i32 = 300;
 /// From this age on a new one is made.
 const RENEW: i32 = 1800;
 const VERSION: [u8; 4] = [1, 0, 0, 0];
+
+/// Seconds since 1970, modulo 2^32, as cookies count time.
+pub(crate) fn unix_seconds() -> u32 {
+    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
+    since.map_or(0, |since| since.as_secs() as u32)
+}
 
 /// The secret that server cookies are made with. All name servers of a zone
 /// share it, so that each accepts the cookies of the others.

@@ -26,6 +26,7 @@ mod inherit;
 mod locations;
 mod lookup;
 mod metrics;
+#[cfg(target_os = "linux")]
 mod mmsg;
 mod name;
 mod networks;
@@ -35,11 +36,14 @@ mod question;
 mod rate_limit;
 mod records;
 mod respond;
+#[cfg(target_os = "linux")]
 mod server;
 mod slow;
 mod snapshot;
+#[cfg(target_os = "linux")]
 mod tcp;
 mod transfer;
+#[cfg(target_os = "linux")]
 mod udp;
 mod zones;
 
@@ -61,6 +65,7 @@ pub use records::{
     read_zone_file, readable, write_zone_file,
 };
 pub use respond::{Asker, Transport, respond};
+#[cfg(target_os = "linux")]
 pub use server::{DnsConfig, DnsError, DnsServer, Limits};
 pub use snapshot::Snapshot;
 pub use transfer::{Notification, NotifyError, TransferKey, Transfers, generate_secret};

@@ -6,7 +6,7 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use rung_proto::{Code, Failure};
@@ -14,6 +14,7 @@ use socket2::{Domain, Protocol, Socket, Type};
 use tokio::sync::watch;
 
 use crate::cookie::CookieSecret;
+pub(crate) use crate::cookie::unix_seconds;
 use crate::metrics::{Counters, DnsMetrics};
 use crate::mmsg;
 use crate::rate_limit::{RateLimit, RateLimiter};
@@ -145,12 +146,6 @@ impl Shared {
     pub(crate) fn next_tcp_ticket(&self) -> u64 {
         self.tcp_ticket.fetch_add(1, Ordering::Relaxed)
     }
-}
-
-/// Seconds since 1970, modulo 2^32, as cookies count time.
-pub(crate) fn unix_seconds() -> u32 {
-    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
-    since.map_or(0, |since| since.as_secs() as u32)
 }
 
 /// A running name server. Dropping it stops it without waiting.

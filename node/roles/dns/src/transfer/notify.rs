@@ -8,9 +8,9 @@ use tokio::net::UdpSocket;
 use tokio::time::timeout;
 
 use super::tsig::{Key, Signer, TransferKey};
+use crate::cookie::unix_seconds;
 use crate::name::{self, NameError};
 use crate::question::{AA, CLASS_IN, HEADER, QR, SOA};
-use crate::server::unix_seconds;
 
 /// The opcode, at its position in the third byte of the header.
 const NOTIFY: u8 = 4 << 3;
