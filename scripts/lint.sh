@@ -15,7 +15,7 @@ files() {
 status=0
 mapfile -t shell < <(files sh)
 mapfile -t python < <(files py)
-shellcheck .ci/run "${shell[@]}" || status=1
+shellcheck .ci/run scripts/packaging/{rung-setup,postinst,prerm,postrm} "${shell[@]}" || status=1
 ruff check --quiet --no-cache "${python[@]}" || status=1
 for file in "${python[@]}"; do
     case /$file in */tests/* | */test_*.py) continue ;; esac
