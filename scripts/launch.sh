@@ -5,7 +5,7 @@
 #   scripts/launch.sh local --nodes N --dcs east,west --dir DIR [--app PATH]
 #   scripts/launch.sh restart --dir DIR --node nK
 #   scripts/launch.sh stop --dir DIR
-#   scripts/launch.sh ssh hosts.txt [--dir REMOTE_DIR] [--app PATH]
+#   scripts/launch.sh ssh hosts.txt [--dir REMOTE_DIR] [--app PATH] [--format auto|archive]
 #
 # Local node nK listens on 127.0.0.(10+K). Its data directory is DIR/nK, its PID file
 # is DIR/nK/rungd.pid, and its log is DIR/nK/rungd.log. Each line of hosts.txt describes
@@ -256,13 +256,16 @@ remote_start() { # TARGET DIR ARGUMENTS...
 set -eu
 dir=$1; shift
 replaced() { readlink "/proc/$1/exe" 2>/dev/null | grep -q ' (deleted)$'; }
+packaged() { [ "$(readlink "$dir/rungd")" = /usr/bin/rungd ]; }
 if grep -qE '"joined": *true' "$dir/data/node.json" 2>/dev/null; then
     set --
+elif packaged; then
+    exec /usr/sbin/rung-setup "$@" >/dev/null
 elif [ "$(id -u)" = 0 ]; then
     set -- "$@" --http 80 --https 443 --dns 53
 fi
 if [ "$(id -u)" = 0 ] && [ -d /run/systemd/system ]; then
-    sed "s|@DIR@|$dir|g; s|@ARGUMENTS@|$*|g" "$dir/rungd.service.in" >/etc/systemd/system/rungd.service
+    packaged || sed "s|@DIR@|$dir|g; s|@ARGUMENTS@|$*|g" "$dir/rungd.service.in" >/etc/systemd/system/rungd.service
     systemctl daemon-reload
     if replaced "$(systemctl show -p MainPID --value rungd.service)"; then
         systemctl restart rungd.service
@@ -311,13 +314,92 @@ for number, line in enumerate(text.splitlines(), 1):
 PY
 }
 
+# Builds the package and the archive in $staging, and unpacks the archive there, so that hosts
+# need no tar. Sets $deb, which is empty without a package, and $programs.
+prepare_packages() {
+    deb='' programs=$bin
+    say "packaging ..."
+    # Binaries for another platform can be neither stripped nor run here.
+    if ! RUNG_BIN=$bin "$root/scripts/package.sh" --fast --out "$staging" >/dev/null; then
+        say "packaging failed; copying the binaries as they are"
+        return
+    fi
+    tar -C "$staging" --strip-components 1 -xzf "$staging"/rung-*.tar.gz
+    programs=$staging/bin
+    deb=$(compgen -G "$staging/rung_*.deb" || true)
+}
+
+# Prints how to install on a host: `deb`, `archive`, or `either` for a new host that can use both.
+# An existing node keeps its kind of installation, and with it its paths and its unit file.
+host_format() { # TARGET DIR
+    # shellcheck disable=SC2029
+    ssh "${ssh_options[@]}" "$1" "sh -s -- $(printf %q "$2")" <<'REMOTE'
+set -eu
+if [ "$(id -u)" != 0 ] || [ ! -d /run/systemd/system ] || ! command -v apt-get >/dev/null; then
+    echo archive
+elif [ -f "$1/rungd" ] && [ ! -L "$1/rungd" ] || { [ -d "$1/data" ] && [ ! -L "$1/data" ]; }; then
+    echo archive
+elif [ -L "$1/rungd" ] || [ -e /var/lib/rung/data/node.json ]; then
+    echo deb
+elif [ -e /etc/systemd/system/rungd.service ] || [ "$1" = /var/lib/rung/data ]; then
+    echo archive
+else
+    echo either
+fi
+REMOTE
+}
+
+# Installs the package unless its programs and its unit are installed already. DIR gets links to
+# the programs and the data, so that its paths work on every host. Returns 3 if apt refuses the
+# package before changing anything.
+install_deb() { # TARGET DIR
+    local target=$1 here=$2
+    # shellcheck disable=SC2029
+    ssh "${ssh_options[@]}" "$target" "mkdir -p $(printf %q "$here/new")" || return 1
+    scp -q "${ssh_options[@]}" "$deb" "$target:$here/new/rung.deb" || return 1
+    # shellcheck disable=SC2029
+    ssh "${ssh_options[@]}" "$target" "sh -s -- $(printf %q "$here")" <<'REMOTE'
+set -eu
+cd "$1"
+trap 'rm -rf new' EXIT
+apt_install() {
+    DEBIAN_FRONTEND=noninteractive apt-get install -qq --reinstall --allow-downgrades --no-remove         --no-install-recommends -o DPkg::Lock::Timeout=300 "$@" ./new/rung.deb </dev/null >/dev/null
+}
+if ! dpkg-deb --info new/rung.deb md5sums | grep -v ' usr/share/' | (cd / && md5sum --check --status) 2>/dev/null ||
+    [ "$(dpkg-query --show --showformat '${db:Status-Status}' rung)" != installed ]; then
+    apt_install --simulate || exit 3
+    apt_install
+fi
+ln -sf /usr/bin/rungd /usr/bin/ctl .
+ln -sfn /var/lib/rung/data data
+REMOTE
+}
+
+install_on() { # TARGET DIR auto|archive
+    local found status=0
+    found=$(host_format "$1" "$2")
+    if [ "$found" = deb ]; then
+        [ "$3" = auto ] || die "$1 runs the Debian package, which does not support --dir or --format archive"
+        [ -n "$deb" ] || die "$1 runs the Debian package, but none was built; install dpkg-dev on this machine"
+        install_deb "$1" "$2" || die "could not install the package on $1"
+        return
+    fi
+    if [ "$found" = either ] && [ "$3" = auto ] && [ -n "$deb" ]; then
+        install_deb "$1" "$2" || status=$?
+        [ "$status" != 0 ] || return 0
+        [ "$status" = 3 ] || die "could not install the package on $1"
+        say "apt on $1 refuses the package; using the archive"
+    fi
+    copy_to "$1" "$2"
+}
+
 # Puts the programs on a host. One that runs is replaced, not written to, and only by
 # another version.
 copy_to() { # TARGET DIR
     local target=$1 here=$2
     # shellcheck disable=SC2029
     ssh "${ssh_options[@]}" "$target" "mkdir -p $(printf %q "$here/new")"
-    scp -q "${ssh_options[@]}" "$bin/rungd" "$bin/ctl" "$root/scripts/rungd.service.in" "$target:$here/new/"
+    scp -q "${ssh_options[@]}" "$programs/rungd" "$programs/ctl" "$root/scripts/rungd.service.in" "$target:$here/new/"
     # shellcheck disable=SC2029
     ssh "${ssh_options[@]}" "$target" "sh -s -- $(printf %q "$here")" <<'REMOTE'
 set -eu
@@ -330,18 +412,23 @@ REMOTE
 }
 
 ssh_cluster() {
-    local hosts=${1:-} dir=/var/lib/rung app=
+    local hosts=${1:-} dir=/var/lib/rung app= format=auto
     [ -f "$hosts" ] || die "ssh needs a file of hosts: name, address, data center, ssh target"
     shift
     while [ $# -gt 0 ]; do
-        case $1 in --dir) dir=$2 ;; --app) app=$2 ;; *) die "unknown option $1" ;; esac
+        case $1 in --dir) dir=$2 ;; --app) app=$2 ;; --format) format=$2 ;; *) die "unknown option $1" ;; esac
         shift 2
     done
+    [ "$format" = auto ] || [ "$format" = archive ] || die "--format is auto or archive"
+    [ "${dir%/}" = /var/lib/rung ] || format=archive
     require_python
     local list
     list=$(hosts_of "$hosts") || exit 1
     [ -n "$list" ] || die "there is no host in $hosts"
     build
+    staging=$(mktemp -d)
+    trap 'rm -rf "$staging"' EXIT
+    prepare_packages
     local name address dc target public second first= first_address= token count=0
     remote_all_alive() {
         ssh "${ssh_options[@]}" "$first" "$first_dir/ctl --data $first_dir/data status -o json" |
@@ -356,7 +443,7 @@ sys.exit(len(nodes) < int(sys.argv[1]) or any(n["state"] != "alive" for n in nod
         [ -z "$second" ] || settings+=(--public "$second")
         say "copying to $name ($target) ..."
         local here="$dir/$name"
-        copy_to "$target" "$here"
+        install_on "$target" "$here" "$format"
         if [ -z "$first" ]; then
             first=$target first_address=$address first_dir=$here
             remote_start "$target" "$here" "${settings[@]}"
@@ -374,7 +461,7 @@ sys.exit(len(nodes) < int(sys.argv[1]) or any(n["state"] != "alive" for n in nod
     done 3<<<"$list"
     if [ -n "$app" ]; then
         local folder
-        folder=$(app_folder "$(mktemp -d)" "$app") || exit 1
+        folder=$(app_folder "$staging" "$app") || exit 1
         tar -C "$folder" -cf - . | ssh "${ssh_options[@]}" "$first" "mkdir -p $first_dir/app && tar -C $first_dir/app -xf -"
         ssh "${ssh_options[@]}" "$first" "$first_dir/ctl --data $first_dir/data deploy $first_dir/app"
     fi
