@@ -153,13 +153,13 @@ impl LbRole {
     fn config(&self, site_ports: &site_ports::Claim) -> LbConfig {
         let node = &self.host;
         let settings = &node.settings;
-        let (http, https) = site_ports::own_ports(self.role);
+        let (http, _) = site_ports::own_ports(self.role);
         let (log, bodies) = match self.role {
             Role::Cdn => ("logs/access-cdn.log", "bodies-cdn"),
             _ => ("logs/access.log", "bodies"),
         };
         LbConfig {
-            https: Some(https.address(settings)),
+            https: site_ports::own_https(self.role, settings),
             others: site_ports.addresses.clone(),
             access_log: AccessLog::File {
                 path: node.data.join(log),

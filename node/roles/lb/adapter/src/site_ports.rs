@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rung_host::settings::Settings;
 use rung_host::{HTTP_PORT, HTTPS_PORT, Host, PortSpec};
 use rung_proto::Role;
 use tokio::sync::{Mutex, OwnedMutexGuard, watch};
@@ -19,6 +20,14 @@ const HANDOVER_TIMEOUT: Duration = Duration::from_secs(8);
 /// The HTTP and the HTTPS port that a role always has.
 pub fn own_ports(role: Role) -> (PortSpec, PortSpec) {
     if role == Role::Cdn { (EDGE_HTTP_PORT, EDGE_HTTPS_PORT) } else { (HTTP_PORT, HTTPS_PORT) }
+}
+
+/// The address of a role's own HTTPS port. An edge has none if `--http` or `--https` names that
+/// port, because it is then a site port.
+pub fn own_https(role: Role, settings: &Settings) -> Option<SocketAddr> {
+    let address = own_ports(role).1.address(settings);
+    let is_site_port = [settings.ports.http, settings.ports.https].contains(&Some(address.port()));
+    (role != Role::Cdn || !is_site_port).then_some(address)
 }
 
 /// Shared by the two roles of a node.
@@ -51,11 +60,13 @@ impl SitePorts {
         if role == Role::Cdn && has_lb() {
             return Vec::new();
         }
-        let (settings, (http, https)) = (&host.settings, own_ports(role));
-        let ports = [(http, settings.ports.http, false), (https, settings.ports.https, true)];
-        let alias =
-            |(own, number, tls): (PortSpec, _, _)| Some((own.alias(number, settings)?, tls));
-        ports.into_iter().filter_map(alias).collect()
+        let (settings, (http, _)) = (&host.settings, own_ports(role));
+        let (http, own_https) = (http.address(settings), own_https(role, settings));
+        [(settings.ports.http, false), (settings.ports.https, true)]
+            .into_iter()
+            .filter_map(|(port, tls)| Some((SocketAddr::new(http.ip(), port?), tls)))
+            .filter(|&(address, tls)| Some(address) != if tls { own_https } else { Some(http) })
+            .collect()
     }
 
     /// Waits until the other listener has closed the ports that this one wants.
