@@ -242,8 +242,11 @@ socketserver.ThreadingTCPServer((sys.argv[1], int(sys.argv[2])), Film).serve_for
 PYTHON
 # Prints the milliseconds until the first byte of the body, and reads the rest.
 cat >"$dir/first_byte.py" <<'PYTHON'
-import socket, sys, time
+import contextlib, os, socket, sys, time
 
+# The origin and the edge keep two CPUs busy. A client on another machine would not wait for them.
+with contextlib.suppress(PermissionError):
+    os.sched_setscheduler(0, os.SCHED_FIFO, os.sched_param(1))
 with socket.create_connection((sys.argv[1], int(sys.argv[2])), timeout=60) as connection:
     request = f"GET {sys.argv[3]} HTTP/1.1\r\nHost: film\r\nConnection: close\r\n\r\n".encode()
     started, received = time.perf_counter(), b""
@@ -251,6 +254,7 @@ with socket.create_connection((sys.argv[1], int(sys.argv[2])), timeout=60) as co
     while not received.partition(b"\r\n\r\n")[2]:
         received += connection.recv(4096) or sys.exit("no body")
     print((time.perf_counter() - started) * 1000)
+    os.sched_setscheduler(0, os.SCHED_OTHER, os.sched_param(0))
     total, buffer = len(received.partition(b"\r\n\r\n")[2]), bytearray(1 << 20)
     while count := connection.recv_into(buffer):
         total += count
