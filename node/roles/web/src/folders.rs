@@ -68,6 +68,11 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
     } else if metadata.is_symlink() {
         symlink(fs::read_link(from)?, to)?;
     } else {
+        // An earlier layer may have a link here, which `fs::copy` would follow.
+        match fs::remove_file(to) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => {}
+        }
         fs::copy(from, to)?;
     }
     let is_other = |to: &fs::Metadata| (to.uid(), to.gid()) != (metadata.uid(), metadata.gid());
@@ -92,6 +97,22 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     use super::*;
+
+    #[test]
+    fn a_layer_is_not_written_through_a_link_of_an_earlier_layer() {
+        let dir = tempfile::tempdir().unwrap();
+        let layers = ["first", "second"].map(|name| dir.path().join(name));
+        for layer in &layers {
+            fs::create_dir(layer).unwrap();
+        }
+        let (outside, private) = (dir.path().join("outside"), dir.path().join("run"));
+        fs::write(&outside, "original").unwrap();
+        symlink(&outside, layers[0].join("name")).unwrap();
+        fs::write(layers[1].join("name"), "layer").unwrap();
+        make(&private, &layers, Means::Path, None).unwrap();
+        assert_eq!(fs::read(&outside).unwrap(), b"original");
+        assert_eq!(fs::read(private.join("app/name")).unwrap(), b"layer");
+    }
 
     #[test]
     fn a_copy_is_the_apps_own_and_the_release_stays_as_it_was() {

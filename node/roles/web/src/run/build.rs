@@ -4,7 +4,7 @@
 //! `cache/APP/dependencies` holds the dependency directories of the last build, and
 //! `cache/APP/layer` their fingerprint and the digest of their layer.
 
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
@@ -88,9 +88,8 @@ impl Builder {
             let digest =
                 fingerprint.and_then(|it| known.strip_prefix(&format!("{it} "))?.parse().ok());
             match digest.and_then(|digest| store.open_bundle(digest).ok()) {
-                Some(mut stored) => {
-                    io::copy(&mut stored, &mut fs::File::create(copy)?).map(|_| (fingerprint, true))
-                }
+                Some(mut stored) => io::copy(&mut stored, &mut archive_options().open(copy)?)
+                    .map(|_| (fingerprint, true)),
                 None => Ok((fingerprint, false)),
             }
         })
@@ -108,7 +107,8 @@ impl Builder {
 
     async fn pack(&self, execution: &Execution, part: Part, path: PathBuf) -> Step<Digest> {
         let unwritten = |error| failed(format!("the result cannot be written: {error}"));
-        let mut file = tokio::fs::File::create(&path).await.map_err(unwritten)?;
+        let options = tokio::fs::OpenOptions::from(archive_options());
+        let mut file = options.open(&path).await.map_err(unwritten)?;
         let program = Some(Program::Pack { app: execution.launch.spec.app.clone(), part });
         let spawned = execution.launch.spawn(Process { program, ..Process::default() }).await;
         let (family, mut child) = spawned.map_err(failed)?;
@@ -122,6 +122,13 @@ impl Builder {
         packed?;
         (self.publish)(path).await.map_err(failed)
     }
+}
+
+/// Only the node may read an archive: other apps can enter the run's folder if it has no overlay.
+fn archive_options() -> fs::OpenOptions {
+    let mut options = fs::OpenOptions::new();
+    options.write(true).create(true).truncate(true).mode(0o600);
+    options
 }
 
 async fn on_disk<T: Send + 'static>(
