@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::TryStreamExt;
 use rung_admin::prometheus::gauge;
 use rung_control_plane::State;
 use rung_proto::api::{AppMetric, MetricValue};
@@ -21,6 +22,8 @@ const EVERY: Duration = Duration::from_secs(60);
 const PATIENCE: Duration = Duration::from_secs(20);
 /// Rows of one query; each is a series of its own for whoever stores them.
 const MOST_ROWS: usize = 100;
+/// Limit for the column names and values of all rows of one query.
+const MAX_RESULT_BYTES: usize = 1 << 20;
 
 /// Queries by the names of their metrics.
 type Queries = BTreeMap<String, String>;
@@ -136,15 +139,22 @@ async fn connect(role: &DbRole, app: &str) -> Result<(Client, Task<()>), String>
 }
 
 async fn values(client: &Client, query: &str) -> Result<Vec<MetricValue>, String> {
-    let answer = client.simple_query(query).await.map_err(|error| described(&error))?;
-    let rows = answer.iter().filter_map(|message| match message {
-        SimpleQueryMessage::Row(row) => Some(row),
-        _ => None,
-    });
-    let values: Vec<MetricValue> = rows
-        .take(MOST_ROWS + 1)
-        .filter_map(|row| value(row).transpose())
-        .collect::<Result<_, _>>()?;
+    let messages = client.simple_query_raw(query).await.map_err(|error| described(&error))?;
+    let mut messages = std::pin::pin!(messages);
+    let (mut values, mut rows, mut bytes) = (Vec::new(), 0, 0);
+    while let Some(message) = messages.try_next().await.map_err(|error| described(&error))? {
+        // Excess rows are discarded as they arrive.
+        if let SimpleQueryMessage::Row(row) = message
+            && rows <= MOST_ROWS
+        {
+            rows += 1;
+            bytes += size(&row);
+            if bytes > MAX_RESULT_BYTES {
+                return Err("its result is larger than 1 MiB; select shorter labels".to_owned());
+            }
+            values.extend(value(&row)?);
+        }
+    }
     let series: BTreeSet<_> = values.iter().map(|value| &value.labels).collect();
     if values.len() > MOST_ROWS {
         return Err(format!("it gives more than {MOST_ROWS} rows; group them, or use LIMIT"));
@@ -153,6 +163,11 @@ async fn values(client: &Client, query: &str) -> Result<Vec<MetricValue>, String
         true => Ok(values),
         false => Err("two rows differ in nothing but their last column, the number".to_owned()),
     }
+}
+
+fn size(row: &SimpleQueryRow) -> usize {
+    let columns = row.columns().iter().enumerate();
+    columns.map(|(at, column)| column.name().len() + row.get(at).map_or(0, str::len)).sum()
 }
 
 /// The last column is the number, those before it say what it is about. Where the number is
