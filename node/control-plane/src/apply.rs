@@ -97,6 +97,9 @@ impl Attempt<'_> {
         if self.proposal.command.format() > self.machine.state.format {
             return Err(formats::not_yet(&describe(&self.proposal.command), &[]));
         }
+        if self.machine.state.is_repeated_access(self.proposal) {
+            return Ok(Answer::Done);
+        }
         let answer = self.command(&self.proposal.command.clone(), 0)?;
         self.advance_zone_serial();
         self.number_name_servers();

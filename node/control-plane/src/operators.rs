@@ -3,9 +3,10 @@
 //! `rung_admin::access` lists the right that each request needs.
 
 use rung_bundle::Manifest;
-use rung_proto::api::{Grant, Operator};
+use rung_proto::api::{Finding, Grant, Operator, OperatorRole, Severity};
 use rung_proto::{Code, Digest, Failure, OperationId, Role};
 
+use crate::command::{Command, Proposal};
 use crate::operation::Work;
 use crate::state::{NodeRecord, Pin, State};
 use crate::view::View;
@@ -14,6 +15,8 @@ pub const MAX_OPERATORS: usize = 256;
 /// The kind of the notes that record an operator's access to secrets or data. Their message is
 /// also their entry in the audit log.
 pub const ACCESS_NOTE: &str = "operator-access";
+/// How long an access note also stands for its repetitions.
+const ACCESS_MERGE_MS: u64 = 10 * 60_000;
 
 impl State {
     /// The operator whose token has this hash.
@@ -36,6 +39,18 @@ impl State {
         }
     }
 
+    /// Whether a proposal repeats a recent access note of the same operator. Recording each one
+    /// would let cheap reads evict the audit log and the events.
+    pub(crate) fn is_repeated_access(&self, proposal: &Proposal) -> bool {
+        let Command::Note { kind, message, .. } = &proposal.command else { return false };
+        kind == ACCESS_NOTE
+            && self.audit.iter().rev().any(|entry| {
+                entry.at_ms.abs_diff(proposal.at_ms) < ACCESS_MERGE_MS
+                    && entry.by == proposal.by
+                    && entry.action == *message
+            })
+    }
+
     /// The app of a deploy, a rollback, a change of variables or a run.
     pub fn app_of_operation(&self, id: OperationId) -> Option<&str> {
         let record = self.operations.get(&id)?;
@@ -53,28 +68,60 @@ impl State {
 }
 
 /// The first domain of a manifest that a deployer may not use: one that the app does not have
-/// yet and that the grant does not cover. On a domain that apps share, other paths count as new,
-/// because they would take requests from another app.
+/// yet and that the grant does not cover. On a host that apps share, other paths count as new,
+/// because they would take requests from another app. A wildcard in the grant never covers a host
+/// of an app outside the grant.
 pub fn forbidden_domain<'a>(
     grant: &Grant,
     manifest: &'a Manifest,
     state: &State,
 ) -> Option<&'a str> {
-    let (mut own, mut others) = (Vec::<&Manifest>::new(), Vec::<&Manifest>::new());
+    let (mut own, mut others) = (Vec::<&Manifest>::new(), Vec::<(&String, &String)>::new());
     for app in state.apps.values() {
-        let manifests = if app.name == manifest.name { &mut own } else { &mut others };
-        manifests.extend(app.releases.values().map(|release| &release.manifest));
+        for release in app.releases.values() {
+            match app.name == manifest.name {
+                true => own.push(&release.manifest),
+                false => others.extend(release.manifest.domains().map(|it| (&app.name, it))),
+            }
+        }
     }
+    others.sort_unstable();
+    others.dedup();
     let is_known_site = |domain: &String| {
-        let is_shared = others.iter().any(|other| other.hosts().contains(domain));
+        let is_shared = others.iter().any(|(_, other)| overlaps(domain, other));
         let mut earlier = own.iter().filter(|old| old.domains().any(|it| it == domain));
         earlier.any(|old| !is_shared || old.paths() == manifest.paths())
     };
     let is_known_bucket =
         |domain: &String| own.iter().any(|old| bucket_domain(old) == Some(domain));
+    let is_named = |domain: &str| !domain.starts_with('*') && grant.domains.contains(domain);
+    let takes_foreign_host = |domain: &str| {
+        others.iter().any(|(app, other)| {
+            let contested = if other.starts_with('*') { domain } else { other.as_str() };
+            !grant.apps.contains(*app) && overlaps(domain, other) && !is_named(contested)
+        })
+    };
     let sites = manifest.domains().filter(|domain| !is_known_site(domain));
     let bucket = bucket_domain(manifest).filter(|domain| !is_known_bucket(domain));
-    sites.chain(bucket).map(String::as_str).find(|domain| !covers(grant, domain))
+    let mut new = sites.chain(bucket).map(String::as_str);
+    new.find(|domain| !covers(grant, domain) || takes_foreign_host(domain))
+}
+
+/// Whether an app with `domain` could get requests for another app's domain, including the hosts
+/// that these imply. An implied `cdn.` host yields to every other route, so it can only be taken.
+fn overlaps(domain: &str, other: &str) -> bool {
+    let hosts = |domain: &str, prefixes: &[&str]| -> Vec<String> {
+        match domain.starts_with('*') {
+            true => vec![domain.to_owned()],
+            false => prefixes.iter().map(|prefix| format!("{prefix}{domain}")).collect(),
+        }
+    };
+    let matches = |pattern: &str, host: &str| match pattern.strip_prefix("*.") {
+        Some(parent) => host.split_once('.').is_some_and(|(_, rest)| rest == parent),
+        None => pattern == host,
+    };
+    let (ours, theirs) = (hosts(domain, &["", "www."]), hosts(other, &["", "www.", "cdn."]));
+    ours.iter().any(|a| theirs.iter().any(|b| matches(a, b) || matches(b, a)))
 }
 
 fn bucket_domain(manifest: &Manifest) -> Option<&String> {
@@ -92,24 +139,50 @@ fn covers(grant: &Grant, domain: &str) -> bool {
 /// read other apps there, or open the admin socket.
 ///
 /// # Errors
-/// Names the nodes.
+/// Names the nodes. A node that is up but has not reported yet causes a temporary error.
 pub fn require_app_users(state: &State, view: &View) -> Result<(), Failure> {
-    let is_unsafe = |node: &&NodeRecord| {
+    let can_run_apps = |node: &&NodeRecord| {
         let is_excluded = |role: Role| node.pins.get(&role) == Some(&Pin::Exclude);
-        let runs_apps = !(is_excluded(Role::Web) && is_excluded(Role::Worker));
-        runs_apps && view.soft.get(&node.id).is_some_and(|soft| soft.apps_share_user)
+        !(is_excluded(Role::Web) && is_excluded(Role::Worker))
     };
-    let names: Vec<&str> =
-        state.nodes.values().filter(is_unsafe).map(|node| node.name.as_str()).collect();
-    if names.is_empty() {
-        return Ok(());
+    let (mut sharing, mut unknown) = (Vec::new(), Vec::new());
+    for node in state.nodes.values().filter(can_run_apps) {
+        if view.soft.get(&node.id).is_some_and(|soft| soft.apps_share_user) {
+            sharing.push(node.name.as_str());
+        } else if view.is_up(node.id) && view.platform(node.id).is_none() {
+            // A node reports both together; until then, `apps_share_user` is only its default.
+            unknown.push(node.name.as_str());
+        }
     }
-    Err(Failure::new(Code::Forbidden, "the role deployer is disabled in this cluster")
-        .because(format!(
-            "apps have no Unix users of their own on {}, so deployed code could act as an admin",
-            names.join(", ")
-        ))
-        .next("run rungd as root on these nodes, or use a token with the role admin"))
+    if !sharing.is_empty() {
+        return Err(Failure::new(Code::Forbidden, "the role deployer is disabled in this cluster")
+            .because(format!(
+                "apps have no Unix users of their own on {}, so deployed code could act as an admin",
+                sharing.join(", ")
+            ))
+            .next("run rungd as root on these nodes, or use a token with the role admin"));
+    }
+    if !unknown.is_empty() {
+        return Err(Failure::new(Code::Unreachable, "the role deployer is temporarily disabled")
+            .because(format!(
+                "it is not known yet whether apps have Unix users of their own on {}",
+                unknown.join(", ")
+            ))
+            .next("try again when these nodes have started"));
+    }
+    Ok(())
+}
+
+/// A warning for `ctl doctor` if the cluster has deployers and a node may not isolate their apps.
+pub fn isolation_finding(state: &State, view: &View) -> Option<Finding> {
+    state.operators.values().find(|operator| operator.grant.role == OperatorRole::Deployer)?;
+    let failure = require_app_users(state, view).err()?;
+    Some(Finding {
+        severity: Severity::Warning,
+        check: "operators".to_owned(),
+        message: format!("{}: {}", failure.what, failure.why),
+        next: failure.next,
+    })
 }
 
 #[cfg(test)]

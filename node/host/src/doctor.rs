@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use rung_control_plane::operators::isolation_finding;
 use rung_control_plane::{State, View};
 use rung_proto::api::{Finding, NodeState, Severity};
 use rung_proto::{Failure, Role};
@@ -61,6 +62,7 @@ pub fn examine(running: &Node, view: &View) -> Vec<Finding> {
         findings.extend(machine(name, &soft.host));
     }
     findings.extend(control(&state, view));
+    findings.extend(isolation_finding(&state, view));
     findings.extend(running.roles.iter().flat_map(|role| role.findings(&state, view)));
     let timing = node.settings.timing();
     for link in node.mesh.peers() {

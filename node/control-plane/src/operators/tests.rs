@@ -5,7 +5,7 @@ use super::*;
 use crate::Machine;
 use crate::command::{Answer, Command};
 use crate::plan::{Prepared, plan};
-use crate::samples::{Applies, cluster, put_release, release, view};
+use crate::samples::{Applies, cluster, kill, proposal, put_release, release, view};
 
 const HASH: Digest = Digest([1; 32]);
 
@@ -17,6 +17,12 @@ fn grant(role: OperatorRole, apps: &[&str], domains: &[&str]) -> Grant {
 fn add(name: &str, grant: Grant) -> Change {
     let (name, ttl_ms) = (name.to_owned(), Some(1000));
     Change::Operator { change: OperatorChange::Add { name, grant, token_hash: HASH, ttl_ms } }
+}
+
+fn reported_view(state: &State) -> View {
+    let mut view = view(state);
+    view.soft.values_mut().for_each(|soft| soft.platform = "x86_64-debian-12".to_owned());
+    view
 }
 
 fn start(machine: &mut Machine, change: &Change, prepared: Prepared) -> Result<Answer, Code> {
@@ -84,7 +90,7 @@ fn a_deployer_adds_only_granted_domains_and_takes_no_paths_from_other_apps() {
 #[test]
 fn deployers_are_refused_while_a_node_that_can_run_apps_shares_their_user() {
     let mut machine = cluster(&["east", "east"]);
-    let mut view = view(&machine.state);
+    let mut view = reported_view(&machine.state);
     assert_eq!(require_app_users(&machine.state, &view), Ok(()));
     view.soft.get_mut(&NodeId(2)).unwrap().apps_share_user = true;
     for role in [Role::Web, Role::Worker] {
@@ -105,4 +111,78 @@ fn a_deploy_belongs_to_its_app_and_a_cluster_operation_to_none() {
         };
         assert_eq!(machine.state.app_of_operation(id), app);
     }
+}
+
+#[test]
+fn deployers_wait_for_the_report_of_a_node_that_is_up_and_doctor_warns_only_if_one_exists() {
+    let mut machine = cluster(&["east", "east"]);
+    let mut view = reported_view(&machine.state);
+    let change = add("ci", grant(OperatorRole::Deployer, &["shop"], &[]));
+    let new = plan(&change, Prepared::default(), &machine.state, &view).unwrap().unwrap();
+    let code = |state: &State, view: &View| require_app_users(state, view).err().map(|it| it.code);
+    view.soft.get_mut(&NodeId(2)).unwrap().platform.clear();
+    assert_eq!(code(&machine.state, &view), Some(Code::Unreachable));
+    view.soft.remove(&NodeId(2));
+    assert_eq!(code(&machine.state, &view), Some(Code::Unreachable));
+    kill(&mut view, 2);
+    assert_eq!(code(&machine.state, &view), None);
+
+    view.soft.get_mut(&NodeId(1)).unwrap().apps_share_user = true;
+    assert!(isolation_finding(&machine.state, &view).is_none());
+    machine.done(Command::StartOperation(Box::new(new)));
+    assert!(isolation_finding(&machine.state, &view).unwrap().message.contains("on n1"));
+}
+
+#[test]
+fn a_deployer_takes_no_implied_host_and_a_wildcard_grant_covers_no_foreign_app() {
+    let manifest = |name: &str, domain: &str, path: &str| {
+        let web = format!("[web]\ncommand = 'x'\npath = ['{path}']");
+        rung_bundle::parse_manifest(&format!("name = '{name}'\ndomain = '{domain}'\n{web}"))
+            .unwrap()
+    };
+    // The other app and its domain, shop's earlier domain, the grant, and shop's new domain.
+    for (other, theirs, earlier, granted, new, is_allowed) in [
+        ("bank", "www.a.test", "a.test", "x.test", "a.test", false),
+        ("bank", "www.a.test", "a.test", "a.test", "a.test", false),
+        ("bank", "a.test", "cdn.a.test", "x.test", "cdn.a.test", false),
+        ("bank", "a.test", "x.test", "*.a.test", "www.a.test", false),
+        ("bank", "a.test", "x.test", "*.a.test", "cdn.a.test", false),
+        ("bank", "b.a.test", "x.test", "*.a.test", "b.a.test", false),
+        ("bank", "b.a.test", "x.test", "*.a.test", "*.a.test", false),
+        ("bank", "*.a.test", "x.test", "*.a.test", "b.a.test", false),
+        ("bank", "*.a.test", "x.test", "b.a.test", "b.a.test", true),
+        ("bank", "b.a.test", "x.test", "b.a.test", "b.a.test", true),
+        ("bank", "b.a.test", "x.test", "*.a.test", "c.a.test", true),
+        ("bank", "cdn.a.test", "a.test", "x.test", "a.test", true),
+        ("blog", "b.a.test", "x.test", "*.a.test", "b.a.test", true),
+    ] {
+        let mut machine = cluster(&["east"]);
+        for manifest in [manifest(other, theirs, "/login"), manifest("shop", earlier, "/shop")] {
+            let (app, manifest) = (manifest.name.clone(), Box::new(manifest));
+            machine.done(Command::PutRelease { app, release: 1, digest: HASH, size: 1, manifest });
+        }
+        let grant = grant(OperatorRole::Deployer, &["shop", "blog"], &[granted]);
+        let deployed = manifest("shop", new, "/login/form");
+        let forbidden = forbidden_domain(&grant, &deployed, &machine.state);
+        assert_eq!(forbidden.is_none(), is_allowed, "{new} beside {theirs} with {granted}");
+    }
+}
+
+#[test]
+fn repeated_access_notes_are_merged_for_each_operator_and_action() {
+    let mut machine = cluster(&["east"]);
+    let mut added_entries = |by: &str, action: &str, at_ms: u64| {
+        let (kind, message) = (ACCESS_NOTE.to_owned(), action.to_owned());
+        let note = Command::Note { kind, message, node: None, app: None };
+        let (index, before) = (machine.state.index + 1, machine.state.audit.len());
+        machine.apply(index, &Proposal { by: by.to_owned(), ..proposal(at_ms, note) }).0.unwrap();
+        machine.state.audit.len() - before
+    };
+    for expected in [1, 0] {
+        assert_eq!(added_entries("operator ci", "read a password", 0), expected);
+        assert_eq!(added_entries("operator ci", "read jobs", 0), expected);
+        assert_eq!(added_entries("operator ada", "read a password", 0), expected);
+    }
+    assert_eq!(added_entries("operator ci", "read jobs", ACCESS_MERGE_MS - 1), 0);
+    assert_eq!(added_entries("operator ci", "read jobs", ACCESS_MERGE_MS), 1);
 }

@@ -64,7 +64,7 @@ impl LeaderRequests {
         let what =
             format!("{} may not add the domain {domain} to {}", operator.name, manifest.name);
         Err(Failure::new(Code::Forbidden, what)
-            .because("a new domain, or new paths on a shared one, needs an admin's consent")
+            .because("a new domain, or new paths on a shared host, needs an admin's consent")
             .next(format!("have an admin deploy it once, or issue a token with --domain {domain}")))
     }
 

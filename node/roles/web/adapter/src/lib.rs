@@ -178,8 +178,11 @@ impl WebRole {
             Failure::new(Code::DiskFailed, "the web role could not start").because(error)
         })?;
         let platform = rung_sched::blocking(platform::detect);
-        host.soft.update(|mine| mine.platform.clone_from(&platform));
-        host.soft.update(|mine| mine.apps_share_user = apps_share_user);
+        // One update: a reported platform implies that `apps_share_user` is set.
+        host.soft.update(|mine| {
+            mine.platform.clone_from(&platform);
+            mine.apps_share_user = apps_share_user;
+        });
         let role = Arc::new(Self { host: Arc::clone(host), web, platform });
         let here = Arc::clone(&role);
         host.serve_streams(STREAM_RUN, move |_, header, stream| {
