@@ -5,7 +5,7 @@ mod limiter;
 mod listener;
 
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use http::header::{AUTHORIZATION, CONNECTION, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE};
@@ -16,7 +16,7 @@ use rung_proto::{Code, Digest, Failure, InstanceId, Role};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::sync::watch;
 
-use self::limiter::Limiter;
+use self::limiter::{Limiter, MAX_CONNECTIONS_PER_TOKEN, TokenSlot};
 pub(crate) use self::listener::listen;
 use crate::access::{Need, Right, Route, find_route};
 use crate::backend::Answer;
@@ -74,13 +74,11 @@ struct Connection {
     peer: IpAddr,
     /// The token of its first request. The connection is closed when that becomes invalid.
     token_hash: watch::Sender<Option<Digest>>,
+    slot: OnceLock<TokenSlot>,
 }
 
 impl Remote {
     async fn handle(&self, connection: &Connection, request: Request<Incoming>) -> Reply {
-        if let Some(wait) = self.limiter.retry_after(connection.peer, Instant::now()) {
-            return rate_limited(wait.as_secs() + 1);
-        }
         let operator = match self.authenticate(connection, &request) {
             Ok(operator) => operator,
             Err(failure) => return self.reject(connection.peer, &failure),
@@ -102,6 +100,10 @@ impl Remote {
         if connection.token_hash.borrow().is_some_and(|first| first != token_hash) {
             return Err(Failure::new(Code::Usage, "a connection can use only one token"));
         }
+        if connection.slot.get().is_none() {
+            let slot = self.limiter.admit_token(token_hash).ok_or_else(too_many_connections)?;
+            connection.slot.get_or_init(|| slot);
+        }
         connection.token_hash.send_replace(Some(token_hash));
         Ok(operator)
     }
@@ -109,6 +111,10 @@ impl Remote {
     fn reject(&self, peer: IpAddr, failure: &Failure) -> Reply {
         let mut reply = respond::failure(failure);
         if matches!(failure.code, Code::TokenInvalid | Code::TokenExpired) {
+            // Only failures are limited: other clients may share the address.
+            if let Some(wait) = self.limiter.retry_after(peer, Instant::now()) {
+                return rate_limited(wait.as_secs() + 1);
+            }
             self.limiter.record_failure(peer, Instant::now());
             tracing::warn!(%peer, why = failure.what, "authentication on the operator port failed");
             *reply.status_mut() = StatusCode::UNAUTHORIZED;
@@ -202,6 +208,12 @@ fn printable(name: &str) -> String {
 fn unlisted() -> Failure {
     Failure::new(Code::Forbidden, "this node does not serve that request remotely")
         .next("check that the node is at least as new as ctl, or run the command on a node")
+}
+
+fn too_many_connections() -> Failure {
+    Failure::new(Code::Overloaded, "this token has too many connections to this node")
+        .because(format!("the limit is {MAX_CONNECTIONS_PER_TOKEN}"))
+        .next("close some tunnels, consoles or commands that follow, or use another node")
 }
 
 fn rate_limited(seconds: u64) -> Reply {

@@ -83,12 +83,14 @@ pub const ROUTES: &[Route] = &[
     post("roles/control/backup/trial", Admin),
     post("roles/control/backup/restore", Admin).audited("request a restore of an app"),
     // The role db.
-    get("roles/db", Inspect),
+    // It includes values of shard keys, of all databases.
+    get("roles/db", Admin),
     get("roles/db/archives", Local),
     get("roles/db/{}/settings", Inspect),
     get("roles/db/{}/metrics", Inspect),
     get("roles/db/{}/shards", Inspect),
-    get("roles/db/{}/shards/advice", Inspect),
+    // Not for deployers: it quotes statements of all databases.
+    get("roles/db/*/shards/advice", Inspect),
     get("roles/db/{}/shards/hot", Operate),
     get("roles/db/{}/tails", Inspect),
     get("roles/db/{}/tails/*", Admin).audited("read unreplicated writes of the database {}"),

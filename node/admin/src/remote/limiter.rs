@@ -1,15 +1,20 @@
-//! Limits for clients that have not authenticated: failed attempts and open connections.
+//! Limits of the operator port: failed attempts, and the connections of each address and token.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
+
+use rung_proto::Digest;
+use tokio::sync::oneshot;
 
 /// One failure is forgiven in each such period.
 const FAILURE_COST: Duration = Duration::from_secs(6);
 const MAX_SOURCES: usize = 4096;
 const MAX_PENDING: usize = 256;
 const MAX_PENDING_PER_SOURCE: usize = 64;
+/// Each stream needs a connection, so one token also gets at most half of the 64 streams.
+pub const MAX_CONNECTIONS_PER_TOKEN: usize = 32;
 
 pub struct Limiter {
     max_failures: u32,
@@ -20,15 +25,19 @@ pub struct Limiter {
 struct State {
     /// When all failures of a source are forgiven.
     forgiven_at: HashMap<IpAddr, Instant>,
-    /// The source of each connection that has not authenticated yet.
-    pending: Vec<IpAddr>,
+    /// The connections that have not authenticated yet, oldest first. Dropping a sender evicts
+    /// its connection.
+    pending: Vec<(IpAddr, oneshot::Sender<()>)>,
+    /// The token of each authenticated connection.
+    authenticated: Vec<(Digest, Weak<()>)>,
 }
 
-/// Counts a connection as unauthenticated until it is dropped.
-pub struct Pending {
-    limiter: Arc<Limiter>,
-    source: IpAddr,
-}
+/// Counts a connection as unauthenticated until it is dropped. Resolves when the connection must
+/// be closed in favor of a newer one.
+pub type Pending = oneshot::Receiver<()>;
+
+/// Counts a connection against its token until it is dropped.
+pub type TokenSlot = Arc<()>;
 
 impl Limiter {
     pub fn new(max_failures: u32) -> Arc<Self> {
@@ -39,15 +48,37 @@ impl Limiter {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// `None` if a new connection must be dropped.
-    pub fn admit(self: &Arc<Self>, peer: IpAddr) -> Option<Pending> {
-        let (source, mut state) = (source(peer), self.state());
-        let own = state.pending.iter().filter(|other| **other == source).count();
-        if own >= MAX_PENDING_PER_SOURCE || state.pending.len() >= MAX_PENDING {
-            return None;
+    /// Admits a new connection. At a limit, it evicts the oldest one of the source with the most,
+    /// so that idle connections cannot keep other clients out.
+    pub fn admit(&self, peer: IpAddr) -> Pending {
+        let (evict, pending) = oneshot::channel();
+        let mut state = self.state();
+        state.pending.retain(|(_, evict)| !evict.is_closed());
+        state.pending.push((source(peer), evict));
+        let mut counts = HashMap::<IpAddr, usize>::new();
+        for (source, _) in &state.pending {
+            *counts.entry(*source).or_default() += 1;
         }
-        state.pending.push(source);
-        Some(Pending { limiter: Arc::clone(self), source })
+        let max = counts.values().copied().max().unwrap_or(0);
+        if max > MAX_PENDING_PER_SOURCE || state.pending.len() > MAX_PENDING {
+            let oldest = state.pending.iter().position(|(it, _)| counts.get(it) == Some(&max));
+            if let Some(oldest) = oldest {
+                state.pending.remove(oldest);
+            }
+        }
+        pending
+    }
+
+    /// `None` if the token already has [`MAX_CONNECTIONS_PER_TOKEN`].
+    pub fn admit_token(&self, token_hash: Digest) -> Option<TokenSlot> {
+        let mut state = self.state();
+        state.authenticated.retain(|(_, slot)| slot.strong_count() > 0);
+        let open = state.authenticated.iter().filter(|(hash, _)| *hash == token_hash).count();
+        (open < MAX_CONNECTIONS_PER_TOKEN).then(|| {
+            let slot = Arc::new(());
+            state.authenticated.push((token_hash, Arc::downgrade(&slot)));
+            slot
+        })
     }
 
     /// How long a client must wait before its next attempt, if at all.
@@ -68,16 +99,6 @@ impl Limiter {
         }
         let forgiven_at = sources.entry(source).or_insert(now);
         *forgiven_at = now.max(*forgiven_at) + FAILURE_COST;
-    }
-}
-
-impl Drop for Pending {
-    fn drop(&mut self) {
-        let mut state = self.limiter.state();
-        let index = state.pending.iter().position(|source| *source == self.source);
-        if let Some(index) = index {
-            state.pending.swap_remove(index);
-        }
     }
 }
 
@@ -128,13 +149,28 @@ mod tests {
         assert!(limiter.retry_after(worst, now).is_some());
     }
 
+    fn evicted(connections: &mut [Pending]) -> Vec<usize> {
+        let closed = Err(oneshot::error::TryRecvError::Closed);
+        (0..connections.len()).filter(|index| connections[*index].try_recv() == closed).collect()
+    }
+
     #[test]
-    fn one_source_cannot_take_all_unauthenticated_connections() {
+    fn a_source_at_its_limit_loses_its_own_oldest_connection() {
         let (limiter, client) = (Limiter::new(1), ip("192.0.2.1"));
-        let mut open = Vec::from_iter(std::iter::from_fn(|| limiter.admit(client)));
-        assert_eq!(open.len(), MAX_PENDING_PER_SOURCE);
-        assert!(limiter.admit(ip("192.0.2.2")).is_some());
+        let mut open = vec![limiter.admit(ip("192.0.2.2"))];
+        open.extend((0..MAX_PENDING_PER_SOURCE).map(|_| limiter.admit(client)));
         open.pop();
-        assert!(limiter.admit(client).is_some());
+        open.extend([limiter.admit(client), limiter.admit(client)]);
+        assert_eq!(evicted(&mut open), [1]);
+    }
+
+    #[test]
+    fn a_full_port_evicts_the_oldest_connection_of_the_largest_source() {
+        let (limiter, client) = (Limiter::new(1), ip("192.0.2.1"));
+        let mut open = vec![limiter.admit(client)];
+        let idle = |number: u32| limiter.admit(Ipv4Addr::from_bits(number % 5).into());
+        open.extend((1..MAX_PENDING as u32).map(idle));
+        open.push(limiter.admit(client));
+        assert_eq!(evicted(&mut open), [1]);
     }
 }

@@ -7,7 +7,7 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use rung_proto::Digest;
@@ -82,9 +82,8 @@ impl Listener {
             };
             match accepted {
                 Ok((stream, peer)) => {
-                    if let Some(pending) = self.remote.limiter.admit(peer.ip()) {
-                        connections.spawn(Arc::clone(&self).connection(stream, peer.ip(), pending));
-                    }
+                    let pending = self.remote.limiter.admit(peer.ip());
+                    connections.spawn(Arc::clone(&self).connection(stream, peer.ip(), pending));
                 }
                 Err(error) => {
                     tracing::warn!(%error, "the operator port cannot accept a connection");
@@ -101,7 +100,7 @@ impl Listener {
 
     async fn connection(self: Arc<Self>, stream: TcpStream, peer: IpAddr, pending: Pending) {
         let (token_hash, authenticated) = watch::channel(None);
-        let connection = Arc::new(Connection { peer, token_hash });
+        let connection = Arc::new(Connection { peer, token_hash, slot: OnceLock::new() });
         tokio::select! {
             result = Box::pin(self.transport(stream, &connection)) => {
                 if let Err(error) = result {
@@ -112,15 +111,18 @@ impl Listener {
         }
     }
 
-    /// Returns if the client does not authenticate in time, or when its token becomes invalid.
+    /// Returns if the client times out or is evicted before it authenticates, or when its token
+    /// becomes invalid.
     async fn until_unauthorized(
         &self,
         mut authenticated: watch::Receiver<Option<Digest>>,
         pending: Pending,
     ) {
-        let _ = timeout(self.limits().head, authenticated.changed()).await;
+        tokio::select! {
+            _ = timeout(self.limits().head, authenticated.changed()) => {}
+            _ = pending => {}
+        }
         let Some(token_hash) = *authenticated.borrow() else { return };
-        drop(pending);
         loop {
             let checked = self.remote.backend.authenticate(token_hash);
             // Also after a failure, so that an admin who revokes their own token gets the response.

@@ -165,8 +165,46 @@ async fn failed_attempts_are_rate_limited_and_silent_clients_are_dropped() {
         let refused = call(&node, Some(&guess), "GET", "status", "").await;
         assert_eq!((refused.status, refused.json::<Failure>().code), (401, Code::TokenInvalid));
     }
-    let limited = call(&node, Some(&token), "GET", "status", "").await;
+    let limited = call(&node, Some(&guess), "GET", "status", "").await;
     assert!(limited.status == 429 && limited.header("retry-after").is_some(), "{}", limited.head);
+    assert_eq!(call(&node, Some(&token), "GET", "login", "").await.status, 200);
     let before_handshake = TcpStream::connect(node.address).await.unwrap();
     tokio::join!(closed(before_handshake), closed(connect(&node).await));
+}
+
+#[tokio::test]
+async fn idle_connections_are_evicted_in_favor_of_a_new_client() {
+    let root = tempfile::tempdir().unwrap();
+    let limits = Limits { head: PATIENCE * 10, ..Limits::default() };
+    let node = RemoteNode::start(root.path(), limits, 3).await;
+    let token = node.operators.add("ada", OperatorRole::Viewer, None);
+    let mut idle = Vec::new();
+    for _ in 0..64 {
+        idle.push(TcpStream::connect(node.address).await.unwrap());
+    }
+    assert_eq!(call(&node, Some(&token), "GET", "login", "").await.status, 200);
+    closed(idle.remove(0)).await;
+}
+
+#[tokio::test]
+async fn one_token_cannot_hold_all_connections_or_streams() {
+    let root = tempfile::tempdir().unwrap();
+    let node = RemoteNode::start(root.path(), Limits::default(), 3).await;
+    let token = node.operators.add("ci", OperatorRole::Viewer, None);
+    let other = node.operators.add("ada", OperatorRole::Viewer, None);
+    let follow = async |token| {
+        let mut stream = connect(&node).await;
+        let request = head(Some(token), "GET", "events?follow=true", "");
+        stream.write_all(request.as_bytes()).await.unwrap();
+        read_until(&mut stream, "\r\n").await.contains("200").then_some(stream)
+    };
+    let mut streams = Vec::new();
+    for _ in 0..Limits::default().streams / 2 {
+        streams.push(follow(&token).await.unwrap());
+    }
+    let refused = call(&node, Some(&token), "GET", "login", "").await;
+    assert_eq!(refused.json::<Failure>().code, Code::Overloaded);
+    assert!(follow(&other).await.is_some());
+    streams.pop();
+    timeout(PATIENCE, async { while follow(&token).await.is_none() {} }).await.unwrap();
 }
