@@ -45,6 +45,7 @@ mod wire;
 
 use std::process::ExitCode;
 
+use clap::parser::ValueSource;
 use clap::{CommandFactory, FromArgMatches};
 
 use crate::args::Arguments;
@@ -52,7 +53,11 @@ use crate::output::{Exit, Screen, Trouble};
 
 fn main() -> ExitCode {
     let matches = Arguments::command().get_matches();
-    let arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    let mut arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    // `RUNG_DATA` ranks below the options, and `Selection` reads it itself.
+    if matches.value_source("data") == Some(ValueSource::EnvVariable) {
+        arguments.data = None;
+    }
     let screen = Screen::new(arguments.output);
     if let Err(failure) = args::check_paths(&matches) {
         screen.report(&failure);

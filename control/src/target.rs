@@ -28,13 +28,13 @@ pub struct Selection {
 }
 
 impl Selection {
-    /// `data` is the value of `--data`, or else of `RUNG_DATA`.
+    /// The arguments are the values of `--data` and `--context` on the command line.
     pub fn new(data: Option<PathBuf>, context: Option<String>) -> Self {
         let data_variable = std::env::var_os("RUNG_DATA").map(PathBuf::from);
         // An empty value still counts: CI systems expand a missing secret to one.
         let variable = |name| std::env::var_os(name).map(|it| it.to_string_lossy().into_owned());
         Self {
-            data_option: data.filter(|data| Some(data) != data_variable.as_ref()),
+            data_option: data,
             context_option: context,
             data_variable,
             url: variable("RUNG_URL"),

@@ -45,6 +45,19 @@ async fn exit_2_when_it_is_not_said_which_node() {
 }
 
 #[tokio::test]
+async fn data_conflicts_with_context_even_if_it_equals_the_variable() {
+    let variable = Some(Path::new("/nowhere"));
+    for (line, conflicts) in [
+        ("--data /nowhere --context prod status", true),
+        ("--context prod node ls --data /nowhere", true),
+        ("--context prod status", false),
+    ] {
+        let ran = finish(start(variable, &Vec::from_iter(line.split(' ')))).await;
+        assert_eq!(ran.err.contains("both given"), conflicts, "{line}: {}", ran.err);
+    }
+}
+
+#[tokio::test]
 async fn the_node_in_the_default_directory_is_found() {
     let world = World::new().await;
     let place = tempfile::tempdir().unwrap();
