@@ -137,8 +137,16 @@ fn deployers_wait_for_the_report_of_a_node_that_is_up_and_doctor_warns_only_if_o
 fn a_deployer_takes_no_implied_host_and_a_wildcard_grant_covers_no_foreign_app() {
     let manifest = |name: &str, domain: &str, path: &str| {
         let web = format!("[web]\ncommand = 'x'\npath = ['{path}']");
-        rung_bundle::parse_manifest(&format!("name = '{name}'\ndomain = '{domain}'\n{web}"))
-            .unwrap()
+        // A wildcard cannot be an app's first domain.
+        let first = match (domain.starts_with('*'), name) {
+            (false, _) => "",
+            (true, "shop") => "'x.test', ",
+            (true, _) => "'y.test', ",
+        };
+        rung_bundle::parse_manifest(&format!(
+            "name = '{name}'\ndomain = [{first}'{domain}']\n{web}"
+        ))
+        .unwrap()
     };
     // The other app and its domain, shop's earlier domain, the grant, and shop's new domain.
     for (other, theirs, earlier, granted, new, is_allowed) in [
