@@ -16,9 +16,10 @@
 //! | 9 | 0.2 | builds, release commands, consoles, cron jobs, images, resource limits, canceled operations |
 //! | 10 | 0.2 | buckets, off-site backups, paused apps |
 //! | 11 | 0.2 | trusted proxies, maintenance, gRPC, static sites, compression, GeoIP, zone transfers, operators |
+//! | 12 | 0.2 | metric history, alerts, log search, rolling upgrades, PostgreSQL upgrades, durable Redis, streams |
 
 /// The newest format that this program understands.
-pub const FORMAT: u32 = 11;
+pub const FORMAT: u32 = 12;
 
 /// The HTTP header in which `ctl` announces the newest format that it understands.
 pub const FORMAT_HEADER: &str = "rung-format";
