@@ -41,6 +41,8 @@
 //! | `GET /api/v1/roles/dns/ds/DOMAIN[/RESOLVER]` | a [`Finding`] about its DS record |
 //! | `POST /api/v1/roles/dns/read` with a [`DnsText`] | a [`DnsRead`] |
 //! | `GET /api/v1/roles/web/cron` | a list of [`CronJob`] |
+//! | `GET /api/v1/roles/web/releases/APP` | a list of [`AppRelease`], newest first |
+//! | `GET /api/v1/roles/web/runs/APP` | a list of [`AppRun`], newest first |
 //! | `GET /api/v1/roles/files` | a list of [`BucketInfo`] |
 //! | `GET /api/v1/roles/files/APP/access` | a [`BucketAccess`] |
 //! | `GET /api/v1/roles/control/backup` | a [`BackupStatus`] |
@@ -87,6 +89,7 @@ mod metrics;
 mod operators;
 mod postgres;
 mod queues;
+mod releases;
 mod scaling;
 mod secondaries;
 mod shards;
@@ -134,6 +137,7 @@ pub use queues::{
     Death, JobsRemoved, JobsReplayed, Queue, QueueDeletion, QueueDetail, QueueList, QueueUrl,
     ReplayRequest, WaitingJob, WaitingJobs,
 };
+pub use releases::{AppRelease, AppRun};
 pub use scaling::Scaling;
 pub use secondaries::{Secondary, SecondaryChange, TsigAlgorithm, TsigSecret};
 pub use shards::{

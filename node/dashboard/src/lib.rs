@@ -1,0 +1,1 @@
+//! The files of the dashboard, which `rungd` and `ctl dashboard` serve to browsers.
