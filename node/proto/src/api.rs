@@ -9,6 +9,7 @@
 //! | `POST /api/v1/operations` with a [`ChangeRequest`] | [`ChangeAnswer`] |
 //! | `PUT /api/v1/bundles` with a packed app | [`BundleStored`] |
 //! | `GET /api/v1/logs?app=A&role=R&node=N&lines=K&follow=true` | lines of [`LogLine`] |
+//! | `GET /api/v1/logs/search?...`, see [`LogSearch`] | lines of [`LogRecord`] |
 //! | `GET /api/v1/top` | [`Top`] |
 //! | `GET /api/v1/audit` | a list of [`AuditEntry`] |
 //! | `GET /api/v1/doctor` | a list of [`Finding`] |
@@ -85,6 +86,7 @@ mod databases;
 mod dns;
 mod files;
 mod geo;
+mod logs;
 mod metrics;
 mod operators;
 mod postgres;
@@ -127,6 +129,7 @@ pub use databases::{
 pub use dns::{DnsChange, DnsDiff, DnsRead, DnsRecord, DnsServerName, DnsText, DnsZone};
 pub use files::{BucketAccess, BucketInfo};
 pub use geo::{Coordinates, CoordinatesError, DcLocation, GeoDatabase, GeoRouting};
+pub use logs::{GapReason, LogGap, LogMatch, LogRecord, LogSearch, LoggedRequest};
 pub use metrics::{AppMetric, MetricValue};
 pub use operators::{
     Grant, Login, Operator, OperatorChange, OperatorRole, OperatorToken, OperatorTokenError,

@@ -1,0 +1,1 @@
+//! Searches the log files of apps and load balancers.

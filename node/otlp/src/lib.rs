@@ -1,0 +1,1 @@
+//! Exports traces and metrics with the OpenTelemetry protocol.
