@@ -10,6 +10,7 @@ use rung_proto::api::{
     EnvName, Event, FaultRequest, Finding, LogLine, Operation, Operators, RecoverRequest, Status,
     Token, TokenCreated, TokenRequest, Top, TraceStep,
 };
+use rung_proto::api::{History, HistoryQuery};
 use rung_proto::trace::TraceId;
 use rung_proto::{Code, Failure, InstanceId, OperationId, Role};
 use serde::de::DeserializeOwned;
@@ -130,6 +131,11 @@ pub trait Backend: Send + Sync + 'static {
     fn top(&self) -> Answer<'_, Top>;
     fn audit(&self) -> Answer<'_, Vec<AuditEntry>>;
     fn doctor(&self) -> Answer<'_, Vec<Finding>>;
+
+    /// Past values of metrics, for the whole cluster.
+    fn history(&self, _query: HistoryQuery) -> Answer<'_, History> {
+        Box::pin(async { Err(Failure::new(Code::NotFound, "this node records no history")) })
+    }
 
     /// What all nodes did for a request, in order of time.
     fn trace(&self, id: TraceId) -> Answer<'_, Vec<TraceStep>>;

@@ -11,6 +11,7 @@ use rung_proto::api::{
     EnvName, Event, FaultRequest, Finding, LogLine, NodeTop, Operation, Operators, RecoverRequest,
     Status, Token, TokenCreated, TokenRequest, Top, TraceStep,
 };
+use rung_proto::api::{History, HistoryQuery};
 use rung_proto::trace::TraceId;
 use rung_proto::{Code, Digest, Failure, InstanceId, OperationId, Role};
 use tokio::sync::{mpsc, watch};
@@ -166,6 +167,13 @@ impl Backend for NodeBackend {
 
     fn trace(&self, id: TraceId) -> Answer<'_, Vec<TraceStep>> {
         Box::pin(async move { Ok(traces::everywhere(&self.node.host, id).await) })
+    }
+
+    fn history(&self, query: HistoryQuery) -> Answer<'_, History> {
+        let result = self.node.roles.iter().find_map(|role| role.history(&query));
+        result.unwrap_or_else(|| {
+            Box::pin(async { Err(Failure::new(Code::NotFound, "this node records no history")) })
+        })
     }
 
     fn can_lose(&self, wanted: Vec<String>) -> Answer<'_, CanLose> {

@@ -47,6 +47,8 @@ pub mod service {
     pub const FILES: u16 = 18;
     /// Flushes and trial restores of off-site backups.
     pub const BACKUPS: u16 = 19;
+    /// Replication of the history of metrics.
+    pub const HISTORY: u16 = 24;
 }
 
 /// Names of the actors that other nodes may call; both have the role control.

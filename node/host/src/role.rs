@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use rung_admin::{Answer, Duplex, RoleRequest};
 use rung_control_plane::{State, View};
-use rung_proto::api::{Finding, Status};
+use rung_proto::api::{Finding, History, HistoryQuery, Status};
 use rung_proto::{Code, Failure, Incarnation, InstanceId, NodeId, Role};
 use rung_runtime::ChildSpec;
 use serde::Serialize;
@@ -64,6 +64,11 @@ pub trait NodeRole: Send + Sync + 'static {
 
     /// Connects to a run on any node, if this is the role that executes runs.
     fn attach(&self, _run: InstanceId) -> Option<Answer<'_, Box<dyn Duplex>>> {
+        None
+    }
+
+    /// Queries the history of metrics, if this is the part of the node that records it.
+    fn history(&self, _query: &HistoryQuery) -> Option<Answer<'_, History>> {
         None
     }
 

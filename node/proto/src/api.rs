@@ -11,6 +11,7 @@
 //! | `GET /api/v1/logs?app=A&role=R&node=N&lines=K&follow=true` | lines of [`LogLine`] |
 //! | `GET /api/v1/logs/search?...`, see [`LogSearch`] | lines of [`LogRecord`] |
 //! | `GET /api/v1/top` | [`Top`] |
+//! | `GET /api/v1/history?metrics=M,N&app=A&by=L&last=MS` | [`History`] |
 //! | `GET /api/v1/audit` | a list of [`AuditEntry`] |
 //! | `GET /api/v1/doctor` | a list of [`Finding`] |
 //! | `GET /api/v1/apps/A/env` | a list of [`EnvName`] |
@@ -86,6 +87,7 @@ mod databases;
 mod dns;
 mod files;
 mod geo;
+mod history;
 mod logs;
 mod metrics;
 mod operators;
@@ -129,6 +131,7 @@ pub use databases::{
 pub use dns::{DnsChange, DnsDiff, DnsRead, DnsRecord, DnsServerName, DnsText, DnsZone};
 pub use files::{BucketAccess, BucketInfo};
 pub use geo::{Coordinates, CoordinatesError, DcLocation, GeoDatabase, GeoRouting};
+pub use history::{Gap, History, HistoryQuery, Incident, Marker, Series, Traffic};
 pub use logs::{GapReason, LogGap, LogMatch, LogRecord, LogSearch, LoggedRequest};
 pub use metrics::{AppMetric, MetricValue};
 pub use operators::{
@@ -258,6 +261,9 @@ pub struct App {
     pub web: Web,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub workers: Vec<Workers>,
+    /// Absent until a load balancer has reported a sample for the app.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub traffic: Option<Traffic>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -266,6 +266,7 @@ pub fn status() -> Status {
             release: 4,
             domain: Some("photos.test".to_owned()),
             maintenance: false,
+            traffic: None,
             workers: Vec::new(),
             web: Web {
                 range: None,

@@ -36,6 +36,7 @@ pub fn app(name: &str, state: &State, view: &View) -> Option<App> {
             instances: web,
         },
         workers: workers.collect(),
+        traffic: None,
     })
 }
 

@@ -1,0 +1,1 @@
+//! Time series of a cluster's metrics: samples, their files, and queries.
