@@ -191,6 +191,7 @@ impl Manifest {
             self.cache.is_some() || on_postgres || self.cdn.is_some() || self.files.is_some();
         let is_new_cache = |cache: Cache| cache.scope == CacheScope::Cluster || cache.headroom > 0;
         match (is_newest, is_new) {
+            _ if self.cache.is_some_and(Cache::needs_format_12) => 12,
             _ if web.proxy.is_some() => 11,
             _ if self.has_static_site_keys() => 11,
             _ if self.bucket.is_some() => 10,

@@ -373,6 +373,9 @@ pub struct CacheStatus {
     pub misses: u64,
     pub evicted: u64,
     pub expired: u64,
+    /// The evicted keys that had no TTL.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub evicted_without_ttl: Option<u64>,
 }
 
 /// What a node's load balancer has to do for an app whose instances the cluster numbers.

@@ -50,6 +50,18 @@ pub enum Eviction {
     Lru,
     Lfu,
     Fifo,
+    /// Nothing is evicted; writes fail when the cache is full.
+    NoEviction,
+    /// The least recently used keys that have a TTL.
+    #[serde(rename = "volatile-lru")]
+    VolatileLru,
+}
+
+impl Cache {
+    /// Whether nodes below format 12 cannot read its policy.
+    pub(super) fn needs_format_12(self) -> bool {
+        matches!(self.policy, Eviction::NoEviction | Eviction::VolatileLru)
+    }
 }
 
 #[derive(Deserialize)]
@@ -79,9 +91,11 @@ pub(super) fn cache(text: &str, raw: RawCache) -> Result<Cache, ManifestError> {
             "lru" => Eviction::Lru,
             "lfu" => Eviction::Lfu,
             "fifo" => Eviction::Fifo,
+            "noeviction" => Eviction::NoEviction,
+            "volatile-lru" => Eviction::VolatileLru,
             _ => {
-                let message = "a policy is \"lru\", \"lfu\" or \"fifo\"; without one, what is \
-                               asked for most stays";
+                let message = "a policy is \"lru\", \"lfu\", \"fifo\", \"volatile-lru\" or \
+                               \"noeviction\"; the default keeps the most frequently used keys";
                 return Err(at(policy.span().start, message.to_owned()));
             }
         },

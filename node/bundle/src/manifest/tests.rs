@@ -186,6 +186,9 @@ fn data_centers_share_a_cache_only_if_the_app_says_so() {
     }
     let error = error_of(&with("scope = \"world\""));
     assert!(error.message.contains("\"cluster\""), "{error}");
+    for policy in ["policy = \"noeviction\"", "policy = \"volatile-lru\""] {
+        assert_eq!(cache(policy).format(), 12);
+    }
     let free = cache("headroom = \"20%\"");
     assert_eq!((free.cache.unwrap().headroom, free.format()), (20, 7));
     for wrong in ["\"20\"", "\"91%\"", "\"+5%\"", "\"%\"", "\"-1%\""] {

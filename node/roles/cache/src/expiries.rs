@@ -45,6 +45,11 @@ impl Expiries {
         }
     }
 
+    /// The tag of the entry that expires first.
+    pub fn first(&self) -> Option<u32> {
+        self.all.first().map(|entry| *entry as u32)
+    }
+
     /// The tag of an entry that has expired, which is forgotten here.
     pub fn pop_due(&mut self, now: u64) -> Option<u32> {
         let first = *self.all.first()?;

@@ -18,6 +18,10 @@ pub enum Policy {
     Lfu,
     /// The oldest.
     Fifo,
+    /// None. Writes are refused while the store [is full](crate::Store::is_full).
+    NoEviction,
+    /// The least recently used of those that expire. Without any, as [`Policy::NoEviction`].
+    VolatileLru,
 }
 
 /// How often something counts as used at most, by [`Policy::Default`].
@@ -29,6 +33,12 @@ const FIRST_USES: u8 = 5;
 const USES_FACTOR: u64 = 10;
 
 impl Policy {
+    /// Whether entries without an expiry are never evicted.
+    #[inline]
+    pub fn retains_persistent_keys(self) -> bool {
+        matches!(self, Self::NoEviction | Self::VolatileLru)
+    }
+
     /// The uses of a new entry.
     pub fn first_uses(self) -> u8 {
         if self == Self::Lfu { FIRST_USES } else { 0 }
@@ -51,9 +61,9 @@ impl Policy {
     pub fn worth(self, header: &Header, now: u32) -> u64 {
         match self {
             // What was used last counts most, also when the clock has wrapped around.
-            Self::Lru => u64::from(u32::MAX - now.wrapping_sub(header.used)),
+            Self::Lru | Self::VolatileLru => u64::from(u32::MAX - now.wrapping_sub(header.used)),
             Self::Lfu => header.uses.into(),
-            Self::Default | Self::Fifo => 0,
+            Self::Default | Self::Fifo | Self::NoEviction => 0,
         }
     }
 
@@ -64,10 +74,14 @@ impl Policy {
             Self::Lru => "lru",
             Self::Lfu => "lfu",
             Self::Fifo => "fifo",
+            Self::NoEviction => "noeviction",
+            Self::VolatileLru => "volatile-lru",
         }
     }
 
     pub fn from_word(word: &str) -> Option<Self> {
-        [Self::Default, Self::Lru, Self::Lfu, Self::Fifo].into_iter().find(|it| it.word() == word)
+        let all =
+            [Self::Default, Self::Lru, Self::Lfu, Self::Fifo, Self::NoEviction, Self::VolatileLru];
+        all.into_iter().find(|it| it.word() == word)
     }
 }

@@ -3,7 +3,7 @@
 
 use crate::item::{Form, Header};
 use crate::policy::Policy;
-use crate::segments::{Entry, Queue, SEGMENT, Taken};
+use crate::segments::{Entry, Place, Queue, SEGMENT, Taken};
 use crate::store::{Store, number};
 
 /// Young entries take that part of the memory, by [`Policy::Default`].
@@ -96,8 +96,49 @@ impl Store {
         }
     }
 
+    /// Whether the limit is exceeded and the policy allows no further eviction. Commands that
+    /// add data must then be refused.
+    #[inline]
+    pub fn is_full(&self) -> bool {
+        self.config.policy.retains_persistent_keys() && self.live_memory() > self.config.limit
+    }
+
+    /// Memory without the dead entries, so that deleting a key makes a full store writable before
+    /// its segment is compacted.
+    pub fn live_memory(&self) -> usize {
+        self.memory().saturating_sub(self.segments.dead())
+    }
+
+    /// [`Store::shrink`] for the policies that can leave the store above its limit.
+    fn shrink_volatile(&mut self) {
+        while self.is_full() && self.remove_due(DUE_AT_ONCE) {}
+        while self.is_full() && self.config.policy == Policy::VolatileLru {
+            let Some(tag) = self.expiries.first() else { break };
+            let before = self.figures.evicted;
+            for _ in 0..SAMPLED {
+                if self.figures.evicted == before {
+                    self.evict_least(Policy::VolatileLru);
+                }
+            }
+            if self.figures.evicted == before {
+                // Entries that expire are too rare to be found by sampling.
+                let mut places = self.index.with_tag(tag).into_iter();
+                let Some(place) = places.find(|it| self.segments.header(*it).expires != 0) else {
+                    break;
+                };
+                self.evict_entry(place, self.segments.header(place));
+            }
+        }
+        if self.is_mostly_dead() {
+            self.compact();
+        }
+    }
+
     #[cold]
     fn shrink(&mut self) {
+        if self.config.policy.retains_persistent_keys() {
+            return self.shrink_volatile();
+        }
         // Each round empties a segment; what stays of it is used once less.
         let rounds = self.segments.count() * 8 + 8;
         for round in 0..rounds {
@@ -163,31 +204,42 @@ impl Store {
     /// holes, which [`Store::compact`] makes into room.
     fn evict_least(&mut self, policy: Policy) {
         let now = self.used_now();
+        let is_candidate = |header: &Header| policy != Policy::VolatileLru || header.expires != 0;
         let mut worths = Vec::new();
         let mut segment = None;
         for _ in 0..SAMPLED {
             let random = self.random();
             segment = self.segments.any(random);
             let entries = segment.into_iter().flat_map(|number| self.segments.entries(number));
+            let entries = entries.filter(|(_, header)| is_candidate(header));
             worths.extend(entries.map(|(_, header)| policy.worth(&header, now)));
         }
         let (Some(number), false) = (segment, worths.is_empty()) else { return };
         let place = worths.len() * GIVEN_UP / 100;
         let least = *worths.select_nth_unstable(place).1;
         let entries = self.segments.entries(number);
-        let is_least = |header: &Header| policy.worth(header, now) <= least;
+        let is_least = |header: &Header| is_candidate(header) && policy.worth(header, now) <= least;
         let victims: Vec<_> = entries.filter(|(_, header)| is_least(header)).collect();
         let objects = self.object_bytes;
         for (place, header) in victims {
             if self.object_bytes < objects && self.memory() <= self.config.limit {
                 return;
             }
-            let key = self.segments.key(place);
-            let tag = self.tag(key);
-            self.observed.changed(key);
-            self.figures.evicted += 1;
-            self.drop_entry(tag, place, header);
+            self.evict_entry(place, header);
         }
+    }
+
+    fn evict_entry(&mut self, place: Place, header: Header) {
+        let key = self.segments.key(place);
+        let tag = self.tag(key);
+        self.observed.changed(key);
+        self.count_eviction(header);
+        self.drop_entry(tag, place, header);
+    }
+
+    fn count_eviction(&mut self, header: Header) {
+        self.figures.evicted += 1;
+        self.figures.evicted_without_ttl += u64::from(header.expires == 0);
     }
 
     /// Decides about each entry of a segment, which is given back.
@@ -232,7 +284,7 @@ impl Store {
     }
 
     fn evict_taken(&mut self, tag: u32, entry: &Entry) {
-        self.figures.evicted += 1;
+        self.count_eviction(entry.header);
         self.drop_taken(tag, entry);
     }
 

@@ -65,6 +65,8 @@ pub struct Figures {
     pub misses: u64,
     pub expired: u64,
     pub evicted: u64,
+    /// The evicted keys that had no expiry.
+    pub evicted_without_ttl: u64,
 }
 
 /// See the [module](self).

@@ -30,6 +30,8 @@ pub fn records(me: NodeId, state: &State) -> Vec<AppRecord> {
             Eviction::Lru => Policy::Lru,
             Eviction::Lfu => Policy::Lfu,
             Eviction::Fifo => Policy::Fifo,
+            Eviction::NoEviction => Policy::NoEviction,
+            Eviction::VolatileLru => Policy::VolatileLru,
         };
         match verifier.parse() {
             Ok(verifier) => {

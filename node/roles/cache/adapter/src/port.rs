@@ -116,5 +116,6 @@ pub fn status(figures: &AppFigures) -> CacheStatus {
         misses: figures.store.misses,
         evicted: figures.store.evicted,
         expired: figures.store.expired,
+        evicted_without_ttl: Some(figures.store.evicted_without_ttl).filter(|keys| *keys > 0),
     }
 }
