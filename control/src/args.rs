@@ -240,7 +240,7 @@ pub enum Command {
         /// Show only lines from this node
         #[arg(long, value_name = "NODE")]
         node: Option<String>,
-        /// An app, or control, dns, lb, cdn, web, db, queue, worker, cache or files
+        /// An app, or control, dns, lb, cdn, web, db, queue, worker, cache, files or redis
         #[arg(value_name = "APP|ROLE")]
         target: String,
     },

@@ -23,6 +23,7 @@ mod limits;
 mod metrics;
 mod proxy;
 mod reader;
+mod redis;
 mod routing;
 mod runs;
 mod web;
@@ -36,6 +37,7 @@ pub use image::Image;
 pub use limits::ResourceLimits;
 pub use metrics::MAX_METRICS;
 pub use proxy::Proxy;
+pub use redis::Redis;
 pub use routing::{Balance, Rate, Routing};
 pub use runs::{Build, CronJob, RunLimits, Task};
 pub use web::{Strategy, Web};
@@ -77,6 +79,9 @@ pub struct Manifest {
     /// Its cache, if it asks for one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cache: Option<Cache>,
+    /// Its durable Redis.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub redis: Option<Redis>,
     /// Its queues, if it says more of them than that workers need them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub queue: Option<Queue>,
@@ -173,6 +178,7 @@ impl Manifest {
             Role::Db => self.db.is_some(),
             Role::Queue => self.queues().is_some(),
             Role::Cache => self.cache.is_some(),
+            Role::Redis => self.redis.is_some(),
             Role::Files => self.local_bucket().is_some(),
             _ => false,
         }
@@ -192,6 +198,7 @@ impl Manifest {
         let is_new_cache = |cache: Cache| cache.scope == CacheScope::Cluster || cache.headroom > 0;
         match (is_newest, is_new) {
             _ if self.cache.is_some_and(Cache::needs_format_12) => 12,
+            _ if self.redis.is_some() => 12,
             _ if web.proxy.is_some() => 11,
             _ if self.has_static_site_keys() => 11,
             _ if self.bucket.is_some() => 10,
@@ -310,6 +317,7 @@ struct RawManifest {
     image: Option<image::RawImage>,
     db: Option<RawDb>,
     cache: Option<cache::RawCache>,
+    redis: Option<redis::RawRedis>,
     #[serde(default)]
     worker: workers::RawWorkers,
     queue: Option<workers::RawQueue>,
@@ -419,6 +427,7 @@ pub fn parse_manifest(text: &str) -> Result<Manifest, ManifestError> {
         env_refs,
         db: db.transpose()?,
         cache: raw.cache.map(|raw| cache::cache(text, raw)).transpose()?,
+        redis: raw.redis.map(|raw| redis::redis(reader, &raw)).transpose()?,
         queue: raw.queue.map(|raw| workers::queue(text, raw)).transpose()?,
         workers: workers::workers(text, raw.worker)?,
         cdn: raw.cdn.map(|RawCdn {}| Cdn {}),

@@ -166,6 +166,7 @@ impl After<'_> {
             StoreKind::Database | StoreKind::Postgres => store.name.clone(),
             StoreKind::Queue => format!("{} (its jobs)", store.name),
             StoreKind::Files => format!("{} (its bucket)", store.name),
+            StoreKind::Redis => format!("{} (its Redis)", store.name),
         };
         let Some((_, primary)) = self.view.primary(shard.group) else {
             return Some(format!("{what} has no primary now"));

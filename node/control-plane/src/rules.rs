@@ -92,6 +92,9 @@ pub const fn rules(role: Role) -> RoleRules {
             RoleRules { credential: Some(Credential::Store(StoreKind::Queue)), ..STORES }
         }
         Role::Cache => CACHE,
+        Role::Redis => {
+            RoleRules { credential: Some(Credential::Store(StoreKind::Redis)), ..STORES }
+        }
         Role::Files => {
             RoleRules { credential: Some(Credential::Store(StoreKind::Files)), ..STORES }
         }

@@ -77,6 +77,8 @@ pub const STREAM_QUEUE: StreamKind = StreamKind(7);
 pub const STREAM_POSTGRES: StreamKind = StreamKind(8);
 /// Commands of a cache's client for the node that has its keys.
 pub const STREAM_CACHE: StreamKind = StreamKind(9);
+/// The connection of a Redis client, relayed to the primary.
+pub const STREAM_REDIS: StreamKind = StreamKind(16);
 /// A client that attaches to the run whose id is the header.
 pub const STREAM_RUN: StreamKind = StreamKind(10);
 /// A blob of a bucket.

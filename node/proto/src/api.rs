@@ -47,6 +47,8 @@
 //! | `GET /api/v1/roles/web/runs/APP` | a list of [`AppRun`], newest first |
 //! | `GET /api/v1/roles/files` | a list of [`BucketInfo`] |
 //! | `GET /api/v1/roles/files/APP/access` | a [`BucketAccess`] |
+//! | `GET /api/v1/roles/redis` | a list of [`RedisInfo`] |
+//! | `GET /api/v1/roles/redis/APP/url` | a [`RedisUrl`] |
 //! | `GET /api/v1/roles/control/backup` | a [`BackupStatus`] |
 //! | `POST /api/v1/roles/control/backup/claim` with a [`BackupSetup`] | its [`BackupTarget`], now reserved for this cluster |
 //! | `POST /api/v1/roles/control/backup/flush` | a [`BackupStatus`]; every node begins to upload |
@@ -93,6 +95,7 @@ mod metrics;
 mod operators;
 mod postgres;
 mod queues;
+mod redis;
 mod releases;
 mod scaling;
 mod secondaries;
@@ -143,6 +146,7 @@ pub use queues::{
     Death, JobsRemoved, JobsReplayed, Queue, QueueDeletion, QueueDetail, QueueList, QueueUrl,
     ReplayRequest, WaitingJob, WaitingJobs,
 };
+pub use redis::{RedisInfo, RedisUrl};
 pub use releases::{AppRelease, AppRun};
 pub use scaling::Scaling;
 pub use secondaries::{Secondary, SecondaryChange, TsigAlgorithm, TsigSecret};

@@ -29,11 +29,13 @@ pub enum Role {
     Cdn,
     /// Holds replicas of the apps' buckets.
     Files,
+    /// Holds replicas of the apps' durable Redis.
+    Redis,
 }
 
 impl Role {
     /// Every role, in the order in which they are shown.
-    pub const ALL: [Role; 10] = [
+    pub const ALL: [Role; 11] = [
         Role::Control,
         Role::Dns,
         Role::Lb,
@@ -44,6 +46,7 @@ impl Role {
         Role::Worker,
         Role::Cache,
         Role::Files,
+        Role::Redis,
     ];
 
     /// The format that a cluster speaks at least when its nodes may have the role.
@@ -53,6 +56,7 @@ impl Role {
             Role::Queue | Role::Worker => 2,
             Role::Cache | Role::Cdn => 4,
             Role::Files => 10,
+            Role::Redis => 12,
         }
     }
 
@@ -74,6 +78,7 @@ impl Role {
             Role::Cache => "cache",
             Role::Cdn => "cdn",
             Role::Files => "files",
+            Role::Redis => "redis",
         }
     }
 }
@@ -87,7 +92,8 @@ impl fmt::Display for Role {
 /// A word that names no role.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "there is no role {0:?}; roles are control, dns, lb, cdn, web, db, queue, worker, cache, files"
+    "there is no role {0:?}; roles are control, dns, lb, cdn, web, db, queue, worker, cache, \
+     files, redis"
 )]
 pub struct UnknownRole(pub String);
 

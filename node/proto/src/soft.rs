@@ -11,8 +11,10 @@ use crate::run::{RunStatus, Usage};
 use crate::{Digest, GroupId, Incarnation, InstanceId, NodeId, Role};
 
 mod files;
+mod redis;
 
 pub use files::{BucketStatus, RestoreStatus, UnsavedFiles};
+pub use redis::RedisStatus;
 
 /// How far an instance is.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
@@ -483,6 +485,9 @@ pub struct NodeSoftState {
     /// The replicas of buckets here.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub buckets: Vec<BucketStatus>,
+    /// The replicas of durable Redis here.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub redis: Vec<RedisStatus>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unsaved: Vec<UnsavedFiles>,
     /// The backups that this node uploads.
@@ -521,6 +526,7 @@ impl NodeSoftState {
             platform: String::new(),
             apps_share_user: false,
             buckets: Vec::new(),
+            redis: Vec::new(),
             unsaved: Vec::new(),
             backups: Vec::new(),
             restores: Vec::new(),

@@ -19,6 +19,7 @@ pub struct Directories {
     databases: watch::Sender<Arc<Directory>>,
     queues: watch::Sender<Arc<Directory>>,
     buckets: watch::Sender<Arc<Directory>>,
+    redis: watch::Sender<Arc<Directory>>,
 }
 
 impl Directories {
@@ -28,6 +29,7 @@ impl Directories {
             StoreKind::Database | StoreKind::Postgres => &self.databases,
             StoreKind::Queue => &self.queues,
             StoreKind::Files => &self.buckets,
+            StoreKind::Redis => &self.redis,
         }
     }
 }
@@ -35,7 +37,7 @@ impl Directories {
 impl Storage {
     /// Tells where the stores are, if that has changed.
     pub(crate) fn publish_directories(&self, state: &State, view: &View) {
-        for kind in [StoreKind::Database, StoreKind::Queue, StoreKind::Files] {
+        for kind in StoreKind::EMBEDDED {
             let directory = self.look_up(kind, state, view);
             self.directories.of(kind).send_if_modified(|known| {
                 let differs = **known != directory;

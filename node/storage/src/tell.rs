@@ -34,7 +34,7 @@ impl Told {
     pub fn tell(&mut self, storage: &Storage, state: &State, view: &View) {
         let mut copies = statuses(storage, state, view);
         copies.iter_mut().for_each(|copy| self.measure_lag(copy, view));
-        for kind in [StoreKind::Database, StoreKind::Queue, StoreKind::Files] {
+        for kind in StoreKind::EMBEDDED {
             let serves = serves(storage.host.id, kind, state, &copies, view);
             storage.host.soft.set_serving(kind.role(), serves);
         }

@@ -67,7 +67,8 @@ fn the_status_in_json_has_the_documented_fields() {
     let of_cluster = ["answered_by", "id", "index", "leader", "name", "roles"];
     assert_eq!(field_names(&status["cluster"]), of_cluster);
     assert!(status["cluster"]["index"].is_u64());
-    let roles = ["cache", "cdn", "control", "db", "dns", "files", "lb", "queue", "web", "worker"];
+    let roles =
+        ["cache", "cdn", "control", "db", "dns", "files", "lb", "queue", "redis", "web", "worker"];
     assert_eq!(field_names(&status["cluster"]["roles"]), roles);
     assert_eq!(field_names(&status["cluster"]["roles"]["lb"]), ["have", "want"]);
     let of_node = [

@@ -117,6 +117,7 @@ impl Attempt<'_> {
                 StoreKind::Postgres => format!("there are {limit} databases on PostgreSQL"),
                 StoreKind::Queue => format!("{limit} apps have queues"),
                 StoreKind::Files => format!("{limit} apps have buckets"),
+                StoreKind::Redis => format!("{limit} apps have [redis]"),
             };
             return refuse(Code::Precondition, what);
         }

@@ -263,9 +263,7 @@ pub(super) fn remove_app_and_data(
     backup: Option<&str>,
     state: &State,
 ) -> Result<Planned, Failure> {
-    let mut stores = [StoreKind::Database, StoreKind::Queue, StoreKind::Files]
-        .map(|kind| kind.name_for(name))
-        .to_vec();
+    let mut stores = StoreKind::EMBEDDED.map(|kind| kind.name_for(name)).to_vec();
     stores.retain(|store| state.databases.contains_key(store));
     let planned = match state.apps.contains_key(name) || stores.is_empty() {
         true => remove_app(name, state)?,

@@ -97,6 +97,7 @@ pub(super) fn creation(
         StoreKind::Database | StoreKind::Postgres => format!("the database {app}"),
         StoreKind::Queue => format!("the queues of {app}"),
         StoreKind::Files => format!("the bucket of {app}"),
+        StoreKind::Redis => format!("the Redis of {app}"),
     };
     let change = DatabaseCommand::Create { verifier, kind };
     commands.push(Command::Database { database: name.clone(), change });

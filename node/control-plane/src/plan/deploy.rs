@@ -121,7 +121,8 @@ fn stores(
     });
     let queues = manifest.queues().map(|queue| (StoreKind::Queue, queue.replicas));
     let bucket = manifest.local_bucket().map(|bucket| (StoreKind::Files, bucket.replicas));
-    for (kind, replicas) in database.transpose()?.into_iter().chain(queues).chain(bucket) {
+    let redis = manifest.redis.map(|redis| (StoreKind::Redis, redis.replicas));
+    for (kind, replicas) in [database.transpose()?, queues, bucket, redis].into_iter().flatten() {
         let verifier = verifiers.get(&kind.role()).cloned();
         let (create, wait) = databases::creation(name, kind, replicas + 1, verifier, state)?;
         commands.extend(create);

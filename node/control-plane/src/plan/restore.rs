@@ -83,6 +83,7 @@ impl Planner<'_> {
             StoreKind::Database | StoreKind::Postgres => format!("the database {name}"),
             StoreKind::Queue => format!("the queues of {name}"),
             StoreKind::Files => format!("the bucket of {name}"),
+            StoreKind::Redis => format!("the Redis of {name}"),
         }
     }
 
@@ -224,6 +225,7 @@ impl Planner<'_> {
             StoreKind::Database | StoreKind::Postgres => manifest.db.map(|db| db.replicas),
             StoreKind::Queue => manifest.queues().map(|queue| queue.replicas),
             StoreKind::Files => manifest.local_bucket().map(|bucket| bucket.replicas),
+            StoreKind::Redis => manifest.redis.map(|redis| redis.replicas),
         });
         let want = replicas.map_or(DEFAULT_COPIES, |replicas| replicas + 1);
         let mut commands = Vec::new();

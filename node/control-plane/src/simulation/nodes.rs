@@ -37,7 +37,8 @@ impl Node {
         });
         soft.applied_index = state.index;
         soft.format = self.format;
-        soft.serving = vec![Role::Dns, Role::Lb, Role::Db, Role::Queue, Role::Cdn, Role::Files];
+        soft.serving =
+            vec![Role::Dns, Role::Lb, Role::Db, Role::Queue, Role::Cdn, Role::Files, Role::Redis];
         soft.instances = self.processes.values().map(|process| process.status.clone()).collect();
         soft.broken_roles = self.broken.iter().map(|role| (*role, "broken".to_owned())).collect();
         soft

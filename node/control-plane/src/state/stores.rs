@@ -33,22 +33,32 @@ pub enum StoreKind {
     Postgres,
     /// The metadata of an app's bucket.
     Files,
+    /// The log of an app's durable Redis.
+    Redis,
 }
 
 impl StoreKind {
+    /// The kinds whose replicas are shards, as opposed to PostgreSQL servers.
+    pub const EMBEDDED: [Self; 4] = [Self::Database, Self::Queue, Self::Files, Self::Redis];
+
     /// Whose owners hold the copies.
     pub fn role(self) -> Role {
         match self {
             StoreKind::Database | StoreKind::Postgres => Role::Db,
             StoreKind::Queue => Role::Queue,
             StoreKind::Files => Role::Files,
+            StoreKind::Redis => Role::Redis,
         }
     }
 
     /// How many a cluster may have.
     pub fn limit(self) -> usize {
         match self {
-            StoreKind::Database | StoreKind::Queue | StoreKind::Postgres | StoreKind::Files => 64,
+            StoreKind::Database
+            | StoreKind::Queue
+            | StoreKind::Postgres
+            | StoreKind::Files
+            | StoreKind::Redis => 64,
         }
     }
 
@@ -56,7 +66,9 @@ impl StoreKind {
     pub fn format(self) -> u32 {
         match self {
             StoreKind::Postgres => 4,
-            StoreKind::Database | StoreKind::Queue | StoreKind::Files => self.role().format(),
+            StoreKind::Database | StoreKind::Queue | StoreKind::Files | StoreKind::Redis => {
+                self.role().format()
+            }
         }
     }
 
@@ -64,7 +76,9 @@ impl StoreKind {
     pub fn engine(self) -> Engine {
         match self {
             StoreKind::Postgres => Engine::Postgres,
-            StoreKind::Database | StoreKind::Queue | StoreKind::Files => Engine::Embedded,
+            StoreKind::Database | StoreKind::Queue | StoreKind::Files | StoreKind::Redis => {
+                Engine::Embedded
+            }
         }
     }
 
@@ -83,6 +97,7 @@ impl StoreKind {
             StoreKind::Database | StoreKind::Postgres => app.to_owned(),
             StoreKind::Queue => format!("queue/{app}"),
             StoreKind::Files => format!("files/{app}"),
+            StoreKind::Redis => format!("redis/{app}"),
         }
     }
 

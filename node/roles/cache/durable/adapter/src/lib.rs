@@ -1,0 +1,1 @@
+//! The role `redis` on a node.

@@ -1,0 +1,1 @@
+//! Durable Redis: the cache's engine, replicated through a journal.
