@@ -98,6 +98,7 @@ pub fn of_change(change: &Change) -> Right<'_> {
         | Change::Drain { .. }
         | Change::Cordon { .. }
         | Change::RemoveNode { .. }
+        | Change::Upgrade { .. }
         | Change::DrainDc { .. }
         | Change::UndrainDc { .. }
         | Change::FailOver { .. }

@@ -44,7 +44,8 @@ pub(crate) fn change(state: &State, view: &View) -> Option<Command> {
         told.map_or(0, |told| told.format)
     };
     let format = state.nodes.values().map(told).min()?.min(FORMAT);
-    (format > state.format).then_some(Command::SetFormat { format })
+    let may_raise = format > state.format && !crate::upgrade::holds_format(state, view);
+    may_raise.then_some(Command::SetFormat { format })
 }
 
 /// What cannot be done yet, with who is waited for.
@@ -199,6 +200,7 @@ impl StepRecord {
             }
             Work::InstanceCount { process, .. } => role_of(process.as_deref()).format(),
             Work::DatabaseGone { .. } => 3,
+            Work::Upgrade(_) => crate::upgrade::FORMAT,
             Work::Purged => 4,
             Work::DatabaseConfigured { .. } => 8,
             Work::Run { .. } | Work::RunsEnded { .. } | Work::Ended { .. } => 9,

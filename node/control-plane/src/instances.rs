@@ -60,7 +60,8 @@ pub fn may_retire(record: &InstanceRecord, app: &AppRecord, state: &State) -> bo
     let worker = record.process.as_ref().and_then(|name| app.workers.get(name));
     // Not `may_host`: a scale-in also takes the role from the nodes that it empties.
     let may_stay = state.nodes.get(&record.node).is_some_and(|node| !node.draining)
-        && state.pin(record.node, record.role()) != Some(Pin::Exclude);
+        && state.pin(record.node, record.role()) != Some(Pin::Exclude)
+        && crate::upgrade::withdrawn_node(state) != Some(record.node);
     worker.is_some_and(|worker| worker.autoscaled) && may_stay && is_on_target(record, app, state)
 }
 

@@ -35,6 +35,7 @@ mod runs;
 pub mod sealed;
 pub mod secrets;
 pub mod state;
+pub mod upgrade;
 pub mod view;
 
 #[cfg(test)]

@@ -107,13 +107,27 @@ fn advance(chosen: &mut [usize], of: usize) -> bool {
 
 fn breaks(lost: &BTreeSet<NodeId>, state: &State, view: &View) -> Vec<String> {
     let after = After { lost, state, view };
+    let mut breaks = breaks_without_apps(&after);
+    breaks.extend(state.apps.values().filter_map(|app| after.app(app)));
+    breaks
+}
+
+/// What a planned restart of a node interrupts, given that its processes move first if they can.
+pub(crate) fn restart_outages(node: NodeId, state: &State, view: &View) -> Vec<String> {
+    let lost = BTreeSet::from([node]);
+    match crate::placement::has_substitute(node, Role::Web, state, view) {
+        true => breaks_without_apps(&After { lost: &lost, state, view }),
+        false => breaks(&lost, state, view),
+    }
+}
+
+fn breaks_without_apps(after: &After<'_>) -> Vec<String> {
     let mut breaks = Vec::new();
     breaks.extend(after.control());
     breaks.extend(Role::ALL.into_iter().filter_map(|role| after.role(role)));
-    for store in state.databases.values() {
+    for store in after.state.databases.values() {
         breaks.extend(store.shards.values().filter_map(|shard| after.store(store, shard)));
     }
-    breaks.extend(state.apps.values().filter_map(|app| after.app(app)));
     breaks
 }
 

@@ -17,6 +17,7 @@ use crate::databases::{self, recovery};
 use crate::restore::{self, RestoreJob};
 use crate::runs;
 use crate::state::State;
+use crate::upgrade::{self, UpgradeTask};
 use crate::view::View;
 
 pub(crate) use progress::Progress;
@@ -50,6 +51,8 @@ pub enum Work {
     RoleCount { role: Role },
     /// The node owns nothing and runs nothing.
     NodeEmpty { node: NodeId },
+    /// A step of a rolling upgrade.
+    Upgrade(Box<UpgradeTask>),
     /// Every shard of the database has a primary that serves.
     DatabaseServes { database: String },
     /// The copy on the node is the primary of the shard.
@@ -269,6 +272,7 @@ pub fn advance(operation: &OperationRecord, state: &State, view: &View) -> Optio
             Ok(note) => return Some(update(StepState::Done, note)),
             Err(progress) => progress,
         },
+        Work::Upgrade(task) => upgrade::progress(operation, step, task, state, view),
         Work::Run { .. } => runs::progress(step.run, state),
         work => progress(work, operation.undoing, state, view),
     };
@@ -283,10 +287,12 @@ pub fn advance(operation: &OperationRecord, state: &State, view: &View) -> Optio
             let waited = view.now_ms.saturating_sub(since);
             let got_further = reached(&step.work, state, view) > step.reached;
             if !got_further && waited > step.budget_ms {
-                let failure =
-                    Failure::new(Code::AppFailed, format!("{:?} took too long", step.name))
+                let failure = match step.work {
+                    Work::Upgrade(_) => upgrade::explain_timeout(step, &note, state),
+                    _ => Failure::new(Code::AppFailed, format!("{:?} took too long", step.name))
                         .because(format!("after {} s: {note}", waited / 1000))
-                        .next("see `ctl status` and `ctl events`");
+                        .next("see `ctl status` and `ctl events`"),
+                };
                 return Some(StepUpdate {
                     failure: Some(failure),
                     ..update(StepState::Failed, note)

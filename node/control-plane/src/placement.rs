@@ -11,10 +11,28 @@ use crate::instances;
 use crate::name_servers;
 use crate::rules::{NODE_GRACE_MS, Owners, rules};
 use crate::state::{AppRecord, InstanceRecord, NodeRecord, Pin, State, role_of};
+use crate::upgrade;
 use crate::view::View;
 
 /// Nodes that may be given something new, in the order in which they joined.
 pub fn candidates<'a>(role: Role, state: &'a State, view: &View) -> Vec<&'a NodeRecord> {
+    let evacuated = evacuated_node(role, state, view);
+    let mut nodes = eligible_nodes(role, state, view);
+    nodes.retain(|node| Some(node.id) != evacuated);
+    nodes
+}
+
+/// The node that gives up a role before an upgrade restarts it. It keeps a role that no other
+/// node can take.
+pub(crate) fn evacuated_node(role: Role, state: &State, view: &View) -> Option<NodeId> {
+    upgrade::leaving_node(role, state, view).filter(|node| has_substitute(*node, role, state, view))
+}
+
+pub(crate) fn has_substitute(node: NodeId, role: Role, state: &State, view: &View) -> bool {
+    eligible_nodes(role, state, view).iter().any(|other| other.id != node)
+}
+
+fn eligible_nodes<'a>(role: Role, state: &'a State, view: &View) -> Vec<&'a NodeRecord> {
     let mut nodes: Vec<&NodeRecord> = state
         .nodes
         .values()
@@ -31,10 +49,11 @@ pub fn candidates<'a>(role: Role, state: &'a State, view: &View) -> Vec<&'a Node
 /// now: cordoned ones, and those that are not known to be gone for long enough.
 fn keepers<'a>(role: Role, state: &'a State, view: &View) -> Vec<&'a NodeRecord> {
     let owners = state.role(role).owners;
+    let evacuated = evacuated_node(role, state, view);
     state
         .nodes
         .values()
-        .filter(|node| owners.contains_key(&node.id))
+        .filter(|node| owners.contains_key(&node.id) && Some(node.id) != evacuated)
         .filter(|node| !node.draining && node.pins.get(&role) != Some(&Pin::Exclude))
         .filter(|node| {
             !view.is_gone(node.id, rules(role).grace_ms) && !view.is_broken(node.id, role)
@@ -186,6 +205,7 @@ pub fn may_host(node: NodeId, role: Role, state: &State, view: &View) -> bool {
         && state.pin(node, role) != Some(Pin::Exclude)
         && !view.is_gone(node, NODE_GRACE_MS)
         && !view.is_broken(node, role)
+        && evacuated_node(role, state, view) != Some(node)
 }
 
 /// A node that runs processes, and how many of a kind it may have.

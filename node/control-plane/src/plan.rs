@@ -30,6 +30,7 @@ mod runs;
 mod scale;
 mod secondaries;
 mod shards;
+mod upgrade;
 
 pub use backups::not_set_up as no_backups;
 pub(crate) use databases::cannot_promote;
@@ -101,6 +102,7 @@ pub fn plan(
         Change::Drain { node } => nodes::drain(node, state, view),
         Change::Cordon { node, on } => nodes::cordon(node, *on, state),
         Change::RemoveNode { node } => nodes::remove_node(node, state, view),
+        Change::Upgrade { upgrade: request } => upgrade::plan(request, state, view),
         Change::DrainDc { dc } => data_centers::drain(dc, state, view),
         Change::FailOver { dc, consent } => data_centers::fail_over(dc, *consent, state, view),
         Change::SplitTraffic { shares } => data_centers::split(shares, state),

@@ -102,6 +102,7 @@ mod secondaries;
 mod shards;
 mod tails;
 mod traces;
+mod upgrades;
 mod workers;
 
 use std::collections::BTreeMap;
@@ -156,6 +157,7 @@ pub use shards::{
 };
 pub use tails::{Tail, TailPage, TailReplayed, TailRequest};
 pub use traces::{NameAnswer, TraceStep, Visit};
+pub use upgrades::{Binary, UpgradePhase, UpgradeRequest, UpgradeStatus};
 pub use workers::{Range, Workers};
 
 use crate::run::Usage;

@@ -444,6 +444,8 @@ pub struct NodeSoftState {
     /// [`FORMAT`](crate::format::FORMAT).
     #[serde(default = "first_format")]
     pub format: u32,
+    #[serde(default, skip_serializing_if = "crate::api::UpgradeStatus::is_empty")]
+    pub upgrade: crate::api::UpgradeStatus,
     /// The queues whose stores are led here.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub queues: Vec<QueueStatus>,
@@ -513,6 +515,7 @@ impl NodeSoftState {
             applied_index: 0,
             generation: first_generation(),
             format: FORMAT,
+            upgrade: Default::default(),
             queues: Vec::new(),
             loads: Vec::new(),
             postgres: Vec::new(),

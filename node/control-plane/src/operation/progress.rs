@@ -54,6 +54,7 @@ pub(super) fn progress(work: &Work, undoing: bool, state: &State, view: &View) -
         Work::Apply(_) | Work::ChooseSurvivor { .. } | Work::Run { .. } | Work::Restore(_) => {
             Progress::Reached
         }
+        Work::Upgrade(_) => Progress::Reached,
         Work::Recovered { database, shard, generation } => {
             recovery::is_recovered(database, *shard, *generation, state)
         }

@@ -11,7 +11,8 @@ use crate::state::State;
 use crate::view::View;
 
 /// The kinds of operations that have a rollback, or need none.
-const CANCELABLE: [&str; 6] = ["deploy", "rollback", "env", "run", "cron-run", "restore"];
+const CANCELABLE: [&str; 7] =
+    ["deploy", "rollback", "env", "run", "cron-run", "restore", "upgrade"];
 const MAX_PROGRAM_CHARS: usize = 80;
 
 /// A step that creates a run and waits for it. The run's own timeout bounds it.
@@ -89,7 +90,9 @@ pub(super) fn cancel(id: OperationId, state: &State) -> Result<Planned, Failure>
     }
     if !CANCELABLE.contains(&record.kind.as_str()) {
         return Err(Failure::new(Code::Precondition, format!("operation {id} cannot be canceled"))
-            .because("only deploys, rollbacks, changes of variables, runs and restores can")
+            .because(
+                "only deploys, rollbacks, changes of variables, runs, restores and upgrades can",
+            )
             .next(format!("wait for it with `ctl op watch {id}`")));
     }
     // Every step of the rollback has its own time limit.

@@ -109,6 +109,10 @@ pub enum Change {
     RemoveNode {
         node: String,
     },
+    /// Restarts nodes one at a time with another `rungd` binary.
+    Upgrade {
+        upgrade: super::UpgradeRequest,
+    },
     /// Moves everything out of a data center.
     DrainDc {
         dc: String,

@@ -1,0 +1,1 @@
+//! Selects the binary that a node runs.
