@@ -121,6 +121,7 @@ pub fn of_change(change: &Change) -> Right<'_> {
         | Change::Secondary { .. }
         | Change::ConfirmNameServers
         | Change::Certificates { .. }
+        | Change::Alert { .. }
         | Change::Operator { .. }
         | Change::Backup {
             change: BackupChange::Retain { .. } | BackupChange::Stop | BackupChange::Resume { .. },

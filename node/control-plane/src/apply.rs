@@ -13,6 +13,7 @@ use crate::idempotency::Decision;
 use crate::secrets::Secrets;
 use crate::state::{Delta, PurgeRecord, State, Update};
 
+mod alerts;
 mod apps;
 mod backups;
 mod certificates;
@@ -195,6 +196,7 @@ impl Attempt<'_> {
             }
             Command::Geo(command) => self.geo(command),
             Command::Secondary(command) => self.secondary(command)?,
+            Command::Alert(command) => self.alert(command)?,
             Command::LimitCaches { node, bytes } => {
                 let mut limits = self.machine.state.cache_limits.clone();
                 limits.set(*node, *bytes);

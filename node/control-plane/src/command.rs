@@ -16,6 +16,7 @@ use rung_proto::{
 };
 use serde::{Deserialize, Serialize};
 
+pub use self::alerts::AlertCommand;
 pub use self::dns::{GeoCommand, SecondaryCommand};
 use crate::idempotency::{Decision, IdempotencyKey};
 use crate::operation::{NewOperation, StepUpdate};
@@ -27,6 +28,7 @@ use crate::state::{
     Trouble,
 };
 
+mod alerts;
 mod dns;
 
 /// One entry of the control log.
@@ -149,6 +151,7 @@ pub enum Command {
     },
     Geo(GeoCommand),
     Secondary(SecondaryCommand),
+    Alert(AlertCommand),
     /// What caches may take on a node, or on every node that has no limit of its own.
     LimitCaches {
         node: Option<NodeId>,

@@ -10,6 +10,7 @@ use crate::operation::NewOperation;
 use crate::state::{AppRecord, NodeRecord, Pin, ReleaseRecord, State};
 use crate::view::View;
 
+mod alerts;
 mod apps;
 mod backups;
 mod certificates;
@@ -155,6 +156,7 @@ pub fn plan(
         Change::Purge { purge } => edges::purge(purge, state),
         Change::Shards { database, change } => shards::change(database, change, state),
         Change::Certificates { change } => certificates::change(change, prepared, state),
+        Change::Alert { change } => alerts::change(change, prepared, state, view),
         Change::Operator { change } => operators::change(change, state, view),
         Change::Backup { change } => backups::change(change, prepared, state),
     }?;

@@ -60,6 +60,9 @@ pub struct Secrets {
     /// The secrets of TSIG keys, by key name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub tsig: BTreeMap<String, Sealed>,
+    /// The URLs and passwords of alert receivers, by receiver.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub alert_endpoints: BTreeMap<String, Sealed>,
     /// The keys of the certificates that balancers show, by domain.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub certificate_keys: BTreeMap<String, Sealed>,
@@ -84,6 +87,11 @@ pub fn env_purpose(app: &str) -> String {
 /// The purpose for which the secret of a TSIG key is sealed.
 pub fn tsig_purpose(name: &str) -> String {
     format!("tsig/{name}")
+}
+
+/// The purpose for which the endpoint of an alert receiver is sealed.
+pub fn alert_purpose(receiver: &str) -> String {
+    format!("alert/{receiver}")
 }
 
 /// What the ciphertext of a certificate's key is sealed for.

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, SocketAddr};
 
 use rung_proto::api::{
-    AuditEntry, CertificateAuthority, DnsRecord, Event, GeoRouting, Operator, Purge,
+    Alert, AuditEntry, CertificateAuthority, DnsRecord, Event, GeoRouting, Operator, Purge,
 };
 use rung_proto::format::first_format;
 use rung_proto::soft::first_generation;
@@ -24,6 +24,7 @@ use crate::name_servers::NameServers;
 use crate::operation::OperationRecord;
 
 mod addresses;
+mod alerts;
 mod apps;
 mod backups;
 mod bucket_routes;
@@ -34,6 +35,10 @@ mod stores;
 mod transfers;
 
 pub use addresses::PublicAddress;
+pub use alerts::{
+    AlertSettings, MAX_FIRING_PER_RULE, MAX_RECEIVERS, MAX_RESOLVED_ALERTS, MAX_SILENCES,
+    ReceiverRecord,
+};
 pub use apps::{
     AppRecord, BuildRecord, DiscoveredQueues, InstanceRecord, ReleaseRecord, Scale, StagedEnv,
     WorkerRecord, role_of,
@@ -193,6 +198,11 @@ pub struct State {
     pub proofs: BTreeMap<String, ProofRecord>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupRecord>,
+    #[serde(default, skip_serializing_if = "AlertSettings::is_default")]
+    pub alerting: AlertSettings,
+    /// Firing and recently resolved alerts, by ID.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub alerts: BTreeMap<String, Alert>,
     /// By name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub operators: BTreeMap<String, Operator>,
@@ -240,6 +250,8 @@ impl Default for State {
             certificates: BTreeMap::new(),
             proofs: BTreeMap::new(),
             backup: None,
+            alerting: AlertSettings::default(),
+            alerts: BTreeMap::new(),
             operators: BTreeMap::new(),
             operations: BTreeMap::new(),
             decisions: VecDeque::new(),
@@ -278,6 +290,8 @@ pub enum Update {
     Certificate(String, Option<Box<CertificateRecord>>),
     Proof(String, Option<Box<ProofRecord>>),
     Backup(Option<Box<BackupRecord>>),
+    Alerting(Box<AlertSettings>),
+    Alert(String, Option<Box<Alert>>),
     Operator(String, Option<Box<Operator>>),
     Operation(OperationId, Option<Box<OperationRecord>>),
     Decision(DecisionRecord),
@@ -358,6 +372,8 @@ impl State {
             }
             Update::Proof(token, record) => put_or_delete(&mut self.proofs, token, record),
             Update::Backup(record) => self.backup = record.map(|record| *record),
+            Update::Alerting(settings) => self.alerting = *settings,
+            Update::Alert(id, alert) => put_or_delete(&mut self.alerts, id, alert),
             Update::Operator(name, record) => put_or_delete(&mut self.operators, name, record),
             Update::Operation(id, record) => put_or_delete(&mut self.operations, id, record),
             Update::Decision(record) => push_bounded(&mut self.decisions, record, MAX_DECISIONS),

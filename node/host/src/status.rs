@@ -23,6 +23,7 @@ pub fn status(me: NodeId, state: &State, view: &View) -> Status {
         apps: Vec::new(),
         db: Vec::new(),
         operations: operations(state),
+        alerts: state.alert_status(view.now_ms),
         warnings: warnings(state, view),
     }
 }

@@ -49,6 +49,8 @@
 //! | `GET /api/v1/roles/files/APP/access` | a [`BucketAccess`] |
 //! | `GET /api/v1/roles/redis` | a list of [`RedisInfo`] |
 //! | `GET /api/v1/roles/redis/APP/url` | a [`RedisUrl`] |
+//! | `GET /api/v1/roles/control/alerts` | [`Alerts`] |
+//! | `POST /api/v1/roles/control/alerts/test[/RECEIVER]` | a list of [`ReceiverTest`] |
 //! | `GET /api/v1/roles/control/backup` | a [`BackupStatus`] |
 //! | `POST /api/v1/roles/control/backup/claim` with a [`BackupSetup`] | its [`BackupTarget`], now reserved for this cluster |
 //! | `POST /api/v1/roles/control/backup/flush` | a [`BackupStatus`]; every node begins to upload |
@@ -77,6 +79,7 @@
 //! refusal may also have the status 401 (no session), 403 (another site) or 421
 //! (not by this name).
 
+mod alerts;
 mod archives;
 mod backups;
 mod cache;
@@ -109,6 +112,11 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+pub use alerts::{
+    Alert, AlertChange, AlertEndpoint, AlertMatcher, AlertResolution, AlertRule, Alerts, Delivered,
+    FiringAlert, ListedAlert, ListedReceiver, MailEndpoint, MailLogin, MailTls, ReceiverFailure,
+    ReceiverKind, ReceiverTest, RuleSettings, Silence, Threshold,
+};
 pub use archives::{
     ArchiveContent, ArchiveMoment, ArchiveRange, ArchiveRequest, ArchiveRestore, ArchiveSetting,
     DatabaseArchive, ScrubRequested, ScrubStarted,
@@ -181,6 +189,8 @@ pub struct Status {
     pub db: Vec<DatabaseShard>,
     /// Running operations, and the last ten that finished.
     pub operations: Vec<Operation>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub alerts: Vec<FiringAlert>,
     /// What an operator should know, for example a single point of failure.
     #[serde(default)]
     pub warnings: Vec<String>,

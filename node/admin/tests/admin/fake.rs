@@ -279,6 +279,7 @@ pub fn status() -> Status {
             },
         }],
         operations: Vec::new(),
+        alerts: Vec::new(),
         warnings: vec!["one control voter: the loss of n1 stops changes".to_owned()],
     }
 }

@@ -83,6 +83,8 @@ impl Update {
                 | Update::Dropped(..)
                 | Update::CacheLimits(_)
                 | Update::Backup(_)
+                | Update::Alerting(_)
+                | Update::Alert(..)
                 | Update::Operation(..)
                 | Update::Decision(_)
                 | Update::Event(_)

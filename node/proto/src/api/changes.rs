@@ -241,6 +241,10 @@ pub enum Change {
     Certificates {
         change: CertificateChange,
     },
+    /// Changes a receiver, a rule or a silence of alerts.
+    Alert {
+        change: super::AlertChange,
+    },
     /// Adds or removes an operator.
     Operator {
         change: super::OperatorChange,

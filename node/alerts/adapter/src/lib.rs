@@ -1,0 +1,1 @@
+//! Runs alert rules and deliveries on a node.

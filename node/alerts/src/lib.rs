@@ -1,0 +1,1 @@
+//! Evaluates alert rules, and sends notifications by webhook and mail.
