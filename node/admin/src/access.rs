@@ -113,6 +113,7 @@ pub fn of_change(change: &Change) -> Right<'_> {
         | Change::CreateDatabaseOn { .. }
         | Change::CreatePostgresDatabase { .. }
         | Change::ConfigureDatabase { .. }
+        | Change::UpgradeDatabase { .. }
         | Change::RemoveDatabase { .. }
         | Change::ReplaceDatabase { .. }
         | Change::ArchiveDatabase { archive: None, .. }

@@ -17,6 +17,8 @@ mod alerts;
 mod apps;
 mod backups;
 mod certificates;
+mod clock;
+mod database_upgrades;
 mod databases;
 mod dns;
 pub(crate) mod domains;
@@ -183,6 +185,7 @@ impl Attempt<'_> {
                 }
             }
             Command::ConfirmNameServers => self.confirm_name_servers(),
+            Command::CorrectClock { ahead_ms } => self.correct_clock(*ahead_ms),
             Command::CreateToken { hash, expires_ms, uses } => {
                 self.create_token(*hash, *expires_ms, *uses)?;
             }

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::alerts::AlertCommand;
 pub use self::dns::{GeoCommand, SecondaryCommand};
+use crate::databases::postgres::upgrade::UpgradeCommand;
 use crate::idempotency::{Decision, IdempotencyKey};
 use crate::operation::{NewOperation, StepUpdate};
 use crate::restore::RestoredApp;
@@ -119,6 +120,10 @@ pub enum Command {
     },
     /// Records that registrars have the current names and addresses of the name servers.
     ConfirmNameServers,
+    /// Moves times that lie in the future back to the present; see [`crate::clock`].
+    CorrectClock {
+        ahead_ms: u64,
+    },
     CreateToken {
         hash: Hash,
         expires_ms: u64,
@@ -400,6 +405,8 @@ pub enum DatabaseCommand {
     SetLocale { locale: Locale },
     /// Replaces the server settings of a database on PostgreSQL.
     Configure { settings: BTreeMap<String, String> },
+    /// A step of a major version upgrade of PostgreSQL.
+    Upgrade(UpgradeCommand),
     /// Brings a shard into being, without rows.
     AddShard { shard: u32 },
     /// Deletes a shard, whose rows are elsewhere.

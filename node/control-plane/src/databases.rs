@@ -40,6 +40,7 @@ pub(crate) fn changes(state: &State, view: &View) -> Vec<Command> {
             commands.extend(shard_change(database, *number, shard, state, view));
         }
     }
+    commands.extend(postgres::upgrade::expirations(state, view));
     commands.extend(forgotten(state, view));
     commands
 }
@@ -77,7 +78,8 @@ fn shard_change(
     let change = if shard.recovery.is_some() {
         recovery::recovered(number, shard, view)
     } else if database.kind == StoreKind::Postgres {
-        (!shard.founded).then(|| postgres::founding(number, shard, state, view)).flatten()
+        let major = database.postgres.major;
+        (!shard.founded).then(|| postgres::founding(number, shard, major, state, view)).flatten()
     } else if shard.founded {
         let node = witness(shard, database.kind.role(), state, view);
         (node != shard.witness).then_some(DatabaseCommand::SetWitness { shard: number, node })

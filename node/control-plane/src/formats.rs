@@ -11,6 +11,7 @@ use rung_proto::format::FORMAT;
 use rung_proto::{Code, Failure, Role};
 
 use crate::command::{BackupCommand, Command, DatabaseCommand};
+use crate::databases::postgres::upgrade;
 use crate::idempotency::{self, Decision};
 use crate::operation::{NewOperation, StepRecord, Work};
 use crate::rules::rules;
@@ -101,6 +102,7 @@ impl Command {
             Command::AdmitNode { node, .. } if !node.addresses.is_empty() => PublicAddress::FORMAT,
             Command::UpdateNode { addresses, .. } if !addresses.is_empty() => PublicAddress::FORMAT,
             Command::ConfirmNameServers => crate::name_servers::FORMAT,
+            Command::CorrectClock { .. } => crate::clock::FORMAT,
             Command::AdmitNode { node, .. } => newest(node.pins.keys().map(|role| role.format())),
             Command::SetPin { role, .. }
             | Command::SetRoleWant { role, .. }
@@ -129,6 +131,7 @@ impl Command {
                     | DatabaseCommand::SetSlots { .. },
                 ..
             } => 5,
+            Command::Database { change: DatabaseCommand::Upgrade(_), .. } => upgrade::FORMAT,
             Command::Database { change: DatabaseCommand::Replace { .. }, .. } => 6,
             Command::Database {
                 change: DatabaseCommand::SetLocale { .. } | DatabaseCommand::Configure { .. },
@@ -204,6 +207,7 @@ impl StepRecord {
             Work::Upgrade(_) => crate::upgrade::FORMAT,
             Work::Purged => 4,
             Work::DatabaseConfigured { .. } => 8,
+            Work::DatabaseUpgrade(_) => upgrade::FORMAT,
             Work::Run { .. } | Work::RunsEnded { .. } | Work::Ended { .. } => 9,
             Work::Restore(_) => 10,
             Work::Certified { .. } | Work::SlotsPlaced { .. } => 5,

@@ -16,6 +16,7 @@ pub mod apply;
 pub mod autoscale;
 pub mod bindings;
 pub mod certificates;
+pub mod clock;
 pub mod command;
 pub mod databases;
 pub mod formats;

@@ -13,6 +13,7 @@ use rung_proto::{Code, Failure, InstanceId, NodeId, OperationId, Role};
 use serde::{Deserialize, Serialize};
 
 use crate::command::{Command, DatabaseCommand};
+use crate::databases::postgres::upgrade::UpgradeWork;
 use crate::databases::{self, recovery};
 use crate::restore::{self, RestoreJob};
 use crate::runs;
@@ -65,6 +66,8 @@ pub enum Work {
     DatabaseArchived { database: String },
     /// The database's PostgreSQL servers run with its current settings.
     DatabaseConfigured { database: String, restarts: bool },
+    /// A part of a major version upgrade of PostgreSQL is done.
+    DatabaseUpgrade(UpgradeWork),
     /// No node that is up has a copy of the database, which was removed.
     DatabaseGone { database: String },
     /// Every edge has forgotten what was to be purged.
@@ -273,6 +276,9 @@ pub fn advance(operation: &OperationRecord, state: &State, view: &View) -> Optio
             Err(progress) => progress,
         },
         Work::Upgrade(task) => upgrade::progress(operation, step, task, state, view),
+        Work::DatabaseUpgrade(work) => {
+            databases::postgres::upgrade::progress(operation, work, state, view)
+        }
         Work::Run { .. } => runs::progress(step.run, state),
         work => progress(work, operation.undoing, state, view),
     };

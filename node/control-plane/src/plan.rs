@@ -16,6 +16,7 @@ mod backups;
 mod certificates;
 mod data_centers;
 mod database_settings;
+mod database_upgrade;
 mod databases;
 mod deploy;
 mod edges;
@@ -141,6 +142,9 @@ pub fn plan(
         }
         Change::ConfigureDatabase { database, set, reset } => {
             database_settings::configure(database, set, reset, state, view)
+        }
+        Change::UpgradeDatabase { database, change } => {
+            database_upgrade::plan(database, *change, state, view)
         }
         Change::RemoveAppAndData { app, backup } => {
             apps::remove_app_and_data(app, backup.as_deref(), state)

@@ -39,6 +39,7 @@ pub fn reconcile(me: NodeId, state: &State, view: &View) -> Vec<Action> {
     }
     let mut actions = Vec::new();
     let mut commands = role_changes(state, view);
+    commands.extend(crate::clock::correction(state, view.now_ms));
     let placements = state.apps.values().flat_map(|app| instances::changes(app, state, view));
     let placements: Vec<Command> = placements.filter(|it| !waits_for(it, &commands)).collect();
     commands.extend(placements);

@@ -37,7 +37,8 @@ fn due_jobs(app: &AppRecord, now_ms: u64) -> impl Iterator<Item = RunCommand> {
         .filter(|_| !app.removing && app.fires_cron_jobs())
         .map(|manifest| &manifest.cron);
     jobs.into_iter().flatten().filter_map(move |(name, job)| {
-        let due_ms = job.next_after(app.cron.get(name)?.handled_ms).filter(|due| *due <= now_ms)?;
+        let handled_ms = app.cron.get(name)?.handled_until(now_ms);
+        let due_ms = job.next_after(handled_ms).filter(|due| *due <= now_ms)?;
         Some(RunCommand::Fire { app: app.name.clone(), name: name.clone(), due_ms })
     })
 }

@@ -150,7 +150,9 @@ pub use operators::{
     Grant, Login, Operator, OperatorChange, OperatorRole, OperatorToken, OperatorTokenError,
     Operators, TUNNEL_PROTOCOL,
 };
-pub use postgres::{DatabaseSetting, Locale, PostgresStatement, RestoreReport, UnsupportedLocale};
+pub use postgres::{
+    DatabaseSetting, DatabaseUpgrade, Locale, PostgresStatement, RestoreReport, UnsupportedLocale,
+};
 pub use queues::{
     Death, JobsRemoved, JobsReplayed, Queue, QueueDeletion, QueueDetail, QueueList, QueueUrl,
     ReplayRequest, WaitingJob, WaitingJobs,

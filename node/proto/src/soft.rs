@@ -497,6 +497,9 @@ pub struct NodeSoftState {
     pub backups: Vec<BackupProgress>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub restores: Vec<RestoreStatus>,
+    /// The jobs of PostgreSQL upgrades here. `store` is the number of the operation's step.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub database_upgrades: Vec<RestoreStatus>,
 }
 
 impl NodeSoftState {
@@ -533,6 +536,7 @@ impl NodeSoftState {
             unsaved: Vec::new(),
             backups: Vec::new(),
             restores: Vec::new(),
+            database_upgrades: Vec::new(),
         }
     }
 

@@ -21,6 +21,9 @@ impl Attempt<'_> {
         match change {
             DatabaseCommand::Create { .. } | DatabaseCommand::Forget { .. } => {}
             DatabaseCommand::Remove => {
+                if let Some(inactive) = self.machine.state.inactive_store(name).cloned() {
+                    self.remove_database(&inactive);
+                }
                 self.remove_database(&record);
                 return Ok(());
             }
@@ -82,6 +85,7 @@ impl Attempt<'_> {
                 record.postgres.settings.clone_from(settings);
                 record.postgres.revision += 1;
             }
+            DatabaseCommand::Upgrade(command) => self.upgrade_database(&mut record, *command)?,
             DatabaseCommand::Prefer { shard, node } => find(&mut record, *shard)?.preferred = *node,
             DatabaseCommand::BeginRecovery { .. }
             | DatabaseCommand::ChooseSurvivor { .. }
@@ -91,7 +95,7 @@ impl Attempt<'_> {
         Ok(())
     }
 
-    fn remove_database(&mut self, record: &DatabaseRecord) {
+    pub(super) fn remove_database(&mut self, record: &DatabaseRecord) {
         let name = &record.name;
         for group in record.shards.values().flat_map(groups) {
             self.put(Update::Dropped(group, Some(Box::new(name.clone()))));
@@ -100,7 +104,7 @@ impl Attempt<'_> {
         self.event("database-removed", format!("the database {name} was removed"), None, None);
     }
 
-    fn create_database(
+    pub(super) fn create_database(
         &mut self,
         name: &str,
         verifier: &str,

@@ -191,7 +191,8 @@ impl Attempt<'_> {
         }
         self.cancel_runs(|run| run.operation == Some(record.id));
         record.failure = Some(failure);
-        record.undoing = !record.compensation.is_empty() && !record.has_restored_app();
+        let is_final = record.has_restored_app() || record.has_switched_database();
+        record.undoing = !record.compensation.is_empty() && !is_final;
     }
 
     pub(super) fn finish_if_over(&mut self, record: &mut OperationRecord) {

@@ -6,6 +6,7 @@
 
 pub mod rollout;
 pub mod settings;
+pub mod upgrade;
 
 use std::collections::BTreeSet;
 
@@ -26,7 +27,7 @@ pub const INSTALL: &str = "mkdir -p /etc/postgresql-common/createcluster.d && \
     apt-get install -y --no-install-recommends postgresql";
 
 /// The major versions that a node has installed.
-fn versions(node: NodeId, view: &View) -> &[u32] {
+pub(crate) fn versions(node: NodeId, view: &View) -> &[u32] {
     view.soft.get(&node).map_or(&[], |soft| &soft.postgres)
 }
 
@@ -95,6 +96,7 @@ pub(crate) fn refuse_without_nodes(state: &State, view: &View) -> Result<(), Fai
 pub(super) fn founding(
     number: u32,
     shard: &ShardRecord,
+    major: Option<u32>,
     state: &State,
     view: &View,
 ) -> Option<DatabaseCommand> {
@@ -109,6 +111,7 @@ pub(super) fn founding(
         }
     }
     let nodes = able(state, view).into_iter().map(|node| node.id);
+    let nodes = nodes.filter(|node| major.is_none_or(|it| versions(*node, view).contains(&it)));
     let replicas = |node: &NodeId| best_major(*node, state, view).map(|(count, _)| count);
     let first = nodes.min_by_key(|node| std::cmp::Reverse(replicas(node)))?;
     Some(DatabaseCommand::Found { shard: number, node: first })

@@ -77,6 +77,8 @@ pub(super) fn progress(work: &Work, undoing: bool, state: &State, view: &View) -
         Work::DatabaseConfigured { database, restarts } => {
             databases::postgres::rollout::progress(database, *restarts, state, view)
         }
+        // `advance` handles it, because it needs the operation.
+        Work::DatabaseUpgrade(_) => Progress::Waiting(String::new()),
         Work::DatabaseGone { database } => database_gone(database, state, view),
         Work::Purged => purged(state, view),
         Work::SlotsPlaced { database } => databases::slots_placed(database, state, view),

@@ -296,7 +296,7 @@ pub(super) fn archive(
     view: &View,
 ) -> Result<Planned, Failure> {
     let database = find_database(Some(name), state)?;
-    if !database.kind.is_sql() {
+    if !database.kind.is_sql() || database.is_inactive() {
         return Err(Failure::new(Code::Usage, format!("{name} is no database")));
     }
     if database.kind == StoreKind::Postgres && state.format < ARCHIVES_SINCE {

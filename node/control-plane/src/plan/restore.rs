@@ -10,6 +10,7 @@ use super::databases::{self, DEFAULT_COPIES, database_subject};
 use super::{Prepared, STEP_MS, runs};
 use crate::command::{BackupCommand, Command, DatabaseCommand};
 use crate::databases::postgres;
+use crate::databases::postgres::upgrade::UpgradeCommand;
 use crate::formats;
 use crate::operation::{NewOperation, StepRecord, Work};
 use crate::reconcile::app_subject;
@@ -116,6 +117,16 @@ impl Planner<'_> {
         if self.request.stores.iter().any(|store| store.kind == StoreKind::Postgres) {
             databases::refuse_reserved_name(name)?;
             postgres::refuse_without_nodes(state, view)?;
+        }
+        let able = postgres::able(state, view);
+        let is_missing = |major: &u32| {
+            !able.iter().any(|node| postgres::versions(node.id, view).contains(major))
+        };
+        let mut majors = self.request.stores.iter().filter_map(|store| store.postgres.major);
+        if let Some(major) = majors.find(is_missing) {
+            return Err(Failure::new(Code::NoCandidate, format!("no node has PostgreSQL {major}"))
+                .because("the backup needs that version")
+                .next(format!("as root on a node: {}-{major}", postgres::INSTALL)));
         }
         Ok(is_replacing)
     }
@@ -235,6 +246,10 @@ impl Planner<'_> {
         commands.push(self.change(store, DatabaseCommand::Create { verifier, kind }));
         let locale = store.postgres.locale.map(|locale| DatabaseCommand::SetLocale { locale });
         commands.extend(locale.map(|change| self.change(store, change)));
+        if let Some(major) = store.postgres.major {
+            let change = DatabaseCommand::Upgrade(UpgradeCommand::SetMajor { major });
+            commands.push(self.change(store, change));
+        }
         if !store.postgres.settings.is_empty() {
             commands.extend(self.settings(store));
         }
@@ -305,7 +320,10 @@ impl Planner<'_> {
     }
 }
 
-/// The engine and the locale of a store are fixed when it is created.
+/// The engine and the locale of a store are fixed when it is created, and PostgreSQL cannot load
+/// the dump of a newer version.
 fn can_hold(existing: &DatabaseRecord, store: &BackedUpStore) -> bool {
+    let versions = existing.postgres.major.zip(store.postgres.major);
     (existing.kind, existing.postgres.locale) == (store.kind, store.postgres.locale)
+        && versions.is_none_or(|(existing, saved)| existing >= saved)
 }

@@ -11,8 +11,8 @@ use crate::state::State;
 use crate::view::View;
 
 /// The kinds of operations that have a rollback, or need none.
-const CANCELABLE: [&str; 7] =
-    ["deploy", "rollback", "env", "run", "cron-run", "restore", "upgrade"];
+const CANCELABLE: [&str; 8] =
+    ["deploy", "rollback", "env", "run", "cron-run", "restore", "upgrade", "db-upgrade"];
 const MAX_PROGRAM_CHARS: usize = 80;
 
 /// A step that creates a run and waits for it. The run's own timeout bounds it.

@@ -40,11 +40,24 @@ pub struct RunStart {
 /// A cron job of an app's current release.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct CronRecord {
-    /// Every due time up to this one has been fired or skipped. It never decreases.
+    /// Every due time up to this one has been fired or skipped. It decreases only when a clock is
+    /// corrected.
     pub handled_ms: u64,
+    /// The value of `handled_ms` before the last correction of a clock.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rewound_from_ms: Option<u64>,
     /// Due times in a row that were skipped because the previous run was still active.
     pub skipped: u32,
     pub last: Option<FinishedRun>,
+}
+
+impl CronRecord {
+    /// The time after which the job is next due. If the corrected clock was the wrong one, and is
+    /// set forward again, the job does not repeat a run.
+    pub fn handled_until(&self, now_ms: u64) -> u64 {
+        let before = self.rewound_from_ms.filter(|ms| *ms <= now_ms);
+        before.map_or(self.handled_ms, |ms| ms.max(self.handled_ms))
+    }
 }
 
 impl State {

@@ -141,6 +141,15 @@ pub struct PostgresRecord {
     pub settings: BTreeMap<String, String>,
     /// Counts the changes of `settings`.
     pub revision: u64,
+    /// The major version, if an upgrade has selected it. Otherwise only the nodes know it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub major: Option<u32>,
+    /// Whether clients wait for an upgrade.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub paused: bool,
+    /// When a store that an upgrade has retained is deleted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub expires_ms: Option<u64>,
 }
 
 impl PostgresRecord {
@@ -274,7 +283,7 @@ impl State {
 
     /// The databases that people know, on whichever engine.
     pub fn sql_databases(&self) -> impl Iterator<Item = &DatabaseRecord> {
-        self.databases.values().filter(|store| store.kind.is_sql())
+        self.databases.values().filter(|store| store.kind.is_sql() && !store.is_inactive())
     }
 
     /// A database that people know; none of the stores of queues.

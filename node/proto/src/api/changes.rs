@@ -198,6 +198,11 @@ pub enum Change {
         #[serde(default)]
         reset: Vec<String>,
     },
+    /// Changes the major version of a database on PostgreSQL.
+    UpgradeDatabase {
+        database: String,
+        change: super::DatabaseUpgrade,
+    },
     /// Removes an app as `remove-app` does, and deletes its database and its jobs.
     RemoveAppAndData {
         app: String,

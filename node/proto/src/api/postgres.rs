@@ -7,6 +7,26 @@ use serde::{Deserialize, Serialize};
 
 use super::RestoreDone;
 
+/// A change of a database's major version. The version that is replaced is retained for `keep_ms`.
+/// The change is aborted if copying or comparing the data pauses clients for `max_pause_ms`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(tag = "action", rename_all = "kebab-case")]
+pub enum DatabaseUpgrade {
+    To {
+        major: u32,
+        keep_ms: u64,
+        max_pause_ms: u64,
+    },
+    /// Returns to the retained version, which has no write made since the upgrade.
+    Rollback {
+        accept_data_loss: bool,
+        keep_ms: u64,
+        max_pause_ms: u64,
+    },
+    /// Deletes the retained version now.
+    Finish,
+}
+
 /// The language codes of ISO 639-1. ICU accepts any name and silently uses its root collation
 /// for a misspelled one.
 const LANGUAGES: &str = "aa ab ae af ak am an ar as av ay az ba be bg bi bm bn bo br bs ca ce ch \
