@@ -97,16 +97,31 @@ impl Connector {
         port: u16,
     ) -> Result<TlsStream<TcpStream>, ConnectError> {
         let host = host.trim_matches(['[', ']']);
-        let name = ServerName::try_from(host.to_owned())
-            .map_err(|_| ConnectError::InvalidHost(host.to_owned()))?;
+        server_name(host)?;
         let stream = match self.proxy.as_ref().filter(|proxy| proxy.applies_to(host)) {
             Some(proxy) => proxy.tunnel(host, port).await?,
             None => TcpStream::connect((host, port)).await.map_err(ConnectError::Network)?,
         };
         stream.set_nodelay(true).map_err(ConnectError::Network)?;
-        self.tls.connect(name, stream).await.map_err(|error| match error.kind() {
+        self.handshake(host, stream).await
+    }
+
+    /// Starts TLS on a connection that is already open, as after SMTP's `STARTTLS`.
+    ///
+    /// # Errors
+    /// When the handshake fails.
+    pub async fn handshake(
+        &self,
+        host: &str,
+        stream: TcpStream,
+    ) -> Result<TlsStream<TcpStream>, ConnectError> {
+        self.tls.connect(server_name(host)?, stream).await.map_err(|error| match error.kind() {
             io::ErrorKind::InvalidData => ConnectError::Tls(error),
             _ => ConnectError::Network(error),
         })
     }
+}
+
+fn server_name(host: &str) -> Result<ServerName<'static>, ConnectError> {
+    ServerName::try_from(host.to_owned()).map_err(|_| ConnectError::InvalidHost(host.to_owned()))
 }
