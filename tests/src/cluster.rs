@@ -187,7 +187,11 @@ impl Cluster {
         self.spawn_with(node, arguments, &[]);
     }
 
-    fn spawn_with(&mut self, node: &str, arguments: &[&str], variables: &[(&str, &str)]) {
+    /// The same with environment variables for it.
+    ///
+    /// # Panics
+    /// When the program cannot be started.
+    pub fn spawn_with(&mut self, node: &str, arguments: &[&str], variables: &[(&str, &str)]) {
         assert!(!self.is_up(node), "{node} runs already");
         let data = self.data(node);
         let data = data.to_str().expect("a plain path");

@@ -31,6 +31,8 @@ const IDENTITY_DIR: &str = "identity";
 const JOIN_PATIENCE: Duration = Duration::from_secs(60);
 const JOIN_DEADLINE: Duration = Duration::from_secs(20);
 const JOIN_PAUSE: Duration = Duration::from_millis(300);
+/// How long a seed may take to replace its certificate after its clock was corrected.
+const CLOCK_GRACE: Duration = Duration::from_secs(2);
 
 /// How a node is to be started.
 #[derive(Clone, Debug)]
@@ -290,6 +292,7 @@ pub fn accept(welcome: &Welcome, keys: &KeyPair, data: &DataDir) -> Result<NodeI
 
 async fn ask_seed(seed: &str, token: &JoinToken, mut joiner: Joiner) -> Result<Welcome, Failure> {
     let give_up = Instant::now() + JOIN_PATIENCE;
+    let mut clock_deadline = None;
     let mut said = false;
     loop {
         joiner.now_ms = now_ms();
@@ -297,6 +300,13 @@ async fn ask_seed(seed: &str, token: &JoinToken, mut joiner: Joiner) -> Result<W
         let failure = match send(seed, token.ca_hash, &request).await {
             Ok(welcome) => return Ok(welcome),
             Err((failure, true)) if Instant::now() < give_up => failure,
+            Err((failure, _))
+                if failure.code == Code::ClockSkew
+                    && Instant::now()
+                        < *clock_deadline.get_or_insert(Instant::now() + CLOCK_GRACE) =>
+            {
+                failure
+            }
             Err((failure, _)) => return Err(failure),
         };
         if !said {
@@ -341,7 +351,9 @@ pub async fn send(
             JoinError::Clock(why) => (
                 Failure::new(Code::ClockSkew, "a certificate is not valid at this machine's time")
                     .because(why)
-                    .next("set the clock, for example with chrony, then join again"),
+                    .next(
+                        "set the clocks here and on the seed, such as with chrony, then join again",
+                    ),
                 false,
             ),
             JoinError::WrongCluster(why) => (

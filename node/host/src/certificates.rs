@@ -1,4 +1,4 @@
-//! Renews this node's certificate before it expires.
+//! Renews this node's certificate before it expires, and when a corrected clock makes it invalid.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -21,7 +21,8 @@ const TRY_AGAIN: Duration = Duration::from_secs(5);
 /// How often a node that hears of no other asks why.
 const ALONE: Duration = Duration::from_secs(3);
 /// Clocks that jump, and machines that sleep, are noticed this soon.
-const LONGEST_SLEEP: Duration = Duration::from_secs(60);
+const LONGEST_SLEEP: Duration = Duration::from_secs(1);
+const FIRST_RETRY: Duration = Duration::from_millis(200);
 
 /// Renews at two thirds of each certificate's life. Never ends.
 pub async fn run(node: Arc<Host>) -> TaskResult {
@@ -52,23 +53,29 @@ async fn notice_removal(node: &Arc<Host>) {
 }
 
 async fn keep_valid(node: &Arc<Host>) -> TaskResult {
+    let mut backoff = FIRST_RETRY;
     loop {
-        let due = due_ms(&node.identity(), rand::rng().random_range(0.0..1.0));
+        let identity = node.identity();
+        let due = due_ms(&identity, rand::rng().random_range(0.0..1.0));
         loop {
             let now = now_ms();
-            if now >= due {
+            if now >= due || now < identity.not_before_ms() {
                 break;
             }
             sleep(Duration::from_millis(due - now).min(LONGEST_SLEEP)).await;
         }
         match renew(node).await {
-            Ok(()) => tracing::info!("renewed this node's certificate"),
+            Ok(()) => {
+                tracing::info!("renewed this node's certificate");
+                backoff = FIRST_RETRY;
+                // A leader with a wrong clock signs one that is due at once.
+                sleep(FIRST_RETRY).await;
+            }
             Err(failure) => {
                 tracing::warn!(%failure, "this node's certificate was not renewed");
                 let left = node.identity().not_after_ms().saturating_sub(now_ms());
-                let pause =
-                    Duration::from_millis(left / 4).clamp(Duration::from_millis(200), TRY_AGAIN);
-                sleep(pause).await;
+                sleep(Duration::from_millis(left / 4).clamp(FIRST_RETRY, backoff)).await;
+                backoff = (backoff + FIRST_RETRY).min(TRY_AGAIN);
             }
         }
     }
@@ -91,10 +98,10 @@ async fn renew(node: &Arc<Host>) -> Result<(), Failure> {
     let identity = node.identity();
     let keys = identity.key_pair().map_err(|error| internal(&error))?;
     let csr = keys.to_csr().map_err(|error| internal(&error))?;
-    let expired = identity.not_after_ms() <= now_ms();
-    let welcome = if expired {
-        // After a cluster was off for longer than certificates live, nobody speaks to
-        // anybody. Voters have the authority's key, and begin.
+    let is_valid = (identity.not_before_ms()..identity.not_after_ms()).contains(&now_ms());
+    let welcome = if !is_valid {
+        // After a cluster was off for longer than certificates live, or its clocks were corrected,
+        // no node accepts another. Voters have the CA's key, and begin.
         match node.leader_requests.renew_own(node.id, &csr) {
             Ok(welcome) => welcome,
             Err(_) => renew_expired(node, csr, &identity).await?,

@@ -478,6 +478,7 @@ fn start_membership(
         service: service::MEMBERSHIP,
         random_seed: rand::rng().random(),
     };
+    crate::clock::mark_membership_start();
     Membership::new(config, mesh.clone(), datagrams, closed)
         .map_err(|error| start_failure("membership could not start", &error))
 }

@@ -8,7 +8,7 @@ use rung_membership::{MemberState, MembershipView};
 use rung_proto::NodeId;
 use rung_proto::api::NodeState;
 
-use crate::clock::now_ms;
+use crate::clock::{now_ms, step_ms};
 use crate::protocol::Leadership;
 use crate::soft_state::SoftState;
 
@@ -32,13 +32,13 @@ pub fn view(
     soft: &SoftState,
     leadership: &Leadership,
 ) -> View {
-    let now_ms = now_ms();
+    let (now_ms, step_ms) = (now_ms(), step_ms());
     let mut members: BTreeMap<NodeId, Liveness> = membership
         .members
         .values()
         .map(|member| {
-            let liveness = Liveness { state: node_state(member.state), since_ms: member.since_ms };
-            (member.node, liveness)
+            let since_ms = member.since_ms.saturating_add_signed(step_ms);
+            (member.node, Liveness { state: node_state(member.state), since_ms })
         })
         .collect();
     let listening_since = members.get(&membership.local).map_or(now_ms, |local| local.since_ms);

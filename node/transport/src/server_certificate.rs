@@ -93,6 +93,11 @@ impl ServerCertificate {
         &self.addresses
     }
 
+    /// From when it is valid, milliseconds since 1970.
+    pub fn not_before_ms(&self) -> u64 {
+        self.not_before_ms
+    }
+
     /// When it was signed, milliseconds since 1970.
     pub fn signed_ms(&self) -> u64 {
         self.not_before_ms + BACKDATED.as_millis() as u64

@@ -22,11 +22,11 @@ const DATABASE: &str = "orders";
 const MIX: Mix = Mix { writers: 1, pause: Duration::from_millis(50), ..Mix::WRITERS };
 const AROUND: u64 = 200;
 const FIRST: &str = "84f727e";
-const SECOND: &str = "a995d0c";
+pub const SECOND: &str = "a995d0c";
 
 /// The folder of a release in `RUNG_RELEASED`: its binaries, a large data set, and a script
 /// that checks the data.
-fn released(commit: &str) -> Option<PathBuf> {
+pub fn released(commit: &str) -> Option<PathBuf> {
     let folder = std::env::var_os("RUNG_RELEASED").map(|all| Path::new(&all).join(commit));
     let folder = folder.filter(|folder| folder.join("rungd.xz").exists());
     if folder.is_none() {
@@ -36,7 +36,7 @@ fn released(commit: &str) -> Option<PathBuf> {
 }
 
 /// The released binaries, unpacked.
-fn programs(released: &Path, to: &Path) {
+pub fn programs(released: &Path, to: &Path) {
     for name in ["rungd", "ctl"] {
         let program = File::create(to.join(name)).unwrap();
         let packed = released.join(format!("{name}.xz"));

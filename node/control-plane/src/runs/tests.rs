@@ -375,3 +375,29 @@ fn a_node_without_a_build_for_its_platform_gets_no_instance() {
     assert_eq!(world.finish(scale), OperationState::Done);
     assert!(world.machine.state.instances.values().all(|it| it.node != NodeId(3)));
 }
+
+#[test]
+fn cron_jobs_resume_after_a_clock_is_set_back_and_do_not_repeat_if_it_returns() {
+    const YEAR: u64 = 365 * 86_400 * SECOND;
+    let mut world = World::new();
+    let deploy = world.deploy("", None);
+    world.finish(deploy);
+    let runs_within = |world: &mut World, seconds: u64| {
+        let before = world.starts.len();
+        (0..seconds).for_each(|_| world.tick());
+        world.starts.len() - before
+    };
+    // To the middle of a minute, so that no run is about to start.
+    let to_the_middle = 90 - world.view.now_ms / SECOND % 60;
+    assert_eq!(runs_within(&mut world, to_the_middle), 1);
+    let ahead_ms = world.view.now_ms;
+    world.view.now_ms -= YEAR;
+    assert_eq!(runs_within(&mut world, 120), 2);
+    let events = world.machine.state.events.iter();
+    assert_eq!(events.filter(|event| event.kind == crate::clock::EVENT).count(), 1);
+    world.view.now_ms = ahead_ms;
+    assert_eq!(runs_within(&mut world, 20), 0);
+    assert_eq!(runs_within(&mut world, 60), 1);
+    world.view.now_ms = SECOND;
+    assert_eq!(world.proposals(), [], "a clock in 1970 is the wrong one");
+}

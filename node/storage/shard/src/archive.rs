@@ -117,9 +117,12 @@ impl Shard {
     }
 
     /// The newest time of an entry that was applied since the copy was opened, in
-    /// milliseconds since 1970; 0 when there was none.
+    /// milliseconds since 1970; 0 when there was none, or a wrong clock put it far in the future.
     pub fn newest_entry_ms(&self) -> u64 {
-        self.core().counts.newest_entry_ms.load(Ordering::Acquire)
+        const MAX_AHEAD: std::time::Duration = std::time::Duration::from_secs(3600);
+        let newest_ms = self.core().counts.newest_entry_ms.load(Ordering::Acquire);
+        let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+        if u128::from(newest_ms) > (now + MAX_AHEAD).as_millis() { 0 } else { newest_ms }
     }
 
     /// Has the log keep what comes after this index, up to a bound; with nothing it

@@ -195,8 +195,10 @@ impl Keeper {
     async fn renew(&mut self) {
         let own = &self.role.host.addresses;
         let needed = server_addresses(own.mesh.ip(), own.public);
-        let good =
-            self.issued.as_ref().is_some_and(|issued| issued.addresses().is_superset(&needed));
+        let good = self.issued.as_ref().is_some_and(|issued| {
+            // A clock that was ahead has signed one that is not valid yet.
+            issued.addresses().is_superset(&needed) && issued.not_before_ms() <= now_ms()
+        });
         if good && now_ms() < self.due_ms {
             return;
         }
