@@ -149,6 +149,17 @@ install_mediawiki() {
     rm -rf "$scratch"
 }
 
+# A second major version, for the tests of `ctl db upgrade`. In /usr/lib/postgresql, the nodes of
+# all other tests would prefer it.
+install_postgres_17() {
+    [ ! -x /opt/pg17/bin/postgres ] || return 0
+    if have micromamba && [ -w /opt ]; then
+        micromamba create --quiet --yes --prefix /opt/pg17 --channel conda-forge postgresql=17
+    else
+        printf 'test: PostgreSQL 17 is not installed in /opt/pg17; that needs micromamba and root\n' >&2
+    fi
+}
+
 install_compiler() {
     have cc || install_packages gcc
     have cargo || die "cargo is not installed; install Rust 1.91 or newer, for example with rustup"
@@ -162,4 +173,5 @@ else
     install_tools
     install_clients
     [ "${RUNG_TEST_LONG:-}" != 1 ] || install_mediawiki
+    [ "${RUNG_TEST_LONG:-}" != 1 ] || install_postgres_17
 fi

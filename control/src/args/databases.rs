@@ -199,6 +199,18 @@ pub enum DbCommand {
         #[command(flatten)]
         patience: Patience,
     },
+    /// Upgrade a database to a newer major version of PostgreSQL, or roll that back
+    #[command(
+        after_help = "Writes and reads pause while the data is copied. If a step fails, the old version\n\
+        continues to serve. Afterwards it is retained for a rollback, which returns to the\n\
+        data as of the upgrade, and is refused if anything was written since.\n\n\
+        Examples:\n  \
+        ctl db upgrade shop --to 17 --dry-run\n  \
+        ctl db upgrade shop --to 17\n  \
+        ctl db upgrade shop --rollback\n  \
+        ctl db upgrade shop --finish"
+    )]
+    Upgrade(super::DbUpgradeArguments),
     /// Delete a database after taking a final backup
     #[command(
         after_help = "The connected node must hold a replica. The backup is written on its machine,\n\

@@ -3,6 +3,7 @@
 mod remote;
 mod settings;
 mod shell;
+mod upgrade;
 
 use std::path::{Path, PathBuf};
 
@@ -142,6 +143,7 @@ pub async fn run(screen: &Screen, client: &Client, command: DbCommand) -> Result
         DbCommand::MoveEngine { database, to, patience } => {
             return move_engine::run(screen, client, &database, to, patience).await;
         }
+        DbCommand::Upgrade(arguments) => return upgrade::run(screen, client, arguments).await,
         DbCommand::Shell { database, replica, arguments } => {
             let urls = urls(client, database).await?;
             let url = if replica { &urls.replica_url } else { &urls.url };
@@ -271,6 +273,8 @@ pub fn not_there(database: &str, known: &[String]) -> Failure {
 async fn the_only_one(client: &Client) -> Result<String, Failure> {
     let status: Status = client.get("/api/v1/status").await?;
     let mut known = names(&status.db);
+    // The other version of an upgraded database has no clients.
+    known.retain(|name| !name.contains('/'));
     match known.len() {
         1 => Ok(known.remove(0)),
         0 => Err(Failure::new(Code::NotFound, "there is no database")

@@ -56,7 +56,7 @@ impl Catalog {
         secrets.env.retain(|app, _| apps.contains_key(app));
         // A later restore must not take such a store for the app's newest state.
         let stores = state.databases.values().filter(|store| !state.is_incomplete_restore(store));
-        let stores = stores.map(|store| {
+        let stores = stores.filter(|store| !store.is_inactive()).map(|store| {
             let entry = CatalogStore {
                 owner: store.owner().to_owned(),
                 kind: store.kind,

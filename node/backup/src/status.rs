@@ -32,7 +32,7 @@ pub(crate) fn status(state: &State, view: &View, now_ms: u64) -> BackupStatus {
     let configuration = progress("", 0);
     let mut apps: BTreeMap<&str, Vec<BackupProgress>> =
         state.apps.keys().map(|app| (app.as_str(), Vec::new())).collect();
-    for store in state.databases.values() {
+    for store in state.databases.values().filter(|store| !store.is_inactive()) {
         let shards = store.shards.keys().map(|shard| progress(&store.name, *shard));
         apps.entry(store.owner()).or_default().extend(shards);
     }
@@ -70,7 +70,7 @@ pub(crate) fn findings(state: &State, view: &View, now_ms: u64) -> Vec<Finding> 
 }
 
 fn unprotected(state: &State) -> Option<Finding> {
-    let stores = state.databases.values().filter(|store| store.archive.is_none());
+    let stores = state.databases.values().filter(|it| it.archive.is_none() && !it.is_inactive());
     let names: Vec<&str> = stores.map(|store| store.name.as_str()).collect();
     let message = format!("there is no off-site backup of {}", list(&names));
     let next = "`ctl backup setup TARGET --key-out FILE`; replicas do not survive a deletion";

@@ -72,7 +72,8 @@ impl Trial {
         if let Err(failure) = self.verify_configuration().await {
             trial.problems.push(format!("the configuration: {failure}"));
         }
-        for store in self.backups.host.control.state().databases.values() {
+        let state = self.backups.host.control.state();
+        for store in state.databases.values().filter(|store| !store.is_inactive()) {
             trial.stores += 1;
             if let Err(failure) = self.verify_store(store).await {
                 trial.problems.push(format!("{}: {failure}", store.name));

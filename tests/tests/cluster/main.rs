@@ -23,6 +23,7 @@ mod db_postgres;
 mod db_recover;
 mod db_scrub;
 mod db_tls;
+mod db_upgrade;
 mod disaster;
 mod exit_codes;
 mod files;

@@ -163,7 +163,8 @@ async fn begin_with(
             places.mark_unchanged();
             let (mut server, node) = match reads {
                 true => {
-                    progress_of(shared, &startup.database).begins().await;
+                    let group = place_of(shared, &startup.database)?.group;
+                    progress_of(shared, &startup.database).begins(group).await;
                     connect_to_copy(shared, &startup.database).await?
                 }
                 false => connect(shared, &startup.database).await?,

@@ -9,6 +9,8 @@ use crate::operation::{NewOperation, Progress};
 use crate::plan::{Planned, Prepared, Verifiers, plan};
 use crate::samples::{Applies, cluster, ids, kill, view};
 
+mod upgrade;
+
 const N2: NodeId = NodeId(2);
 
 fn planned(change: &Change, machine: &Machine, view: &View) -> Result<Planned, Failure> {

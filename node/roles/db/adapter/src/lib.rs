@@ -112,7 +112,12 @@ impl NodeRole for DbRole {
 
     fn everywhere(self: Arc<Self>) -> Vec<ChildSpec> {
         // They stop in reverse order, so clients are notified before their servers stop.
-        let actors = [self.postgres.actor(), port::spec(&self), shards::spec(&self)];
+        let actors = [
+            self.postgres.actor(),
+            self.postgres.upgrade_actor(),
+            port::spec(&self),
+            shards::spec(&self),
+        ];
         let metrics = app_metrics::spec(&self).never_give_up();
         actors.map(|actor| actor.role(Role::Db)).into_iter().chain([metrics]).collect()
     }

@@ -101,6 +101,11 @@ fn refuse_servers(role: &DbRole, request: &RoleRequest) -> Result<(), Failure> {
     let (_, path) = request.parts();
     let [name, what, ..] = path[..] else { return Ok(()) };
     let state = role.host.control.state();
+    if let Some(store) = state.database(name).filter(|it| it.is_inactive() && what != "backup") {
+        return Err(Failure::new(Code::Precondition, format!("{name} is not in use"))
+            .because(format!("it belongs to an upgrade of {}", store.owner()))
+            .next(format!("`ctl db backup {name}` exports its data")));
+    }
     let is_there =
         ["url", "metrics", "settings", "backup", "restore", "restore-archive"].contains(&what);
     let (Some(database), false) = (state.database(name), is_there) else { return Ok(()) };

@@ -3,6 +3,7 @@
 //!
 //! ```text
 //! DIR/system                    the number of the database, so that no other one writes here
+//! DIR/log-MS/system             the number of the server, if an upgrade has made it differ
 //! DIR/log-MS/wal/               segments, without a gap since MS
 //! DIR/log-MS/complete           a time and a WAL position: no commit before it is missing
 //! DIR/log-MS/base-MS/           base.tar.gz, whole at MS; `start` names its first segment
@@ -128,8 +129,16 @@ pub async fn archive(
     let keeper = Admin::connect(home).await?;
     keeper.keep_log().await?;
     let (system, timeline) = (keeper.system().await?, keeper.timeline().await?);
-    at(options, move |options| claim(&options.dir.join("system"), &system)).await?;
-    let mut log = at(options, move |options| open(options, account, false)).await?;
+    let lineage = keeper.lineage().await?;
+    let successor = (system != lineage).then_some(system);
+    at(options, move |options| claim(&options.dir.join("system"), &lineage)).await?;
+    let (own, next) = (successor.clone(), successor.clone());
+    let mut log = match at(options, move |options| newest_log(options, own.as_deref())).await? {
+        Some(log) => log,
+        // Its log would hide that of the version which has replaced it.
+        None if keeper.is_fenced().await? => return Err(Problem::new("it is being upgraded")),
+        None => at(options, move |options| begin_log(options, account, next.as_deref())).await?,
+    };
     loop {
         let (path, tail) = (log.path.clone(), Tail::default());
         let (wal, primary) = (path.join("wal"), home.clone());
@@ -152,7 +161,8 @@ pub async fn archive(
             return Err(Problem::because("the log cannot be archived", tail.text()));
         }
         said.send_modify(|said| (said.gaps, said.base_ms) = (said.gaps + 1, None));
-        log = at(options, move |options| open(options, account, true)).await?;
+        let next = successor.clone();
+        log = at(options, move |options| begin_log(options, account, next.as_deref())).await?;
     }
 }
 
@@ -191,20 +201,37 @@ fn claim(path: &Path, system: &str) -> io::Result<()> {
     }
 }
 
-/// The newest log, or a new one.
-fn open(options: &ArchiveOptions, account: Option<Account>, is_new: bool) -> io::Result<Dated> {
+/// The newest log, unless another major version of the database wrote it. `successor` is the
+/// system identifier of a server that an upgrade has created.
+fn newest_log(options: &ArchiveOptions, successor: Option<&str>) -> io::Result<Option<Dated>> {
+    let Some(log) = dated(&options.dir, "log-")?.pop() else { return Ok(None) };
+    let writer = match fs::read_to_string(log.path.join("system")) {
+        Err(error) if error.kind() == ErrorKind::NotFound => None,
+        read => Some(read?),
+    };
+    Ok((writer.as_deref() == successor).then_some(log))
+}
+
+fn begin_log(
+    options: &ArchiveOptions,
+    account: Option<Account>,
+    successor: Option<&str>,
+) -> io::Result<Dated> {
     let dir = &options.dir;
     if let (Some(_), Some(closed)) = (account, closed_above(&dir.join("log"))) {
         let what = format!("the user of PostgreSQL cannot pass through {}", closed.display());
         return Err(io::Error::new(ErrorKind::PermissionDenied, what));
     }
-    if let Some(log) = dated(dir, "log-")?.pop().filter(|_| !is_new) {
-        return Ok(log);
-    }
-    let ms = now_ms();
+    let ms = now_ms().max(dated(dir, "log-")?.pop().map_or(0, |last| last.ms.saturating_add(1)));
     let path = dir.join(format!("log-{ms}"));
     make_for(&path, account)?;
     make_for(&path.join("wal"), account)?;
+    if let Some(system) = successor {
+        let mut file = fs::File::create_new(path.join("system"))?;
+        file.write_all(system.as_bytes())?;
+        file.sync_all()?;
+        fs::File::open(&path)?.sync_all()?;
+    }
     Ok(Dated { ms, path })
 }
 
@@ -297,7 +324,7 @@ fn prune(options: &ArchiveOptions, log: &Path, now: u64) -> io::Result<()> {
 
 impl Admin {
     /// A number that no other database has.
-    async fn system(&self) -> Result<String, Problem> {
+    pub(crate) async fn system(&self) -> Result<String, Problem> {
         self.value("SELECT system_identifier FROM pg_control_system()").await
     }
 
@@ -376,6 +403,18 @@ mod tests {
         claim(&path, "7").unwrap();
         claim(&path, "7").unwrap();
         assert!(claim(&path, "8").unwrap_err().to_string().contains("another database"));
+    }
+
+    #[test]
+    fn an_upgrade_and_its_rollback_each_begin_a_log() {
+        let dir = tempfile::tempdir().unwrap();
+        let (dir, lease) = (dir.path().to_owned(), Arc::default());
+        let options = ArchiveOptions { dir, keep_ms: 1, base_ms: 1, lease };
+        for successor in [None, Some("17"), None] {
+            assert_eq!(newest_log(&options, successor).unwrap(), None);
+            let log = begin_log(&options, None, successor).unwrap();
+            assert_eq!(newest_log(&options, successor).unwrap(), Some(log));
+        }
     }
 
     #[test]

@@ -33,7 +33,7 @@ const EMPTY: &str = "DROP OWNED BY CURRENT_USER CASCADE;
 /// What an app may have set for its sessions does not hold for a restore.
 const UNHINDERED: &str = "-c statement_timeout=0 -c lock_timeout=0 -c synchronous_commit=on \
     -c default_transaction_read_only=off -c idle_in_transaction_session_timeout=0 \
-    -c client_min_messages=warning";
+    -c client_min_messages=warning -c default_transaction_isolation=read\\ committed";
 
 /// Where the primary of a copy's database is reached from here.
 fn primary(home: &Home, leads: bool) -> PathBuf {
@@ -98,7 +98,14 @@ pub(crate) async fn restore_with(
     let consume =
         move |line: &str| collector.lock().unwrap_or_else(PoisonError::into_inner).consume(line);
     let replaced = replace(home, &primary(home, true), database, script, consume).await;
-    let notes = std::mem::take(&mut skipped.lock().unwrap_or_else(PoisonError::into_inner).notes);
+    let seen = std::mem::take(&mut *skipped.lock().unwrap_or_else(PoisonError::into_inner));
+    let (notes, error) = (seen.notes, seen.error);
+    let replaced = replaced.map_err(|problem| match (error, problem.0.split_once("): ")) {
+        (Some(error), Some((failed, tail))) if !tail.contains(&error) => {
+            Problem::new(format!("{failed}): {error}; {tail}"))
+        }
+        _ => problem,
+    });
     match replaced {
         Ok(()) => Ok(notes),
         Err(problem) if notes.is_empty() => Err(problem),

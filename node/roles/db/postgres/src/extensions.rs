@@ -57,6 +57,14 @@ async fn configure(home: &Home, admin: &Admin) -> Result<(), Problem> {
     admin.ask("SELECT pg_reload_conf()").await.map(drop)
 }
 
+/// The module, if a version lacks it and an app could not create these extensions without it.
+pub(crate) fn missing_module(major: u32, extensions: &[String]) -> Option<String> {
+    let is_listed = |name: &str| SPATIAL.contains(&name) || OTHERS.contains(&name);
+    // PostgreSQL trusts `cube`.
+    let is_needed = extensions.iter().any(|name| name != "cube" && is_listed(name));
+    (is_needed && !has_module(major, MODULE)).then(|| MODULE.to_owned())
+}
+
 fn settings(home: &Path) -> String {
     let allowed = [&SPATIAL[..], &OTHERS].concat().join(",");
     let scripts = quoted(&home.join(SCRIPTS).to_string_lossy());

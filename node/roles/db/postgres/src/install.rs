@@ -10,6 +10,8 @@ use crate::Problem;
 pub const OLDEST: u32 = 15;
 /// Where Debian and Ubuntu have them, a directory a major version.
 const ROOT: &str = "/usr/lib/postgresql";
+/// Further directories of that layout, separated by colons. They take precedence.
+const ROOTS_VARIABLE: &str = "RUNG_POSTGRES_ROOTS";
 /// What a server needs of its version.
 const PROGRAMS: [&str; 2] = ["postgres", "initdb"];
 
@@ -28,7 +30,12 @@ impl Installation {
 
 /// The versions that can be used, the oldest first.
 pub fn installed() -> Vec<Installation> {
-    find(Path::new(ROOT))
+    let own = std::env::var_os(ROOTS_VARIABLE).unwrap_or_default();
+    let roots = std::env::split_paths(&own).filter(|root| root.is_absolute());
+    let mut found: Vec<_> = roots.chain([ROOT.into()]).flat_map(|root| find(&root)).collect();
+    found.sort_by_key(|version| version.major);
+    found.dedup_by_key(|version| version.major);
+    found
 }
 
 fn find(root: &Path) -> Vec<Installation> {
@@ -47,7 +54,21 @@ fn find(root: &Path) -> Vec<Installation> {
 
 /// Whether servers of a version can load a module.
 pub(crate) fn has_module(major: u32, name: &str) -> bool {
-    Path::new(ROOT).join(format!("{major}/lib/{name}.so")).is_file()
+    has_file(major, &["lib", "lib/postgresql"], &format!("{name}.so"))
+}
+
+/// Whether servers of a version can create an extension.
+pub(crate) fn has_extension(major: u32, name: &str) -> bool {
+    let debian = format!("../../../share/postgresql/{major}/extension");
+    let directories = [debian.as_str(), "share/extension", "share/postgresql/extension"];
+    has_file(major, &directories, &format!("{name}.control"))
+}
+
+/// `directories` are relative to the parent of the version's `bin`.
+fn has_file(major: u32, directories: &[&str], name: &str) -> bool {
+    let versions = installed();
+    let prefix = version_of(major, &versions).ok().and_then(|version| version.bin.parent());
+    prefix.is_some_and(|prefix| directories.iter().any(|it| prefix.join(it).join(name).is_file()))
 }
 
 /// The version that new databases are made with.

@@ -45,6 +45,7 @@ mod step;
 mod timelines;
 mod told;
 mod traces;
+pub mod upgrade;
 mod wire;
 
 pub use access::connect_as_app;

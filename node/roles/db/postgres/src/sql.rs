@@ -39,13 +39,24 @@ impl Admin {
         Self::at(&home.link()).await
     }
 
-    async fn at(socket: &Path) -> Result<Self, Problem> {
+    pub(crate) async fn at(socket: &Path) -> Result<Self, Problem> {
+        Self::open(socket, "postgres", "").await
+    }
+
+    /// A connection to an app's database, in which the app's objects shadow no name.
+    pub(crate) async fn in_database(socket: &Path, database: &str) -> Result<Self, Problem> {
+        Self::open(socket, database, " -c search_path=pg_catalog").await
+    }
+
+    async fn open(socket: &Path, database: &str, options: &str) -> Result<Self, Problem> {
         let mut config = tokio_postgres::Config::new();
-        config.host_path(socket).port(5432).user(SUPERUSER).dbname("postgres");
+        config.host_path(socket).port(5432).user(SUPERUSER).dbname(database);
         config.application_name(PROBE);
         // The node gets in also when a module has left the machine.
         // The timeouts of `ctl db set` are meant for the app.
-        config.options("-c session_preload_libraries= -c statement_timeout=0 -c lock_timeout=0");
+        config.options(format!(
+            "-c session_preload_libraries= -c statement_timeout=0 -c lock_timeout=0{options}"
+        ));
         let connected = timeout(PATIENCE, config.connect(NoTls)).await.map_err(|_| hangs())?;
         let (client, connection) = connected.map_err(|error| described(&error))?;
         let connection = rung_runtime::spawn(async move {

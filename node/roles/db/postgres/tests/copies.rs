@@ -5,6 +5,7 @@ mod lab;
 mod offsite;
 mod operations;
 mod repairs;
+mod upgrade;
 
 use std::sync::Arc;
 use std::time::Duration;

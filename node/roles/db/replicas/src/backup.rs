@@ -68,7 +68,7 @@ pub async fn back_up(
     let (host, database, position) =
         (replicas.host.clone(), database.to_owned(), position(&member));
     on_own_thread(async move {
-        let name = format!("{database}-{}.dump", position.replace('.', "-"));
+        let name = format!("{database}-{position}").replace(['.', '/'], "-") + ".dump";
         let path = match path {
             Some(path) => path,
             None => host.data.make_private_dir(BACKUPS)?.join(name),
@@ -100,6 +100,8 @@ async fn write(
     options.read(true).write(true).create(true).truncate(true).mode(0o600);
     let file = options.open(unfinished).map_err(not_written)?;
     let output = file.try_clone().map_err(not_written)?;
+    // The retained version of an upgrade has a prefix that its server does not know.
+    let database = database.split_once('/').map_or(database, |(_, database)| database);
     let dumped = rung_postgres::dump(&member.home, member.is_primary(), database, output).await;
     dumped.map_err(|error| failed(NOT_WRITTEN, error))?;
     file.sync_all().and_then(|()| std::fs::rename(unfinished, path)).map_err(not_written)

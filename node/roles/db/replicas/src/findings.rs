@@ -1,6 +1,8 @@
-//! What `ctl doctor` reports about PostgreSQL installations.
+//! What `ctl doctor` reports about PostgreSQL installations and upgrades.
 
 use rung_control_plane::databases::postgres as plan;
+use rung_control_plane::restore::utc;
+use rung_control_plane::state::DatabaseRecord;
 use rung_control_plane::{State, View};
 use rung_host::doctor::finding;
 use rung_proto::Role;
@@ -12,6 +14,7 @@ use crate::databases;
 pub fn findings(state: &State, view: &View) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (database, shard) in databases(state) {
+        findings.extend(upgrade(database));
         let (name, major) = (&database.name, plan::major(shard.group, view));
         let version = major.map_or_else(String::new, |major| format!(" {major}"));
         let package = major.map_or_else(String::new, |major| format!("-{major}"));
@@ -34,4 +37,16 @@ pub fn findings(state: &State, view: &View) -> Vec<Finding> {
         }
     }
     findings
+}
+
+fn upgrade(store: &DatabaseRecord) -> Option<Finding> {
+    let (name, database) = (&store.name, store.owner());
+    if store.postgres.paused {
+        let what = format!("writes and reads of {name} are paused for an upgrade");
+        let next = "`ctl op ls` shows it, and `ctl op cancel` aborts it";
+        return Some(finding(Severity::Warning, "databases", what, next));
+    }
+    let what = format!("{name} is retained until {}", utc(store.postgres.expires_ms?));
+    let next = format!("`ctl db upgrade {database} --finish` deletes it now");
+    Some(finding(Severity::Ok, "databases", what, &next))
 }

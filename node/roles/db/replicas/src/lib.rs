@@ -25,6 +25,7 @@ mod state_machine;
 pub mod statements;
 mod status;
 mod thread;
+mod upgrade;
 mod uploader;
 
 use std::collections::BTreeMap;
@@ -99,6 +100,11 @@ impl Replicas {
     /// The actor `postgres`, which supervises the replicas.
     pub fn actor(&self) -> ChildSpec {
         manager::spec(self)
+    }
+
+    /// The actor `postgres-upgrades`, which runs the jobs of major version upgrades.
+    pub fn upgrade_actor(&self) -> ChildSpec {
+        upgrade::spec(self)
     }
 
     /// The locations of all PostgreSQL databases.

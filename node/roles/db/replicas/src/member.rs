@@ -216,6 +216,9 @@ impl OpenReplica {
         self.settings.send_replace(settings::wanted(self.host.id, database, &now.view));
         let preferred = self.change_members(shard, now, cx).or(shard.preferred);
         self.preferred.send_replace(preferred);
+        if database.is_inactive() {
+            return;
+        }
         let setting =
             database.archive.as_ref().filter(|_| self.may_read_wal(self.archiver.is_some()));
         if self.archiver.as_ref().map(|(running, _)| running) != setting {

@@ -119,7 +119,7 @@ impl ReplicaActor {
             {
                 continue;
             }
-            let (home, database) = (self.replicas.home(group), self.name.clone());
+            let (home, database) = (self.replicas.home(group), self.name.replace('/', "-"));
             let set_aside = blocking(move || {
                 let was_sealed = home.acceptance()?.is_some_and(|it| it.generation > generation);
                 if home.is_whole() && !was_sealed {

@@ -145,7 +145,8 @@ impl ReplicaActor {
         let host = &self.replicas.host;
         match (action(host, shard, self.member(shard.group), now), &mut self.open) {
             (Action::Open { founds }, _) => {
-                let major = plan::best_major(host.id, &now.state, &now.view).map(|(_, it)| it);
+                let best = || plan::best_major(host.id, &now.state, &now.view).map(|(_, it)| it);
+                let major = database.postgres.major.or_else(best);
                 let new = NewDatabase { major, locale: database.postgres.locale };
                 self.open(database, shard.group, founds.then_some(Begin::Create(new)), cx).await
             }
@@ -193,8 +194,9 @@ impl ReplicaActor {
         let opening = open_group(Arc::clone(host), self.name.clone(), group, begin.is_some());
         let opened = self.work.run(opening).await??;
         let settings = settings::wanted(host.id, database, &host.view());
-        let open =
-            OpenReplica::start(&self.replicas, &self.name, opened, begin, settings, thread, cx);
+        // Inside the server, both versions of an upgraded database have the same name.
+        let name = database.owner();
+        let open = OpenReplica::start(&self.replicas, name, opened, begin, settings, thread, cx);
         self.replicas.publish(&self.name, |it| it.member.replace(open.member.clone()).is_none());
         self.open = Some(open);
         Ok(())

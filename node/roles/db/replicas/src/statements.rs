@@ -27,7 +27,7 @@ pub(crate) struct Request {
 pub(crate) async fn here(replicas: &Replicas, limit: usize) -> Vec<PostgresStatement> {
     let state = replicas.host.control.state();
     let servers: Vec<(String, Home)> = databases(&state)
-        .filter(|(_, shard)| replicas.member(shard.group).is_some())
+        .filter(|(it, shard)| !it.is_inactive() && replicas.member(shard.group).is_some())
         .map(|(database, shard)| (database.name.clone(), replicas.home(shard.group)))
         .collect();
     let mut queries = Vec::new();

@@ -26,7 +26,9 @@ pub fn publish(replicas: &Replicas, state: &State) {
     replicas.storage.report_external(statuses);
     let view = replicas.host.view();
     let places = databases(state).map(|(database, shard)| {
-        (database.name.clone(), place(replicas, &database.name, shard, state, &view))
+        let place = place(replicas, &database.name, shard, state, &view);
+        let is_closed = database.postgres.paused || database.is_inactive();
+        (database.name.clone(), if is_closed { without_clients(place) } else { place })
     });
     set_if_different(&replicas.places, Arc::new(places.collect()));
 }
@@ -129,6 +131,12 @@ fn place(
         },
         copy: follows.then(socket),
     }
+}
+
+/// Sessions leave between transactions and wait, as in a failover. Replication continues.
+fn without_clients(place: PostgresPlace) -> PostgresPlace {
+    let problem = Some("it is paused for an upgrade".to_owned());
+    PostgresPlace { node: None, serves: false, problem, reads_at: None, copy: None, ..place }
 }
 
 /// The replica that a node without one reads from: in its own data center if possible, and

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use rung_postgres::{Connection, Probe, Problem};
-use rung_proto::NodeId;
+use rung_proto::{GroupId, NodeId};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -26,6 +26,8 @@ const STATEFUL: Duration = Duration::from_secs(10);
 pub struct Progress {
     /// How often its clients have written.
     pub writes: Arc<AtomicU64>,
+    /// The Raft group that the known positions belong to.
+    group: AtomicU64,
     primary: Mutex<Known>,
     copy: Mutex<Known>,
     /// When the last search for stateful functions began, and whether it found one.
@@ -101,7 +103,11 @@ impl Progress {
     }
 
     /// A copy that has started again may have to replay once more what it had.
-    pub async fn begins(&self) {
+    pub async fn begins(&self, group: GroupId) {
+        // After an upgrade, the WAL positions of the other version mean nothing.
+        if self.group.swap(group.0, Ordering::AcqRel) != group.0 {
+            *self.primary.lock().await = Known::default();
+        }
         self.copy.lock().await.position = 0;
     }
 

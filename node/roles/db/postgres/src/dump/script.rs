@@ -82,6 +82,8 @@ fn classify(line: &str) -> Entry<'_> {
 pub struct Skipped {
     section: Option<Section>,
     pub notes: Vec<String>,
+    /// The error that stopped the script. Its context may push it out of the end of the log.
+    pub error: Option<String>,
 }
 
 impl Skipped {
@@ -92,6 +94,9 @@ impl Skipped {
             return true;
         }
         let Some(section) = self.section.filter(|section| !section.is_required()) else {
+            if let (None, Some((_, error))) = (&self.error, line.split_once(": ERROR:  ")) {
+                self.error = Some(format!("ERROR:  {error}"));
+            }
             return line.contains("there is already a transaction in progress");
         };
         match (section, line.split_once(": ERROR:  ")) {
@@ -228,7 +233,7 @@ mod tests {
 
         #[test]
         fn notes_are_bounded(errors in prop::collection::vec("\\PC{0,8}", 0..200)) {
-            let mut skipped = Skipped { section: Some(Section::Privileges), notes: Vec::new() };
+            let mut skipped = Skipped { section: Some(Section::Privileges), ..Skipped::default() };
             for error in errors {
                 classify(&error);
                 let line = format!("psql:<stdin>:1: ERROR:  {error}");

@@ -1,0 +1,26 @@
+//! `ctl db upgrade`.
+
+use std::time::Duration;
+
+use rung_proto::api::{Change, DatabaseUpgrade};
+
+use crate::args::DbUpgradeArguments;
+use crate::client::Client;
+use crate::mutation;
+use crate::output::{Exit, Screen, Trouble};
+
+pub async fn run(
+    screen: &Screen,
+    client: &Client,
+    arguments: DbUpgradeArguments,
+) -> Result<Exit, Trouble> {
+    let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
+    let (keep_ms, max_pause_ms) = (millis(arguments.keep), millis(arguments.max_pause));
+    let DbUpgradeArguments { database, to, rollback, accept_data_loss, options, .. } = arguments;
+    let change = match to {
+        Some(major) => DatabaseUpgrade::To { major, keep_ms, max_pause_ms },
+        None if rollback => DatabaseUpgrade::Rollback { accept_data_loss, keep_ms, max_pause_ms },
+        None => DatabaseUpgrade::Finish,
+    };
+    mutation::run(screen, client, Change::UpgradeDatabase { database, change }, &options).await
+}

@@ -1,0 +1,103 @@
+//! The actor that runs this node's jobs of major version upgrades, and reports their outcomes.
+//!
+//! It stores nothing. After a crash or a failover, a job starts again on its executor.
+
+mod job;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use rung_control_plane::databases::postgres::upgrade::{JobId, UpgradeJob};
+use rung_proto::Failure;
+use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
+use tokio::task::AbortHandle;
+use tracing::Instrument;
+
+use crate::Replicas;
+
+/// How often the executors are determined while an upgrade waits for a job.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+pub fn spec(replicas: &Replicas) -> ChildSpec {
+    let replicas = replicas.clone();
+    let create = move |cx: &Context<Message>| {
+        cx.watch(replicas.host.control.watch_state(), || Message::Reconcile);
+        cx.notify(Message::Reconcile);
+        let poll = cx.timer(|| Message::Reconcile);
+        Runner { replicas: replicas.clone(), jobs: BTreeMap::new(), poll }
+    };
+    ChildSpec::actor("postgres-upgrades", create).never_give_up()
+}
+
+enum Message {
+    Reconcile,
+    Ended(JobId, Result<(), Failure>),
+}
+
+struct Job {
+    task: AbortHandle,
+    outcome: Option<Result<(), Failure>>,
+}
+
+impl Drop for Job {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+struct Runner {
+    replicas: Replicas,
+    jobs: BTreeMap<JobId, Job>,
+    poll: Timer,
+}
+
+impl Actor for Runner {
+    type Message = Message;
+
+    async fn handle(&mut self, message: Message, cx: &Context<Message>) -> TaskResult {
+        match message {
+            Message::Reconcile => self.reconcile(cx),
+            Message::Ended(id, outcome) => {
+                self.jobs.entry(id).and_modify(|job| job.outcome = Some(outcome));
+            }
+        }
+        let report =
+            |(id, job): (&JobId, &Job)| id.report(job.outcome.clone().map(|it| it.map(|()| 0)));
+        let reports: Vec<_> = self.jobs.iter().map(report).collect();
+        let soft = &self.replicas.host.soft;
+        if soft.mine().database_upgrades != reports {
+            soft.update(|mine| mine.database_upgrades = reports);
+        }
+        Ok(())
+    }
+}
+
+impl Runner {
+    fn reconcile(&mut self, cx: &Context<Message>) {
+        let host = &self.replicas.host;
+        let state = host.control.state();
+        let wanted = state.operations.values().filter_map(|operation| operation.upgrade_job());
+        let wanted: BTreeMap<JobId, &UpgradeJob> = wanted.collect();
+        self.jobs.retain(|id, _| wanted.contains_key(id));
+        if wanted.is_empty() {
+            return;
+        }
+        self.poll.set(POLL_INTERVAL);
+        let view = host.view();
+        for (id, job) in wanted {
+            let has_succeeded =
+                self.jobs.get(&id).is_some_and(|it| matches!(it.outcome, Some(Ok(()))));
+            match job.executor(&state, &view) {
+                Some(node) if node == host.id && !self.jobs.contains_key(&id) => {
+                    let span = tracing::info_span!("db_upgrade", operation = %id.operation, ?job);
+                    let work = job::run(self.replicas.clone(), id, job.clone());
+                    let work = async move { Message::Ended(id, Box::pin(work).await) };
+                    let task = cx.pipe(work.instrument(span));
+                    self.jobs.insert(id, Job { task, outcome: None });
+                }
+                Some(node) if node != host.id && !has_succeeded => _ = self.jobs.remove(&id),
+                _ => {}
+            }
+        }
+    }
+}
