@@ -53,6 +53,7 @@ pub mod proxy_protocol;
 mod random;
 mod rate_limit;
 mod recording;
+mod releases;
 mod request_body;
 pub mod request_head;
 mod request_id;
@@ -76,7 +77,9 @@ pub use cache::{
 };
 pub use config::{AccessLog, HealthConfig, LbConfig, LbError, Limits, Timeouts};
 pub use custom_pages::{CustomPage, PageKind};
-pub use metrics::{AppMetrics, InstanceMetrics, LATENCY_BOUNDS_US, LbMetrics, RequestMetrics};
+pub use metrics::{
+    AppMetrics, InstanceMetrics, LATENCY_BOUNDS_US, LbMetrics, ReleaseMetrics, RequestMetrics,
+};
 pub use networks::Networks;
 pub use table::{AppRoute, HashKey, Place, Policy, RateLimit, RoutingTable, Target, TargetState};
 pub use tls::{Certificate, covers};

@@ -107,6 +107,16 @@ pub struct AppMetrics {
     pub requests: RequestMetrics,
 }
 
+/// The requests that the instances of one release served. The current release also has the
+/// requests that reached no instance.
+#[derive(Clone, PartialEq, Debug)]
+pub struct ReleaseMetrics {
+    pub app: String,
+    pub release: u32,
+    /// Without retries, shed requests and requests in flight.
+    pub requests: RequestMetrics,
+}
+
 /// One instance.
 #[derive(Clone, PartialEq, Debug)]
 pub struct InstanceMetrics {
@@ -143,6 +153,7 @@ pub struct LbMetrics {
     /// Requests that wait for a healthy instance now.
     pub waiting: usize,
     pub apps: Vec<AppMetrics>,
+    pub releases: Vec<ReleaseMetrics>,
     pub instances: Vec<InstanceMetrics>,
 }
 

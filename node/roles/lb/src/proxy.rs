@@ -130,6 +130,13 @@ pub(crate) fn finish(
     if let Some(app) = &record.app {
         let counters = &app.lasting.counters[worker.index];
         counters.request(record.status, took_us, record.received, record.sent);
+        let release = app.releases.of(record.instance.as_ref().map(|instance| instance.id));
+        release.counters[worker.index].request(
+            record.status,
+            took_us,
+            record.received,
+            record.sent,
+        );
     }
     if let Some(instance) = &record.instance {
         let counters = &instance.counters[worker.index];

@@ -14,6 +14,7 @@ use crate::instance::Instance;
 use crate::metrics::Counters;
 use crate::networks::Networks;
 use crate::rate_limit::RateLimiter;
+use crate::releases::Releases;
 use crate::request_head::split_port;
 use crate::table::{AppRoute, Policy};
 
@@ -46,6 +47,7 @@ pub(crate) struct App {
     pub maintenance: bool,
     pub error_pages: Vec<CustomPage>,
     pub h2c_instances: BTreeSet<InstanceId>,
+    pub releases: Releases,
     pub sticky: bool,
     pub idle_timeout: Option<Duration>,
     /// Bytes of a body that are kept for slow clients.
@@ -238,6 +240,7 @@ mod tests {
                     maintenance: false,
                     error_pages: Vec::new(),
                     h2c_instances: Default::default(),
+                    releases: Default::default(),
                     sticky: false,
                     idle_timeout: None,
                     buffer: 0,

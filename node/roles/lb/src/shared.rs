@@ -16,6 +16,7 @@ use crate::hash_ring::HashRing;
 use crate::instance::Instance;
 use crate::metrics::{AppMetrics, InstanceMetrics, LbMetrics, RequestMetrics, Totals};
 use crate::rate_limit::RateLimiter;
+use crate::releases::KnownReleases;
 use crate::route::{App, LastingApp, Snapshot};
 use crate::spool::Buffers;
 use crate::table::{Policy, RateLimit, RoutingTable, Target, TargetState};
@@ -53,6 +54,7 @@ struct Lasting {
     /// Replaced by one of the same id at another address, and still busy.
     former: Vec<Arc<Instance>>,
     apps: HashMap<String, Arc<LastingApp>>,
+    releases: KnownReleases,
     avoided: HashMap<NodeId, Arc<AtomicBool>>,
     limiters: Limiters,
 }
@@ -173,6 +175,7 @@ impl Shared {
             };
             let threads = self.threads;
             let rate_limiter = lasting.limiters.keep(&route.name, route.rate);
+            let releases = lasting.releases.for_route(route, threads);
             let of_app = lasting.apps.entry(route.name.clone());
             apps.push(Arc::new(App {
                 name: route.name.clone(),
@@ -184,6 +187,7 @@ impl Shared {
                 maintenance: route.maintenance,
                 error_pages: route.error_pages.clone(),
                 h2c_instances: route.h2c_instances.clone(),
+                releases,
                 sticky: route.sticky,
                 idle_timeout: route.idle_timeout,
                 buffer: route.buffer.unwrap_or(self.config.limits.buffer),
@@ -211,6 +215,7 @@ impl Shared {
             }
             !gone || instance.in_flight.load(Relaxed) > 0
         });
+        lasting.releases.expire(now_ms);
         lasting.limiters.0.retain(|name, _| table.apps.iter().any(|route| route.name == *name));
         lasting.apps.retain(|name, app| {
             table.apps.iter().any(|route| route.name == *name) || app.in_flight.load(Relaxed) > 0
@@ -256,7 +261,8 @@ impl Shared {
     pub fn metrics(&self) -> LbMetrics {
         let now_ms = self.ms(Instant::now());
         let totals = &self.totals;
-        let lasting = self.lasting();
+        let mut lasting = self.lasting();
+        lasting.releases.expire(now_ms);
         let mut apps: Vec<_> = lasting
             .apps
             .iter()
@@ -295,6 +301,7 @@ impl Shared {
             log_lines_dropped: self.log.as_ref().map_or(0, LogSender::dropped),
             waiting: self.waiting.load(Relaxed),
             apps,
+            releases: lasting.releases.metrics(),
             instances,
         }
     }

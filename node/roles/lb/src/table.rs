@@ -1,6 +1,6 @@
 //! What a balancer routes by: a whole that replaces a whole.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -44,6 +44,10 @@ pub struct AppRoute {
     pub error_pages: Vec<CustomPage>,
     /// The instances that speak cleartext HTTP/2. During a deploy, the others may not.
     pub h2c_instances: BTreeSet<InstanceId>,
+    /// The current release. Releases only label metrics.
+    pub release: u32,
+    /// The release of each instance. The default is the current one.
+    pub instance_releases: BTreeMap<InstanceId, u32>,
     /// Binds a client to an instance by a cookie.
     pub sticky: bool,
     /// How long a request, a response or a tunnel may be silent; the balancer's own
@@ -83,6 +87,8 @@ impl AppRoute {
             maintenance: false,
             error_pages: Vec::new(),
             h2c_instances: BTreeSet::new(),
+            release: 0,
+            instance_releases: BTreeMap::new(),
             sticky: false,
             idle_timeout: None,
             buffer: None,

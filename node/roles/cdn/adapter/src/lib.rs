@@ -131,6 +131,7 @@ impl NodeRole for CdnRole {
 
     fn metrics(&self, out: &mut String) {
         metrics::render(&self.cache.counts(), out);
+        self.port.metrics(out);
     }
 
     fn not_ready(&self) -> Option<String> {

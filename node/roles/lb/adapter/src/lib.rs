@@ -121,8 +121,10 @@ impl NodeRole for LbRole {
 
     fn metrics(&self, out: &mut String) {
         let metrics = self.port.server().map(|balancer| balancer.metrics());
-        if let Some(metrics) = metrics {
-            metrics::render(&metrics, &self.host.control.state(), out);
+        let (Some(metrics), state) = (metrics, self.host.control.state()) else { return };
+        match self.role {
+            Role::Cdn => metrics::releases_and_instances("rung_edge", &metrics, &state, out),
+            _ => metrics::render(&metrics, &state, out),
         }
     }
 

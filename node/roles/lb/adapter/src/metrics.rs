@@ -33,14 +33,7 @@ pub fn render(metrics: &LbMetrics, state: &State, out: &mut String) {
         };
         latency = latency.buckets(&[("app", &app.name)], buckets);
     }
-    let mut per_instance =
-        counter(out, "rung_lb_instance_requests_total", "Requests sent to an instance.");
-    for instance in &metrics.instances {
-        let id = instance.id.to_string();
-        let on = state.node_name(instance.node);
-        let labels = [("app", instance.app.as_str()), ("instance", &id), ("node", &on)];
-        per_instance = per_instance.count(&labels, instance.requests.requests());
-    }
+    releases_and_instances("rung_lb", metrics, state, out);
     let mut retries = counter(out, "rung_lb_retries_total", "Requests sent once more.");
     for app in &metrics.apps {
         retries = retries.count(&[("app", &app.name)], app.requests.retries);
@@ -48,5 +41,34 @@ pub fn render(metrics: &LbMetrics, state: &State, out: &mut String) {
     let mut shed = counter(out, "rung_lb_shed_total", "Requests refused under load.");
     for app in &metrics.apps {
         shed = shed.count(&[("app", &app.name)], app.requests.shed);
+    }
+}
+
+/// The metrics that both the load balancer and the edge export, each with its own prefix.
+pub fn releases_and_instances(prefix: &str, metrics: &LbMetrics, state: &State, out: &mut String) {
+    let releases = || metrics.releases.iter().map(|it| (it, it.release.to_string()));
+    let name = format!("{prefix}_release_requests_total");
+    let mut requests = counter(out, &name, "Requests of a release, by status.");
+    for (of, release) in releases() {
+        for (class, count) in STATUS_CLASSES.iter().zip(of.requests.by_status) {
+            let labels = [("app", of.app.as_str()), ("release", &release), ("status", class)];
+            requests = requests.count(&labels, count);
+        }
+    }
+    let bounds = LATENCY_BOUNDS_US.map(|micros| micros as f64 / 1e6);
+    let name = format!("{prefix}_release_request_seconds");
+    let mut latency = histogram(out, &name, "From request to last byte, for a release.");
+    for (of, release) in releases() {
+        let sum = of.requests.latency_sum_us as f64 / 1e6;
+        let buckets = Buckets { bounds: &bounds, counts: &of.requests.latency, sum };
+        latency = latency.buckets(&[("app", &of.app), ("release", &release)], buckets);
+    }
+    let name = format!("{prefix}_instance_requests_total");
+    let mut per_instance = counter(out, &name, "Requests sent to an instance.");
+    for instance in &metrics.instances {
+        let id = instance.id.to_string();
+        let on = state.node_name(instance.node);
+        let labels = [("app", instance.app.as_str()), ("instance", &id), ("node", &on)];
+        per_instance = per_instance.count(&labels, instance.requests.requests());
     }
 }

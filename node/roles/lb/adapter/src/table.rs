@@ -64,6 +64,9 @@ pub fn routing_table(
             trusted_proxies: trusted_proxies(app),
             maintenance: app.maintenance,
             h2c_instances: h2c_instances(app, soft),
+            // During the first deploy, no release is current yet.
+            release: app.current.or(app.releases.keys().next_back().copied()).unwrap_or(0),
+            instance_releases: instance_releases(app, soft),
             sticky: routing.sticky,
             rate: routing.rate.map(|rate| RateLimit {
                 per_second: f64::from(rate.requests) / f64::from(rate.per_s),
@@ -95,6 +98,15 @@ pub fn bucket_routes(me: NodeId, state: &State, s3: Option<SocketAddr>) -> Vec<A
 fn trusted_proxies(app: &AppRecord) -> Networks {
     let proxy = app.manifest().and_then(|manifest| manifest.web.proxy.as_ref());
     proxy.map(|proxy| Networks::new(&proxy.trusted_proxies)).unwrap_or_default()
+}
+
+fn instance_releases(
+    app: &AppRecord,
+    soft: &BTreeMap<NodeId, NodeSoftState>,
+) -> BTreeMap<InstanceId, u32> {
+    let all = soft.values().flat_map(|node| &node.instances);
+    let web = all.filter(|status| status.app == app.name && status.process.is_none());
+    web.map(|status| (status.id, status.release)).collect()
 }
 
 /// An instance speaks the protocol of its own release, which need not be the current one.

@@ -42,6 +42,7 @@ fn app(policy: Policy, dcs: &[&str]) -> App {
         maintenance: false,
         error_pages: Vec::new(),
         h2c_instances: Default::default(),
+        releases: Default::default(),
         sticky: false,
         idle_timeout: None,
         buffer: 0,

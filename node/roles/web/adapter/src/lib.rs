@@ -117,6 +117,7 @@ impl NodeRole for WebRole {
 
     fn metrics(&self, out: &mut String) {
         metrics::render(&self.web.metrics(), out);
+        metrics::instances(&self.host.soft.mine(), &self.host.control.state(), out);
     }
 
     fn drain(&self) -> BoxFuture<'_, ()> {
