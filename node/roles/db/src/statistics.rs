@@ -164,6 +164,14 @@ impl Statistics {
         count(&self.counters.served[served as usize]);
     }
 
+    /// Counts statements that a PostgreSQL server has executed for a client of this node.
+    pub(crate) fn relayed(&self, completed: u64, failed: u64) {
+        self.counters.statements.fetch_add(completed + failed, Ordering::Relaxed);
+        if failed > 0 {
+            self.counters.errors.fetch_add(failed, Ordering::Relaxed);
+        }
+    }
+
     /// A statement has ended.
     pub(crate) fn statement(&self, ended: &Ended<'_>) {
         let Ended { took, failed, .. } = *ended;

@@ -90,6 +90,8 @@ pub struct Memory {
     writes: bool,
     /// A transaction that has written has ended.
     pub has_written: bool,
+    /// Statements that have completed, and that have failed, since the relay last counted them.
+    pub ended: (u64, u64),
     /// Something of the server is on its way to the client.
     pub is_telling: bool,
     /// What it does for a request whose life is followed.
@@ -117,6 +119,7 @@ impl Default for Memory {
             is_over: false,
             writes: false,
             has_written: false,
+            ended: (0, 0),
             is_telling: false,
             told: None,
         }
@@ -329,13 +332,17 @@ impl Memory {
                 let (name, value) = split(body);
                 self.reported.insert(name.into(), split(value).0.into());
             }
-            b'C' => self.writes |= !only_reads(body),
+            b'C' => {
+                self.writes |= !only_reads(body);
+                self.ended.0 += 1;
+            }
             b'1' | b'3' => {
                 if let Some(request) = self.asked.front_mut().or(self.next.as_mut()) {
                     request.done += 1;
                 }
             }
             b'E' => {
+                self.ended.1 += 1;
                 let mut fields = body.split(|byte| *byte == 0);
                 self.is_over |= fields.any(|field| field == b"VFATAL" || field == b"VPANIC");
                 if let Some(request) = self.asked.front_mut().or(self.next.as_mut()) {

@@ -182,6 +182,7 @@ impl Relay {
                 if std::mem::take(&mut memory.has_written) {
                     self.writes.fetch_add(1, Ordering::AcqRel);
                 }
+                self.spared.count(std::mem::take(&mut memory.ended));
                 taken
             };
             let said = input.split_to(taken.length);

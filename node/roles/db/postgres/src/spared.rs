@@ -40,6 +40,9 @@ pub trait Shelf: Send + Sync {
 
     /// A statement that belongs to a trace was answered by the server.
     fn tell(&self, trace: TraceId, text: &str, since: Instant);
+
+    /// Counts statements that the server has completed, and that have failed.
+    fn count(&self, completed: u64, failed: u64);
 }
 
 /// An answer that is on its way to a client, and is to be kept.
@@ -68,6 +71,12 @@ impl Spared {
     pub fn tell(&self, trace: TraceId, text: &str, since: Instant) {
         if let Some(shelf) = &self.shelf {
             shelf.tell(trace, text, since);
+        }
+    }
+
+    pub fn count(&self, (completed, failed): (u64, u64)) {
+        if let Some(shelf) = self.shelf.as_ref().filter(|_| completed + failed > 0) {
+            shelf.count(completed, failed);
         }
     }
 

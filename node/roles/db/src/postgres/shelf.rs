@@ -51,6 +51,10 @@ impl Shelf for AppShelf {
         }
     }
 
+    fn count(&self, completed: u64, failed: u64) {
+        self.shared.statistics.relayed(completed, failed);
+    }
+
     fn time(&self, statement: &[u8]) -> Option<Duration> {
         rung_sql::kept_for(std::str::from_utf8(statement).ok()?)
     }
