@@ -14,6 +14,7 @@ import struct
 import subprocess
 import tarfile
 import tempfile
+import zlib
 from collections.abc import Iterator
 
 from edge_seeds import (
@@ -547,6 +548,9 @@ def main():
     seed("settings_file",
          'name = "n1"\ndc = "east"\nbind = "127.0.0.11"\npublic = "::1"\nport_offset = 100\n'
          'roles = "lb,dns"\ncluster = "rung"\n', "auto", "lb, dns,web", 'port_offset = -1', "other = 1")
+    frame = b"\1\0\1\0\x90\x4e\2n1\x0ahttp\0app\0a\6\x14\0\x0a"
+    seed("history_frame", frame, b"RH" + struct.pack("<II", len(frame), zlib.crc32(frame)) + frame,
+         'rung_lb_release_requests_total{app="a\\n",release="1",status="5xx"} 7\nrung_host_cpu_busy 0.5\n')
     seed("duration", "500ms", "90", "10min", "1h", "366d", "18446744073709551615s", "1.5s")
     seed("node_messages", *node_messages())
 
