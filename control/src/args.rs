@@ -13,6 +13,7 @@ mod db_upgrade;
 mod deploy;
 mod dns;
 mod files;
+mod history;
 mod init;
 mod nodes;
 mod queues;
@@ -42,6 +43,7 @@ pub use self::db_upgrade::DbUpgradeArguments;
 pub use self::deploy::DeployArguments;
 pub use self::dns::{DnsCommand, DnsImport};
 pub use self::files::{CopyArguments, FilesCommand};
+pub use self::history::{HistoryArguments, TimeBound};
 pub use self::init::InitArguments;
 pub use self::nodes::{NodeCommand, RoleCommand, TokenCommand};
 pub use self::queues::QueueCommand;
@@ -62,6 +64,7 @@ const TEMPLATE: &str = "\
 Inspection:
   status       Show nodes, apps, operations and warnings
   top          Show CPU, memory, disk usage and actors of every node
+  history      Show past request rates, errors, latency and other metrics
   events       Show events of nodes, instances, roles and operations
   logs         Show the logs of an app or role
   trace        Trace a request from DNS to the database
@@ -213,6 +216,8 @@ pub enum Command {
         #[arg(short, long)]
         watch: bool,
     },
+    /// Show past request rates, errors, latency and other metrics
+    History(HistoryArguments),
     /// Show events of nodes, instances, roles and operations
     #[command(after_help = "Examples:\n  ctl events\n  ctl events -w -o json\n  \
         ctl events --since 120")]

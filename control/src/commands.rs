@@ -16,6 +16,7 @@ mod dns;
 mod explain;
 mod files;
 mod geo;
+mod history;
 mod image;
 mod init;
 mod inspect;
@@ -76,6 +77,7 @@ pub async fn run_with(
         Command::Status { watch } => inspect::status(screen, &client()?, watch).await,
         Command::Top { watch } => inspect::top(screen, &client()?, watch).await,
         Command::Doctor => inspect::doctor(screen, &client()?).await,
+        Command::History(arguments) => history::run(screen, &client()?, &arguments).await,
         Command::Trace { what } => trace::run(screen, &client()?, &what).await,
         Command::Audit => inspect::audit(screen, &client()?).await,
         Command::Ui => inspect::ui(screen, &client()?).await,

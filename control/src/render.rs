@@ -7,6 +7,7 @@ pub mod certificates;
 pub mod databases;
 pub mod dns;
 pub mod files;
+pub mod history;
 pub mod metrics;
 pub mod operation;
 pub mod overview;

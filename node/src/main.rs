@@ -174,12 +174,12 @@ async fn serve(
         .map_err(|error| internal("signals cannot be received", &error))?;
     let mut interrupt = signal(SignalKind::interrupt())
         .map_err(|error| internal("signals cannot be received", &error))?;
-    let (node, storage, restore) = tokio::select! {
+    let (node, storage, actors) = tokio::select! {
         started = start(options, data, role_log, recovery) => started?,
         _ = terminate.recv() => return Ok(()),
         _ = interrupt.recv() => return Ok(()),
     };
-    let roles = node.run(storage.tasks().into_iter().chain(restore).collect());
+    let roles = node.run(storage.tasks().into_iter().chain(actors).collect());
     let host = &node.host;
     let config = AdminConfig {
         socket_dir: host.data.path().to_owned(),
@@ -220,13 +220,13 @@ async fn serve(
     Ok(())
 }
 
-/// Starts a node with its roles on its data directory. Also returns the task of `--restore`.
+/// Starts a node with its roles on its data directory. Also returns its remaining actors.
 async fn start(
     options: &Options,
     data: Arc<DataDir>,
     role_log: Arc<RoleLog>,
     recovery: Option<Recovery>,
-) -> Result<(Node, Storage, Option<ChildSpec>), Failure> {
+) -> Result<(Node, Storage, Vec<ChildSpec>), Failure> {
     let mut start = options.start(&data)?;
     let previous = data.node_file()?.filter(|known| known.joined).map(|known| known.settings);
     if let Some(recovery) = &recovery {
@@ -244,9 +244,13 @@ async fn start(
     host.consensus.adapt_elections(move || state.borrow().format >= ADAPTIVE_ELECTIONS_SINCE);
     let backups = Backups::new(&host)?;
     let storage = Storage::start(&host, &backups)?;
-    let roles = roles(&host, &storage, &backups).await?;
+    let history = rung_history::Recorder::new(&host)?;
+    let mut roles = roles(&host, &storage, &backups).await?;
+    roles.push(Arc::new(history.clone()));
     let restore = recovery.map(|recovery| recovery.spec(&backups));
-    Ok((Node::open(host, opening, roles).await?, storage, restore))
+    let node = Node::open(host, opening, roles).await?;
+    let history = history.spec(Arc::new(NodeBackend::new(node.clone())));
+    Ok((node, storage, restore.into_iter().chain([history]).collect()))
 }
 
 async fn stop(node: &Node, roles: RoleActors, storage: &Storage, admin: AdminServer) {

@@ -12,7 +12,7 @@ use rung_proto::{InstanceId, Role};
 
 use super::table::{Cell, Table, Tone};
 use super::text::{bytes, clean, percent, words};
-use super::{databases, operation, time};
+use super::{databases, history, operation, time};
 
 pub fn node_state(node: &Node) -> Cell {
     let (word, tone) = match node.state {
@@ -90,6 +90,10 @@ pub fn apps(apps: &[App]) -> Table {
     if have_workers {
         headings.insert(3, "WORKERS");
     }
+    let has_traffic = apps.iter().any(history::has_traffic);
+    if has_traffic {
+        headings.extend(history::TRAFFIC_HEADINGS);
+    }
     let has_maintenance = apps.iter().any(|app| app.maintenance);
     if has_maintenance {
         headings.push("MAINTENANCE");
@@ -106,6 +110,9 @@ pub fn apps(apps: &[App]) -> Table {
             row.push(healthy(sum(|workers| workers.healthy), sum(|workers| workers.want)));
         }
         row.push(app.domain.as_deref().unwrap_or("-").into());
+        if has_traffic {
+            row.extend(history::traffic_cells(app.traffic.as_ref()));
+        }
         if has_maintenance {
             row.push(if app.maintenance { Cell::toned("on", Tone::Warning) } else { "off".into() });
         }
@@ -235,13 +242,14 @@ pub fn status(status: &Status, columns: Option<usize>, color: bool, now_ms: u64)
         out.push('\n');
         out.push_str(&table.render(columns, color));
     }
-    if !status.warnings.is_empty() {
-        out.push('\n');
-    }
-    for warning in &status.warnings {
-        out.push_str(&format!("{} {}\n", Tone::Warning.paint("warning:", color), clean(warning)));
-    }
-    out
+    let all = [history::traffic_warnings(&status.apps), status.warnings.clone()].concat();
+    out + &warnings(&all, color)
+}
+
+fn warnings(warnings: &[String], color: bool) -> String {
+    let label = Tone::Warning.paint("warning:", color);
+    let lines = warnings.iter().map(|warning| format!("{label} {}\n", clean(warning)));
+    if warnings.is_empty() { String::new() } else { format!("\n{}", String::from_iter(lines)) }
 }
 
 /// The page of `ctl app show`.
@@ -261,7 +269,7 @@ pub fn app(app: &App, columns: Option<usize>, color: bool) -> String {
             }
         }
     }
-    out
+    out + &warnings(&history::traffic_warnings(std::slice::from_ref(app)), color)
 }
 
 fn node_usage(top: &Top) -> Table {

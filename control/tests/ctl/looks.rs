@@ -20,6 +20,30 @@ async fn the_json_of_a_status_is_the_api_s_own() {
 }
 
 #[tokio::test]
+async fn status_and_app_show_report_the_error_rate() {
+    let world = World::new().await;
+    world.fake.state().status.apps[0].traffic = Some(rung_proto::api::Traffic {
+        window_ms: 60_000,
+        requests: 600,
+        errors: 588,
+        p95_us: Some(4_250),
+        missing: vec!["n3".to_owned()],
+    });
+    let table = "\
+APP     RELEASE  WEB  DOMAIN       REQUESTS  ERRORS  P95
+photos  4        1/2  photos.test  10/s      98%     4.25 ms
+";
+    let warnings = "\
+warning: photos: 588 of 600 requests in the last minute got a 5xx; see `ctl history --app photos`
+warning: request rates lack samples of n3 from the last minute
+";
+    for command in [&["status"][..], &["app", "show", "photos"]] {
+        let out = world.ctl(command).await.out;
+        assert!(out.contains(table) && out.contains(warnings), "{out}");
+    }
+}
+
+#[tokio::test]
 async fn names_are_one_a_line() {
     let world = World::new().await;
     assert_eq!(world.ctl(&["node", "ls", "-o", "name"]).await.out, "n1\nn2\nn3\n");

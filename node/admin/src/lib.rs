@@ -26,6 +26,7 @@ mod client_format;
 mod dashboard;
 mod dumps;
 mod follow;
+mod history;
 pub mod host;
 mod local;
 pub mod peer;

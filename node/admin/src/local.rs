@@ -150,7 +150,7 @@ fn allowed(path: &[&str]) -> Option<&'static str> {
         | ["archives" | "recover" | "chaos"] => "POST",
         ["can-lose", _, ..] | ["traces", _] | ["runs", _, "attach"] => "GET",
         ["databases", _, "tails", _] | ["databases", _, "shards", "advice" | "hot"] => "GET",
-        ["idempotency-key" | "operators"] => "GET",
+        ["idempotency-key" | "operators" | "history"] => "GET",
         ["dumps", _] => "POST, PUT",
         ["changes", _] | ["changes", _, "retry"] => "POST",
         ["tokens", _] => "DELETE",

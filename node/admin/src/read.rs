@@ -46,6 +46,7 @@ pub async fn answer(
         ["operations"] => operations(shared, query).await,
         ["operations", id] => operation(shared, asker, id, query).await,
         ["events"] => events(shared, asker, query).await,
+        ["history"] => crate::history::handle(shared, query).await,
         _ => return None,
     })
 }

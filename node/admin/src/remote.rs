@@ -172,6 +172,9 @@ impl Remote {
                 let app = Query::parse(query, local::LOG_PARAMETERS)?.text("app");
                 Right::Inspect(app.as_deref()).check(operator)
             }
+            Need::History => {
+                Right::Inspect(crate::history::parse(query)?.app.as_deref()).check(operator)
+            }
             Need::Run if operator.grant.role == OperatorRole::Admin => Ok(()),
             Need::Run => {
                 Right::AnyApp.check(operator)?;

@@ -32,6 +32,7 @@ mod files_moves;
 mod formation;
 mod full_disk;
 mod geo_dns;
+mod history;
 mod https;
 mod images;
 mod inspection;

@@ -1,6 +1,6 @@
 //! The table of endpoints.
 
-use self::Need::{Admin, AnyApp, Inspect, Local, Logs, Operate, Run, Status};
+use self::Need::{Admin, AnyApp, History, Inspect, Local, Logs, Operate, Run, Status};
 
 /// The [`Right`](super::Right) that an endpoint needs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -13,6 +13,8 @@ pub enum Need {
     AnyApp,
     Admin,
     Local,
+    /// `Inspect`, for the app that the query selects.
+    History,
     /// `Inspect`, for the app in the query.
     Logs,
     /// `Operate`, for the app of the run in the path.
@@ -56,6 +58,7 @@ pub const ROUTES: &[Route] = &[
     get("idempotency-key", Status),
     get("logs", Logs),
     get("traces/*", Inspect),
+    get("history", History),
     get("apps/{}/env", Inspect),
     // The change in the body is checked as well.
     post("operations", AnyApp),

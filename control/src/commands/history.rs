@@ -1,0 +1,101 @@
+//! `ctl history`.
+
+use std::fmt::Write;
+
+use rung_proto::api::History;
+
+use crate::args::{HistoryArguments, TimeBound};
+use crate::client::Client;
+use crate::output::{Exit, Screen, Trouble, now_ms};
+use crate::render::history::{self, Layout};
+use crate::wire::encode;
+
+const CLUSTER_OVERVIEW: &str = "requests,error_ratio,latency_p95";
+const APP_OVERVIEW: &str = "requests,error_ratio,latency_p95,instance_memory,instance_cpu,\
+    replication_lag,queue_depth,workers,cache_hit_ratio,app_metric";
+const NODE_OVERVIEW: &str =
+    "node_cpu,node_memory,disk_used,network_in,network_out,requests,queries";
+
+pub async fn run(
+    screen: &Screen,
+    client: &Client,
+    arguments: &HistoryArguments,
+) -> Result<Exit, Trouble> {
+    let result: History = client.get(&path(arguments, now_ms())).await?;
+    let layout = if arguments.step.is_some() { Layout::Steps } else { Layout::Sparklines };
+    screen.show(
+        &result,
+        |result| {
+            let mut names = Vec::from_iter(result.series.iter().map(|it| it.metric.clone()));
+            names.dedup();
+            names
+        },
+        |result| history::page(result, layout, screen.columns(), screen.color),
+    );
+    Ok(Exit::Done)
+}
+
+fn path(arguments: &HistoryArguments, now_ms: u64) -> String {
+    let HistoryArguments { metrics, app, node, by, since, until, step } = arguments;
+    let (default_metrics, default_by) = match (app, node) {
+        (Some(_), _) => (APP_OVERVIEW, "release,process,queue"),
+        (None, Some(_)) => (NODE_OVERVIEW, "app"),
+        (None, None) => (CLUSTER_OVERVIEW, "app"),
+    };
+    let list = |given: &[String], default: &str| {
+        Some(if given.is_empty() { default.to_owned() } else { given.join(",") })
+    };
+    let absolute = |time: &TimeBound| match time {
+        TimeBound::Ago(duration) => now_ms.saturating_sub(duration.as_millis() as u64).to_string(),
+        TimeBound::At(ms) => ms.to_string(),
+    };
+    // A range that ends now follows the node's clock, and gets the resolution of its length.
+    let start = match (since, until) {
+        (Some(TimeBound::Ago(duration)), None) => ("last", Some(duration.as_millis().to_string())),
+        _ => ("since", since.as_ref().map(absolute)),
+    };
+    let parameters = [
+        ("metrics", list(metrics, default_metrics)),
+        ("by", list(by, default_by)),
+        ("app", app.clone()),
+        ("node", node.clone()),
+        start,
+        ("until", until.as_ref().map(absolute)),
+        ("step", step.map(|step| step.as_millis().to_string())),
+    ];
+    let (mut path, mut separator) = ("/api/v1/history".to_owned(), '?');
+    for (name, value) in parameters {
+        if let Some(value) = value {
+            let _ = write!(path, "{separator}{name}={}", encode(&value));
+            separator = '&';
+        }
+    }
+    path
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+    use crate::args::{Arguments, Command};
+
+    #[test]
+    fn arguments_become_a_query() {
+        let query = |line: &str| {
+            let Command::History(arguments) = Arguments::parse_from(line.split(' ')).command else {
+                panic!("{line} is another command");
+            };
+            path(&arguments, 9_000_000).replace("%2C", ",").replace("/api/v1/history?", "")
+        };
+        assert_eq!(query("ctl history"), "metrics=requests,error_ratio,latency_p95&by=app");
+        assert_eq!(
+            query("ctl history errors requests --app a&b --by node --since 1h --step 1m"),
+            "metrics=errors,requests&by=node&app=a%26b&last=3600000&step=60000"
+        );
+        assert_eq!(
+            query("ctl history queries --since 1970-01-01T01:00:00Z --until 10m"),
+            "metrics=queries&by=app&since=3600000&until=8400000"
+        );
+    }
+}

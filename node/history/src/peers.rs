@@ -1,0 +1,87 @@
+//! The calls by which nodes replicate history.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use rung_host::Host;
+use rung_host::protocol::service;
+use rung_proto::{Code, Failure, NodeId, encoding};
+use rung_series::{SegmentSummary, Want};
+use rung_transport::{CallRefusal, IncomingCall, Lane};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::Recorder;
+
+/// The first format in which nodes record history.
+const SINCE_FORMAT: u32 = 12;
+/// Shorter than the time between two samples.
+const PUSH_TIMEOUT: Duration = Duration::from_secs(4);
+const PULL_TIMEOUT: Duration = Duration::from_secs(15);
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum PeerRequest {
+    /// New frames. The response is the number that were accepted.
+    Push(Vec<Bytes>),
+    /// The response is a list of `SegmentSummary`.
+    Summary,
+    /// The response is a list of frames.
+    Pull(Want),
+}
+
+/// The other nodes that appear to be up and are new enough to record history.
+pub fn reachable(host: &Host) -> Vec<NodeId> {
+    let (members, others) =
+        (host.membership.view(), Arc::clone(&host.soft.watch_others().borrow()));
+    let records = |node: &NodeId| {
+        *node != host.id && others.get(node).is_some_and(|soft| soft.format >= SINCE_FORMAT)
+    };
+    members.active().map(|member| member.node).filter(records).collect()
+}
+
+pub async fn push(host: &Host, node: NodeId, frames: &[Bytes]) -> Result<usize, Failure> {
+    call(host, node, &PeerRequest::Push(frames.to_vec()), PUSH_TIMEOUT).await
+}
+
+pub async fn summary(host: &Host, node: NodeId) -> Result<Vec<SegmentSummary>, Failure> {
+    call(host, node, &PeerRequest::Summary, PULL_TIMEOUT).await
+}
+
+pub async fn pull(host: &Host, node: NodeId, want: Want) -> Result<Vec<Bytes>, Failure> {
+    call(host, node, &PeerRequest::Pull(want), PULL_TIMEOUT).await
+}
+
+async fn call<T: DeserializeOwned>(
+    host: &Host,
+    node: NodeId,
+    request: &PeerRequest,
+    timeout: Duration,
+) -> Result<T, Failure> {
+    let failed = |why: String| {
+        let name = host.control.state().node_name(node);
+        Failure::new(Code::Unreachable, format!("{name} did not exchange history")).because(why)
+    };
+    let body = Bytes::from(encoding::encode(request));
+    let response = host.mesh.call(node, Lane::Calls, service::HISTORY, body, timeout).await;
+    let response = response.map_err(|error| failed(error.to_string()))?;
+    encoding::decode(&response).map_err(|error| failed(error.to_string()))
+}
+
+pub async fn serve(recorder: Recorder, call: IncomingCall) -> Result<Bytes, CallRefusal> {
+    let request = encoding::decode(&call.body).map_err(|error| {
+        Failure::new(Code::Usage, "a request about history cannot be read").because(error)
+    })?;
+    let response = match request {
+        PeerRequest::Push(frames) => encoding::encode(&recorder.insert(frames).await?),
+        PeerRequest::Summary => {
+            recorder.with_store(|store| encoding::encode(&store.summary())).await?
+        }
+        PeerRequest::Pull(want) => {
+            let frames = recorder.with_store(move |store| store.supply(&want)).await?;
+            encoding::encode(&Vec::from_iter(frames.into_iter().map(Bytes::from)))
+        }
+    };
+    Ok(Bytes::from(response))
+}
