@@ -15,6 +15,7 @@ mod dns;
 mod files;
 mod history;
 mod init;
+mod logs;
 mod nodes;
 mod queues;
 mod recovery;
@@ -45,6 +46,7 @@ pub use self::dns::{DnsCommand, DnsImport};
 pub use self::files::{CopyArguments, FilesCommand};
 pub use self::history::{HistoryArguments, TimeBound};
 pub use self::init::InitArguments;
+pub use self::logs::LogsArguments;
 pub use self::nodes::{NodeCommand, RoleCommand, TokenCommand};
 pub use self::queues::QueueCommand;
 pub use self::recovery::{ConsentOptions, RecoverOptions, TailCommand};
@@ -230,27 +232,7 @@ pub enum Command {
         since: u64,
     },
     /// Show the logs of an app or role from all nodes
-    #[command(after_help = "Examples:\n  \
-        ctl logs photos\n  \
-        ctl logs -f lb\n  \
-        ctl logs -n 500 photos --node n2\n\n\
-        A role name selects the role. Use app:web for an app that is named like a role,\n\
-        and role:web to select the role explicitly.")]
-    Logs {
-        /// Stream new lines
-        #[arg(short, long)]
-        follow: bool,
-        /// Number of recent lines to show
-        #[arg(short = 'n', long, value_name = "N", default_value_t = 50)]
-        #[arg(value_parser = clap::value_parser!(u32).range(0..=10_000))]
-        lines: u32,
-        /// Show only lines from this node
-        #[arg(long, value_name = "NODE")]
-        node: Option<String>,
-        /// An app, or control, dns, lb, cdn, web, db, queue, worker, cache, files or redis
-        #[arg(value_name = "APP|ROLE")]
-        target: String,
-    },
+    Logs(LogsArguments),
     /// Trace a request from DNS to the database
     #[command(
         after_help = "A URL is requested as a browser would, over plain HTTP. To trace a request of\n\

@@ -21,6 +21,7 @@ mod image;
 mod init;
 mod inspect;
 mod login;
+mod logs;
 mod move_engine;
 mod nodes;
 mod operators;
@@ -82,10 +83,7 @@ pub async fn run_with(
         Command::Audit => inspect::audit(screen, &client()?).await,
         Command::Ui => inspect::ui(screen, &client()?).await,
         Command::Events { watch, since } => streams::events(screen, &client()?, watch, since).await,
-        Command::Logs { follow, lines, node, target } => {
-            let wanted = streams::Logs { target, node, lines, follow };
-            streams::logs(screen, &client()?, wanted).await
-        }
+        Command::Logs(arguments) => logs::run(screen, &client()?, &arguments).await,
         Command::Init(arguments) => init::run(screen, &arguments),
         Command::Deploy(arguments) => deploy::run(screen, &client()?, arguments).await,
         Command::Rollback { app, to, options } => {

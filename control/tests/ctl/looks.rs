@@ -1,7 +1,7 @@
 //! Commands that look, as tables, JSON and names.
 
-use rung_proto::api::{Event, LogLine, Severity, Status, Token};
-use rung_proto::{Code, Failure, Role};
+use rung_proto::api::{Event, Severity, Status, Token};
+use rung_proto::{Code, Failure};
 use tokio::io::{AsyncBufReadExt, BufReader};
 
 use crate::fake::{event, finding, status};
@@ -123,22 +123,6 @@ async fn a_reader_that_has_enough_ends_a_stream_quietly() {
     let ran = finish(child).await;
     assert_eq!((ran.code, ran.err.as_str()), (0, ""));
     until("the stream ended", || world.fake.watchers() == 0).await;
-}
-
-#[tokio::test]
-async fn logs_are_asked_for_by_app_or_role_and_keep_their_bytes_in_a_pipe() {
-    let world = World::new().await;
-    let ran = world.ctl(&["logs", "photos", "-n", "5", "--node", "n1"]).await;
-    assert_eq!(ran.code, 0, "{ran:?}");
-    assert!(ran.out.starts_with("09-21 14:13:20  n1/photos#11  line 1 \u{1b}[31mred"));
-    let ran = world.ctl(&["logs", "lb", "-o", "json"]).await;
-    let first: LogLine = serde_json::from_str(ran.out.lines().next().unwrap()).unwrap();
-    assert_eq!(first.source, "lb");
-    let state = world.fake.state();
-    assert_eq!(state.log_queries[0].app.as_deref(), Some("photos"));
-    assert_eq!(state.log_queries[0].lines, 5);
-    assert_eq!(state.log_queries[0].node.as_deref(), Some("n1"));
-    assert_eq!(state.log_queries[1].role, Some(Role::Lb));
 }
 
 #[tokio::test]

@@ -5,6 +5,7 @@ mod console;
 mod deploy;
 #[path = "../../../node/admin/tests/admin/fake.rs"]
 mod fake;
+mod logs;
 mod looks;
 mod lost;
 mod node_end;

@@ -7,8 +7,8 @@ use std::pin::Pin;
 use bytes::Bytes;
 use rung_proto::api::{
     AuditEntry, BundleStored, CanLose, ChangeAnswer, ChangeRequest, ChaosDone, ClusterRecovered,
-    EnvName, Event, FaultRequest, Finding, LogLine, Operation, Operators, RecoverRequest, Status,
-    Token, TokenCreated, TokenRequest, Top, TraceStep,
+    EnvName, Event, FaultRequest, Finding, LogLine, LogRecord, LogSearch, Operation, Operators,
+    RecoverRequest, Status, Token, TokenCreated, TokenRequest, Top, TraceStep,
 };
 use rung_proto::api::{History, HistoryQuery};
 use rung_proto::trace::TraceId;
@@ -121,6 +121,10 @@ pub trait Backend: Send + Sync + 'static {
     /// Log lines. The stream ends when the sender is dropped, and the sender
     /// must stop when the receiver is.
     fn logs(&self, query: LogQuery) -> Answer<'_, mpsc::Receiver<LogLine>>;
+
+    /// The log lines that match a search, and the gaps in them. The stream ends like that of
+    /// [`Backend::logs`].
+    fn search_logs(&self, search: LogSearch) -> Answer<'_, mpsc::Receiver<LogRecord>>;
 
     /// Connects to a run on its node. The stream carries the frames of [`rung_proto::run`].
     ///

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rung_proto::api::{LogLine, Operation};
+use rung_proto::api::Operation;
 use rung_proto::{Code, Failure, OperationId};
 use serde::Serialize;
 use tokio::io::AsyncReadExt;
@@ -165,7 +165,7 @@ pub async fn events(
 }
 
 /// Passes log lines on until they end or the reader is gone.
-pub async fn logs(mut lines: mpsc::Receiver<LogLine>, mut writer: Writer) {
+pub async fn logs<T: Serialize>(mut lines: mpsc::Receiver<T>, mut writer: Writer) {
     loop {
         let line = tokio::select! {
             line = lines.recv() => match line {

@@ -29,6 +29,7 @@ mod follow;
 mod history;
 pub mod host;
 mod local;
+mod log_search;
 pub mod peer;
 pub mod prometheus;
 mod public;

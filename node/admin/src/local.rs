@@ -25,7 +25,7 @@ use crate::{attach, dumps, follow, public, read, session};
 /// Lines of the past that `logs` gives when not told, and at most.
 const LOG_LINES: usize = 100;
 const MAX_LOG_LINES: usize = 10_000;
-pub const LOG_PARAMETERS: &[&str] = &["app", "role", "node", "lines", "follow"];
+pub use crate::log_search::PARAMETERS as LOG_PARAMETERS;
 
 /// Responds to one request.
 pub async fn handle(
@@ -66,6 +66,9 @@ async fn route(
     query: &str,
     request: Request<Incoming>,
 ) -> Result<Reply, Failure> {
+    if let (&Method::GET, ["logs", "search"]) = (request.method(), path) {
+        return crate::log_search::handle(shared, caller, query).await;
+    }
     // `logs` alone has a query here.
     if path != ["logs"] {
         Query::parse(query, &[])?;
@@ -151,6 +154,7 @@ fn allowed(path: &[&str]) -> Option<&'static str> {
         ["can-lose", _, ..] | ["traces", _] | ["runs", _, "attach"] => "GET",
         ["databases", _, "tails", _] | ["databases", _, "shards", "advice" | "hot"] => "GET",
         ["idempotency-key" | "operators" | "history"] => "GET",
+        ["logs", "search"] => "GET",
         ["dumps", _] => "POST, PUT",
         ["changes", _] | ["changes", _, "retry"] => "POST",
         ["tokens", _] => "DELETE",
@@ -332,7 +336,7 @@ async fn receive_bundle(shared: &Shared, body: &mut Incoming) -> Result<Upload, 
 }
 
 async fn logs(shared: &Arc<Shared>, caller: &Caller, query: &str) -> Result<Reply, Failure> {
-    let query = Query::parse(query, LOG_PARAMETERS)?;
+    let query = Query::parse(query, &["app", "role", "node", "lines", "follow"])?;
     let wanted = LogQuery {
         app: query.text("app"),
         // The backend falls back to the role if the app does not exist.

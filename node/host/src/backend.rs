@@ -8,8 +8,8 @@ use rung_control_plane::idempotency::IdempotencyKey;
 use rung_control_plane::losses::{Loss, costs, think_through};
 use rung_proto::api::{
     AuditEntry, BundleStored, CanLose, ChangeAnswer, ChangeRequest, ChaosDone, ClusterRecovered,
-    EnvName, Event, FaultRequest, Finding, LogLine, NodeTop, Operation, Operators, RecoverRequest,
-    Status, Token, TokenCreated, TokenRequest, Top, TraceStep,
+    EnvName, Event, FaultRequest, Finding, LogLine, LogRecord, LogSearch, NodeTop, Operation,
+    Operators, RecoverRequest, Status, Token, TokenCreated, TokenRequest, Top, TraceStep,
 };
 use rung_proto::api::{History, HistoryQuery};
 use rung_proto::trace::TraceId;
@@ -41,6 +41,26 @@ impl NodeBackend {
 
     async fn ask(&self, request: LeaderRequest) -> Result<LeaderAnswer, Failure> {
         self.node.host.ask_leader(&request).await
+    }
+
+    /// Checks the names in a request for logs, and leaves either the app or the role.
+    fn resolve_log_source(
+        &self,
+        node: Option<&str>,
+        app: &mut Option<String>,
+        role: &mut Option<Role>,
+    ) -> Result<(), Failure> {
+        let state = self.node.host.control.state();
+        if let Some(name) = node.filter(|name| state.node_named(name).is_none()) {
+            return Err(Failure::new(Code::NotFound, format!("there is no node {name}")));
+        }
+        let Some(name) = app.as_deref() else { return Ok(()) };
+        match (state.apps.contains_key(name) || self.node.app_log(name, 0).is_some(), *role) {
+            (true, _) => *role = None,
+            (false, Some(_)) => *app = None,
+            (false, None) => return Err(no_app(name)),
+        }
+        Ok(())
     }
 
     async fn submit(&self, change: LeaderRequest) -> Result<ChangeOutcome, Failure> {
@@ -125,21 +145,15 @@ impl Backend for NodeBackend {
 
     fn logs(&self, mut query: LogQuery) -> Answer<'_, mpsc::Receiver<LogLine>> {
         Box::pin(async move {
-            let state = self.node.host.control.state();
-            if let Some(name) = &query.node
-                && state.node_named(name).is_none()
-            {
-                return Err(Failure::new(Code::NotFound, format!("there is no node {name}")));
-            }
-            if let Some(app) = &query.app {
-                let is_app = state.apps.contains_key(app) || self.node.app_log(app, 0).is_some();
-                match (is_app, query.role) {
-                    (true, _) => query.role = None,
-                    (false, Some(_)) => query.app = None,
-                    (false, None) => return Err(no_app(app)),
-                }
-            }
+            self.resolve_log_source(query.node.as_deref(), &mut query.app, &mut query.role)?;
             Ok(logs::collect(self.node.clone(), query))
+        })
+    }
+
+    fn search_logs(&self, mut search: LogSearch) -> Answer<'_, mpsc::Receiver<LogRecord>> {
+        Box::pin(async move {
+            self.resolve_log_source(search.node.as_deref(), &mut search.app, &mut search.role)?;
+            crate::log_search::start(&self.node, search).await
         })
     }
 

@@ -28,6 +28,7 @@ mod kept_logs;
 mod leader;
 mod leader_requests;
 pub mod listening;
+mod log_search;
 mod logs;
 mod metrics;
 mod node;

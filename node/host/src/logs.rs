@@ -260,7 +260,7 @@ pub async fn serve(node: &Node, header: &[u8], mut stream: MeshStream) {
     }
 }
 
-async fn local(node: Node, request: LogRequest, out: mpsc::Sender<Piece>) {
+pub(crate) async fn local(node: Node, request: LogRequest, out: mpsc::Sender<Piece>) {
     if let Some(gone) = request.of {
         return kept_lines(&node.host, gone, &request, &out).await;
     }

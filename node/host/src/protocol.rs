@@ -69,6 +69,8 @@ pub const STREAM_BUNDLE: StreamKind = StreamKind(3);
 pub const STREAM_FOLLOW: StreamKind = StreamKind(4);
 /// Log lines.
 pub const STREAM_LOGS: StreamKind = StreamKind(5);
+/// A search in the logs of a node, since format 12.
+pub const STREAM_LOG_SEARCH: StreamKind = StreamKind(15);
 /// Statements for a copy of a database.
 pub const STREAM_SQL: StreamKind = StreamKind(6);
 /// Between the session of a queue's client and the broker.

@@ -8,7 +8,8 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use rung_admin::{Answer, Duplex, RoleRequest};
 use rung_control_plane::{State, View};
-use rung_proto::api::{Finding, History, HistoryQuery, Status};
+pub use rung_logs::{Format as LogFormat, LogFiles, OutputLine};
+use rung_proto::api::{Finding, History, HistoryQuery, LogSearch, Status};
 use rung_proto::{Code, Failure, Incarnation, InstanceId, NodeId, Role};
 use rung_runtime::ChildSpec;
 use serde::Serialize;
@@ -60,6 +61,11 @@ pub trait NodeRole: Send + Sync + 'static {
     /// the new ones.
     fn app_log(&self, _app: &str, _lines: usize) -> Option<AppLog> {
         None
+    }
+
+    /// The role's log files on this node that a search must read. They need not exist.
+    fn log_files(&self, _search: &LogSearch) -> Vec<LogFiles> {
+        Vec::new()
     }
 
     /// Connects to a run on any node, if this is the role that executes runs.

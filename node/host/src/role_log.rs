@@ -32,6 +32,7 @@ pub struct RoleLine {
 /// The last lines of every role.
 pub struct RoleLog {
     targets: Vec<LogTargets>,
+    started_ms: u64,
     kept: Mutex<VecDeque<Arc<RoleLine>>>,
     new: broadcast::Sender<Arc<RoleLine>>,
     /// What roles did for requests that are traced.
@@ -42,7 +43,8 @@ impl RoleLog {
     /// An empty log. `targets` says whose lines are whose, but for the role control.
     pub fn new(targets: &[LogTargets]) -> Arc<Self> {
         let (targets, new) = (targets.to_vec(), broadcast::Sender::new(FOLLOWED));
-        Arc::new(Self { targets, kept: Mutex::default(), new, traces: Arc::default() })
+        let started_ms = now_ms();
+        Arc::new(Self { targets, started_ms, kept: Mutex::default(), new, traces: Arc::default() })
     }
 
     fn push(&self, line: RoleLine) {
@@ -64,6 +66,13 @@ impl RoleLog {
             kept.iter().rev().filter(|line| line.role == role).take(count).cloned().collect();
         lines.reverse();
         lines
+    }
+
+    /// The time from which no line has been dropped.
+    pub(crate) fn retained_since_ms(&self) -> u64 {
+        let kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
+        let oldest = kept.front().filter(|_| kept.len() >= KEPT * Role::ALL.len());
+        oldest.map_or(self.started_ms, |line| line.at_ms)
     }
 
     pub fn follow(&self) -> broadcast::Receiver<Arc<RoleLine>> {

@@ -20,9 +20,9 @@ use crate::leader_requests::check_clock;
 use crate::node::Node;
 use crate::protocol::{
     ControlGroupRequest, FetchBundle, JoinRequest, LeaderAnswer, LeaderRequest, STREAM_BUNDLE,
-    STREAM_FOLLOW, STREAM_LOGS, STREAM_SNAPSHOT, service,
+    STREAM_FOLLOW, STREAM_LOG_SEARCH, STREAM_LOGS, STREAM_SNAPSHOT, service,
 };
-use crate::{follow, logs, traces};
+use crate::{follow, log_search, logs, traces};
 
 /// Bundles that peers make this node fetch at once.
 const FETCHES: usize = 4;
@@ -133,6 +133,10 @@ fn register_streams(running: &Node) -> Result<(), Failure> {
     let (control, tasks) = (node.control.clone(), node.tasks.clone());
     node.serve_streams(STREAM_FOLLOW, move |_, _, stream| {
         tasks.spawn(follow::serve(control.clone(), stream));
+    })?;
+    let (here, tasks) = (running.clone(), node.tasks.clone());
+    node.serve_streams(STREAM_LOG_SEARCH, move |_, header, stream| {
+        tasks.spawn(log_search::serve(here.clone(), header, stream));
     })?;
     let (here, tasks) = (running.clone(), node.tasks.clone());
     node.serve_streams(STREAM_LOGS, move |_, header, stream| {

@@ -1,1 +1,21 @@
-//! Searches the log files of apps and load balancers.
+//! Searches the log files of apps and load balancers on one node.
+//!
+//! There is no index. A search reads the files backwards until it has enough lines or has passed
+//! the start of its time range, and a [`Follower`] polls them. Writers therefore pay nothing for
+//! searches. All functions that read files block.
+
+mod access;
+mod files;
+mod filter;
+mod follow;
+mod newest;
+mod search;
+#[cfg(test)]
+mod tests;
+
+pub use access::mask_query;
+pub use files::{Format, LogFiles, OutputLine};
+pub use filter::{Filter, FilterError};
+pub use follow::{Followed, Follower};
+pub use newest::Newest;
+pub use search::{Coverage, search};

@@ -57,6 +57,7 @@ pub const ROUTES: &[Route] = &[
     get("operations/*", Status),
     get("idempotency-key", Status),
     get("logs", Logs),
+    get("logs/search", Logs),
     get("traces/*", Inspect),
     get("history", History),
     get("apps/{}/env", Inspect),

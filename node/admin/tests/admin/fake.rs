@@ -2,6 +2,8 @@
 
 #[path = "fake_databases.rs"]
 mod databases;
+#[path = "fake_logs.rs"]
+mod logs;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
@@ -15,9 +17,9 @@ use rung_admin::{
 use rung_proto::api::{
     App, AuditEntry, BundleStored, CanLose, Change, ChangeAnswer, ChangeRequest, ChaosDone,
     Cluster, ClusterRecovered, Consent, ControlRole, CronJob, DatabaseReplica, DatabaseShard,
-    Engine, EnvName, Event, FaultRequest, Finding, Instance, LogLine, Node, NodeState, NodeTop,
-    Operation, OperationState, RecoverRequest, RoleCount, Severity, Status, Step, StepState, Token,
-    TokenCreated, TokenRequest, Top, TraceStep, Web,
+    Engine, EnvName, Event, FaultRequest, Finding, Instance, LogGap, LogLine, LogRecord, LogSearch,
+    Node, NodeState, NodeTop, Operation, OperationState, RecoverRequest, RoleCount, Severity,
+    Status, Step, StepState, Token, TokenCreated, TokenRequest, Top, TraceStep, Web,
 };
 use rung_proto::soft::{ActorStatus, HostStatus, InstanceState};
 use rung_proto::trace::TraceId;
@@ -52,6 +54,9 @@ pub struct State {
     pub changes: Vec<ChangeRequest>,
     pub bundle: Vec<u8>,
     pub log_queries: Vec<LogQuery>,
+    pub log_searches: Vec<LogSearch>,
+    pub log_gaps: Vec<LogGap>,
+    pub log_search_failure: Option<Failure>,
     /// Whoever follows logs now.
     pub log_sender: Option<mpsc::Sender<LogLine>>,
     pub findings: Vec<Finding>,
@@ -81,6 +86,9 @@ impl Fake {
             changes: Vec::new(),
             bundle: Vec::new(),
             log_queries: Vec::new(),
+            log_searches: Vec::new(),
+            log_gaps: Vec::new(),
+            log_search_failure: None,
             log_sender: None,
             findings: vec![finding(Severity::Ok, "clock", "within 3 ms", "")],
             not_ready: Vec::new(),
@@ -360,6 +368,10 @@ impl Backend for Fake {
             state.log_queries.push(query);
             Ok(receiver)
         })
+    }
+
+    fn search_logs(&self, search: LogSearch) -> Answer<'_, mpsc::Receiver<LogRecord>> {
+        Box::pin(async move { logs::search(&mut self.state(), search) })
     }
 
     fn attach(&self, run: InstanceId) -> Answer<'_, Box<dyn Duplex>> {

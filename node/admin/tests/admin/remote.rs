@@ -89,12 +89,13 @@ async fn a_deployer_whose_app_is_named_like_a_role_never_gets_the_logs_of_that_r
     let node = RemoteNode::start(root.path(), Limits::default(), 10).await;
     for (role, app) in [(OperatorRole::Deployer, Some("queue")), (OperatorRole::Viewer, None)] {
         let token = node.operators.add(role.name(), role, app);
-        assert_eq!(
-            call(&node, Some(&token), "GET", "logs?app=queue&role=queue", "").await.status,
-            200
-        );
+        for path in ["logs?app=queue&role=queue", "logs/search?app=queue&role=queue"] {
+            assert_eq!(call(&node, Some(&token), "GET", path, "").await.status, 200);
+        }
     }
     let roles: Vec<_> = node.fake.state().log_queries.iter().map(|query| query.role).collect();
+    assert_eq!(roles, [None, Some(Role::Queue)]);
+    let roles: Vec<_> = node.fake.state().log_searches.iter().map(|search| search.role).collect();
     assert_eq!(roles, [None, Some(Role::Queue)]);
 }
 

@@ -105,6 +105,11 @@ fn older(dir: &Path, number: u32) -> PathBuf {
     dir.join(format!("{number}.log"))
 }
 
+/// The files of a log, the newest first.
+fn paths(dir: &Path) -> Vec<PathBuf> {
+    std::iter::once(current(dir)).chain((1..FILES).map(|number| older(dir, number))).collect()
+}
+
 fn open_current(dir: &Path) -> io::Result<Writer> {
     let no_follow = i32::try_from(rustix::fs::OFlags::NOFOLLOW.bits()).unwrap_or(0);
     let file = OpenOptions::new()
@@ -159,10 +164,8 @@ impl AppLog {
     /// The last lines, oldest first, at most [`MAX_TAIL`]. Blocks on the disk.
     pub fn tail(&self, count: usize, instance: Option<InstanceId>) -> Vec<LogLine> {
         let count = count.min(MAX_TAIL);
-        let files =
-            std::iter::once(current(&self.dir)).chain((1..FILES).map(|n| older(&self.dir, n)));
         let mut newest_first = Vec::new();
-        for path in files {
+        for path in paths(&self.dir) {
             if newest_first.len() >= count {
                 break;
             }
@@ -229,6 +232,11 @@ impl Logs {
         }
         let log = rung_sched::blocking(|| AppLog::open(self.dir.join(app)))?;
         Ok(Arc::clone(apps().entry(app.to_owned()).or_insert_with(|| Arc::new(log))))
+    }
+
+    /// The files that an app's log has or will have, the newest first.
+    pub fn paths(&self, app: &str) -> Option<Vec<PathBuf>> {
+        rung_bundle::manifest::check_name(app).is_ok().then(|| paths(&self.dir.join(app)))
     }
 
     /// The log of an app that has one.

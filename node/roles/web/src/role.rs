@@ -317,6 +317,11 @@ impl WebRole {
         self.relays.spawn_on(relay, &self.runtime);
     }
 
+    /// The files of an app's log, the newest first; `None` if the name is invalid.
+    pub fn log_paths(&self, app: &str) -> Option<Vec<PathBuf>> {
+        self.shared.logs.paths(app)
+    }
+
     /// The log of an app that ran on this node.
     pub fn logs(&self, app: &str) -> Option<Arc<AppLog>> {
         self.shared.logs.get(app)

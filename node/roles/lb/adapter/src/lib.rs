@@ -1,6 +1,7 @@
 //! The role `lb` on a node: runs the balancer while the node has the role, and keeps its
 //! table current. The role `cdn` has one of the same kind, on a port of its own.
 
+mod access_logs;
 mod certificates;
 mod edge_hosts;
 mod error_pages;
@@ -25,10 +26,11 @@ use futures_util::future::BoxFuture;
 use rung_admin::{Answer, RoleRequest};
 use rung_control_plane::{State, View};
 use rung_host::doctor::closed_ports;
+use rung_host::role::LogFiles;
 use rung_host::role_log::LogTargets;
 use rung_host::{Host, NodeRole, Port};
-use rung_lb::{AccessLog, Balancer, Cache, LbConfig};
-use rung_proto::api::Finding;
+use rung_lb::{Balancer, Cache, LbConfig};
+use rung_proto::api::{Finding, LogSearch};
 use rung_proto::{Incarnation, NodeId, Role};
 use rung_runtime::ChildSpec;
 use tokio::sync::watch;
@@ -42,8 +44,6 @@ type Routed = BTreeMap<NodeId, (Incarnation, u64)>;
 
 /// A routing table that the threads do not take in so long is no acknowledgement.
 const ACKNOWLEDGE: Duration = Duration::from_millis(2_500);
-const ACCESS_LOG_BYTES: u64 = 16 << 20;
-const ACCESS_LOGS: u32 = 4;
 
 /// A balancer of a node.
 pub struct LbRole {
@@ -80,6 +80,10 @@ impl NodeRole for LbRole {
 
     fn request(&self, request: RoleRequest) -> Answer<'_, Bytes> {
         Box::pin(listing::answer(&self.host, request))
+    }
+
+    fn log_files(&self, search: &LogSearch) -> Vec<LogFiles> {
+        access_logs::files(&self.host, search)
     }
 
     /// True at once without a balancer.
@@ -156,18 +160,11 @@ impl LbRole {
         let node = &self.host;
         let settings = &node.settings;
         let (http, _) = site_ports::own_ports(self.role);
-        let (log, bodies) = match self.role {
-            Role::Cdn => ("logs/access-cdn.log", "bodies-cdn"),
-            _ => ("logs/access.log", "bodies"),
-        };
+        let bodies = if self.role == Role::Cdn { "bodies-cdn" } else { "bodies" };
         LbConfig {
             https: site_ports::own_https(self.role, settings),
             others: site_ports.addresses.clone(),
-            access_log: AccessLog::File {
-                path: node.data.join(log),
-                max_bytes: ACCESS_LOG_BYTES,
-                keep: ACCESS_LOGS,
-            },
+            access_log: access_logs::config(node, self.role),
             proxy_protocol: rung_lb::Networks::new(&settings.proxy_protocol),
             buffer_directory: Some(node.data.join(bodies)),
             cache: Some(Arc::clone(&self.cache)),

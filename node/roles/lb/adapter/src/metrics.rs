@@ -17,6 +17,8 @@ pub fn render(metrics: &LbMetrics, state: &State, out: &mut String) {
         .count(&[("reason", "bad-proxy-header")], metrics.bad_proxy_headers)
         .count(&[("reason", "unrouted")], metrics.unrouted)
         .count(&[("reason", "rate-limited")], metrics.rate_limited);
+    counter(out, "rung_lb_log_lines_dropped_total", "Access log lines that were not written.")
+        .count(&[], metrics.log_lines_dropped);
     let mut requests = counter(out, "rung_lb_requests_total", "Requests of an app, by status.");
     for app in &metrics.apps {
         for (class, count) in STATUS_CLASSES.iter().zip(app.requests.by_status) {

@@ -23,12 +23,12 @@ use rung_control_plane::{State, View};
 use rung_host::clock::now_ms;
 use rung_host::offers::SharedDirectory;
 use rung_host::protocol::{STREAM_HTTP, STREAM_RUN};
-use rung_host::role::{AppLine, AppLog, json, unknown_request};
+use rung_host::role::{AppLine, AppLog, LogFiles, LogFormat, OutputLine, json, unknown_request};
 use rung_host::role_log::LogTargets;
 use rung_host::tasks::endless;
 use rung_host::{Host, NodeRole};
 use rung_membership::MemberState;
-use rung_proto::api::{Finding, Status};
+use rung_proto::api::{Finding, LogSearch, Status};
 use rung_proto::soft::NodeSoftState;
 use rung_proto::{Code, Failure, InstanceId, NodeId, Role};
 use rung_runtime::{ChildSpec, TaskResult};
@@ -91,6 +91,21 @@ impl NodeRole for WebRole {
             past.unwrap_or_default().into_iter().map(line).collect()
         };
         Some(AppLog { past: past.boxed(), new: new.boxed() })
+    }
+
+    fn log_files(&self, search: &LogSearch) -> Vec<LogFiles> {
+        let Some(app) = search.app.as_ref().filter(|_| !search.requests) else { return Vec::new() };
+        let format = LogFormat::Output(|bytes| {
+            let line = rung_web::logs::parse_line(bytes)?;
+            Some(OutputLine { at_ms: line.at_ms, instance: Some(line.instance), text: line.text })
+        });
+        let (node, source) = (self.host.name().to_owned(), app.clone());
+        Vec::from_iter(self.web.log_paths(app).map(|paths| LogFiles {
+            node,
+            source,
+            paths,
+            format,
+        }))
     }
 
     fn attach(&self, run: InstanceId) -> Option<Answer<'_, Box<dyn Duplex>>> {

@@ -1,0 +1,128 @@
+//! `ctl logs`.
+
+use rung_proto::api::{LogGap, LogLine, LogMatch, LogRecord};
+use rung_proto::format::first_format;
+use rung_proto::{Code, Failure, Role};
+
+use crate::args::LogsArguments;
+use crate::client::Client;
+use crate::output::{Exit, Format, Screen, Trouble};
+use crate::render::text::clean;
+use crate::render::{overview, time};
+use crate::wire::encode;
+
+const DEFAULT_LINES: u32 = 50;
+const DEFAULT_LINES_SINCE: u32 = 10_000;
+
+pub async fn run(
+    screen: &Screen,
+    client: &Client,
+    wanted: &LogsArguments,
+) -> Result<Exit, Trouble> {
+    let (query, filters) = (base_query(wanted), filters(wanted));
+    let path = format!("/api/v1/logs/search?{query}{filters}");
+    let mut records = match client.lines::<LogRecord>(&path).await {
+        Ok(records) => records,
+        Err(failure) if !lacks_search(&failure) => return Err(failure.into()),
+        Err(_) if filters.is_empty() => return run_on_older_node(screen, client, &query).await,
+        Err(_) => {
+            return Err(Failure::new(Code::Precondition, "this node cannot search logs")
+                .because("it runs an older version than ctl")
+                .next("upgrade the node, or omit --since, --until, --grep and --requests")
+                .into());
+        }
+    };
+    while let Some(record) = records.next().await? {
+        match record {
+            LogRecord::Line(line) => print(screen, line),
+            LogRecord::Gap(gap) => screen.note(&warning(&gap)),
+            LogRecord::Unknown => {}
+        }
+    }
+    Ok(Exit::Done)
+}
+
+async fn run_on_older_node(screen: &Screen, client: &Client, query: &str) -> Result<Exit, Trouble> {
+    let mut lines = client.lines::<LogLine>(&format!("/api/v1/logs?{query}")).await?;
+    while let Some(line) = lines.next().await? {
+        print(screen, line.into());
+    }
+    Ok(Exit::Done)
+}
+
+/// Whether this is how an older node rejects an unknown path, on its socket or its operator port.
+fn lacks_search(failure: &Failure) -> bool {
+    failure.what.starts_with("there is no parameter")
+        || failure.what == "this node does not serve that request remotely"
+}
+
+fn print(screen: &Screen, line: LogMatch) {
+    match screen.format {
+        Format::Json => screen.json_line(&line),
+        // The bare line, for another program.
+        Format::Name => screen.line(&line.line),
+        Format::Table | Format::Wide => {
+            let LogMatch { at_ms, node, source, instance, line, .. } = line;
+            let (line, wide) = (LogLine { at_ms, node, source, instance, line }, screen.is_wide());
+            screen.line(&overview::log_line(&line, wide, screen.color, screen.terminal));
+        }
+    }
+}
+
+fn warning(gap: &LogGap) -> String {
+    let before =
+        gap.before_ms.map(|ms| format!("lines before {} may be missing: ", time::long(ms)));
+    format!("warning: {}{}", before.unwrap_or_default(), clean(&gap.message))
+}
+
+/// The parameters that all versions accept.
+fn base_query(wanted: &LogsArguments) -> String {
+    let node = wanted.node.as_ref().map(|node| format!("&node={}", encode(node)));
+    let default = if wanted.since.is_some() { DEFAULT_LINES_SINCE } else { DEFAULT_LINES };
+    let (target, lines) = (target(&wanted.target), wanted.lines.unwrap_or(default));
+    format!("{target}{}&lines={lines}&follow={}", node.unwrap_or_default(), wanted.follow)
+}
+
+fn target(name: &str) -> String {
+    match name.split_once(':') {
+        Some(("app", app)) => format!("app={}", encode(app)),
+        Some(("role", role)) => format!("role={}", encode(role)),
+        _ => match name.parse::<Role>() {
+            // An app may have had this name before the role existed. The node prefers the app.
+            Ok(role) if role.format() > first_format() => format!("app={role}&role={role}"),
+            Ok(role) => format!("role={role}"),
+            Err(_) => format!("app={}", encode(name)),
+        },
+    }
+}
+
+fn filters(wanted: &LogsArguments) -> String {
+    let flag = |is_set: bool| is_set.then(|| "true".to_owned());
+    let parameters = [
+        ("since", wanted.since.map(|time| time.to_string())),
+        ("until", wanted.until.map(|time| time.to_string())),
+        ("grep", wanted.grep.clone()),
+        ("ignore_case", flag(wanted.ignore_case)),
+        ("requests", flag(wanted.requests)),
+        ("status", wanted.status.clone()),
+        ("show_query", flag(wanted.show_query)),
+    ];
+    let pair = |(name, value): (_, Option<String>)| Some(format!("&{name}={}", encode(&value?)));
+    parameters.into_iter().filter_map(pair).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_role_s_name_means_the_role_unless_an_app_may_be_older() {
+        assert_eq!(target("web"), "role=web");
+        assert_eq!(target("role:web"), "role=web");
+        assert_eq!(target("app:web"), "app=web");
+        assert_eq!(target("queue"), "app=queue&role=queue");
+        assert_eq!(target("files"), "app=files&role=files");
+        assert_eq!(target("role:queue"), "role=queue");
+        assert_eq!(target("a&b"), "app=a%26b");
+    }
+}
