@@ -128,6 +128,8 @@ pub const ROUTES: &[Route] = &[
     get("roles/files/{}/access", Operate).audited("read the keys of the bucket of {}"),
     // The roles web and worker.
     get("roles/web/cron", Status),
+    get("roles/web/releases/{}", Inspect),
+    get("roles/web/runs/{}", Inspect),
     get("roles/worker/scaling", Status),
     // The roles lb and cdn.
     get("roles/lb/certificates", Status),

@@ -6,6 +6,7 @@ mod cron;
 mod metrics;
 mod platform;
 mod reconciler;
+mod releases;
 mod status;
 mod unsaved;
 mod worker;
@@ -113,8 +114,13 @@ impl NodeRole for WebRole {
     }
 
     fn request(&self, request: RoleRequest) -> Answer<'_, Bytes> {
-        let response = match request.parts() {
-            (Verb::Get, path) if path == ["cron"] => json(&cron::jobs(&self.host.control.state())),
+        let ((verb, path), state) = (request.parts(), self.host.control.state());
+        let response = match (verb, &path[..]) {
+            (Verb::Get, ["cron"]) => json(&cron::jobs(&state)),
+            (Verb::Get, ["releases", app]) => {
+                releases::releases(&state, app).and_then(|releases| json(&releases))
+            }
+            (Verb::Get, ["runs", app]) => releases::runs(&state, app).and_then(|runs| json(&runs)),
             _ => Err(unknown_request(self.role(), &request)),
         };
         std::future::ready(response).boxed()
