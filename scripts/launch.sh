@@ -185,7 +185,7 @@ default_launch() {
     fi
     cat <<TXT
 The site:   http://127.0.0.11:8080/
-The admin:  http://127.0.0.11:7401/   (\`ctl ui\` prints a link that lets you in)
+The admin:  http://127.0.0.11:7401/   (read-only, with \`ctl ui\`; \`ctl dashboard\` has more)
 
 Try next, from $root:
   export RUNG_DATA=.rung/n1 PATH=target/release:\$PATH

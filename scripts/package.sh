@@ -46,6 +46,8 @@ stage_common() { # DIR
         echo 'Rung is available under the MIT license or the Apache License 2.0, at your option.'
         echo
         cat "$root/LICENSE-MIT" "$root/LICENSE-APACHE"
+        printf '\nThe dashboard includes uPlot:\n\n'
+        cat "$root/node/dashboard/assets/vendor/uPlot.LICENSE"
     } >"$share/doc/rung/copyright"
     install -D -m 644 -t "$share/rung/examples/notes-python" "$root"/examples/notes-python/{README.md,app.py,rung.toml}
 }

@@ -7,6 +7,7 @@ mod backup;
 mod cache;
 mod cdn;
 mod certificates;
+mod dashboard;
 mod data_centers;
 mod databases;
 mod db_upgrade;
@@ -38,6 +39,7 @@ pub use self::backup::{BackupCommand, RestoreArguments, SetupArguments};
 pub use self::cache::CacheCommand;
 pub use self::cdn::CdnCommand;
 pub use self::certificates::CertCommand;
+pub use self::dashboard::DashboardArguments;
 pub use self::data_centers::{ChaosCommand, DcCommand, LinkArguments};
 pub use self::databases::DbCommand;
 pub use self::db_upgrade::DbUpgradeArguments;
@@ -65,6 +67,7 @@ const TEMPLATE: &str = "\
 
 Inspection:
   status       Show nodes, apps, operations and warnings
+  dashboard    Serve the dashboard to a browser on this machine
   top          Show CPU, memory, disk usage and actors of every node
   history      Show past request rates, errors, latency and other metrics
   events       Show events of nodes, instances, roles and operations
@@ -120,7 +123,7 @@ Operations and access:
   operator     Manage operators and their tokens for remote access
   login        Log in to a remote cluster and save it as a context
   context      List and switch between saved logins
-  ui           Print a link to the dashboard
+  ui           Print a link to a node's read-only dashboard
   completions  Generate shell completions
 
 Options:
@@ -473,7 +476,9 @@ pub enum Command {
     /// List and switch between saved logins
     #[command(subcommand)]
     Context(ContextCommand),
-    /// Print a link to the dashboard; it is valid once, for one minute
+    /// Serve the dashboard to a browser on this machine
+    Dashboard(DashboardArguments),
+    /// Print a link to a node's read-only dashboard; it is valid once, for one minute
     #[command(after_help = "Example:\n  ctl ui")]
     Ui,
     /// Generate shell completions

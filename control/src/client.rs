@@ -2,6 +2,7 @@
 
 mod dumps;
 mod endpoint;
+mod relay;
 #[cfg(test)]
 mod tests;
 

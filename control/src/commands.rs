@@ -8,6 +8,7 @@ mod cdn;
 mod certificates;
 mod console;
 mod cron;
+mod dashboard;
 mod data_centers;
 mod databases;
 mod db_recover;
@@ -81,6 +82,7 @@ pub async fn run_with(
         Command::History(arguments) => history::run(screen, &client()?, &arguments).await,
         Command::Trace { what } => trace::run(screen, &client()?, &what).await,
         Command::Audit => inspect::audit(screen, &client()?).await,
+        Command::Dashboard(arguments) => dashboard::run(screen, &client()?, arguments).await,
         Command::Ui => inspect::ui(screen, &client()?).await,
         Command::Events { watch, since } => streams::events(screen, &client()?, watch, since).await,
         Command::Logs(arguments) => logs::run(screen, &client()?, &arguments).await,

@@ -187,6 +187,7 @@ async fn serve(
         tcp: host.addresses.admin_listener,
         names: addresses::own_names(&host.settings),
         metrics: host.settings.metrics,
+        dashboard: rung_dashboard::file,
         limits: rung_admin::Limits::default(),
     };
     let backend = Arc::new(NodeBackend::new(node.clone()));

@@ -2,6 +2,7 @@
 
 mod changes;
 mod console;
+mod dashboard;
 mod deploy;
 #[path = "../../../node/admin/tests/admin/fake.rs"]
 mod fake;

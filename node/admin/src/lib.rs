@@ -8,7 +8,7 @@
 //! and shows the dashboard, read only, to a browser that brings a one-time link.
 //!
 //! An optional third listener serves the endpoints of the socket over TLS to operators with a
-//! token; [`access`] lists their rights.
+//! token; [`access`] lists their rights. It also serves the full dashboard, a client of this API.
 //!
 //! What the answers are is the business of a [`Backend`]; this crate decides
 //! nothing about the cluster and stores nothing but dashboard sessions, in
@@ -43,5 +43,6 @@ pub mod socket;
 mod upload;
 
 pub use backend::{Answer, Backend, ChangeOutcome, Duplex, LogQuery, RoleRequest, Verb};
+pub use dashboard::DashboardFiles;
 pub use remote::{RemoteBackend, RemoteConfig};
 pub use server::{AdminConfig, AdminServer, Limits, MetricsPort, StartError};

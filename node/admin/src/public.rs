@@ -9,12 +9,15 @@ use std::time::Instant;
 use http::header::{COOKIE, HOST, HeaderValue, SET_COOKIE};
 use http::{HeaderMap, Method, Request, StatusCode};
 use hyper::body::Incoming;
+use rung_proto::format::FORMAT;
 use rung_proto::{Code, Failure};
 
+use crate::caller::Caller;
+use crate::client_format::ClientFormat;
 use crate::query::Query;
 use crate::respond::{self, Reply};
 use crate::server::{MetricsPort, Shared};
-use crate::{dashboard, prometheus, read, session};
+use crate::{dashboard, local, prometheus, read, session};
 
 /// Answers one request of a stranger or a browser.
 pub async fn handle(shared: &Arc<Shared>, request: Request<Incoming>) -> Reply {
@@ -39,23 +42,26 @@ pub async fn handle(shared: &Arc<Shared>, request: Request<Incoming>) -> Reply {
     if path == "/ui" {
         return open(shared, method, query);
     }
-    let api = path.strip_prefix("/api/v1/");
-    if path != "/" && api.is_none() {
-        return respond::not_found(path);
+    if path == "/" && !has_session(shared, headers) {
+        return dashboard::locked();
     }
-    if !is_same_site(headers) {
-        let refusal = Failure::new(Code::Usage, "other sites may not read this one");
-        return respond::failure_as(StatusCode::FORBIDDEN, &refusal);
+    if let Some(file) = dashboard::file(shared.config.dashboard, path, "cookie") {
+        return file;
     }
-    let Some(rest) = api else {
-        return if has_session(shared, headers) { dashboard::page() } else { dashboard::locked() };
-    };
+    let Some(rest) = path.strip_prefix("/api/v1/") else { return respond::not_found(path) };
+    if let Some(refusal) = dashboard::refuse_cross_site(headers) {
+        return refusal;
+    }
     if !has_session(shared, headers) {
         let refusal = Failure::new(Code::Usage, "the dashboard's session is over or not begun")
             .next("run `ctl ui` and open the link that it prints");
         return respond::failure_as(StatusCode::UNAUTHORIZED, &refusal);
     }
     let segments: Vec<&str> = rest.split('/').collect();
+    if dashboard::is_public(&segments) {
+        let (caller, format) = (Caller::Local("dashboard".to_owned()), ClientFormat::Known(FORMAT));
+        return local::handle(shared, &caller, format, request).await;
+    }
     match read::answer(shared, read::Asker::Dashboard, method, &segments, query).await {
         Some(Ok(reply)) => reply,
         Some(Err(failure)) => respond::failure(&failure),
@@ -173,14 +179,6 @@ fn without_port(host: &str) -> &str {
     }
 }
 
-/// Browsers say where a request comes from; another port of this host is another
-/// origin too.
-fn is_same_site(headers: &HeaderMap) -> bool {
-    headers
-        .get("sec-fetch-site")
-        .is_none_or(|site| site == HeaderValue::from_static("same-origin") || site == "none")
-}
-
 fn wrong_host() -> Reply {
     let refusal = Failure::new(Code::Usage, "this node is not known by that name")
         .next("use its IP address, or name it in the configuration of the admin port");
@@ -210,19 +208,5 @@ mod tests {
         let mut two = host("127.0.0.1");
         two.append(HOST, HeaderValue::from_static("evil.example"));
         assert!(!is_own_host(&two, &names));
-    }
-
-    #[test]
-    fn requests_that_a_browser_marks_as_foreign_are_refused() {
-        let from = |site: &'static str| {
-            let mut headers = HeaderMap::new();
-            headers.insert("sec-fetch-site", HeaderValue::from_static(site));
-            headers
-        };
-        assert!(is_same_site(&HeaderMap::new()));
-        assert!(is_same_site(&from("none")));
-        assert!(is_same_site(&from("same-origin")));
-        assert!(!is_same_site(&from("same-site")));
-        assert!(!is_same_site(&from("cross-site")));
     }
 }

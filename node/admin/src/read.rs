@@ -6,10 +6,10 @@ use http::Method;
 use rung_proto::{Failure, OperationId};
 
 use crate::client_format::ClientFormat;
-use crate::follow;
 use crate::query::Query;
 use crate::respond::{self, Reply};
 use crate::server::{Shared, within};
+use crate::{dashboard, follow};
 
 /// Where a question comes from: only operators may follow.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -43,7 +43,7 @@ pub async fn answer(
     Some(match path {
         ["status"] => status(shared, asker, query).await,
         ["top"] => top(shared, asker, query).await,
-        ["operations"] => operations(shared, query).await,
+        ["operations"] => operations(shared, asker, query).await,
         ["operations", id] => operation(shared, asker, id, query).await,
         ["events"] => events(shared, asker, query).await,
         ["history"] => crate::history::handle(shared, query).await,
@@ -54,8 +54,9 @@ pub async fn answer(
 async fn status(shared: &Shared, asker: Asker, query: &str) -> Result<Reply, Failure> {
     Query::parse(query, &[])?;
     let mut status = within(shared.config.limits.read, shared.backend.status()).await?;
-    if let Asker::Operator(client) = asker {
-        client.restrict_status(&mut status).await;
+    match asker {
+        Asker::Operator(client) => client.restrict_status(&mut status).await,
+        Asker::Dashboard => dashboard::redact_status(&mut status),
     }
     Ok(respond::json(&status))
 }
@@ -63,15 +64,19 @@ async fn status(shared: &Shared, asker: Asker, query: &str) -> Result<Reply, Fai
 async fn top(shared: &Shared, asker: Asker, query: &str) -> Result<Reply, Failure> {
     Query::parse(query, &[])?;
     let mut top = within(shared.config.limits.read, shared.backend.top()).await?;
-    if let Asker::Operator(client) = asker {
-        client.restrict_top(&mut top).await;
+    match asker {
+        Asker::Operator(client) => client.restrict_top(&mut top).await,
+        Asker::Dashboard => dashboard::redact_top(&mut top),
     }
     Ok(respond::json(&top))
 }
 
-async fn operations(shared: &Shared, query: &str) -> Result<Reply, Failure> {
+async fn operations(shared: &Shared, asker: Asker, query: &str) -> Result<Reply, Failure> {
     Query::parse(query, &[])?;
-    let operations = within(shared.config.limits.read, shared.backend.operations()).await?;
+    let mut operations = within(shared.config.limits.read, shared.backend.operations()).await?;
+    if asker == Asker::Dashboard {
+        operations.iter_mut().for_each(dashboard::redact_operation);
+    }
     Ok(respond::json(&operations))
 }
 
@@ -88,7 +93,10 @@ async fn operation(
     // Subscribed before the first look, so that no change falls in between.
     let changed = shared.backend.changed();
     let deadline = shared.config.limits.read;
-    let first = within(deadline, shared.backend.operation(id)).await?;
+    let mut first = within(deadline, shared.backend.operation(id)).await?;
+    if asker == Asker::Dashboard {
+        dashboard::redact_operation(&mut first);
+    }
     if !query.flag("follow")? {
         return Ok(respond::json(&first));
     }

@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use http::header::{AUTHORIZATION, CONNECTION, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE};
-use http::{Request, StatusCode};
+use http::{Method, Request, StatusCode};
 use hyper::body::Incoming;
 use rung_proto::api::{Login, Operator, OperatorRole, OperatorToken};
 use rung_proto::{Code, Digest, Failure, InstanceId, Role};
@@ -25,7 +25,7 @@ use crate::client_format::ClientFormat;
 use crate::query::Query;
 use crate::respond::{self, Reply};
 use crate::server::{Shared, within};
-use crate::{attach, local};
+use crate::{attach, dashboard, local};
 
 /// What the port needs from the cluster, in addition to a [`Backend`](crate::Backend).
 pub trait RemoteBackend: Send + Sync + 'static {
@@ -79,6 +79,16 @@ struct Connection {
 
 impl Remote {
     async fn handle(&self, connection: &Connection, request: Request<Incoming>) -> Reply {
+        // The login page needs no token.
+        if request.method() == Method::GET
+            && let Some(file) =
+                dashboard::file(self.shared.config.dashboard, request.uri().path(), "token")
+        {
+            return file;
+        }
+        if let Some(refusal) = dashboard::refuse_cross_site(request.headers()) {
+            return closing(refusal);
+        }
         let operator = match self.authenticate(connection, &request) {
             Ok(operator) => operator,
             Err(failure) => return self.reject(connection.peer, &failure),

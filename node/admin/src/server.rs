@@ -25,6 +25,7 @@ use tokio::task::JoinSet;
 use crate::backend::Backend;
 use crate::caller::Caller;
 use crate::client_format::ClientFormat;
+use crate::dashboard::DashboardFiles;
 use crate::follow::Streams;
 use crate::remote::{self, RemoteBackend, RemoteConfig};
 use crate::respond::Reply;
@@ -99,6 +100,7 @@ pub struct AdminConfig {
     /// node. Any other is refused, as a DNS rebinding attack would use it.
     pub names: Vec<String>,
     pub metrics: MetricsPort,
+    pub dashboard: DashboardFiles,
     pub limits: Limits,
 }
 

@@ -536,6 +536,7 @@ pub async fn serve_metrics(
         tcp: "127.0.0.1:0".parse().unwrap(),
         names: vec!["n1.example".to_owned()],
         metrics,
+        dashboard: |path| (path == "/").then(|| http::Response::new("the page".into())),
         limits,
     };
     AdminServer::start(config, Arc::clone(fake) as Arc<dyn Backend>).await.unwrap()

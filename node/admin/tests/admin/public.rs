@@ -4,13 +4,13 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use rung_admin::{Limits, MetricsPort};
-use rung_proto::Failure;
-use rung_proto::api::{SessionLink, Status};
+use rung_proto::api::{OperationState, SessionLink, Status};
+use rung_proto::{Code, Failure};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::fake::{Fake, serve, serve_metrics};
-use crate::wire::{Answered, PATIENCE, over_tcp, over_unix};
+use crate::fake::{Fake, Script, serve, serve_metrics};
+use crate::wire::{Answered, PATIENCE, over_tcp, over_unix, until};
 
 async fn get(address: SocketAddr, path: &str) -> Answered {
     over_tcp(address, "GET", path, &["host: 127.0.0.1"]).await
@@ -114,21 +114,50 @@ async fn a_link_opens_the_dashboard_once_and_read_only() {
     };
     let page = with("/", "").await;
     assert_eq!(page.status, 200);
-    let policy = page.header("content-security-policy").unwrap();
-    let nonce = policy.split("script-src 'nonce-").nth(1).unwrap().split('\'').next().unwrap();
-    assert!(policy.contains("default-src 'none'") && policy.contains("frame-ancestors 'none'"));
-    assert!(page.body.contains(&format!("<script nonce=\"{nonce}\">")));
+    assert_eq!(page.body, "the page");
+    assert_eq!(with("/login-method", "").await.json::<String>(), "cookie");
     assert_eq!(with("/api/v1/status", "").await.json::<Status>().cluster.name, "shop");
     for path in ["/api/v1/events?since=0", "/api/v1/operations", "/api/v1/top"] {
         assert_eq!(with(path, "").await.status, 200, "{path}");
     }
-    for path in ["/api/v1/tokens", "/api/v1/audit", "/api/v1/logs", "/api/v1/apps/photos/env"] {
+    assert_eq!(with("/api/v1/can-lose/n2", "").await.status, 200);
+    for path in [
+        "/api/v1/tokens",
+        "/api/v1/audit",
+        "/api/v1/logs",
+        "/api/v1/logs/search?app=photos",
+        "/api/v1/apps/photos/env",
+        "/api/v1/roles/web/cron",
+        "/api/v1/roles/db",
+        "/api/v1/roles/db/photos/url",
+        "/api/v1/roles/db/photos%2Furl/shards/../url",
+    ] {
         assert_eq!(with(path, "").await.status, 404, "{path}");
     }
     assert_eq!(with("/api/v1/events?follow=true", "").await.status, 400);
     let foreign = with("/api/v1/status", "sec-fetch-site: same-site").await;
     assert_eq!(foreign.status, 403);
     foreign.json::<Failure>();
+}
+
+#[tokio::test]
+async fn the_output_of_failed_processes_is_not_quoted() {
+    let root = tempfile::tempdir().unwrap();
+    let fake = Fake::new();
+    let server = serve(root.path(), &fake, Limits::default()).await;
+    let failure = Failure::new(Code::AppFailed, "photos failed").because("password=hunter2");
+    fake.state().script = Script::End(OperationState::Failed, Some(failure));
+    let change = r#"{"change":{"kind":"rollback","app":"photos"}}"#;
+    over_unix(root.path(), "POST", "/api/v1/operations", change).await;
+    until("it fails", || fake.state().operations[0].failure.is_some()).await;
+    fake.state().status.apps[0].web.instances[0].problem = Some("password=hunter2".to_owned());
+
+    let cookie = format!("cookie: {}", log_in(root.path(), server.tcp_addr()).await);
+    for path in ["/api/v1/status", "/api/v1/operations", "/api/v1/operations/7"] {
+        assert!(over_unix(root.path(), "GET", path, "").await.body.contains("hunter2"), "{path}");
+        let public = over_tcp(server.tcp_addr(), "GET", path, &["host: 127.0.0.1", &cookie]).await;
+        assert!(public.status == 200 && !public.body.contains("hunter2"), "{}", public.body);
+    }
 }
 
 #[tokio::test]

@@ -62,6 +62,22 @@ async fn closed(mut stream: impl AsyncRead + Unpin) {
 }
 
 #[tokio::test]
+async fn the_login_page_needs_no_token_and_other_sites_cannot_use_one() {
+    let root = tempfile::tempdir().unwrap();
+    let node = RemoteNode::start(root.path(), Limits::default(), 10).await;
+    for (path, status) in [("/", 200), ("/login-method", 200), ("/metrics", 401)] {
+        let request = format!("GET {path} HTTP/1.1\r\nhost: n1\r\nconnection: close\r\n\r\n");
+        assert_eq!(exchange(connect(&node).await, request.as_bytes()).await.status, status);
+    }
+    let token = node.operators.add("ada", OperatorRole::Admin, None);
+    for (site, status) in [("same-origin", 200), ("same-site", 403), ("cross-site", 403)] {
+        let headers = format!("connection: close\r\nsec-fetch-site: {site}\r\n");
+        let request = head(Some(&token), "GET", "status", &headers);
+        assert_eq!(exchange(connect(&node).await, request.as_bytes()).await.status, status);
+    }
+}
+
+#[tokio::test]
 async fn a_change_carries_the_identity_of_its_token_whatever_the_body_claims() {
     let root = tempfile::tempdir().unwrap();
     let node = RemoteNode::start(root.path(), Limits::default(), 10).await;

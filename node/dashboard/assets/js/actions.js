@@ -1,0 +1,49 @@
+// The buttons that change the cluster. Each is left out for a role that may not use it.
+
+import { begin } from "./change.js";
+import { can } from "./session.js";
+import { button } from "./ui.js";
+
+const offer = (isAllowed, label, action) => isAllowed && button(label, () => begin({ verb: label, ...action }), action.title);
+
+/** `group` is the app's `web`, or one of its `workers`. */
+export function scaleButton(app, group) {
+  const process = group.name ?? "web";
+  return offer(can.operate(app), "Scale", {
+    title: `Scale ${app}/${process}`,
+    fields: [
+      { name: "min", label: "Instances", value: group.range?.min ?? group.want, required: true },
+      { name: "max", label: "Autoscale up to", value: group.range?.max, hint: "Leave this empty for a fixed number." },
+    ],
+    change: ({ min, max }) => {
+      const bounds = { min: Number(min), max: Number(max || min) };
+      if (!group.name && bounds.min === bounds.max) return { kind: "scale-web", app, count: bounds.min };
+      return { kind: "scale-processes", app, process, ...bounds };
+    },
+  });
+}
+
+export function rollbackButton(app, release) {
+  const title = `Roll back ${app} to release ${release}`;
+  return offer(can.operate(app), "Roll back", { title, change: () => ({ kind: "rollback", app, release }) });
+}
+
+export function runCronButton({ app, name }) {
+  const title = `Run ${name} of ${app} now`;
+  return offer(can.operate(app), "Run", { title, change: () => ({ kind: "run-cron", app, name }) });
+}
+
+export function promoteButton({ database, shard }, node) {
+  const title = `Promote ${node} to primary of ${database}/${shard}`;
+  return offer(can.administer(), "Promote", { title, change: () => ({ kind: "promote", node, database, shard }) });
+}
+
+/** `contents` lists what the node runs. */
+export function nodeButtons({ name: node, cordoned, draining }, contents) {
+  const on = !cordoned && !draining;
+  const label = on ? "Cordon" : "Uncordon";
+  return [
+    offer(can.administer(), label, { title: `${label} ${node}`, change: () => ({ kind: "cordon", node, on }) }),
+    offer(can.administer(), "Drain", { title: `Drain ${node}`, note: `${node} now has ${contents.join("; ")}.`, change: () => ({ kind: "drain", node }) }),
+  ];
+}
