@@ -64,6 +64,8 @@ install_tools() {
     have age || missing+=(age)
     shared node || missing+=(nodejs)
     shared npm || missing+=(npm)
+    # For the dashboard.
+    [ -x /usr/bin/chromium ] || missing+=(chromium)
     have javac || missing+=(default-jdk-headless)
     [ -e /usr/share/java/postgresql.jar ] || missing+=(libpostgresql-jdbc-java)
     ruby -e 'require "active_record"; require "pg"' 2>/dev/null ||
@@ -104,6 +106,8 @@ node_clients=('pg@8' 'sequelize@6' 'typeorm@0.3' 'amqplib@2' 'ioredis@5' 'redis@
 python_clients+=('boto3==1.*' 'django-storages==1.14.*' 'moto[s3]==5.*' 'flask==3.*' 'flask-cors==6.*')
 # Exact versions, because the SDK drops versions of Node.js without a new major version.
 node_clients+=('@aws-sdk/client-s3@3.1194.0' '@aws-sdk/lib-storage@3.1193.0' '@aws-sdk/s3-request-presigner@3.1184.0')
+# It drives Chromium. Newer versions need a newer Node.js than Debian 12 has.
+node_clients+=('playwright-core@1.56.1')
 linters=('ruff==0.17.*' 'mypy==2.5.*')
 # The wheels of an application, which nodes build with Debian's Python.
 site=('wagtail==7.0.*' 'gunicorn==23.*' 'psycopg[binary]==3.3.*' 'dj-database-url==3.*' 'django-storages[s3]==1.14.*')

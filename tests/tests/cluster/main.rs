@@ -11,6 +11,7 @@ mod cdn;
 mod certificates;
 mod clocks;
 mod core_threads;
+mod dashboard;
 mod data_centers;
 mod db_archive;
 mod db_attack;
