@@ -13,6 +13,8 @@ use crate::contexts::{self, Contexts};
 
 /// The data directory of the first node of a local cluster.
 const DEFAULT_DATA: &str = ".rung/n1";
+/// The data directory of the Debian package.
+const PACKAGED_DATA: &str = "/var/lib/rung/data";
 
 /// Everything that selects a node.
 #[derive(Clone, Default)]
@@ -24,6 +26,7 @@ pub struct Selection {
     token: Option<String>,
     ca_hash: Option<String>,
     default_data: Option<PathBuf>,
+    packaged_data: Option<PathBuf>,
     contexts_file: Option<PathBuf>,
 }
 
@@ -41,6 +44,7 @@ impl Selection {
             token: variable("RUNG_TOKEN"),
             ca_hash: variable("RUNG_CA").filter(|hash| !hash.is_empty()),
             default_data: Path::new(DEFAULT_DATA).is_dir().then(|| DEFAULT_DATA.into()),
+            packaged_data: Path::new(PACKAGED_DATA).is_dir().then(|| PACKAGED_DATA.into()),
             contexts_file: contexts::path(),
         }
     }
@@ -79,9 +83,13 @@ impl Selection {
             ))),
             (Some(data), None) => Ok(Client::local(data.clone())),
             (None, Some(name)) => contexts.endpoint(name).map(Client::remote),
-            (None, None) => Err(Failure::new(Code::Usage, "which node to ask is not known")
-                .because(format!("there is no --data, no RUNG_DATA, and no ./{DEFAULT_DATA} here"))
-                .next("give the data directory of a node: ctl --data DIR ..., or run `ctl login`")),
+            (None, None) => self.packaged_data.clone().map(Client::local).ok_or_else(|| {
+                Failure::new(Code::Usage, "which node to ask is not known")
+                    .because(format!(
+                        "there is no --data, no RUNG_DATA, no ./{DEFAULT_DATA} and no {PACKAGED_DATA}"
+                    ))
+                    .next("give the data directory of a node: ctl --data DIR ..., or run `ctl login`")
+            }),
         }
     }
 
@@ -146,6 +154,7 @@ mod tests {
                 token: has("TOKEN").then(|| format!("{token}\r\n")),
                 ca_hash: None,
                 default_data: has("default").then(|| "default".into()),
+                packaged_data: has("packaged").then(|| "packaged".into()),
                 contexts_file: has("saved").then(|| file.clone()),
             };
             selection.client().map_or_else(|failure| failure.code.name(), |it| it.to_string())
@@ -157,6 +166,9 @@ mod tests {
             ("DATA default saved", "variable"),
             ("saved", "https://saved:7443"),
             ("default", "default"),
+            ("packaged", "packaged"),
+            ("default packaged", "default"),
+            ("saved packaged", "https://saved:7443"),
             ("--context", "not-found"),
             ("--data --context saved", "usage"),
             ("DATA URL TOKEN", "usage"),
