@@ -246,7 +246,7 @@ ssh_options=(-o BatchMode=yes -o ConnectTimeout=10)
 [ -n "${RUNG_SSH_CONFIG:-}" ] && ssh_options+=(-F "$RUNG_SSH_CONFIG")
 
 # Starts rungd on a host, by systemd where there is one that this user may use. A node that
-# runs is started again if its program has been replaced. One that is there already knows
+# runs is restarted if copy_to has replaced its program. One that is there already knows
 # its settings; a new one also gets the ports of a real site where root starts it.
 remote_start() { # TARGET DIR ARGUMENTS...
     local target=$1 dir=$2
@@ -255,7 +255,8 @@ remote_start() { # TARGET DIR ARGUMENTS...
     ssh "${ssh_options[@]}" "$target" "sh -s -- $(printf '%q ' "$dir" "$@")" <<'REMOTE'
 set -eu
 dir=$1; shift
-replaced() { readlink "/proc/$1/exe" 2>/dev/null | grep -q ' (deleted)$'; }
+# The process id may belong to a zombie, or to another program after a reboot.
+running() { { tr '\0' ' ' <"/proc/$pid/cmdline"; } 2>/dev/null | grep -qF -- " --data $dir/data "; }
 packaged() { [ "$(readlink "$dir/rungd")" = /usr/bin/rungd ]; }
 if grep -qE '"joined": *true' "$dir/data/node.json" 2>/dev/null; then
     set --
@@ -267,21 +268,25 @@ fi
 if [ "$(id -u)" = 0 ] && [ -d /run/systemd/system ]; then
     packaged || sed "s|@DIR@|$dir|g; s|@ARGUMENTS@|$*|g" "$dir/rungd.service.in" >/etc/systemd/system/rungd.service
     systemctl daemon-reload
-    if replaced "$(systemctl show -p MainPID --value rungd.service)"; then
-        systemctl restart rungd.service
-    fi
+    [ ! -e "$dir/restart-needed" ] || systemctl restart rungd.service
+    rm -f "$dir/restart-needed"
     systemctl enable --now rungd.service
     exit
 fi
-pid=$(cat "$dir/rungd.pid" 2>/dev/null || true)
-if [ -n "$pid" ] && replaced "$pid"; then
-    kill "$pid"
-    for _ in $(seq 400); do
-        kill -0 "$pid" 2>/dev/null || break
-        sleep 0.1
+pid=$(cat "$dir/rungd.pid" 2>/dev/null || echo none)
+if [ -e "$dir/restart-needed" ]; then
+    for signal in TERM KILL; do
+        ! running || kill -s "$signal" "$pid"
+        for _ in $(seq 400); do
+            running || break
+            sleep 0.1
+        done
     done
+    # An exiting process loses its command line before it releases the data directory.
+    [ ! -e "$dir/data/lock" ] || flock -w 10 "$dir/data/lock" true || true
+    rm "$dir/restart-needed"
 fi
-if [ -z "$pid" ] || ! kill -0 "$pid" 2>/dev/null; then
+if ! running; then
     (umask 077; : >>"$dir/rungd.log")
     chmod 600 "$dir/rungd.log"
     setsid "$dir/rungd" --data "$dir/data" "$@" >>"$dir/rungd.log" 2>&1 </dev/null &
@@ -404,11 +409,74 @@ copy_to() { # TARGET DIR
     ssh "${ssh_options[@]}" "$target" "sh -s -- $(printf %q "$here")" <<'REMOTE'
 set -eu
 cd "$1/new"
+if ! ./rungd --version >/dev/null; then
+    cd .. && rm -rf new
+    echo "launch: the new rungd does not run on this host; its node was not changed" >&2
+    exit 1
+fi
+cmp -s rungd ../rungd || touch ../restart-needed
 for file in *; do
     cmp -s "$file" "../$file" || mv -f "$file" "../$file"
 done
 cd .. && rm -rf new
 REMOTE
+}
+
+remote_ctl() { # TARGET DIR ARGUMENTS...
+    # shellcheck disable=SC2029
+    ssh -n "${ssh_options[@]}" "$1" "$(printf '%q ' "$2/ctl" --data "$2/data" "${@:3}")"
+}
+
+is_member() { # TARGET DIR
+    # shellcheck disable=SC2029
+    ssh -n "${ssh_options[@]}" "$1" "grep -qsE '\"joined\": *true' $(printf %q "$2/data/node.json")"
+}
+
+send_token() { # FIRST_TARGET FIRST_DIR TARGET DIR
+    local token
+    token=$(remote_ctl "$1" "$2" token create --ttl 1h) || die "$1 could not create a join token"
+    # shellcheck disable=SC2029
+    ssh "${ssh_options[@]}" "$3" "umask 077; cat >$(printf %q "$4/token")" <<<"$token"
+}
+
+# Prints what works in the cluster, one fact per line, as one node sees it. A fact never names
+# the node of a process or replica, because a restart may move them.
+remote_health() { # TARGET DIR
+    remote_ctl "$1" "$2" status -o json | python3 -c '
+import json, sys
+status = json.load(sys.stdin)
+facts = {"the cluster has a leader": status["cluster"].get("leader")}
+for node in status["nodes"]:
+    facts["{name} is alive".format(**node)] = node["state"] == "alive"
+    facts["{name} has incarnation {incarnation}".format(**node)] = True
+for role, count in status["cluster"]["roles"].items():
+    facts[f"the role {role} is placed"] = count["have"] >= count["want"]
+for app in status["apps"]:
+    facts["{name} is healthy".format(**app)] = app["web"]["healthy"] >= app["web"]["want"]
+for shard in status.get("db", []):
+    name = "{database}/{shard}".format(**shard)
+    facts[f"{name} has a primary"] = shard.get("primary")
+    for count in range(sum(replica["state"] == "serving" for replica in shard["replicas"])):
+        facts[f"{name} has at least {count + 1} current replicas"] = True
+print(*(fact for fact, holds in facts.items() if holds), sep="\n")'
+}
+
+# The health gate: waits until everything works again that worked before a node was changed.
+wait_until_healthy() { # NAME TARGET DIR HEALTH_BEFORE
+    local name=$1 before=$4 now missing end=$((SECONDS + ${RUNG_HEALTH_TIMEOUT:-180}))
+    while :; do
+        now=$(remote_health "$2" "$3" 2>/dev/null) || now=''
+        missing=$(printf '%s\n' "$name is alive" "$before" | grep -v ' has incarnation ' | grep -vxF -e "$now" -e '') ||
+            break
+        [ "$SECONDS" -lt "$end" ] ||
+            die "stopped at $name, and left the remaining hosts unchanged; see its log (journalctl -u rungd," \
+                "or $3/rungd.log). Still waiting until: ${missing%%$'\n'*}"
+        sleep 0.5
+    done
+    # DNS omitted this node while it was down. Those responses must expire before the next restart.
+    if [ -n "$before" ] && ! grep -qxF -e "$(grep "^$name has incarnation " <<<"$before")" <<<"$now"; then
+        sleep 6
+    fi
 }
 
 ssh_cluster() {
@@ -429,35 +497,27 @@ ssh_cluster() {
     staging=$(mktemp -d)
     trap 'rm -rf "$staging"' EXIT
     prepare_packages
-    local name address dc target public second first= first_address= token count=0
-    remote_all_alive() {
-        ssh "${ssh_options[@]}" "$first" "$first_dir/ctl --data $first_dir/data status -o json" |
-            python3 -c '
-import json, sys
-nodes = json.load(sys.stdin)["nodes"]
-sys.exit(len(nodes) < int(sys.argv[1]) or any(n["state"] != "alive" for n in nodes))' "$count"
-    }
+    local name address dc target public second first='' seed='' first_dir='' count=0
     while read -r name address dc target public second <&3; do
-        local settings=(--name "$name" --dc "$dc" --bind "$address")
+        local here="$dir/$name" settings=(--name "$name" --dc "$dc" --bind "$address")
         [ -z "$public" ] || settings+=(--public "$public")
         [ -z "$second" ] || settings+=(--public "$second")
+        local before=''
+        if is_member "$target" "$here"; then
+            before=$(remote_health "$target" "$here" 2>/dev/null) || before="$name is alive"
+        fi
         say "copying to $name ($target) ..."
-        local here="$dir/$name"
         install_on "$target" "$here" "$format"
         if [ -z "$first" ]; then
-            first=$target first_address=$address first_dir=$here
-            remote_start "$target" "$here" "${settings[@]}"
-            wait_for 30 "$name to create the cluster" \
-                ssh "${ssh_options[@]}" "$target" "$here/ctl --data $here/data status"
-            token=$(ssh "${ssh_options[@]}" "$target" "$here/ctl --data $here/data token create --uses 100 --ttl 1h")
-        else
-            ssh "${ssh_options[@]}" "$target" "umask 077; cat >$(printf %q "$here/token")" <<<"$token"
-            remote_start "$target" "$here" "${settings[@]}" \
-                --join "$first_address:7400" --token-file "$here/token"
+            first=$target first_dir=$here seed=$address:7400
+            [[ $address != *:* ]] || seed="[$address]:7400"
+        elif [ -z "$before" ]; then
+            send_token "$first" "$first_dir" "$target" "$here"
+            settings+=(--join "$seed" --token-file "$here/token")
         fi
+        remote_start "$target" "$here" "${settings[@]}"
+        wait_until_healthy "$name" "$target" "$here" "$before"
         count=$((count + 1))
-        # The next one may be started again only when this one is back.
-        wait_for 60 "$name and all nodes before it to be alive" remote_all_alive
     done 3<<<"$list"
     if [ -n "$app" ]; then
         local folder
