@@ -24,6 +24,7 @@ mod runs;
 mod scaled;
 mod secondaries;
 mod shards;
+mod upgrade;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -56,6 +57,7 @@ pub use self::runs::{CronCommand, OpCommand, RunArguments};
 pub use self::scaled::{Count, Scaled};
 pub use self::secondaries::{AddSecondary, SecondaryCommand};
 pub use self::shards::ShardCommand;
+pub use self::upgrade::UpgradeArguments;
 use crate::output::Format;
 use crate::render::time::parse_duration;
 
@@ -110,6 +112,7 @@ Nodes and roles:
   move         Move a role to another node
   scale        Set the number of processes, replicas or nodes of a role
   token        Manage join tokens
+  upgrade      Upgrade rungd on all nodes, one at a time
   recover      Recover the control group after losing a majority of its voters
 
 Data centers:
@@ -153,7 +156,7 @@ Examples:
 #[command(name = "ctl", version, help_template = TEMPLATE, after_help = AFTER)]
 #[command(max_term_width = 100, subcommand_required = true, arg_required_else_help = true)]
 pub struct Arguments {
-    /// Data directory of the node to connect to [default: ./.rung/n1 if it exists]
+    /// Data directory of the node to connect to [default: ./.rung/n1, or /var/lib/rung/data]
     #[arg(long, global = true, env = "RUNG_DATA", value_name = "DIR", hide_env_values = true)]
     pub data: Option<PathBuf>,
     /// Saved login to use [default: the current one; see `ctl context`]
@@ -372,6 +375,8 @@ pub enum Command {
         #[command(flatten)]
         consent: ConsentOptions,
     },
+    /// Upgrade rungd on all nodes, one at a time
+    Upgrade(UpgradeArguments),
     /// List, drain, cordon and remove nodes
     #[command(subcommand)]
     Node(NodeCommand),

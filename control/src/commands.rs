@@ -35,6 +35,7 @@ mod shards;
 mod streams;
 mod tokens;
 mod trace;
+mod upgrade;
 
 use std::time::Duration;
 
@@ -110,6 +111,7 @@ pub async fn run_with(
             mutation::run(screen, &client()?, change, &options).await
         }
         Command::Recover { consent } => recover::run(screen, &client()?, consent).await,
+        Command::Upgrade(arguments) => upgrade::run(screen, &client()?, arguments).await,
         Command::Node(command) => nodes::node(screen, &client()?, command).await,
         Command::Role(command) => nodes::role(screen, &client()?, command).await,
         Command::Move { role, node, from, options } => {

@@ -17,6 +17,8 @@ use crate::run_output::RunOutput;
 /// How long a node may be away, for example to start again, before we give up
 /// on an operation that it was asked about.
 const ABSENCE: Duration = Duration::from_secs(30);
+/// An upgrade restarts the node, and may need its health timeout to restore the previous binary.
+const UPGRADE_ABSENCE: Duration = Duration::from_secs(3600);
 const RETRY: Duration = Duration::from_millis(500);
 
 /// The kind of the operation of `ctl run`. Only its own client may attach to a console.
@@ -137,8 +139,10 @@ impl<'a> Watch<'a> {
             let Some(failure) = failure else { continue };
             // Only what is known to exist is worth waiting for.
             // A node that lags behind the leader does not have the operation yet.
+            let is_upgrade = self.last.as_ref().is_some_and(|last| last.kind == "upgrade");
             let may_come_back =
-                matches!(failure.code, Code::Unreachable | Code::Overloaded | Code::NotFound);
+                matches!(failure.code, Code::Unreachable | Code::Overloaded | Code::NotFound)
+                    || (is_upgrade && failure.code == Code::NoQuorum);
             if self.last.is_none() || !may_come_back {
                 return Err(self.unknown(failure));
             }
@@ -146,7 +150,7 @@ impl<'a> Watch<'a> {
                 self.screen.note("  the node is away; trying again");
                 Instant::now()
             });
-            if since.elapsed() > ABSENCE {
+            if since.elapsed() > if is_upgrade { UPGRADE_ABSENCE } else { ABSENCE } {
                 return Err(self.unknown(failure));
             }
             tokio::time::sleep(RETRY).await;

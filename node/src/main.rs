@@ -20,10 +20,12 @@ use rung_host::data_dir::DataDir;
 use rung_host::role_log::{self, LogTargets, RoleLog};
 use rung_host::traces;
 use rung_host::{Host, Node, NodeBackend, NodeRole, RoleActors, open_files};
+use rung_launcher::{BuildInfo, PROBE_ARGUMENT, Process};
 use rung_lb_role::LbRole;
 use rung_proto::{Code, Failure};
 use rung_runtime::{ChildSpec, Watchdog, WatchdogConfig};
 use rung_storage::Storage;
+use rung_upgrade::Upgrades;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
@@ -81,16 +83,21 @@ fn main() -> ExitCode {
     if std::env::args().nth(1).as_deref() == Some(rung_web::EXEC_ARGUMENT) {
         rung_web::exec_app();
     }
-    let options = Options::parse();
+    if std::env::args().nth(1).as_deref() == Some(PROBE_ARGUMENT) {
+        println!("{}", BuildInfo::own_json());
+        return ExitCode::SUCCESS;
+    }
     let role_log = RoleLog::new(&LOGS);
     start_logging(&role_log);
+    let process = Process::enter();
+    let options = Options::parse();
     rung_runtime::log_panics();
     open_files::raise_limit();
     // Apps and others end first when memory runs out. Only root may say so.
     let _ = std::fs::write("/proc/self/oom_score_adj", "-500");
     let paths = [Some(&options.data), options.config.as_ref(), options.token_file.as_ref()];
     let checked = paths.into_iter().flatten().try_for_each(|it| rung_repository::refuse_url(it));
-    match checked.and_then(|()| run(&options, role_log)) {
+    match checked.and_then(|()| run(&options, &process, role_log)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             print_failure(&failure);
@@ -130,7 +137,7 @@ fn print_failure(failure: &Failure) {
     eprintln!("  code: {}", failure.code);
 }
 
-fn run(options: &Options, role_log: Arc<RoleLog>) -> Result<(), Failure> {
+fn run(options: &Options, process: &Process, role_log: Arc<RoleLog>) -> Result<(), Failure> {
     let internal = |what: &str, error: &dyn std::fmt::Display| {
         Failure::new(Code::Internal, what).because(error)
     };
@@ -148,7 +155,7 @@ fn run(options: &Options, role_log: Arc<RoleLog>) -> Result<(), Failure> {
     let _watch = watchdog.watch("core", runtime.handle(), true);
     let tasks = rung_runtime::TaskSet::new();
     tasks.spawn_on(rung_sched::monitor(), runtime.handle());
-    let result = runtime.block_on(serve(options, data, role_log, recovery));
+    let result = runtime.block_on(serve(options, process, data, role_log, recovery));
     runtime.shutdown_timeout(Duration::from_secs(1));
     result
 }
@@ -163,6 +170,7 @@ fn core_threads() -> usize {
 
 async fn serve(
     options: &Options,
+    process: &Process,
     data: Arc<DataDir>,
     role_log: Arc<RoleLog>,
     recovery: Option<Recovery>,
@@ -174,8 +182,8 @@ async fn serve(
         .map_err(|error| internal("signals cannot be received", &error))?;
     let mut interrupt = signal(SignalKind::interrupt())
         .map_err(|error| internal("signals cannot be received", &error))?;
-    let (node, storage, actors) = tokio::select! {
-        started = start(options, data, role_log, recovery) => started?,
+    let (node, storage, upgrades, actors) = tokio::select! {
+        started = start(options, process, data, role_log, recovery) => started?,
         _ = terminate.recv() => return Ok(()),
         _ = interrupt.recv() => return Ok(()),
     };
@@ -199,7 +207,12 @@ async fn serve(
     let (name, id) = (host.name(), host.id);
     tracing::info!(node = name, %id, incarnation = %host.incarnation, "serving");
     let mut log_failed = host.wal.failed();
+    let mut is_upgrading = false;
     let ended = tokio::select! {
+        () = upgrades.restart_requested() => {
+            is_upgrading = true;
+            Ok(())
+        }
         _ = terminate.recv() => Ok(()),
         _ = interrupt.recv() => Ok(()),
         reason = log_failed.wait_for(Option::is_some) => {
@@ -218,16 +231,26 @@ async fn serve(
     if tokio::time::timeout(STOP, stop(&node, roles, &storage, admin)).await.is_err() {
         tracing::warn!("stopping took too long; the rest ends with the process");
     }
-    Ok(())
+    tokio::select! {
+        biased;
+        // A signal during the shutdown takes precedence over the restart.
+        _ = terminate.recv() => Ok(()),
+        _ = interrupt.recv() => Ok(()),
+        () = std::future::ready(()) => match is_upgrading {
+            true => Err(internal("the node could not restart", &process.restart())),
+            false => Ok(()),
+        },
+    }
 }
 
 /// Starts a node with its roles on its data directory. Also returns its remaining actors.
 async fn start(
     options: &Options,
+    process: &Process,
     data: Arc<DataDir>,
     role_log: Arc<RoleLog>,
     recovery: Option<Recovery>,
-) -> Result<(Node, Storage, Vec<ChildSpec>), Failure> {
+) -> Result<(Node, Storage, Arc<Upgrades>, Vec<ChildSpec>), Failure> {
     let mut start = options.start(&data)?;
     let previous = data.node_file()?.filter(|known| known.joined).map(|known| known.settings);
     if let Some(recovery) = &recovery {
@@ -241,6 +264,7 @@ async fn start(
     }
     addresses::resolve(&mut start.settings, previous.as_ref()).await?;
     let (host, opening) = Host::start(&start, data, role_log).await?;
+    let upgrades = Upgrades::open(&host, process.clone()).await;
     let state = host.control.watch_state();
     host.consensus.adapt_elections(move || state.borrow().format >= ADAPTIVE_ELECTIONS_SINCE);
     let backups = Backups::new(&host)?;
@@ -251,7 +275,8 @@ async fn start(
     let restore = recovery.map(|recovery| recovery.spec(&backups));
     let node = Node::open(host, opening, roles).await?;
     let history = history.spec(Arc::new(NodeBackend::new(node.clone())));
-    Ok((node, storage, restore.into_iter().chain([history]).collect()))
+    let actors = restore.into_iter().chain([history, upgrades.spec()]).collect();
+    Ok((node, storage, upgrades, actors))
 }
 
 async fn stop(node: &Node, roles: RoleActors, storage: &Storage, admin: AdminServer) {

@@ -6,6 +6,7 @@
 
 use std::fs;
 use std::io;
+use std::os::unix::process::parent_id;
 use std::path::{Path, PathBuf};
 
 /// The node's weight as a multiple of the default. The data planes and PostgreSQL share it, so
@@ -51,8 +52,9 @@ pub(crate) struct NodeGroup {
 
 impl NodeGroup {
     pub(crate) fn enter() -> io::Result<Self> {
-        let (version, parent) =
+        let (version, own) =
             cpu_cgroup().ok_or_else(|| io::Error::other("no cgroup file system is mounted"))?;
+        let parent = parent_of_launcher_group(&own, parent_id()).unwrap_or(&own).to_owned();
         if version == Version::V2 && !distributes_cpu(&parent) && !is_delegated(&parent) {
             return Err(io::Error::other("the cgroup is not delegated (systemd: Delegate=yes)"));
         }
@@ -95,7 +97,16 @@ pub(crate) fn leave_node_group(node: u32, has_cgroup: bool) -> bool {
 /// The version 2 cgroup that this process was started in; cgroups of apps belong below it.
 pub fn unified_cgroup() -> Option<PathBuf> {
     let own = locate(Version::V2, &read("/proc/self/cgroup"), &read("/proc/self/mountinfo"))?;
-    Some(parent_of_node_group(&own, std::process::id()).unwrap_or(&own).to_owned())
+    let parent = parent_of_node_group(&own, std::process::id())
+        .or_else(|| parent_of_launcher_group(&own, parent_id()));
+    Some(parent.unwrap_or(&own).to_owned())
+}
+
+/// After an upgrade, the node is a child of the previous node's process, and starts in the leaf
+/// that this process created for itself, here or in the web role.
+fn parent_of_launcher_group(group: &Path, launcher: u32) -> Option<&Path> {
+    parent_of_node_group(group, launcher)
+        .or_else(|| group.parent().filter(|_| group.ends_with(format!("rung-{launcher}-node"))))
 }
 
 fn parent_of_node_group(group: &Path, node: u32) -> Option<&Path> {
@@ -214,6 +225,16 @@ mod tests {
             assert_eq!([read(control), read(group.join("cpu.weight"))], [after, "400"]);
             assert_eq!(parent_of_node_group(&group, std::process::id()), Some(parent.path()));
             assert_eq!(parent_of_node_group(&group, 0), None);
+        }
+    }
+
+    #[test]
+    fn a_node_leaves_the_leaf_of_its_launcher() {
+        for (leaf, expected) in [("rung-node-7", true), ("rung-7-node", true), ("rung-7-1", false)]
+        {
+            let group = Path::new("/unit").join(leaf);
+            assert_eq!(parent_of_launcher_group(&group, 7), expected.then_some(Path::new("/unit")));
+            assert_eq!(parent_of_launcher_group(&group, 8), None);
         }
     }
 

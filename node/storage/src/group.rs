@@ -7,6 +7,7 @@ use std::time::Duration;
 use rung_consensus::Group;
 use rung_control_plane::databases::{Blobs, MemberStep, Seen, Wanted, copies, member_step};
 use rung_control_plane::state::ShardRecord;
+use rung_control_plane::upgrade::preferred_primary;
 use rung_control_plane::{State, View};
 use rung_proto::NodeId;
 use rung_proto::soft::{CopyKind, CopyState};
@@ -29,8 +30,8 @@ pub fn next_step(
 ) -> Option<MemberStep> {
     let status = group.status();
     let status = status.borrow();
-    let wanted =
-        Wanted { copies: copies(shard, state), witness: shard.witness, preferred: shard.preferred };
+    let preferred = preferred_primary(shard, state, view);
+    let wanted = Wanted { copies: copies(shard, state), witness: shard.witness, preferred };
     let all: BTreeSet<NodeId> = state.nodes.keys().copied().collect();
     let copy = |node: &NodeId| view.copy(*node, shard.group);
     let blobs = Blobs::of(shard, state, view);

@@ -57,6 +57,7 @@ mod released_data;
 mod remote;
 mod restarts;
 mod restores;
+mod rolling_upgrade;
 mod routes;
 mod runs;
 mod s3_clients;

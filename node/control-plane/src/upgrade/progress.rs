@@ -127,7 +127,11 @@ impl Check<'_> {
             let has_place = |app: &AppRecord| {
                 placement::distribution(app, it.process.as_deref(), state, view).unplaced == 0
             };
-            is_leaving(it.role()) && state.apps.get(&it.app).is_some_and(has_place)
+            // Until the next reconcile pass, no other node may have the role.
+            let mut wanted = placement::role_owners(it.role(), state, view).into_iter();
+            let is_assigning = wanted.any(|other| !state.owns(other, it.role()));
+            is_leaving(it.role())
+                && (is_assigning || state.apps.get(&it.app).is_some_and(has_place))
         });
         if let Some(instance) = moving {
             return Some(format!("moving the processes of {}", instance.app));
@@ -216,7 +220,11 @@ impl Check<'_> {
         if is_pending(Role::Web) || is_pending(Role::Worker) {
             return Some("its processes have not returned yet".to_owned());
         }
-        let mut apps = state.apps.values().filter(|it| !baseline.unhealthy_apps.contains(&it.name));
+        let dc = &state.nodes.get(&node)?.dc;
+        let mut apps = state
+            .apps
+            .values()
+            .filter(|app| app.target(dc).is_some() && !baseline.unhealthy_apps.contains(&app.name));
         let app = apps.find(|app| {
             instances::kinds(app, state).into_iter().any(|process| {
                 let wanted = placement::distribution(app, process, state, view).on;

@@ -9,6 +9,7 @@ use rung_backup::{Backups, Target};
 use rung_consensus::{Group, GroupConfig, OpenError};
 use rung_control_plane::databases::{MemberStep, postgres as plan};
 use rung_control_plane::state::{DatabaseRecord, ShardRecord};
+use rung_control_plane::upgrade::preferred_primary;
 use rung_host::Host;
 use rung_postgres::{
     CoordinatorConfig, Doing, Entry, Home, Lease, Ledger, NewDatabase, Place, Report, ServerConfig,
@@ -214,7 +215,8 @@ impl OpenReplica {
         cx: &Context<ReplicaMessage>,
     ) {
         self.settings.send_replace(settings::wanted(self.host.id, database, &now.view));
-        let preferred = self.change_members(shard, now, cx).or(shard.preferred);
+        let preferred = preferred_primary(shard, &now.state, &now.view);
+        let preferred = self.change_members(shard, now, cx).or(preferred);
         self.preferred.send_replace(preferred);
         if database.is_inactive() {
             return;

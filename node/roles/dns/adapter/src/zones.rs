@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use rung_control_plane::State;
 use rung_control_plane::state::{AppRecord, NodeRecord};
+use rung_control_plane::upgrade::withdrawn_node;
 use rung_dns::{LbTarget, Locations, NameServer, Zone, Zones};
 use rung_membership::{MemberState, MembershipView};
 use rung_proto::api::DnsRecord;
@@ -95,7 +96,14 @@ fn names(
 /// The zones that node `me` serves: the domain of each app, answered with the balancers that
 /// are alive, and what the owners of domains say.
 pub fn zones(me: NodeId, state: &State, members: &MembershipView) -> Zones {
-    zones_with(me, state, |node| node == me || members.state(node) == Some(MemberState::Alive))
+    let is_alive = |node| node == me || members.state(node) == Some(MemberState::Alive);
+    // An upgrade withdraws the node that it restarts, unless clients would have no other one.
+    let withdrawn = withdrawn_node(state).filter(|node| {
+        [Role::Lb, Role::Cdn].into_iter().filter(|role| state.owns(*node, *role)).all(|role| {
+            owners(role, state).iter().any(|other| other.id != *node && is_alive(other.id))
+        })
+    });
+    zones_with(me, state, |node| is_alive(node) && Some(node) != withdrawn)
 }
 
 /// The zones with only those load balancers and edges for which `is_listed` holds.
