@@ -538,6 +538,7 @@ def main():
          "<CommonPrefixes><Prefix>b/</Prefix></CommonPrefixes></ListBucketResult>",
          "<InitiateMultipartUploadResult><UploadId>1</UploadId></InitiateMultipartUploadResult>",
          " <?xml version='1.0'?><CompleteMultipartUploadResult/>")
+    seed("smtp_reply", "220 ready\r\n", "250-host\r\n250-STARTTLS\r\n250 AUTH PLAIN LOGIN\r\n", "354\n")
     seed("wal_record", *wal_bodies().values())
     batch = b"\1rungwal" + q(4096)
     seed("wal_segment", b"\1\0\x10" + bytes(64) + batch, b"\2\x01\x08" + b"rungwal" * 9, b"\0\0\0",

@@ -1,0 +1,53 @@
+//! Alerts as `ctl alert ls` and `ctl doctor` show them.
+
+use std::cmp::Reverse;
+
+use rung_control_plane::State;
+use rung_proto::api::{AlertRule, Alerts, Finding, ListedAlert, ListedReceiver, Severity};
+
+use crate::outbox::due;
+use crate::text::span;
+
+pub fn list(state: &State, now_ms: u64) -> Alerts {
+    let settings = &state.alerting;
+    let alerts = state.alerts.values().map(|alert| ListedAlert {
+        alert: alert.clone(),
+        silenced: settings.is_silenced(alert, now_ms),
+    });
+    let mut alerts: Vec<_> = alerts.collect();
+    alerts.sort_by_key(|listed| (!listed.alert.is_firing(), Reverse(listed.alert.fired_ms)));
+    let receivers = settings.receivers.iter().map(|(name, record)| {
+        let pending = due(state.alerts.values(), name, settings, now_ms).len();
+        ListedReceiver {
+            name: name.clone(),
+            kind: record.kind.clone(),
+            pending: u32::try_from(pending).unwrap_or(u32::MAX),
+            failure: record.failure.clone(),
+        }
+    });
+    Alerts {
+        alerts,
+        receivers: receivers.collect(),
+        rules: AlertRule::ALL.into_iter().map(|rule| (rule, settings.rule(rule))).collect(),
+        silences: settings.active_silences(now_ms).cloned().collect(),
+    }
+}
+
+/// A problem for each receiver whose deliveries fail, and a warning for each firing alert.
+pub fn findings(state: &State, now_ms: u64) -> Vec<Finding> {
+    let finding =
+        |severity, message, next| Finding { severity, check: "alerts".to_owned(), message, next };
+    let failing = state.alerting.receivers.iter().filter_map(|(name, record)| {
+        let failure = record.failure.as_ref()?;
+        let since = span(now_ms.saturating_sub(failure.since_ms));
+        let message = format!("deliveries to {name} have failed for {since}: {}", failure.error);
+        let next = format!("repair or replace the receiver, then `ctl alert test {name}`");
+        Some(finding(Severity::Problem, message, next))
+    });
+    let firing = state.firing_alerts().filter(|it| !state.alerting.is_silenced(it, now_ms));
+    let firing = firing.map(|alert| {
+        let message = format!("{} is firing: {}", alert.rule, alert.summary);
+        finding(Severity::Warning, message, "`ctl alert ls`".to_owned())
+    });
+    failing.chain(firing).collect()
+}

@@ -1,0 +1,56 @@
+//! The rules about nodes: `node-down`, `disk-filling`, and the end of `quorum-lost`.
+
+use rung_control_plane::state::NodeRecord;
+use rung_control_plane::{State, View};
+use rung_proto::api::{AlertRule, NodeState};
+
+use super::{Breach, Verdict, Verdicts};
+
+/// How many percentage points below the threshold `disk-filling` resolves.
+const DISK_HYSTERESIS: u64 = 2;
+
+pub(super) fn down(state: &State, view: &View) -> Verdicts {
+    let judge = |node: &NodeRecord| {
+        let (name, member) = (&node.name, view.members.get(&node.id)?);
+        let verdict = match member.state {
+            NodeState::Alive => Verdict::Clear(format!("{name} is up")),
+            NodeState::Suspect => return None,
+            // A drained node is stopped on purpose.
+            NodeState::Down | NodeState::Left if node.draining => return None,
+            NodeState::Down | NodeState::Left => Verdict::Breached(Breach {
+                summary: format!("{name} in {} is down", node.dc),
+                since_ms: Some(member.since_ms),
+                node: Some(name.clone()),
+                ..Breach::default()
+            }),
+        };
+        Some((name.clone(), verdict))
+    };
+    state.nodes.values().filter_map(judge).collect()
+}
+
+/// Rules are evaluated only with a quorum.
+pub(super) fn quorum_restored(state: &State) -> Verdicts {
+    let alerts = state.firing_alerts().filter(|alert| alert.rule == AlertRule::QuorumLost);
+    let clear = || Verdict::Clear("a quorum of control voters is reachable again".to_owned());
+    alerts.map(|alert| (alert.subject.clone(), clear())).collect()
+}
+
+pub(super) fn disks(state: &State, view: &View, max_percent: u64) -> Verdicts {
+    let judge = |node: &NodeRecord| {
+        let (name, host) = (&node.name, view.soft.get(&node.id)?.host);
+        let used = host.disk_total.saturating_sub(host.disk_available);
+        let percent = used.saturating_mul(100).checked_div(host.disk_total)?;
+        let free_gb = host.disk_available as f64 / 1e9;
+        let summary = format!("the disk of {name} is {percent}% full ({free_gb:.1} GB free)");
+        let verdict = if percent >= max_percent {
+            Verdict::Breached(Breach { summary, node: Some(name.clone()), ..Breach::default() })
+        } else if percent + DISK_HYSTERESIS < max_percent {
+            Verdict::Clear(summary)
+        } else {
+            return None;
+        };
+        Some((name.clone(), verdict))
+    };
+    state.nodes.values().filter(|node| view.is_up(node.id)).filter_map(judge).collect()
+}

@@ -1,0 +1,93 @@
+//! Delivers one notification to one endpoint.
+
+mod mail;
+pub(crate) mod reply;
+mod smtp;
+mod webhook;
+
+use std::io;
+use std::time::Duration;
+
+use rung_outbound::{ConnectError, Connector, Environment, Trust};
+use rung_proto::api::AlertEndpoint;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+
+use self::reply::ReplyError;
+use crate::Notification;
+use crate::text::one_line;
+
+/// The deadline for one attempt.
+pub const SEND_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Why a notification was not accepted. No message contains a URL, a user or a password.
+#[derive(Debug, thiserror::Error)]
+pub enum SendError {
+    #[error("no response within {} s", SEND_TIMEOUT.as_secs())]
+    Timeout,
+    #[error("the connection failed: {0}")]
+    Network(#[from] io::Error),
+    #[error(transparent)]
+    Proxy(rung_outbound::ProxyError),
+    #[error("the TLS handshake failed: {0}")]
+    Tls(String),
+    #[error("the receiver's {0} is invalid; add the receiver again")]
+    Invalid(&'static str),
+    #[error("the HTTP request failed: {0}")]
+    Http(#[from] hyper::Error),
+    #[error("the webhook responded with {0}")]
+    Status(http::StatusCode),
+    #[error("the SMTP server's reply is invalid: {0}; check the port and --tls")]
+    Reply(#[from] ReplyError),
+    #[error("the SMTP server does not offer {0}")]
+    Unsupported(&'static str),
+    #[error("the SMTP server refused the login with code {0}; check the user and the password")]
+    Login(u16),
+    #[error("the SMTP server refused {step}: {code} {text}")]
+    Refused { step: &'static str, code: u16, text: String },
+}
+
+impl From<ConnectError> for SendError {
+    fn from(error: ConnectError) -> Self {
+        match error {
+            ConnectError::InvalidHost(_) => Self::Invalid("host"),
+            ConnectError::Network(error) => Self::Network(error),
+            ConnectError::Proxy(error) => Self::Proxy(error),
+            ConnectError::Tls(error) => {
+                // This message would list host names, which are part of the URL.
+                let message = error.to_string();
+                Self::Tls(match message.contains("not valid for name") {
+                    true => "the certificate is for another host name".to_owned(),
+                    false => one_line(&message),
+                })
+            }
+        }
+    }
+}
+
+/// Makes one attempt, within [`SEND_TIMEOUT`].
+///
+/// # Errors
+/// When the receiver has not confirmed the notification. It may still have received it.
+pub async fn send(
+    endpoint: &AlertEndpoint,
+    notification: &Notification,
+    environment: &Environment,
+) -> Result<(), SendError> {
+    let attempt = async {
+        match endpoint {
+            AlertEndpoint::Webhook { url } => webhook::post(url, notification, environment).await,
+            AlertEndpoint::Mail(mail) => {
+                smtp::submit(mail, &mail::compose(mail, notification)?, environment).await
+            }
+        }
+    };
+    timeout(SEND_TIMEOUT, Box::pin(attempt)).await.map_err(|_| SendError::Timeout)?
+}
+
+/// Loaded for each attempt: alerts are rare, and an idle node then holds no CA certificates.
+async fn connector(environment: &Environment) -> Result<Connector, SendError> {
+    let environment = environment.clone();
+    let loaded = spawn_blocking(move || Connector::new(Trust::System, &environment)).await;
+    loaded.map_err(io::Error::other)?.map_err(|error| SendError::Tls(error.to_string()))
+}
