@@ -272,6 +272,7 @@ async fn start(
     let history = rung_history::Recorder::new(&host)?;
     let mut roles = roles(&host, &storage, &backups).await?;
     roles.push(Arc::new(history.clone()));
+    roles.push(rung_alerts_adapter::Alerting::new(&host, &history));
     let restore = recovery.map(|recovery| recovery.spec(&backups));
     let node = Node::open(host, opening, roles).await?;
     let history = history.spec(Arc::new(NodeBackend::new(node.clone())));

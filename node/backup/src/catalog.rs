@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use rung_control_plane::State;
 use rung_control_plane::state::{AppRecord, CertificateRecord, PostgresRecord, StoreKind};
 use rung_host::OpenedSecrets;
-use rung_proto::api::{CertificateAuthority, DnsRecord, GeoRouting, Secondary};
+use rung_proto::api::{
+    AlertRule, CertificateAuthority, DnsRecord, GeoRouting, RuleSettings, Secondary,
+};
 use rung_proto::format::FORMAT;
 use rung_proto::{Code, Digest, Failure, Prefix};
 use rung_repository::Repository;
@@ -35,6 +37,9 @@ pub struct Catalog {
     pub certificates: BTreeMap<String, CertificateRecord>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub operators: BTreeMap<String, rung_proto::api::Operator>,
+    /// The rules that differ from their defaults. The receivers are in `secrets`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub alert_rules: BTreeMap<AlertRule, RuleSettings>,
     pub secrets: OpenedSecrets,
 }
 
@@ -87,6 +92,7 @@ impl Catalog {
             authority: state.authority.clone(),
             certificates: certificates.collect(),
             operators: state.operators.clone(),
+            alert_rules: state.alerting.rules.clone(),
             secrets,
         }
     }

@@ -3,6 +3,7 @@
 //! Each app is restored by one operation, which `rung_control_plane::plan::restore` plans. The
 //! [`runner`] on every node carries out its steps.
 
+mod alerts;
 mod bundles;
 mod cluster;
 mod dns;

@@ -220,7 +220,8 @@ impl Backend for NodeBackend {
     }
 
     fn ask_role(&self, role: Role, request: RoleRequest) -> Answer<'_, Bytes> {
-        match self.node.role(role) {
+        let part = self.node.roles.iter().find(|it| it.role() == role && it.handles(&request));
+        match part.or_else(|| self.node.role(role)) {
             Some(role) => role.request(request),
             None => Box::pin(async move {
                 Err(Failure::new(Code::NotFound, format!("this node does not know of {role}")))

@@ -1,5 +1,6 @@
 //! What only the leader of the control group can do for others.
 
+mod alerts;
 mod apps;
 mod backups;
 mod dns;
@@ -23,8 +24,8 @@ use rung_control_plane::state::{NodeRecord, PublicAddress};
 use rung_control_plane::{Answer, Command, State, formats, plan as plan_change};
 use rung_membership::Membership;
 use rung_proto::api::{
-    BackupChange, CertificateChange, Change, ChangeAnswer, ChangeRequest, Token, TokenCreated,
-    TokenRequest,
+    AlertChange, BackupChange, CertificateChange, Change, ChangeAnswer, ChangeRequest, Token,
+    TokenCreated, TokenRequest,
 };
 use rung_proto::{Code, Failure, Incarnation, NodeId, Role, encoding};
 use rung_transport::{CertificateAuthority, JoinToken, csr_public_key};
@@ -138,6 +139,11 @@ impl LeaderRequests {
                 Ok(LeaderAnswer::BackupSecrets { secrets, revision })
             }
             LeaderRequest::TsigSecrets => self.tsig_secrets().map_err(ProposeFailure::Refused),
+            LeaderRequest::AlertEndpoints => {
+                let endpoints = self.alert_endpoints().map_err(ProposeFailure::Refused)?;
+                Ok(LeaderAnswer::AlertEndpoints(endpoints))
+            }
+            LeaderRequest::RecordAlert(command) => self.record_alert(command).await,
             LeaderRequest::Restore(request) => self.restore(&request).await,
             LeaderRequest::RestoreSource { operation, key } => {
                 self.restore_source(operation, &key).await
@@ -252,6 +258,10 @@ impl LeaderRequests {
             }
             Change::SetGeoDatabase { database: Some(database) } => self.prepare_geo(database).await,
             Change::Secondary { change } => self.prepare_secondary(change),
+            Change::Alert { change: AlertChange::AddReceiver { name, endpoint, .. } } => {
+                let secret = Some(self.seal_alert_endpoint(name, endpoint)?);
+                Ok(Prepared { secret, ..Prepared::default() })
+            }
             Change::Certificates { change } => {
                 let secret = match change {
                     CertificateChange::Automatic { external, .. } => {

@@ -55,7 +55,7 @@ impl Node {
             self.host.supervise(spec).keep();
         }
         // The host has its own actor for `control`, so an addition to that role runs beside it.
-        for role in self.role(Role::Control).into_iter().cloned() {
+        for role in self.roles.iter().filter(|role| role.role() == Role::Control).cloned() {
             role.everywhere().into_iter().for_each(|spec| self.host.supervise(spec).keep());
         }
         let roles = self.roles.iter().filter(|role| role.role() != Role::Control);

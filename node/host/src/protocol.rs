@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 use rung_control_plane::bindings::{ByRole, password_fields};
+use rung_control_plane::command::AlertCommand;
 use rung_control_plane::idempotency::IdempotencyKey;
 use rung_control_plane::restore::Restore;
 use rung_control_plane::state::{Pin, PublicAddress};
@@ -218,6 +219,10 @@ pub enum LeaderRequest {
     BackupSecrets,
     /// The secrets of all TSIG keys, for a name server. Format 11.
     TsigSecrets,
+    /// The endpoints of all alert receivers. Format 12.
+    AlertEndpoints,
+    /// Commits the outcome of a delivery, or an alert that was raised without a quorum. Format 12.
+    RecordAlert(AlertCommand),
     /// Starts a restore. Format 10.
     Restore(Box<RestoreRequest>),
     /// Permission to start a job of a restore, by its key. Format 10.
@@ -247,6 +252,9 @@ impl std::fmt::Debug for SecretVariables {
     }
 }
 
+/// By receiver, each with its version.
+pub type AlertEndpoints = BTreeMap<String, (u64, rung_proto::api::AlertEndpoint)>;
+
 /// A backup target, with the secrets that open it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct BackupSource {
@@ -274,6 +282,8 @@ impl LeaderRequest {
             | LeaderRequest::Password { .. }
             | LeaderRequest::Scaling
             | LeaderRequest::TsigSecrets
+            | LeaderRequest::AlertEndpoints
+            | LeaderRequest::RecordAlert(_)
             | LeaderRequest::BackupSecrets
             | LeaderRequest::RestoreSource { .. }
             | LeaderRequest::CertificateKey { .. } => true,
@@ -305,6 +315,7 @@ pub enum LeaderAnswer {
     Scaling(Vec<Scaling>),
     /// By key name, each with its version.
     TsigSecrets(BTreeMap<String, (u64, rung_proto::api::TsigSecret)>),
+    AlertEndpoints(AlertEndpoints),
     /// In PEM, and the version of the certificate that it belongs to.
     CertificateKey {
         key: String,

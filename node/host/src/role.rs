@@ -51,6 +51,12 @@ pub trait NodeRole: Send + Sync + 'static {
         std::future::ready(true).boxed()
     }
 
+    /// Whether a request is for this part of a role that has several, as `control` does. The
+    /// first part receives the requests that none claims.
+    fn handles(&self, _request: &RoleRequest) -> bool {
+        false
+    }
+
     /// What `ctl` asks of the role; see [`RoleRequest`]. The answer is JSON, see [`json`].
     fn request(&self, request: RoleRequest) -> Answer<'_, Bytes> {
         let failure = unknown_request(self.role(), &request);

@@ -81,6 +81,9 @@ pub const ROUTES: &[Route] = &[
     post("sessions", Local),
     post("archives", Local),
     // The role control.
+    get("roles/control/alerts", Status),
+    post("roles/control/alerts/test", Admin),
+    post("roles/control/alerts/test/*", Admin),
     get("roles/control/backup", Inspect),
     post("roles/control/backup/claim", Admin).audited("claim a backup target"),
     post("roles/control/backup/flush", Admin),

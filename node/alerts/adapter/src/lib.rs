@@ -1,1 +1,73 @@
 //! Runs alert rules and deliveries on a node.
+//!
+//! The control leader evaluates the rules and sends the notifications. Every node holds the
+//! receivers' endpoints in memory, so that it can report the loss of the control quorum.
+
+mod delivery;
+mod endpoints;
+mod evaluation;
+mod quorum;
+mod requests;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use rung_admin::{Answer, RoleRequest};
+use rung_control_plane::command::AlertCommand;
+use rung_control_plane::{State, View};
+use rung_history::Recorder;
+use rung_host::protocol::LeaderRequest;
+use rung_host::{Host, NodeRole};
+use rung_outbound::Environment;
+use rung_proto::api::Finding;
+use rung_proto::{Failure, Role};
+use rung_runtime::ChildSpec;
+
+use crate::endpoints::Endpoints;
+
+/// The alerts of a node, as an addition to the role `control`.
+pub struct Alerting {
+    host: Arc<Host>,
+    history: Recorder,
+    endpoints: Endpoints,
+    environment: Environment,
+}
+
+impl Alerting {
+    pub fn new(host: &Arc<Host>, history: &Recorder) -> Arc<Self> {
+        Arc::new(Self {
+            host: Arc::clone(host),
+            history: history.clone(),
+            endpoints: Endpoints::default(),
+            environment: Environment::of_process(),
+        })
+    }
+
+    /// Commits a command through the leader, which may have changed since it became due.
+    async fn submit(&self, command: AlertCommand) -> Result<(), Failure> {
+        self.host.ask_leader(&LeaderRequest::RecordAlert(command)).await.map(drop)
+    }
+}
+
+impl NodeRole for Alerting {
+    fn role(&self) -> Role {
+        Role::Control
+    }
+
+    fn everywhere(self: Arc<Self>) -> Vec<ChildSpec> {
+        let specs = [evaluation::spec(&self), delivery::spec(&self), quorum::spec(&self)];
+        specs.into_iter().map(ChildSpec::never_give_up).collect()
+    }
+
+    fn handles(&self, request: &RoleRequest) -> bool {
+        request.path.first().is_some_and(|first| first == "alerts")
+    }
+
+    fn request(&self, request: RoleRequest) -> Answer<'_, Bytes> {
+        Box::pin(requests::answer(self, request))
+    }
+
+    fn findings(&self, state: &State, view: &View) -> Vec<Finding> {
+        rung_alerts::findings(state, view.now_ms)
+    }
+}

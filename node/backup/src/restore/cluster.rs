@@ -149,6 +149,7 @@ async fn configure(backups: &Backups, recovery: &Recovery) -> Result<(), Failure
     let near = catalog.near.clone().into_iter();
     commands.extend(near.map(|(dc, networks)| Command::SetNear { dc, networks }));
     commands.extend(super::dns::commands(backups, recovery).await?);
+    commands.extend(super::alerts::commands(host, catalog)?);
     // The most recently installed certificate is served, so their order must survive.
     let mut certificates: Vec<_> = catalog.certificates.clone().into_iter().collect();
     certificates.sort_by_key(|(_, record)| record.version);

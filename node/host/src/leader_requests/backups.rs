@@ -8,9 +8,9 @@ use rung_control_plane::command::Environment;
 use rung_control_plane::plan::no_backups;
 use rung_control_plane::sealed::Sealed;
 use rung_control_plane::secrets::{
-    ACME_PURPOSE, BACKUP_PURPOSE, certificate_purpose, env_purpose, tsig_purpose,
+    ACME_PURPOSE, BACKUP_PURPOSE, alert_purpose, certificate_purpose, env_purpose, tsig_purpose,
 };
-use rung_proto::api::{BackupSecrets, TsigSecret};
+use rung_proto::api::{AlertEndpoint, BackupSecrets, TsigSecret};
 use rung_proto::{Code, Failure, encoding};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -27,6 +27,9 @@ pub struct OpenedSecrets {
     /// By key name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub tsig: BTreeMap<String, TsigSecret>,
+    /// By receiver.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub alert_receivers: BTreeMap<String, AlertEndpoint>,
     /// In PEM, by domain.
     pub certificate_keys: BTreeMap<String, String>,
     pub acme_account: Option<AcmeAccount>,
@@ -66,6 +69,10 @@ impl LeaderRequests {
         for (name, sealed) in secrets.tsig {
             let secret = self.open_encoded(&tsig_purpose(&name), &sealed)?;
             opened.tsig.insert(name, secret);
+        }
+        for (name, sealed) in secrets.alert_endpoints {
+            let endpoint = self.open_encoded(&alert_purpose(&name), &sealed)?;
+            opened.alert_receivers.insert(name, endpoint);
         }
         for (domain, sealed) in secrets.certificate_keys {
             let key = self.open(&certificate_purpose(&domain), &sealed)?;

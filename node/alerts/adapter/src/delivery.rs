@@ -1,0 +1,167 @@
+//! The actor that sends notifications while this node leads. Each receiver has at most one
+//! attempt in progress, in a task of its own, so a slow receiver delays no other.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use rung_alerts::{Notification, Outbox, SEND_TIMEOUT, due, send};
+use rung_control_plane::State;
+use rung_control_plane::command::AlertCommand;
+use rung_host::clock::now_ms;
+use rung_proto::api::Delivered;
+use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
+use tokio::time::sleep;
+use tracing::Instrument;
+
+use crate::Alerting;
+
+/// How long a new leader waits, so that its predecessor can finish and record an attempt.
+const TAKEOVER_DELAY: Duration = SEND_TIMEOUT.saturating_add(Duration::from_secs(1));
+/// The interval of polls for the end of a backoff or a silence, while anything is undelivered.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const BARRIER_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(crate) fn spec(alerting: &Arc<Alerting>) -> ChildSpec {
+    let alerting = Arc::clone(alerting);
+    ChildSpec::actor("alert-delivery", move |cx| {
+        cx.watch(alerting.host.control.watch_state(), || Message::Dispatch);
+        cx.watch(alerting.host.control.watch_leadership(), || Message::Dispatch);
+        cx.notify(Message::Dispatch);
+        Delivery {
+            alerting: Arc::clone(&alerting),
+            poll: cx.timer(|| Message::Dispatch),
+            leading: None,
+            receivers: BTreeMap::new(),
+        }
+    })
+}
+
+enum Message {
+    Dispatch,
+    Attempted { receiver: String, succeeded: bool },
+}
+
+struct Delivery {
+    alerting: Arc<Alerting>,
+    poll: Timer,
+    /// The term in which this node leads, and since when.
+    leading: Option<(u64, Instant)>,
+    receivers: BTreeMap<String, Receiver>,
+}
+
+#[derive(Default)]
+struct Receiver {
+    version: u64,
+    outbox: Outbox,
+    is_busy: bool,
+}
+
+impl Actor for Delivery {
+    type Message = Message;
+
+    async fn handle(&mut self, message: Message, cx: &Context<Message>) -> TaskResult {
+        if let Message::Attempted { receiver, succeeded } = message
+            && let Some(receiver) = self.receivers.get_mut(&receiver)
+        {
+            receiver.is_busy = false;
+            if succeeded {
+                receiver.outbox.succeeded();
+            } else {
+                receiver.outbox.failed(Instant::now());
+            }
+        }
+        let leadership = self.alerting.host.control.leadership();
+        let same_term = self.leading.filter(|(term, _)| *term == leadership.term);
+        self.leading = (leadership.leader == Some(self.alerting.host.id))
+            .then(|| same_term.unwrap_or((leadership.term, Instant::now())));
+        if let Some((_, since)) = self.leading {
+            self.dispatch(since, cx);
+        }
+        Ok(())
+    }
+}
+
+impl Delivery {
+    fn dispatch(&mut self, leading_since: Instant, cx: &Context<Message>) {
+        let state = self.alerting.host.control.state();
+        let settings = &state.alerting;
+        self.receivers.retain(|name, it| it.is_busy || settings.receivers.contains_key(name));
+        let may_send = state.nodes.len() == 1 || leading_since.elapsed() >= TAKEOVER_DELAY;
+        for (name, record) in &settings.receivers {
+            if !has_undelivered(&state, name) {
+                continue;
+            }
+            self.poll.set_at_most(POLL_INTERVAL);
+            let receiver = self.receivers.entry(name.clone()).or_default();
+            if receiver.version != record.version {
+                (receiver.version, receiver.outbox) = (record.version, Outbox::default());
+            }
+            let due = due(state.alerts.values(), name, settings, now_ms());
+            let next = receiver.outbox.choose(due, Instant::now());
+            let Some(next) = next.filter(|_| may_send && !receiver.is_busy) else { continue };
+            receiver.is_busy = true;
+            let (id, stage) = (next.alert.id.clone(), next.stage);
+            let span = tracing::info_span!("alert", receiver = %name, %id);
+            let (alerting, receiver) = (Arc::clone(&self.alerting), name.clone());
+            let attempt = async move {
+                let succeeded = attempt(&alerting, &receiver, id, stage).await.is_some();
+                Message::Attempted { receiver, succeeded }
+            };
+            cx.pipe(attempt.instrument(span));
+        }
+    }
+}
+
+/// Includes notifications that a silence holds back.
+fn has_undelivered(state: &State, receiver: &str) -> bool {
+    state.alerts.values().any(|alert| {
+        let last = if alert.is_firing() { Delivered::Firing } else { Delivered::Resolved };
+        alert.deliveries.get(receiver).is_some_and(|mark| *mark < last)
+    })
+}
+
+/// Sends one notification and records the outcome. Returns `None` if it is still due.
+async fn attempt(alerting: &Alerting, receiver: &str, id: String, stage: Delivered) -> Option<()> {
+    let host = &alerting.host;
+    // Confirms that no other node leads, and that the state has every delivery mark.
+    host.control.group()?.read_barrier(BARRIER_TIMEOUT).await.ok()?;
+    alerting.endpoints.refresh(host).await;
+    let state = host.control.state();
+    let alert = state.alerts.get(&id);
+    let Some(alert) = alert.filter(|it| it.deliveries.get(receiver).is_some_and(|it| *it < stage))
+    else {
+        return Some(());
+    };
+    let endpoint = alerting.endpoints.get(&state, receiver).filter(|_| host.leads())?;
+    let notification = Notification::new(&state.cluster, alert, stage);
+    if let Err(error) = send(&endpoint, &notification, &alerting.environment).await {
+        tracing::warn!(%error, "the notification was not delivered and will be retried");
+        record_failure(alerting, &state, receiver, Some(error.to_string())).await;
+        return None;
+    }
+    tracing::info!(status = notification.status, rule = notification.rule, "delivered");
+    // The receiver stays busy until the mark is committed, or the message would be sent again.
+    let mark = AlertCommand::MarkDelivered { id, receiver: receiver.to_owned(), delivered: stage };
+    while alerting.submit(mark.clone()).await.is_err() {
+        sleep(POLL_INTERVAL).await;
+    }
+    Some(())
+}
+
+/// Sets or clears the failure of the endpoint that a receiver has in `state`, if that changes it.
+pub(crate) async fn record_failure(
+    alerting: &Alerting,
+    state: &State,
+    receiver: &str,
+    error: Option<String>,
+) {
+    let Some(record) = state.alerting.receivers.get(receiver) else { return };
+    if record.failure.as_ref().map(|failure| &failure.error) != error.as_ref() {
+        let (receiver, version) = (receiver.to_owned(), record.version);
+        let command = AlertCommand::SetFailure { receiver, version, error };
+        if let Err(failure) = alerting.submit(command).await {
+            tracing::debug!(%failure, "the status of an alert receiver was not recorded");
+        }
+    }
+}

@@ -1,0 +1,22 @@
+//! Restores the receivers and rules of alerts.
+
+use rung_control_plane::Command;
+use rung_control_plane::command::AlertCommand;
+use rung_host::Host;
+use rung_proto::Failure;
+
+use crate::Catalog;
+
+pub(super) fn commands(host: &Host, catalog: &Catalog) -> Result<Vec<Command>, Failure> {
+    let mut commands = Vec::new();
+    for (rule, settings) in catalog.alert_rules.clone() {
+        commands.push(Command::Alert(AlertCommand::SetRule { rule, settings }));
+    }
+    for (name, endpoint) in &catalog.secrets.alert_receivers {
+        let kind = endpoint.kind();
+        let endpoint = host.leader_requests.seal_alert_endpoint(name, endpoint)?;
+        let put = AlertCommand::PutReceiver { name: name.clone(), kind, endpoint };
+        commands.push(Command::Alert(put));
+    }
+    Ok(commands)
+}
