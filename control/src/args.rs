@@ -1,6 +1,7 @@
 //! The command line.
 
 mod access;
+pub mod alerts;
 mod apps;
 mod archives;
 mod backup;
@@ -76,6 +77,7 @@ Inspection:
   logs         Show the logs of an app or role
   trace        Trace a request from DNS to the database
   doctor       Check the cluster and suggest repairs
+  alert        List alerts, and manage their receivers, rules and silences
   explain      Explain an error code, operation, node or autoscaling decision
   audit        Show the audit log
 
@@ -256,6 +258,9 @@ pub enum Command {
     /// Check the cluster and suggest repairs; exit 1 if there is a problem
     #[command(after_help = "Examples:\n  ctl doctor\n  ctl doctor -o json")]
     Doctor,
+    /// List alerts, and manage their receivers, rules and silences
+    #[command(subcommand)]
+    Alert(alerts::AlertCommand),
     /// Explain an error code, operation, node or autoscaling decision
     #[command(after_help = "Examples:\n  \
         ctl explain no-quorum\n  \

@@ -1,5 +1,6 @@
 //! The commands, one module for each group.
 
+mod alerts;
 mod apps;
 mod archives;
 mod backup;
@@ -81,6 +82,7 @@ pub async fn run_with(
         Command::Top { watch } => inspect::top(screen, &client()?, watch).await,
         Command::Doctor => inspect::doctor(screen, &client()?).await,
         Command::History(arguments) => history::run(screen, &client()?, &arguments).await,
+        Command::Alert(command) => alerts::run(screen, &client()?, command).await,
         Command::Trace { what } => trace::run(screen, &client()?, &what).await,
         Command::Audit => inspect::audit(screen, &client()?).await,
         Command::Dashboard(arguments) => dashboard::run(screen, &client()?, arguments).await,

@@ -1,5 +1,6 @@
 //! Values as text for people. Everything here is pure.
 
+pub mod alerts;
 pub mod backups;
 pub mod cache;
 pub mod cdn;

@@ -243,7 +243,7 @@ pub fn status(status: &Status, columns: Option<usize>, color: bool, now_ms: u64)
         out.push_str(&table.render(columns, color));
     }
     let all = [history::traffic_warnings(&status.apps), status.warnings.clone()].concat();
-    out + &warnings(&all, color)
+    out + &warnings(&all, color) + &super::alerts::status_lines(&status.alerts, color, now_ms)
 }
 
 fn warnings(warnings: &[String], color: bool) -> String {

@@ -1,5 +1,6 @@
 //! The real `ctl` against a real admin server with a fake cluster behind it.
 
+mod alerts;
 mod changes;
 mod console;
 mod dashboard;
