@@ -122,6 +122,9 @@ fn create_site(cluster: &Cluster) -> String {
     cluster.ctl(&["dc", "geo", database.to_str().unwrap()]).expect(0);
     let secret = file(cluster, "tsig.txt", TSIG_SECRET);
     cluster.ctl(&["dns", "secondary", "add", "outside", "--secret-file", &secret]).expect(0);
+    let webhook = format!("http://{}/alerts", cluster.http("n1"));
+    cluster.ctl(&["alert", "add", "pager", "--webhook", &webhook]).expect(0);
+    cluster.ctl(&["alert", "rule", "error-rate", "--threshold", "42%"]).expect(0);
     cluster.wait_serving("shop", 2);
     chain
 }
@@ -156,6 +159,7 @@ fn expect_site(cluster: &Cluster, node: &str, certificate: &str) {
     dig.arg(format!("hmac-sha256:outside:{TSIG_SECRET}"));
     eventually("the zone is transferred", SOON, || run(&mut dig, SOON).says("mail.other.test"));
     cluster.ctl_of(node, &["dc", "geo"]).expect(0).saying("GeoLite2-Country");
+    cluster.ctl_of(node, &["alert", "ls"]).expect(0).saying("pager").saying("42%");
 }
 
 fn expect_paused_until_resumed(cluster: &Cluster, node: &str) {

@@ -1,6 +1,7 @@
 //! What a user sees of real clusters, also when parts of them die.
 
 mod actors;
+mod alerts;
 mod app_metrics;
 mod autoscaling;
 mod backup_postgres;
