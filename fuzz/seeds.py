@@ -426,9 +426,11 @@ def node_messages():
 def cache_commands() -> Iterator[bytes]:
     """The commands of the comparison with Redis, a few at a time, on keys that exist."""
     with open(os.path.join(HERE, "../node/roles/cache/resp/tests/resp/templates.rs")) as file:
-        templates = file.read().split('r#"')[1].split('"#')[0].strip().splitlines()
-    words = {"$v": "10", "$m": "a", "$n": "1", "$e": "9", "$f": "1.5", "$b": "(0", "$x": "[a"}
+        templates = [line for part in file.read().split('r#"')[1:] for line in part.split('"#')[0].strip().splitlines()]
+    words = {"$v": "10", "$m": "a", "$n": "1", "$e": "9", "$f": "1.5", "$b": "(0", "$x": "[a",
+             "$": "$", "$i": "1", "$I": "*", "$j": "-", "$d": "13", "$k": "99", "$u": "km", "$S": "s*"}
     keys = b"SET s 1\r\nHSET h a 1\r\nRPUSH l a b\r\nSADD t a b\r\nZADD z 1 a 2 b\r\n"
+    keys += b"XADD r 1 a b\r\nXGROUP CREATE r G 0\r\nPFADD p a\r\nGEOADD g 13 13 a\r\n"
     for first in range(0, len(templates), 8):
         commands = keys
         for template in templates[first:first + 8]:
@@ -468,6 +470,11 @@ def main():
          "GET /a/ HTTP/1.1\r\nHost: a\r\nAccept-Encoding: gzip;q=0.5, br\r\n\r\n",
          "GET /@1/a/%2eenv HTTP/1.1\r\nHost: a\r\nAccept: text/html\r\nRange: bytes=1-\r\n\r\n")
     seed("resp_wire", *cache_commands())
+    seed("resp_dump", b"\0\xc3\x05\x15\0a\xe0\x0b\0", b"\x01\x02\x01a\xc0\x07", b"\x05\x01\x01a" + bytes(8),
+         b"\x0b\x0c\x02\0\0\0\x02\0\0\0\xff\xff\x07\0", b"\x0d\x10" + bytes(10) + b"\0\x01a\x03\xf6\xff",
+         b"\x12\x01\x02\x0a" + bytes(6) + b"\x81a\x02\xff",
+         b"\x13\x01\x10" + bytes(15) + b"\x01\x1d" + bytes(6) + b"\1\1\0\1\1\1\x81f\2\0\1\2\1\0\1\0\1\x81v\2\4\1\xff"
+         b"\1\0\1\0\1\0\0\1\1\1g\0\0\0\0\1\1c" + bytes(9))
     seed("memcached_wire",
          "set a 1 60 2\r\n10\r\nget a b\r\ngets a\r\nincr a 5\r\ndecr a 99 noreply\r\ndelete a\r\n",
          "add a 0 0 1\r\nx\r\nreplace a 0 -1 1\r\ny\r\nappend a 0 0 1\r\nz\r\ncas a 0 0 1 7\r\nw\r\n",

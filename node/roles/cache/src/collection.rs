@@ -22,6 +22,11 @@ pub trait Collection: Default {
     fn is_empty(&self) -> bool {
         self.len() == 0
     }
+
+    /// Whether its key exists. Only a stream's does without elements.
+    fn keeps_key(&self) -> bool {
+        Self::KIND == Kind::Stream || !self.is_empty()
+    }
 }
 
 /// Where a scan of a collection goes on: how many entries, from the first, it has yet to see.

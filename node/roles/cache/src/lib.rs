@@ -1,5 +1,5 @@
-//! One app's part of the cache on one node: keys with texts, hashes, lists, sets and sorted
-//! sets, their expiry, and which of them go when memory is short.
+//! One app's part of the cache on one node: keys with texts, hashes, lists, sets, sorted
+//! sets and streams, their expiry, and which of them go when memory is short.
 //!
 //! It is *not* a server: it speaks no protocol, does no I/O and has no clock. Whoever holds a
 //! [`Store`] tells it the time. It is not shared between threads either; a lock around it is
@@ -24,13 +24,14 @@ mod segments;
 mod set;
 mod sorted_set;
 mod store;
+pub mod stream;
 
 pub use collection::{Collection, Cursor};
 pub use hash::Hash;
 pub use item::{Key, LONGEST_KEY};
 pub use list::List;
 pub use object::{Kind, Object, Text};
-pub use observed::Observed;
+pub use observed::{Change, Observed};
 pub use policy::Policy;
 pub use set::Set;
 pub use sorted_set::{Range, SortedSet};

@@ -1,6 +1,7 @@
 //! Values that do not fit into an entry.
 
 use crate::collection::{Collection, heap};
+use crate::stream::Stream;
 use crate::{Hash, List, Set, SortedSet};
 
 /// The kinds of values that there are.
@@ -11,6 +12,7 @@ pub enum Kind {
     List,
     Set,
     SortedSet,
+    Stream,
 }
 
 /// A long text.
@@ -28,6 +30,7 @@ pub enum Object {
     List(List),
     Set(Set),
     SortedSet(SortedSet),
+    Stream(Box<Stream>),
 }
 
 impl Object {
@@ -38,6 +41,7 @@ impl Object {
             Self::List(_) => Kind::List,
             Self::Set(_) => Kind::Set,
             Self::SortedSet(_) => Kind::SortedSet,
+            Self::Stream(_) => Kind::Stream,
         }
     }
 
@@ -49,6 +53,7 @@ impl Object {
                 Self::List(list) => list.memory(),
                 Self::Set(set) => set.memory(),
                 Self::SortedSet(set) => set.memory(),
+                Self::Stream(stream) => stream.memory(),
             }
     }
 }

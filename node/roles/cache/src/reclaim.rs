@@ -2,6 +2,7 @@
 //! evicting, segment by segment.
 
 use crate::item::{Form, Header};
+use crate::observed::Change;
 use crate::policy::Policy;
 use crate::segments::{Entry, Place, Queue, SEGMENT, Taken};
 use crate::store::{Store, number};
@@ -79,7 +80,7 @@ impl Store {
             for place in self.index.with_tag(tag) {
                 let header = self.segments.header(place);
                 if header.is_expired(self.now) {
-                    self.observed.changed(self.segments.key(place));
+                    self.observed.changed(self.segments.key(place), Change::Expired);
                     self.figures.expired += 1;
                     self.drop_entry(tag, place, header);
                 }
@@ -96,11 +97,20 @@ impl Store {
         }
     }
 
-    /// Whether the limit is exceeded and the policy allows no further eviction. Commands that
-    /// add data must then be refused.
+    /// Whether the limit is exceeded under a policy that may be unable to evict.
     #[inline]
     pub fn is_full(&self) -> bool {
         self.config.policy.retains_persistent_keys() && self.live_memory() > self.config.limit
+    }
+
+    /// The same after removing what the policy allows, which may be more than at the last write.
+    /// Commands that add data must then be refused.
+    #[inline]
+    pub fn stays_full(&mut self) -> bool {
+        self.is_full() && {
+            self.shrink();
+            self.is_full()
+        }
     }
 
     /// Memory without the dead entries, so that deleting a key makes a full store writable before
@@ -109,8 +119,21 @@ impl Store {
         self.memory().saturating_sub(self.segments.dead())
     }
 
+    /// The memory that is compared with the limit.
+    pub fn used_memory(&self) -> usize {
+        if self.config.policy.retains_persistent_keys() {
+            self.live_memory()
+        } else {
+            self.memory()
+        }
+    }
+
     /// [`Store::shrink`] for the policies that can leave the store above its limit.
     fn shrink_volatile(&mut self) {
+        // Compaction can start a new segment, which the eviction below must account for.
+        if self.is_mostly_dead() {
+            self.compact();
+        }
         while self.is_full() && self.remove_due(DUE_AT_ONCE) {}
         while self.is_full() && self.config.policy == Policy::VolatileLru {
             let Some(tag) = self.expiries.first() else { break };
@@ -128,9 +151,6 @@ impl Store {
                 };
                 self.evict_entry(place, self.segments.header(place));
             }
-        }
-        if self.is_mostly_dead() {
-            self.compact();
         }
     }
 
@@ -232,7 +252,7 @@ impl Store {
     fn evict_entry(&mut self, place: Place, header: Header) {
         let key = self.segments.key(place);
         let tag = self.tag(key);
-        self.observed.changed(key);
+        self.observed.changed(key, Change::Evicted);
         self.count_eviction(header);
         self.drop_entry(tag, place, header);
     }
@@ -249,7 +269,7 @@ impl Store {
             let tag = self.tag(entry.key);
             if entry.header.is_expired(self.now) {
                 self.figures.expired += 1;
-                self.drop_taken(tag, &entry);
+                self.drop_taken(tag, &entry, Change::Expired);
                 continue;
             }
             // Few large values can be all that a segment leads to: no more go than have to.
@@ -285,15 +305,15 @@ impl Store {
 
     fn evict_taken(&mut self, tag: u32, entry: &Entry) {
         self.count_eviction(entry.header);
-        self.drop_taken(tag, entry);
+        self.drop_taken(tag, entry, Change::Evicted);
     }
 
-    fn drop_taken(&mut self, tag: u32, entry: &Entry) {
+    fn drop_taken(&mut self, tag: u32, entry: &Entry, cause: Change) {
         if entry.header.form == Form::Object {
             self.drop_object(number(entry.value));
         }
         self.forget(tag, entry.place, entry.header);
-        self.observed.changed(entry.key);
+        self.observed.changed(entry.key, cause);
     }
 }
 

@@ -10,7 +10,7 @@ use crate::expiries::Expiries;
 use crate::index::Index;
 use crate::item::{Form, Header, Key, LAST_EXPIRY, LONGEST_INLINE, USED_UNIT, size};
 use crate::object::{Kind, Object, Text};
-use crate::observed::Observed;
+use crate::observed::{Change, Observed};
 use crate::policy::Policy;
 use crate::reclaim::Ghosts;
 use crate::segments::{Place, Queue, Segments};
@@ -87,6 +87,8 @@ pub struct Store {
     pub(crate) compacted: (Queue, u64),
     /// Keys in each database.
     lengths: [usize; 16],
+    /// Those of them that have an expiry.
+    expiring: [usize; 16],
     random: u64,
     pub(crate) figures: Figures,
     pub observed: Observed,
@@ -114,6 +116,7 @@ impl Store {
             holes: 0,
             compacted: (Queue::Young, 0),
             lengths: [0; 16],
+            expiring: [0; 16],
             random: config.seed | 1,
             figures: Figures::default(),
             observed: Observed::default(),
@@ -168,6 +171,11 @@ impl Store {
         self.lengths[usize::from(database)]
     }
 
+    /// The keys in a database that have an expiry.
+    pub fn expiring(&self, database: u8) -> usize {
+        self.expiring[usize::from(database)]
+    }
+
     pub fn is_empty(&self) -> bool {
         self.index.len() == 0
     }
@@ -213,7 +221,7 @@ impl Store {
         if header.is_expired(self.now) {
             self.figures.expired += 1;
             self.drop_entry(tag, place, header);
-            self.observed.changed(key);
+            self.observed.changed(key, Change::Expired);
             return None;
         }
         Some((tag, place, header))
@@ -239,15 +247,18 @@ impl Store {
     /// Nothing leads to the entry any more.
     pub(crate) fn forget(&mut self, tag: u32, place: Place, header: Header) {
         self.index.remove(tag, place);
-        self.change_expiry(tag, place, header.expires, 0);
+        self.change_expiry(tag, place, header, 0);
         self.lengths[usize::from(header.database)] -= 1;
     }
 
     /// The entry expires at another time than before.
-    fn change_expiry(&mut self, tag: u32, place: Place, before: u64, now: u64) {
+    fn change_expiry(&mut self, tag: u32, place: Place, old: Header, now: u64) {
+        let before = old.expires;
         if before == now {
             return;
         }
+        let expiring = &mut self.expiring[usize::from(old.database)];
+        *expiring = *expiring + usize::from(now != 0) - usize::from(before != 0);
         self.expiries.change(tag, before, now);
         // Another entry with that tag may have expired at the same time, and is still to.
         if before != 0
@@ -288,6 +299,7 @@ impl Store {
     pub fn get(&mut self, key: Key) -> Option<Value<'_>> {
         let Some((_, place, header)) = self.find(key) else {
             self.figures.misses += 1;
+            self.observed.record(key, Change::Missed);
             return None;
         };
         self.figures.hits += 1;
@@ -384,8 +396,9 @@ impl Store {
             self.index.insert(tag, place);
             self.expiries.change(tag, 0, expires);
             self.lengths[usize::from(key.database)] += 1;
+            self.expiring[usize::from(key.database)] += usize::from(expires != 0);
         }
-        self.observed.changed(key);
+        self.observed.changed(key, if found.is_some() { Change::Written } else { Change::Created });
         self.make_room();
     }
 
@@ -402,7 +415,7 @@ impl Store {
         if old.form == Form::Object {
             self.drop_object(number(self.segments.value(place)));
         }
-        self.change_expiry(tag, place, old.expires, new.expires);
+        self.change_expiry(tag, place, old, new.expires);
         if old.size() == new.size() {
             self.segments.set_header(place, &new);
             let value = self.segments.value_mut(place);
@@ -426,7 +439,7 @@ impl Store {
     pub fn remove(&mut self, key: Key) -> bool {
         let Some((tag, place, header)) = self.find(key) else { return false };
         self.drop_entry(tag, place, header);
-        self.observed.changed(key);
+        self.observed.changed(key, Change::Removed);
         true
     }
 
@@ -448,7 +461,7 @@ impl Store {
         };
         self.forget(tag, place, header);
         self.segments.kill(place);
-        self.observed.changed(key);
+        self.observed.changed(key, Change::Removed);
         Some((object, expiry))
     }
 
@@ -469,9 +482,9 @@ impl Store {
     pub fn expire(&mut self, key: Key, at: u64) -> bool {
         let Some((tag, place, header)) = self.find(key) else { return false };
         let expires = at.min(LAST_EXPIRY);
-        self.change_expiry(tag, place, header.expires, expires);
+        self.change_expiry(tag, place, header, expires);
         self.segments.set_header(place, &Header { expires, ..header });
-        self.observed.changed(key);
+        self.observed.changed(key, if at == 0 { Change::TtlRemoved } else { Change::TtlSet });
         true
     }
 

@@ -7,7 +7,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use rung_cache::{Config, Expiry, Key, Object, Store};
-use tokio::sync::oneshot;
 
 use crate::arrivals::Arrivals;
 use crate::call::Call;
@@ -16,14 +15,17 @@ use crate::commands::keys::DATABASES;
 use crate::copies::Copies;
 use crate::counts::Counts;
 use crate::directory::{Directories, Directory, Scope};
+use crate::events::Events;
 use crate::handover::Handover;
 use crate::moving::Mover;
 use crate::refusal::{Outcome, Refusal};
 use crate::reply::Reply;
-use crate::request::{Args, OwnArgs};
+use crate::request::Args;
 use crate::scripts::Scripts;
 use crate::server::{AppFigures, AppRecord};
+use crate::session::{ClientInfo, Statistics};
 use crate::table::{self, Run, Spec};
+use crate::waiters::Waiters;
 
 /// A key by itself, with its database.
 pub type OwnKey = (u8, Box<[u8]>);
@@ -59,6 +61,9 @@ impl App {
             acting: 0,
             scope: Scope::default(),
             counts: Counts::default(),
+            events: Events::default(),
+            statistics: Statistics::since(now()),
+            is_admitted: false,
         };
         Self { name: name.to_owned(), state: Mutex::new(state) }
     }
@@ -69,7 +74,7 @@ impl App {
         AppFigures {
             app: app.to_owned(),
             keys,
-            bytes: state.store.memory(),
+            bytes: state.store.used_memory(),
             limit: state.store.config().limit,
             clients: state.clients.len(),
             commands: state.commands,
@@ -108,21 +113,9 @@ impl App {
         let time = now();
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         state.store.set_time(time);
+        state.acting = 0;
         state
     }
-}
-
-/// What others are told of a connection.
-#[derive(Clone, Default)]
-pub struct ClientInfo {
-    pub address: String,
-    pub name: String,
-    pub library: String,
-    pub version: String,
-    pub database: u8,
-    pub protocol: u8,
-    /// Milliseconds since 1970.
-    pub since: u64,
 }
 
 pub struct State {
@@ -146,35 +139,15 @@ pub struct State {
     pub directory: Arc<Directory>,
     pub handover: Handover,
     pub counts: Counts,
+    pub events: Events,
+    pub statistics: Statistics,
+    /// A transaction or script has passed the memory check, and is not refused halfway.
+    pub is_admitted: bool,
 }
 
 struct Watcher {
     client: u64,
     is_broken: Arc<AtomicBool>,
-}
-
-/// A command that waits until there is something for it.
-pub struct Waiter {
-    pub args: OwnArgs,
-    pub spec: &'static Spec,
-    pub database: u8,
-    pub protocol: u8,
-    /// Its reply goes there.
-    pub answer: oneshot::Sender<Vec<u8>>,
-}
-
-/// Commands that wait, the longest first.
-#[derive(Default)]
-pub struct Waiters {
-    all: BTreeMap<u64, Waiter>,
-    by_key: HashMap<OwnKey, Vec<u64>>,
-    last: u64,
-}
-
-impl Waiters {
-    pub fn len(&self) -> usize {
-        self.all.len()
-    }
 }
 
 impl State {
@@ -242,7 +215,7 @@ impl State {
 
     /// Nothing is written if it is refused.
     #[inline]
-    fn execute(
+    pub(crate) fn execute(
         &mut self,
         spec: &'static Spec,
         args: Args,
@@ -251,6 +224,9 @@ impl State {
     ) -> Outcome {
         // What would push out most of the others has no place.
         if spec.is(table::WRITES) && args.bytes() > self.store.longest() {
+            return Err(Refusal::NoMemory);
+        }
+        if spec.is(table::WRITES) && self.is_out_of_memory() && spec.adds_data(args) {
             return Err(Refusal::NoMemory);
         }
         if self.arrivals.is_some() && spec.is(table::WRITES) {
@@ -272,13 +248,28 @@ impl State {
         if outcome.is_err() {
             reply.out.truncate(start);
         }
+        if self.store.observed.has_journal_entries() {
+            self.publish_events(Some((spec, args)));
+        }
         outcome
+    }
+
+    /// Whether commands that add data are refused.
+    #[inline]
+    pub fn is_out_of_memory(&mut self) -> bool {
+        !self.is_admitted && self.store.stays_full()
     }
 
     /// Serves those who wait for keys that have changed, and breaks the transactions of those
     /// who watch them.
     #[inline]
     pub fn tell_of_changes(&mut self) {
+        if self.store.observed.has_journal_entries() {
+            self.publish_events(None);
+        }
+        if self.store.observed.take_cleared() {
+            self.all_outdated();
+        }
         let changed = self.store.observed.take_changed();
         if !changed.is_empty() {
             self.tell_of(changed.into());
@@ -291,76 +282,11 @@ impl State {
             for watcher in self.watchers.get(&key).into_iter().flatten() {
                 watcher.is_broken.store(true, Ordering::Relaxed);
             }
-            for number in self.waiters.by_key.get(&key).cloned().unwrap_or_default() {
-                self.try_again(number);
-            }
+            self.wake_waiters(&key);
             // What they took, or moved elsewhere, has changed as well.
             let more = self.store.observed.take_changed();
             self.tell_keepers(more.iter().map(|(_, name)| &**name));
             changed.extend(more);
-        }
-    }
-
-    /// Carries out a command that waits, if there is something for it now.
-    fn try_again(&mut self, number: u64) {
-        let Some(waiter) = self.waiters.all.remove(&number) else { return };
-        let mut reply = Reply::new(waiter.protocol);
-        if !waiter.answer.is_closed() {
-            let Waiter { spec, args, database, .. } = &waiter;
-            match self.execute(spec, args.args(), *database, &mut reply) {
-                Ok(()) => {}
-                // Something else came to be there, for which it does not wait.
-                Err(Refusal::Waits(_) | Refusal::WrongKind) => {
-                    self.waiters.all.insert(number, waiter);
-                    return;
-                }
-                Err(refusal) => reply.error(&refusal.to_string()),
-            }
-        }
-        self.unlist(number, &waiter);
-        // Whoever has gone away misses nothing.
-        let _ = waiter.answer.send(reply.out);
-    }
-
-    /// Lets a command wait. The number is for [`State::give_up`].
-    pub fn wait(&mut self, waiter: Waiter) -> u64 {
-        self.waiters.last += 1;
-        let number = self.waiters.last;
-        for key in keys(&waiter) {
-            self.store.observed.observe(Key::new(key.0, &key.1));
-            self.waiters.by_key.entry(key).or_default().push(number);
-        }
-        self.waiters.all.insert(number, waiter);
-        number
-    }
-
-    /// A command does not wait any more. Whether it still did: if not, its reply was sent.
-    pub fn give_up(&mut self, number: u64) -> bool {
-        let Some(waiter) = self.waiters.all.remove(&number) else { return false };
-        self.unlist(number, &waiter);
-        true
-    }
-
-    /// Ends the wait of blocked commands that use a matching key. Their sessions repeat them.
-    pub fn interrupt_waiters(&mut self, matches: impl Fn(&[u8]) -> bool) {
-        let affected = self.waiters.all.iter().filter(|(_, waiter)| {
-            let args = waiter.args.args();
-            table::key_places(waiter.spec, args).into_iter().any(|place| matches(args.at(place)))
-        });
-        for number in affected.map(|(number, _)| *number).collect::<Vec<_>>() {
-            self.give_up(number);
-        }
-    }
-
-    fn unlist(&mut self, number: u64, waiter: &Waiter) {
-        for key in keys(waiter) {
-            self.store.observed.forget(Key::new(key.0, &key.1));
-            if let Some(numbers) = self.waiters.by_key.get_mut(&key) {
-                numbers.retain(|it| *it != number);
-                if numbers.is_empty() {
-                    self.waiters.by_key.remove(&key);
-                }
-            }
         }
     }
 
@@ -380,18 +306,4 @@ impl State {
             }
         }
     }
-}
-
-/// The keys that a command waits for, each once. Where it would put something is none.
-fn keys(waiter: &Waiter) -> Vec<OwnKey> {
-    let args = waiter.args.args();
-    let mut places = table::key_places(waiter.spec, args);
-    if !waiter.spec.is(table::MOVABLE) && waiter.spec.keys.1 == 2 {
-        places.truncate(1);
-    }
-    let mut keys: Vec<OwnKey> =
-        places.into_iter().map(|place| (waiter.database, args.at(place).into())).collect();
-    keys.sort();
-    keys.dedup();
-    keys
 }

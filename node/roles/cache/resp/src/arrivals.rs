@@ -6,12 +6,13 @@
 use std::collections::HashSet;
 use std::hash::{BuildHasher, RandomState};
 
-use rung_cache::{Expiry, Hash, Key, List, Object, Set, SortedSet, Text};
+use rung_cache::{Expiry, Hash, Key, List, Object, Set, SortedSet, Text, Value};
 
 use crate::app::State;
 use crate::commands::keys::DATABASES;
 use crate::directory::Directory;
 use crate::number::integer;
+use crate::rdb;
 use crate::request::{Args, OwnArgs};
 use crate::table::{Run, Spec, key_places};
 
@@ -134,6 +135,10 @@ pub fn say(from: u64, key: Key, object: &Object, expiry: Expiry) -> OwnArgs {
                 args.push(&score.to_be_bytes());
             });
         }
+        Object::Stream(_) => {
+            args.push(b"stream");
+            args.push(&rdb::encode(Value::Object(object)));
+        }
     }
     args
 }
@@ -175,6 +180,7 @@ impl<'a> Moved<'a> {
                 }
                 Object::SortedSet(set)
             }
+            b"stream" => rdb::decode(args.get(6)?, usize::MAX).ok()?,
             _ => return None,
         };
         let expiry = if expires == 0 { Expiry::Never } else { Expiry::At(expires) };

@@ -36,6 +36,19 @@ impl<'a> Call<'a> {
         Key::new(self.database, name)
     }
 
+    /// The same call with other arguments, for a command that is implemented by another one.
+    pub fn with_args<'b>(&'b mut self, args: Args<'b>) -> Call<'b> {
+        let (directory, database) = (self.directory, self.database);
+        Call {
+            store: self.store,
+            counts: self.counts,
+            directory,
+            args,
+            reply: self.reply,
+            database,
+        }
+    }
+
     pub fn integer(&self, number: usize) -> Result<i64, Refusal> {
         number::integer(self.arg(number)).ok_or(Refusal::NotAnInteger)
     }

@@ -7,11 +7,24 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
+use crate::copies;
 use crate::glob::matches;
 use crate::reply::Reply;
 use crate::subscribers::{Subscribers, Topic};
 
 type Name = Box<[u8]>;
+
+/// Begins the names under which other subscriptions are counted like channels, so that every node
+/// learns of them.
+pub const INTERNAL: &[u8] = b"\0rung\0";
+const SHARDED: &[u8] = b"\0rung\0s";
+/// A prefix of CLIENT TRACKING BCAST follows.
+pub const BROADCAST: &[u8] = b"\0rung\0b";
+
+/// The internal name of a shard channel.
+pub fn sharded(channel: &[u8]) -> Vec<u8> {
+    [SHARDED, channel].concat()
+}
 
 /// What a client is told without having asked.
 #[derive(Clone)]
@@ -25,40 +38,43 @@ pub enum Message {
     },
     /// Its copy of a key is old, or all of its copies are.
     Outdated(Option<Name>),
+    /// The same for another client, which has redirected its invalidations to this one.
+    Redirected(Option<Name>),
+    /// The client with that ID, to which this one redirects, has disconnected.
+    RedirectBroken(u64),
+    /// SPUBLISH.
+    Sharded { channel: Arc<[u8]>, text: Arc<[u8]> },
 }
 
 impl Message {
     pub fn write(&self, reply: &mut Reply) {
-        let (pattern, channel, text) = match self {
-            Self::Published { pattern, channel, text } => (pattern, channel, text),
-            // The older protocol has no way to say it.
-            Self::Outdated(_) if reply.protocol == 2 => return,
-            Self::Outdated(name) => {
-                reply.push(2);
-                reply.bulk(b"invalidate");
-                match name {
-                    Some(name) => {
-                        reply.array(1);
-                        reply.bulk(name);
-                    }
-                    None => reply.null(),
-                }
-                return;
-            }
+        let push = |reply: &mut Reply, words: &[&[u8]], more: usize| {
+            reply.push(words.len() + more);
+            words.iter().for_each(|word| reply.bulk(word));
         };
-        match pattern {
-            Some(pattern) => {
-                reply.push(4);
-                reply.bulk(b"pmessage");
-                reply.bulk(pattern);
+        match self {
+            Self::Published { pattern: Some(pattern), channel, text } => {
+                push(reply, &[b"pmessage", pattern, channel, text], 0);
             }
-            None => {
-                reply.push(3);
-                reply.bulk(b"message");
+            Self::Published { channel, text, .. } => push(reply, &[b"message", channel, text], 0),
+            Self::Sharded { channel, text } => push(reply, &[b"smessage", channel, text], 0),
+            // RESP2 has no form for these.
+            Self::Outdated(_) | Self::RedirectBroken(_) if reply.protocol == 2 => {}
+            Self::Outdated(name) | Self::Redirected(name) => {
+                match reply.protocol {
+                    2 => push(reply, &[b"message", copies::CHANNEL], 1),
+                    _ => push(reply, &[b"invalidate"], 1),
+                }
+                if name.is_some() {
+                    reply.array(1);
+                }
+                reply.bulk_or_null(name.as_deref());
+            }
+            Self::RedirectBroken(client) => {
+                push(reply, &[b"tracking-redir-broken"], 1);
+                reply.int(*client as i64);
             }
         }
-        reply.bulk(channel);
-        reply.bulk(text);
     }
 }
 
@@ -150,10 +166,21 @@ impl Channels {
         told
     }
 
-    /// Channels with listeners on any node, other than by patterns.
-    pub fn names(&self, pattern: Option<&[u8]>) -> BTreeSet<&[u8]> {
+    /// The same for a shard channel, which patterns do not match.
+    pub fn publish_sharded(&self, channel: &[u8], text: &[u8]) -> usize {
+        let Some(listeners) = self.channels.get(&*sharded(channel)) else { return 0 };
+        let message = Message::Sharded { channel: channel.into(), text: text.into() };
+        listeners.values().filter(|mailbox| mailbox.send(message.clone())).count()
+    }
+
+    /// Channels or shard channels with listeners on any node, other than by patterns.
+    pub fn names(&self, are_sharded: bool, pattern: Option<&[u8]>) -> BTreeSet<&[u8]> {
         let fits = |name: &[u8]| pattern.is_none_or(|pattern| matches(pattern, name));
         let names = self.channels.keys().map(|name| &**name).chain(self.subscribers.channels());
+        let names = names.filter_map(|name| match are_sharded {
+            true => name.strip_prefix(SHARDED),
+            false => (!name.starts_with(INTERNAL)).then_some(name),
+        });
         names.filter(|name| fits(name)).collect()
     }
 

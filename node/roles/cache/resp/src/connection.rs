@@ -45,7 +45,13 @@ pub async fn serve(shared: Arc<Shared>, mut session: Session, stream: Stream) {
         last_keepalive: Instant::now(),
     };
     // Whatever ends a connection ends it alone.
-    if let Err(error) = connection.run(&mut session).await {
+    let mut killed = session.on_kill();
+    let result = tokio::select! {
+        biased;
+        Some(()) = killed.recv() => Ok(()),
+        result = connection.run(&mut session) => result,
+    };
+    if let Err(error) = result {
         tracing::debug!(role = "cache", %error, "a connection has ended");
     }
     match &mut connection.stream {
@@ -117,13 +123,21 @@ impl Connection {
                 }
                 Step::Wait(waiting) => {
                     self.send(session).await?;
+                    let is_muted = waiting.is_muted;
                     if !self.wait(session, waiting).await? {
                         return Ok(());
+                    }
+                    if is_muted {
+                        session.reply.out.clear();
                     }
                 }
                 Step::Login(login) => {
                     let app = login::check(&self.shared, &login).await;
+                    let (is_muted, start) = (login.is_muted, session.reply.out.len());
                     session.logged_in(login, app);
+                    if is_muted {
+                        session.reply.out.truncate(start);
+                    }
                 }
                 Step::Open(member) => {
                     // What was asked before need not wait for it.
@@ -209,7 +223,9 @@ impl Connection {
             if !errand.deferred.is_empty() && replies.iter().all(|it| frames::is_array(it)) {
                 replies.push(session.exec_deferred(&errand.deferred));
             }
-            errand.combine.write(&replies, &mut session.reply);
+            if !errand.is_muted {
+                errand.combine.write(&replies, &mut session.reply);
+            }
         }
         Ok(Settled::Done)
     }
@@ -274,7 +290,7 @@ impl Connection {
     /// Waits until there is something for a blocked command. False when the client has gone,
     /// or has to come again since another node has the keys.
     async fn wait(&mut self, session: &mut Session, waiting: Waiting) -> io::Result<bool> {
-        let Waiting { number, mut answer, patience, keys } = waiting;
+        let Waiting { number, mut answer, patience, keys, .. } = waiting;
         let patience = patience.unwrap_or(Duration::from_secs(u64::from(u32::MAX)));
         let is_over = tokio::time::sleep(patience);
         tokio::pin!(is_over);

@@ -1,14 +1,15 @@
 //! Clients that keep copies of what they have read, and are told once when it changes.
 //!
 //! Each node knows what its own clients have read. The node that has a key only knows whether
-//! clients of other nodes have, and then tells all nodes, which know whom it is about.
+//! clients of other nodes have, and then tells all nodes, which know whom it is about. The
+//! prefixes of clients in broadcast mode reach the other nodes as subscriptions.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use rung_cache::Key;
 
 use crate::app::{State, Tell};
-use crate::channels::{Mailbox, Message};
+use crate::channels::{BROADCAST, Mailbox, Message};
 
 /// Nodes tell each other of changes by messages of this channel. An empty one is about every
 /// key.
@@ -24,6 +25,8 @@ pub enum Keeper {
         mailbox: Mailbox,
         /// It does not want to hear of its own changes.
         skips_own: bool,
+        /// The client that receives its invalidations.
+        redirect: Option<u64>,
     },
     /// Another node, for one of its clients.
     Node,
@@ -35,6 +38,9 @@ pub struct Copies {
     tell: Tell,
     keepers: BTreeMap<u64, Keeper>,
     readers: HashMap<Box<[u8]>, Readers>,
+    /// The prefixes of this node's clients in broadcast mode, and of those of other nodes.
+    prefixes: BTreeMap<u64, BTreeSet<Box<[u8]>>>,
+    remote_prefixes: Vec<Box<[u8]>>,
 }
 
 #[derive(Default)]
@@ -47,7 +53,17 @@ struct Readers {
 impl Copies {
     pub fn new(app: &str, tell: Tell) -> Self {
         let (keepers, readers) = (BTreeMap::new(), HashMap::new());
-        Self { app: app.to_owned(), tell, keepers, readers }
+        let (prefixes, remote_prefixes) = Default::default();
+        Self { app: app.to_owned(), tell, keepers, readers, prefixes, remote_prefixes }
+    }
+
+    /// The number of connections that have tracking on.
+    pub fn clients(&self) -> usize {
+        self.keepers.len()
+    }
+
+    fn has_prefixes(&self) -> bool {
+        !self.prefixes.is_empty() || !self.remote_prefixes.is_empty()
     }
 
     /// Passes a message on to the other nodes.
@@ -89,53 +105,99 @@ impl State {
         }
     }
 
+    /// Replaces the prefixes of a client in broadcast mode. Without any, it leaves that mode.
+    pub fn set_prefixes(&mut self, client: u64, prefixes: BTreeSet<Box<[u8]>>, mailbox: &Mailbox) {
+        for prefix in self.copies.prefixes.remove(&client).unwrap_or_default() {
+            self.channels.leave(client, &[BROADCAST, &prefix].concat(), false);
+        }
+        for prefix in &prefixes {
+            self.channels.listen(client, &[BROADCAST, prefix].concat(), false, mailbox);
+        }
+        if !prefixes.is_empty() {
+            self.copies.prefixes.insert(client, prefixes);
+        }
+        self.store.observed.observe_all(self.copies.has_prefixes());
+    }
+
+    /// Takes the prefixes of other nodes' clients from their subscriptions.
+    pub fn update_remote_prefixes(&mut self) {
+        let prefixes = self.channels.subscribers.channels();
+        let prefixes = prefixes.filter_map(|name| name.strip_prefix(BROADCAST));
+        self.copies.remote_prefixes = prefixes.map(Box::from).collect();
+        self.store.observed.observe_all(self.copies.has_prefixes());
+    }
+
     /// These keys have changed.
     pub(crate) fn tell_keepers<'a>(&mut self, names: impl ExactSizeIterator<Item = &'a [u8]>) {
         match names.len() {
-            _ if self.copies.readers.is_empty() => {}
+            _ if self.copies.readers.is_empty() && !self.copies.has_prefixes() => {}
             MANY.. => self.all_outdated(),
             _ => names.for_each(|name| self.is_outdated(name)),
         }
     }
 
     /// Whoever has a copy of a key is told that it is old.
-    pub fn is_outdated(&mut self, name: &[u8]) {
-        let Some(readers) = self.copies.readers.remove(name) else { return };
-        for database in readers.observed {
-            self.store.observed.forget(Key::new(database, name));
-        }
-        let mut others = false;
-        for client in readers.keepers {
-            match self.copies.keepers.get(&client) {
-                Some(Keeper::Client { skips_own: true, .. }) if self.acting == client => {}
-                Some(Keeper::Client { mailbox, .. }) => {
-                    mailbox.send(Message::Outdated(Some(name.into())));
-                }
-                Some(Keeper::Node) => others = true,
-                None => {}
-            }
-        }
-        if others {
-            (self.copies.tell)(&self.copies.app, CHANNEL, name);
+    fn is_outdated(&mut self, name: &[u8]) {
+        let has_remote_readers = self.invalidate_here(name);
+        if has_remote_readers || self.copies.remote_prefixes.iter().any(|it| name.starts_with(it)) {
+            self.copies.tell_others(CHANNEL, name);
         }
     }
 
-    /// The same for all keys.
+    /// Another node reports a change of a key, or of all keys if the name is empty.
+    pub fn changed_elsewhere(&mut self, name: &[u8]) {
+        if name.is_empty() {
+            self.copies.keepers.keys().for_each(|client| self.invalidate(*client, None));
+        } else if self.invalidate_here(name) {
+            self.copies.tell_others(CHANNEL, name);
+        }
+    }
+
+    /// Invalidates a key for this node's clients. Returns whether other nodes have read it.
+    fn invalidate_here(&mut self, name: &[u8]) -> bool {
+        let Readers { mut keepers, observed } =
+            self.copies.readers.remove(name).unwrap_or_default();
+        for database in observed {
+            self.store.observed.forget(Key::new(database, name));
+        }
+        let matching =
+            |prefixes: &BTreeSet<Box<[u8]>>| prefixes.iter().any(|it| name.starts_with(it));
+        keepers.extend(self.copies.prefixes.iter().filter(|it| matching(it.1)).map(|it| *it.0));
+        keepers.iter().for_each(|client| self.invalidate(*client, Some(name)));
+        keepers.iter().any(|client| matches!(self.copies.keepers.get(client), Some(Keeper::Node)))
+    }
+
+    /// Sends a client of this node the invalidation of a key, or of all keys.
+    fn invalidate(&self, client: u64, name: Option<&[u8]>) {
+        let Some(Keeper::Client { mailbox, skips_own, redirect }) =
+            self.copies.keepers.get(&client)
+        else {
+            return;
+        };
+        if *skips_own && self.acting == client && name.is_some() {
+            return;
+        }
+        let name = name.map(Box::from);
+        match redirect.map(|id| (id, self.clients.get(&id))) {
+            None => _ = mailbox.send(Message::Outdated(name)),
+            Some((id, None)) => _ = mailbox.send(Message::RedirectBroken(id)),
+            Some((_, Some(target))) => {
+                _ = target.mailbox.as_ref().map(|mailbox| mailbox.send(Message::Redirected(name)));
+            }
+        }
+    }
+
+    /// Invalidates all keys, on all nodes.
     pub fn all_outdated(&mut self) {
         for (name, readers) in std::mem::take(&mut self.copies.readers) {
             for database in readers.observed {
                 self.store.observed.forget(Key::new(database, &name));
             }
         }
-        let mut others = false;
-        for keeper in self.copies.keepers.values() {
-            match keeper {
-                Keeper::Client { mailbox, .. } => _ = mailbox.send(Message::Outdated(None)),
-                Keeper::Node => others = true,
-            }
-        }
-        if others {
-            (self.copies.tell)(&self.copies.app, CHANNEL, b"");
+        self.copies.keepers.keys().for_each(|client| self.invalidate(*client, None));
+        let has_remote_readers = self.copies.keepers.values().any(|it| matches!(it, Keeper::Node));
+        if has_remote_readers || !self.copies.remote_prefixes.is_empty() {
+            self.copies.tell_others(CHANNEL, b"");
         }
     }
 }

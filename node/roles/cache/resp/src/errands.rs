@@ -26,11 +26,20 @@ pub struct Errand {
     pub is_repeatable: bool,
     /// Commands of a transaction that run here once the parts have committed.
     pub deferred: Commands,
+    /// The client wants no reply.
+    pub is_muted: bool,
 }
 
 impl Errand {
     pub fn new(parts: Vec<Part>, combine: Combine) -> Self {
-        Self { parts, combine, waits: false, is_repeatable: false, deferred: Vec::new() }
+        Self {
+            parts,
+            combine,
+            waits: false,
+            is_repeatable: false,
+            deferred: Vec::new(),
+            is_muted: false,
+        }
     }
 }
 

@@ -138,7 +138,7 @@ impl State {
         let places = table::key_places(spec, args);
         let names = places.iter().map(|place| args.at(*place));
         let names: Vec<&[u8]> = names.filter(|name| directory.is_here(name)).collect();
-        if matches!(spec.run, Run::Script) {
+        if matches!(spec.run, Run::Script) || spec.name.starts_with("sort") {
             // It can use any key of this node, and cannot pause once it runs.
             let runs_elsewhere = names.is_empty() && !places.is_empty();
             return runs_elsewhere || handover.ready == *directory.slots_here();

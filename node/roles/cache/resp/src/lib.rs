@@ -21,6 +21,7 @@ mod copies;
 mod counts;
 mod directory;
 mod errands;
+mod events;
 mod frames;
 mod fuzzing;
 mod glob;
@@ -31,6 +32,7 @@ mod memcached;
 mod moving;
 mod number;
 mod peers;
+mod rdb;
 mod refusal;
 mod reply;
 mod request;
@@ -39,16 +41,19 @@ mod scripts;
 mod server;
 mod service;
 mod session;
+mod signals;
 mod slots;
 mod subscribers;
 mod table;
 mod top;
 mod trim;
+mod waiters;
 
 pub use app::Tell;
 pub use directory::{Directories, Directory, Member, SLOTS, Scope, slot};
 pub use fuzzing::{parse_any, parse_any_text};
 pub use peers::{Peer, Peers};
+pub use rdb::parse_any_dump;
 pub use server::{
     Answer, AppFigures, AppRecord, CODE_REFUSED, Limits, Server, ServerConfig, ServerError,
 };

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
-use rung_proto::encoding;
+use rung_proto::{NodeId, encoding};
 use rung_transport::MeshStream;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -46,6 +46,9 @@ pub struct Header {
     pub protocol: u8,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub purpose: Option<Purpose>,
+    /// The node and the ID of the client whose commands follow, for CLIENT UNBLOCK.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub client: Option<(NodeId, u64)>,
 }
 
 impl Header {
@@ -82,7 +85,8 @@ impl Links {
             return Err(gone("cannot be reached without a mesh"));
         };
         let protocol = session.reply.protocol;
-        let header = Header { app: app.name.clone(), epoch: member.epoch, protocol, purpose: None };
+        let (app, client) = (app.name.clone(), Some((session.directory.local(), session.id)));
+        let header = Header { app, epoch: member.epoch, protocol, purpose: None, client };
         let header = encoding::encode(&header).into();
         let mut input = BytesMut::new();
         let answers = async {

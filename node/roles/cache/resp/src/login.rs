@@ -17,11 +17,18 @@ pub struct Login {
     password: Vec<u8>,
     /// What HELLO asked for beside it.
     hello: Option<Hello>,
+    /// The client wants no reply.
+    pub is_muted: bool,
 }
 
 impl Login {
     pub fn new(user: &str, password: &str) -> Self {
-        Self { user: Some(user.to_owned()), password: password.into(), hello: None }
+        Self {
+            user: Some(user.to_owned()),
+            password: password.into(),
+            hello: None,
+            is_muted: false,
+        }
     }
 }
 
@@ -85,11 +92,12 @@ impl Session {
             let text = "WRONGPASS invalid username-password pair or user is disabled.";
             return self.reply.error(text);
         };
-        self.enter(app);
+        self.enter(Arc::clone(&app));
         match login.hello {
             Some(hello) => self.greet(hello),
             None => self.reply.ok(),
         }
+        self.tell_info(&mut app.lock());
     }
 
     fn greet(&mut self, hello: Hello) {
@@ -116,7 +124,7 @@ fn login(user: Option<&[u8]>, password: &[u8], hello: Option<Hello>) -> Login {
     // Every client that is given a password alone may call its user so.
     let user = user.filter(|user| *user != b"default");
     let user = user.map(|user| String::from_utf8_lossy(user).into_owned());
-    Login { user, password: password.to_vec(), hello }
+    Login { user, password: password.to_vec(), hello, is_muted: false }
 }
 
 type Credentials<'a> = (&'a [u8], &'a [u8]);

@@ -56,7 +56,8 @@ impl Mover<'_> {
         let owner = usize::from(self.directory.member_of(name));
         let Some(member) = self.directory.members().get(owner).copied() else { return };
         let link = self.links.entry(member).or_default();
-        if link.has_failed {
+        // The node may be of a version without streams.
+        if link.has_failed || matches!(object, Object::Stream(_)) {
             return;
         }
         let said = arrivals::say(self.from, Key::new(*database, name), object, expiry);
@@ -100,7 +101,7 @@ async fn give(shared: &Shared, app: &str, member: Member, link: &mut Link) -> io
         None => {
             let mesh = shared.mesh.as_ref().ok_or_else(|| io::Error::other("there is no mesh"))?;
             let (app, epoch) = (app.to_owned(), member.epoch);
-            let header = Header { app, epoch, protocol: 2, purpose: None };
+            let header = Header { app, epoch, protocol: 2, purpose: None, client: None };
             let header = encoding::encode(&header).into();
             let kind = shared.stream_kind;
             let stream = mesh.open_stream(member.node, kind, header, PATIENCE).await;

@@ -53,7 +53,8 @@ impl Shared {
 
     pub async fn open(&self, node: NodeId, app: &str, purpose: Purpose) -> io::Result<MeshStream> {
         let mesh = self.mesh.as_ref().ok_or_else(|| io::Error::other("there is no mesh"))?;
-        let header = Header { app: app.to_owned(), epoch: 0, protocol: 2, purpose: Some(purpose) };
+        let (app, purpose) = (app.to_owned(), Some(purpose));
+        let header = Header { app, epoch: 0, protocol: 2, purpose, client: None };
         let header = encoding::encode(&header).into();
         let stream = mesh.open_stream(node, self.stream_kind, header, OPEN_TIMEOUT).await;
         stream.map_err(io::Error::other)

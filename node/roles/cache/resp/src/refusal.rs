@@ -4,6 +4,8 @@ use std::borrow::Cow;
 
 use rung_cache::WrongKind;
 
+use crate::request::Args;
+
 #[derive(Clone, PartialEq, Debug, thiserror::Error)]
 pub enum Refusal {
     #[error("WRONGTYPE Operation against a key holding the wrong kind of value")]
@@ -30,6 +32,11 @@ pub enum Refusal {
     TooLong,
     #[error("OOM command not allowed when used memory > 'maxmemory'.")]
     NoMemory,
+    #[error(
+        "CROSSSLOT Keys in request don't hash to the same slot. Give them a common {{hash tag}}, \
+         or add [redis] to rung.toml and use REDIS_URL, which has all keys in one place"
+    )]
+    CrossSlot,
     /// Anything else, as a whole.
     #[error("{0}")]
     Other(Cow<'static, str>),
@@ -42,6 +49,16 @@ pub enum Refusal {
 impl Refusal {
     pub const fn text(text: &'static str) -> Self {
         Self::Other(Cow::Borrowed(text))
+    }
+
+    /// The arguments of a subcommand are malformed.
+    pub fn subcommand(args: Args) -> Self {
+        let name = String::from_utf8_lossy(args.at(0)).to_uppercase();
+        let part = String::from_utf8_lossy(args.at(1));
+        let text = format!(
+            "ERR unknown subcommand or wrong number of arguments for '{part}'. Try {name} HELP."
+        );
+        Self::Other(text.into())
     }
 }
 

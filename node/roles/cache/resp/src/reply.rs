@@ -98,6 +98,11 @@ impl Reply {
         }
     }
 
+    /// A floating-point number that is already formatted.
+    pub fn decimal(&mut self, text: &str) {
+        if self.is_new() { self.line(b',', text.as_bytes()) } else { self.bulk(text.as_bytes()) }
+    }
+
     pub fn array(&mut self, length: usize) {
         self.head(b'*', length as i64);
     }

@@ -1,6 +1,7 @@
 //! Scripts in Lua, which run as one command.
 
 mod bits;
+mod flags;
 mod json;
 mod layout;
 mod msgpack;
@@ -21,6 +22,7 @@ use crate::number::integer;
 use crate::refusal::{Outcome, Refusal};
 use crate::reply::Reply;
 use crate::request::{Args, OwnArgs};
+use crate::scripts::flags::Flags;
 use crate::scripts::sandbox::Sandbox;
 use crate::table::{self, Own, Run, Spec};
 
@@ -42,7 +44,7 @@ pub struct Scripts {
     sandbox: Option<Sandbox>,
     /// Sources by the hash that clients call them by.
     sources: HashMap<String, Box<[u8]>>,
-    compiled: HashMap<String, Function>,
+    compiled: HashMap<String, (Function, Option<Flags>)>,
 }
 
 /// The hash of a source, in hexadecimal digits.
@@ -85,30 +87,33 @@ impl Scripts {
     }
 
     /// A script that can run.
-    fn function(&mut self, hash: &str) -> Result<(Sandbox, Function), Refusal> {
+    fn function(&mut self, hash: &str) -> Result<(Sandbox, Function, Option<Flags>), Refusal> {
         let sandbox = match &self.sandbox {
             Some(sandbox) => sandbox.clone(),
             None => self.sandbox.insert(Sandbox::new().map_err(|error| failure(&error))?).clone(),
         };
-        if let Some(function) = self.compiled.get(hash) {
-            return Ok((sandbox, function.clone()));
+        if let Some((function, flags)) = self.compiled.get(hash) {
+            return Ok((sandbox, function.clone(), *flags));
         }
-        let source = self.sources.get(hash).ok_or(NO_SCRIPT)?;
-        let chunk = sandbox.lua.load(&**source).set_name("@user_script");
+        // Only a source that compiles is put back.
+        let source = self.sources.remove(hash).ok_or(NO_SCRIPT)?;
+        let (flags, code) = flags::split(&source)?;
+        let chunk = sandbox.lua.load(code).set_name("@user_script");
         let compiled = chunk.set_mode(mlua::chunk::ChunkMode::Text).into_function();
         let function = compiled.map_err(|error| {
-            self.sources.remove(hash);
             let text = format!("ERR Error compiling script (new function): {}", plain(&error));
             Refusal::Other(text.into())
         })?;
-        self.compiled.insert(hash.to_owned(), function.clone());
-        Ok((sandbox, function))
+        self.sources.insert(hash.to_owned(), source);
+        self.compiled.insert(hash.to_owned(), (function.clone(), flags));
+        Ok((sandbox, function, flags))
     }
 }
 
 const NO_SCRIPT: Refusal = Refusal::text("NOSCRIPT No matching script. Please use EVAL.");
 const NON_LOCAL_KEY: &str = "ERR Script attempted to access a non local key: pass keys in KEYS \
-    and give them a common {hash tag}, or use one cache node";
+    and give them a common {hash tag}, use one cache node, or add [redis] to rung.toml and use \
+    REDIS_URL";
 const NEEDS_ALL_KEYS: &str =
     "ERR Script attempted to run a command about all keys, which are on several cache nodes";
 
@@ -138,9 +143,14 @@ impl State {
         } else {
             self.scripts.remember(args.at(1))
         };
-        let (sandbox, function) = self.scripts.function(&hash)?;
-        let call = Call { hash, args, keys, database, is_read_only: !spec.is(table::WRITES) };
+        let (sandbox, function, flags) = self.scripts.function(&hash)?;
+        flags.map_or(Ok(()), |flags| self.check_flags(spec, flags))?;
+        let is_read_only = !spec.is(table::WRITES) || flags.is_some_and(|it| it.no_writes);
+        let call = Call { hash, args, keys, database, is_read_only };
+        let is_admitted = flags.is_some() || !self.is_out_of_memory();
+        let was_admitted = std::mem::replace(&mut self.is_admitted, is_admitted);
         let result = self.run_script(&sandbox, &function, &call);
+        self.is_admitted = was_admitted;
         sandbox.lua.remove_hook();
         // Releases the globals of this run. The next run sets its own before it starts.
         function.set_environment(sandbox.lua.globals()).map_err(|error| failure(&error))?;
@@ -151,6 +161,19 @@ impl State {
                 let text = format!("{text} script: {hash}, on @user_script:{line}.");
                 Err(Refusal::Other(text.into()))
             }
+        }
+    }
+
+    /// A script with flags is refused before it starts, or not at all.
+    fn check_flags(&mut self, spec: &Spec, flags: Flags) -> Outcome {
+        if flags.no_cluster && self.directory.members().len() > 1 {
+            Err(Refusal::text("ERR Can not run script on cluster, 'no-cluster' flag is set."))
+        } else if !flags.no_writes && !spec.is(table::WRITES) {
+            Err(Refusal::text("ERR Can not execute a script with write flag using *_ro command."))
+        } else if !flags.no_writes && !flags.allow_oom && self.is_out_of_memory() {
+            Err(Refusal::NoMemory)
+        } else {
+            Ok(())
         }
     }
 
@@ -228,12 +251,16 @@ impl State {
         let mut reply = Reply::new(2);
         match spec.run {
             Run::Data(_) => {
+                // Once a script has written, a lack of memory does not stop it.
+                self.is_admitted =
+                    self.is_admitted || spec.is(table::WRITES) && !spec.adds_data(args);
                 if self.run_alone(spec, args, call.database, &mut reply).is_err() {
                     // Nobody waits in a script.
                     reply.null();
                 }
             }
             Run::Own(Own::Publish) => reply.count(self.publish(args.at(1), args.at(2))),
+            Run::Own(Own::Spublish) => reply.count(self.publish_sharded(args.at(1), args.at(2))),
             Run::Own(Own::Time) => {
                 let now = self.store.now();
                 reply.array(2);
@@ -249,7 +276,8 @@ impl State {
 
     /// Why a script must not run a command here.
     fn refusal_in_script(&self, spec: &Spec, args: Args, call: &Call) -> Option<&'static str> {
-        let writes = spec.is(table::WRITES) || matches!(spec.run, Run::Own(Own::Publish));
+        let writes =
+            spec.is(table::WRITES) || matches!(spec.run, Run::Own(Own::Publish | Own::Spublish));
         if call.is_read_only && writes {
             return Some("ERR Write commands are not allowed from read-only scripts.");
         }

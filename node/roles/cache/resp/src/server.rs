@@ -365,8 +365,7 @@ impl Server {
         let Some(app) = self.shared.app(app) else { return };
         let mut state = app.lock();
         match (channel, text) {
-            (copies::CHANNEL, b"") => state.all_outdated(),
-            (copies::CHANNEL, name) => state.is_outdated(name),
+            (copies::CHANNEL, _) => state.receive_signal(text),
             // The members have received the command itself.
             (scripts::FLUSH_CHANNEL, _) if state.directory.here().is_some() => {}
             (scripts::FLUSH_CHANNEL, _) => state.scripts.clear(),
@@ -435,6 +434,8 @@ async fn tend(shared: Arc<Shared>) {
             let mut state = app.lock();
             has_more |= state.store.tend(now());
             state.tell_of_changes();
+            state.announce_event_classes();
+            state.sample_memory();
             bytes += state.store.own_memory();
         }
         if let Some(holes) = trimmer.look(bytes).await {

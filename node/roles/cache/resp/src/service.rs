@@ -45,7 +45,9 @@ impl Service for CacheService {
         let address = stream.peer_addr().map_or_else(|_| String::new(), |it| it.to_string());
         let directory = Arc::clone(&shared.directories.borrow().near);
         let mut session = Session::new(shared.next_client(), address, directory);
-        session.cluster = stream.local_addr().ok().filter(|_| self.protocol == Protocol::Cluster);
+        let local = stream.local_addr().ok();
+        session.set_local_address(local.map(|it| it.to_string()).unwrap_or_default());
+        session.cluster = local.filter(|_| self.protocol == Protocol::Cluster);
         connection::serve(Arc::clone(shared), session, Stream::Tcp(stream)).await;
     }
 }

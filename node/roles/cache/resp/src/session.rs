@@ -2,7 +2,10 @@
 
 mod about;
 mod apart;
+mod clients;
 mod cluster;
+mod config;
+mod info;
 mod listening;
 mod relay;
 mod spread;
@@ -16,7 +19,7 @@ use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
 
-use crate::app::{App, ClientInfo, State, Waiter, now};
+use crate::app::{App, State, now};
 use crate::arrivals;
 use crate::call::is;
 use crate::channels::Message;
@@ -28,13 +31,17 @@ use crate::number::integer;
 use crate::reply::Reply;
 use crate::request::{Args, Progress, parse};
 pub use crate::session::apart::Commands;
-use crate::session::listening::Listening;
+pub use crate::session::clients::ClientInfo;
+use crate::session::clients::Replies;
+pub use crate::session::info::Statistics;
+use crate::session::listening::{Listening, Target};
 use crate::session::relay::Origin;
 pub use crate::session::relay::TRY_AGAIN;
 pub use crate::session::steps::{Input, Step, Waiting};
 use crate::session::tracking::Tracking;
 use crate::session::transaction::Transaction;
 use crate::table::{self, Own, Run, Spec};
+use crate::waiters::Waiter;
 
 /// Commands that are carried out before others get their turn.
 const AT_ONCE: usize = 64;
@@ -59,6 +66,9 @@ pub struct Session {
     listening: Listening,
     tracking: Tracking,
     info: ClientInfo,
+    replies: Replies,
+    /// The commands of a transaction are running.
+    is_in_exec: bool,
 }
 
 impl Session {
@@ -76,6 +86,8 @@ impl Session {
             listening: Listening::default(),
             tracking: Tracking::default(),
             info: ClientInfo { address, since: now(), protocol: 2, ..ClientInfo::default() },
+            replies: Replies::On,
+            is_in_exec: false,
         }
     }
 
@@ -90,7 +102,8 @@ impl Session {
     pub fn of_peer(id: u64, app: Arc<App>, directory: Arc<Directory>, header: &Header) -> Self {
         let mut session = Self::new(id, String::new(), directory);
         session.reply.protocol = header.protocol;
-        session.peer = Some(Origin { epoch: header.epoch, version: None, sends_whole: false });
+        let Header { epoch, client, .. } = *header;
+        session.peer = Some(Origin { epoch, version: None, sends_whole: false, client });
         session.app = Some(app);
         session
     }
@@ -127,11 +140,12 @@ impl Session {
             Ok(Progress::Whole(end)) => {
                 *done = end;
                 let args = Args::new(buffer, spans);
-                let step = if args.len() == 0 { None } else { self.command(args, state) };
-                if matches!(
-                    step,
-                    Some(Step::Open(_) | Step::Unsettled | Step::Fetch(_) | Step::Later)
-                ) {
+                let step = match self.replies {
+                    _ if args.len() == 0 => None,
+                    Replies::On => self.command(args, state),
+                    Replies::Off | Replies::SkipNext => self.muted_command(args, state),
+                };
+                if step.as_ref().is_some_and(Step::repeats_command) {
                     *done = *last;
                 }
                 if !self.errands.list.is_empty() && self.reply.out.len() > said {
@@ -218,14 +232,19 @@ impl Session {
         let has_one_owner = self.directory.members().len() == 1;
         match own {
             // A subscriber must find what the client wrote before it published.
-            Own::Publish | Own::Exec if self.publishes_early(own) => Some(Step::Later),
-            Own::Script if self.is_spread() => self.script_spread(spec, args, state),
+            Own::Publish | Own::Spublish | Own::Exec if self.publishes_early(own) => {
+                Some(Step::Later)
+            }
+            Own::Script if self.is_spread() => self.own_spread(own, spec, args, state),
+            Own::Client | Own::Config
+                if self.is_spread() && self.peer.is_none() && concerns_owners(args) =>
+            {
+                self.own_spread(own, spec, args, state)
+            }
             Own::Info if self.is_spread() && has_one_owner && self.cluster.is_none() => {
                 self.forward(0, spec, args)
             }
-            Own::Subscribe | Own::Psubscribe | Own::Unsubscribe | Own::Punsubscribe => {
-                self.own(own, args, state).or(Some(Step::Subscribed))
-            }
+            _ if is_subscription(own) => self.own(own, args, state).or(Some(Step::Subscribed)),
             _ => self.own(own, args, state),
         }
     }
@@ -234,7 +253,7 @@ impl Session {
     fn publishes_early(&self, own: Own) -> bool {
         let mut queued = self.transaction.queued().unwrap_or_default().iter();
         !self.errands.list.is_empty()
-            && (own == Own::Publish || queued.any(|(spec, _)| spec.name == "publish"))
+            && (own != Own::Exec || queued.any(|(spec, _)| spec.name.ends_with("publish")))
     }
 
     #[inline]
@@ -261,6 +280,7 @@ impl Session {
     fn wait(&mut self, spec: &'static Spec, args: Args, timeout: u64, state: &mut State) -> Step {
         let (sender, answer) = oneshot::channel();
         let number = state.wait(Waiter {
+            client: self.client_id(),
             args: args.to_owned(),
             spec,
             database: self.database,
@@ -270,7 +290,7 @@ impl Session {
         let patience = (timeout > 0).then(|| Duration::from_millis(timeout));
         let places = table::key_places(spec, args).into_iter();
         let keys = places.map(|place| args.at(place).into()).collect();
-        Step::Wait(Waiting { number, answer, patience, keys })
+        Step::Wait(Waiting { number, answer, patience, keys, is_muted: false })
     }
 
     /// Before a client has said who it is, it can do nothing else.
@@ -297,7 +317,11 @@ impl Session {
     fn own(&mut self, own: Own, args: Args, state: &mut State) -> Option<Step> {
         match own {
             Own::Auth => return self.auth(args),
-            Own::Hello => return self.hello(args),
+            Own::Hello => {
+                let step = self.hello(args);
+                self.tell_info(state);
+                return step;
+            }
             Own::Quit => {
                 self.reply.ok();
                 return Some(Step::Close);
@@ -320,13 +344,16 @@ impl Session {
                 self.unwatch(state);
                 self.reply.ok();
             }
-            Own::Subscribe => self.subscribe(args, false, state),
-            Own::Psubscribe => self.subscribe(args, true, state),
-            Own::Unsubscribe => self.unsubscribe(args, false, state),
-            Own::Punsubscribe => self.unsubscribe(args, true, state),
+            Own::Subscribe => self.subscribe(args, Target::Channel, state),
+            Own::Psubscribe => self.subscribe(args, Target::Pattern, state),
+            Own::Ssubscribe => self.subscribe(args, Target::Shard, state),
+            Own::Unsubscribe => self.unsubscribe(args, Target::Channel, state),
+            Own::Punsubscribe => self.unsubscribe(args, Target::Pattern, state),
+            Own::Sunsubscribe => self.unsubscribe(args, Target::Shard, state),
+            Own::Spublish => self.reply.count(state.publish_sharded(args.at(1), args.at(2))),
             Own::Publish => self.reply.count(state.publish(args.at(1), args.at(2))),
             Own::PubSub => self.pubsub(args, state),
-            Own::Client => self.client(args, state),
+            Own::Client => return self.client(args, state),
             Own::Cluster => self.cluster(args),
             Own::ReadAnywhere => self.read_anywhere(),
             Own::Script => self.script(args, state),
@@ -371,6 +398,7 @@ impl Session {
         self.app = None;
         self.database = 0;
         self.reply.protocol = 2;
+        self.replies = Replies::On;
         self.info.name.clear();
         self.reply.simple("RESET");
     }
@@ -381,14 +409,22 @@ impl Session {
         self.stop_tracking(state);
         self.stop_listening(state);
         state.clients.remove(&self.id);
+        // The connection may have been closed in the middle of a blocking command.
+        if let Some(number) = state.waiters.of_client((None, self.id)) {
+            state.give_up(number);
+        }
     }
 
-    fn tell_info(&mut self, state: &mut State) {
+    pub(crate) fn tell_info(&mut self, state: &mut State) {
         if self.peer.is_some() {
             return;
         }
         self.info.database = self.database;
         self.info.protocol = self.reply.protocol;
+        self.info.subscriptions = self.listening.counts();
+        // Other clients can redirect their invalidations to such a connection.
+        let takes_pushes = self.reply.protocol == 3 || self.listening.is_listening();
+        self.info.mailbox = takes_pushes.then(|| self.listening.mailbox().clone());
         state.clients.insert(self.id, self.info.clone());
     }
 
@@ -443,8 +479,18 @@ fn find(args: Args) -> Result<&'static Spec, String> {
 /// Whether a client that listens to channels may send that, by the older protocol.
 fn may_listeners(spec: &Spec) -> bool {
     let Run::Own(own) = spec.run else { return false };
-    use Own::{Ping, Psubscribe, Punsubscribe, Quit, Reset, Subscribe, Unsubscribe};
-    matches!(own, Subscribe | Psubscribe | Unsubscribe | Punsubscribe | Ping | Quit | Reset)
+    is_subscription(own) || matches!(own, Own::Ping | Own::Quit | Own::Reset)
+}
+
+fn is_subscription(own: Own) -> bool {
+    use Own::{Psubscribe, Punsubscribe, Ssubscribe, Subscribe, Sunsubscribe, Unsubscribe};
+    matches!(own, Subscribe | Psubscribe | Ssubscribe | Unsubscribe | Punsubscribe | Sunsubscribe)
+}
+
+/// Whether a CLIENT or CONFIG command also takes effect on the nodes that have keys.
+fn concerns_owners(args: Args) -> bool {
+    let sets_events = args.from(2).any(|word| is(word, config::EVENTS));
+    is(args.at(1), "unblock") || is(args.at(1), "set") && sets_events
 }
 
 /// Whether a word is one of these.

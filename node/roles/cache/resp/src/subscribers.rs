@@ -17,6 +17,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::app::App;
+use crate::channels::BROADCAST;
 use crate::directory::Scope;
 use crate::glob::matches;
 use crate::links::Purpose;
@@ -193,9 +194,13 @@ pub async fn receive(shared: &Shared, app: &App, mut stream: MeshStream) -> io::
                 let mut state = app.lock();
                 let known = state.channels.subscribers.remote.get_mut(&from);
                 let Some(known) = known.filter(|known| known.stream == id) else { return Ok(()) };
+                let has_prefixes = counts.iter().any(|((_, name), _)| name.starts_with(BROADCAST));
                 for ((is_pattern, name), count) in counts {
                     let names = if is_pattern { &mut known.patterns } else { &mut known.channels };
                     _ = if count == 0 { names.remove(&name) } else { names.insert(name, count) };
+                }
+                if has_prefixes {
+                    state.update_remote_prefixes();
                 }
             }
             stream.write_u8(0).await?;
@@ -206,6 +211,8 @@ pub async fn receive(shared: &Shared, app: &App, mut stream: MeshStream) -> io::
         result = updates => result,
         () = shared.until_down(from, POLL) => Ok(()),
     };
-    app.lock().channels.subscribers.remote.retain(|_, counts| counts.stream != id);
+    let mut state = app.lock();
+    state.channels.subscribers.remote.retain(|_, counts| counts.stream != id);
+    state.update_remote_prefixes();
     result
 }

@@ -7,8 +7,8 @@ use foldhash::fast::FixedState;
 
 use crate::call::{Call, is};
 use crate::commands::{
-    bitfield, bits, hashes, keys, lists, sets, sorted_algebra, sorted_ranges, sorted_sets, strings,
-    texts, top,
+    bitfield, bits, dump, geo, hashes, hyperloglog, keys, lcs, lists, sets, sort, sorted_algebra,
+    sorted_ranges, sorted_sets, streams, strings, texts, top,
 };
 use crate::number::integer;
 use crate::refusal::Outcome;
@@ -52,7 +52,10 @@ pub enum Own {
     Reset,
     Script,
     Select,
+    Spublish,
+    Ssubscribe,
     Subscribe,
+    Sunsubscribe,
     Time,
     Unsubscribe,
     Unwatch,
@@ -91,6 +94,17 @@ impl Spec {
 
     pub fn is(&self, mark: u8) -> bool {
         self.marks & mark != 0
+    }
+
+    /// Whether it can add data, and so is refused while the store is full.
+    pub fn adds_data(&self, args: Args) -> bool {
+        let creates = || args.at(1).to_ascii_lowercase().starts_with(b"create");
+        self.is(WRITES) && (self.always_adds_data() || self.name == "xgroup" && creates())
+    }
+
+    /// Redis's flag `denyoom`.
+    pub fn always_adds_data(&self) -> bool {
+        ADD_DATA.split(' ').any(|name| name == self.name)
     }
 }
 
@@ -153,6 +167,7 @@ pub static COMMANDS: &[Spec] = &[
     data("decrby", 3, WF, ONE, strings::decrby),
     data("del", -2, W, ALL, keys::del),
     own("discard", 1, Own::Discard),
+    data("dump", 2, R, ONE, dump::dump),
     own("echo", 2, Own::Echo),
     script("eval", W),
     script("eval_ro", R),
@@ -165,6 +180,16 @@ pub static COMMANDS: &[Spec] = &[
     data("expiretime", 2, RF, ONE, keys::expiretime),
     data("flushall", -1, W | GLOBAL, NONE, keys::flushall),
     data("flushdb", -1, W | GLOBAL, NONE, keys::flushdb),
+    data("geoadd", -5, W, ONE, geo::geoadd),
+    data("geodist", -4, R, ONE, geo::geodist),
+    data("geohash", -2, R, ONE, geo::geohash),
+    data("geopos", -2, R, ONE, geo::geopos),
+    data("georadius", -6, W | MOVABLE, ONE, geo::search::georadius),
+    data("georadius_ro", -6, R, ONE, geo::search::georadius),
+    data("georadiusbymember", -5, W | MOVABLE, ONE, geo::search::georadius),
+    data("georadiusbymember_ro", -5, R, ONE, geo::search::georadius),
+    data("geosearch", -7, R, ONE, geo::search::geosearch),
+    data("geosearchstore", -8, W, TWO, geo::search::geosearchstore),
     data("get", 2, RF, ONE, strings::get),
     data("getbit", 3, RF, ONE, bits::getbit),
     data("getdel", 2, WF, ONE, strings::getdel),
@@ -195,6 +220,7 @@ pub static COMMANDS: &[Spec] = &[
     data("keys", 2, R | GLOBAL, NONE, keys::keys),
     data("keys.count", 2, R | GLOBAL, NONE, top::count),
     data("keys.largest", 2, R | GLOBAL, NONE, top::largest),
+    data("lcs", -3, R, TWO, lcs::lcs),
     data("lindex", 3, R, ONE, lists::lindex),
     data("linsert", 5, W, ONE, lists::linsert),
     data("llen", 2, RF, ONE, lists::llen),
@@ -219,6 +245,9 @@ pub static COMMANDS: &[Spec] = &[
     data("pexpire", -3, WF, ONE, keys::pexpire),
     data("pexpireat", -3, WF, ONE, keys::pexpireat),
     data("pexpiretime", 2, RF, ONE, keys::pexpiretime),
+    data("pfadd", -2, WF, ONE, hyperloglog::pfadd),
+    data("pfcount", -2, R, ALL, hyperloglog::pfcount),
+    data("pfmerge", -2, W, ALL, hyperloglog::pfmerge),
     own("ping", -1, Own::Ping),
     data("psetex", 4, W, ONE, strings::psetex),
     own("psubscribe", -2, Own::Psubscribe),
@@ -233,6 +262,7 @@ pub static COMMANDS: &[Spec] = &[
     own("readonly", 1, Own::ReadAnywhere),
     own("readwrite", 1, Own::ReadAnywhere),
     own("reset", 1, Own::Reset),
+    data("restore", -4, W, ONE, dump::restore),
     data("rpop", -2, WF, ONE, lists::rpop),
     data("rpoplpush", 3, W, TWO, lists::rpoplpush),
     data("rpush", -3, WF, ONE, lists::rpush),
@@ -256,15 +286,20 @@ pub static COMMANDS: &[Spec] = &[
     data("smembers", 2, R, ONE, sets::smembers),
     data("smismember", -3, RF, ONE, sets::smismember),
     data("smove", 4, WF, TWO, sets::smove),
+    data("sort", -2, W | MOVABLE, ONE, sort::sort),
+    data("sort_ro", -2, R | MOVABLE, ONE, sort::sort),
     data("spop", -2, WF, ONE, sets::spop),
+    own("spublish", 3, Own::Spublish),
     data("srandmember", -2, R, ONE, sets::srandmember),
     data("srem", -3, WF, ONE, sets::srem),
     data("sscan", -3, R, ONE, sets::sscan),
+    own("ssubscribe", -2, Own::Ssubscribe),
     data("strlen", 2, RF, ONE, strings::strlen),
     own("subscribe", -2, Own::Subscribe),
     data("substr", 4, R, ONE, strings::getrange),
     data("sunion", -2, R, ALL, sets::sunion),
     data("sunionstore", -3, W, ALL, sets::sunionstore),
+    own("sunsubscribe", -1, Own::Sunsubscribe),
     data("texts.add", -3, WF, ONE, texts::add),
     data("texts.drop", -2, WF, ONE, texts::drop),
     data("texts.get", -2, WF, ONE, texts::get),
@@ -278,6 +313,21 @@ pub static COMMANDS: &[Spec] = &[
     own("unsubscribe", -1, Own::Unsubscribe),
     own("unwatch", 1, Own::Unwatch),
     Spec { keys: ALL, ..own("watch", -2, Own::Watch) },
+    data("xack", -4, WF, ONE, streams::groups::xack),
+    data("xadd", -5, WF, ONE, streams::xadd),
+    data("xautoclaim", -6, WF, ONE, streams::claims::xautoclaim),
+    data("xclaim", -6, WF, ONE, streams::claims::xclaim),
+    data("xdel", -3, WF, ONE, streams::xdel),
+    data("xgroup", -2, W | PARTED, (2, 2, 1), streams::groups::xgroup),
+    data("xinfo", -2, R | PARTED, (2, 2, 1), streams::info::xinfo),
+    data("xlen", 2, RF, ONE, streams::xlen),
+    data("xpending", -3, R, ONE, streams::groups::xpending),
+    data("xrange", -4, R, ONE, streams::xrange),
+    data("xread", -4, R | WAITS | MOVABLE, NONE, streams::read::xread),
+    data("xreadgroup", -7, W | WAITS | MOVABLE, NONE, streams::read::xread),
+    data("xrevrange", -4, R, ONE, streams::xrevrange),
+    data("xsetid", -3, WF, ONE, streams::xsetid),
+    data("xtrim", -4, W, ONE, streams::xtrim),
     data("zadd", -4, WF, ONE, sorted_sets::zadd),
     data("zcard", 2, RF, ONE, sorted_sets::zcard),
     data("zcount", 4, RF, ONE, sorted_ranges::zcount),
@@ -312,6 +362,13 @@ pub static COMMANDS: &[Spec] = &[
     data("zunionstore", -4, W | MOVABLE, ONE, sorted_algebra::zunionstore),
 ];
 
+const ADD_DATA: &str = "append bitfield bitop blmove brpoplpush copy decr decrby geoadd georadius \
+    georadiusbymember geosearchstore getset hincrby hincrbyfloat hmset hset hsetnx incr incrby \
+    incrbyfloat linsert lmove lpush lpushx lset mset msetnx pfadd pfmerge psetex restore rpoplpush \
+    rpush rpushx sadd sdiffstore set setbit setex setnx setrange sinterstore sort sunionstore \
+    texts.add texts.put texts.subtract xadd xsetid zadd zdiffstore zincrby zinterstore zrangestore \
+    zunionstore";
+
 /// Commands with their parts, and how many words each takes.
 static PARTS: &[(&str, &str, i8)] = &[
     ("client", "caching", 3),
@@ -320,13 +377,16 @@ static PARTS: &[(&str, &str, i8)] = &[
     ("client", "help", 2),
     ("client", "id", 2),
     ("client", "info", 2),
-    ("client", "list", 2),
+    ("client", "kill", -3),
+    ("client", "list", -2),
     ("client", "no-evict", 3),
     ("client", "no-touch", 3),
+    ("client", "reply", 3),
     ("client", "setinfo", 4),
     ("client", "setname", 3),
     ("client", "tracking", -3),
     ("client", "trackinginfo", 2),
+    ("client", "unblock", -3),
     ("cluster", "help", 2),
     ("cluster", "info", 2),
     ("cluster", "keyslot", 3),
@@ -356,10 +416,22 @@ static PARTS: &[(&str, &str, i8)] = &[
     ("pubsub", "help", 2),
     ("pubsub", "numpat", 2),
     ("pubsub", "numsub", -2),
+    ("pubsub", "shardchannels", -2),
+    ("pubsub", "shardnumsub", -2),
     ("script", "exists", -3),
     ("script", "flush", -2),
     ("script", "help", 2),
     ("script", "load", 3),
+    ("xgroup", "create", -5),
+    ("xgroup", "createconsumer", 5),
+    ("xgroup", "delconsumer", 5),
+    ("xgroup", "destroy", 4),
+    ("xgroup", "help", 2),
+    ("xgroup", "setid", -5),
+    ("xinfo", "consumers", 4),
+    ("xinfo", "groups", 3),
+    ("xinfo", "help", 2),
+    ("xinfo", "stream", -3),
 ];
 
 /// The parts of a command.
@@ -389,7 +461,7 @@ pub fn check_part(spec: &Spec, args: Args) -> Result<(), String> {
 }
 
 /// The longest name of a command.
-const LONGEST: usize = 16;
+const LONGEST: usize = 24;
 
 static BY_NAME: LazyLock<HashMap<&'static [u8], &'static Spec, FixedState>> =
     LazyLock::new(|| COMMANDS.iter().map(|spec| (spec.name.as_bytes(), spec)).collect());
@@ -415,14 +487,22 @@ pub fn key_places(spec: &Spec, args: Args) -> Vec<usize> {
             (first.into()..=last.min(words - 1)).step_by(step.max(1).into()).collect()
         }
     };
-    if spec.is(MOVABLE) {
-        // The number of keys comes before them, behind a timeout, a target or a script.
-        let is_second = spec.is(WAITS) || !places.is_empty() || matches!(spec.run, Run::Script);
-        let at = if is_second { 2 } else { 1 };
-        let count = args.get(at).and_then(integer).and_then(|it| usize::try_from(it).ok());
-        match count {
-            Some(count) if count < words - at => places.extend(at + 1..=at + count),
-            _ => places.clear(),
+    if !spec.is(MOVABLE) {
+        return places;
+    }
+    match spec.name {
+        "xread" | "xreadgroup" => places.extend(streams::read::key_places(args)),
+        "sort" | "sort_ro" => places.extend(sort::destination(args)),
+        "georadius" | "georadiusbymember" => places.extend(geo::search::destination(args)),
+        _ => {
+            // The number of keys comes before them, behind a timeout, a target or a script.
+            let is_second = spec.is(WAITS) || !places.is_empty() || matches!(spec.run, Run::Script);
+            let at = if is_second { 2 } else { 1 };
+            let count = args.get(at).and_then(integer).and_then(|it| usize::try_from(it).ok());
+            match count {
+                Some(count) if count < words - at => places.extend(at + 1..=at + count),
+                _ => places.clear(),
+            }
         }
     }
     places

@@ -3,6 +3,7 @@
 use crate::collection::Collection;
 use crate::item::{Form, Key};
 use crate::object::Object;
+use crate::observed::Change;
 use crate::store::{Expiry, Store, Value, WrongKind, number};
 
 impl Store {
@@ -38,14 +39,14 @@ impl Store {
         let edits = collection.edits();
         let result = change(collection);
         let is_changed = collection.edits() != edits;
-        let is_empty = collection.is_empty();
+        let is_empty = !collection.keeps_key();
         self.object_bytes = self.object_bytes + object.memory() - before;
         if is_empty {
             let header = self.segments.header(place);
             self.drop_entry(tag, place, header);
         }
         if is_changed {
-            self.observed.changed(key);
+            self.observed.changed(key, if is_empty { Change::Emptied } else { Change::Written });
             self.make_room();
         }
         Ok(Some(result))
@@ -63,7 +64,7 @@ impl Store {
         if self.find(key).is_none() {
             let mut collection = C::default();
             let result = change(&mut collection);
-            if !collection.is_empty() {
+            if collection.keeps_key() {
                 self.put_object(key, collection.into_object(), Expiry::Never);
             }
             return Ok(result);
@@ -90,7 +91,7 @@ impl Store {
             let result = change(&mut text.bytes);
             self.object_bytes = self.object_bytes + object.memory() - before;
             self.touch(place, header);
-            self.observed.changed(key);
+            self.observed.changed(key, Change::Written);
             self.make_room();
             return Ok(result);
         }

@@ -39,6 +39,7 @@ pub fn kind_name(kind: Kind) -> &'static str {
         Kind::List => "list",
         Kind::Set => "set",
         Kind::SortedSet => "zset",
+        Kind::Stream => "stream",
     }
 }
 
@@ -359,6 +360,7 @@ fn encoding(value: Value) -> &'static str {
         Value::Text(text) if text.len() <= 44 => "embstr",
         Value::Text(_) | Value::Object(Object::Text(_)) => "raw",
         Value::Object(Object::List(_)) => "quicklist",
+        Value::Object(Object::Stream(_)) => "stream",
         Value::Object(Object::Hash(hash)) => {
             let is_small =
                 hash.len() <= LISTED_FIELDS && hash.iter().all(|(a, b)| short(a) && short(b));
@@ -413,7 +415,7 @@ pub fn memory(call: &mut Call) -> Outcome {
     Ok(())
 }
 
-fn help(call: &mut Call) -> Outcome {
+pub fn help(call: &mut Call) -> Outcome {
     if let Some(spec) = table::find(call.arg(0)) {
         call.reply.help(spec);
     }

@@ -239,7 +239,8 @@ impl Import {
         names: Vec<Bytes>,
         missing: Arc<Slots>,
     ) -> Result<Option<Source>, Superseded> {
-        let pull = Pull { names, cursor: source.cursor, discard: source.discard };
+        let pull =
+            Pull { names, cursor: source.cursor, discard: source.discard, reads_streams: true };
         let Some(Response::Keys(Keys { batch, cursor, scripts })) =
             self.call(&mut source, Some(pull)).await?
         else {

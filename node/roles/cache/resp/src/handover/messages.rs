@@ -26,6 +26,9 @@ pub struct Pull {
     pub cursor: u32,
     /// The keys are stale or of another data center: delete them instead.
     pub discard: bool,
+    /// False for a sender of a version without streams, which are then deleted instead.
+    #[serde(default)]
+    pub reads_streams: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -5,9 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::app::State;
 use crate::call::is;
 use crate::errands::{Errand, Part};
+use crate::refusal::Refusal;
 use crate::request::OwnArgs;
 use crate::route::{Combine, Made, Way, way};
-use crate::session::spread::{APART, known_script};
+use crate::session::spread::known_script;
 use crate::session::{Session, Step};
 use crate::table::{Own, Run, Spec};
 
@@ -36,7 +37,7 @@ impl Session {
             return Some(Some(Step::Unsettled));
         }
         let Some(routed) = self.route_queued(state) else {
-            return Some(self.abort(APART, state));
+            return Some(self.abort(&Refusal::CrossSlot.to_string(), state));
         };
         let nodes = self.participants(&routed);
         let members = nodes.iter().filter_map(|place| match place {
@@ -152,11 +153,7 @@ impl Session {
 
     fn exec_here(&mut self, commands: &Commands, state: &mut State) -> Vec<u8> {
         let before = std::mem::take(&mut self.reply.out);
-        self.reply.array(commands.len());
-        for (spec, args) in commands {
-            self.run_queued(spec, args.args(), state);
-        }
-        state.tell_of_changes();
+        self.run_transaction(commands, state);
         std::mem::replace(&mut self.reply.out, before)
     }
 

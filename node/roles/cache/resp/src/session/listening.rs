@@ -5,29 +5,43 @@ use std::collections::BTreeSet;
 use tokio::sync::mpsc;
 
 use crate::app::State;
-use crate::call::is;
-use crate::channels::{Mailbox, Message};
+use crate::channels::{Mailbox, Message, sharded};
+use crate::refusal::Refusal;
 use crate::request::Args;
 use crate::session::Session;
 
+/// What a client subscribes to.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Target {
+    Channel,
+    Pattern,
+    Shard,
+}
+
+impl Target {
+    const ALL: [Self; 3] = [Self::Channel, Self::Pattern, Self::Shard];
+
+    /// The name under which the app's channels have a subscription.
+    fn registered(self, name: &[u8]) -> Vec<u8> {
+        if self == Self::Shard { sharded(name) } else { name.to_vec() }
+    }
+}
+
 #[derive(Default)]
 pub struct Listening {
-    channels: BTreeSet<Box<[u8]>>,
-    patterns: BTreeSet<Box<[u8]>>,
+    /// By [`Target`].
+    names: [BTreeSet<Box<[u8]>>; 3],
     mailbox: Option<(Mailbox, mpsc::Receiver<Message>)>,
 }
 
 impl Listening {
     pub fn is_listening(&self) -> bool {
-        self.count() > 0
+        self.counts() != [0; 3]
     }
 
-    fn count(&self) -> usize {
-        self.channels.len() + self.patterns.len()
-    }
-
-    fn names(&mut self, are_patterns: bool) -> &mut BTreeSet<Box<[u8]>> {
-        if are_patterns { &mut self.patterns } else { &mut self.channels }
+    /// The numbers of channels, patterns and shard channels.
+    pub fn counts(&self) -> [usize; 3] {
+        self.names.each_ref().map(BTreeSet::len)
     }
 
     /// Where messages for the client go.
@@ -45,61 +59,72 @@ impl Listening {
 }
 
 impl Session {
-    fn tell_listening(&mut self, what: &str, name: Option<&[u8]>) {
+    /// Confirms a command for one name.
+    fn tell_listening(&mut self, args: Args, target: Target, name: Option<&[u8]>) {
+        let [channels, patterns, shards] = self.listening.counts();
         self.reply.push(3);
-        self.reply.bulk(what.as_bytes());
+        self.reply.bulk(&args.at(0).to_ascii_lowercase());
         self.reply.bulk_or_null(name);
-        self.reply.count(self.listening.count());
+        self.reply.count(if target == Target::Shard { shards } else { channels + patterns });
     }
 
-    pub(super) fn subscribe(&mut self, args: Args, to_patterns: bool, state: &mut State) {
+    pub(super) fn subscribe(&mut self, args: Args, target: Target, state: &mut State) {
         for name in args.from(1) {
-            let mailbox = self.listening.mailbox();
-            state.channels.listen(self.id, name, to_patterns, mailbox);
-            self.listening.names(to_patterns).insert(name.into());
-            self.tell_listening(if to_patterns { "psubscribe" } else { "subscribe" }, Some(name));
+            let (mailbox, is_pattern) = (self.listening.mailbox(), target == Target::Pattern);
+            state.channels.listen(self.id, &target.registered(name), is_pattern, mailbox);
+            self.listening.names[target as usize].insert(name.into());
+            self.tell_listening(args, target, Some(name));
         }
+        self.tell_info(state);
     }
 
-    pub(super) fn unsubscribe(&mut self, args: Args, from_patterns: bool, state: &mut State) {
-        let what = if from_patterns { "punsubscribe" } else { "unsubscribe" };
+    pub(super) fn unsubscribe(&mut self, args: Args, target: Target, state: &mut State) {
         let names: Vec<Box<[u8]>> = if args.len() > 1 {
             args.from(1).map(Box::from).collect()
         } else {
-            self.listening.names(from_patterns).iter().cloned().collect()
+            self.listening.names[target as usize].iter().cloned().collect()
         };
         if names.is_empty() {
-            return self.tell_listening(what, None);
+            return self.tell_listening(args, target, None);
         }
         for name in names {
-            state.channels.leave(self.id, &name, from_patterns);
-            self.listening.names(from_patterns).remove(&name);
-            self.tell_listening(what, Some(&name));
+            state.channels.leave(self.id, &target.registered(&name), target == Target::Pattern);
+            self.listening.names[target as usize].remove(&name);
+            self.tell_listening(args, target, Some(&name));
         }
+        self.tell_info(state);
     }
 
     pub(super) fn stop_listening(&mut self, state: &mut State) {
-        let Listening { channels, patterns, .. } = std::mem::take(&mut self.listening);
-        channels.iter().for_each(|name| state.channels.leave(self.id, name, false));
-        patterns.iter().for_each(|name| state.channels.leave(self.id, name, true));
+        let Listening { names, .. } = std::mem::take(&mut self.listening);
+        for (target, names) in Target::ALL.into_iter().zip(names) {
+            for name in names {
+                state.channels.leave(self.id, &target.registered(&name), target == Target::Pattern);
+            }
+        }
     }
 
     pub(super) fn pubsub(&mut self, args: Args, state: &mut State) {
-        let word = args.at(1);
-        if is(word, "channels") && args.len() <= 3 {
-            let names = state.channels.names(args.get(2));
-            self.reply.array(names.len());
-            names.iter().for_each(|name| self.reply.bulk(name));
-        } else if is(word, "numsub") {
-            self.reply.array((args.len() - 2) * 2);
-            for name in args.from(2) {
-                self.reply.bulk(name);
-                self.reply.count(state.channels.listeners(name));
+        let part = args.at(1).to_ascii_lowercase();
+        let target = if part.starts_with(b"shard") { Target::Shard } else { Target::Channel };
+        match &*part {
+            b"channels" | b"shardchannels" if args.len() > 3 => {
+                self.reply.error(&Refusal::subcommand(args).to_string());
             }
-        } else if is(word, "numpat") && args.len() == 2 {
-            self.reply.count(state.channels.patterns());
-        } else {
-            self.help(args);
+            b"channels" | b"shardchannels" => {
+                let names = state.channels.names(target == Target::Shard, args.get(2));
+                self.reply.array(names.len());
+                names.iter().for_each(|name| self.reply.bulk(name));
+            }
+            b"numsub" | b"shardnumsub" => {
+                self.reply.array((args.len() - 2) * 2);
+                for name in args.from(2) {
+                    self.reply.bulk(name);
+                    self.reply.count(state.channels.listeners(&target.registered(name)));
+                }
+            }
+            b"numpat" => self.reply.count(state.channels.patterns()),
+            _ => self.help(args),
         }
     }
 }

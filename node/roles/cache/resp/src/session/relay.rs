@@ -5,6 +5,8 @@
 //! Blocking commands and parts of commands about all keys are refused instead, and the sender
 //! repeats them.
 
+use rung_proto::NodeId;
+
 use crate::app::State;
 use crate::directory::Version;
 use crate::request::{Args, OwnArgs};
@@ -24,6 +26,8 @@ pub struct Origin {
     pub version: Option<Version>,
     /// Its directory has one member, so that it sends whole commands and no parts.
     pub sends_whole: bool,
+    /// The node itself, and the ID of its client there.
+    pub client: Option<(NodeId, u64)>,
 }
 
 impl Session {

@@ -7,13 +7,12 @@ use crate::app::State;
 use crate::call::is;
 use crate::directory::Member;
 use crate::errands::{Errand, Part};
+use crate::refusal::Refusal;
 use crate::reply::Reply;
 use crate::request::{Args, OwnArgs};
 use crate::route::{Combine, Way, way};
 use crate::session::{Session, Step};
 use crate::table::{self, Own, Run, Spec};
-
-pub(super) const APART: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 
 impl Session {
     /// Whether this session is of another node, and one of the keys is not here.
@@ -84,9 +83,10 @@ impl Session {
         is_repeatable.then_some(Step::Again)
     }
 
-    /// SCRIPT concerns the script caches of this node and of all nodes that have keys.
-    pub(super) fn script_spread(
+    /// Runs SCRIPT, CONFIG SET or CLIENT UNBLOCK on this node and on all nodes that have keys.
+    pub(super) fn own_spread(
         &mut self,
+        own: Own,
         spec: &Spec,
         args: Args,
         state: &mut State,
@@ -96,11 +96,15 @@ impl Session {
             return Some(step);
         }
         let start = self.reply.out.len();
-        self.script(args, state);
+        self.own(own, args, state);
         let mut parts = vec![Part::Said(self.reply.out.split_off(start))];
         let others = (0..members).filter(|member| Some(*member) != here);
         parts.extend(others.map(|member| self.ask(member, args, true)));
-        let combine = if is(args.at(1), "exists") { Combine::Either } else { Combine::First };
+        let combine = match own {
+            Own::Client => Combine::Sum,
+            _ if is(args.at(1), "exists") => Combine::Either,
+            _ => Combine::First,
+        };
         self.push_errand(spec, parts, combine)
     }
 
@@ -148,7 +152,7 @@ impl Session {
                 self.push_errand(spec, parts, combine)
             }
             Way::Nowhere => {
-                self.reply.error(APART);
+                self.reply.error(&Refusal::CrossSlot.to_string());
                 None
             }
         }

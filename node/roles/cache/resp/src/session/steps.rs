@@ -65,6 +65,14 @@ pub enum Step {
     Close,
 }
 
+impl Step {
+    /// Whether the last command has not run, and is the next one.
+    #[inline]
+    pub fn repeats_command(&self) -> bool {
+        matches!(self, Self::Open(_) | Self::Unsettled | Self::Fetch(_) | Self::Later)
+    }
+}
+
 pub struct Waiting {
     /// For [`Session::give_up`](super::Session::give_up).
     pub number: u64,
@@ -72,4 +80,6 @@ pub struct Waiting {
     /// Nothing for ever.
     pub patience: Option<Duration>,
     pub keys: Vec<Box<[u8]>>,
+    /// The client wants no reply.
+    pub is_muted: bool,
 }

@@ -6,9 +6,15 @@ use crate::app::State;
 use crate::call::is;
 use crate::copies::Keeper;
 use crate::directory::Member;
+use crate::number::integer;
+use crate::refusal::{Outcome, Refusal};
 use crate::request::{Args, OwnArgs};
-use crate::session::Session;
+use crate::session::about::text;
+use crate::session::{Session, Step};
 use crate::table::{self, Own, READS, Run, Spec};
+
+/// Every write is compared with every prefix.
+const MAX_PREFIXES: usize = 1000;
 
 /// Which of the keys that it reads a client keeps.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -18,12 +24,17 @@ enum Mode {
     Chosen,
     /// All but those behind CLIENT CACHING NO.
     NotRefused,
+    /// All keys with certain prefixes, whether or not it has read them.
+    Broadcast,
 }
 
 #[derive(Default)]
 pub struct Tracking {
     mode: Option<Mode>,
     skips_own: bool,
+    /// The client that receives its invalidations.
+    redirect: Option<u64>,
+    prefixes: BTreeSet<Box<[u8]>>,
     /// What the client said of the next command.
     said: Option<bool>,
     has_just_said: bool,
@@ -45,13 +56,107 @@ impl Tracking {
         self.mode.is_some()
     }
 
+    /// The reply to CLIENT GETREDIR.
+    pub fn redirect_id(&self) -> i64 {
+        if self.is_on() { self.redirect.unwrap_or(0) as i64 } else { -1 }
+    }
+
     fn keeps(&self) -> bool {
         match self.mode {
-            None => false,
+            None | Some(Mode::Broadcast) => false,
             Some(Mode::All) => true,
             Some(Mode::Chosen) => self.said == Some(true),
             Some(Mode::NotRefused) => self.said != Some(false),
         }
+    }
+}
+
+/// The options of CLIENT TRACKING.
+#[derive(Default)]
+struct Options<'a> {
+    is_broadcast: bool,
+    opts_in: bool,
+    opts_out: bool,
+    skips_own: bool,
+    redirect: Option<u64>,
+    prefixes: Vec<&'a [u8]>,
+}
+
+impl<'a> Options<'a> {
+    fn parse(args: Args<'a>, state: &State) -> Result<Self, Refusal> {
+        let (mut options, mut words) = (Self::default(), args.from(3));
+        while let Some(word) = words.next() {
+            match &*word.to_ascii_lowercase() {
+                b"bcast" => options.is_broadcast = true,
+                b"optin" => options.opts_in = true,
+                b"optout" => options.opts_out = true,
+                b"noloop" => options.skips_own = true,
+                b"prefix" => options.prefixes.push(words.next().ok_or(Refusal::Syntax)?),
+                b"redirect" => {
+                    let id = words.next().ok_or(Refusal::Syntax)?;
+                    if options.redirect.is_some() {
+                        let text = "ERR A client can only redirect to a single other client";
+                        return Err(Refusal::text(text));
+                    }
+                    let id = integer(id).ok_or(Refusal::NotAnInteger)? as u64;
+                    if !state.clients.contains_key(&id) {
+                        let text = "ERR The client ID you want redirect to does not exist";
+                        return Err(Refusal::text(text));
+                    }
+                    options.redirect = Some(id);
+                }
+                _ => return Err(Refusal::Syntax),
+            }
+        }
+        Ok(options)
+    }
+
+    /// The mode that they select for a client in the `current` one.
+    fn mode(&self, current: Option<Mode>) -> Result<Mode, Refusal> {
+        let Self { is_broadcast, opts_in, opts_out, .. } = *self;
+        Err(Refusal::text(match current {
+            _ if !is_broadcast && !self.prefixes.is_empty() => {
+                "ERR PREFIX option requires BCAST mode to be enabled"
+            }
+            Some(mode) if is_broadcast != (mode == Mode::Broadcast) => {
+                "ERR You can't switch BCAST mode on/off before disabling tracking for this client, \
+                 and then re-enabling it with a different mode."
+            }
+            _ if is_broadcast && (opts_in || opts_out) => {
+                "ERR OPTIN and OPTOUT are not compatible with BCAST"
+            }
+            _ if opts_in && opts_out => "ERR You can't specify both OPTIN mode and OPTOUT mode",
+            Some(mode)
+                if opts_in && mode == Mode::NotRefused || opts_out && mode == Mode::Chosen =>
+            {
+                "ERR You can't switch OPTIN/OPTOUT mode before disabling tracking for this client, \
+                 and then re-enabling it with a different mode."
+            }
+            _ if is_broadcast => return Ok(Mode::Broadcast),
+            _ if opts_in => return Ok(Mode::Chosen),
+            _ if opts_out => return Ok(Mode::NotRefused),
+            _ => return Ok(Mode::All),
+        }))
+    }
+
+    fn check_prefixes(&self, existing: &BTreeSet<Box<[u8]>>) -> Outcome {
+        if existing.len() + self.prefixes.len() > MAX_PREFIXES {
+            return Err(Refusal::text("ERR a client can track at most 1000 prefixes"));
+        }
+        for (place, prefix) in self.prefixes.iter().enumerate() {
+            let existing = existing.iter().map(|it| ("an existing", &**it));
+            let provided = self.prefixes[place + 1..].iter().map(|it| ("another provided", *it));
+            let overlaps = |other: &[u8]| other.starts_with(prefix) || prefix.starts_with(other);
+            if let Some((which, other)) = existing.chain(provided).find(|it| overlaps(it.1)) {
+                let (prefix, other) = (text(prefix), text(other));
+                let error = format!(
+                    "ERR Prefix '{prefix}' overlaps with {which} prefix '{other}'. Prefixes for a \
+                     single client must not overlap."
+                );
+                return Err(Refusal::Other(error.into()));
+            }
+        }
+        Ok(())
     }
 }
 
@@ -70,51 +175,58 @@ impl Session {
 
     /// A node that is asked for a client that keeps copies remembers what it was asked for.
     pub(super) fn tell_of_copies(&mut self, member: Member) {
-        if self.tracking.is_on() && self.tracking.told.insert(member) {
+        if self.tracking.mode.is_some_and(|mode| mode != Mode::Broadcast)
+            && self.tracking.told.insert(member)
+        {
             let mut args = OwnArgs::default();
             [&b"CLIENT"[..], b"TRACKING", b"ON"].iter().for_each(|word| args.push(word));
             self.errands.ask(member, self.database, args.args(), false);
         }
     }
 
-    pub(super) fn client_tracking(&mut self, args: Args, state: &mut State) {
-        let (mut mode, mut skips_own, mut is_refused) = (Mode::All, false, false);
-        for word in args.from(3) {
-            match word {
-                word if is(word, "optin") && mode != Mode::NotRefused => mode = Mode::Chosen,
-                word if is(word, "optout") && mode != Mode::Chosen => mode = Mode::NotRefused,
-                word if is(word, "noloop") => skips_own = true,
-                _ => is_refused = true,
-            }
-        }
-        if is_refused {
-            let text = "ERR syntax error; there are OPTIN or OPTOUT, and NOLOOP. Copies by prefix \
-                        and for other connections are not supported";
-            return self.reply.error(text);
-        }
+    pub(super) fn client_tracking(
+        &mut self,
+        args: Args,
+        state: &mut State,
+    ) -> Result<Option<Step>, Refusal> {
+        let options = Options::parse(args, state)?;
         if is(args.at(2), "off") {
             self.stop_tracking(state);
-        } else if is(args.at(2), "on") {
-            if self.tracking.mode.is_some_and(|it| it != mode) {
-                let text = "ERR You can't switch OPTIN/OPTOUT mode before disabling tracking for \
-                            this client, and then re-enabling it with a different mode.";
-                return self.reply.error(text);
-            }
-            (self.tracking.mode, self.tracking.skips_own) = (Some(mode), skips_own);
-            let keeper = match self.peer {
-                Some(_) => Keeper::Node,
-                None => Keeper::Client { mailbox: self.listening.mailbox().clone(), skips_own },
-            };
-            state.copies.keep(self.id, keeper);
-        } else {
-            return self.reply.error("ERR syntax error");
+            self.reply.ok();
+            return Ok(None);
         }
+        if !is(args.at(2), "on") {
+            return Err(Refusal::Syntax);
+        }
+        let (tracking, Options { skips_own, redirect, .. }) = (&mut self.tracking, &options);
+        let mode = options.mode(tracking.mode)?;
+        options.check_prefixes(&tracking.prefixes)?;
+        (tracking.mode, tracking.skips_own, tracking.redirect) =
+            (Some(mode), *skips_own, *redirect);
+        let keeper = match self.peer {
+            Some(_) => Keeper::Node,
+            None => {
+                let mailbox = self.listening.mailbox().clone();
+                Keeper::Client { mailbox, skips_own: *skips_own, redirect: *redirect }
+            }
+        };
+        state.copies.keep(self.id, keeper);
         self.reply.ok();
+        if mode != Mode::Broadcast {
+            return Ok(None);
+        }
+        tracking.prefixes.extend(options.prefixes.iter().map(|prefix| Box::from(*prefix)));
+        if options.prefixes.is_empty() {
+            tracking.prefixes.insert(Box::default());
+        }
+        state.set_prefixes(self.id, tracking.prefixes.clone(), self.listening.mailbox());
+        Ok(Some(Step::Subscribed))
     }
 
     pub(super) fn stop_tracking(&mut self, state: &mut State) {
         if self.tracking.is_on() {
             state.copies.stop(self.id);
+            state.set_prefixes(self.id, BTreeSet::new(), self.listening.mailbox());
             self.tracking = Tracking::default();
         }
     }
@@ -145,16 +257,19 @@ impl Session {
     }
 
     /// What CLIENT TRACKINGINFO says.
-    pub(super) fn tracking_info(&mut self) {
+    pub(super) fn tracking_info(&mut self, state: &State) {
         let tracking = &self.tracking;
+        let is_broken = tracking.redirect.is_some_and(|id| !state.clients.contains_key(&id));
         let flags = [
             ("off", tracking.mode.is_none()),
             ("on", tracking.mode.is_some()),
+            ("bcast", tracking.mode == Some(Mode::Broadcast)),
             ("optin", tracking.mode == Some(Mode::Chosen)),
             ("optout", tracking.mode == Some(Mode::NotRefused)),
             ("caching-yes", tracking.said == Some(true)),
             ("caching-no", tracking.said == Some(false)),
             ("noloop", tracking.skips_own),
+            ("broken_redirect", is_broken),
         ];
         let flags = flags.iter().filter(|(_, is_set)| *is_set);
         let reply = &mut self.reply;
@@ -163,8 +278,9 @@ impl Session {
         reply.set(flags.clone().count());
         flags.for_each(|(flag, _)| reply.bulk(flag.as_bytes()));
         reply.bulk(b"redirect");
-        reply.int(if self.tracking.is_on() { 0 } else { -1 });
+        reply.int(tracking.redirect_id());
         reply.bulk(b"prefixes");
-        reply.array(0);
+        reply.array(tracking.prefixes.len());
+        tracking.prefixes.iter().for_each(|prefix| reply.bulk(prefix));
     }
 }

@@ -8,9 +8,10 @@ use rung_cache::Key;
 
 use crate::app::{OwnKey, State};
 use crate::directory::Member;
+use crate::refusal::Refusal;
 use crate::request::{Args, OwnArgs};
 use crate::session::relay::TRY_AGAIN;
-use crate::session::{Session, Step};
+use crate::session::{Commands, Session, Step};
 use crate::table::{Own, Run, Spec};
 
 /// Bytes of the commands that a transaction holds at most.
@@ -135,15 +136,28 @@ impl Session {
         }
         let queued = self.transaction.take_queued();
         self.end_transaction(state);
-        self.reply.array(queued.len());
-        for (spec, args) in queued {
-            self.run_queued(spec, args.args(), state);
-        }
-        state.tell_of_changes();
+        self.run_transaction(&queued, state);
         None
     }
 
-    pub(super) fn run_queued(&mut self, spec: &'static Spec, args: Args, state: &mut State) {
+    /// Runs all commands, or none if the store is full.
+    pub(super) fn run_transaction(&mut self, commands: &Commands, state: &mut State) {
+        let is_full = state.is_out_of_memory();
+        if is_full && commands.iter().any(|(spec, args)| spec.adds_data(args.args())) {
+            let error =
+                format!("EXECABORT Transaction discarded because of: {}", Refusal::NoMemory);
+            return self.reply.error(&error);
+        }
+        (self.is_in_exec, state.is_admitted) = (true, !is_full);
+        self.reply.array(commands.len());
+        for (spec, args) in commands {
+            self.run_queued(spec, args.args(), state);
+        }
+        (self.is_in_exec, state.is_admitted) = (false, false);
+        state.tell_of_changes();
+    }
+
+    fn run_queued(&mut self, spec: &'static Spec, args: Args, state: &mut State) {
         if let Run::Own(own) = spec.run {
             // None of those that a transaction takes ends the connection.
             self.own(own, args, state);

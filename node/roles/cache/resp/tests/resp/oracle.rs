@@ -5,7 +5,7 @@ use std::sync::mpsc;
 use crate::churn::Churn;
 use crate::nodes::{Format, Nodes};
 use crate::support::{Client, Random, Redis, Reply, scale, server};
-use crate::templates::{ON_ONE_NODE, TEMPLATES};
+use crate::templates::{DERIVED, ON_ONE_NODE, STREAMS, TEMPLATES};
 
 const VALUES: &[&str] = &[
     "0",
@@ -28,6 +28,13 @@ const NUMBERS: &[&str] = &["0", "1", "2", "3", "5", "-1", "-2", "-3", "-100", "1
 const FLOATS: &[&str] = &["1", "-1", "0.1", "1.5", "2.25", "-0.5", "3", "inf", "-inf", "x", "1e2"];
 const SCORES: &[&str] = &["-inf", "+inf", "0", "1", "(1", "2", "(3", "-1", "5", "x", "(x"];
 const NAMES: &[&str] = &["-", "+", "[a", "(a", "[b", "(c", "[aa", "(d", "a", ""];
+const IDS: &[&str] =
+    &["0", "1", "1-0", "1-1", "1-2", "2", "2-1", "2-2", "3", "3-1", "4-0", "1-1", "2-0", "x", "1-"];
+const NEW_IDS: &[&str] = &["0-*", "1-*", "1-*", "2-*", "2-*", "3-*", "3-*", "4-*"];
+const ID_RANGES: &[&str] = &["-", "+", "-", "+", "1", "2", "3", "(1", "(2-1", "(0-0", "(-", "2-1"];
+const DEGREES: &[&str] =
+    &["0", "13.361389", "15.087269", "13.5", "14", "-0.1", "-71.06", "80", "179.9", "x"];
+const DISTANCES: &[&str] = &["0", "50", "200", "2000", "3000", "30000", "-1", "x"];
 
 fn word(kind: &str, tag: &str, random: &mut Random) -> String {
     // One in twelve keys has something else than the command is for.
@@ -36,6 +43,20 @@ fn word(kind: &str, tag: &str, random: &mut Random) -> String {
         format!("{tag}{kind}{}", random.below(3))
     };
     match kind {
+        "" => "$".to_owned(),
+        "i" => random.of(IDS).to_owned(),
+        "I" => random.of(NEW_IDS).to_owned(),
+        "j" => random.of(ID_RANGES).to_owned(),
+        "G" => random.of(&["workers", "workers", "workers", "mail"]).to_owned(),
+        "c" => random.of(&["one", "two", "three"]).to_owned(),
+        "d" => random.of(DEGREES).to_owned(),
+        "k" => random.of(DISTANCES).to_owned(),
+        "u" => random.of(&["m", "km", "KM", "mi", "ft", "x"]).to_owned(),
+        // Patterns of SORT.
+        "S" => format!("{tag}s*"),
+        "H" => format!("{tag}h*->a"),
+        // The bytes of a HyperLogLog and the precision of scores would differ in other keys.
+        "p" | "g" | "q" => format!("{tag}{kind}{}", random.below(3)),
         "v" => random.of(VALUES).to_owned(),
         "m" => random.of(MEMBERS).to_owned(),
         "n" => random.of(NUMBERS).to_owned(),
@@ -62,7 +83,11 @@ struct Commands {
 
 impl Commands {
     fn for_one_node(seed: u64) -> Self {
-        let templates = TEMPLATES.lines().chain(ON_ONE_NODE.lines());
+        Self::of(&[TEMPLATES, STREAMS, DERIVED, ON_ONE_NODE], seed)
+    }
+
+    fn of(templates: &[&'static str], seed: u64) -> Self {
+        let templates = templates.iter().flat_map(|all| all.lines());
         let templates = templates.filter(|line| !line.is_empty()).collect();
         let (random, pending) = (Random(seed), Vec::new());
         Self { random, templates, is_sharded: false, may_be_in_transaction: false, pending }
@@ -76,8 +101,9 @@ impl Commands {
                 .iter()
                 .any(|it| line.starts_with(it))
         };
-        let templates = TEMPLATES.lines().filter(|line| !line.is_empty() && !differs(line));
-        Self { templates: templates.collect(), is_sharded: true, ..Self::for_one_node(seed) }
+        let mut commands = Self::of(&[TEMPLATES, STREAMS, DERIVED], seed);
+        commands.templates.retain(|line| !differs(line));
+        Self { is_sharded: true, ..commands }
     }
 
     fn next(&mut self) -> Vec<String> {
@@ -105,6 +131,12 @@ impl Commands {
                     [&[format!("{prefix}{name}")], &words[1..end], rest].concat()
                 };
                 self.pending = vec![line("SET", &["2.5".to_owned()]), line("GET", &[])];
+            }
+            // Redis 7.0 fails it if an earlier command has left `errno` set. Reading a score clears
+            // that.
+            "SORT" | "SORT_RO" => {
+                self.pending = vec![words];
+                return ["ZADD", "none", "XX", "1.5", "a"].map(str::to_owned).to_vec();
             }
             "MULTI" => self.may_be_in_transaction = true,
             "EXEC" | "DISCARD" if words.len() == 1 => self.may_be_in_transaction = false,
@@ -157,10 +189,31 @@ const UNORDERED: &[&str] = &[
     "SSCAN",
     "ZRANDMEMBER",
     "ZSCAN",
+    "GEOSEARCH",
+    "GEORADIUS",
+    "GEORADIUS_RO",
+    "GEORADIUSBYMEMBER",
+    "GEORADIUSBYMEMBER_RO",
 ];
 
+/// Fields of XINFO that depend on the time or on Redis's data structure.
+const VARYING_FIELDS: &[&str] = &["idle", "seen-time", "radix-tree-keys", "radix-tree-nodes"];
+
+/// Removes those fields, and the time from each pending entry.
+fn without_times(mut replies: Vec<Reply>) -> Vec<Reply> {
+    if let [Reply::Text(_), .., time @ Reply::Int(_), Reply::Int(_)] = &mut replies[..] {
+        *time = Reply::Null;
+    }
+    for place in 1..replies.len() {
+        if matches!(&replies[place - 1], Reply::Text(name) if VARYING_FIELDS.contains(&&**name)) {
+            replies[place] = Reply::Null;
+        }
+    }
+    replies
+}
+
 /// The reply without what may differ.
-fn plain(name: &str, reply: Reply) -> Reply {
+pub fn plain(name: &str, reply: Reply) -> Reply {
     let sorted = |mut replies: Vec<Reply>| {
         replies.sort_by(|left, right| left.partial_cmp(right).unwrap());
         replies
@@ -171,7 +224,10 @@ fn plain(name: &str, reply: Reply) -> Reply {
         return Reply::Null;
     }
     let is_unordered = UNORDERED.contains(&name);
+    let has_times = matches!(name, "XINFO" | "XPENDING");
     match reply {
+        Reply::Array(it) if has_times => Reply::Array(without_times(each(it))),
+        Reply::Map(it) if has_times => Reply::Map(without_times(each(it))),
         Reply::Array(it) if is_unordered => Reply::Array(sorted(each(it))),
         Reply::Set(it) if is_unordered => Reply::Set(sorted(each(it))),
         Reply::Map(it) if is_unordered => Reply::Map(sorted(each(it))),
@@ -285,6 +341,35 @@ fn replies_are_those_of_redis_by_the_older_protocol() {
 fn replies_are_those_of_redis_by_the_newer_protocol() {
     let server = server();
     compare(Client::new(&server), Commands::for_one_node(2), "3", 3_000, || ());
+}
+
+/// Fewer kinds of commands lead to longer streams and fuller groups.
+#[test]
+fn replies_about_streams_are_those_of_redis() {
+    let server = server();
+    compare(Client::new(&server), Commands::of(&[STREAMS], 6), "2", 4_000, || ());
+}
+
+#[test]
+fn replies_about_derived_types_are_those_of_redis() {
+    let (server, writes) = (server(), "SET $s $v\nAPPEND $s $v\nHSET $h a $v\nRPUSH $l $m $m");
+    compare(Client::new(&server), Commands::of(&[DERIVED, writes], 7), "2", 3_000, || ());
+}
+
+#[test]
+fn every_command_is_compared() {
+    let server = server();
+    let Reply::Array(names) = Client::new(&server).ask("COMMAND LIST") else { panic!() };
+    let templates = Commands::for_one_node(0).templates.into_iter();
+    let lines = templates.chain(crate::scenarios::commands());
+    let compared: Vec<_> = lines.filter_map(|line| line.split(' ').next()).collect();
+    let missing = names.iter().filter(|name| {
+        let Reply::Text(name) = name else { panic!("{name:?}") };
+        // Redis has none with a dot: they serve the memcached port and `ctl cache top`.
+        !name.contains('.') && !compared.contains(&&*name.to_uppercase())
+    });
+    let missing: Vec<_> = missing.collect();
+    assert!(missing.is_empty(), "add these to templates.rs or scenarios.rs: {missing:?}");
 }
 
 #[test]

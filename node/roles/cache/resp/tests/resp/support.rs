@@ -29,6 +29,19 @@ pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     }
 }
 
+/// Waits until the nodes of these clients have so many blocked commands in all.
+pub fn await_blocked(clients: &mut [Client], count: usize) {
+    let blocked = |client: &mut Client| -> usize {
+        let Reply::Text(info) = client.ask("INFO clients") else { panic!() };
+        info.lines()
+            .find_map(|line| line.strip_prefix("blocked_clients:"))
+            .unwrap()
+            .parse()
+            .unwrap()
+    };
+    eventually("the commands block", || clients.iter_mut().map(blocked).sum::<usize>() == count);
+}
+
 /// A server with ways to other nodes, for keys and for messages.
 pub fn server_without_apps(
     mesh: Option<Mesh>,
@@ -223,6 +236,9 @@ impl Redis {
         let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         let process = Command::new("redis-server")
             .args(["--bind", "127.0.0.1", "--save", "", "--port", &address.port().to_string()])
+            // Blocking commands time out on its timer, and SORT ALPHA uses its locale.
+            .args(["--hz", "500"])
+            .env("LC_ALL", "C")
             .stdout(Stdio::null())
             .spawn()
             .expect("redis-server is installed by scripts/test.sh");

@@ -4,7 +4,11 @@
 //! sorted set, `v` for a value, `y` for a key of a sorted set with equal
 //! scores, `m` for a member, `n` for a whole number, `e` for one that is not over
 //! soon, `f` for another one,
-//! `b` and `x` for ends of ranges by score and by name.
+//! `b` and `x` for ends of ranges by score and by name. `r`, `p`, `g` and `o` are keys of a stream, a
+//! HyperLogLog, a geospatial index and a list or set of numbers. `i` and `I` are IDs of stream
+//! entries, `j` the end of a range of IDs, `G` a group, `c` a consumer, `d` a coordinate,
+//! `k` a distance, `u` its unit, and `S` and `H` are patterns of SORT. `q` is the key of a list
+//! and never of a set.
 
 pub const TEMPLATES: &str = r#"
 SET $s $v
@@ -144,6 +148,8 @@ LMPOP 2 $l $l LEFT
 LMPOP 2 $l $l RIGHT COUNT $n
 LMPOP $n $l LEFT
 BLPOP $l $l 0.001
+BRPOP $l $l 0.001
+BRPOPLPUSH $l $l 0.001
 BLMOVE $l $l LEFT LEFT 0.001
 BLMPOP 0.001 2 $l $l LEFT
 SADD $t $m $m $m
@@ -210,6 +216,7 @@ ZPOPMAX $z $n
 ZMPOP 2 $z $z MIN
 ZMPOP 1 $z MAX COUNT 2
 BZPOPMIN $z $z 0.001
+BZPOPMAX $z $z 0.001
 BZMPOP 0.001 1 $z MIN
 ZUNION 2 $z $z
 ZUNION 2 $z $t WITHSCORES
@@ -287,13 +294,146 @@ EVAL_RO return(redis.pcall('PUBLISH','a','x')) 0
 EVALSHA 930269f31393d0be681588b6ab08dccee7d6bb67 1 $s
 SCRIPT EXISTS 930269f31393d0be681588b6ab08dccee7d6bb67
 SCRIPT LOAD return(1)
+EVALSHA_RO e0e1f9fabfc9d4800c877a703b823ac0578ff8db 0
 SCRIPT EXISTS e0e1f9fabfc9d4800c877a703b823ac0578ff8db 0
 CLIENT SETNAME $m
 PUBLISH $m $v
+SPUBLISH $m $v
 PUBSUB NUMPAT
 PUBSUB NUMSUB $m
 CONFIG GET databases
 CONFIG NOTHING
+"#;
+
+/// Commands of streams. No reply may depend on the time.
+pub const STREAMS: &str = r#"
+XADD $r $i $m $v
+XADD $r $I $m $v
+XADD $r $I $m $v $m $v
+XADD $r $I a $v
+XADD $r $I a $v
+XADD $r NOMKSTREAM MAXLEN $n $I $m $v
+XADD $r MINID = $i $I $m $v
+XADD $r MAXLEN ~ 5 LIMIT $n $I $m $v
+XADD $r LIMIT $n $I $m $v
+XTRIM $r MAXLEN $n
+XTRIM $r MAXLEN ~ $n
+XTRIM $r MINID $i
+XTRIM $r MAXLEN 1 MINID 1
+XTRIM $r MAXLEN 1 LIMIT $n
+XDEL $r $i $i
+XLEN $r
+XRANGE $r $j $j
+XRANGE $r - + COUNT $n
+XREVRANGE $r $j $j COUNT 2
+XSETID $r $i
+XSETID $r $i ENTRIESADDED $n MAXDELETEDID $i
+XREAD STREAMS $r $j
+XREAD COUNT $n STREAMS $r $r $i $
+XREAD BLOCK 1 STREAMS $r $i
+XREAD BLOCK $m NOACK STREAMS $r >
+XGROUP CREATE $r $G $i
+XGROUP CREATE $r $G 0 MKSTREAM
+XGROUP CREATE $r $G 0 MKSTREAM
+XGROUP CREATE $r $G $ MKSTREAM ENTRIESREAD $n
+XGROUP SETID $r $G $j
+XGROUP SETID $r $G 0 ENTRIESREAD $n
+XGROUP DESTROY $r $m
+XGROUP DESTROY $r $G
+XGROUP CREATECONSUMER $r $G $c
+XGROUP DELCONSUMER $r $G $c
+XREADGROUP GROUP $G $c STREAMS $r >
+XREADGROUP GROUP $G $c COUNT 2 STREAMS $r >
+XREADGROUP GROUP $G $c COUNT 1 STREAMS $r $r > >
+XREADGROUP GROUP $G $c NOACK BLOCK 1 STREAMS $r >
+XREADGROUP GROUP $G $c COUNT $n STREAMS $r $i
+XREADGROUP GROUP $G $c STREAMS $r 0
+XREADGROUP GROUP $G $c STREAMS $r $
+XACK $r $G $i $i
+XPENDING $r $G
+XPENDING $r $G - + 10
+XPENDING $r $G $j $j $n $c
+XPENDING $r $G IDLE 5000000 - + 10
+XCLAIM $r $G $c 0 $i $i $i
+XCLAIM $r $G $c 5000000 $i $i JUSTID
+XCLAIM $r $G $c 0 $i $i IDLE 9000000 RETRYCOUNT $n
+XCLAIM $r $G $c 0 $i $i FORCE JUSTID TIME 1 LASTID $i
+XAUTOCLAIM $r $G $c 0 $j COUNT $n
+XAUTOCLAIM $r $G $c 5000000 0 JUSTID
+XAUTOCLAIM $r $G $c 0 0
+XINFO STREAM $r
+XINFO STREAM $r FULL
+XINFO STREAM $r FULL COUNT $n
+XINFO GROUPS $r
+XINFO CONSUMERS $r $G
+TYPE $r
+OBJECT ENCODING $r
+COPY $r $r REPLACE
+DEL $r
+DEL $r
+COMMAND GETKEYS XREAD COUNT 1 STREAMS a b 0 0
+COMMAND GETKEYS XREADGROUP GROUP streams streams STREAMS a >
+EVAL return(redis.call('XREVRANGE',KEYS[1],'+','-')) 1 $r
+EVAL return(redis.call('XADD',KEYS[1],'MAXLEN','~',100,ARGV[1]or'0','a','b')) 1 $r $I
+"#;
+
+/// Commands of HyperLogLogs and geospatial indexes, SORT and LCS.
+pub const DERIVED: &str = r#"
+PFADD $p $m $v $n
+PFADD $p
+PFCOUNT $p
+PFCOUNT $p $p
+PFMERGE $p $p $p
+PFMERGE $p
+DEL $p $g $o $q
+ZADD $y 0 $m
+GEOADD $g $d $d $m
+GEOADD $g $d $d $m $d $d $m
+GEOADD $g NX CH $d $d $m
+GEOADD $g XX CH $d $d $m
+GEOADD $g XX NX $d $d $m
+GEOPOS $g $m $m
+GEOHASH $g $m $m
+GEODIST $g $m $m
+GEODIST $g $m $m $u
+GEOSEARCH $g FROMLONLAT $d $d BYRADIUS $k $u WITHDIST WITHCOORD WITHHASH
+GEOSEARCH $g FROMMEMBER $m BYBOX $k $k $u ASC WITHDIST
+GEOSEARCH $g FROMLONLAT $d $d BYBOX $k $k km COUNT 100 ANY
+GEOSEARCH $g FROMMEMBER $m FROMLONLAT 0 0 BYRADIUS 1 m
+GEOSEARCH $g FROMMEMBER $m ASC DESC ANY WITHHASH
+GEOSEARCHSTORE $g $g FROMLONLAT $d $d BYRADIUS $k km
+GEORADIUS $g $d $d $k $u WITHDIST DESC
+GEORADIUS $g $d $d $k km STORE $g
+GEORADIUS $g $d $d $k km STORE $g WITHDIST
+GEORADIUS_RO $g $d $d $k km WITHCOORD
+GEORADIUS_RO $g $d $d $k km STORE $g
+GEORADIUSBYMEMBER $g $m $k $u
+GEORADIUSBYMEMBER_RO $g $m $k km WITHHASH
+ZRANGE $g 0 -1 WITHSCORES
+RPUSH $o $n 2 10
+SADD $o 3 1 20
+SORT $o
+SORT $o DESC LIMIT $n $n
+SORT $l ALPHA
+SORT $t ALPHA DESC
+SORT $y BY nosort DESC LIMIT $n $n
+RPUSH $q $m $m
+SORT $q BY nosort DESC GET # GET nothing
+SORT $l ALPHA STORE $l
+SORT $t BY nosort STORE $l
+SORT_RO $o LIMIT 1 2 ALPHA
+SORT_RO $o STORE $l
+SORT $o BY $S GET $S GET #
+SORT $o GET $H STORE $l
+COMMAND GETKEYS GEORADIUS a 1 2 3 m STORE b
+LCS $s $s
+LCS $s $s LEN
+LCS $s $s IDX WITHMATCHLEN
+LCS $s $s IDX MINMATCHLEN $n
+LCS $s $s IDX LEN
+RESTORE $s $n $v
+RESTORE $s 0 $v REPLACE IDLETIME $n
+RESTORE $s 0 $v FREQ $n IDLETIME 1
 "#;
 
 /// Commands that are right only while one node has all keys.

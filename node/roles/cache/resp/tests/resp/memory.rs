@@ -1,0 +1,84 @@
+//! The policies that refuse writes instead of evicting keys without a TTL.
+
+use rung_cache::Policy;
+use rung_resp::{AppRecord, Scope, Server};
+use rung_scram::ScramVerifier;
+
+use crate::support::{Client, PASSWORD, Reply, server};
+
+const LIMIT: usize = 1 << 20;
+
+fn small(policy: Policy) -> Server {
+    let (server, verifier) = (server(), ScramVerifier::new(PASSWORD));
+    let name = "photos".to_owned();
+    server.set_apps(vec![AppRecord { name, verifier, memory: LIMIT, policy, scope: Scope::Near }]);
+    server
+}
+
+/// Writes keys until that fails or three times the limit is written. Returns their number.
+fn fill(client: &mut Client, prefix: &str, options: &str) -> usize {
+    let value = "x".repeat(2000);
+    let written = (0..3 * LIMIT / value.len()).take_while(|number| {
+        let reply = client.ask(&format!("SET {prefix}{number} {value}{options}"));
+        assert!(reply == Reply::text("OK") || reply.is_error("OOM command not allowed"));
+        reply == Reply::text("OK")
+    });
+    written.count()
+}
+
+#[test]
+fn noeviction_refuses_what_adds_data_and_nothing_halfway() {
+    let server = small(Policy::NoEviction);
+    let mut client = Client::new(&server);
+    client.ask("RPUSH jobs a b c");
+    let keys = fill(&mut client, "key", " EX 1000");
+    assert!((400..530).contains(&keys), "{keys}");
+    assert_eq!(client.ask("DBSIZE"), Reply::Int(keys as i64 + 1));
+    for line in ["XADD s * a 1", "XGROUP CREATE s g $ MKSTREAM", "RPUSH jobs d", "INCR n"] {
+        assert!(client.ask(line).is_error("OOM"), "{line}");
+    }
+    for line in ["MULTI", "LPOP jobs", "SET a 1"] {
+        client.ask(line);
+    }
+    assert!(client.ask("EXEC").is_error("EXECABORT Transaction discarded because of: OOM"));
+    let (push, pop) = ("redis.call('RPUSH', 'done', 1)", "redis.call('LPOP', 'jobs')");
+    for (script, is_refused) in [
+        (format!("{push} {pop}"), true),
+        (format!("#!lua\n{pop}"), true),
+        (format!("{pop} {push}"), false),
+        (format!("#!lua flags=allow-oom\n{push}"), false),
+    ] {
+        assert_eq!(client.eval("EVAL", &script, "0").is_error("OOM"), is_refused, "{script}");
+    }
+    assert_eq!((client.ask("LLEN jobs"), client.ask("LLEN done")), (Reply::Int(2), Reply::Int(2)));
+    (0..keys).step_by(9).for_each(|number| _ = client.ask(&format!("DEL key{number}")));
+    assert_eq!(client.ask("SET a 1"), Reply::text("OK"));
+    assert_eq!(server.figures()[0].store.evicted, 0);
+}
+
+#[test]
+fn volatile_lru_evicts_only_keys_with_a_ttl() {
+    let server = small(Policy::VolatileLru);
+    let mut client = Client::new(&server);
+    (0..200).for_each(|number| _ = client.ask(&format!("XADD jobs * job {number}")));
+    assert_eq!(fill(&mut client, "page", " EX 1000"), 3 * LIMIT / 2000);
+    let keys = fill(&mut client, "session", "");
+    assert!((400..530).contains(&keys), "{keys}");
+    assert_eq!(client.ask("DBSIZE"), Reply::Int(keys as i64 + 1));
+    assert_eq!(client.ask("XLEN jobs"), Reply::Int(200));
+    assert_eq!(server.figures()[0].store.evicted_without_ttl, 0);
+    let Reply::Text(info) = client.ask("INFO") else { panic!() };
+    assert!(info.contains("maxmemory_policy:volatile-lru\r\n") && info.contains(",expires=0,"));
+    (0..keys).for_each(|number| _ = client.ask(&format!("EXPIRE session{number} 1000")));
+    assert_eq!(client.ask("SET a 1"), Reply::text("OK"));
+}
+
+#[test]
+fn other_policies_count_the_evicted_keys_without_a_ttl() {
+    let server = small(Policy::Lru);
+    let mut client = Client::new(&server);
+    fill(&mut client, "page", " EX 1000");
+    assert_eq!(server.figures()[0].store.evicted_without_ttl, 0);
+    fill(&mut client, "job", "");
+    assert!(server.figures()[0].store.evicted_without_ttl > 500);
+}
