@@ -51,8 +51,9 @@ install_tools() {
     psql --version >/dev/null 2>&1 || missing+=(postgresql-client)
     # With the server, whose answers are compared with.
     pgbench --version >/dev/null 2>&1 || missing+=(postgresql)
-    # Its replies are compared with those of the cache.
+    # Their replies are compared with those of the cache.
     have redis-server || missing+=(redis-server)
+    have memcached || missing+=(memcached)
     # Its responses are compared with those of the queues.
     [ -x /usr/lib/rabbitmq/bin/rabbitmq-server ] || missing+=(rabbitmq-server)
     # For the data of earlier releases.

@@ -1,10 +1,12 @@
 //! Memcached's text protocol, translated into the commands that Redis' clients use. So its
 //! clients reach the same keys, wherever they are.
 
+mod classic;
 mod meta;
 
 use std::collections::VecDeque;
 use std::io;
+use std::str::FromStr;
 use std::sync::Arc;
 
 use bytes::{Buf, BytesMut};
@@ -24,6 +26,9 @@ const LONGEST_TEXT: usize = 64 * 1024 * 1024;
 const TOGETHER: usize = 256;
 /// The version whose commands these are.
 const VERSION: &str = "1.6.18";
+
+const BAD_LINE: &str = "CLIENT_ERROR bad command line format";
+const BAD_CHUNK: &str = "CLIENT_ERROR bad data chunk";
 
 /// How the reply to a request is made.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -77,76 +82,18 @@ fn parse(bytes: &[u8]) -> Progress {
         return Progress::Request(Request::said("ERROR"), after);
     };
     if matches!(*name, b"mg" | b"ms" | b"md" | b"ma" | b"mn") {
-        return match rest.iter().any(|word| word.len() > LONGEST_KEY) {
-            true => Progress::Request(Request::said(meta::BAD_LINE), after),
-            false => meta::parse(name, rest, bytes, after),
-        };
+        return meta::parse(name, rest, bytes, after);
     }
-    let is_quiet = rest.last() == Some(&&b"noreply"[..]);
-    let rest = if is_quiet { &rest[..rest.len() - 1] } else { rest };
-    if rest.iter().any(|word| word.len() > LONGEST_KEY) {
-        return Progress::Request(Request::said("CLIENT_ERROR bad command line format"), after);
-    }
-    let own =
-        |words: &[&[u8]]| -> Vec<Vec<u8>> { words.iter().map(|word| word.to_vec()).collect() };
-    let simple = |command: &[&[u8]], shape| {
-        Progress::Request(Request { commands: vec![own(command)], shape, is_quiet }, after)
-    };
-    let values = |keys: &[&[u8]], time: Option<&[u8]>, with_versions| {
-        let commands = keys.iter().map(|key| {
-            let time = time.as_slice();
-            own(&[&[&b"texts.get"[..], key], time].concat())
-        });
-        let shape = Shape::Values(own(keys), with_versions);
-        Progress::Request(Request { commands: commands.collect(), shape, is_quiet: false }, after)
-    };
-    match (*name, rest) {
-        (b"get" | b"gets", [_, ..]) => values(rest, None, *name == b"gets"),
-        (b"gat" | b"gats", [time, keys @ ..]) if !keys.is_empty() => {
-            values(keys, Some(time), *name == b"gats")
-        }
-        (b"set" | b"add" | b"replace" | b"append" | b"prepend", [key, flags, time, length]) => {
-            store(bytes, after, length, is_quiet, &[name, key, flags, time], &[])
-        }
-        (b"cas", [key, flags, time, length, version]) => {
-            store(bytes, after, length, is_quiet, &[name, key, flags, time], &[version])
-        }
-        (b"delete", [key]) => simple(&[b"del", key], Shape::Either("DELETED", "NOT_FOUND")),
-        (b"incr", [key, by]) => simple(&[b"texts.add", key, by], Shape::Number),
-        (b"decr", [key, by]) => simple(&[b"texts.subtract", key, by], Shape::Number),
-        (b"touch", [key, time]) => {
-            let commands = vec![own(&[b"texts.get", key, time])];
-            let shape = Shape::Either("TOUCHED", "NOT_FOUND");
-            Progress::Request(Request { commands, shape, is_quiet }, after)
-        }
-        (b"flush_all", []) => simple(&[b"flushall"], Shape::Either("OK", "OK")),
-        (b"version", []) => Progress::Request(Request::said(&format!("VERSION {VERSION}")), after),
-        (b"verbosity", _) => Progress::Request(Request::said("OK"), after),
-        (b"quit", _) => Progress::End,
-        _ => Progress::Request(Request::said("ERROR"), after),
-    }
+    classic::parse(name, rest, bytes, after)
 }
 
-/// A request with a text behind its line.
-fn store(
-    bytes: &[u8],
-    after: usize,
-    length: &[u8],
-    is_quiet: bool,
-    head: &[&[u8]],
-    tail: &[&[u8]],
-) -> Progress {
-    let length = std::str::from_utf8(length).ok().and_then(|it| it.parse::<usize>().ok());
-    let Some(length) = length.filter(|length| *length <= LONGEST_TEXT) else {
-        return Progress::Request(Request::said("CLIENT_ERROR bad data chunk"), after);
-    };
-    let Some(text) = bytes.get(after..after + length + 2) else { return Progress::Incomplete };
-    let Some(text) = text.strip_suffix(b"\r\n") else {
-        return Progress::Request(Request::said("CLIENT_ERROR bad data chunk"), after + length + 2);
-    };
-    let words = [&[&b"texts.put"[..]], head, &[text], tail].concat();
-    let commands = vec![words.into_iter().map(<[u8]>::to_vec).collect()];
-    Progress::Request(Request { commands, shape: Shape::Words, is_quiet }, after + length + 2)
+fn number<T: FromStr>(word: &[u8]) -> Option<T> {
+    std::str::from_utf8(word).ok()?.parse().ok()
+}
+
+/// A command for the store.
+fn command(words: &[&[u8]]) -> Vec<Vec<u8>> {
+    words.iter().map(|word| word.to_vec()).collect()
 }
 
 impl Shape {
@@ -269,7 +216,7 @@ where
             }
         }
     }
-    let mut out = Vec::new();
+    let (mut out, has_more) = (Vec::new(), asked.len() == TOGETHER);
     let (mut receive, mut send) = tokio::io::split(store);
     // What is asked may be longer than what is on its way at a time.
     let sending = async { send.write_all(&asking.out).await };
@@ -299,7 +246,7 @@ where
     if !out.is_empty() {
         tokio::time::timeout(shared.limits.slow_client, client.write_all(&out)).await??;
     }
-    Ok(!is_over && client.read_buf(input).await? > 0)
+    Ok(!is_over && (has_more || client.read_buf(input).await? > 0))
 }
 
 /// Reads all requests, has each carried out, and makes its answer from several kinds of
@@ -339,7 +286,7 @@ mod tests {
             ("cas a 1 0 1 99 noreply\r\nx\r\n", vec!["texts.put cas a 1 0 x 99"]),
             ("incr a 5\r\n", vec!["texts.add a 5"]),
             ("version\r\n", vec![]),
-            ("mg a v t T60\r\n", vec!["texts.get a 60", "pttl a"]),
+            ("mg a v t T60\r\n", vec!["pttl a", "texts.get a 60"]),
             ("ms a 1 F7 c\r\nx\r\n", vec!["texts.put set a 7 0 x", "texts.get a"]),
             ("ma a N0 J13 D2\r\n", vec!["texts.add a 2 13 0"]),
             ("mn\r\n", vec![]),

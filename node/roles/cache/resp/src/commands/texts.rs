@@ -32,6 +32,11 @@ fn version(text: &[u8], flags: u32) -> u64 {
     hasher.finish()
 }
 
+/// Whether a client expects a version, and the text has another one.
+fn differs(wanted: Option<&[u8]>, text: &[u8], flags: u32) -> bool {
+    wanted.is_some_and(|wanted| wanted != version(text, flags).to_string().as_bytes())
+}
+
 /// `texts.get KEY [TIME]`: flags, text and version; with a time it expires then.
 pub fn get(call: &mut Call) -> Outcome {
     let key = call.key(1);
@@ -72,11 +77,7 @@ pub fn put(call: &mut Call) -> Outcome {
     let answer = match (how, old) {
         (b"add", Some(_)) | (b"replace" | b"append" | b"prepend", None) => "NOT_STORED",
         (b"cas", None) => "NOT_FOUND",
-        (b"cas", Some(old))
-            if call.args.get(6) != Some(version(old, old_flags).to_string().as_bytes()) =>
-        {
-            "EXISTS"
-        }
+        (_, Some(old)) if differs(call.args.get(6), old, old_flags) => "EXISTS",
         (b"append" | b"prepend", Some(old)) => {
             let both = if how == b"append" { [old, text] } else { [text, old] }.concat();
             call.store.set_flagged(key, &both, old_flags, Expiry::Keep);
@@ -97,9 +98,7 @@ pub fn drop(call: &mut Call) -> Outcome {
     let flags = call.store.flags(key);
     let wanted = call.args.get(2);
     let is_other = match call.store.peek(key) {
-        Some(Value::Text(text)) => {
-            wanted.is_some_and(|wanted| wanted != version(text, flags).to_string().as_bytes())
-        }
+        Some(Value::Text(text)) => differs(wanted, text, flags),
         _ => false,
     };
     let answer = match is_other {
@@ -111,7 +110,7 @@ pub fn drop(call: &mut Call) -> Outcome {
     Ok(())
 }
 
-/// `texts.add KEY NUMBER [FIRST TIME]`, or `texts.subtract`: the result, which is never
+/// `texts.add KEY NUMBER [FIRST TIME] [VERSION]`, or `texts.subtract`: the result, which is never
 /// negative. A key that is not there begins with the first number, if one is given.
 pub fn add(call: &mut Call) -> Outcome {
     let (key, number) =
@@ -131,6 +130,11 @@ pub fn add(call: &mut Call) -> Outcome {
         }
         return Ok(());
     };
+    let wanted = call.args.from(3).last().filter(|_| call.args.len().is_multiple_of(2));
+    if differs(wanted, text, flags) {
+        call.reply.simple("EXISTS");
+        return Ok(());
+    }
     let no_number = "CLIENT_ERROR cannot increment or decrement non-numeric value";
     let value = number(text).ok_or(Refusal::text(no_number))?;
     let value = if subtracts { value.saturating_sub(by) } else { value.wrapping_add(by) };

@@ -3,6 +3,7 @@
 mod churn;
 mod dumps;
 mod handover;
+mod memcached;
 mod memory;
 mod nodes;
 mod oracle;
