@@ -121,6 +121,12 @@ impl NodeRole for CacheRole {
                         nodes: `ctl scale cache`";
             findings.push(finding(Severity::Warning, "cache", what, next));
         }
+        for (app, keys) in members::evicted_without_ttl(state, view) {
+            let what = format!("{app}'s cache has evicted {keys} keys that had no TTL");
+            let next = "if they were jobs or sessions, add [redis] to its rung.toml and store them \
+                        at REDIS_URL, which never evicts; otherwise give them a TTL";
+            findings.push(finding(Severity::Warning, "cache", what, next));
+        }
         findings
     }
 

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use rung_bundle::Eviction;
 use rung_control_plane::state::Pin;
 use rung_control_plane::{State, View};
 use rung_proto::{Epoch, NodeId, Role};
@@ -78,6 +79,20 @@ pub fn rarely_hit(view: &View, percent: u64, requests: u64) -> Vec<(String, u64)
     let parts = apps.into_iter().filter(|(_, (_, all))| *all >= requests);
     let parts = parts.map(|(app, (hits, all))| (app.to_owned(), hits * 100 / all));
     parts.filter(|(_, part)| *part < percent).collect()
+}
+
+/// Apps that have lost keys without a TTL under a policy that still evicts such keys, with the
+/// number of these keys.
+pub fn evicted_without_ttl<'a>(state: &State, view: &'a View) -> BTreeMap<&'a str, u64> {
+    let mut apps = BTreeMap::new();
+    for status in view.soft.values().flat_map(|soft| &soft.caches) {
+        let policy = state.apps.get(&status.app).and_then(|app| Some(app.cache()?.0.policy));
+        let evicts = !matches!(policy, None | Some(Eviction::NoEviction | Eviction::VolatileLru));
+        if let Some(keys) = status.evicted_without_ttl.filter(|_| evicts) {
+            *apps.entry(status.app.as_str()).or_default() += keys;
+        }
+    }
+    apps
 }
 
 /// Apps whose keys take more than they should on a node, with the part that they take there, in
