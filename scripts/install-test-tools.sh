@@ -103,6 +103,8 @@ install_tools() {
 clients_dir=target/test-clients
 python_clients=('psycopg[binary]==3.3.*' 'asyncpg==0.*' 'SQLAlchemy==2.*' 'Django==5.2.*' 'pika==1.3.*' 'celery==5.*' 'redis==7.*' 'pymemcache==4.*')
 node_clients=('pg@8' 'sequelize@6' 'typeorm@0.3' 'amqplib@2' 'ioredis@5' 'redis@5' 'connect-redis@9')
+# Decodes what nodes export with OTLP.
+python_clients+=('opentelemetry-proto==1.*')
 # S3 clients, and moto: an S3 server for backups. Its extra `server` would add all of AWS.
 python_clients+=('boto3==1.*' 'django-storages==1.14.*' 'moto[s3]==5.*' 'flask==3.*' 'flask-cors==6.*')
 # Exact versions, because the SDK drops versions of Node.js without a new major version.

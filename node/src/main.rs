@@ -5,6 +5,7 @@ mod edge;
 mod options;
 mod reserve;
 mod restore;
+mod telemetry;
 
 use std::io::IsTerminal;
 use std::num::NonZeroUsize;
@@ -54,7 +55,8 @@ async fn roles(
     let cache = rung_cdn_role::cache();
     let files = Files::new(host);
     let edge = edge::edge(&cache, &files);
-    let lb = LbRole::new(host, &edge);
+    let telemetry = telemetry::Telemetry::new(host);
+    let lb = LbRole::new(host, &edge, telemetry.tracer());
     let port = lb.edge();
     Ok(vec![
         lb,
@@ -67,6 +69,7 @@ async fn roles(
         rung_web_role::WebRole::start(host).await?,
         rung_web_role::WorkerRole::new(host),
         Arc::new(backups.clone()),
+        telemetry,
     ])
 }
 
@@ -123,6 +126,7 @@ fn start_logging(role_log: &Arc<RoleLog>) {
         .with(lines.with_filter(filter))
         .with(role_log::layer(Arc::clone(role_log)))
         .with(traces::layer(Arc::clone(&role_log.traces)))
+        .with(telemetry::layer())
         .init();
 }
 
@@ -187,7 +191,8 @@ async fn serve(
         _ = terminate.recv() => return Ok(()),
         _ = interrupt.recv() => return Ok(()),
     };
-    let roles = node.run(storage.tasks().into_iter().chain(actors).collect());
+    let roles =
+        node.run(storage.tasks().into_iter().chain(telemetry::spec(&node)).chain(actors).collect());
     let host = &node.host;
     let config = AdminConfig {
         socket_dir: host.data.path().to_owned(),

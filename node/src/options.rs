@@ -3,6 +3,8 @@
 // The fuzzer includes this file by its path, which changes where submodules are looked for.
 #[path = "options/addresses.rs"]
 mod addresses;
+#[path = "options/otlp.rs"]
+mod otlp;
 
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
@@ -76,6 +78,10 @@ pub struct Options {
     /// [default: admin]
     #[arg(long, value_name = "IP:PORT")]
     pub metrics: Option<String>,
+    /// Export traces and metrics to this OTLP/HTTP collector, such as http://127.0.0.1:4318, or
+    /// `none`. The standard OTEL_* variables also apply [default: $OTEL_EXPORTER_OTLP_ENDPOINT]
+    #[arg(long, value_name = "URL")]
+    pub otlp_endpoint: Option<String>,
     /// Also accept remote clients on the private address, with TLS and passwords: `postgres` or
     /// `none` [default: none]
     #[arg(long, value_name = "PORT")]
@@ -99,8 +105,8 @@ pub struct Options {
     #[arg(long, value_name = "DURATION")]
     pub round_trip: Option<String>,
     /// TOML settings file; command-line options take precedence. Keys: name, dc, bind, advertise,
-    /// public, public_bind, port_offset, roles, cluster, round_trip, admin, metrics, cdn_disk;
-    /// under [listen]: `http = 80`, https, dns, `postgres = true`; under [db]: slow_statement,
+    /// public, public_bind, port_offset, roles, cluster, round_trip, admin, metrics, cdn_disk,
+    /// otlp_endpoint; under [listen]: `http = 80`, https, dns, `postgres = true`; under [db]: slow_statement,
     /// scrub_every, scrub_rate
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
@@ -148,6 +154,7 @@ pub struct SettingsFile {
     cdn_disk: Option<String>,
     admin: Option<String>,
     metrics: Option<String>,
+    otlp_endpoint: Option<String>,
     #[serde(default)]
     listen: ListenFile,
     #[serde(default)]
@@ -310,6 +317,10 @@ impl Options {
             metrics: match self.metrics.as_ref().or(file.metrics.as_ref()) {
                 Some(given) => parse_metrics(given)?,
                 None => remembered.map(|known| known.metrics).unwrap_or_default(),
+            },
+            otlp_endpoint: match self.otlp_endpoint.as_ref().or(file.otlp_endpoint.as_ref()) {
+                Some(given) => otlp::parse_endpoint(given)?,
+                None => remembered.and_then(|known| known.otlp_endpoint.clone()),
             },
             listen_postgres: parse_listen(self.listen.as_deref())?
                 .or(file.listen.postgres)

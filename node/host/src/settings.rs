@@ -48,6 +48,9 @@ pub struct Settings {
     /// Where others may read metrics.
     #[serde(default)]
     pub metrics: MetricsPort,
+    /// The base URL of an OpenTelemetry collector.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub otlp_endpoint: Option<String>,
     /// Whether others may reach the databases at the private address.
     #[serde(default)]
     pub listen_postgres: bool,

@@ -25,6 +25,17 @@ fn what_is_remembered_serves_until_the_command_line_says_otherwise() {
 }
 
 #[test]
+fn the_otlp_endpoint_is_validated_and_saved_until_it_is_removed() {
+    let saved = options(&["--otlp-endpoint", "http://c:4318"]).settings(None).unwrap();
+    let endpoint = |arguments: &[&str]| {
+        options(arguments).settings(Some((&saved, true))).map(|settings| settings.otlp_endpoint)
+    };
+    assert_eq!(endpoint(&[]), Ok(Some("http://c:4318".to_owned())));
+    assert_eq!(endpoint(&["--otlp-endpoint", "none"]), Ok(None));
+    assert!(endpoint(&["--otlp-endpoint", "c:4318"]).is_err());
+}
+
+#[test]
 fn a_port_is_opened_to_others_only_when_asked() {
     let listens = |arguments: &[&str], known| {
         let settings = options(arguments).settings(known);

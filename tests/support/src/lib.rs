@@ -1,6 +1,7 @@
 //! Skips, sizes, seeds and fixtures, shared by the tests of all crates.
 
 pub mod mmdb;
+pub mod otlp;
 
 use std::fmt::Display;
 use std::io::Write;

@@ -32,6 +32,8 @@ pub struct LbConfig {
     pub timeouts: Timeouts,
     pub health: HealthConfig,
     pub access_log: AccessLog,
+    /// Without it, `traceparent` is forwarded unchanged and never generated.
+    pub tracer: Option<Arc<dyn crate::Tracer>>,
     /// Where bodies wait that have no room in memory, in files without a name. Without it
     /// they are not read ahead of slow clients further than memory allows.
     pub buffer_directory: Option<PathBuf>,
@@ -54,6 +56,7 @@ impl LbConfig {
             timeouts: Timeouts::default(),
             health: HealthConfig::default(),
             access_log: AccessLog::Off,
+            tracer: None,
             buffer_directory: None,
             cache: None,
         }

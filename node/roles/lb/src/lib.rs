@@ -66,6 +66,7 @@ mod spool;
 mod sticky;
 mod table;
 mod tls;
+mod tracer;
 mod trusted_proxy;
 mod tunnel;
 mod upstream;
@@ -83,6 +84,7 @@ pub use metrics::{
 pub use networks::Networks;
 pub use table::{AppRoute, HashKey, Place, Policy, RateLimit, RoutingTable, Target, TargetState};
 pub use tls::{Certificate, covers};
+pub use tracer::{RequestSpan, TraceParent, Tracer};
 pub use trusted_proxy::client_address;
 pub use upstream::{
     CANCELLED, LONG_LIVED, PROXY_STREAM, REFUSED, UNREACHABLE, parse_stream_header, stream_header,

@@ -22,6 +22,7 @@ use crate::response_head::ResponseHead;
 use crate::rewrite::ForwardedBy;
 use crate::shared::{Counted, Worker};
 use crate::table::Target;
+use crate::tracer::{Traced, without_query};
 use crate::upstream::Connection;
 
 /// What is known of the client, and memory that its requests use again.
@@ -74,6 +75,9 @@ pub(crate) async fn serve(
     let shared = &worker.shared;
     let _active = Counted::new(&shared.active);
     let id = RequestId::of(request, &mut session.random);
+    let tracer = shared.config.tracer.as_deref();
+    let traced = tracer.map(|tracer| Traced::start(tracer, request, &mut session.random));
+    let request = traced.as_ref().map_or(request, |traced| &traced.request);
     let mut record = Record::default();
     let mut forwarding = Forwarding {
         worker,
@@ -105,6 +109,9 @@ pub(crate) async fn serve(
     };
     let ended = record.ended.unwrap_or_else(Instant::now);
     finish(worker, session, client, request, &id, &record, (started, ended - started));
+    if let Some((traced, tracer)) = traced.zip(tracer) {
+        traced.finish(tracer, session, &id, &record, ended - started);
+    }
     session.restore_peer();
     match tunnel {
         Some((connection, in_flight)) => {
@@ -172,7 +179,8 @@ fn tell(trace: TraceId, request: &RequestHead, record: &Record, started: Instant
     let clock = clock.duration_since(UNIX_EPOCH).unwrap_or_default();
     let at_us = |at: Instant| clock.saturating_sub(now - at).as_micros() as u64;
     let text = |bytes| String::from_utf8_lossy(bytes);
-    let (method, path) = (text(request.bytes(request.method_name)), text(request.path()));
+    let (method, path) =
+        (text(request.bytes(request.method_name)), text(without_query(request.path())));
     let is_kept = record.instance.is_none() && record.app.is_some();
     tracing::info!(
         target: trace::TARGET, role = "lb", %trace, at_us = at_us(started), took_us,

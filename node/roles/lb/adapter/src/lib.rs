@@ -29,7 +29,7 @@ use rung_host::doctor::closed_ports;
 use rung_host::role::LogFiles;
 use rung_host::role_log::LogTargets;
 use rung_host::{Host, NodeRole, Port};
-use rung_lb::{Balancer, Cache, LbConfig};
+use rung_lb::{Balancer, Cache, LbConfig, Tracer};
 use rung_proto::api::{Finding, LogSearch};
 use rung_proto::{Incarnation, NodeId, Role};
 use rung_runtime::ChildSpec;
@@ -59,6 +59,7 @@ pub struct LbRole {
 /// What the load balancer and the edge of a node have in common.
 #[derive(Default)]
 struct Shared {
+    tracer: Option<Arc<dyn Tracer>>,
     site_ports: site_ports::SitePorts,
     /// Signaled when the files of the cluster's certificates have changed.
     certificate_files: watch::Sender<()>,
@@ -140,8 +141,12 @@ impl NodeRole for LbRole {
 
 impl LbRole {
     /// The balancer of the role `lb`. It asks the cache about requests of apps that say so.
-    pub fn new(host: &Arc<Host>, cache: &Arc<dyn Cache>) -> Arc<Self> {
-        Self::of(Role::Lb, host, cache, Arc::default())
+    pub fn new(
+        host: &Arc<Host>,
+        cache: &Arc<dyn Cache>,
+        tracer: Option<Arc<dyn Tracer>>,
+    ) -> Arc<Self> {
+        Self::of(Role::Lb, host, cache, Arc::new(Shared { tracer, ..Shared::default() }))
     }
 
     /// That of the role `cdn` on the same node, which asks the cache about every request.
@@ -165,6 +170,7 @@ impl LbRole {
             https: site_ports::own_https(self.role, settings),
             others: site_ports.addresses.clone(),
             access_log: access_logs::config(node, self.role),
+            tracer: self.shared.tracer.clone(),
             proxy_protocol: rung_lb::Networks::new(&settings.proxy_protocol),
             buffer_directory: Some(node.data.join(bodies)),
             cache: Some(Arc::clone(&self.cache)),

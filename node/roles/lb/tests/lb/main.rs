@@ -18,4 +18,5 @@ mod proxies;
 mod remote;
 mod slow_clients;
 mod strictness;
+mod traces;
 mod tunnels;
