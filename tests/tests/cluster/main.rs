@@ -67,6 +67,7 @@ mod shards;
 mod shared_directories;
 mod sql_clients;
 mod start_errors;
+mod telemetry;
 mod traces;
 mod under_load;
 mod unleash;
