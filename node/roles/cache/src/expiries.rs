@@ -13,7 +13,7 @@ const BYTES: usize = 21;
 
 pub struct Expiries {
     /// Units are counted from here on.
-    since: u64,
+    pub since: u64,
     all: BTreeSet<u64>,
 }
 

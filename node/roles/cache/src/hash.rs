@@ -4,6 +4,7 @@ use foldhash::fast::FixedState;
 use indexmap::IndexMap;
 
 use crate::collection::{Collection, Cursor, SMALL, heap, table};
+use crate::effects::{Edit, Edits};
 use crate::object::{Kind, Object};
 
 type Bytes = Box<[u8]>;
@@ -13,7 +14,7 @@ pub struct Hash {
     fields: IndexMap<Bytes, Bytes, FixedState>,
     /// Bytes of the fields and values.
     payload: usize,
-    edits: u32,
+    pub(crate) edits: Edits,
 }
 
 impl Hash {
@@ -23,7 +24,7 @@ impl Hash {
 
     /// Whether the field is new.
     pub fn set(&mut self, field: &[u8], value: &[u8]) -> bool {
-        self.edits += 1;
+        self.edits.record(Edit::SetField(field, value));
         self.payload += heap(value.len());
         if let Some(old) = self.fields.get_mut(field) {
             self.payload -= heap(old.len());
@@ -43,7 +44,7 @@ impl Hash {
             self.fields.swap_remove_entry(field)
         };
         let Some((field, value)) = removed else { return false };
-        self.edits += 1;
+        self.edits.record(Edit::Remove(&field));
         self.payload -= heap(field.len()) + heap(value.len());
         if self.fields.len() * 4 < self.fields.capacity() {
             self.fields.shrink_to(self.fields.len() * 2);
@@ -94,6 +95,6 @@ impl Collection for Hash {
     }
 
     fn edits(&self) -> u32 {
-        self.edits
+        self.edits.count()
     }
 }

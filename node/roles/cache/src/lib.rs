@@ -11,6 +11,7 @@
 //! [`Object`] on the heap, to which an entry in a segment leads.
 
 mod collection;
+mod effects;
 mod expiries;
 mod hash;
 mod index;
@@ -27,6 +28,7 @@ mod store;
 pub mod stream;
 
 pub use collection::{Collection, Cursor};
+pub use effects::EffectError;
 pub use hash::Hash;
 pub use item::{Key, LONGEST_KEY};
 pub use list::List;

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use crate::collection::{Collection, heap};
+use crate::effects::{Edit, Edits};
 use crate::object::{Kind, Object};
 
 type Bytes = Box<[u8]>;
@@ -12,36 +13,37 @@ pub struct List {
     elements: VecDeque<Bytes>,
     /// Bytes of the elements.
     payload: usize,
-    edits: u32,
+    pub(crate) edits: Edits,
 }
 
 impl List {
     pub fn push_front(&mut self, element: &[u8]) {
-        self.edits += 1;
+        self.edits.record(Edit::PushFront(element));
         self.payload += heap(element.len());
         self.elements.push_front(element.into());
     }
 
     pub fn push_back(&mut self, element: &[u8]) {
-        self.edits += 1;
+        self.edits.record(Edit::PushBack(element));
         self.payload += heap(element.len());
         self.elements.push_back(element.into());
     }
 
     pub fn pop_front(&mut self) -> Option<Bytes> {
         let element = self.elements.pop_front()?;
+        self.edits.record(Edit::PopFront);
         self.popped(element.len());
         Some(element)
     }
 
     pub fn pop_back(&mut self) -> Option<Bytes> {
         let element = self.elements.pop_back()?;
+        self.edits.record(Edit::PopBack);
         self.popped(element.len());
         Some(element)
     }
 
     fn popped(&mut self, length: usize) {
-        self.edits += 1;
         self.payload -= heap(length);
         if self.elements.len() * 4 < self.elements.capacity() {
             self.elements.shrink_to(self.elements.len() * 2);
@@ -55,7 +57,7 @@ impl List {
     /// Whether there is such an element.
     pub fn replace(&mut self, index: usize, element: &[u8]) -> bool {
         let Some(old) = self.elements.get_mut(index) else { return false };
-        self.edits += 1;
+        self.edits.record(Edit::Replace(index, element));
         self.payload = self.payload + heap(element.len()) - heap(old.len());
         *old = element.into();
         true
@@ -63,7 +65,7 @@ impl List {
 
     /// Inserts before the element with that index.
     pub fn insert(&mut self, index: usize, element: &[u8]) {
-        self.edits += 1;
+        self.edits.record(Edit::Insert(index, element));
         self.payload += heap(element.len());
         self.elements.insert(index, element.into());
     }
@@ -81,6 +83,7 @@ impl List {
         if range == (0..self.elements.len()) {
             return;
         }
+        self.edits.record(Edit::Trim(range.start, range.end));
         self.elements.truncate(range.end);
         self.elements.drain(..range.start);
         self.counted_again();
@@ -93,6 +96,7 @@ impl List {
         if removed == 0 {
             return 0;
         }
+        self.edits.record(Edit::RemoveEqual { element, count: removed, from_last });
         // Of those that are equal, so many stay before the first that goes.
         let skip = if from_last { equal - removed } else { 0 };
         let mut met = 0;
@@ -108,7 +112,6 @@ impl List {
     }
 
     fn counted_again(&mut self) {
-        self.edits += 1;
         self.elements.shrink_to(self.elements.len() * 2);
         self.payload = self.elements.iter().map(|element| heap(element.len())).sum();
     }
@@ -138,7 +141,7 @@ impl Collection for List {
     }
 
     fn edits(&self) -> u32 {
-        self.edits
+        self.edits.count()
     }
 }
 

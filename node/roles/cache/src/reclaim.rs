@@ -313,6 +313,7 @@ impl Store {
             self.drop_object(number(entry.value));
         }
         self.forget(tag, entry.place, entry.header);
+        self.record_delete(entry.key);
         self.observed.changed(entry.key, cause);
     }
 }

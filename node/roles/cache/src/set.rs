@@ -4,6 +4,7 @@ use foldhash::fast::FixedState;
 use indexmap::IndexSet;
 
 use crate::collection::{Collection, Cursor, SMALL, heap, table};
+use crate::effects::{Edit, Edits};
 use crate::object::{Kind, Object};
 
 type Bytes = Box<[u8]>;
@@ -13,7 +14,7 @@ pub struct Set {
     members: IndexSet<Bytes, FixedState>,
     /// Bytes of the members.
     payload: usize,
-    edits: u32,
+    pub(crate) edits: Edits,
 }
 
 impl Set {
@@ -26,7 +27,7 @@ impl Set {
         if self.members.contains(member) {
             return false;
         }
-        self.edits += 1;
+        self.edits.record(Edit::Add(member));
         self.payload += heap(member.len());
         self.members.insert(member.into())
     }
@@ -39,7 +40,7 @@ impl Set {
             self.members.swap_take(member)
         };
         let Some(member) = removed else { return false };
-        self.edits += 1;
+        self.edits.record(Edit::Remove(&member));
         self.payload -= heap(member.len());
         if self.members.len() * 4 < self.members.capacity() {
             self.members.shrink_to(self.members.len() * 2);
@@ -86,6 +87,6 @@ impl Collection for Set {
     }
 
     fn edits(&self) -> u32 {
-        self.edits
+        self.edits.count()
     }
 }

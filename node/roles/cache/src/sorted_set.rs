@@ -10,6 +10,7 @@ use foldhash::fast::FixedState;
 use indexmap::IndexMap;
 
 use crate::collection::{Collection, Cursor, heap, table};
+use crate::effects::{Edit, Edits};
 use crate::object::{Kind, Object};
 
 /// A block with more members is split.
@@ -24,7 +25,7 @@ pub struct SortedSet {
     blocks: Vec<Vec<Member>>,
     /// Bytes of the members.
     payload: usize,
-    edits: u32,
+    pub(crate) edits: Edits,
 }
 
 fn order(score: f64, name: &[u8], member: &Member) -> Ordering {
@@ -43,7 +44,7 @@ impl SortedSet {
         if before == Some(score) {
             return before;
         }
-        self.edits += 1;
+        self.edits.record(Edit::SetScore(member, score));
         let name = if let Some(before) = before {
             let name = self.take_from_order(member, before);
             self.scores.insert(Arc::clone(&name), score);
@@ -61,7 +62,7 @@ impl SortedSet {
     /// The score that it had.
     pub fn remove(&mut self, member: &[u8]) -> Option<f64> {
         let score = self.scores.swap_remove(member)?;
-        self.edits += 1;
+        self.edits.record(Edit::Remove(member));
         self.payload -= heap(member.len() + 16);
         self.take_from_order(member, score);
         if self.scores.len() * 4 < self.scores.capacity() {
@@ -226,7 +227,7 @@ impl Collection for SortedSet {
     }
 
     fn edits(&self) -> u32 {
-        self.edits
+        self.edits.count()
     }
 }
 

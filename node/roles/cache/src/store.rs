@@ -92,6 +92,8 @@ pub struct Store {
     random: u64,
     pub(crate) figures: Figures,
     pub observed: Observed,
+    /// Encoded changes, while they are recorded; see [`crate::effects`].
+    pub(crate) effects: Option<Vec<u8>>,
 }
 
 /// The number of an object, or flags.
@@ -120,6 +122,7 @@ impl Store {
             random: config.seed | 1,
             figures: Figures::default(),
             observed: Observed::default(),
+            effects: None,
         }
     }
 
@@ -229,6 +232,7 @@ impl Store {
 
     /// Forgets an entry and everything that belongs to it.
     pub(crate) fn drop_entry(&mut self, tag: u32, place: Place, header: Header) {
+        self.record_delete_at(place);
         if header.form == Form::Object {
             self.drop_object(number(self.segments.value(place)));
         }
@@ -398,6 +402,7 @@ impl Store {
             self.lengths[usize::from(key.database)] += 1;
             self.expiring[usize::from(key.database)] += usize::from(expires != 0);
         }
+        self.record_put(key);
         self.observed.changed(key, if found.is_some() { Change::Written } else { Change::Created });
         self.make_room();
     }
@@ -462,6 +467,7 @@ impl Store {
         self.forget(tag, place, header);
         self.segments.kill(place);
         self.observed.changed(key, Change::Removed);
+        self.record_delete(key);
         Some((object, expiry))
     }
 
@@ -484,6 +490,7 @@ impl Store {
         let expires = at.min(LAST_EXPIRY);
         self.change_expiry(tag, place, header, expires);
         self.segments.set_header(place, &Header { expires, ..header });
+        self.record_expiry(key, expires);
         self.observed.changed(key, if at == 0 { Change::TtlRemoved } else { Change::TtlSet });
         true
     }

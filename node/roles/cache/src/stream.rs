@@ -9,6 +9,7 @@ use std::ops::Bound;
 pub use group::{Consumer, Group, GroupMut, Pending};
 
 use crate::collection::{Collection, heap};
+use crate::effects::{Edit, Edits};
 use crate::object::{Kind, Object};
 
 /// An entry's share of a B-tree whose nodes are half full, as appending leaves them.
@@ -59,7 +60,7 @@ impl fmt::Display for StreamId {
 
 /// The field names and values of an entry, alternating. Each is stored behind its length.
 #[derive(Clone, Copy)]
-pub struct Fields<'a>(&'a [u8]);
+pub struct Fields<'a>(pub(crate) &'a [u8]);
 
 impl Fields<'_> {
     /// The stored size.
@@ -161,16 +162,12 @@ pub struct Stream {
     groups: BTreeMap<Box<[u8]>, Group>,
     /// Bytes of the entries and groups.
     payload: usize,
-    edits: u32,
+    pub(crate) edits: Edits,
 }
 
 impl Stream {
     pub fn log(&self) -> &Log {
         &self.log
-    }
-
-    fn edited(&mut self) {
-        self.edits = self.edits.wrapping_add(1);
     }
 
     /// Appends an entry. Its ID must be greater than the last one.
@@ -181,21 +178,21 @@ impl Stream {
             fields.extend_from_slice(word);
         }
         self.payload += heap(fields.len()) + ENTRY_OVERHEAD;
+        self.edits.record(Edit::Append(id, &fields));
         self.log.entries.insert(id, fields.into());
         self.log.history.last_id = id;
         self.log.history.entries_added = self.log.history.entries_added.saturating_add(1);
-        self.edited();
     }
 
     pub fn set_history(&mut self, history: History) {
         self.log.history = history;
-        self.edited();
+        self.edits.record(Edit::SetHistory(history));
     }
 
-    fn remove(&mut self, id: StreamId) -> bool {
+    pub(crate) fn remove(&mut self, id: StreamId) -> bool {
         let Some(fields) = self.log.entries.remove(&id) else { return false };
         self.payload -= heap(fields.len()) + ENTRY_OVERHEAD;
-        self.edited();
+        self.edits.record(Edit::RemoveEntry(id));
         true
     }
 
@@ -203,7 +200,8 @@ impl Stream {
     pub fn delete(&mut self, id: StreamId) -> bool {
         let existed = self.remove(id);
         if existed {
-            self.log.history.max_deleted_id = id.max(self.log.history.max_deleted_id);
+            let max_deleted_id = id.max(self.log.history.max_deleted_id);
+            self.set_history(History { max_deleted_id, ..self.log.history });
         }
         existed
     }
@@ -250,8 +248,8 @@ impl Stream {
         let mut group = Group::default();
         (group.last_id, group.entries_read) = (last_id, entries_read);
         self.payload += heap(name.len()) + group.memory();
+        self.edits.record(Edit::AddGroup(name, last_id, entries_read));
         self.groups.insert(name.into(), group);
-        self.edited();
         true
     }
 
@@ -259,7 +257,7 @@ impl Stream {
     pub fn remove_group(&mut self, name: &[u8]) -> bool {
         let Some(group) = self.groups.remove(name) else { return false };
         self.payload -= heap(name.len()) + group.memory();
-        self.edited();
+        self.edits.record(Edit::RemoveGroup(name));
         true
     }
 
@@ -302,7 +300,7 @@ impl Collection for Stream {
     }
 
     fn edits(&self) -> u32 {
-        self.edits
+        self.edits.count()
     }
 }
 

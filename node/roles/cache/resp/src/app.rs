@@ -15,6 +15,7 @@ use crate::commands::keys::DATABASES;
 use crate::copies::Copies;
 use crate::counts::Counts;
 use crate::directory::{Directories, Directory, Scope};
+use crate::durable::Durable;
 use crate::events::Events;
 use crate::handover::Handover;
 use crate::moving::Mover;
@@ -61,6 +62,7 @@ impl App {
             acting: 0,
             scope: Scope::default(),
             counts: Counts::default(),
+            durable: None,
             events: Events::default(),
             statistics: Statistics::since(now()),
             is_admitted: false,
@@ -108,6 +110,11 @@ impl App {
         }
     }
 
+    /// Whether a command has panicked.
+    pub fn is_poisoned(&self) -> bool {
+        self.state.is_poisoned()
+    }
+
     /// The data, for a short time. The store knows how late it is.
     pub fn lock(&self) -> MutexGuard<'_, State> {
         let time = now();
@@ -139,6 +146,8 @@ pub struct State {
     pub directory: Arc<Directory>,
     pub handover: Handover,
     pub counts: Counts,
+    /// Set if the effects of commands are logged.
+    pub durable: Option<Durable>,
     pub events: Events,
     pub statistics: Statistics,
     /// A transaction or script has passed the memory check, and is not refused halfway.
@@ -228,6 +237,9 @@ impl State {
         }
         if spec.is(table::WRITES) && self.is_out_of_memory() && spec.adds_data(args) {
             return Err(Refusal::NoMemory);
+        }
+        if spec.is(table::WRITES) {
+            self.check_write(spec, args)?;
         }
         if self.arrivals.is_some() && spec.is(table::WRITES) {
             self.note_written(spec, args, database);

@@ -236,6 +236,9 @@ impl Connection {
         if out.is_empty() {
             return Ok(());
         }
+        if let Some(sent) = &mut session.sent {
+            sent.offset += out.len() as u64;
+        }
         let sent = self.stream.try_write(out)?;
         if sent < out.len() {
             let rest = self.stream.write_all(&out[sent..]);

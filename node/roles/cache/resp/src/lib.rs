@@ -20,6 +20,7 @@ mod connection;
 mod copies;
 mod counts;
 mod directory;
+mod durable;
 mod errands;
 mod events;
 mod frames;
@@ -51,10 +52,11 @@ mod waiters;
 
 pub use app::Tell;
 pub use directory::{Directories, Directory, Member, SLOTS, Scope, slot};
+pub use durable::{Durable, Receipt, ReplyPosition, authenticate};
 pub use fuzzing::{parse_any, parse_any_text};
 pub use peers::{Peer, Peers};
 pub use rdb::parse_any_dump;
 pub use server::{
-    Answer, AppFigures, AppRecord, CODE_REFUSED, Limits, Server, ServerConfig, ServerError,
+    Answer, AppFigures, AppRecord, CODE_REFUSED, Limits, Primary, Server, ServerConfig, ServerError,
 };
 pub use top::{Top, TopKey};

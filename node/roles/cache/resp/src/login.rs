@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use rung_scram::Users;
+
 use crate::app::App;
 use crate::call::is;
 use crate::number::integer;
@@ -40,21 +42,25 @@ pub struct Hello {
 
 /// The app whose password it is.
 pub async fn check(shared: &Arc<Shared>, login: &Login) -> Option<Arc<App>> {
-    let users = shared.users();
+    shared.app(&find_user(shared.users(), login).await?)
+}
+
+/// The name of the app whose password it is.
+pub async fn find_user(users: Arc<Users>, login: &Login) -> Option<String> {
     let candidates: Vec<String> = match &login.user {
         Some(user) => vec![user.clone()],
         None => users.names().map(str::to_owned).collect(),
     };
     let known = candidates.iter().find(|name| users.remembers(name, &login.password));
     if let Some(name) = known {
-        return shared.app(name);
+        return Some(name.clone());
     }
     let password = login.password.clone();
     // It takes milliseconds, in which others are served.
     let found = tokio::task::spawn_blocking(move || {
         candidates.into_iter().find(|name| users.check(name, &password))
     });
-    shared.app(&found.await.ok()??)
+    found.await.ok()?
 }
 
 impl Session {

@@ -1,6 +1,7 @@
 //! The listener, its threads, and the apps that clients belong to.
 
 mod operator;
+mod primary;
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
@@ -24,6 +25,7 @@ use crate::links::{Header, Purpose};
 use crate::moving::Mover;
 use crate::peers::Peers;
 pub use crate::server::operator::Answer;
+pub use crate::server::primary::Primary;
 use crate::service::{CacheService, Protocol};
 use crate::session::Session;
 use crate::trim::Trimmer;

@@ -25,6 +25,7 @@ use crate::call::is;
 use crate::channels::Message;
 use crate::commands::keys::DATABASES;
 use crate::directory::Directory;
+use crate::durable::ReplyPosition;
 use crate::errands::Errands;
 use crate::links::Header;
 use crate::number::integer;
@@ -59,6 +60,8 @@ pub struct Session {
     pub directory: Arc<Directory>,
     /// Where it is connected to, if it is for a client of Redis Cluster.
     pub cluster: Option<SocketAddr>,
+    /// The end of the replies that were sent, if the key space is durable.
+    pub sent: Option<ReplyPosition>,
     /// Set if it is of another node.
     peer: Option<Origin>,
     database: u8,
@@ -80,6 +83,7 @@ impl Session {
             errands: Errands::default(),
             directory,
             cluster: None,
+            sent: None,
             peer: None,
             database: 0,
             transaction: Transaction::default(),
@@ -258,8 +262,12 @@ impl Session {
 
     #[inline]
     fn run_here(&mut self, spec: &'static Spec, args: Args, state: &mut State) -> Option<Step> {
+        let (position, start) = (self.reply_position(), self.reply.out.len());
         match state.run(spec, args, self.database, &mut self.reply) {
-            Ok(()) => None,
+            Ok(()) => {
+                state.keep_receipt(spec, position, &self.reply.out[start..]);
+                None
+            }
             Err(timeout) => Some(self.wait(spec, args, timeout, state)),
         }
     }
@@ -286,6 +294,7 @@ impl Session {
             database: self.database,
             protocol: self.reply.protocol,
             answer: sender,
+            reply_position: self.reply_position(),
         });
         let patience = (timeout > 0).then(|| Duration::from_millis(timeout));
         let places = table::key_places(spec, args).into_iter();

@@ -8,6 +8,7 @@ use tokio::sync::oneshot;
 
 use crate::app::{OwnKey, State};
 use crate::commands::streams;
+use crate::durable::ReplyPosition;
 use crate::refusal::{Outcome, Refusal};
 use crate::reply::Reply;
 use crate::request::{Args, OwnArgs};
@@ -25,6 +26,7 @@ pub struct Waiter {
     pub protocol: u8,
     /// Its reply goes there.
     pub answer: oneshot::Sender<Vec<u8>>,
+    pub reply_position: Option<ReplyPosition>,
 }
 
 /// Commands that wait, the longest first.
@@ -69,6 +71,7 @@ impl State {
             }
         }
         self.unlist(number, &waiter);
+        self.keep_receipt(waiter.spec, waiter.reply_position, &reply.out);
         // Whoever has gone away misses nothing.
         let _ = waiter.answer.send(reply.out);
     }

@@ -36,6 +36,8 @@ impl Store {
         self.observed.all_changed();
         let (figures, random) = (self.figures, self.random);
         let observed = std::mem::take(&mut self.observed);
+        let effects = self.effects.take();
         *self = Self { figures, random, observed, ..Self::new(self.config, self.now) };
+        self.record_clear(effects);
     }
 }

@@ -33,6 +33,8 @@ impl Store {
             return Err(WrongKind);
         }
         self.touch(place, header);
+        C::of(self.object_at(place)).ok_or(WrongKind)?;
+        self.begin_edits(place);
         let object = &mut self.objects[number(self.segments.value(place))];
         let before = object.memory();
         let collection = C::of_mut(object).ok_or(WrongKind)?;
@@ -44,6 +46,8 @@ impl Store {
         if is_empty {
             let header = self.segments.header(place);
             self.drop_entry(tag, place, header);
+        } else {
+            self.record_edits(key, place);
         }
         if is_changed {
             self.observed.changed(key, if is_empty { Change::Emptied } else { Change::Written });
@@ -85,11 +89,13 @@ impl Store {
         if let Some((_, place, header)) = found
             && header.form == Form::Object
         {
+            let original = self.before_splice(place);
             let object = &mut self.objects[number(self.segments.value(place))];
             let before = object.memory();
             let Object::Text(text) = object else { return Err(WrongKind) };
             let result = change(&mut text.bytes);
             self.object_bytes = self.object_bytes + object.memory() - before;
+            self.record_splice(key, place, original);
             self.touch(place, header);
             self.observed.changed(key, Change::Written);
             self.make_room();

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use super::{Log, StreamId};
 use crate::collection::heap;
+use crate::effects::{Edit, Edits};
 
 /// Shares of the B-trees, including their unused capacity.
 const GROUP_OVERHEAD: usize = 1024;
@@ -112,7 +113,7 @@ impl Group {
 pub struct GroupMut<'a> {
     pub name: &'a [u8],
     pub(super) group: &'a mut Group,
-    pub(super) edits: &'a mut u32,
+    pub(super) edits: &'a mut Edits,
 }
 
 impl Deref for GroupMut<'_> {
@@ -124,13 +125,9 @@ impl Deref for GroupMut<'_> {
 }
 
 impl GroupMut<'_> {
-    fn edited(&mut self) {
-        *self.edits = self.edits.wrapping_add(1);
-    }
-
     pub fn set_position(&mut self, last_id: StreamId, entries_read: Option<u64>) {
         (self.group.last_id, self.group.entries_read) = (last_id, entries_read);
-        self.edited();
+        self.edits.record(Edit::SetPosition(self.name, last_id, entries_read));
     }
 
     /// Moves past the next entry of the stream.
@@ -144,7 +141,7 @@ impl GroupMut<'_> {
 
     /// Records a consumer's activity, and returns whether that created it.
     pub fn touch_consumer(&mut self, name: &[u8], now: u64) -> bool {
-        self.edited();
+        self.edits.record(Edit::TouchConsumer(self.name, name, now));
         if let Some(consumer) = self.group.consumers.get_mut(name) {
             consumer.seen_at = now;
             return false;
@@ -159,7 +156,7 @@ impl GroupMut<'_> {
         let consumer = self.group.consumers.remove(name)?;
         self.group.consumer_bytes -= heap(name.len()) + CONSUMER_OVERHEAD;
         consumer.pending.iter().for_each(|id| _ = self.group.pending.remove(id));
-        self.edited();
+        self.edits.record(Edit::RemoveConsumer(self.name, name));
         Some(consumer.pending.len())
     }
 
@@ -175,7 +172,13 @@ impl GroupMut<'_> {
         let consumer = Arc::clone(consumer);
         self.group.remove_pending(id);
         self.group.pending.insert(id, Pending { consumer, delivered_at, deliveries });
-        self.edited();
+        self.edits.record(Edit::Assign {
+            group: self.name,
+            id,
+            consumer: name,
+            delivered_at,
+            deliveries,
+        });
         self.group.consumers.get_mut(name).is_some_and(|consumer| consumer.pending.insert(id))
     }
 
@@ -183,7 +186,7 @@ impl GroupMut<'_> {
     pub fn acknowledge(&mut self, id: StreamId) -> bool {
         let was_pending = self.group.remove_pending(id);
         if was_pending {
-            self.edited();
+            self.edits.record(Edit::Acknowledge(self.name, id));
         }
         was_pending
     }

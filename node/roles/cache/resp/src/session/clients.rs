@@ -263,7 +263,10 @@ impl Session {
         if mode == Replies::SkipNext {
             self.replies = Replies::On;
         }
+        // A reply that is discarded gets no receipt.
+        let sent = self.sent.take();
         let mut step = self.command(args, state);
+        self.sent = sent;
         if step.as_ref().is_some_and(Step::repeats_command) {
             self.replies = mode;
             return step;

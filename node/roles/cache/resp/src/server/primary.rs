@@ -1,0 +1,90 @@
+//! The engine of a durable key space on its primary.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+
+use arc_swap::ArcSwap;
+use rung_cache::Store;
+use rung_net::Stream;
+use rung_scram::Users;
+use rung_transport::StreamKind;
+use tokio::io::DuplexStream;
+use tokio::sync::watch;
+
+use super::{AppFigures, Limits, Shared};
+use crate::app::{App, Tell, now};
+use crate::connection;
+use crate::directory::{Directories, Directory};
+use crate::durable::{Durable, ReplyPosition};
+use crate::session::Session;
+
+/// Executes the commands of one app on a store that records its effects. It neither logs them nor
+/// delays replies: the caller must not pass on output before the effects so far are committed.
+pub struct Primary {
+    shared: Arc<Shared>,
+    app: Arc<App>,
+}
+
+impl Primary {
+    pub fn new(name: &str, mut store: Store) -> Self {
+        let tell: Tell = Arc::new(|_, _, _| ());
+        let directories = Directories::same(Directory::alone());
+        let app = App::new(name, store.config(), Arc::clone(&tell), Arc::clone(&directories.near));
+        store.lead();
+        app.lock().store = store;
+        let app = Arc::new(app);
+        let shared = Arc::new(Shared {
+            limits: Limits::default(),
+            mesh: None,
+            peers: None,
+            stream_kind: StreamKind(0),
+            directories: watch::Sender::new(directories),
+            tell,
+            users: ArcSwap::default(),
+            apps: ArcSwap::from_pointee(HashMap::from([(name.to_owned(), Arc::clone(&app))])),
+            connections: Arc::default(),
+            peer_sessions: Arc::default(),
+            export_streams: Arc::default(),
+            last_client: AtomicU64::new(0),
+            hurries: AtomicBool::new(false),
+        });
+        Self { shared, app }
+    }
+
+    /// Runs the session of a client, which has yet to log in, until `pipe` is closed.
+    pub async fn serve(
+        &self,
+        users: Arc<Users>,
+        connection: u64,
+        from: String,
+        pipe: DuplexStream,
+    ) {
+        self.shared.users.store(users);
+        let directory = Arc::clone(&self.shared.directories.borrow().near);
+        let mut session = Session::new(self.shared.next_client(), from, directory);
+        session.sent = Some(ReplyPosition { connection, offset: 0 });
+        Box::pin(connection::serve(Arc::clone(&self.shared), session, Stream::Pipe(pipe))).await;
+    }
+
+    /// Accesses the store between two commands, transactions or scripts. Returns `None` after a
+    /// command has panicked, because its effects may be incomplete.
+    pub fn access<R>(&self, access: impl FnOnce(&mut Store, &mut Durable) -> R) -> Option<R> {
+        let state = &mut *self.app.lock();
+        (!self.app.is_poisoned())
+            .then(|| access(&mut state.store, state.durable.get_or_insert_default()))
+    }
+
+    /// Removes some expired keys. Returns whether more work is due.
+    pub fn tend(&self) -> bool {
+        let mut state = self.app.lock();
+        let has_more = state.store.tend(now());
+        state.tell_of_changes();
+        state.sample_memory();
+        has_more
+    }
+
+    pub fn figures(&self) -> AppFigures {
+        self.app.figures(&self.app.name)
+    }
+}
