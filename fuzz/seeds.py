@@ -506,6 +506,7 @@ def main():
     signed = dns_query("a.test", 252) + b"\1k\0" + struct.pack(">HHIH", 250, 255, 0, len(tsig)) + tsig
     seed("dns_respond", b"\1\0" + signed[:11] + b"\1" + signed[12:])
     seed("dns_respond", *(bytes([n % 8, n]) + query for n, query in enumerate(dns_queries() * 2)))
+    seed("redis_record", b"\1\0\0\0\0\1\0\1l\0\3\6\1a\6\1b\0\4\0\1l\7\0\1\0\1s\0\1\0\1v\3\0\1s\x09")
     seed("bucket_message", pack({"app": "a", "identity": 1, "message": {"Query": {"Head": "k"}}}), pack({"Ok": "Done"}))
     seed("mesh_frames", *frames())
     seed("join_answer", b"\0certificate", b"\1" + pack(FAILURE), b"\1" + pack({"code": "internal", "what": ""}), b"\2")

@@ -21,6 +21,7 @@ mod logs;
 mod nodes;
 mod queues;
 mod recovery;
+mod redis;
 mod runs;
 mod scaled;
 mod secondaries;
@@ -54,6 +55,7 @@ pub use self::logs::LogsArguments;
 pub use self::nodes::{NodeCommand, RoleCommand, TokenCommand};
 pub use self::queues::QueueCommand;
 pub use self::recovery::{ConsentOptions, RecoverOptions, TailCommand};
+pub use self::redis::RedisCommand;
 pub use self::runs::{CronCommand, OpCommand, RunArguments};
 pub use self::scaled::{Count, Scaled};
 pub use self::secondaries::{AddSecondary, SecondaryCommand};
@@ -99,6 +101,7 @@ Files, queues and caches:
   files        List, copy and delete the objects in apps' buckets
   queue        Inspect and manage job queues
   cache        Inspect and manage caches
+  redis        Inspect apps' durable Redis
 
 Backups:
   backup       Set up off-site backups, and restore from them
@@ -317,6 +320,9 @@ pub enum Command {
     /// List, copy and delete the objects in apps' buckets
     #[command(subcommand)]
     Files(FilesCommand),
+    /// Inspect apps' durable Redis
+    #[command(subcommand)]
+    Redis(RedisCommand),
     /// Inspect and manage job queues
     #[command(subcommand)]
     Queue(QueueCommand),
@@ -353,7 +359,7 @@ pub enum Command {
     Promote {
         /// Node whose replica becomes the primary
         node: String,
-        /// Database name, queue/APP or files/APP; optional if there is only one database
+        /// Database name, queue/APP, files/APP or redis/APP; optional if there is only one database
         #[arg(long, value_name = "NAME")]
         database: Option<String>,
         /// Shard number

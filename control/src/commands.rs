@@ -29,6 +29,7 @@ mod nodes;
 mod operators;
 mod queues;
 mod recover;
+mod redis;
 mod restore;
 mod scrub;
 mod secondaries;
@@ -102,6 +103,7 @@ pub async fn run_with(
         Command::Db(command) => databases::run(screen, &client()?, command).await,
         Command::Backup(command) => backup::run(screen, &client()?, command).await,
         Command::Files(command) => files::run(screen, &client()?, command).await,
+        Command::Redis(command) => redis::run(screen, &client()?, command).await,
         Command::Queue(command) => queues::run(screen, &client()?, command).await,
         Command::Cache { command } => cache::run(screen, &client()?, command).await,
         Command::Dns(command) => dns::run(screen, &client()?, command).await,

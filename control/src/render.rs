@@ -13,6 +13,7 @@ pub mod metrics;
 pub mod operation;
 pub mod overview;
 pub mod queues;
+pub mod redis;
 pub mod scaling;
 pub mod shards;
 pub mod table;

@@ -35,13 +35,14 @@ use tracing_subscriber::{EnvFilter, Layer};
 use crate::options::Options;
 
 /// Whose log lines are whose, for `ctl logs ROLE`.
-const LOGS: [LogTargets; 8] = [
+const LOGS: [LogTargets; 9] = [
     rung_lb_role::LOGS,
     rung_cdn_role::LOGS,
     rung_dns_role::LOGS,
     rung_db_role::LOGS,
     rung_queue_role::LOGS,
     rung_cache_role::LOGS,
+    rung_redis_role::LOGS,
     rung_files_role::LOGS,
     rung_web_role::LOGS,
 ];
@@ -65,6 +66,7 @@ async fn roles(
         rung_db_role::DbRole::new(host, storage)?,
         rung_queue_role::QueueRole::new(host, storage)?,
         rung_cache_role::CacheRole::new(host)?,
+        rung_redis_role::RedisRole::new(host, storage)?,
         rung_files_role::FilesRole::new(host, storage)?,
         rung_web_role::WebRole::start(host).await?,
         rung_web_role::WorkerRole::new(host),

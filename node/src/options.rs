@@ -34,8 +34,8 @@ given. The node saves its settings, so later starts need only `rungd --data DIR`
 
 Default ports, shifted by --port-offset: 7400/udp mesh, 7401 admin, 8080 HTTP,
 8443 HTTPS, 8081 and 8444 CDN edge, 5300 DNS, 5432 PostgreSQL, 5672 AMQP,
-6379 Redis, 6380 Redis Cluster, 9900 S3, 11211 memcached. A public site also
-needs the standard ports:
+6379 cache, 6380 cache as Redis Cluster, 6381 durable Redis, 9900 S3, 11211
+memcached. A public site also needs the standard ports:
 
   rungd --data d1 --http 80 --https 443 --dns 53";
 

@@ -76,10 +76,7 @@ impl Config {
             } else if is_broker && !self.workers.is_empty() {
                 self.env.insert(word.to_owned(), "{ from = \"QUEUE_URL\" }".into());
             } else if word == "REDIS_URL" {
-                self.note(
-                    "The app may read REDIS_URL. If its keys may be evicted, add [cache], and\n\
-                     REDIS_URL = { from = \"CACHE_URL\" } to [env].",
-                );
+                self.note("The app may read REDIS_URL. Add [redis] to provide it.");
             }
         }
     }

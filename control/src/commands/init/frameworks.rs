@@ -16,8 +16,7 @@ pub fn ruby(source: &dyn Source, config: &mut Config) -> Result<(), PlanError> {
     if source.has("config/application.rb") {
         rails(source, config)?;
         if uses("sidekiq") {
-            config
-                .note("Sidekiq needs a Redis server that never evicts keys, and a [worker.NAME].");
+            config.note("Sidekiq needs [redis], which provides REDIS_URL, and a [worker.NAME].");
         }
         return Ok(());
     }

@@ -129,6 +129,8 @@ pub const ROUTES: &[Route] = &[
     // The role files.
     get("roles/files", Status),
     get("roles/files/{}/access", Operate).audited("read the keys of the bucket of {}"),
+    get("roles/redis", Status),
+    get("roles/redis/{}/url", Operate).audited("read the URL of the Redis of {}"),
     // The roles web and worker.
     get("roles/web/cron", Status),
     get("roles/web/releases/{}", Inspect),

@@ -1,1 +1,31 @@
-//! Durable Redis: the cache's engine, replicated through a journal.
+//! Durable Redis: the cache's engine, replicated through a journal. See `DESIGN.md`.
+//!
+//! A [`Replica`] holds an app's keys in memory. On the shard's primary it executes commands and
+//! logs their effects, and elsewhere it applies that log. A [`Server`] accepts the clients of a
+//! node and relays each to the primary.
+//!
+//! This crate does not decide which nodes hold replicas, or which one is the primary.
+
+mod follower;
+mod leader;
+mod receipts;
+mod record;
+mod relay;
+mod replica;
+mod server;
+mod term;
+
+pub use follower::apply_any;
+pub use replica::{Replica, ReplicaConfig};
+pub use server::{App, Server, ServerConfig};
+
+/// Why a replica stopped following or leading. It retries.
+#[derive(Debug, thiserror::Error)]
+enum ReplicaError {
+    #[error(transparent)]
+    Journal(#[from] rung_journal::JournalError),
+    #[error("the log cannot be applied: {0}")]
+    Effect(#[from] rung_cache::EffectError),
+    #[error("a command has panicked")]
+    Panicked,
+}

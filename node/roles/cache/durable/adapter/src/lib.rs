@@ -1,1 +1,96 @@
-//! The role `redis` on a node.
+//! The role `redis` on a node: the key spaces of the local replicas, the port for this node's apps,
+//! and the requests of `ctl redis`. `rung_storage` manages the stores themselves.
+
+mod keyspaces;
+mod reports;
+mod requests;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use rung_admin::{Answer, RoleRequest};
+use rung_control_plane::state::StoreKind;
+use rung_control_plane::{State, View};
+use rung_host::doctor::finding;
+use rung_host::protocol::STREAM_REDIS;
+use rung_host::role_log::LogTargets;
+use rung_host::{Host, NodeRole, Port, PortSpec};
+use rung_proto::api::{Finding, Severity};
+use rung_proto::{Failure, Role};
+use rung_redis::Server;
+use rung_runtime::ChildSpec;
+use rung_storage::Storage;
+
+/// The log targets of the role.
+pub const LOGS: LogTargets = (Role::Redis, &["rung_redis", "rung_redis_role"]);
+
+/// The cache has 6379 and 6380.
+const REDIS_PORT: PortSpec = PortSpec::loopback(6381);
+
+/// The durable Redis of a node.
+pub struct RedisRole {
+    host: Arc<Host>,
+    storage: Storage,
+    /// Holds the server, which serves other nodes even while the port is in use.
+    server: Port<Server>,
+    /// Holds only the reason why the port is not open.
+    port: Port<()>,
+}
+
+impl RedisRole {
+    /// # Errors
+    /// When there is one already.
+    pub fn new(host: &Arc<Host>, storage: &Storage) -> Result<Arc<Self>, Failure> {
+        let role = Arc::new(Self {
+            host: Arc::clone(host),
+            storage: storage.clone(),
+            server: Port::new(Role::Redis, "Redis"),
+            port: Port::new(Role::Redis, "Redis"),
+        });
+        let here = Arc::clone(&role);
+        host.serve_streams(STREAM_REDIS, move |_, header, stream| {
+            // Otherwise the stream is closed, and the peer retries.
+            if let Some(server) = here.server.server() {
+                server.serve_stream(&header, stream);
+            }
+        })?;
+        let address = REDIS_PORT.address(&host.settings);
+        host.bindings.provide(Role::Redis, move |process| {
+            // The credential outlives the section, which an app removes to use another server.
+            let is_wanted = process.manifest.is_some_and(|manifest| manifest.redis.is_some());
+            let password = process.password.filter(|_| is_wanted || !process.sets("REDIS_URL"));
+            Vec::from_iter(
+                password.map(|it| ("REDIS_URL", requests::url(process.app, it, address))),
+            )
+        });
+        Ok(role)
+    }
+}
+
+impl NodeRole for RedisRole {
+    fn role(&self) -> Role {
+        Role::Redis
+    }
+
+    fn everywhere(self: Arc<Self>) -> Vec<ChildSpec> {
+        vec![keyspaces::spec(self).role(Role::Redis)]
+    }
+
+    fn request(&self, request: RoleRequest) -> Answer<'_, Bytes> {
+        Box::pin(requests::answer(self, request))
+    }
+
+    fn findings(&self, state: &State, view: &View) -> Vec<Finding> {
+        let mut findings = rung_storage::findings::stores(StoreKind::Redis, state, view);
+        findings.extend(reports::findings(state, view));
+        if let Some(why) = self.port.problem() {
+            let next = "stop the program that listens there; the node retries every two seconds";
+            findings.push(finding(Severity::Problem, reports::CHECK, why, next));
+        }
+        findings
+    }
+
+    fn metrics(&self, out: &mut String) {
+        reports::metrics(&self.host.soft.mine().redis, out);
+    }
+}

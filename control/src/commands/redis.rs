@@ -1,0 +1,37 @@
+//! `ctl redis`.
+
+use rung_proto::api::{RedisInfo, RedisUrl};
+use rung_proto::{Code, Failure};
+
+use crate::args::RedisCommand;
+use crate::client::Client;
+use crate::output::{Exit, Screen, Trouble};
+use crate::render::redis;
+use crate::wire::encode;
+
+const REDIS: &str = "/api/v1/roles/redis";
+
+pub async fn run(screen: &Screen, client: &Client, command: RedisCommand) -> Result<Exit, Trouble> {
+    match command {
+        RedisCommand::Show { app } => {
+            let mut all: Vec<RedisInfo> = client.get(REDIS).await?;
+            if let Some(app) = app {
+                all.retain(|info| info.app == app);
+                if all.is_empty() {
+                    let failure = Failure::new(Code::NotFound, format!("{app} has no Redis"));
+                    return Err(failure.next("add [redis] to its rung.toml, and deploy it").into());
+                }
+            }
+            screen.show(
+                &all,
+                |all| all.iter().map(|info| info.app.clone()).collect(),
+                |all| screen.table(&redis::keyspaces(all)),
+            );
+        }
+        RedisCommand::Url { app } => {
+            let url: RedisUrl = client.get(&format!("{REDIS}/{}/url", encode(&app))).await?;
+            screen.show(&url, |url| vec![url.url.clone()], |url| format!("{}\n", url.url));
+        }
+    }
+    Ok(Exit::Done)
+}

@@ -1,0 +1,159 @@
+//! The actor that owns this node's server, and supervises one key space for each local replica.
+//! The server starts as soon as any app has `[redis]`, whether or not a replica is here.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rung_control_plane::State;
+use rung_control_plane::state::{DatabaseRecord, StoreKind};
+use rung_host::protocol::STREAM_REDIS;
+use rung_proto::NodeId;
+use rung_redis::{App, Replica, ReplicaConfig, Server, ServerConfig};
+use rung_runtime::{Actor, Child, ChildSpec, Context, TaskResult, Timer};
+use rung_shard::{CopyState, Directory, Shard, ShardPlace};
+use tokio::sync::watch;
+
+use crate::requests::limit;
+use crate::{REDIS_PORT, RedisRole};
+
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+/// How soon a port that is in use is tried again.
+const RETRY_DELAY: Duration = Duration::from_secs(2);
+const STOP_TIMEOUT: Duration = Duration::from_secs(3);
+
+enum Message {
+    Reconcile,
+    ReportDue,
+}
+
+struct Keyspaces {
+    role: Arc<RedisRole>,
+    stores: watch::Receiver<Arc<Directory>>,
+    /// By app. A key space stops when its child is dropped.
+    members: BTreeMap<String, (Replica, Child)>,
+    is_listening: bool,
+    retry: Timer,
+}
+
+pub fn spec(role: Arc<RedisRole>) -> ChildSpec {
+    ChildSpec::actor("keyspaces", move |cx| {
+        let stores = role.storage.directory(StoreKind::Redis);
+        cx.watch(stores.clone(), || Message::Reconcile);
+        cx.watch(role.host.control.watch_state(), || Message::Reconcile);
+        cx.notify(Message::Reconcile);
+        cx.every(REPORT_INTERVAL, || Message::ReportDue);
+        let (role, retry) = (Arc::clone(&role), cx.timer(|| Message::Reconcile));
+        Keyspaces { role, stores, members: BTreeMap::new(), is_listening: false, retry }
+    })
+}
+
+impl Actor for Keyspaces {
+    type Message = Message;
+
+    async fn handle(&mut self, message: Message, cx: &Context<Message>) -> TaskResult {
+        match message {
+            Message::Reconcile => self.reconcile(cx)?,
+            Message::ReportDue => {
+                let all = self.members.values().map(|(replica, _)| replica.status()).collect();
+                self.role.host.soft.update(|mine| mine.redis = all);
+            }
+        }
+        Ok(())
+    }
+
+    async fn stopping(&mut self, _: &Context<Message>) {
+        for (_, actor) in std::mem::take(&mut self.members).into_values() {
+            actor.stop(STOP_TIMEOUT).await;
+        }
+        let server = self.role.server.take().await;
+        // Dropping it joins its threads.
+        let _ = tokio::task::spawn_blocking(move || drop(server)).await;
+        self.role.host.soft.update(|mine| mine.redis.clear());
+    }
+}
+
+impl Keyspaces {
+    fn reconcile(&mut self, cx: &Context<Message>) -> std::io::Result<()> {
+        let (state, stores) = (self.role.host.control.state(), self.stores.borrow().clone());
+        let Some(server) = self.server(&state)? else { return Ok(()) };
+        let place = |store: &str| stores.databases.get(store)?.shards.get(&0);
+        self.members.retain(|app, (replica, _)| {
+            let store = StoreKind::Redis.name_for(app);
+            let local = place(&store).and_then(|place| place.local.as_ref());
+            state.databases.contains_key(&store) && local == Some(replica.shard())
+        });
+        let mut apps = Vec::new();
+        for store in state.stores(StoreKind::Redis) {
+            let (name, place) = (store.owner().to_owned(), place(&store.name));
+            let limit = usize::try_from(limit(&state, &name)).unwrap_or(usize::MAX);
+            let replica = place.and_then(|place| place.local.as_ref()).map(|shard| {
+                let start = || start(store, shard, limit, &server, cx);
+                self.members.entry(name.clone()).or_insert_with(start).0.clone()
+            });
+            replica.iter().for_each(|replica| replica.set_limit(limit));
+            let primary = place.and_then(|place| primary(place, self.role.host.id));
+            match store.verifier.parse() {
+                Ok(verifier) => apps.push(App { name, verifier, primary, replica }),
+                Err(error) => tracing::error!(app = name, %error, "the app cannot log in"),
+            }
+        }
+        server.set_apps(apps);
+        self.listen(&server);
+        Ok(())
+    }
+
+    fn server(&self, state: &State) -> std::io::Result<Option<Arc<Server>>> {
+        let RedisRole { host, server, .. } = &*self.role;
+        if server.server().is_none() && state.stores(StoreKind::Redis).next().is_some() {
+            let (node, mesh) = (host.id, host.mesh.clone());
+            let config = ServerConfig { node, mesh, stream_kind: STREAM_REDIS, threads: 0 };
+            server.keep(Some(Arc::new(Server::start(config)?)));
+        }
+        Ok(server.server())
+    }
+
+    fn listen(&mut self, server: &Server) {
+        if self.is_listening || self.retry.is_set() {
+            return;
+        }
+        let address = REDIS_PORT.address(&self.role.host.settings);
+        match server.listen(address) {
+            Ok(_) => {
+                self.is_listening = true;
+                self.role.port.keep(None);
+            }
+            Err(error) => {
+                self.role.port.complain(format!("cannot listen on {address}: {error}"));
+                self.retry.set(RETRY_DELAY);
+            }
+        }
+    }
+}
+
+fn start(
+    store: &DatabaseRecord,
+    shard: &Shard,
+    limit: usize,
+    server: &Server,
+    cx: &Context<Message>,
+) -> (Replica, Child) {
+    // The verifier is the same on every node, and unknown to the users of the app.
+    let hash = blake3::derive_key("rung redis key index", store.verifier.as_bytes());
+    let seed = hash.first_chunk().copied().map_or(0, u64::from_le_bytes);
+    let (app, journal) = (store.owner().to_owned(), Default::default());
+    let replica = Replica::new(shard.clone(), ReplicaConfig { app, limit, seed, journal });
+    cx.watch(shard.state(), || Message::Reconcile);
+    let actor = cx.child(replica.actor().on(server.replica_runtime().clone()));
+    (replica, actor)
+}
+
+/// A local replica learns of an election before the soft state reports it.
+fn primary(place: &ShardPlace, me: NodeId) -> Option<NodeId> {
+    let local = place.local.as_ref().map(|shard| shard.state().borrow().clone());
+    match local {
+        Some(CopyState::Primary { .. } | CopyState::Taking { .. }) => Some(me),
+        Some(CopyState::Follower { primary: Some(node) }) => Some(node),
+        _ => place.primary,
+    }
+}

@@ -1,0 +1,62 @@
+//! The requests of `ctl redis`.
+
+use std::net::SocketAddr;
+
+use bytes::Bytes;
+use rung_admin::{RoleRequest, Verb};
+use rung_control_plane::state::{DatabaseRecord, StoreKind};
+use rung_control_plane::{State, View};
+use rung_host::role::{json, unknown_request};
+use rung_proto::api::{RedisInfo, RedisUrl};
+use rung_proto::soft::RedisStatus;
+use rung_proto::{Code, Failure, Role};
+
+use crate::{REDIS_PORT, RedisRole};
+
+pub async fn answer(role: &RedisRole, request: RoleRequest) -> Result<Bytes, Failure> {
+    let (verb, path) = request.parts();
+    match (verb, &path[..]) {
+        (Verb::Get, []) => json(&list(&role.host.control.state(), &role.host.view())),
+        (Verb::Get, [app, "url"]) => json(&url_of(role, app).await?),
+        _ => Err(unknown_request(Role::Redis, &request)),
+    }
+}
+
+pub fn list(state: &State, view: &View) -> Vec<RedisInfo> {
+    let shards = rung_storage::status::shards(StoreKind::Redis, state, view);
+    let info = |store: &DatabaseRecord| RedisInfo {
+        app: store.owner().to_owned(),
+        limit: limit(state, store.owner()),
+        usage: usage(store, view).cloned(),
+        store: shards.iter().find(|shard| shard.database == store.name).cloned(),
+    };
+    state.stores(StoreKind::Redis).map(info).collect()
+}
+
+/// `[redis] memory` of the current release, or else of the newest one that has the section.
+pub fn limit(state: &State, app: &str) -> u64 {
+    let section = state.apps.get(app).and_then(|app| {
+        let newest = || app.releases.values().rev().find_map(|it| it.manifest.redis);
+        app.manifest()?.redis.or_else(newest)
+    });
+    section.unwrap_or_default().memory_bytes
+}
+
+fn usage<'a>(store: &DatabaseRecord, view: &'a View) -> Option<&'a RedisStatus> {
+    let (primary, _) = view.primary(store.shards.get(&0)?.group)?;
+    view.soft.get(&primary)?.redis.iter().find(|status| status.app == store.owner())
+}
+
+async fn url_of(role: &RedisRole, app: &str) -> Result<RedisUrl, Failure> {
+    if !role.host.control.state().databases.contains_key(&StoreKind::Redis.name_for(app)) {
+        return Err(Failure::new(Code::NotFound, format!("{app} has no Redis"))
+            .next("add [redis] to its rung.toml, and deploy it"));
+    }
+    let password = role.host.password(Role::Redis, app).await?;
+    Ok(RedisUrl { url: url(app, &password, REDIS_PORT.address(&role.host.settings)) })
+}
+
+/// The URL for any program on this machine.
+pub fn url(app: &str, password: &str, address: SocketAddr) -> String {
+    format!("redis://{app}:{password}@{address}/0")
+}

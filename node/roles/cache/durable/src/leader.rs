@@ -1,0 +1,138 @@
+//! The commit loop of a primary.
+
+use std::time::Duration;
+
+use rung_cache::{Policy, Store};
+use rung_journal::{Piece, Writer};
+use rung_resp::Receipt;
+use tokio::time::MissedTickBehavior;
+
+use crate::follower::{Follower, empty_store};
+use crate::replica::Replica;
+use crate::term::Term;
+use crate::{ReplicaError, record};
+
+/// How often expired keys are removed, and effects without a reply are committed.
+const TEND_INTERVAL: Duration = Duration::from_millis(250);
+
+pub struct Leader<'a> {
+    replica: &'a Replica,
+    term: &'a Term,
+    writer: Writer,
+    /// Where the next piece of a snapshot starts.
+    scan_cursor: u32,
+    /// Whether effects were taken from the store and are not known to be committed.
+    is_uncertain: bool,
+}
+
+/// What one round commits.
+#[derive(Default)]
+struct Changes {
+    effects: Vec<u8>,
+    receipts: Vec<Receipt>,
+    piece: Option<Piece>,
+}
+
+impl<'a> Leader<'a> {
+    pub fn new(replica: &'a Replica, term: &'a Term, writer: Writer) -> Self {
+        let (limit, is_disk_full) = (replica.limit(), replica.shard().keeps_room());
+        term.primary.access(|store, durable| {
+            store.configure(limit, Policy::NoEviction);
+            durable.is_disk_full = is_disk_full;
+        });
+        Self { replica, term, writer, scan_cursor: 0, is_uncertain: false }
+    }
+
+    /// Returns when the shard has another primary or was restored.
+    pub async fn run(&mut self) -> Result<(), ReplicaError> {
+        let shard = self.replica.shard();
+        let (mut state, mut replacements) = (shard.state(), shard.replacements());
+        let mut tend = tokio::time::interval(TEND_INTERVAL);
+        tend.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        while state.borrow_and_update().is_primary() {
+            let has_work = self.writer.has_work() && !shard.keeps_room();
+            tokio::select! {
+                biased;
+                Ok(()) = replacements.changed() => break,
+                Ok(()) = state.changed() => continue,
+                _ = tend.tick() => {
+                    if self.tend() {
+                        tend.reset_after(Duration::from_millis(2));
+                    }
+                }
+                () = self.term.wake.notified() => {}
+                () = tokio::task::yield_now(), if has_work => {}
+            }
+            self.round().await?;
+        }
+        Ok(())
+    }
+
+    fn tend(&self) -> bool {
+        let limit = self.replica.limit();
+        let bytes = self.term.primary.access(|store, _| {
+            store.configure(limit, Policy::NoEviction);
+            store.live_memory() as u64
+        });
+        let figures = self.term.primary.figures();
+        self.replica.report(|status| {
+            (status.primary, status.keys) = (true, figures.keys as u64);
+            (status.bytes, status.log_bytes) = (bytes.unwrap_or(0), self.writer.stored_bytes());
+            (status.clients, status.commands) = (figures.clients as u64, figures.commands);
+        });
+        self.term.primary.tend()
+    }
+
+    async fn round(&mut self) -> Result<(), ReplicaError> {
+        let (term, round) = (self.term, self.term.start_round());
+        let is_disk_full = self.replica.shard().keeps_room();
+        let changes = term.primary.access(|store, durable| {
+            let was_disk_full = std::mem::replace(&mut durable.is_disk_full, is_disk_full);
+            let receipts = std::mem::take(&mut durable.receipts);
+            match is_disk_full {
+                // Writes were refused, so the only effects are expiries, and those can wait.
+                true if was_disk_full => Changes::default(),
+                true => Changes { effects: store.take_effects(), receipts, piece: None },
+                false => {
+                    let effects = store.take_effects();
+                    Changes { piece: self.piece(store, effects.len()), effects, receipts }
+                }
+            }
+        });
+        let Changes { effects, receipts, piece } = changes.ok_or(ReplicaError::Panicked)?;
+        if !effects.is_empty() || piece.is_some() || self.writer.has_work() && !is_disk_full {
+            self.is_uncertain = true;
+            let record = record::encode(&receipts, &effects);
+            drop(effects);
+            self.writer.append(&record, piece).await?;
+            self.is_uncertain = false;
+            term.receipts().extend(receipts);
+        } else if term.is_round_requested() {
+            self.writer.confirm().await?;
+        } else {
+            return Ok(());
+        }
+        term.finish_round(round);
+        Ok(())
+    }
+
+    fn piece(&mut self, store: &Store, record_bytes: usize) -> Option<Piece> {
+        let max_bytes = self.writer.wanted_piece(record_bytes, store.live_memory() as u64)?;
+        let mut data = record::encode(&[], &[]);
+        let next = store.snapshot(self.scan_cursor, max_bytes, &mut data);
+        self.scan_cursor = next.unwrap_or(0);
+        Some(Piece { data, is_last: next.is_none() })
+    }
+
+    /// Takes the store from a closed term. It is retained only if the log describes all of it.
+    pub fn into_follower(self) -> Option<Follower> {
+        let take = |store: &mut Store| std::mem::replace(store, empty_store(0));
+        let mut store = self.term.primary.access(|store, _| take(store))?;
+        if self.is_uncertain || store.effect_bytes() > 0 {
+            return None;
+        }
+        store.follow();
+        let receipts = std::mem::take(&mut *self.term.receipts());
+        Some(Follower { reader: self.writer.into_reader(), store, receipts })
+    }
+}

@@ -1,0 +1,185 @@
+//! One replica of an app's key space, which follows the log or leads.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use rung_journal::{JournalError, Limits, Writer};
+use rung_proto::soft::RedisStatus;
+use rung_resp::Primary;
+use rung_runtime::ChildSpec;
+use rung_shard::{Shard, ShardError};
+use tokio::sync::watch;
+use tracing::Instrument;
+
+use crate::ReplicaError;
+use crate::follower::Follower;
+use crate::leader::Leader;
+use crate::term::Term;
+
+const RETRY_DELAY: Duration = Duration::from_millis(20);
+/// The same for a log that cannot be applied, which is loaded again each time.
+const DAMAGE_RETRY_DELAY: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Debug)]
+pub struct ReplicaConfig {
+    pub app: String,
+    /// The memory that the keys may use.
+    pub limit: usize,
+    /// The secret seed of the key index. With the same seed, a `SCAN` cursor survives a failover.
+    pub seed: u64,
+    pub journal: Limits,
+}
+
+/// A handle. The replica runs while its [`Replica::actor`] does.
+#[derive(Clone)]
+pub struct Replica(Arc<Inner>);
+
+struct Inner {
+    config: ReplicaConfig,
+    shard: Shard,
+    limit: AtomicUsize,
+    term: watch::Sender<Option<Arc<Term>>>,
+    status: Mutex<RedisStatus>,
+}
+
+/// Closes a term when dropped, also if the actor is stopped or panics.
+struct Leading<'a>(&'a Replica);
+
+impl Drop for Leading<'_> {
+    fn drop(&mut self) {
+        if let Some(term) = self.0.0.term.send_replace(None) {
+            term.close();
+        }
+    }
+}
+
+impl Replica {
+    pub fn new(shard: Shard, config: ReplicaConfig) -> Self {
+        let status = RedisStatus { app: config.app.clone(), loading: true, ..Default::default() };
+        let (limit, status) = (AtomicUsize::new(config.limit), Mutex::new(status));
+        Self(Arc::new(Inner { config, shard, limit, term: watch::Sender::new(None), status }))
+    }
+
+    /// After a crash, it loads the log again.
+    pub fn actor(&self) -> ChildSpec {
+        let replica = self.clone();
+        let run =
+            ChildSpec::task(format!("keyspace:{}", self.0.config.app), move |mut shutdown| {
+                let replica = replica.clone();
+                let span = tracing::info_span!("keyspace", app = replica.0.config.app);
+                async move {
+                    tokio::select! {
+                        () = shutdown.requested() => {}
+                        () = Box::pin(replica.run()).instrument(span) => {}
+                    }
+                    Ok(())
+                }
+            });
+        run.never_give_up()
+    }
+
+    pub fn shard(&self) -> &Shard {
+        &self.0.shard
+    }
+
+    /// Changes the memory limit. Keys above a lower limit are retained.
+    pub fn set_limit(&self, limit: usize) {
+        self.0.limit.store(limit, Ordering::Relaxed);
+    }
+
+    /// It does not wait for a command that is running.
+    pub fn status(&self) -> RedisStatus {
+        self.0.status.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn limit(&self) -> usize {
+        self.0.limit.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn report(&self, change: impl FnOnce(&mut RedisStatus)) {
+        change(&mut self.0.status.lock().unwrap_or_else(PoisonError::into_inner));
+    }
+
+    /// Waits until this replica executes commands.
+    pub(crate) async fn term(&self) -> Option<Arc<Term>> {
+        self.0.term.subscribe().wait_for(Option::is_some).await.ok()?.clone()
+    }
+
+    async fn run(&self) {
+        let (mut state, mut settled) = (self.shard().state(), self.shard().settled());
+        let mut follower = None;
+        loop {
+            let is_primary = state.borrow_and_update().is_primary();
+            settled.mark_unchanged();
+            let mut result = self.catch_up(&mut follower).await;
+            if result.is_ok() && is_primary {
+                result = self.lead(&mut follower).await;
+            }
+            match result {
+                Ok(()) if is_primary => tokio::time::sleep(RETRY_DELAY).await,
+                Ok(()) => tokio::select! {
+                    _ = state.changed() => {}
+                    _ = settled.changed() => {}
+                },
+                Err(ReplicaError::Journal(
+                    error @ (JournalError::Shard(_) | JournalError::Fenced),
+                )) => {
+                    tracing::debug!(%error, "the log is unavailable");
+                    tokio::time::sleep(RETRY_DELAY).await;
+                }
+                Err(error) => {
+                    tracing::error!(%error, "the keys will be loaded again");
+                    self.report(|status| status.problem = Some(error.to_string()));
+                    follower = None;
+                    let is_damage = !matches!(error, ReplicaError::Panicked);
+                    tokio::time::sleep(if is_damage { DAMAGE_RETRY_DELAY } else { RETRY_DELAY })
+                        .await;
+                }
+            }
+        }
+    }
+
+    async fn catch_up(&self, follower: &mut Option<Follower>) -> Result<(), ReplicaError> {
+        let follower =
+            follower.get_or_insert_with(|| Follower::new(self.shard(), self.0.config.seed));
+        loop {
+            let is_current = follower.advance().await?;
+            self.report(|status| {
+                (status.primary, status.loading) = (false, !is_current);
+                (status.clients, status.commands) = (0, 0);
+                status.keys = (0..16).map(|database| follower.store.len(database) as u64).sum();
+                status.bytes = follower.store.live_memory() as u64;
+                status.log_bytes = follower.reader.stored_bytes();
+                status.problem = status.problem.take().filter(|_| !is_current);
+            });
+            if is_current {
+                return Ok(());
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Leaves `follower` empty unless its memory still matches the log.
+    async fn lead(&self, follower: &mut Option<Follower>) -> Result<(), ReplicaError> {
+        let Some(current) = follower else { return Ok(()) };
+        let mut writer = Writer::new(&current.reader, rand::random(), self.0.config.journal);
+        // An empty record fences the previous primary, and proves that none of its is missing.
+        match writer.append(&[], None).await {
+            Err(JournalError::Shard(ShardError::DiskFull)) => writer.confirm().await?,
+            claimed => claimed?,
+        }
+        let Some(Follower { store, receipts, .. }) = follower.take() else { return Ok(()) };
+        let term = Arc::new(Term::new(Primary::new(&self.0.config.app, store), receipts));
+        let mut leader = Leader::new(self, &term, writer);
+        let leading = Leading(self);
+        self.0.term.send_replace(Some(Arc::clone(&term)));
+        tracing::info!("this replica is the primary");
+        let result = leader.run().await;
+        drop(leading);
+        *follower = leader.into_follower();
+        let reason = result.as_ref().err().map(tracing::field::display);
+        tracing::info!(reason, reloads = follower.is_none(), "this replica has stepped down");
+        result
+    }
+}

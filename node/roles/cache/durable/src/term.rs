@@ -1,0 +1,207 @@
+//! One period in which a replica is the primary, as its connections see it.
+
+use std::collections::HashMap;
+use std::io;
+use std::pin::pin;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use rung_net::Stream;
+use rung_resp::{Primary, ReplyPosition};
+use rung_scram::Users;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
+use tokio::sync::{Notify, watch};
+use tokio::time::timeout;
+
+use crate::receipts::Receipts;
+
+/// The buffer between a connection and its session, in each direction.
+pub const PIPE_BYTES: usize = 256 << 10;
+const MIN_READ_BYTES: usize = 2 << 10;
+/// Connections stop reading requests while more effects than this await their commit.
+const MAX_PENDING_BYTES: usize = 4 << 20;
+pub const SLOW_CLIENT_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a session may take to notice that its connection is closed.
+const SESSION_STOP_TIMEOUT: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Copy, Default)]
+struct Progress {
+    /// The last round that has succeeded.
+    round: u64,
+    is_closed: bool,
+}
+
+/// The leader works in rounds. Each takes the effects so far and commits them, or confirms its
+/// leadership if there are none. Output is released by a round that started after it was produced.
+pub struct Term {
+    pub primary: Primary,
+    /// Wakes the leader for a requested round.
+    pub wake: Notify,
+    started: AtomicU64,
+    requested: AtomicU64,
+    progress: watch::Sender<Progress>,
+    receipts: Mutex<Receipts>,
+    /// By connection. A send stops the session, which holds the receiver until it has stopped.
+    sessions: Mutex<HashMap<u64, watch::Sender<()>>>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Term {
+    pub fn new(primary: Primary, receipts: Receipts) -> Self {
+        Self {
+            primary,
+            wake: Notify::new(),
+            started: AtomicU64::new(0),
+            requested: AtomicU64::new(0),
+            progress: watch::Sender::default(),
+            receipts: Mutex::new(receipts),
+            sessions: Mutex::default(),
+        }
+    }
+
+    /// Must be called before the round's effects are taken.
+    pub fn start_round(&self) -> u64 {
+        self.started.fetch_add(1, Ordering::SeqCst) + 1
+    }
+
+    pub fn is_round_requested(&self) -> bool {
+        self.requested.load(Ordering::SeqCst) > self.progress.borrow().round
+    }
+
+    pub fn finish_round(&self, round: u64) {
+        self.progress.send_modify(|progress| progress.round = round);
+    }
+
+    pub fn receipts(&self) -> MutexGuard<'_, Receipts> {
+        lock(&self.receipts)
+    }
+
+    /// Closes every connection. Output that no round has released is dropped, so its client sees
+    /// an unknown outcome and never an error.
+    pub fn close(&self) {
+        self.progress.send_modify(|progress| progress.is_closed = true);
+        lock(&self.sessions).values().for_each(|stop| stop.send_replace(()));
+    }
+
+    /// Waits until everything executed so far is committed, and known to be the newest state.
+    async fn barrier(&self) -> io::Result<()> {
+        let round = self.started.load(Ordering::SeqCst) + 1;
+        self.requested.fetch_max(round, Ordering::SeqCst);
+        self.wake.notify_one();
+        let mut progress = self.progress.subscribe();
+        let progress = progress.wait_for(|it| it.round >= round || it.is_closed).await;
+        match progress.is_ok_and(|it| it.round >= round) {
+            true => Ok(()),
+            false => Err(io::Error::other("this replica is no longer the primary")),
+        }
+    }
+
+    /// Runs a client's session until either side closes it.
+    pub async fn serve(&self, users: Arc<Users>, connection: u64, from: String, link: &mut Stream) {
+        let (stop, stopped) = watch::channel(());
+        lock(&self.sessions).insert(connection, stop);
+        if !self.progress.borrow().is_closed {
+            let (mine, theirs) = tokio::io::duplex(PIPE_BYTES);
+            let mut session = pin!(self.primary.serve(users, connection, from, theirs));
+            let mut transfer = pin!(self.transfer(link, mine, stopped.clone()));
+            let result = tokio::select! {
+                biased;
+                result = &mut transfer => {
+                    let _ = timeout(SESSION_STOP_TIMEOUT, session).await;
+                    result
+                }
+                () = &mut session => transfer.await,
+            };
+            if let Err(error) = result {
+                tracing::debug!(%error, "a connection was closed");
+            }
+        }
+        lock(&self.sessions).remove(&connection);
+    }
+
+    /// The committed output that a broken connection has not received. Its session executes
+    /// nothing afterwards.
+    pub async fn recover(&self, from: ReplyPosition) -> io::Result<Vec<u8>> {
+        let session = lock(&self.sessions).get(&from.connection).cloned();
+        if let Some(stop) = session {
+            stop.send_replace(());
+            stop.closed().await;
+        }
+        self.barrier().await?;
+        Ok(self.receipts().output_from(from))
+    }
+
+    async fn transfer(
+        &self,
+        link: &mut Stream,
+        pipe: DuplexStream,
+        stopped: watch::Receiver<()>,
+    ) -> io::Result<()> {
+        let (from_client, to_client) = tokio::io::split(link);
+        let (from_session, to_session) = tokio::io::split(pipe);
+        let requests = async {
+            // The replies to the last requests are still sent.
+            let _ = self.pass_requests(from_client, to_session).await;
+            std::future::pending().await
+        };
+        tokio::select! {
+            biased;
+            result = self.pass_replies(from_session, to_client, stopped) => result,
+            never = requests => never,
+        }
+    }
+
+    async fn pass_requests(
+        &self,
+        mut client: impl AsyncRead + Unpin,
+        mut session: impl AsyncWrite + Unpin,
+    ) -> io::Result<()> {
+        let mut buffer = Vec::new();
+        while matches!(read(&mut client, &mut buffer).await, Ok(1..)) {
+            if self.primary.access(|store, _| store.effect_bytes()) > Some(MAX_PENDING_BYTES) {
+                self.barrier().await?;
+            }
+            session.write_all(&buffer).await?;
+        }
+        session.shutdown().await
+    }
+
+    /// All output passes here: replies, errors, messages and invalidations.
+    async fn pass_replies(
+        &self,
+        mut session: impl AsyncRead + Unpin,
+        mut client: impl AsyncWrite + Unpin,
+        mut stopped: watch::Receiver<()>,
+    ) -> io::Result<()> {
+        let mut buffer = Vec::new();
+        loop {
+            let length = tokio::select! {
+                biased;
+                _ = stopped.changed() => 0,
+                length = read(&mut session, &mut buffer) => length?,
+            };
+            if length == 0 {
+                return Ok(());
+            }
+            self.barrier().await?;
+            tokio::select! {
+                biased;
+                sent = timeout(SLOW_CLIENT_TIMEOUT, client.write_all(&buffer)) => sent??,
+                _ = stopped.changed() => return Ok(()),
+            }
+        }
+    }
+}
+
+/// Replaces the contents of `buffer`. Its capacity follows the size of the last read.
+pub async fn read(from: &mut (impl AsyncRead + Unpin), buffer: &mut Vec<u8>) -> io::Result<usize> {
+    let capacity = (buffer.len() * 4).clamp(MIN_READ_BYTES, PIPE_BYTES);
+    buffer.clear();
+    buffer.shrink_to(capacity * 2);
+    buffer.reserve(capacity);
+    from.read_buf(buffer).await
+}
