@@ -17,10 +17,10 @@ const APP: &str = "hello";
 const EMBEDDED: &str = "ledger";
 const POSTGRES: &str = "shop";
 const MANIFEST: &str =
-    "\n[queue]\n[cache]\n[cdn]\n[files]\n[worker.idle]\ncommand = \"sleep 3600\"";
+    "\n[queue]\n[cache]\n[cdn]\n[files]\n[redis]\n[worker.idle]\ncommand = \"sleep 3600\"";
 
 /// Kinds that must be in the tree. Whatever else is found there is crashed too.
-const REQUIRED: [&str; 20] = [
+const REQUIRED: [&str; 21] = [
     "archiver",
     "autoscaler",
     "broker",
@@ -30,6 +30,7 @@ const REQUIRED: [&str; 20] = [
     "certificates",
     "coordinator",
     "instance",
+    "keyspace",
     "leader",
     "leader-requests",
     "lease",
@@ -134,6 +135,7 @@ fn every_kind_of_actor_is_restarted_after_a_crash_and_no_acknowledged_write_is_l
         databases.iter().for_each(|(writes, _)| writes.go_on_for(5));
         jobs.go_on_for(5);
         eventually("the cache accepts writes", SOON, || cache_accepts_writes(&cache));
+        let () = crate::durable_redis::call(&cluster, "n1", APP, redis::cmd("INCR").arg("n"));
         eventually("the site responds", SOON, || {
             http::get(cluster.http("n1"), "hello.test", "/").is_ok_and(|page| page.status == 200)
         });

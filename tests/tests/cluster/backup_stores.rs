@@ -1,4 +1,5 @@
-//! Off-site backups of a sharded database, a queue and a bucket, through the loss of their uploader.
+//! Off-site backups of a sharded database, a queue, a bucket and a Redis, through the loss of their
+//! uploader.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -16,8 +17,9 @@ use rung_tests::{Cluster, Run, run, until};
 use tokio::runtime::Runtime;
 
 use crate::disaster::file;
+use crate::durable_redis::call;
 
-const MANIFEST: &str = "name = 'shop'\ndomain = 'shop.test'\n[db]\n[queue]\n[files]\n\
+const MANIFEST: &str = "name = 'shop'\ndomain = 'shop.test'\n[db]\n[queue]\n[files]\n[redis]\n\
     [web]\ncommand = 'exec python3 -m http.server -b $HOST $PORT'";
 const TABLE: &str = "CREATE TABLE orders (id bigint PRIMARY KEY, batch integer NOT NULL);
     COMMENT ON TABLE orders IS 'shard key: id'";
@@ -97,14 +99,16 @@ impl Site {
         ended.expect(0).stdout.trim().to_owned()
     }
 
-    /// Adds 100 rows, a job and a file, and overwrites the file `latest`. Returns a time after
-    /// that, once it is off site.
+    /// Adds 100 rows, a job, a set member and a file, and overwrites the file `latest`. Returns
+    /// a time after that, once it is off site.
     fn write(&self, batch: u32) -> String {
         let (first, last) = (batch * 100, batch * 100 + 99);
         let rows = format!("FROM PROGRAM 'seq -f %g,{batch} {first} {last}' CSV");
         self.sql("shop", &format!("\\copy orders (id, batch) {rows}"));
         let url = self.cluster.queue_url(&self.node, "shop");
         self.runtime.block_on(publish(&url, &batch.to_string())).unwrap();
+        let () =
+            call(&self.cluster, &self.node, "shop", redis::cmd("ZADD").arg("z").arg(&[batch; 2]));
         let source = file(&self.cluster, "upload", &content(batch));
         for key in [format!("shop:{batch}"), "shop:latest".to_owned()] {
             self.ctl(&["files", "cp", &source, &key]).expect(0);
@@ -124,6 +128,9 @@ impl Site {
         assert_eq!(rows, format!("{}|{last}", last * 100));
         let jobs = self.runtime.block_on(drain(&self.cluster.queue_url(&self.node, app))).unwrap();
         assert_eq!(jobs, (1..=last).map(|batch| batch.to_string()).collect::<Vec<_>>());
+        let members: Vec<u32> =
+            call(&self.cluster, &self.node, app, redis::cmd("ZRANGE").arg(&["z", "0", "-1"]));
+        assert_eq!(members, Vec::from_iter(1..=last));
 
         let dir = tempfile::tempdir().unwrap();
         let (from, to) = (format!("{app}:"), dir.path().display().to_string());
