@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use clap::Args;
 
-use crate::render::time::{parse_duration, parse_time};
+use super::logs::LogTime;
+use crate::render::time::parse_duration;
 
 #[derive(Args, Debug)]
 #[command(after_help = "Metrics:\n  \
@@ -41,30 +42,12 @@ pub struct HistoryArguments {
     pub by: Vec<String>,
     /// Start of the time range: a duration before now, such as 10m, or a time such as
     /// 2026-11-29T12:00:00Z [default: an hour before its end]
-    #[arg(long, value_name = "TIME", value_parser = TimeBound::parse)]
-    pub since: Option<TimeBound>,
+    #[arg(long, value_name = "TIME", value_parser = LogTime::parse)]
+    pub since: Option<LogTime>,
     /// End of the time range, in the same forms
-    #[arg(long, value_name = "TIME", value_parser = TimeBound::parse)]
-    pub until: Option<TimeBound>,
+    #[arg(long, value_name = "TIME", value_parser = LogTime::parse)]
+    pub until: Option<LogTime>,
     /// Show a row of values for each step of this length, instead of sparklines
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     pub step: Option<Duration>,
-}
-
-/// The start or end of a time range.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum TimeBound {
-    Ago(Duration),
-    /// Milliseconds since 1970.
-    At(u64),
-}
-
-impl TimeBound {
-    fn parse(text: &str) -> Result<Self, &'static str> {
-        let ago = rung_duration::parse_in(text, Duration::ZERO..=rung_duration::YEAR);
-        ago.ok().map(Self::Ago).or_else(|| parse_time(text).map(Self::At)).ok_or(
-            "expected a duration such as 90s, 10m, 2h or 7d, or a time with an offset such as \
-             2026-11-29T12:00:00Z",
-        )
-    }
 }

@@ -64,7 +64,7 @@ pub enum LogTime {
 }
 
 impl LogTime {
-    fn parse(text: &str) -> Result<Self, &'static str> {
+    pub(super) fn parse(text: &str) -> Result<Self, &'static str> {
         let ago = rung_duration::parse(text).ok().map(Self::Ago);
         ago.or_else(|| parse_time(text).map(Self::At)).ok_or(
             "expected a duration such as 90s, 10m, 2h or 7d, or a time with an offset such as \

@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use rung_proto::api::History;
 
-use crate::args::{HistoryArguments, TimeBound};
+use crate::args::{HistoryArguments, LogTime};
 use crate::client::Client;
 use crate::output::{Exit, Screen, Trouble, now_ms};
 use crate::render::history::{self, Layout};
@@ -21,7 +21,11 @@ pub async fn run(
     client: &Client,
     arguments: &HistoryArguments,
 ) -> Result<Exit, Trouble> {
-    let result: History = client.get(&path(arguments, now_ms())).await?;
+    let mut result: History = client.get(&path(arguments, now_ms())).await?;
+    if arguments.app.is_some() && !screen.is_json() {
+        // It is the same in every row, and would displace the labels that differ.
+        result.series.iter_mut().for_each(|series| drop(series.labels.remove("app")));
+    }
     let layout = if arguments.step.is_some() { Layout::Steps } else { Layout::Sparklines };
     screen.show(
         &result,
@@ -45,13 +49,15 @@ fn path(arguments: &HistoryArguments, now_ms: u64) -> String {
     let list = |given: &[String], default: &str| {
         Some(if given.is_empty() { default.to_owned() } else { given.join(",") })
     };
-    let absolute = |time: &TimeBound| match time {
-        TimeBound::Ago(duration) => now_ms.saturating_sub(duration.as_millis() as u64).to_string(),
-        TimeBound::At(ms) => ms.to_string(),
+    let absolute = |time: &LogTime| match time {
+        LogTime::Ago(duration) => {
+            u128::from(now_ms).saturating_sub(duration.as_millis()).to_string()
+        }
+        LogTime::At(ms) => ms.to_string(),
     };
     // A range that ends now follows the node's clock, and gets the resolution of its length.
     let start = match (since, until) {
-        (Some(TimeBound::Ago(duration)), None) => ("last", Some(duration.as_millis().to_string())),
+        (Some(LogTime::Ago(duration)), None) => ("last", Some(duration.as_millis().to_string())),
         _ => ("since", since.as_ref().map(absolute)),
     };
     let parameters = [

@@ -154,7 +154,7 @@ fn value(value: Option<f64>, unit: &str) -> String {
 fn incident(incident: &Incident) -> String {
     let Incident { app, from_ms, to_ms, ongoing, releases, requests, errors } = incident;
     let period = match ongoing {
-        true => format!("is failing since {}", time::short(*from_ms)),
+        true => format!("has been failing since {}", time::short(*from_ms)),
         false => format!("failed from {} to {}", time::short(*from_ms), time::short(*to_ms)),
     };
     let noun = if releases.len() == 1 { "release" } else { "releases" };

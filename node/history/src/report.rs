@@ -84,7 +84,7 @@ fn incident_finding(incident: &Incident) -> Finding {
     let Incident { app, requests, errors, .. } = incident;
     let (from, to) = (time_of_day(incident.from_ms), time_of_day(incident.to_ms));
     let period = match incident.ongoing {
-        true => format!("is failing since {from} UTC"),
+        true => format!("has been failing since {from} UTC"),
         false => format!("failed from {from} to {to} UTC"),
     };
     let releases = Vec::from_iter(incident.releases.iter().map(u32::to_string));
