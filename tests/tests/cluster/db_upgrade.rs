@@ -127,7 +127,7 @@ fn a_database_is_upgraded_with_its_backups_and_rolled_back() {
     cluster.ctl(&["backup", "setup", &target, "--key-out", &key]).expect(0);
     let url = cluster.ctl(&["db", "url"]).expect(0).stdout;
 
-    shop.expect_failure(&[], "not installed on n1, n2, n3");
+    shop.upgrade(&["--to", "17"]).expect(5).saying("not installed on n1, n2, n3");
     println!("{}", shop.install_17().saying("pause all writes").stdout);
     // Only Debian's PostgreSQL has pgextwlist, which this extension needs.
     shop.sql("CREATE EXTENSION bloom");
