@@ -25,7 +25,7 @@ mod registers;
 mod sessions;
 mod writers;
 
-pub use writers::read_rows;
+pub use writers::{read_latest_rows, read_rows};
 
 /// Between two attempts of a client that was not served.
 const AGAIN: Duration = Duration::from_millis(20);

@@ -53,6 +53,15 @@ fn insert(what: Numbered, part: u32) -> String {
     format!("INSERT INTO numbered (writer, number, part) VALUES ({writer}, {number}, {part})")
 }
 
+/// All committed rows. With the default consistency, a node may not show the last writes that
+/// went through other nodes yet.
+///
+/// # Errors
+/// When the read fails.
+pub fn read_latest_rows(door: &Door) -> Result<Vec<Row>, Outcome> {
+    read_rows(&door.with_settings("SET rung.read = 'linearizable'"))
+}
+
 /// All rows that a door shows.
 ///
 /// # Errors

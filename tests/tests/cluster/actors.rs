@@ -10,7 +10,7 @@ use rung_tests::app::Hello;
 use rung_tests::check::rows;
 use rung_tests::cluster::SOON;
 use rung_tests::jobs::JobLoad;
-use rung_tests::workload::{Doors, Mix, Workload, make_tables, read_rows};
+use rung_tests::workload::{Doors, Mix, Workload, make_tables, read_latest_rows};
 use rung_tests::{Cluster, eventually, http, run, until};
 
 const APP: &str = "hello";
@@ -169,7 +169,8 @@ fn every_kind_of_actor_is_restarted_after_a_crash_and_no_acknowledged_write_is_l
     jobs.end().expect_sound();
     for (writes, doors) in databases {
         let attempted = writes.stop().rows;
-        let verdict = rows::check(&attempted, &read_rows(&doors[0].write).expect("the rows"));
+        let verdict =
+            rows::check(&attempted, &read_latest_rows(&doors[0].write).expect("the rows"));
         println!("{verdict}");
         assert_eq!(verdict.faults, []);
     }

@@ -13,7 +13,7 @@ use rung_tests::app::Hello;
 use rung_tests::check::rows;
 use rung_tests::cluster::SOON;
 use rung_tests::process::Run;
-use rung_tests::workload::{Mix, Workload, make_tables, read_rows};
+use rung_tests::workload::{Mix, Workload, make_tables, read_latest_rows};
 use rung_tests::{Cluster, http, run};
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
@@ -117,7 +117,7 @@ fn a_broken_binary_stops_at_the_first_node_and_a_good_one_fails_no_request() {
     drop(stop);
     let (requests, failures) = visitor.join().unwrap();
     assert!(requests > 100 && failures.is_empty(), "of {requests} requests: {failures:#?}");
-    let verdict = rows::check(&writers.stop().rows, &read_rows(&doors[0].write).unwrap());
+    let verdict = rows::check(&writers.stop().rows, &read_latest_rows(&doors[0].write).unwrap());
     assert_eq!(verdict.faults, []);
     assert_eq!(cluster.primary(DATABASE, &[]), primary);
     assert_eq!(cluster.running(), NODES, "every node keeps its process id");

@@ -15,7 +15,7 @@ use rung_tests::check::rows;
 use rung_tests::cluster::{SOON, binaries};
 use rung_tests::load::Plan;
 use rung_tests::network::{Company, Turn};
-use rung_tests::workload::{Doors, Mix, Workload, make_tables, read_rows};
+use rung_tests::workload::{Doors, Mix, Workload, make_tables, read_latest_rows};
 use rung_tests::{Cluster, Load, eventually, run};
 
 const DATABASE: &str = "orders";
@@ -138,7 +138,7 @@ fn old_nodes_are_replaced_one_by_one_under_load_and_none_comes_back() {
         .expect(0);
     let records = writers.stop();
     for doors in &doors {
-        let there = read_rows(&doors.write).expect("the rows");
+        let there = read_latest_rows(&doors.write).expect("the rows");
         let verdict = rows::check(&records.rows, &there);
         assert!(verdict.faults.is_empty(), "{}: {verdict:?}", doors.write.node);
     }
@@ -191,7 +191,8 @@ fn both_engines_and_all_bindings_work_in_a_cluster_of_two_versions() {
     }
     for (writers, doors) in workloads {
         let records = writers.stop();
-        let verdict = rows::check(&records.rows, &read_rows(&doors[0].write).expect("the rows"));
+        let verdict =
+            rows::check(&records.rows, &read_latest_rows(&doors[0].write).expect("the rows"));
         println!("{verdict}");
         assert_eq!(verdict.faults, []);
     }
