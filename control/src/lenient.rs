@@ -87,7 +87,7 @@ mod tests {
 
     #[test]
     fn unknown_roles_are_omitted() {
-        let roles: Vec<Role> = parse(br#"["mail", "web", "redis"]"#).unwrap();
+        let roles: Vec<Role> = parse(br#"["mail", "web", "search"]"#).unwrap();
         assert_eq!(roles, [Role::Web]);
         let counts: BTreeMap<Role, u32> = parse(br#"{"mail": 1, "web": 2}"#).unwrap();
         assert_eq!(counts, BTreeMap::from([(Role::Web, 2)]));
