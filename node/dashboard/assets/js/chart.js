@@ -60,7 +60,7 @@ class Chart extends HTMLElement {
   }
 
   #options() {
-    const { lines } = this.#model;
+    const { lines, showsIncidents } = this.#model;
     const { unit } = lines[0];
     const axis = { stroke: color("muted"), font: FONT, ticks: { show: false } };
     const isWhole = unit === "count";
@@ -82,7 +82,7 @@ class Chart extends HTMLElement {
       ],
       series: [{}, ...lines.map((line, index) => ({
         stroke: color(colorName(line, index)),
-        fill: lines.length <= 2 ? color(colorName(line, index), 0.1) : undefined,
+        fill: lines.length <= 2 && !showsIncidents ? color(colorName(line, index), 0.1) : undefined,
         width: 1.5,
         points: { show: false, filter: isolatedPoints, size: 4, fill: color(colorName(line, index)) },
       }))],

@@ -28,11 +28,13 @@ const TIERS = [
 const METRICS = [...new Set(TIERS.map((tier) => tier.metric)), "errors"];
 
 function measure(status, history) {
+  // The history of a new cluster is shorter than the graphs.
+  const first = Math.max(0, total(history?.series ?? []).findIndex((value) => value != null));
   const tiers = TIERS.map((tier) => {
     const values = (metric) => total(seriesOf(history, metric).filter((it) => !tier.label || it.labels.tier === tier.label));
     const nodes = status.nodes.filter((node) => node.roles.includes(tier.id));
     const errors = tier.metric === "requests" ? latest(values("errors")) : 0;
-    return { ...tier, nodes, errors, values: values(tier.metric), rate: latest(values(tier.metric)) };
+    return { ...tier, nodes, errors, values: values(tier.metric).slice(first), rate: latest(values(tier.metric)) };
   });
   return tiers.filter((tier) => tier.nodes.length || ["clients", "lb", "web"].includes(tier.id));
 }

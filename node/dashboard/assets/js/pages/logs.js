@@ -31,8 +31,9 @@ function results(records, { since, last }, isLive) {
   const lines = records.filter((record) => record.type === "line");
   const start = since ?? Date.now() - last;
   const earlier = lines.length === MAX_LINES && h("a", { href: linkHere(between(start, lines[0].at_ms + 1)) }, "Show earlier lines");
+  const gaps = records.filter(({ type, reason }) => type === "gap" && !(earlier && reason === "limit"));
   return [
-    h("div.notices", records.filter((record) => record.type === "gap").map((gap) => notice("warn", gap.message))),
+    h("div.notices", gaps.map((gap) => notice("warn", gap.message))),
     lines.length
       ? h("div.card.log", { tabindex: 0, role: "region", "aria-label": "Log lines" }, h("div", lines.map(logLine)))
       : empty("No lines match in this period."),

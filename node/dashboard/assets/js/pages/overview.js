@@ -24,7 +24,7 @@ function problems(status) {
     !status.cluster.leader && notice("bad", [h("strong", "The cluster has no leader."), " Apps keep running, but changes are refused."]),
     unreachable.length > 0 && notice("bad", [h("strong", "Unreachable: "), unreachable.map((node) => `${node.name} (${node.state})`).join(", ")]),
     alerts.filter((alert) => !isCovered(alert)).slice(0, MAX_OF_A_KIND).map((alert) =>
-      notice("bad", [h("strong", alert.summary), ` since ${format.time(alert.started_ms)}`], alertLink(alert))),
+      notice("bad", [h("strong", format.sentence(alert.summary)), ` (since ${format.time(alert.started_ms)})`], alertLink(alert))),
     incidents.map(incidentNotice),
   ];
   const isHealthy = status.cluster.leader && !unreachable.length && !alerts.length && !incidents.some((it) => it.ongoing) &&
