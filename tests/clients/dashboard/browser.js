@@ -12,7 +12,7 @@ const OFFLINE = [
   "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.*",
 ];
 
-const launch = () => chromium.launch({ executablePath: process.env.CHROMIUM, args: OFFLINE });
+const launch = () => chromium.launch({ executablePath: process.env.CHROMIUM, args: [...OFFLINE, "--disable-gpu"] });
 
 /** A tab in a profile of its own. `tab.check()` fails after an error or a request to another origin. */
 async function open(browser, url, options = {}) {

@@ -57,7 +57,8 @@ async function signIn(tab, token) {
   await tab.page.keyboard.press("Enter");
 }
 
-async function declareQueue() {
+async function createTableAndQueue() {
+  ctl("db", "shell", "shop", "--", "-c", "CREATE TABLE orders (id bigint PRIMARY KEY)");
   const connection = await load("amqplib").connect(ctl("queue", "url", "shop").trim());
   await (await connection.createChannel()).assertQueue(QUEUE);
   await connection.close();
@@ -76,7 +77,7 @@ async function linkWorksOnce(browser, url) {
   return admin;
 }
 
-async function namesAreText(tab) {
+async function namesAreText({ admin: tab }) {
   await tab.visit(`apps/${encodeURIComponent("<img src=//outside.test/name>")}`, "<img src=//outside.test/name>", "no such app");
   await tab.visit("apps/shop/logs?source=failed", /500 GET shop\.test\/.*script/);
   await tab.visit("activity");
@@ -85,7 +86,7 @@ async function namesAreText(tab) {
   tab.check();
 }
 
-async function viewerOnAPhone(browser) {
+async function viewerOnAPhone({ browser }) {
   const tab = await open(browser, OPERATOR_PORT, { viewport: { width: 375, height: 720 }, hasTouch: true, colorScheme: "dark" });
   await signIn(tab, VIEWER_TOKEN.slice(0, -10) + "A".repeat(10));
   await tab.page.getByRole("alert").getByText(/token/).first().waitFor();
@@ -102,7 +103,7 @@ async function viewerOnAPhone(browser) {
   await tab.page.close();
 }
 
-async function readOnlyPort(browser) {
+async function readOnlyPort({ browser }) {
   const tab = await open(browser, ctl("ui").trim());
   await tab.see("Read-only");
   await tour(tab, PAGES, offersNoChange(tab));
@@ -112,7 +113,7 @@ async function readOnlyPort(browser) {
 }
 
 /** A page on another port of the same host, in the browser of a signed-in admin. */
-async function otherSiteChangesNothing(admin) {
+async function otherSiteChangesNothing({ admin }) {
   const server = http.createServer((_, response) => response.end("another site")).listen(0, NODE_IP);
   await once(server, "listening");
   const page = await admin.page.context().newPage();
@@ -136,7 +137,7 @@ async function tabTo(page, name) {
   }
 }
 
-async function deployerScalesByKeyboard(browser) {
+async function deployerScalesByKeyboard({ browser }) {
   const tab = await open(browser, OPERATOR_PORT);
   const { page } = tab;
   const press = async (name, then) => {
@@ -178,7 +179,7 @@ async function change(tab, title, verb) {
   tab.check(INDEX_MOVED);
 }
 
-async function failureIsExplainedAfterRollback(tab) {
+async function failureIsExplainedAfterRollback({ admin: tab }) {
   await tab.visit("", /shop has been failing since .* in release 2/);
   await tab.visit("apps/shop/releases");
   await change(tab, "Roll back shop to release 1", "Roll back");
@@ -195,7 +196,7 @@ async function failureIsExplainedAfterRollback(tab) {
   tab.check();
 }
 
-async function promoteAndPlanDrain(tab) {
+async function promoteAndPlanDrain({ admin: tab }) {
   const [{ replicas: [{ node }] }] = status().db;
   await tab.visit("databases/shop");
   await change(tab, `Promote ${node} to primary of shop/0`, "Promote");
@@ -205,7 +206,7 @@ async function promoteAndPlanDrain(tab) {
   assert.ok(status().nodes.every((it) => !it.draining));
 }
 
-async function lossesAreReported(tab, relay) {
+async function lossesAreReported({ admin: tab, relay }) {
   await tab.visit("");
   process.kill(Number(N2_PID), "SIGKILL");
   await tab.see(/Unreachable: n2/);
@@ -217,26 +218,34 @@ async function lossesAreReported(tab, relay) {
   tab.check(/net::ERR_/);
 }
 
+const adminOpensEveryPage = ({ admin }) => tour(admin, { ...PAGES, ...PRIVATE_PAGES });
+
+const STEPS = [
+  otherSiteChangesNothing,
+  namesAreText,
+  deployerScalesByKeyboard,
+  adminOpensEveryPage,
+  viewerOnAPhone,
+  readOnlyPort,
+  failureIsExplainedAfterRollback,
+  promoteAndPlanDrain,
+  lossesAreReported,
+];
+
 async function main() {
   const [host, port] = BALANCER.split(":");
   const visit = () => http.get({ host, port, path: "/<script>", headers: { host: "shop.test" } }, (it) => it.resume()).on("error", () => {});
-  const traffic = setInterval(visit, 100);
-  const relay = spawn(CTL, ["dashboard", "--listen", `${NODE_IP}:0`], { stdio: ["ignore", "pipe", "inherit"] });
-  process.on("exit", () => relay.kill());
+  const traffic = setInterval(visit, 250);
+  const relay = spawn("setpriv", ["--pdeathsig", "KILL", CTL, "dashboard", "--listen", `${NODE_IP}:0`], { stdio: ["ignore", "pipe", "inherit"] });
   const url = String(await once(relay.stdout, "data")).trim();
-  await declareQueue();
+  await createTableAndQueue();
   const browser = await launch();
   const admin = await linkWorksOnce(browser, url);
   try {
-    await otherSiteChangesNothing(admin);
-    await namesAreText(admin);
-    await deployerScalesByKeyboard(browser);
-    await tour(admin, { ...PAGES, ...PRIVATE_PAGES });
-    await viewerOnAPhone(browser);
-    await readOnlyPort(browser);
-    await failureIsExplainedAfterRollback(admin);
-    await promoteAndPlanDrain(admin);
-    await lossesAreReported(admin, relay);
+    for (const step of STEPS) {
+      console.log(`${Math.round(process.uptime())} s: ${step.name}`);
+      await step({ browser, admin, relay });
+    }
   } catch (error) {
     for (const page of browser.contexts().flatMap((context) => context.pages())) {
       console.error(page.url(), await page.locator("body").innerText());
