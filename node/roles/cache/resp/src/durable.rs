@@ -50,12 +50,13 @@ impl State {
     /// Refuses a write that the store or its log cannot take.
     #[inline]
     pub(crate) fn check_write(&self, spec: &Spec, args: Args) -> Outcome {
-        let Some(durable) = &self.durable else { return Ok(()) };
         let is_long = |place: usize| args.at(place).len() > LONGEST_KEY;
-        let backlog = self.store.effect_bytes().saturating_sub(self.store.config().limit);
         if args.bytes() > LONGEST_KEY && table::key_places(spec, args).into_iter().any(is_long) {
-            Err(Refusal::text("ERR key is longer than 16384 bytes"))
-        } else if durable.is_disk_full {
+            return Err(Refusal::text("ERR key is longer than 16384 bytes"));
+        }
+        let Some(durable) = &self.durable else { return Ok(()) };
+        let backlog = self.store.effect_bytes().saturating_sub(self.store.config().limit);
+        if durable.is_disk_full {
             Err(Refusal::text(DISK_FULL))
         } else if backlog > MAX_BACKLOG_BYTES {
             Err(Refusal::text(BACKLOGGED))

@@ -82,3 +82,17 @@ fn other_policies_count_the_evicted_keys_without_a_ttl() {
     fill(&mut client, "job", "");
     assert!(server.figures()[0].store.evicted_without_ttl > 500);
 }
+
+#[test]
+fn a_key_above_the_limit_is_refused() {
+    let server = small(Policy::NoEviction);
+    let mut client = Client::new(&server);
+    let longest = "k".repeat(16 * 1024);
+    assert_eq!(client.ask(&format!("SET {longest} 1")), Reply::text("OK"));
+    for key in [format!("{longest}k"), longest.repeat(5)] {
+        for line in [format!("SET {key} 1"), format!("RENAME {longest} {key}")] {
+            assert!(client.ask(&line).is_error("key is longer"));
+        }
+    }
+    assert_eq!(client.ask("DBSIZE"), Reply::Int(1));
+}
