@@ -165,6 +165,8 @@ fn command(template: &str, is_sharded: bool, random: &mut Random) -> Vec<String>
     }
     // Some are written wrong.
     match random.below(60) {
+        // Redis finds keys in a malformed XREAD, which neither server would run.
+        _ if template.starts_with("COMMAND GETKEYS XREAD") => {}
         // Without a count, those reply with any member.
         0 if words.len() > 1 && !template.contains("RAND") => drop(words.pop()),
         1 => words.push(random.of(&["x", "1", "WITHSCORES", "LIMIT"]).to_owned()),
