@@ -51,6 +51,7 @@ impl World {
             world.view.voters.insert(NodeId(number));
         }
         world.add_receiver("chat");
+        world.view.members.insert(NodeId(1), Liveness { state: NodeState::Alive, since_ms: 0 });
         world
     }
 

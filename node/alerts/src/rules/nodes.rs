@@ -10,6 +10,10 @@ use super::{Breach, Verdict, Verdicts};
 const DISK_HYSTERESIS: u64 = 2;
 
 pub(super) fn down(state: &State, view: &View) -> Verdicts {
+    // A node that gossip has not reported yet, such as one that is joining, is listed as down
+    // since the leader started.
+    let leader = view.leader.and_then(|leader| view.members.get(&leader));
+    let is_observed = |since_ms: &u64| leader.is_none_or(|leader| leader.since_ms != *since_ms);
     let judge = |node: &NodeRecord| {
         let (name, member) = (&node.name, view.members.get(&node.id)?);
         let verdict = match member.state {
@@ -19,7 +23,7 @@ pub(super) fn down(state: &State, view: &View) -> Verdicts {
             NodeState::Down | NodeState::Left if node.draining => return None,
             NodeState::Down | NodeState::Left => Verdict::Breached(Breach {
                 summary: format!("{name} in {} is down", node.dc),
-                since_ms: Some(member.since_ms),
+                since_ms: Some(member.since_ms).filter(is_observed),
                 node: Some(name.clone()),
                 ..Breach::default()
             }),

@@ -36,6 +36,15 @@ fn a_drained_or_suspected_node_is_not_down() {
 }
 
 #[test]
+fn a_joining_node_gets_the_whole_delay() {
+    let mut world = World::new();
+    world.add_node(4);
+    world.view.members.insert(NodeId(4), Liveness { state: NodeState::Down, since_ms: 0 });
+    assert_eq!(world.after(30), "");
+    assert_eq!(world.after(5), "n4 in east is down");
+}
+
+#[test]
 fn a_disk_resolves_only_well_below_the_threshold() {
     let mut world = World::new();
     let mut with_free = |gigabytes: u64| {
