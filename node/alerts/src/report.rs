@@ -33,21 +33,17 @@ pub fn list(state: &State, now_ms: u64) -> Alerts {
     }
 }
 
-/// A problem for each receiver whose deliveries fail, and a warning for each firing alert.
+/// A problem for each receiver whose deliveries fail.
 pub fn findings(state: &State, now_ms: u64) -> Vec<Finding> {
-    let finding =
-        |severity, message, next| Finding { severity, check: "alerts".to_owned(), message, next };
     let failing = state.alerting.receivers.iter().filter_map(|(name, record)| {
         let failure = record.failure.as_ref()?;
         let since = span(now_ms.saturating_sub(failure.since_ms));
-        let message = format!("deliveries to {name} have failed for {since}: {}", failure.error);
-        let next = format!("repair or replace the receiver, then `ctl alert test {name}`");
-        Some(finding(Severity::Problem, message, next))
+        Some(Finding {
+            severity: Severity::Problem,
+            check: "alerts".to_owned(),
+            message: format!("deliveries to {name} have failed for {since}: {}", failure.error),
+            next: format!("repair or replace the receiver, then `ctl alert test {name}`"),
+        })
     });
-    let firing = state.firing_alerts().filter(|it| !state.alerting.is_silenced(it, now_ms));
-    let firing = firing.map(|alert| {
-        let message = format!("{} is firing: {}", alert.rule, alert.summary);
-        finding(Severity::Warning, message, "`ctl alert ls`".to_owned())
-    });
-    failing.chain(firing).collect()
+    failing.collect()
 }

@@ -87,7 +87,6 @@ fn a_silence_withholds_only_alerts_that_end_during_it() {
     world.set(3, NodeState::Down);
     world.run(60);
     assert!(world.state().alert_status(world.view.now_ms)[0].silenced);
-    assert!(findings(world.state(), world.view.now_ms).is_empty());
     world.set(3, NodeState::Alive);
     world.run(60);
     world.set(3, NodeState::Down);
