@@ -5,7 +5,6 @@ import sys
 import time
 
 import celery
-import kombu.exceptions
 import redis
 import rq
 
@@ -37,7 +36,8 @@ def enqueue(library, first, last):
             else:
                 celery_job.delay(number)
             note(f"{library}.enqueued", number)
-        except (redis.RedisError, kombu.exceptions.OperationalError) as error:
+        except Exception as error:  # noqa: BLE001
+            # Kombu can raise an AttributeError while it reconnects.
             print(error, file=sys.stderr)
         time.sleep(0.2)
 
