@@ -23,6 +23,9 @@ domain = "shop.test"
 command = "/usr/bin/python3 -u app.py"
 instances = 2
 health = "/up"
+
+[cache]
+memory = "16MB"
 "#;
 
 /// Responds with the `traceparent` that it received, and the `OTEL_` variables that it has.
@@ -66,6 +69,7 @@ fn fail(cluster: &Cluster, node: &str, path: &str) -> String {
 /// The exported spans or metrics.
 fn exported(collector: &Collector, signal: &str) -> Vec<Value> {
     let requests = collector.requests().into_iter();
+    let requests = requests.filter(|line| line.contains(&format!("\"{signal}\": [")));
     let items = requests.map(|line| serde_json::from_str::<Value>(&line).unwrap()[signal].take());
     items.flat_map(|items| items.as_array().cloned().unwrap_or_default()).collect()
 }
@@ -93,16 +97,23 @@ fn check_export(collector: &Collector, response: &str) {
 
 fn check_dashboard(cluster: &Cluster) {
     serde_json::from_str::<Value>(DASHBOARD).expect("the dashboard is JSON");
-    let address = SocketAddr::from((cluster.ip("n1"), 7401));
-    let page = http::get(address, &address.to_string(), "/metrics").expect("metrics").text();
+    // Nodes export the metrics of databases only once there is one.
+    cluster.ctl(&["db", "create", "books", "--engine", "embedded"]).expect(0);
     let words = DASHBOARD.split(|it: char| !it.is_ascii_alphanumeric() && it != '_');
-    let queried: BTreeSet<_> = words.filter(|word| word.starts_with("rung_")).collect();
-    let exists = |name: &&str| match name.strip_suffix("_bucket") {
-        Some(family) => page.contains(&format!("# TYPE {family} histogram\n")),
-        None => page.contains(&format!("# TYPE {name} ")),
-    };
-    let (found, missing): (Vec<_>, Vec<_>) = queried.into_iter().partition(exists);
-    assert!(missing.is_empty() && found.len() > 20, "missing from /metrics: {missing:?}");
+    let mut missing: BTreeSet<_> = words.filter(|word| word.starts_with("rung_")).collect();
+    assert!(missing.len() > 20, "{missing:?}");
+    until("every metric of the dashboard exists", SOON, || {
+        for node in cluster.running() {
+            let address = SocketAddr::from((cluster.ip(&node), 7401));
+            let page = http::get(address, &address.to_string(), "/metrics").ok()?.text();
+            missing.retain(|name| match name.strip_suffix("_bucket") {
+                Some(family) => !page.contains(&format!("# TYPE {family} histogram\n")),
+                None => !page.contains(&format!("# TYPE {name} ")),
+            });
+        }
+        println!("missing from /metrics: {missing:?}");
+        missing.is_empty().then_some(())
+    });
 }
 
 fn check_requests(cluster: &Cluster) {
@@ -151,7 +162,7 @@ fn failed_requests_are_found_in_logs_traces_and_metrics() {
         .argument(&format!("--otlp-endpoint={}", collector.url))
         .variable("OTEL_EXPORTER_OTLP_HEADERS", "Authorization=x")
         .variable("OTEL_BSP_SCHEDULE_DELAY", "200")
-        .variable("OTEL_METRIC_EXPORT_INTERVAL", "3000")
+        .variable("OTEL_METRIC_EXPORT_INTERVAL", "5000")
         .start();
     let folder = cluster.new_folder();
     fs::create_dir_all(&folder).unwrap();
