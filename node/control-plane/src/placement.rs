@@ -50,13 +50,16 @@ fn eligible_nodes<'a>(role: Role, state: &'a State, view: &View) -> Vec<&'a Node
 fn keepers<'a>(role: Role, state: &'a State, view: &View) -> Vec<&'a NodeRecord> {
     let owners = state.role(role).owners;
     let evacuated = evacuated_node(role, state, view);
+    // Registrars and external DNS records name public nodes, so an upgrade must not move them.
+    let restarting = upgrade::withdrawn_node(state).filter(|_| rules(role).faces_clients);
     state
         .nodes
         .values()
         .filter(|node| owners.contains_key(&node.id) && Some(node.id) != evacuated)
         .filter(|node| !node.draining && node.pins.get(&role) != Some(&Pin::Exclude))
         .filter(|node| {
-            !view.is_gone(node.id, rules(role).grace_ms) && !view.is_broken(node.id, role)
+            let is_gone = view.is_gone(node.id, rules(role).grace_ms);
+            (!is_gone || Some(node.id) == restarting) && !view.is_broken(node.id, role)
         })
         .collect()
 }

@@ -146,6 +146,22 @@ fn a_restart_waits_for_processes_to_move_and_for_a_quorum_without_the_node() {
 }
 
 #[test]
+fn public_roles_stay_on_a_node_while_it_restarts() {
+    let mut world = World::new(3);
+    for node in [NodeId(2), N3] {
+        world.machine.done(Command::AssignRole { role: Role::Dns, node });
+    }
+    world.start();
+    assert_eq!(world.restarting(), [3]);
+    kill(&mut world.view, 3);
+    let owners = |it: &World| placement::role_owners(Role::Dns, &it.machine.state, &it.view);
+    assert_eq!(owners(&world), ids(&[2, 3]));
+    world.view.now_ms += 70_000;
+    world.advance();
+    assert_eq!(owners(&world), ids(&[1, 2]), "the health timeout has passed");
+}
+
+#[test]
 fn a_plan_skips_upgraded_nodes_and_refuses_what_cannot_work() {
     let mut world = World::new(3);
     world.view.soft.get_mut(&N3).unwrap().upgrade.running = Some(request().binary.sha256);
