@@ -31,7 +31,7 @@ const PAGES = {
   "caches": ["CDN hit ratio"],
   "buckets": ["Objects"],
   "certificates": ["shop.test", "self-signed"],
-  "activity": ["deploy shop release 2", "node-joined"],
+  "activity?all=operations": ["deploy shop release 2", "node-joined"],
 };
 /** The same for those that the read-only port lacks. */
 const PRIVATE_PAGES = {
@@ -80,7 +80,7 @@ async function linkWorksOnce(browser, url) {
 async function namesAreText({ admin: tab }) {
   await tab.visit(`apps/${encodeURIComponent("<img src=//outside.test/name>")}`, "<img src=//outside.test/name>", "no such app");
   await tab.visit("apps/shop/logs?source=failed", /500 GET shop\.test\/.*script/);
-  await tab.visit("activity");
+  await tab.visit("activity?all=operations");
   await tab.page.locator("summary", { hasText: "report" }).click();
   await tab.see("<b>eve</b>");
   tab.check();
