@@ -65,8 +65,6 @@ install_tools() {
     have age || missing+=(age)
     shared node || missing+=(nodejs)
     shared npm || missing+=(npm)
-    # For the dashboard.
-    [ -x /usr/bin/chromium ] || missing+=(chromium)
     have javac || missing+=(default-jdk-headless)
     [ -e /usr/share/java/postgresql.jar ] || missing+=(libpostgresql-jdbc-java)
     ruby -e 'require "active_record"; require "pg"' 2>/dev/null ||
@@ -97,6 +95,8 @@ install_tools() {
         [[ " ${missing[*]} " != *" $service "* ]] || disable_service "$service"
     done
     install_extensions
+    # For the dashboard. Chromium's recommended packages are a desktop's.
+    [ -x /usr/bin/chromium ] || install_packages --no-install-recommends chromium fonts-dejavu-core
 }
 
 # Clients and an application that are not Debian's, once for each version asked for.
