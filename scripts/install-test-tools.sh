@@ -90,8 +90,8 @@ install_tools() {
         have iptables || missing+=(iptables)
     fi
     install_packages "${missing[@]}"
-    # The services that these packages have just started would hold ports 5672, 80 and 53.
-    for service in rabbitmq-server nginx unbound; do
+    # The services that these packages have just started would hold ports 5672, 80, 53 and 11211.
+    for service in rabbitmq-server nginx unbound memcached; do
         [[ " ${missing[*]} " != *" $service "* ]] || disable_service "$service"
     done
     install_extensions
