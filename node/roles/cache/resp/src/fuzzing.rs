@@ -1,6 +1,6 @@
 //! What any bytes from a client come to.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use rung_cache::{Config, Policy};
 
@@ -12,12 +12,14 @@ use crate::session::{Input, Session, Step};
 
 /// The memory of the app whose client sends the bytes.
 const LIMIT: usize = 1024 * 1024;
+/// Assigning the slots takes longer than most inputs do.
+static DIRECTORY: LazyLock<Arc<Directory>> = LazyLock::new(|| Arc::new(Directory::alone()));
 
 /// Carries out whatever a client sends, for a fuzzer. It ends, and what it leaves behind is
 /// within the app's memory.
 pub fn parse_any(bytes: &[u8]) {
     let config = Config { limit: LIMIT, policy: Policy::Default, seed: 1 };
-    let directory = Arc::new(Directory::alone());
+    let directory = Arc::clone(&DIRECTORY);
     let app = Arc::new(App::new("app", config, Arc::new(|_, _, _| ()), Arc::clone(&directory)));
     let mut session = Session::new(1, String::new(), directory);
     session.enter(Arc::clone(&app));
