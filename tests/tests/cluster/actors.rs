@@ -114,6 +114,8 @@ fn every_kind_of_actor_is_restarted_after_a_crash_and_no_acknowledged_write_is_l
     cluster.create_database_on("postgres", POSTGRES, 2);
     cluster.ctl(&["scale", "cdn", "1"]).expect(0);
     for database in [EMBEDDED, POSTGRES] {
+        // First, because commits wait behind the WAL that base backups write.
+        make_tables(&cluster.doors("n1", database).write, &Mix::WRITERS);
         let archive = cluster.dir().join(database);
         std::fs::create_dir(&archive).expect("a directory");
         cluster.ctl(&["db", "archive", database, "--to", archive.to_str().unwrap()]).expect(0);
@@ -123,9 +125,8 @@ fn every_kind_of_actor_is_restarted_after_a_crash_and_no_acknowledged_write_is_l
     cluster.ctl(&["backup", "setup", &target, "--key-out", &key]).expect(0);
     let nodes = cluster.running();
     let databases = [(EMBEDDED, true), (POSTGRES, false)].map(|(database, is_rung)| {
-        let mix = Mix { writers: 1, is_rung, ..Mix::WRITERS };
+        let mix = Mix { writers: 1, is_rung, pause: Mix::ALL.pause, ..Mix::WRITERS };
         let doors: Vec<Doors> = nodes.iter().map(|node| cluster.doors(node, database)).collect();
-        make_tables(&doors[0].write, &mix);
         (Workload::start(&doors, mix), doors)
     });
     let queues: Vec<String> = nodes.iter().map(|node| cluster.queue_url(node, APP)).collect();
