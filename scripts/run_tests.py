@@ -42,7 +42,7 @@ EXCLUSIVE = re.compile(
 # A job that missed a deadline, or whose primary did and refused a write, may only have lacked CPU
 # time, so it runs once more, alone. No other failure is retried.
 MISSED_DEADLINE = re.compile(
-    r"panicked at .*\n.*(gave up after|cannot connect within)"
+    r"panicked at .*\n.*(gave up after|cannot connect within|no answer within)"
     r"|^standard error: .*(nothing was changed|nothing of it was done|it does not answer)",
     re.MULTILINE,
 )

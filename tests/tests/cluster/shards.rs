@@ -11,8 +11,9 @@ use std::time::{Duration, Instant};
 
 use rung_proto::api::{HotShardKeys, KeyPlace, NodeState, Shards};
 use rung_test_support::{size, skipped};
+use rung_tests::cluster::SOON;
 use rung_tests::sql::{Connection, Door};
-use rung_tests::{Cluster, clients, eventually};
+use rung_tests::{Cluster, clients, eventually, until};
 use tokio_postgres::{Client, Error};
 
 const CUSTOMERS: i64 = 300;
@@ -263,7 +264,11 @@ fn comes_back(cluster: &Cluster, archive: &Path, orders: usize) {
     let from_archive = ["--archive", archive.to_str().expect("a path")];
     for from in [&[backup.as_str()][..], &from_archive[..]] {
         let restore = [&["db", "restore", "again"][..], from, &["--replace"]].concat();
-        println!("{}", cluster.ctl_of(&primary, &restore).expect(0));
+        let restored = until("the archive is past the last move of rows", SOON, || {
+            let run = cluster.ctl_of(&primary, &restore);
+            (!run.says("the shards do not fit together")).then_some(run)
+        });
+        println!("{}", restored.expect(0));
         on(&door, async |client| {
             let count = "SELECT (SELECT count(DISTINCT id) FROM orders),
                 (SELECT sum(orders)::bigint FROM customers)";
