@@ -113,10 +113,10 @@ impl Store {
         }
     }
 
-    /// Memory without the dead entries, so that deleting a key makes a full store writable before
-    /// its segment is compacted.
+    /// Memory without the unused parts of segments. Deleting a key therefore makes a full store
+    /// writable at once, and the capacity does not depend on the progress of compaction.
     pub fn live_memory(&self) -> usize {
-        self.memory().saturating_sub(self.segments.dead())
+        self.memory().saturating_sub(self.segments.unused())
     }
 
     /// The memory that is compared with the limit.
@@ -130,7 +130,6 @@ impl Store {
 
     /// [`Store::shrink`] for the policies that can leave the store above its limit.
     fn shrink_volatile(&mut self) {
-        // Compaction can start a new segment, which the eviction below must account for.
         if self.is_mostly_dead() {
             self.compact();
         }

@@ -68,6 +68,8 @@ pub struct Segments {
     count: usize,
     /// Dead bytes in them.
     dead: usize,
+    /// Bytes of entries in them, dead or not.
+    filled: usize,
 }
 
 impl Segments {
@@ -78,6 +80,11 @@ impl Segments {
 
     pub fn dead(&self) -> usize {
         self.dead
+    }
+
+    /// The part of [`Segments::bytes`] that holds no live entry.
+    pub fn unused(&self) -> usize {
+        (self.count + self.spare.len()) * SEGMENT - self.filled + self.dead
     }
 
     pub fn count(&self) -> usize {
@@ -185,6 +192,7 @@ impl Segments {
             at += part.len();
         }
         segment.end += size;
+        self.filled += size;
         Place::new(number, offset)
     }
 
@@ -266,6 +274,7 @@ impl Segments {
         self.queues[segment.queue as usize].remove(&segment.order);
         self.count -= 1;
         self.dead -= segment.dead;
+        self.filled -= segment.end;
         let Segment { bytes, end, queue, order, .. } = segment;
         Taken { bytes, end, queue, order, number }
     }

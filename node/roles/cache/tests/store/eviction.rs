@@ -131,3 +131,24 @@ fn the_default_hits_more_than_the_others_on_a_skewed_trace() {
         assert!(default > lru + 2.0 && lru > fifo + 1.0, "{default} {lru} {lfu} {fifo}");
     }
 }
+
+#[test]
+fn the_capacity_for_keys_without_a_ttl_does_not_depend_on_earlier_evictions() {
+    const LIMIT: usize = 1 << 20;
+    const VALUE: [u8; 2_000] = [b'x'; 2_000];
+    for seed in 0..20 {
+        let mut store = Store::new(Config { limit: LIMIT, policy: Policy::VolatileLru, seed }, NOW);
+        for number in 0..1_500_u32 {
+            store.set_time(NOW + u64::from(number));
+            store.set(Key::new(1, &number.to_be_bytes()), &VALUE, Expiry::At(2 * NOW));
+        }
+        let mut keys = 0_usize;
+        while !store.stays_full() {
+            store.set(Key::new(0, &keys.to_be_bytes()), &VALUE, Expiry::Never);
+            keys += 1;
+        }
+        assert_eq!((store.len(0), store.len(1)), (keys, 0));
+        assert!((LIMIT / 10 * 9..LIMIT).contains(&(keys * VALUE.len())), "seed {seed}: {keys}");
+        assert!(store.memory() < LIMIT / 2 * 3, "seed {seed}: {}", store.memory());
+    }
+}
