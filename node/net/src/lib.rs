@@ -3,10 +3,12 @@
 
 #![allow(clippy::disallowed_methods, reason = "a data plane, whose tasks move bytes")]
 
+mod handoff;
 mod listener;
 mod pool;
 mod stream;
 
+pub use handoff::{run_on, serve_on};
 pub use listener::{Listener, Service};
 pub use pool::{Counted, PoolConfig, WorkerPool};
 pub use stream::Stream;
