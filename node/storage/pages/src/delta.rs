@@ -10,6 +10,9 @@ use crate::page::PAGE_BYTES;
 
 /// zstd's level: what is mostly zeros gains little from a higher one.
 const LEVEL: i32 = 1;
+/// Skips entropy coding, whose tables take longer to build than a small commit takes to send.
+const SMALL_COMMIT_LEVEL: i32 = -1;
+const SMALL_COMMIT_BYTES: usize = 8 * PAGE_BYTES;
 /// A page of which fewer bytes stayed was written anew, by a split of its tree or for another
 /// table. Its difference to what was there is noise, where it itself is not.
 const STAYED: usize = PAGE_BYTES / 2;
@@ -30,17 +33,19 @@ pub(crate) fn pack(before: &[u8], mut after: Vec<u8>) -> io::Result<Vec<u8>> {
     let mut differs = vec![0; flag_bytes(after.len())];
     let pages = after.chunks_exact_mut(PAGE_BYTES).zip(before.chunks_exact(PAGE_BYTES));
     for (index, (image, old)) in pages.enumerate() {
-        if image.iter().zip(old).filter(|(new, old)| new == old).count() >= STAYED {
+        if equal_bytes(image, old) >= STAYED {
             difference(image, old);
             differs[index / 8] |= 1 << (index % 8);
         }
     }
+    let level = if after.len() <= SMALL_COMMIT_BYTES { SMALL_COMMIT_LEVEL } else { LEVEL };
     after.extend_from_slice(&differs);
     COMPRESSOR.with_borrow_mut(|kept| {
         let compressor = match kept {
             Some(compressor) => compressor,
             None => kept.insert(Compressor::new(LEVEL)?),
         };
+        compressor.set_compression_level(level)?;
         compressor.compress(&after)
     })
 }
@@ -69,6 +74,14 @@ pub(crate) fn unpack(before: &[u8], packed: &[u8], expected: usize) -> io::Resul
         }
     }
     Ok(images)
+}
+
+/// Counts in `u8` lanes, which the compiler vectorizes eight times as wide as `usize`.
+fn equal_bytes(image: &[u8], old: &[u8]) -> usize {
+    let count = |(image, old): (&[u8], &[u8])| {
+        image.iter().zip(old).fold(0_u8, |sum, (new, old)| sum.wrapping_add(u8::from(new == old)))
+    };
+    image.chunks(128).zip(old.chunks(128)).map(|pair| usize::from(count(pair))).sum()
 }
 
 /// Bytes for a flag a page.
