@@ -17,9 +17,10 @@
 //! | 10 | 0.2 | buckets, off-site backups, paused apps |
 //! | 11 | 0.2 | trusted proxies, maintenance, gRPC, static sites, compression, GeoIP, zone transfers, operators |
 //! | 12 | 0.2 | metric history, alerts, log search, rolling upgrades, PostgreSQL upgrades, durable Redis, streams |
+//! | 13 | 0.2 | queue segments |
 
 /// The newest format that this program understands.
-pub const FORMAT: u32 = 12;
+pub const FORMAT: u32 = 13;
 
 /// The HTTP header in which `ctl` announces the newest format that it understands.
 pub const FORMAT_HEADER: &str = "rung-format";

@@ -21,7 +21,7 @@ pub(crate) struct Job {
 impl Job {
     /// The memory that it takes, in pieces of a kilobyte.
     pub fn cost(&self) -> usize {
-        1 + self.size() / 1_024
+        self.sizes().cost()
     }
 
     pub fn sizes(&self) -> Sizes {
@@ -41,6 +41,13 @@ pub(crate) struct Sizes {
     pub total: usize,
     /// The part that counts toward `x-max-length-bytes`.
     pub body: usize,
+}
+
+impl Sizes {
+    /// See [`Job::cost`].
+    pub fn cost(self) -> usize {
+        1 + self.total / 1_024
+    }
 }
 
 const SEQUENCE_BITS: u32 = 44;

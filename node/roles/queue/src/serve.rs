@@ -1,11 +1,12 @@
 //! What moves a leader: the words of sessions, what was written and read, and time.
 //!
-//! At most two writes are under way. What comes meanwhile is the next one, so they grow with
+//! At most three writes are under way. What comes meanwhile is the next one, so they grow with
 //! the load.
 
 use std::collections::VecDeque;
 use std::future::pending;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use futures_util::StreamExt;
@@ -32,7 +33,7 @@ const WRITE: Duration = Duration::from_secs(30);
 const RESTORE: Duration = Duration::from_secs(3600);
 const READ: Duration = Duration::from_secs(10);
 /// Writes that are under way at once.
-const IN_FLIGHT: usize = 2;
+const IN_FLIGHT: usize = 3;
 /// Concurrent reads. A new leader reads the head of every non-empty queue.
 const MAX_READS: usize = 32;
 /// No more is taken from sessions while a batch has so many operations, or bytes.
@@ -158,6 +159,7 @@ impl Led<'_> {
                     self.shard.clone(),
                     self.replacements.clone(),
                     Arc::clone(&ops),
+                    self.config.format.load(Ordering::Relaxed),
                 ));
                 written.push_back((batch, ops));
             }
@@ -271,6 +273,7 @@ async fn write(
     shard: Shard,
     replacements: watch::Receiver<u64>,
     ops: Arc<Vec<Op>>,
+    format: u32,
 ) -> Result<Outcome, ShardError> {
     if ops.is_empty() {
         return Ok(Outcome::default());
@@ -280,7 +283,7 @@ async fn write(
         if replacements.has_changed().unwrap_or(true) {
             return Verdict::Undo(Err(ShardError::Failed("the store was restored".to_owned())));
         }
-        match store::execute_all(executor.connection(), &ops) {
+        match store::execute_all(executor.connection(), &ops, format) {
             Ok(outcome) => Verdict::Keep(Ok(outcome)),
             Err(error) => Verdict::Undo(Err(ShardError::Failed(error.to_string()))),
         }

@@ -3,6 +3,10 @@
 //! All functions work on a connection that somebody has put into a transaction.
 
 mod apply;
+mod jobs;
+mod segments;
+#[cfg(test)]
+mod tests;
 mod tracking;
 
 use std::collections::{HashMap, HashSet};
@@ -10,7 +14,7 @@ use std::sync::Arc;
 
 use amq_protocol::types::FieldTable;
 use bytes::Bytes;
-use rusqlite::{Connection, OptionalExtension, Result, Row, params};
+use rusqlite::{Connection, Result, Row};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -19,6 +23,7 @@ use crate::job::{Job, Sizes};
 use crate::link::{Binding, Message};
 use crate::marks::Marks;
 pub(crate) use apply::execute_all;
+pub(crate) use jobs::{read, read_one};
 
 /// Jobs lie by their place. What is `later` has none yet: it comes into its queue when it is
 /// due. The numbers in `queues` spare a new leader to count.
@@ -154,7 +159,7 @@ impl Counts {
 }
 
 /// What came of operations beside what they say.
-#[derive(Debug, Default)]
+#[derive(PartialEq, Debug, Default)]
 pub(crate) struct Outcome {
     pub counts: HashMap<u32, Counts>,
     /// Places that got no job, as one with the same key was there.
@@ -186,6 +191,7 @@ pub(crate) struct Loaded {
 /// What a new leader begins with. Makes the tables if there are none.
 pub(crate) fn load(connection: &Connection) -> Result<Loaded> {
     connection.execute_batch(TABLES)?;
+    connection.execute_batch(segments::TABLES)?;
     let next = connection.query_row("SELECT next FROM sequence", [], |row| row.get::<_, i64>(0))?;
     let sequence = next.cast_unsigned();
     let untracked_below = tracking::open(connection, next)?;
@@ -245,29 +251,6 @@ fn execute(connection: &Connection, sql: &str, with: impl rusqlite::Params) -> R
     connection.prepare_cached(sql)?.execute(with)
 }
 
-const INSERT: &str = "INSERT INTO jobs VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10)";
-const SELECT: &str = "SELECT at, expires, returns, repeated, key, exchange, routing_key, \
-                      properties, body, place FROM jobs";
-
-fn insert(connection: &Connection, place: i64, job: &Job) -> Result<()> {
-    let Message { exchange, routing_key, properties, body } = &job.message;
-    connection
-        .prepare_cached(INSERT)?
-        .execute(params![
-            place,
-            job.at,
-            job.expires,
-            job.returns,
-            job.repeated,
-            job.key,
-            exchange,
-            routing_key,
-            &properties[..],
-            &body[..],
-        ])
-        .map(drop)
-}
-
 fn job(row: &Row<'_>) -> Result<Job> {
     let bytes =
         |column| Ok::<_, rusqlite::Error>(Bytes::copy_from_slice(row.get_ref(column)?.as_blob()?));
@@ -284,33 +267,4 @@ fn job(row: &Row<'_>) -> Result<Job> {
             body: bytes(8)?,
         },
     })
-}
-
-/// The first jobs behind a place and up to another, as many as cost so much together but at
-/// least one, and whether these are all.
-pub(crate) fn read(
-    connection: &Connection,
-    behind: i64,
-    last: i64,
-    most: usize,
-) -> Result<(Vec<(i64, Job)>, bool)> {
-    let sql = format!("{SELECT} WHERE place > ?1 AND place <= ?2 ORDER BY place");
-    let mut statement = connection.prepare_cached(&sql)?;
-    let mut rows = statement.query([behind, last])?;
-    let (mut jobs, mut cost) = (Vec::new(), 0);
-    while let Some(row) = rows.next()? {
-        if cost >= most {
-            return Ok((jobs, false));
-        }
-        let job = job(row)?;
-        cost += job.cost();
-        jobs.push((row.get(9)?, job));
-    }
-    Ok((jobs, true))
-}
-
-/// One job, if it is there.
-pub(crate) fn read_one(connection: &Connection, place: i64) -> Result<Option<Job>> {
-    let sql = format!("{SELECT} WHERE place = ?1");
-    connection.prepare_cached(&sql)?.query_row([place], job).optional()
 }

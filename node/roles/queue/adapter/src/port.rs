@@ -86,6 +86,7 @@ fn config(role: &QueueRole) -> ServerConfig {
     ServerConfig {
         listen: crate::AMQP_PORT.address(&role.host.settings),
         threads: 0,
+        broker_runtime: role.brokers.runtime().clone(),
         node: role.host.id,
         directory: role.brokers.directory(),
         mesh: Some(role.host.mesh.clone()),

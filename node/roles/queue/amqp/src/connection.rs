@@ -21,6 +21,9 @@ use crate::wire::{self, CONNECTION_FORCED, Output, Refusal, Socket, take_frame};
 const FULL: usize = 256 * 1024;
 /// What the broker says is passed on in batches of that size.
 const BATCH: usize = 256;
+/// After this many messages, a connection lets the broker on its thread start a write. Parsing,
+/// executing and replicating a client's pipeline then overlap.
+const PUBLISHES_PER_TURN: u64 = 100;
 /// Publishers are told that there is no leader after that time; a failover is shorter.
 const SAY_LEADERLESS: Duration = Duration::from_secs(5);
 /// A broker that does not lead says so within that time.
@@ -40,6 +43,18 @@ pub async fn serve(shared: Arc<Shared>, stream: TcpStream) {
     let Ok(Some(entry)) = timeout(shared.config.limits.login, login).await else {
         return;
     };
+    let place = shared.config.directory.borrow().queues.get(&entry.app).cloned();
+    if place.is_none_or(|place| place.local.is_none()) {
+        return serve_session(shared, socket, entry).await;
+    }
+    let (runtime, Socket { stream, input }) = (shared.config.broker_runtime.clone(), socket);
+    let session = |stream| serve_session(shared, Socket { stream, input }, entry);
+    if let Err(error) = rung_net::serve_on(&runtime, stream, session).await {
+        tracing::debug!(role = "queue", %error, "a session was aborted");
+    }
+}
+
+async fn serve_session(shared: Arc<Shared>, socket: Socket, entry: Entry) {
     let Entry { session, app, heartbeat, frame_max, place } = entry;
     let now = Instant::now();
     let connection = Connection {
@@ -61,6 +76,7 @@ pub async fn serve(shared: Arc<Shared>, stream: TcpStream) {
         heard_at: now,
         sent_at: now,
         stuck_since: None,
+        published: 0,
     };
     connection.run().await;
     drop(place);
@@ -192,6 +208,8 @@ struct Connection {
     sent_at: Instant,
     /// The client takes nothing since then.
     stuck_since: Option<Instant>,
+    /// Messages since the last yield.
+    published: u64,
 }
 
 /// Why a connection ends.
@@ -235,6 +253,10 @@ impl Connection {
         self.memory.set(self.broker.session.unconfirmed_bytes());
         let now = Instant::now();
         let wake = self.broker.check(now)?.min(self.check(now)?);
+        if self.published >= PUBLISHES_PER_TURN {
+            self.published = 0;
+            tokio::task::yield_now().await;
+        }
         let reads = self.may_read();
         let writes = !self.broker.session.output.is_empty();
         tokio::select! {
@@ -273,6 +295,7 @@ impl Connection {
             }
         }
         add(&self.broker.shared.counters.published, published);
+        self.published += published;
         Ok(())
     }
 

@@ -1,21 +1,27 @@
 //! Applies a batch of operations to the tables.
 
-use rusqlite::{Connection, OptionalExtension, Result, params};
+use std::sync::Arc;
 
-use super::{
-    Counts, Op, Outcome, SLICE, encode, execute, insert, job, next_due, read_one, reserve, tracking,
-};
+use rusqlite::{Connection, Result, params};
+
+use super::jobs::JobWriter;
+use super::{Counts, Op, Outcome, SLICE, encode, execute, job, next_due, reserve, tracking};
 use crate::job::{Job, Sizes, place, places, priority_of, queue_of, sequence_of};
 use crate::link::Message;
 
-/// Does all of them, in their order.
-pub(crate) fn execute_all(connection: &Connection, ops: &[Op]) -> Result<Outcome> {
+/// A leader of an earlier format does not read segments.
+const SEGMENTS_FORMAT: u32 = 13;
+
+/// Executes the operations in order, and stores only what leaders of `format` can read.
+pub(crate) fn execute_all(connection: &Connection, ops: &[Op], format: u32) -> Result<Outcome> {
     let mut outcome = Outcome::default();
+    let mut jobs = JobWriter::new(connection, format >= SEGMENTS_FORMAT);
     let mut delays = false;
     for op in ops {
         delays |= matches!(op, Op::Delay { .. } | Op::Retry { .. } | Op::Due { .. });
-        outcome.apply(connection, op)?;
+        outcome.apply(&mut jobs, op)?;
     }
+    jobs.flush()?;
     for (queue, counts) in &outcome.counts {
         let sql = "UPDATE queues SET jobs = jobs + ?2, bytes = bytes + ?3, later = later + ?4 \
                    WHERE number = ?1";
@@ -33,34 +39,36 @@ impl Outcome {
         self.counts.entry(queue).or_default()
     }
 
-    fn apply(&mut self, connection: &Connection, op: &Op) -> Result<()> {
+    fn apply(&mut self, jobs: &mut JobWriter<'_>, op: &Op) -> Result<()> {
+        let connection = jobs.connection;
         match op {
-            Op::Insert { place, job } => self.insert(connection, *place, job)?,
+            Op::Insert { place, job } => self.insert(jobs, *place, job)?,
             Op::Delay { queue, priority, due, job } => {
                 if self.is_new(connection, *queue, job)? {
                     delay(connection, (*queue, *priority, *due), job)?;
                     self.counts(*queue).later += 1;
                 }
             }
-            Op::Delete { place, size } => self.delete(connection, *place, *size)?,
+            Op::Delete { place, size } => self.delete(jobs, *place, *size)?,
             Op::Return { place } => {
-                let sql = "UPDATE jobs SET returns = returns + 1 WHERE place = ?1";
-                execute(connection, sql, [place])?;
-                let job = read_one(connection, *place)?;
-                self.ready.extend(job.map(|job| (*place, job)));
+                if let Some(mut job) = jobs.take(*place)? {
+                    job.returns = job.returns.saturating_add(1);
+                    jobs.insert_row(*place, &job)?;
+                    self.ready.push((*place, job));
+                }
             }
-            Op::Retry { place, due } => self.retry(connection, *place, *due)?,
-            Op::Due { now, sequence, most } => self.due(connection, *now, *sequence, *most)?,
+            Op::Retry { place, due } => self.retry(jobs, *place, *due)?,
+            Op::Due { now, sequence, most } => self.due(jobs, *now, *sequence, *most)?,
             Op::Purge { queue, from, before, taken } => {
-                let found = slice(connection, *from, places(*queue).1)?;
+                let found = jobs.places(*from, places(*queue).1)?;
                 self.purged_to = found.last().copied().filter(|_| found.len() == SLICE as usize);
                 let goes = |place: &i64| sequence_of(*place) < *before && !taken.contains(place);
                 for place in found.into_iter().filter(goes) {
-                    self.delete(connection, place, None)?;
+                    self.delete(jobs, place, None)?;
                     self.purged += 1;
                 }
             }
-            Op::Clean { queue } => self.clean(connection, *queue)?,
+            Op::Clean { queue } => self.clean(jobs, *queue)?,
             Op::PutExchange { name, record } => {
                 let sql = "INSERT OR REPLACE INTO exchanges VALUES (?1, ?2)";
                 execute(connection, sql, params![name, encode(record)?])?;
@@ -94,9 +102,9 @@ impl Outcome {
         Ok(execute(connection, sql, params![queue, key])? == 1)
     }
 
-    fn insert(&mut self, connection: &Connection, place: i64, job: &Job) -> Result<()> {
-        if self.is_new(connection, queue_of(place), job)? {
-            insert(connection, place, job)?;
+    fn insert(&mut self, jobs: &mut JobWriter<'_>, place: i64, job: &Arc<Job>) -> Result<()> {
+        if self.is_new(jobs.connection, queue_of(place), job)? {
+            jobs.append(place, job)?;
             self.counts(queue_of(place)).add(Counts::one(job.sizes()));
         } else {
             self.duplicates.push(place);
@@ -104,45 +112,26 @@ impl Outcome {
         Ok(())
     }
 
-    fn delete(&mut self, connection: &Connection, place: i64, size: Option<Sizes>) -> Result<()> {
-        let queue = queue_of(place);
-        let size = match size {
-            Some(size) => Some(size),
-            None => {
-                let sql = "SELECT length(body), length(properties), key FROM jobs WHERE place = ?1";
-                let mut statement = connection.prepare_cached(sql)?;
-                let found = statement.query_row([place], |row| row.try_into());
-                let found: Option<(u32, u32, Option<String>)> = found.optional()?;
-                if let Some((_, _, Some(key))) = &found {
-                    let sql = "DELETE FROM keys WHERE queue = ?1 AND key = ?2";
-                    execute(connection, sql, params![queue, key])?;
-                }
-                found.map(|(body, properties, _)| Sizes {
-                    total: (body + properties) as usize,
-                    body: body as usize,
-                })
-            }
-        };
-        let deleted = execute(connection, "DELETE FROM jobs WHERE place = ?1", [place])?;
-        if let (Some(size), 1) = (size, deleted) {
-            self.counts(queue).subtract(Counts::one(size));
+    fn delete(&mut self, jobs: &mut JobWriter<'_>, place: i64, size: Option<Sizes>) -> Result<()> {
+        if let Some(size) = jobs.delete(place, size)? {
+            self.counts(queue_of(place)).subtract(Counts::one(size));
         }
         Ok(())
     }
 
-    fn retry(&mut self, connection: &Connection, place: i64, due: i64) -> Result<()> {
-        let Some(mut job) = read_one(connection, place)? else { return Ok(()) };
+    fn retry(&mut self, jobs: &mut JobWriter<'_>, place: i64, due: i64) -> Result<()> {
+        let Some(mut job) = jobs.take(place)? else { return Ok(()) };
         let queue = queue_of(place);
         job.returns = job.returns.saturating_add(1);
-        execute(connection, "DELETE FROM jobs WHERE place = ?1", [place])?;
-        delay(connection, (queue, priority_of(place), due), &job)?;
+        delay(jobs.connection, (queue, priority_of(place), due), &job)?;
         let counts = self.counts(queue);
         counts.subtract(Counts::one(job.sizes()));
         counts.later += 1;
         Ok(())
     }
 
-    fn due(&mut self, connection: &Connection, now: i64, first: u64, most: u32) -> Result<()> {
+    fn due(&mut self, jobs: &mut JobWriter<'_>, now: i64, first: u64, most: u32) -> Result<()> {
+        let connection = jobs.connection;
         let sql = "SELECT at, expires, returns, repeated, key, exchange, routing_key, properties, \
                    body, id, queue, priority FROM later WHERE due <= ?1 ORDER BY due, id LIMIT ?2";
         let mut statement = connection.prepare_cached(sql)?;
@@ -153,7 +142,7 @@ impl Outcome {
         for (sequence, (job, id, queue, priority)) in (first..).zip(found) {
             execute(connection, "DELETE FROM later WHERE id = ?1", [id])?;
             let place = place(queue, priority, sequence);
-            insert(connection, place, &job)?;
+            jobs.insert_row(place, &job)?;
             let counts = self.counts(queue);
             counts.later -= 1;
             counts.add(Counts::one(job.sizes()));
@@ -162,15 +151,15 @@ impl Outcome {
         Ok(())
     }
 
-    fn clean(&mut self, connection: &Connection, queue: u32) -> Result<()> {
-        let (first, last) = places(queue);
-        let jobs = slice(connection, first - 1, last)?;
-        for place in &jobs {
-            execute(connection, "DELETE FROM jobs WHERE place = ?1", [place])?;
+    fn clean(&mut self, jobs: &mut JobWriter<'_>, queue: u32) -> Result<()> {
+        let (connection, (first, last)) = (jobs.connection, places(queue));
+        let found = jobs.places(first - 1, last)?;
+        for place in &found {
+            jobs.delete(*place, None)?;
         }
         let sql = "DELETE FROM later WHERE id IN (SELECT id FROM later WHERE queue = ?1 LIMIT ?2)";
         let later = execute(connection, sql, params![queue, SLICE])?;
-        if jobs.len() < SLICE as usize && later < SLICE as usize {
+        if found.len() < SLICE as usize && later < SLICE as usize {
             execute(connection, "DELETE FROM keys WHERE queue = ?1", [queue])?;
             execute(connection, "DELETE FROM queues WHERE number = ?1", [queue])?;
             tracking::remove_queue(connection, queue)?;
@@ -202,12 +191,4 @@ fn delay(connection: &Connection, to: (u32, u8, i64), job: &Job) -> Result<()> {
             &body[..],
         ])
         .map(drop)
-}
-
-/// Some places behind one and up to another.
-fn slice(connection: &Connection, behind: i64, last: i64) -> Result<Vec<i64>> {
-    let sql = "SELECT place FROM jobs WHERE place > ?1 AND place <= ?2 ORDER BY place LIMIT ?3";
-    let mut statement = connection.prepare_cached(sql)?;
-    let places = statement.query_map(params![behind, last, SLICE], |row| row.get(0))?;
-    places.collect()
 }

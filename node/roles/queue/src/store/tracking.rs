@@ -6,7 +6,7 @@
 
 use rusqlite::{Connection, OptionalExtension, Result, params};
 
-use super::{QueueRecord, encode, execute, record};
+use super::{QueueRecord, encode, execute, jobs, record};
 use crate::job::places;
 use crate::marks::Marks;
 
@@ -55,9 +55,7 @@ pub(super) fn body_bytes(connection: &Connection, queue: u32, of: &QueueRecord) 
     if let Some(bytes) = found.optional()? {
         return Ok(bytes);
     }
-    let (first, last) = places(queue);
-    let sql = "SELECT coalesce(sum(length(body)), 0) FROM jobs WHERE place BETWEEN ?1 AND ?2";
-    let bytes: i64 = connection.prepare_cached(sql)?.query_row([first, last], |row| row.get(0))?;
+    let bytes = jobs::body_bytes(connection, places(queue))?;
     execute(connection, "INSERT INTO body_bytes VALUES (?1, ?2)", params![queue, bytes])?;
     Ok(bytes)
 }

@@ -34,7 +34,7 @@ impl From<Refusal> for WireError {
 
 /// The socket, and what was read from it.
 pub struct Socket {
-    stream: TcpStream,
+    pub stream: TcpStream,
     pub input: BytesMut,
 }
 

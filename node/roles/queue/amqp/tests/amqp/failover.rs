@@ -259,7 +259,7 @@ fn a_client_that_does_not_read_leaves_jobs_in_the_queue() {
 #[test]
 fn a_server_that_stops_tells_its_clients_and_keeps_what_they_said() {
     let cluster = Cluster::single();
-    let server = cluster.nodes[0].another_server();
+    let server = cluster.run(async { cluster.nodes[0].another_server() });
     let url = format!("amqp://app:{PASSWORD}@{}/", server.address());
     let connection = cluster.run(async {
         let connection = connect(&url).await;
