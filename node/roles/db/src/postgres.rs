@@ -11,13 +11,13 @@ use std::time::{Duration, Instant};
 use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use rung_postgres::{
-    Begun, CancelKey, Connection, End, Lease, Relay, Startup, Turn, connect_as_app,
+    Begun, CancelKey, Connection, End, Lease, Relay, ServerSocket, Startup, Turn, connect_as_app,
 };
 use rung_proto::{GroupId, NodeId};
 use rung_sql::{SqlError, SqlState};
 use rung_transport::MeshStream;
 use tokio::io::{
-    AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, copy, copy_bidirectional, split,
+    AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, copy, copy_bidirectional_with_sizes, split,
 };
 use tokio::net::UnixStream;
 use tokio::time::{sleep, timeout};
@@ -260,11 +260,11 @@ async fn reach(
 }
 
 /// Connects to a server on this node. Only the node's own connections can become the superuser.
-async fn connect_here(socket: &Path, who: u64) -> std::io::Result<UnixStream> {
-    match who {
-        CLIENT | READER => connect_as_app(socket).await,
-        _ => UnixStream::connect(socket).await,
-    }
+async fn connect_here(socket: &Path, who: u64) -> std::io::Result<ServerSocket> {
+    ServerSocket::new(match who {
+        CLIENT | READER => connect_as_app(socket).await?,
+        _ => UnixStream::connect(socket).await?,
+    })
 }
 
 /// Passes on what client and server say, until one of them ends it or this node does. When the
@@ -436,6 +436,10 @@ fn parse_header(header: &[u8]) -> Option<(GroupId, u64)> {
     Some((GroupId(number(group)?), number(term)?))
 }
 
+pub(crate) fn is_wal_stream(header: &[u8]) -> bool {
+    parse_header(header).is_some_and(|(_, term)| !matches!(term, CLIENT | READER | MONITOR))
+}
+
 /// Connects another node to a server here.
 pub(crate) async fn serve_stream(shared: Arc<Shared>, header: Bytes, mut stream: MeshStream) {
     let places = shared.config.postgres.borrow().clone();
@@ -458,7 +462,9 @@ pub(crate) async fn serve_stream(shared: Arc<Shared>, header: Bytes, mut stream:
             let patience = shared.config.limits.primary_wait;
             pass_on(&mut stream, &mut server, lease, patience).await
         }
-        None => copy_bidirectional(&mut stream, &mut server).await.map(drop),
+        None => copy_bidirectional_with_sizes(&mut stream, &mut server, PIECE, 4 * PIECE)
+            .await
+            .map(drop),
     };
     if passed.is_err() {
         stream.abort(CODE_NOT_HERE);

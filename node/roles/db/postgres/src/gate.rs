@@ -11,13 +11,15 @@ use std::time::Duration;
 use bytes::BytesMut;
 use rung_proto::NodeId;
 use rung_runtime::Task;
-use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
-use tokio::net::{UnixListener, UnixStream};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader, copy_buf};
+use tokio::net::UnixListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::Cluster;
+use crate::feedback;
+use crate::socket::ServerSocket;
 
 /// How soon a primary that cannot be reached is tried again.
 const AGAIN: Duration = Duration::from_millis(50);
@@ -27,6 +29,7 @@ const OPEN: Duration = Duration::from_secs(3);
 const DRAIN: Duration = Duration::from_secs(5);
 /// What somebody says before he is let through is shorter, in bytes.
 const MAX_FIRST: usize = 16 * 1024;
+const WAL_BUFFER_BYTES: usize = 64 << 10;
 
 /// Whose log comes through.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -121,8 +124,8 @@ async fn accept(listener: UnixListener, state: watch::Sender<State>, cluster: Ar
     let mut callers = JoinSet::new();
     loop {
         tokio::select! {
-            accepted = listener.accept() => match accepted {
-                Ok((stream, _)) => {
+            accepted = listener.accept() => match accepted.and_then(|it| ServerSocket::new(it.0)) {
+                Ok(stream) => {
                     let (state, cluster) = (state.clone(), Arc::clone(&cluster));
                     callers.spawn(async move { serve(stream, &state, &*cluster).await });
                 }
@@ -134,7 +137,7 @@ async fn accept(listener: UnixListener, state: watch::Sender<State>, cluster: Ar
 }
 
 /// Serves one connection to its end.
-async fn serve(mut stream: UnixStream, state: &watch::Sender<State>, cluster: &dyn Cluster) {
+async fn serve(mut stream: ServerSocket, state: &watch::Sender<State>, cluster: &dyn Cluster) {
     let (mut first, mut watched) = (BytesMut::new(), state.subscribe());
     let mut caller = Caller::new(state);
     loop {
@@ -167,7 +170,14 @@ async fn serve(mut stream: UnixStream, state: &watch::Sender<State>, cluster: &d
         }
         let relayed = async {
             primary.write_all(&first).await?;
-            copy_bidirectional(&mut stream, &mut primary).await
+            let (from_standby, mut to_standby) = tokio::io::split(&mut stream);
+            let (from_primary, to_primary) = tokio::io::split(&mut primary);
+            let wal = async {
+                let mut wal = BufReader::with_capacity(WAL_BUFFER_BYTES, from_primary);
+                copy_buf(&mut wal, &mut to_standby).await?;
+                to_standby.shutdown().await
+            };
+            tokio::try_join!(wal, feedback::forward(from_standby, to_primary))
         };
         tokio::select! {
             // Whoever ends it knows why.
@@ -193,6 +203,7 @@ mod tests {
 
     use futures_util::future::BoxFuture;
     use tokio::io::duplex;
+    use tokio::net::UnixStream;
 
     use super::*;
     use crate::cluster::Connection;
