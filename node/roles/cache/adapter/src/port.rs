@@ -100,7 +100,9 @@ fn config(role: &CacheRole) -> ServerConfig {
         peers: Some(Arc::new(ClusterPeers(Arc::clone(&role.host)))),
         stream_kind: STREAM_CACHE,
         tell: messages::teller(&role.host),
-        threads: 0,
+        // Clients run on the same machine. With a thread per CPU, a thread that one of them
+        // preempts stalls its connections for a whole time slice.
+        threads: std::thread::available_parallelism().map_or(1, |cpus| cpus.get().div_ceil(2)),
         limits: Limits::default(),
     }
 }
