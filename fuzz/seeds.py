@@ -506,7 +506,9 @@ def main():
     signed = dns_query("a.test", 252) + b"\1k\0" + struct.pack(">HHIH", 250, 255, 0, len(tsig)) + tsig
     seed("dns_respond", b"\1\0" + signed[:11] + b"\1" + signed[12:])
     seed("dns_respond", *(bytes([n % 8, n]) + query for n, query in enumerate(dns_queries() * 2)))
-    seed("redis_record", b"\1\0\0\0\0\1\0\1l\0\3\6\1a\6\1b\0\4\0\1l\7\0\1\0\1s\0\1\0\1v\3\0\1s\x09")
+    seed("redis_record", b"\1\0\0\0\0\1\0\1l\0\3\6\1a\6\1b\0\4\0\1l\7\0\1\0\1s\0\1\0\1v\3\0\1s\x09",
+         b"\2" + pack([1, [[7, 30, 0, b"+OK", [30, 0, 2]]], [{"Loaded": b"return 1"}, "Flushed"]]) + b"\6",
+         b"\0\0\0\x11" + pack([b"ok", "Closed", 1, None]))
     seed("bucket_message", pack({"app": "a", "identity": 1, "message": {"Query": {"Head": "k"}}}), pack({"Ok": "Done"}))
     seed("mesh_frames", *frames())
     seed("join_answer", b"\0certificate", b"\1" + pack(FAILURE), b"\1" + pack({"code": "internal", "what": ""}), b"\2")

@@ -7,18 +7,25 @@ use rung_journal::Reader;
 use rung_shard::Shard;
 
 use crate::receipts::Receipts;
+use crate::scripts::Scripts;
 use crate::{ReplicaError, record};
 
 pub struct Follower {
     pub reader: Reader,
     pub store: Store,
     pub receipts: Receipts,
+    pub scripts: Scripts,
 }
 
 impl Follower {
     pub fn new(shard: &Shard, seed: u64) -> Self {
         let reader = Reader::new(shard.clone());
-        Self { reader, store: empty_store(seed), receipts: Receipts::default() }
+        Self {
+            reader,
+            store: empty_store(seed),
+            receipts: Receipts::default(),
+            scripts: Scripts::default(),
+        }
     }
 
     /// Applies the next batch, and returns whether it has reached the end of the log.
@@ -26,12 +33,13 @@ impl Follower {
         let batch = self.reader.read().await?;
         if batch.is_reset {
             self.store = empty_store(self.store.config().seed);
-            self.receipts = Receipts::default();
+            (self.receipts, self.scripts) = Default::default();
         }
         for entry in batch.entries {
-            let (receipts, effects) = record::decode(&entry.data)?;
+            let (header, effects) = record::decode(&entry.data)?;
             self.store.apply(effects, entry.is_partial)?;
-            self.receipts.extend(receipts);
+            self.receipts.extend(header.sequence, header.receipts);
+            self.scripts.apply(header.scripts);
         }
         // Its clock is stopped, so this only compacts memory.
         while self.store.tend(0) {}

@@ -4,11 +4,13 @@ use std::time::Duration;
 
 use rung_cache::{Policy, Store};
 use rung_journal::{Piece, Writer};
-use rung_resp::Receipt;
+use rung_resp::ScriptChange;
 use tokio::time::MissedTickBehavior;
 
 use crate::follower::{Follower, empty_store};
+use crate::record::Header;
 use crate::replica::Replica;
+use crate::scripts::Scripts;
 use crate::term::Term;
 use crate::{ReplicaError, record};
 
@@ -19,6 +21,8 @@ pub struct Leader<'a> {
     replica: &'a Replica,
     term: &'a Term,
     writer: Writer,
+    /// The committed scripts.
+    scripts: Scripts,
     /// Where the next piece of a snapshot starts.
     scan_cursor: u32,
     /// Whether effects were taken from the store and are not known to be committed.
@@ -29,18 +33,18 @@ pub struct Leader<'a> {
 #[derive(Default)]
 struct Changes {
     effects: Vec<u8>,
-    receipts: Vec<Receipt>,
+    header: Header,
     piece: Option<Piece>,
 }
 
 impl<'a> Leader<'a> {
-    pub fn new(replica: &'a Replica, term: &'a Term, writer: Writer) -> Self {
+    pub fn new(replica: &'a Replica, term: &'a Term, writer: Writer, scripts: Scripts) -> Self {
         let (limit, is_disk_full) = (replica.limit(), replica.shard().keeps_room());
         term.primary.access(|store, durable| {
             store.configure(limit, Policy::NoEviction);
             durable.is_disk_full = is_disk_full;
         });
-        Self { replica, term, writer, scan_cursor: 0, is_uncertain: false }
+        Self { replica, term, writer, scripts, scan_cursor: 0, is_uncertain: false }
     }
 
     /// Returns when the shard has another primary or was restored.
@@ -86,27 +90,33 @@ impl<'a> Leader<'a> {
     async fn round(&mut self) -> Result<(), ReplicaError> {
         let (term, round) = (self.term, self.term.start_round());
         let is_disk_full = self.replica.shard().keeps_room();
+        let sequence = term.receipts().sequence() + 1;
         let changes = term.primary.access(|store, durable| {
             let was_disk_full = std::mem::replace(&mut durable.is_disk_full, is_disk_full);
             let receipts = std::mem::take(&mut durable.receipts);
+            let header =
+                Header { sequence, receipts, scripts: std::mem::take(&mut durable.scripts) };
             match is_disk_full {
                 // Writes were refused, so the only effects are expiries, and those can wait.
                 true if was_disk_full => Changes::default(),
-                true => Changes { effects: store.take_effects(), receipts, piece: None },
+                true => Changes { effects: store.take_effects(), header, piece: None },
                 false => {
                     let effects = store.take_effects();
-                    Changes { piece: self.piece(store, effects.len()), effects, receipts }
+                    Changes { piece: self.piece(store, &header, effects.len()), effects, header }
                 }
             }
         });
-        let Changes { effects, receipts, piece } = changes.ok_or(ReplicaError::Panicked)?;
-        if !effects.is_empty() || piece.is_some() || self.writer.has_work() && !is_disk_full {
+        let Changes { effects, header, piece } = changes.ok_or(ReplicaError::Panicked)?;
+        let is_empty =
+            effects.is_empty() && header.receipts.is_empty() && header.scripts.is_empty();
+        if !is_empty || piece.is_some() || self.writer.has_work() && !is_disk_full {
             self.is_uncertain = true;
-            let record = record::encode(&receipts, &effects);
+            let record = record::encode(&header, &effects);
             drop(effects);
             self.writer.append(&record, piece).await?;
             self.is_uncertain = false;
-            term.receipts().extend(receipts);
+            term.receipts().extend(sequence, header.receipts);
+            self.scripts.apply(header.scripts);
         } else if term.is_round_requested() {
             self.writer.confirm().await?;
         } else {
@@ -116,9 +126,19 @@ impl<'a> Leader<'a> {
         Ok(())
     }
 
-    fn piece(&mut self, store: &Store, record_bytes: usize) -> Option<Piece> {
-        let max_bytes = self.writer.wanted_piece(record_bytes, store.live_memory() as u64)?;
-        let mut data = record::encode(&[], &[]);
+    /// The piece that follows the record with `header`. The first piece has the scripts.
+    fn piece(&mut self, store: &Store, header: &Header, effect_bytes: usize) -> Option<Piece> {
+        let replies: usize = header.receipts.iter().map(|receipt| receipt.output.len()).sum();
+        let state_bytes = (store.live_memory() + self.scripts.bytes()) as u64;
+        let max_bytes = self.writer.wanted_piece(effect_bytes + replies, state_bytes)?;
+        let mut scripts = Vec::new();
+        if self.scan_cursor == 0 {
+            scripts.extend(self.scripts.sources().cloned().map(ScriptChange::Loaded));
+            scripts.extend_from_slice(&header.scripts);
+        }
+        let header = Header { sequence: header.sequence, receipts: Vec::new(), scripts };
+        let mut data = record::encode(&header, &[]);
+        let max_bytes = max_bytes + data.len();
         let next = store.snapshot(self.scan_cursor, max_bytes, &mut data);
         self.scan_cursor = next.unwrap_or(0);
         Some(Piece { data, is_last: next.is_none() })
@@ -133,6 +153,6 @@ impl<'a> Leader<'a> {
         }
         store.follow();
         let receipts = std::mem::take(&mut *self.term.receipts());
-        Some(Follower { reader: self.writer.into_reader(), store, receipts })
+        Some(Follower { reader: self.writer.into_reader(), store, receipts, scripts: self.scripts })
     }
 }

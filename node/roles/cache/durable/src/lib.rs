@@ -8,14 +8,18 @@
 
 mod follower;
 mod leader;
+mod link;
+mod pending;
 mod receipts;
 mod record;
 mod relay;
 mod replica;
+mod scripts;
 mod server;
 mod term;
 
 pub use follower::apply_any;
+pub use link::parse_any;
 pub use replica::{Replica, ReplicaConfig};
 pub use server::{App, Server, ServerConfig};
 

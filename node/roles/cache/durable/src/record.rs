@@ -1,41 +1,63 @@
-//! The encoding of a journal record: a version, receipts, and effects. Numbers are little-endian.
+//! The encoding of a journal record: a version, a header, and effects.
 
 use rung_cache::EffectError;
-use rung_resp::{Receipt, ReplyPosition};
+use rung_resp::{Receipt, ScriptChange};
+use serde::{Deserialize, Serialize};
 
-const VERSION: u8 = 1;
+/// Its receipts do not suffice to resume a session, and are skipped.
+const FIRST_VERSION: u8 = 1;
+const VERSION: u8 = 2;
 
-pub fn encode(receipts: &[Receipt], effects: &[u8]) -> Vec<u8> {
+/// What a record holds besides effects.
+#[derive(Default, Serialize, Deserialize)]
+pub struct Header {
+    /// Counts the commits. A piece of a snapshot has the number of the record that it follows.
+    pub sequence: u64,
+    pub receipts: Vec<Receipt>,
+    pub scripts: Vec<ScriptChange>,
+}
+
+pub fn encode(header: &Header, effects: &[u8]) -> Vec<u8> {
     let mut record = vec![VERSION];
-    record.extend((receipts.len() as u32).to_le_bytes());
-    for Receipt { position, reply } in receipts {
-        for number in [position.connection, position.offset, reply.len() as u64] {
-            record.extend(number.to_le_bytes());
-        }
-        record.extend_from_slice(reply);
-    }
+    rmp_serde::encode::write(&mut record, header).expect("a vector takes any header");
     record.extend_from_slice(effects);
     record
 }
 
-pub fn decode(mut record: &[u8]) -> Result<(Vec<Receipt>, &[u8]), EffectError> {
-    match take(&mut record)? {
-        [VERSION] => {}
+pub fn decode(mut record: &[u8]) -> Result<(Header, &[u8]), EffectError> {
+    let header = match take(&mut record)? {
+        [VERSION] => rmp_serde::from_read(&mut record).map_err(|_| EffectError::Malformed)?,
+        [FIRST_VERSION] => {
+            for _ in 0..u32::from_le_bytes(take(&mut record)?) {
+                let _position: [u8; 16] = take(&mut record)?;
+                let length = usize::try_from(u64::from_le_bytes(take(&mut record)?));
+                length.ok().and_then(|it| record.split_off(..it)).ok_or(EffectError::Malformed)?;
+            }
+            Header::default()
+        }
         [version] => return Err(EffectError::Unknown(version)),
-    }
-    let mut receipts = Vec::new();
-    for _ in 0..u32::from_le_bytes(take(&mut record)?) {
-        let mut number = || take(&mut record).map(u64::from_le_bytes);
-        let position = ReplyPosition { connection: number()?, offset: number()? };
-        let length = usize::try_from(number()?).map_err(|_| EffectError::Malformed)?;
-        let reply = record.split_off(..length).ok_or(EffectError::Malformed)?.to_vec();
-        receipts.push(Receipt { position, reply });
-    }
-    Ok((receipts, record))
+    };
+    Ok((header, record))
 }
 
 fn take<const N: usize>(bytes: &mut &[u8]) -> Result<[u8; N], EffectError> {
     let (first, rest) = bytes.split_first_chunk().ok_or(EffectError::Malformed)?;
     *bytes = rest;
     Ok(*first)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_effects_of_both_versions_are_found() {
+        let scripts = vec![ScriptChange::Flushed, ScriptChange::Loaded("return 1".into())];
+        let record = encode(&Header { sequence: 7, receipts: Vec::new(), scripts }, b"effects");
+        let (header, effects) = decode(&record).unwrap();
+        assert_eq!((header.sequence, header.scripts.len(), effects), (7, 2, &b"effects"[..]));
+        let first = [&[1, 1, 0, 0, 0][..], &[9; 16], &2_u64.to_le_bytes(), b"ok", b"effects"];
+        assert_eq!(decode(&first.concat()).unwrap().1, b"effects");
+        assert!(decode(&record[..5]).is_err());
+    }
 }

@@ -1,53 +1,103 @@
-//! Connects a client of this node to the primary of its app. No request is ever sent twice.
+//! Connects a client of this node to the primary of its app, and resumes its session after a
+//! failover. A request is sent again only if the new primary confirms that it was not committed.
 
 #![allow(clippy::disallowed_methods, reason = "a data plane, whose tasks move bytes")]
 
 use std::io;
-use std::sync::Arc;
+use std::pin::pin;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use rung_net::Stream;
+use rung_net::{Stream, serve_on};
 use rung_proto::{NodeId, encoding};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use rung_resp::{Checkpoint, Labels};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
-use crate::server::{ACCEPTED, Header, Purpose, Shared};
-use crate::term::{PIPE_BYTES, SLOW_CLIENT_TIMEOUT, read};
+use crate::link::{ACCEPTED, Frame, Header, Outcome, Purpose, Unanswered};
+use crate::pending::Pending;
+use crate::server::Shared;
+use crate::term::{MIN_READ_BYTES, PIPE_BYTES, SLOW_CLIENT_TIMEOUT, lock, read};
 
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a client waits for a primary.
 const PRIMARY_TIMEOUT: Duration = Duration::from_secs(10);
 const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_DELAY: Duration = Duration::from_millis(20);
+/// A connection is closed after this many links in a row have failed quickly and without output,
+/// because its own request may be the cause.
+const MAX_FAILED_LINKS: u32 = 5;
+const QUICK_FAILURE: Duration = Duration::from_secs(6);
 const NO_PRIMARY: &[u8] = b"-LOADING no primary is available; see `ctl redis show`\r\n";
 
 pub async fn serve(shared: &Arc<Shared>, mut client: TcpStream) -> io::Result<()> {
     let login = rung_resp::authenticate(&mut client, || shared.users());
     let Some((app, requests)) = timeout(LOGIN_TIMEOUT, login).await?? else { return Ok(()) };
-    let relay = Relay { shared, app, connection: rand::random() };
-    let address = client.peer_addr()?.to_string();
-    let Some((node, link)) = relay.connect(|| Purpose::Session { address: address.clone() }).await
-    else {
-        return client.write_all(NO_PRIMARY).await;
-    };
-    let Some(offset) = relay.transfer(&mut client, &requests, node, link).await? else {
-        return Ok(());
-    };
-    // A pop may have been committed without its reply arriving, which would lose a job.
-    if let Some((_, mut link)) = relay.connect(|| Purpose::Recover { offset }).await {
-        timeout(SLOW_CLIENT_TIMEOUT, tokio::io::copy(&mut link, &mut client)).await??;
-    }
-    client.shutdown().await
+    let (runtime, sequence) = (shared.runtime_of(&app), shared.sequence_of(&app));
+    let relay = Relay { shared: Arc::clone(shared), app, sequence };
+    let run = |client| async move { Box::pin(relay.run(client, requests.into())).await };
+    serve_on(runtime, client, run).await?
 }
 
-struct Relay<'a> {
-    shared: &'a Arc<Shared>,
+struct Relay {
+    shared: Arc<Shared>,
     app: String,
-    connection: u64,
+    /// The last commit that a client of the app on this node has seen.
+    sequence: Arc<AtomicU64>,
 }
 
-impl Relay<'_> {
+/// What the client has received of the session on one link.
+#[derive(Default)]
+struct Received {
+    output: u64,
+    /// The last checkpoint, and the output before it.
+    checkpoint: Option<(Checkpoint, u64)>,
+    labels: Labels,
+}
+
+impl Received {
+    fn resume_point(&self) -> Option<Checkpoint> {
+        self.checkpoint.filter(|(_, output)| *output == self.output).map(|(it, _)| it)
+    }
+}
+
+impl Relay {
+    async fn run(&self, mut client: TcpStream, mut requests: Vec<u8>) -> io::Result<()> {
+        let address = client.peer_addr()?.to_string();
+        let (mut resume, mut failed_links): (Option<(Checkpoint, Labels)>, _) = (None, 0);
+        while failed_links < MAX_FAILED_LINKS {
+            let mut connection = 0;
+            let link = self.connect(|| {
+                connection = rand::random();
+                Purpose::Session { connection, address: address.clone(), resume: resume.clone() }
+            });
+            let Some((node, link)) = link.await else {
+                // A resumed client may not be waiting for a reply.
+                return client.write_all(if resume.is_none() { NO_PRIMARY } else { b"" }).await;
+            };
+            let (began, pending) = (Instant::now(), Mutex::default());
+            let mut received = resume.map_or_else(Received::default, |(checkpoint, labels)| {
+                let checkpoint = Some((Checkpoint { input: 0, ..checkpoint }, 0));
+                Received { output: 0, checkpoint, labels }
+            });
+            let session = (node, link, requests);
+            if !self.transfer(&mut client, session, &pending, &mut received).await? {
+                break;
+            }
+            let is_unanswered = received.output == 0 && !lock(&pending).is_empty();
+            failed_links =
+                if is_unanswered && began.elapsed() < QUICK_FAILURE { failed_links + 1 } else { 0 };
+            let recovered = self.recover(&mut client, connection, &pending, &mut received).await?;
+            let Some(checkpoint) = received.resume_point().filter(|_| recovered) else { break };
+            let pending = std::mem::take(&mut *lock(&pending));
+            let Some(unanswered) = pending.into_requests(checkpoint.input) else { break };
+            (requests, resume) = (unanswered, Some((checkpoint, received.labels)));
+        }
+        client.shutdown().await
+    }
+
     /// Waits until a node other than `known` is believed to be the primary.
     async fn primary_other_than(&self, known: Option<NodeId>) -> NodeId {
         let mut apps = self.shared.apps.subscribe();
@@ -62,7 +112,7 @@ impl Relay<'_> {
     }
 
     /// A link that a primary has accepted.
-    async fn connect(&self, purpose: impl Fn() -> Purpose) -> Option<(NodeId, Stream)> {
+    async fn connect(&self, mut purpose: impl FnMut() -> Purpose) -> Option<(NodeId, Stream)> {
         let attempts = async {
             loop {
                 let node = self.primary_other_than(None).await;
@@ -80,11 +130,10 @@ impl Relay<'_> {
     }
 
     async fn open(&self, node: NodeId, purpose: Purpose) -> io::Result<Stream> {
-        let header = Header { app: self.app.clone(), connection: self.connection, purpose };
-        let config = &self.shared.config;
+        let (header, config) = (Header { app: self.app.clone(), purpose }, &self.shared.config);
         let mut link = if node == config.node {
             let (mine, theirs) = tokio::io::duplex(PIPE_BYTES);
-            tokio::spawn(Arc::clone(self.shared).serve_link(header, Stream::Pipe(theirs)));
+            tokio::spawn(Arc::clone(&self.shared).serve_link(header, Stream::Pipe(theirs)));
             Stream::Pipe(mine)
         } else {
             let header = encoding::encode(&header).into();
@@ -97,47 +146,106 @@ impl Relay<'_> {
         }
     }
 
-    /// Copies bytes until the link ends or the primary changes. Returns how many the client has
-    /// received, or `None` if it has closed the connection.
+    /// Relays a session, starting with some requests. Returns whether it was interrupted, as
+    /// opposed to closed by either side.
     async fn transfer(
         &self,
         client: &mut TcpStream,
-        first_requests: &[u8],
-        node: NodeId,
-        link: Stream,
-    ) -> io::Result<Option<u64>> {
-        let (mut from_client, mut to_client) = client.split();
-        let (mut from_primary, mut to_primary) = tokio::io::split(link);
-        let (mut has_left, mut received) = (false, 0);
+        (node, link, mut buffer): (NodeId, Stream, Vec<u8>),
+        pending: &Mutex<Pending>,
+        received: &mut Received,
+    ) -> io::Result<bool> {
+        let (mut from_client, to_client) = client.split();
+        let (from_primary, mut to_primary) = tokio::io::split(link);
+        let mut has_left = false;
         let requests = async {
-            let mut buffer = first_requests.to_vec();
-            while !has_left && to_primary.write_all(&buffer).await.is_ok() {
+            while !has_left {
+                lock(pending).push(&buffer, self.sequence.load(Ordering::Relaxed));
+                if to_primary.write_all(&buffer).await.is_err() {
+                    // A broken link also ends the replies.
+                    return std::future::pending().await;
+                }
                 has_left = !matches!(read(&mut from_client, &mut buffer).await, Ok(1..));
             }
-            // A broken link also ends the replies.
             let _ = to_primary.shutdown().await;
             std::future::pending().await
         };
-        let replies = async {
-            let (mut buffer, mut moved) =
-                (Vec::new(), std::pin::pin!(self.primary_other_than(Some(node))));
-            loop {
-                let length = tokio::select! {
-                    biased;
-                    length = read(&mut from_primary, &mut buffer) => length.unwrap_or(0),
-                    _ = &mut moved => 0,
-                };
-                if length == 0 {
-                    return io::Result::Ok(());
-                }
-                timeout(SLOW_CLIENT_TIMEOUT, to_client.write_all(&buffer)).await??;
-                received += length as u64;
+        let is_last = |outcome| outcome == Outcome::Closed;
+        let outcome = tokio::select! {
+            biased;
+            outcome = self.deliver((node, from_primary), to_client, pending, received, is_last) => {
+                outcome?
             }
+            never = requests => never,
         };
-        tokio::select! {
-            result = replies => result?,
-            () = requests => {}
+        Ok(outcome.is_none() && !has_left)
+    }
+
+    /// Delivers the committed replies of an interrupted session. Returns whether no later request
+    /// was committed.
+    async fn recover(
+        &self,
+        client: &mut TcpStream,
+        connection: u64,
+        pending: &Mutex<Pending>,
+        received: &mut Received,
+    ) -> io::Result<bool> {
+        for _ in 0..MAX_FAILED_LINKS {
+            let input = received.checkpoint.map_or(0, |(checkpoint, _)| checkpoint.input);
+            let (output, sent_after) = (received.output, lock(pending).sent_after());
+            let from = Unanswered { connection, input, output, sent_after };
+            let Some(link) = self.connect(|| Purpose::Recover(from)).await else { break };
+            let is_last = |outcome| outcome != Outcome::Continues;
+            let delivered = self.deliver(link, &mut *client, pending, received, is_last);
+            if let Some(outcome) = timeout(SLOW_CLIENT_TIMEOUT, delivered).await?? {
+                return Ok(outcome != Outcome::Closed);
+            }
         }
-        Ok((!has_left).then_some(received))
+        Ok(false)
+    }
+
+    /// Sends the output of frames to the client, and returns the outcome of the last one. Returns
+    /// `None` if the link ends or the primary changes first.
+    async fn deliver(
+        &self,
+        (node, mut link): (NodeId, impl AsyncRead + Unpin),
+        mut client: impl AsyncWrite + Unpin,
+        pending: &Mutex<Pending>,
+        received: &mut Received,
+        is_last: impl Fn(Outcome) -> bool,
+    ) -> io::Result<Option<Outcome>> {
+        let (mut buffer, mut moved) = (Vec::new(), pin!(self.primary_other_than(Some(node))));
+        loop {
+            buffer.reserve(MIN_READ_BYTES);
+            tokio::select! {
+                biased;
+                length = link.read_buf(&mut buffer) => if !matches!(length, Ok(1..)) {
+                    return Ok(None);
+                },
+                _ = &mut moved => return Ok(None),
+            }
+            let mut rest = &buffer[..];
+            while let Some(Frame { output, outcome, sequence, labels }) = Frame::decode(&mut rest)?
+            {
+                self.sequence.store(sequence, Ordering::Relaxed);
+                timeout(SLOW_CLIENT_TIMEOUT, client.write_all(output)).await??;
+                received.output += output.len() as u64;
+                if let Some(labels) = labels {
+                    received.labels = labels;
+                }
+                if let Outcome::Checkpoint(checkpoint) = outcome {
+                    received.checkpoint = Some((checkpoint, received.output));
+                    lock(pending).answered(checkpoint.input);
+                }
+                if is_last(outcome) {
+                    return Ok(Some(outcome));
+                }
+            }
+            let decoded = buffer.len() - rest.len();
+            buffer.drain(..decoded);
+            if buffer.is_empty() {
+                buffer.shrink_to(2 * decoded.max(MIN_READ_BYTES));
+            }
+        }
     }
 }

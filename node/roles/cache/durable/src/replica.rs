@@ -169,9 +169,12 @@ impl Replica {
             Err(JournalError::Shard(ShardError::DiskFull)) => writer.confirm().await?,
             claimed => claimed?,
         }
-        let Some(Follower { store, receipts, .. }) = follower.take() else { return Ok(()) };
-        let term = Arc::new(Term::new(Primary::new(&self.0.config.app, store), receipts));
-        let mut leader = Leader::new(self, &term, writer);
+        let Some(Follower { store, receipts, scripts, .. }) = follower.take() else {
+            return Ok(());
+        };
+        let primary = Primary::new(&self.0.config.app, store, scripts.sources());
+        let term = Arc::new(Term::new(primary, receipts));
+        let mut leader = Leader::new(self, &term, writer, scripts);
         let leading = Leading(self);
         self.0.term.send_replace(Some(Arc::clone(&term)));
         tracing::info!("this replica is the primary");

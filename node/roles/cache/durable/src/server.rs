@@ -1,39 +1,37 @@
 //! The threads and the port of a node, and the primary's end of a relayed connection.
 
 use std::collections::HashMap;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use rung_net::{Listener, PoolConfig, Service, Stream, WorkerPool};
+use rung_net::{Listener, PoolConfig, Service, Stream, WorkerPool, run_on};
 use rung_proto::{NodeId, encoding};
-use rung_resp::ReplyPosition;
 use rung_scram::{ScramVerifier, UserRecord, Users};
 use rung_transport::{Mesh, MeshStream, StreamKind};
-use serde::{Deserialize, Serialize};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use crate::link::{ACCEPTED, Header, Purpose};
 use crate::relay;
 use crate::replica::Replica;
-use crate::term::SLOW_CLIENT_TIMEOUT;
 
 const MAX_CONNECTIONS: usize = 10_000;
 /// How long a link waits for the local replica to become the primary.
 const TERM_TIMEOUT: Duration = Duration::from_secs(1);
-/// The primary's first byte on a link. Until then, the relay sends nothing and may try elsewhere.
-pub const ACCEPTED: u8 = 1;
 
 #[derive(Clone)]
 pub struct ServerConfig {
     pub node: NodeId,
     pub mesh: Mesh,
     pub stream_kind: StreamKind,
-    /// Threads that serve clients; 0 means one per CPU.
+    /// 0 means one per CPU. Each app uses one of them.
     pub threads: usize,
 }
 
@@ -47,53 +45,35 @@ pub struct App {
     pub replica: Option<Replica>,
 }
 
-/// Opens a link from the node of a client to the primary.
-#[derive(Serialize, Deserialize)]
-pub struct Header {
-    pub app: String,
-    /// Random.
-    pub connection: u64,
-    pub purpose: Purpose,
-}
-
-#[derive(Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Purpose {
-    /// Carries the bytes of the client at this address.
-    Session { address: String },
-    /// Returns the committed replies of a broken session, from this offset on.
-    Recover { offset: u64 },
-}
-
 #[derive(Default)]
 pub struct Apps {
     pub by_name: HashMap<String, App>,
     pub users: Arc<Users>,
+    /// The last commit that the relays of each app have seen.
+    sequences: HashMap<String, Arc<AtomicU64>>,
 }
 
 pub struct Shared {
     pub config: ServerConfig,
     pub apps: watch::Sender<Apps>,
+    runtimes: Vec<Handle>,
 }
 
 /// Dropping it closes its connections. Replicas must be stopped first.
 pub struct Server {
     shared: Arc<Shared>,
-    clients: WorkerPool,
-    /// Loading a log must not delay connections.
-    replicas: WorkerPool,
+    pool: WorkerPool,
 }
 
 impl Server {
     /// # Errors
     /// When a thread cannot be started.
     pub fn start(config: ServerConfig) -> io::Result<Self> {
-        let pool = |role, threads| {
-            WorkerPool::start(PoolConfig { role, threads, max_blocking_threads: 1 })
-        };
-        let (clients, replicas) = (pool("redis", config.threads)?, pool("keyspace", 1)?);
-        let shared = Arc::new(Shared { config, apps: watch::Sender::default() });
-        Ok(Self { shared, clients, replicas })
+        let pool = PoolConfig { role: "redis", threads: config.threads, max_blocking_threads: 1 };
+        let pool = WorkerPool::start(pool)?;
+        let runtimes = pool.runtimes().cloned().collect();
+        let shared = Arc::new(Shared { config, apps: watch::Sender::default(), runtimes });
+        Ok(Self { shared, pool })
     }
 
     /// Accepts clients, and returns the bound address.
@@ -103,13 +83,13 @@ impl Server {
     pub fn listen(&self, address: SocketAddr) -> io::Result<SocketAddr> {
         let listener = Listener::bind(address)?;
         let address = listener.address();
-        self.clients.accept(listener, Port(Arc::clone(&self.shared)));
+        self.pool.accept(listener, Port(Arc::clone(&self.shared)));
         Ok(address)
     }
 
     /// The runtime for [`Replica::actor`].
-    pub fn replica_runtime(&self) -> &Handle {
-        self.replicas.first()
+    pub fn replica_runtime(&self, app: &str) -> &Handle {
+        self.shared.runtime_of(app)
     }
 
     pub fn set_apps(&self, apps: Vec<App>) {
@@ -117,19 +97,35 @@ impl Server {
             |app: &App| UserRecord { name: app.name.clone(), verifier: app.verifier.clone() };
         self.shared.apps.send_modify(|known| {
             known.users = Arc::new(known.users.replaced_by(apps.iter().map(user).collect()));
+            let mut sequences = std::mem::take(&mut known.sequences);
+            for App { name, .. } in &apps {
+                known.sequences.insert(name.clone(), sequences.remove(name).unwrap_or_default());
+            }
             known.by_name = apps.into_iter().map(|app| (app.name.clone(), app)).collect();
         });
     }
 
     /// Serves a link that another node has opened.
     pub fn serve_stream(&self, header: &[u8], stream: MeshStream) {
-        if let Ok(header) = encoding::decode(header) {
-            self.clients.spawn(Arc::clone(&self.shared).serve_link(header, Stream::Mesh(stream)));
-        }
+        let Ok(header) = encoding::decode::<Header>(header) else { return };
+        let runtime = self.shared.runtime_of(&header.app).clone();
+        let link = Arc::clone(&self.shared).serve_link(header, Stream::Mesh(stream));
+        self.pool.spawn(async move { drop(run_on(&runtime, link).await) });
     }
 }
 
 impl Shared {
+    /// The thread of an app's connections and replica. Its commands are serial anyway, and a reply
+    /// that waits for a commit then wakes no other thread.
+    pub fn runtime_of(&self, app: &str) -> &Handle {
+        let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(app);
+        &self.runtimes[hash as usize % self.runtimes.len()]
+    }
+
+    pub fn sequence_of(&self, app: &str) -> Arc<AtomicU64> {
+        self.apps.borrow().sequences.get(app).cloned().unwrap_or_default()
+    }
+
     pub fn users(&self) -> Arc<Users> {
         Arc::clone(&self.apps.borrow().users)
     }
@@ -143,22 +139,18 @@ impl Shared {
     }
 
     async fn accept(&self, header: Header, link: &mut Stream) -> io::Result<()> {
-        let Header { app, connection, purpose } = header;
+        let Header { app, purpose } = header;
         let replica = self.apps.borrow().by_name.get(&app).and_then(|app| app.replica.clone());
         let replica = replica.ok_or(io::ErrorKind::NotFound)?;
         let term = timeout(TERM_TIMEOUT, replica.term()).await?.ok_or(io::ErrorKind::NotFound)?;
+        link.write_u8(ACCEPTED).await?;
         match purpose {
-            Purpose::Session { address } => {
-                link.write_u8(ACCEPTED).await?;
-                term.serve(self.users(), connection, address, link).await;
+            Purpose::Session { connection, address, resume } => {
+                term.serve(self.users(), (connection, address, resume), link).await;
+                Ok(())
             }
-            Purpose::Recover { offset } => {
-                let output = term.recover(ReplyPosition { connection, offset }).await?;
-                link.write_u8(ACCEPTED).await?;
-                timeout(SLOW_CLIENT_TIMEOUT, link.write_all(&output)).await??;
-            }
+            Purpose::Recover(from) => term.recover(from, link).await,
         }
-        Ok(())
     }
 }
 

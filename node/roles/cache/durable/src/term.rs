@@ -8,17 +8,18 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use rung_net::Stream;
-use rung_resp::{Primary, ReplyPosition};
+use rung_resp::{Checkpoint, Labels, Primary, SessionProgress};
 use rung_scram::Users;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
+use crate::link::{Frame, MAX_OUTPUT_BYTES, Outcome, Unanswered};
 use crate::receipts::Receipts;
 
 /// The buffer between a connection and its session, in each direction.
-pub const PIPE_BYTES: usize = 256 << 10;
-const MIN_READ_BYTES: usize = 2 << 10;
+pub const PIPE_BYTES: usize = MAX_OUTPUT_BYTES;
+pub const MIN_READ_BYTES: usize = 2 << 10;
 /// Connections stop reading requests while more effects than this await their commit.
 const MAX_PENDING_BYTES: usize = 4 << 20;
 pub const SLOW_CLIENT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -46,7 +47,7 @@ pub struct Term {
     sessions: Mutex<HashMap<u64, watch::Sender<()>>>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -80,8 +81,8 @@ impl Term {
         lock(&self.receipts)
     }
 
-    /// Closes every connection. Output that no round has released is dropped, so its client sees
-    /// an unknown outcome and never an error.
+    /// Interrupts every session. Output that no round has released is dropped; the relay learns
+    /// from the next primary what became of it.
     pub fn close(&self) {
         self.progress.send_modify(|progress| progress.is_closed = true);
         lock(&self.sessions).values().for_each(|stop| stop.send_replace(()));
@@ -101,13 +102,20 @@ impl Term {
     }
 
     /// Runs a client's session until either side closes it.
-    pub async fn serve(&self, users: Arc<Users>, connection: u64, from: String, link: &mut Stream) {
+    pub async fn serve(
+        &self,
+        users: Arc<Users>,
+        (connection, from, resume): (u64, String, Option<(Checkpoint, Labels)>),
+        link: &mut Stream,
+    ) {
         let (stop, stopped) = watch::channel(());
         lock(&self.sessions).insert(connection, stop);
         if !self.progress.borrow().is_closed {
             let (mine, theirs) = tokio::io::duplex(PIPE_BYTES);
-            let mut session = pin!(self.primary.serve(users, connection, from, theirs));
-            let mut transfer = pin!(self.transfer(link, mine, stopped.clone()));
+            let progress = SessionProgress::default();
+            let id = (connection, progress.clone());
+            let mut session = pin!(self.primary.serve(users, id, from, resume, theirs));
+            let mut transfer = pin!(self.transfer(link, mine, progress, stopped.clone()));
             let result = tokio::select! {
                 biased;
                 result = &mut transfer => {
@@ -123,22 +131,31 @@ impl Term {
         lock(&self.sessions).remove(&connection);
     }
 
-    /// The committed output that a broken connection has not received. Its session executes
-    /// nothing afterwards.
-    pub async fn recover(&self, from: ReplyPosition) -> io::Result<Vec<u8>> {
+    /// Sends the committed output that an interrupted session's client has not received. That
+    /// session executes nothing afterwards.
+    pub async fn recover(&self, from: Unanswered, link: &mut Stream) -> io::Result<()> {
         let session = lock(&self.sessions).get(&from.connection).cloned();
         if let Some(stop) = session {
             stop.send_replace(());
             stop.closed().await;
         }
         self.barrier().await?;
-        Ok(self.receipts().output_from(from))
+        let (output, outcome) = self.receipts().recover(from);
+        let pieces = output.chunks(MAX_OUTPUT_BYTES).map(|piece| (piece, Outcome::Continues));
+        let (sequence, mut encoded) = (self.receipts().sequence(), Vec::new());
+        for (output, outcome) in pieces.collect::<Vec<_>>().into_iter().chain([(&[][..], outcome)])
+        {
+            Frame { output, outcome, sequence, labels: None }.encode(&mut encoded);
+            timeout(SLOW_CLIENT_TIMEOUT, link.write_all(&encoded)).await??;
+        }
+        Ok(())
     }
 
     async fn transfer(
         &self,
         link: &mut Stream,
         pipe: DuplexStream,
+        progress: SessionProgress,
         stopped: watch::Receiver<()>,
     ) -> io::Result<()> {
         let (from_client, to_client) = tokio::io::split(link);
@@ -150,7 +167,7 @@ impl Term {
         };
         tokio::select! {
             biased;
-            result = self.pass_replies(from_session, to_client, stopped) => result,
+            result = self.pass_replies(from_session, to_client, progress, stopped) => result,
             never = requests => never,
         }
     }
@@ -175,23 +192,32 @@ impl Term {
         &self,
         mut session: impl AsyncRead + Unpin,
         mut client: impl AsyncWrite + Unpin,
+        progress: SessionProgress,
         mut stopped: watch::Receiver<()>,
     ) -> io::Result<()> {
-        let mut buffer = Vec::new();
+        let (mut buffer, mut encoded, mut total) = (Vec::new(), Vec::new(), 0);
         loop {
             let length = tokio::select! {
                 biased;
-                _ = stopped.changed() => 0,
+                _ = stopped.changed() => return Ok(()),
                 length = read(&mut session, &mut buffer) => length?,
             };
-            if length == 0 {
-                return Ok(());
+            total += length as u64;
+            let (checkpoint, labels) = progress.after(total);
+            let mut outcome = Outcome::Closed;
+            if length > 0 {
+                outcome = checkpoint.map_or(Outcome::Continues, Outcome::Checkpoint);
+                self.barrier().await?;
             }
-            self.barrier().await?;
+            let sequence = self.receipts().sequence();
+            Frame { output: &buffer, outcome, sequence, labels }.encode(&mut encoded);
             tokio::select! {
                 biased;
-                sent = timeout(SLOW_CLIENT_TIMEOUT, client.write_all(&buffer)) => sent??,
+                sent = timeout(SLOW_CLIENT_TIMEOUT, client.write_all(&encoded)) => sent??,
                 _ = stopped.changed() => return Ok(()),
+            }
+            if length == 0 {
+                return Ok(());
             }
         }
     }

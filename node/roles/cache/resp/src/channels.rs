@@ -113,6 +113,8 @@ impl Mailbox {
 /// See the [module](self).
 #[derive(Default)]
 pub struct Channels {
+    /// Counts the messages that had a subscriber.
+    pub deliveries: u64,
     /// Listeners by the number of their client.
     channels: HashMap<Name, BTreeMap<u64, Mailbox>>,
     patterns: BTreeMap<Name, BTreeMap<u64, Mailbox>>,
@@ -154,6 +156,7 @@ impl Channels {
         if all.is_empty() {
             return 0;
         }
+        self.deliveries += 1;
         let (channel, text): (Arc<[u8]>, Arc<[u8]>) = (channel.into(), text.into());
         let mut told = 0;
         for (pattern, listeners) in all {
@@ -167,8 +170,9 @@ impl Channels {
     }
 
     /// The same for a shard channel, which patterns do not match.
-    pub fn publish_sharded(&self, channel: &[u8], text: &[u8]) -> usize {
+    pub fn publish_sharded(&mut self, channel: &[u8], text: &[u8]) -> usize {
         let Some(listeners) = self.channels.get(&*sharded(channel)) else { return 0 };
+        self.deliveries += 1;
         let message = Message::Sharded { channel: channel.into(), text: text.into() };
         listeners.values().filter(|mailbox| mailbox.send(message.clone())).count()
     }

@@ -122,7 +122,7 @@ impl Connection {
                     }
                 }
                 Step::Wait(waiting) => {
-                    self.send(session).await?;
+                    self.send_replies(session, true).await?;
                     let is_muted = waiting.is_muted;
                     if !self.wait(session, waiting).await? {
                         return Ok(());
@@ -232,13 +232,15 @@ impl Connection {
 
     /// Sends the replies in one write, if the client takes them.
     async fn send(&mut self, session: &mut Session) -> io::Result<()> {
-        let out = &mut session.reply.out;
-        if out.is_empty() {
+        self.send_replies(session, false).await
+    }
+
+    async fn send_replies(&mut self, session: &mut Session, is_blocked: bool) -> io::Result<()> {
+        if session.reply.out.is_empty() {
             return Ok(());
         }
-        if let Some(sent) = &mut session.sent {
-            sent.offset += out.len() as u64;
-        }
+        session.note_sent(&self.input, is_blocked);
+        let out = &mut session.reply.out;
         let sent = self.stream.try_write(out)?;
         if sent < out.len() {
             let rest = self.stream.write_all(&out[sent..]);

@@ -3,9 +3,10 @@
 use std::io;
 use std::sync::Arc;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use rung_cache::LONGEST_KEY;
 use rung_scram::Users;
+use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -14,6 +15,7 @@ use crate::directory::Directory;
 use crate::login;
 use crate::refusal::{Outcome, Refusal};
 use crate::request::Args;
+use crate::session::resume::Receipt;
 use crate::session::{Input, Session, Step};
 use crate::table::{self, Spec};
 
@@ -23,27 +25,32 @@ const MAX_BACKLOG_BYTES: usize = 256 << 20;
 const DISK_FULL: &str = "MISCONF the disk of the primary is almost full, so writes are disabled";
 const BACKLOGGED: &str = "TRYAGAIN too many changes are waiting to be committed";
 
-/// A place in the replies of a connection.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct ReplyPosition {
-    pub connection: u64,
-    /// The number of bytes that precede it.
-    pub offset: u64,
-}
-
-/// The reply of a write that returns data, such as a pop. It is committed with the write, so that
-/// the next primary can deliver it if this one fails first.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Receipt {
-    pub position: ReplyPosition,
-    pub reply: Vec<u8>,
+/// A change of the script cache.
+#[derive(Clone, Serialize, Deserialize)]
+pub enum ScriptChange {
+    Loaded(Bytes),
+    Flushed,
 }
 
 /// The part of an app's state that only a [`crate::Primary`] uses.
 #[derive(Default)]
 pub struct Durable {
     pub receipts: Vec<Receipt>,
+    pub scripts: Vec<ScriptChange>,
     pub is_disk_full: bool,
+}
+
+impl Durable {
+    /// The writes of a pipeline share one receipt.
+    pub(crate) fn keep_receipt(&mut self, receipt: Receipt) {
+        match self.receipts.last_mut() {
+            Some(last) if last.connection == receipt.connection && last.end() == receipt.offset => {
+                last.output.extend(receipt.output);
+                (last.input, last.checkpoint) = (receipt.input, receipt.checkpoint);
+            }
+            _ => self.receipts.push(receipt),
+        }
+    }
 }
 
 impl State {
@@ -63,31 +70,6 @@ impl State {
         } else {
             Ok(())
         }
-    }
-
-    /// Notes the reply of a write, unless it is only a status or a number.
-    #[inline]
-    pub(crate) fn keep_receipt(
-        &mut self,
-        spec: &Spec,
-        position: Option<ReplyPosition>,
-        reply: &[u8],
-    ) {
-        if let (Some(position), Some(durable)) = (position, &mut self.durable)
-            && spec.is(table::WRITES)
-            && matches!(reply.first(), Some(b'$' | b'*' | b'%' | b'~'))
-        {
-            durable.receipts.push(Receipt { position, reply: reply.to_vec() });
-        }
-    }
-}
-
-impl Session {
-    /// Where the next reply starts, if the key space is durable.
-    #[inline]
-    pub(crate) fn reply_position(&self) -> Option<ReplyPosition> {
-        let unsent = self.reply.out.len() as u64;
-        self.sent.map(|sent| ReplyPosition { offset: sent.offset + unsent, ..sent })
     }
 }
 

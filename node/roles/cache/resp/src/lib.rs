@@ -52,11 +52,12 @@ mod waiters;
 
 pub use app::Tell;
 pub use directory::{Directories, Directory, Member, SLOTS, Scope, slot};
-pub use durable::{Durable, Receipt, ReplyPosition, authenticate};
+pub use durable::{Durable, ScriptChange, authenticate};
 pub use fuzzing::{parse_any, parse_any_text};
 pub use peers::{Peer, Peers};
 pub use rdb::parse_any_dump;
 pub use server::{
     Answer, AppFigures, AppRecord, CODE_REFUSED, Limits, Primary, Server, ServerConfig, ServerError,
 };
+pub use session::resume::{Checkpoint, Labels, Receipt, SessionProgress};
 pub use top::{Top, TopKey};

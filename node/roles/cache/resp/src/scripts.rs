@@ -17,6 +17,7 @@ use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 
 use crate::app::State;
 use crate::call::is;
+use crate::durable::ScriptChange;
 use crate::frames;
 use crate::number::integer;
 use crate::refusal::{Outcome, Refusal};
@@ -45,6 +46,8 @@ pub struct Scripts {
     /// Sources by the hash that clients call them by.
     sources: HashMap<String, Box<[u8]>>,
     compiled: HashMap<String, (Function, Option<Flags>)>,
+    /// Set if they are logged.
+    pub changes: Option<Vec<ScriptChange>>,
 }
 
 /// The hash of a source, in hexadecimal digits.
@@ -83,7 +86,8 @@ impl Scripts {
     }
 
     pub fn clear(&mut self) {
-        *self = Self::default();
+        let changes = self.changes.is_some().then(|| vec![ScriptChange::Flushed]);
+        *self = Self { changes, ..Self::default() };
     }
 
     /// A script that can run.
@@ -104,6 +108,9 @@ impl Scripts {
             let text = format!("ERR Error compiling script (new function): {}", plain(&error));
             Refusal::Other(text.into())
         })?;
+        if let Some(changes) = &mut self.changes {
+            changes.push(ScriptChange::Loaded(source.clone().into()));
+        }
         self.sources.insert(hash.to_owned(), source);
         self.compiled.insert(hash.to_owned(), (function.clone(), flags));
         Ok((sandbox, function, flags))

@@ -8,6 +8,7 @@ mod config;
 mod info;
 mod listening;
 mod relay;
+pub mod resume;
 mod spread;
 mod steps;
 mod tracking;
@@ -25,7 +26,6 @@ use crate::call::is;
 use crate::channels::Message;
 use crate::commands::keys::DATABASES;
 use crate::directory::Directory;
-use crate::durable::ReplyPosition;
 use crate::errands::Errands;
 use crate::links::Header;
 use crate::number::integer;
@@ -38,6 +38,7 @@ pub use crate::session::info::Statistics;
 use crate::session::listening::{Listening, Target};
 use crate::session::relay::Origin;
 pub use crate::session::relay::TRY_AGAIN;
+use crate::session::resume::Resumable;
 pub use crate::session::steps::{Input, Step, Waiting};
 use crate::session::tracking::Tracking;
 use crate::session::transaction::Transaction;
@@ -60,8 +61,8 @@ pub struct Session {
     pub directory: Arc<Directory>,
     /// Where it is connected to, if it is for a client of Redis Cluster.
     pub cluster: Option<SocketAddr>,
-    /// The end of the replies that were sent, if the key space is durable.
-    pub sent: Option<ReplyPosition>,
+    /// Set if the key space is durable.
+    pub resumable: Option<Resumable>,
     /// Set if it is of another node.
     peer: Option<Origin>,
     database: u8,
@@ -83,7 +84,7 @@ impl Session {
             errands: Errands::default(),
             directory,
             cluster: None,
-            sent: None,
+            resumable: None,
             peer: None,
             database: 0,
             transaction: Transaction::default(),
@@ -137,17 +138,20 @@ impl Session {
 
     #[inline]
     fn next(&mut self, input: &mut Input, state: Option<&mut State>) -> Option<Step> {
-        let Input { buffer, done, last, needed, spans } = input;
+        let Input { buffer, done, last, needed, spans, discarded } = input;
         *last = *done;
         let said = self.reply.out.len();
         match parse(buffer, *done, self.app.is_none(), spans) {
             Ok(Progress::Whole(end)) => {
                 *done = end;
                 let args = Args::new(buffer, spans);
-                let step = match self.replies {
+                let step = match state {
                     _ if args.len() == 0 => None,
-                    Replies::On => self.command(args, state),
-                    Replies::Off | Replies::SkipNext => self.muted_command(args, state),
+                    Some(state) if self.resumable.is_some() => {
+                        let run = |this: &mut Self, state: &mut State| this.run(args, Some(state));
+                        self.with_receipt(*discarded + end as u64, state, run)
+                    }
+                    state => self.run(args, state),
                 };
                 if step.as_ref().is_some_and(Step::repeats_command) {
                     *done = *last;
@@ -166,6 +170,14 @@ impl Session {
                 self.reply.error(&format!("ERR {error}"));
                 Some(Step::Close)
             }
+        }
+    }
+
+    #[inline]
+    fn run(&mut self, args: Args, state: Option<&mut State>) -> Option<Step> {
+        match self.replies {
+            Replies::On => self.command(args, state),
+            Replies::Off | Replies::SkipNext => self.muted_command(args, state),
         }
     }
 
@@ -262,14 +274,8 @@ impl Session {
 
     #[inline]
     fn run_here(&mut self, spec: &'static Spec, args: Args, state: &mut State) -> Option<Step> {
-        let (position, start) = (self.reply_position(), self.reply.out.len());
-        match state.run(spec, args, self.database, &mut self.reply) {
-            Ok(()) => {
-                state.keep_receipt(spec, position, &self.reply.out[start..]);
-                None
-            }
-            Err(timeout) => Some(self.wait(spec, args, timeout, state)),
-        }
+        let timeout = state.run(spec, args, self.database, &mut self.reply).err()?;
+        Some(self.wait(spec, args, timeout, state))
     }
 
     /// The words are no command, which a transaction does not survive.
@@ -294,7 +300,7 @@ impl Session {
             database: self.database,
             protocol: self.reply.protocol,
             answer: sender,
-            reply_position: self.reply_position(),
+            receipt: self.future_receipt(),
         });
         let patience = (timeout > 0).then(|| Duration::from_millis(timeout));
         let places = table::key_places(spec, args).into_iter();

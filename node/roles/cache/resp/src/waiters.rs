@@ -8,10 +8,10 @@ use tokio::sync::oneshot;
 
 use crate::app::{OwnKey, State};
 use crate::commands::streams;
-use crate::durable::ReplyPosition;
 use crate::refusal::{Outcome, Refusal};
 use crate::reply::Reply;
 use crate::request::{Args, OwnArgs};
+use crate::session::resume::Receipt;
 use crate::table::{self, Spec};
 
 /// The ID of a client, with its node if that is another one.
@@ -26,7 +26,8 @@ pub struct Waiter {
     pub protocol: u8,
     /// Its reply goes there.
     pub answer: oneshot::Sender<Vec<u8>>,
-    pub reply_position: Option<ReplyPosition>,
+    /// Lacks only the reply.
+    pub receipt: Option<Receipt>,
 }
 
 /// Commands that wait, the longest first.
@@ -71,7 +72,12 @@ impl State {
             }
         }
         self.unlist(number, &waiter);
-        self.keep_receipt(waiter.spec, waiter.reply_position, &reply.out);
+        if let (Some(receipt), Some(durable)) = (waiter.receipt, &mut self.durable)
+            && waiter.spec.is(table::WRITES)
+            && !reply.out.is_empty()
+        {
+            durable.keep_receipt(Receipt { output: reply.out.clone(), ..receipt });
+        }
         // Whoever has gone away misses nothing.
         let _ = waiter.answer.send(reply.out);
     }

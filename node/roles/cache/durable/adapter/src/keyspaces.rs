@@ -1,7 +1,7 @@
 //! The actor that owns this node's server, and supervises one key space for each local replica.
 //! The server starts as soon as any app has `[redis]`, whether or not a replica is here.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use rung_runtime::{Actor, Child, ChildSpec, Context, TaskResult, Timer};
 use rung_shard::{CopyState, Directory, Shard, ShardPlace};
 use tokio::sync::watch;
 
+use crate::loading::Reports;
 use crate::requests::limit;
 use crate::{REDIS_PORT, RedisRole};
 
@@ -21,10 +22,12 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// How soon a port that is in use is tried again.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
+const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(2);
 
 enum Message {
     Reconcile,
     ReportDue,
+    HandOverEnded { app: String },
 }
 
 struct Keyspaces {
@@ -32,6 +35,8 @@ struct Keyspaces {
     stores: watch::Receiver<Arc<Directory>>,
     /// By app. A key space stops when its child is dropped.
     members: BTreeMap<String, (Replica, Child)>,
+    /// Apps whose local primary is being replaced.
+    handing_over: BTreeSet<String>,
     is_listening: bool,
     retry: Timer,
 }
@@ -44,7 +49,8 @@ pub fn spec(role: Arc<RedisRole>) -> ChildSpec {
         cx.notify(Message::Reconcile);
         cx.every(REPORT_INTERVAL, || Message::ReportDue);
         let (role, retry) = (Arc::clone(&role), cx.timer(|| Message::Reconcile));
-        Keyspaces { role, stores, members: BTreeMap::new(), is_listening: false, retry }
+        let (members, handing_over) = Default::default();
+        Keyspaces { role, stores, members, handing_over, is_listening: false, retry }
     })
 }
 
@@ -58,7 +64,13 @@ impl Actor for Keyspaces {
                 let all = self.members.values().map(|(replica, _)| replica.status()).collect();
                 self.role.host.soft.update(|mine| mine.redis = all);
             }
+            Message::HandOverEnded { app } => {
+                // After a failure, the next report tries again.
+                self.handing_over.remove(&app);
+                return Ok(());
+            }
         }
+        self.replace_loading_primaries(cx);
         Ok(())
     }
 
@@ -103,6 +115,30 @@ impl Keyspaces {
         Ok(())
     }
 
+    /// An election considers only logs, so it can choose a replica that has just restarted.
+    fn replace_loading_primaries(&mut self, cx: &Context<Message>) {
+        for (app, (replica, _)) in &self.members {
+            let (shard, status) = (replica.shard().clone(), replica.status());
+            let is_primary = shard.state().borrow().is_primary();
+            if !is_primary || !status.loading || self.handing_over.contains(app) {
+                continue;
+            }
+            let (state, view) = (self.role.host.control.state(), self.role.host.view());
+            let stores = rung_storage::status::shards(StoreKind::Redis, &state, &view);
+            let store = stores.iter().find(|it| it.database == StoreKind::Redis.name_for(app));
+            let reports = Reports::new(app, &state, &view);
+            let Some(node) = store.and_then(|it| reports.successor(&status, it)) else { continue };
+            self.handing_over.insert(app.clone());
+            let app = app.clone();
+            cx.pipe(async move {
+                let error = shard.hand_over(node, HAND_OVER_TIMEOUT).await.err();
+                let error = error.as_ref().map(tracing::field::display);
+                tracing::info!(app, %node, error, "a loading primary hands over to a replica");
+                Message::HandOverEnded { app }
+            });
+        }
+    }
+
     fn server(&self, state: &State) -> std::io::Result<Option<Arc<Server>>> {
         let RedisRole { host, server, .. } = &*self.role;
         if server.server().is_none() && state.stores(StoreKind::Redis).next().is_some() {
@@ -144,7 +180,7 @@ fn start(
     let (app, journal) = (store.owner().to_owned(), Default::default());
     let replica = Replica::new(shard.clone(), ReplicaConfig { app, limit, seed, journal });
     cx.watch(shard.state(), || Message::Reconcile);
-    let actor = cx.child(replica.actor().on(server.replica_runtime().clone()));
+    let actor = cx.child(replica.actor().on(server.replica_runtime(store.owner()).clone()));
     (replica, actor)
 }
 

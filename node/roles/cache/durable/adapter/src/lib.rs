@@ -2,6 +2,7 @@
 //! and the requests of `ctl redis`. `rung_storage` manages the stores themselves.
 
 mod keyspaces;
+mod loading;
 mod reports;
 mod requests;
 

@@ -11,6 +11,7 @@ use rung_proto::api::{RedisInfo, RedisUrl};
 use rung_proto::soft::RedisStatus;
 use rung_proto::{Code, Failure, Role};
 
+use crate::loading::Reports;
 use crate::{REDIS_PORT, RedisRole};
 
 pub async fn answer(role: &RedisRole, request: RoleRequest) -> Result<Bytes, Failure> {
@@ -28,7 +29,10 @@ pub fn list(state: &State, view: &View) -> Vec<RedisInfo> {
         app: store.owner().to_owned(),
         limit: limit(state, store.owner()),
         usage: usage(store, view).cloned(),
-        store: shards.iter().find(|shard| shard.database == store.name).cloned(),
+        store: shards
+            .iter()
+            .find(|shard| shard.database == store.name)
+            .map(|shard| Reports::new(store.owner(), state, view).correct(shard.clone())),
     };
     state.stores(StoreKind::Redis).map(info).collect()
 }

@@ -19,9 +19,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
 
     /// Words are separated by spaces. In a word, `^` stands for a space.
     pub async fn send(&mut self, command: &str) -> io::Result<()> {
+        self.send_all(&[command]).await
+    }
+
+    /// In one write.
+    pub async fn send_all(&mut self, commands: &[&str]) -> io::Result<()> {
         let word = |word: &str| format!("${}\r\n{}\r\n", word.len(), word.replace('^', " "));
-        let words: Vec<String> = command.split(' ').map(word).collect();
-        self.0.write_all(format!("*{}\r\n{}", words.len(), words.concat()).as_bytes()).await
+        let encode = |command: &&str| {
+            let words: Vec<String> = command.split(' ').map(word).collect();
+            format!("*{}\r\n{}", words.len(), words.concat())
+        };
+        self.0.write_all(commands.iter().map(encode).collect::<String>().as_bytes()).await
     }
 
     /// The elements of the next reply, separated by spaces. Strings have no length prefix.

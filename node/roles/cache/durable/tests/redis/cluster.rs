@@ -89,6 +89,16 @@ impl Cluster {
         primary.unwrap()
     }
 
+    /// Waits for clients, and routes them to the new primary if a busy machine causes an election.
+    pub async fn route_until(&self, holds: impl Fn() -> bool) {
+        let end = Instant::now() + TIMEOUT;
+        while !holds() {
+            assert!(Instant::now() < end, "the clients made no progress");
+            self.announce().await;
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    }
+
     pub async fn promote(&self, to: usize) {
         loop {
             let primary = self.announce().await;

@@ -19,11 +19,13 @@ fn follower() -> Store {
 }
 
 async fn lead(store: Store) -> (Arc<Primary>, Client<DuplexStream>) {
-    let primary = Arc::new(Primary::new("app", store));
+    let primary = Arc::new(Primary::new("app", store, std::iter::empty::<&[u8]>()));
     let user = UserRecord { name: "app".to_owned(), verifier: ScramVerifier::new(PASSWORD) };
     let users = Arc::new(Users::default().replaced_by(vec![user]));
     let ((mine, theirs), serving) = (tokio::io::duplex(1 << 20), Arc::clone(&primary));
-    tokio::spawn(async move { serving.serve(users, 1, String::new(), theirs).await });
+    tokio::spawn(async move {
+        serving.serve(users, Default::default(), String::new(), None, theirs).await
+    });
     (primary, Client::login(mine).await.unwrap())
 }
 

@@ -7,3 +7,4 @@ mod cluster;
 mod commands;
 mod effects;
 mod replication;
+mod sessions;

@@ -31,9 +31,11 @@ async fn followers_and_reloaded_replicas_take_over_with_the_same_keys_from_a_bou
     let mut random = StdRng::seed_from_u64(rung_test_support::seed());
     let mut cluster = Cluster::start(small_journal()).await;
     let filler = format!("SET filler {}", "f".repeat(100_000));
+    let mut scripts = Vec::new();
     for round in 0..6 {
         let next = (cluster.announce().await + 1) % 3;
         let mut client = cluster.client(round % 3).await;
+        scripts.push(client.call(&format!("SCRIPT LOAD return^{round}")).await);
         for _ in 0..20 {
             client.pipeline(&commands::random(&mut random, 20)).await;
             client.call(&filler).await;
@@ -44,6 +46,10 @@ async fn followers_and_reloaded_replicas_take_over_with_the_same_keys_from_a_bou
         }
         cluster.promote(next).await;
         assert!(cluster.client(0).await.dump().await == expected, "round {round}");
+        for (number, hash) in scripts.iter().enumerate() {
+            let reply = cluster.client(0).await.call(&format!("EVALSHA {hash} 0")).await;
+            assert_eq!(reply, format!(":{number}"), "round {round}");
+        }
     }
     // 12 MB of filler were written.
     let stored = stored_bytes(&cluster, 0).await;
@@ -84,23 +90,25 @@ async fn an_isolated_primary_releases_no_output_and_discards_its_writes() {
     clients[3].send("BRPOP jobs 0").await.unwrap();
     cluster.cut(old, true);
     // The primary may have stepped down and closed the connection already.
-    let _ = clients[0]
-        .send(
-            "EVAL redis.call('SET','key','lost')^redis.call('LPUSH','jobs',1)^\
-        redis.call('PUBLISH','news',1) 0",
-        )
-        .await;
+    let script = "local^old^=^redis.call('GETSET','key','last')^redis.call('LPUSH','jobs',old)^\
+        redis.call('PUBLISH','news',old)^return^old";
+    let _ = clients[0].send(&format!("EVAL {script} 0")).await;
     let new = cluster.announce().await;
     assert_eq!(cluster.client(new).await.call("GETSET key newer").await, "committed");
     let _ = clients[1].send("GET key").await;
     cluster.cut(old, false);
     until("it steps down", || !cluster.nodes[old].shard().state().borrow().is_primary()).await;
     cluster.promote(old).await;
-    for client in &mut clients {
-        let reply = client.reply().await;
-        assert!(reply.is_err(), "{reply:?}");
-    }
-    assert_eq!(cluster.client(old).await.call("MGET key jobs").await, "*2 newer $-1");
+    // The sessions continue, unless they have waited too long for a primary.
+    let reply = clients[0].reply().await;
+    assert!(matches!(reply.as_deref(), Ok("newer") | Err(_)), "{reply:?}");
+    let reply = clients[1].reply().await;
+    assert!(matches!(reply.as_deref(), Ok("newer" | "last") | Err(_)), "{reply:?}");
+    assert!(clients[2].reply().await.is_err());
+    cluster.client(old).await.call("LPUSH jobs newer").await;
+    let reply = clients[3].reply().await;
+    assert!(matches!(reply.as_deref(), Ok("*2 jobs newer") | Err(_)), "{reply:?}");
+    assert!(!cluster.client(old).await.call("LRANGE jobs 0 -1").await.contains("committed"));
     cluster.stop().await;
 }
 

@@ -16,8 +16,9 @@ use super::{AppFigures, Limits, Shared};
 use crate::app::{App, Tell, now};
 use crate::connection;
 use crate::directory::{Directories, Directory};
-use crate::durable::{Durable, ReplyPosition};
+use crate::durable::Durable;
 use crate::session::Session;
+use crate::session::resume::{Checkpoint, Labels, Resumable, SessionProgress};
 
 /// Executes the commands of one app on a store that records its effects. It neither logs them nor
 /// delays replies: the caller must not pass on output before the effects so far are committed.
@@ -27,12 +28,16 @@ pub struct Primary {
 }
 
 impl Primary {
-    pub fn new(name: &str, mut store: Store) -> Self {
+    pub fn new(name: &str, mut store: Store, scripts: impl Iterator<Item: AsRef<[u8]>>) -> Self {
         let tell: Tell = Arc::new(|_, _, _| ());
         let directories = Directories::same(Directory::alone());
         let app = App::new(name, store.config(), Arc::clone(&tell), Arc::clone(&directories.near));
         store.lead();
-        app.lock().store = store;
+        let mut state = app.lock();
+        (state.store, state.durable) = (store, Some(Durable::default()));
+        state.scripts.changes = Some(Vec::new());
+        scripts.for_each(|source| _ = state.scripts.remember(source.as_ref()));
+        drop(state);
         let app = Arc::new(app);
         let shared = Arc::new(Shared {
             limits: Limits::default(),
@@ -46,24 +51,31 @@ impl Primary {
             connections: Arc::default(),
             peer_sessions: Arc::default(),
             export_streams: Arc::default(),
-            last_client: AtomicU64::new(0),
+            // A resumed client may still use an ID from an earlier primary.
+            last_client: AtomicU64::new(now() * 1_000),
             hurries: AtomicBool::new(false),
         });
         Self { shared, app }
     }
 
-    /// Runs the session of a client, which has yet to log in, until `pipe` is closed.
+    /// Runs the session of a client, until `pipe` is closed. It has yet to log in, unless it
+    /// resumes an earlier session.
     pub async fn serve(
         &self,
         users: Arc<Users>,
-        connection: u64,
+        (connection, progress): (u64, SessionProgress),
         from: String,
+        resume: Option<(Checkpoint, Labels)>,
         pipe: DuplexStream,
     ) {
         self.shared.users.store(users);
         let directory = Arc::clone(&self.shared.directories.borrow().near);
         let mut session = Session::new(self.shared.next_client(), from, directory);
-        session.sent = Some(ReplyPosition { connection, offset: 0 });
+        session.resumable = Some(Resumable::new(connection, progress));
+        if let Some((checkpoint, labels)) = resume {
+            session.restore(checkpoint, labels);
+            session.enter(Arc::clone(&self.app));
+        }
         Box::pin(connection::serve(Arc::clone(&self.shared), session, Stream::Pipe(pipe))).await;
     }
 
@@ -71,8 +83,9 @@ impl Primary {
     /// command has panicked, because its effects may be incomplete.
     pub fn access<R>(&self, access: impl FnOnce(&mut Store, &mut Durable) -> R) -> Option<R> {
         let state = &mut *self.app.lock();
-        (!self.app.is_poisoned())
-            .then(|| access(&mut state.store, state.durable.get_or_insert_default()))
+        let durable = state.durable.get_or_insert_default();
+        durable.scripts.append(state.scripts.changes.get_or_insert_default());
+        (!self.app.is_poisoned()).then(|| access(&mut state.store, durable))
     }
 
     /// Removes some expired keys. Returns whether more work is due.

@@ -82,6 +82,9 @@ impl Session {
     pub fn on_kill(&mut self) -> mpsc::Receiver<()> {
         let (kill, killed) = mpsc::channel(1);
         self.info.kill = Some(kill);
+        if let Some(app) = self.app.clone().filter(|_| self.resumable.is_some()) {
+            self.tell_info(&mut app.lock());
+        }
         killed
     }
 
@@ -263,10 +266,10 @@ impl Session {
         if mode == Replies::SkipNext {
             self.replies = Replies::On;
         }
-        // A reply that is discarded gets no receipt.
-        let sent = self.sent.take();
+        // A blocked command must not put a discarded reply into a receipt.
+        let resumable = self.resumable.take();
         let mut step = self.command(args, state);
-        self.sent = sent;
+        self.resumable = resumable;
         if step.as_ref().is_some_and(Step::repeats_command) {
             self.replies = mode;
             return step;

@@ -21,6 +21,8 @@ pub struct Input {
     /// It is not worth looking before there are so many bytes.
     pub needed: usize,
     pub(super) spans: Vec<Span>,
+    /// The bytes that preceded the buffer.
+    pub(super) discarded: u64,
 }
 
 impl Input {
@@ -29,9 +31,15 @@ impl Input {
         self.done = self.last;
     }
 
+    /// The total length of the completed requests. The last one is not among them if it blocks.
+    pub(super) fn offset(&self, is_blocked: bool) -> u64 {
+        self.discarded + if is_blocked { self.last } else { self.done } as u64
+    }
+
     /// Makes place where requests were that are done.
     pub fn tidy(&mut self) {
         self.buffer.advance(self.done);
+        self.discarded += self.done as u64;
         self.needed = self.needed.saturating_sub(self.done);
         self.done = 0;
         // One long request is no reason to keep as much for ever.

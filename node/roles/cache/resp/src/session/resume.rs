@@ -1,0 +1,163 @@
+//! What lets a session of a durable key space continue on the next primary.
+//!
+//! The relay that holds the client's connection sends unanswered requests again. A [`Checkpoint`]
+//! tells it where they start, and a [`Receipt`] that some of them were committed already.
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use serde::{Deserialize, Serialize};
+
+use crate::app::State;
+use crate::session::clients::Replies;
+use crate::session::{Input, Session, Step};
+
+/// A point between two requests at which a session has no other state than this.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Checkpoint {
+    /// The bytes of requests that precede it.
+    pub input: u64,
+    pub database: u8,
+    pub protocol: u8,
+}
+
+/// How a client has identified itself for `CLIENT LIST`.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Labels {
+    name: String,
+    library: String,
+    version: String,
+}
+
+/// Output up to the reply of a write. It is committed with the write, so that the next primary
+/// can deliver it instead of executing the request again.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Receipt {
+    pub connection: u64,
+    /// The bytes of requests up to the end of the write.
+    pub input: u64,
+    /// The bytes of output that precede `output`.
+    pub offset: u64,
+    #[serde(with = "serde_bytes")]
+    pub output: Vec<u8>,
+    pub checkpoint: Option<Checkpoint>,
+}
+
+impl Receipt {
+    pub fn end(&self) -> u64 {
+        self.offset.saturating_add(self.output.len() as u64)
+    }
+}
+
+/// What a session has sent so far.
+#[derive(Default)]
+struct Sent {
+    bytes: u64,
+    checkpoint: Option<Checkpoint>,
+    labels: Labels,
+    has_new_labels: bool,
+}
+
+/// Lets the reader of a session's output follow its state.
+#[derive(Clone, Default)]
+pub struct SessionProgress(Arc<Mutex<Sent>>);
+
+impl SessionProgress {
+    /// The checkpoint after exactly `bytes` of output, and the labels if they have changed.
+    pub fn after(&self, bytes: u64) -> (Option<Checkpoint>, Option<Labels>) {
+        let mut sent = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let labels = std::mem::take(&mut sent.has_new_labels).then(|| sent.labels.clone());
+        (sent.checkpoint.filter(|_| sent.bytes == bytes), labels)
+    }
+}
+
+/// The position of a session in its requests and its output.
+pub struct Resumable {
+    connection: u64,
+    progress: SessionProgress,
+    /// The end of the current request.
+    input: u64,
+    /// The output that was sent, and the end of the last receipt.
+    sent: u64,
+    in_receipts: u64,
+}
+
+impl Resumable {
+    pub fn new(connection: u64, progress: SessionProgress) -> Self {
+        Self { connection, progress, input: 0, sent: 0, in_receipts: 0 }
+    }
+}
+
+impl Session {
+    /// Continues a session of another primary. The caller has yet to enter the app.
+    pub(crate) fn restore(&mut self, checkpoint: Checkpoint, labels: Labels) {
+        self.database = checkpoint.database;
+        self.reply.protocol = checkpoint.protocol;
+        let Labels { name, library, version } = labels;
+        (self.info.name, self.info.library, self.info.version) = (name, library, version);
+    }
+
+    fn checkpoint(&self, input: u64) -> Option<Checkpoint> {
+        let is_plain = self.app.is_some()
+            && self.transaction.queued().is_none()
+            && !self.transaction.is_watching()
+            && !self.listening.is_listening()
+            && !self.tracking.is_on()
+            && self.replies == Replies::On;
+        let (database, protocol) = (self.database, self.reply.protocol);
+        is_plain.then_some(Checkpoint { input, database, protocol })
+    }
+
+    /// Accounts for the pending output, which is about to be sent.
+    pub(crate) fn note_sent(&mut self, input: &Input, is_blocked: bool) {
+        if self.resumable.is_none() {
+            return;
+        }
+        let checkpoint = self.checkpoint(input.offset(is_blocked));
+        let Some(resumable) = &mut self.resumable else { return };
+        resumable.sent += self.reply.out.len() as u64;
+        let mut sent = resumable.progress.0.lock().unwrap_or_else(PoisonError::into_inner);
+        (sent.bytes, sent.checkpoint) = (resumable.sent, checkpoint);
+        let (info, Labels { name, library, version }) = (&self.info, &sent.labels);
+        if (name, library, version) != (&info.name, &info.library, &info.version) {
+            let [name, library, version] =
+                [&info.name, &info.library, &info.version].map(Clone::clone);
+            (sent.labels, sent.has_new_labels) = (Labels { name, library, version }, true);
+        }
+    }
+
+    /// The receipt for the current request's reply, which it has yet to produce.
+    pub(super) fn future_receipt(&self) -> Option<Receipt> {
+        let Resumable { connection, input, sent, .. } = *self.resumable.as_ref()?;
+        let (offset, checkpoint) = (sent + self.reply.out.len() as u64, self.checkpoint(input));
+        Some(Receipt { connection, input, offset, output: Vec::new(), checkpoint })
+    }
+
+    /// Runs a request that ends at `input`, and leaves a receipt if it must not run again.
+    pub(super) fn with_receipt(
+        &mut self,
+        input: u64,
+        state: &mut State,
+        run: impl FnOnce(&mut Self, &mut State) -> Option<Step>,
+    ) -> Option<Step> {
+        self.resumable.iter_mut().for_each(|resumable| resumable.input = input);
+        let changes = |state: &State| (state.store.effect_bytes(), state.channels.deliveries);
+        let (before, is_muted) = (changes(state), self.replies != Replies::On);
+        let step = run(self, state);
+        // A blocked command gets its receipt when it is served, unless its reply is discarded.
+        let is_blocked = matches!(step, Some(Step::Wait(_)));
+        if !is_muted && (is_blocked || changes(state) == before) {
+            return step;
+        }
+        let checkpoint = self.checkpoint(input).filter(|_| step.is_none());
+        if let (Some(resumable), Some(durable)) = (&mut self.resumable, &mut state.durable) {
+            // Earlier replies are included, because their requests cannot run after this one.
+            let offset = resumable.sent.max(resumable.in_receipts);
+            let output = self.reply.out[(offset - resumable.sent) as usize..].to_vec();
+            let connection = resumable.connection;
+            let receipt = Receipt { connection, input, offset, output, checkpoint };
+            resumable.in_receipts = receipt.end();
+            durable.keep_receipt(receipt);
+        }
+        step
+    }
+}
