@@ -22,6 +22,8 @@ use crate::wait::until;
 
 const QUEUE: &str = "attacked";
 const PERSISTENT: u8 = 2;
+/// For each node. Jobs that arrive together are stored as a segment.
+const PUBLISHERS: usize = 4;
 /// Jobs that a consumer holds at a time.
 const PREFETCH: u16 = 20;
 /// A client that waits longer than that gives its connection up.
@@ -124,7 +126,7 @@ fn account(records: &Records) -> Account {
 }
 
 impl JobLoad {
-    /// Starts a publisher and a consumer on each of these URLs.
+    /// Starts publishers and a consumer on each of these URLs.
     ///
     /// # Panics
     /// When threads cannot be started.
@@ -136,8 +138,11 @@ impl JobLoad {
             .expect("a runtime for the clients");
         let shared = Arc::new(Shared::default());
         let mut publishers = Vec::new();
-        for (index, url) in urls.iter().enumerate() {
-            publishers.push(runtime.spawn(publish(Arc::clone(&shared), url.clone(), index)));
+        for url in urls {
+            for _ in 0..PUBLISHERS {
+                let publisher = publish(Arc::clone(&shared), url.clone(), publishers.len());
+                publishers.push(runtime.spawn(publisher));
+            }
             runtime.spawn(consume(Arc::clone(&shared), url.clone()));
         }
         Self { shared, runtime, publishers }

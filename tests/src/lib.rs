@@ -10,6 +10,7 @@
 //!
 //! This crate is *not* a mock of anything: a test here sees what a user sees.
 
+pub mod amqp;
 pub mod app;
 pub mod attack;
 pub mod authority;

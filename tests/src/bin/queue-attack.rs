@@ -16,7 +16,7 @@ const SOME: u64 = 20;
 /// Exit code 1 when a confirmed job was lost or doubled.
 #[derive(Parser, Debug)]
 struct Options {
-    /// Nodes, each with a publisher and a consumer
+    /// Nodes, each with four publishers and a consumer
     #[arg(long, default_value_t = 3)]
     nodes: u8,
     /// kill -9 of the queue's leader

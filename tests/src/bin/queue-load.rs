@@ -6,19 +6,14 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-use futures_util::StreamExt;
-use lapin::options::{
-    BasicAckOptions, BasicConsumeOptions, BasicPublishOptions, BasicQosOptions,
-    ConfirmSelectOptions, QueueDeclareOptions,
-};
-use lapin::types::{AMQPValue, FieldTable};
-use lapin::{BasicProperties, Connection, ConnectionProperties};
+use rand::RngExt;
+use rand::distr::Alphanumeric;
+use rung_tests::amqp::Amqp;
 use rung_tests::jetstream::{self, JetStream};
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
 const QUEUE: &str = "bench";
-const PERSISTENT: u8 = 2;
 /// Jobs that a consumer holds at a time.
 const PREFETCH: u16 = 500;
 
@@ -36,6 +31,25 @@ struct Options {
     /// Copies that JetStream keeps
     #[arg(long, default_value_t = 1)]
     copies: u8,
+}
+
+/// Random alphanumeric bodies. Identical ones would favor a server that compresses its log.
+struct Bodies {
+    pool: Vec<u8>,
+    bytes: usize,
+}
+
+impl Bodies {
+    const POOL_BYTES: usize = 16 << 20;
+
+    fn new(bytes: usize) -> Self {
+        let pool = rand::rng().sample_iter(Alphanumeric).take(Self::POOL_BYTES + bytes).collect();
+        Self { pool, bytes }
+    }
+
+    fn get(&self, number: usize) -> &[u8] {
+        &self.pool[number * self.bytes % Self::POOL_BYTES..][..self.bytes]
+    }
 }
 
 /// What is measured of one half of the work.
@@ -75,11 +89,12 @@ async fn main() -> Result<()> {
             consume_from_jetstream(&mut client).await?.print("consume");
         }
         None => {
-            let connection =
-                Connection::connect(&options.url, ConnectionProperties::default()).await?;
-            publish_by_amqp(&connection, &options).await?.print("publish");
+            let mut client = Amqp::open(&options.url, QUEUE).await?;
+            let published = publish_by_amqp(&mut client, &options).await?;
+            let jobs = published.jobs;
+            published.print("publish");
             next_half().await?;
-            consume_by_amqp(&connection).await?.print("consume");
+            consume_by_amqp(client, jobs).await?.print("consume");
         }
     }
     Ok(())
@@ -91,58 +106,39 @@ async fn next_half() -> Result<()> {
     Ok(())
 }
 
-async fn publish_by_amqp(connection: &Connection, options: &Options) -> Result<Figures> {
-    let channel = connection.create_channel().await?;
-    let mut arguments = FieldTable::default();
-    // RabbitMQ's replicated kind; Rung has no other.
-    arguments.insert("x-queue-type".into(), AMQPValue::LongString("quorum".into()));
-    channel.queue_declare(QUEUE.into(), QueueDeclareOptions::durable(), arguments).await?;
-    channel.confirm_select(ConfirmSelectOptions::default()).await?;
-    let body = vec![b'x'; options.bytes];
-    let properties = BasicProperties::default().with_delivery_mode(PERSISTENT);
+async fn publish_by_amqp(client: &mut Amqp, options: &Options) -> Result<Figures> {
+    let bodies = Bodies::new(options.bytes);
     let begun = Instant::now();
     let end = begun + Duration::from_secs_f64(options.seconds);
     let mut sent = VecDeque::new();
     let mut waits = Vec::new();
     loop {
-        let more = Instant::now() < end;
-        if more {
-            let options = BasicPublishOptions::default();
-            let confirm = channel
-                .basic_publish("".into(), QUEUE.into(), options, &body, properties.clone())
-                .await?;
-            sent.push_back((Instant::now(), confirm));
+        let now = Instant::now();
+        while now < end && sent.len() < options.in_flight {
+            client.publish(bodies.get(waits.len() + sent.len()));
+            sent.push_back(now);
         }
-        if sent.len() >= options.in_flight || !more {
-            let Some((at, confirm)) = sent.pop_front() else { break };
-            if !confirm.await?.is_ack() {
-                return Err("a job was refused".into());
-            }
-            waits.push(at.elapsed());
+        if sent.is_empty() {
+            return Ok(Figures { jobs: waits.len(), took: begun.elapsed(), waits });
         }
+        let confirmed = usize::try_from(client.confirmed().await?)?.saturating_sub(waits.len());
+        let now = Instant::now();
+        waits.extend(sent.drain(..confirmed).map(|at| now - at));
     }
-    Ok(Figures { jobs: waits.len(), took: begun.elapsed(), waits })
 }
 
-async fn consume_by_amqp(connection: &Connection) -> Result<Figures> {
-    let channel = connection.create_channel().await?;
-    channel.basic_qos(PREFETCH, BasicQosOptions::default()).await?;
-    let passive = QueueDeclareOptions { passive: true, ..QueueDeclareOptions::durable() };
-    let there = channel.queue_declare(QUEUE.into(), passive, FieldTable::default()).await?;
-    let waiting = there.message_count() as usize;
+async fn consume_by_amqp(mut client: Amqp, jobs: usize) -> Result<Figures> {
     let begun = Instant::now();
-    let options = BasicConsumeOptions::default();
-    let mut consumer =
-        channel.basic_consume(QUEUE.into(), "".into(), options, FieldTable::default()).await?;
-    for _ in 0..waiting {
-        let delivery = consumer.next().await.ok_or("the consumer was cancelled")??;
-        delivery.ack(BasicAckOptions::default()).await?;
+    client.consume(PREFETCH).await?;
+    for _ in 0..jobs {
+        client.take().await?;
     }
-    Ok(Figures { jobs: waiting, took: begun.elapsed(), waits: Vec::new() })
+    client.close().await?;
+    Ok(Figures { jobs, took: begun.elapsed(), waits: Vec::new() })
 }
 
 async fn publish_to_jetstream(client: &mut JetStream, options: &Options) -> Result<Figures> {
-    let body = vec![b'x'; options.bytes];
+    let bodies = Bodies::new(options.bytes);
     let begun = Instant::now();
     let end = begun + Duration::from_secs_f64(options.seconds);
     let mut sent = VecDeque::new();
@@ -150,7 +146,7 @@ async fn publish_to_jetstream(client: &mut JetStream, options: &Options) -> Resu
     loop {
         let more = Instant::now() < end;
         if more {
-            client.publish(&body).await?;
+            client.publish(bodies.get(waits.len() + sent.len())).await?;
             sent.push_back(Instant::now());
         }
         if sent.len() >= options.in_flight || !more {

@@ -10,9 +10,11 @@ use std::time::Duration;
 
 use rung_proto::Role;
 use rung_test_support::skip;
+use rung_tests::amqp::Amqp;
 use rung_tests::app::Hello;
 use rung_tests::check::rows;
 use rung_tests::cluster::{SOON, binaries};
+use rung_tests::jobs::JobLoad;
 use rung_tests::load::Plan;
 use rung_tests::network::{Company, Turn};
 use rung_tests::workload::{Doors, Mix, Workload, make_tables, read_latest_rows};
@@ -196,4 +198,52 @@ fn both_engines_and_all_bindings_work_in_a_cluster_of_two_versions() {
         println!("{verdict}");
         assert_eq!(verdict.faults, []);
     }
+}
+
+#[test]
+#[ignore = "needs released binaries: RUNG_RELEASED=DIR scripts/test.sh long"]
+fn jobs_of_a_released_version_are_delivered_in_order_with_newer_ones() {
+    const BATCH: u64 = 1_000;
+    let Some(released) = released(SECOND) else { return };
+    let (mut cluster, _) = start_released(&released);
+    cluster.deploy_hello(&Hello { instances: 3, web: "\n[queue]", ..Hello::default() });
+    cluster.create_database(DATABASE, 2);
+    let nodes = ["n3", "n2", "n1"];
+    let urls = nodes.map(|node| cluster.queue_url(node, "hello"));
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let mut published = 0;
+    let mut publish = |url: &str| {
+        runtime.block_on(async {
+            let mut client = Amqp::open(url, "backlog").await.unwrap();
+            (published..published + BATCH).for_each(|job| client.publish(&job.to_be_bytes()));
+            while client.confirmed().await.unwrap() < BATCH {}
+        });
+        published += BATCH;
+    };
+
+    let load = JobLoad::start(&urls);
+    for (node, url) in nodes.into_iter().zip(&urls) {
+        publish(url);
+        upgrade(&mut cluster, node);
+        load.go_on_for(AROUND);
+    }
+    eventually("the format is raised", SOON, || {
+        cluster.status().cluster.roles.contains_key(&Role::Redis)
+    });
+    urls.iter().for_each(|url| publish(url));
+    let leader = cluster.queue_leader("hello", &[]);
+    cluster.kill(&leader);
+    cluster.restart(&leader);
+    cluster.wait_settled();
+    load.go_on_for(AROUND);
+    load.end().expect_sound();
+
+    runtime.block_on(async {
+        let mut client = Amqp::open(&urls[0], "backlog").await.unwrap();
+        client.consume(100).await.unwrap();
+        for job in 0..published {
+            client.take().await.unwrap();
+            assert_eq!(client.body().await.unwrap(), job.to_be_bytes());
+        }
+    });
 }
