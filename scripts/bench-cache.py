@@ -38,15 +38,17 @@ class Rung:
 
     name = "Rung"
     nodes = 1
+    role = "cache"
+    memory = "256MB"
 
     def __init__(self, binaries: str) -> None:
         self.folder = tempfile.mkdtemp(prefix="rung-bench-cache-")
-        self.cluster = Nodes(binaries, self.folder, 20 + self.nodes, self.nodes)
+        self.cluster = Nodes(binaries, self.folder, 20 + self.nodes + 5 * (self.role == "redis"), self.nodes)
         app = os.path.join(self.folder, "app")
         os.mkdir(app)
         with open(os.path.join(app, "rung.toml"), "w", encoding="utf-8") as file:
             file.write(f'name = "{APP}"\ndomain = "bench.test"\n[web]\ncommand = "true"\ninstances = 0\n')
-            file.write('[cache]\nmemory = "256MB"\n')
+            file.write(f'[{self.role}]\nmemory = "{self.memory}"\n')
         self.cluster.ctl("deploy", app)
         self.url = until("the cache has a URL", self.ask_for_url)
 
@@ -57,7 +59,7 @@ class Rung:
     def ask(self, node: str, *words: str) -> str | None:
         """What ctl says of the cache on a node."""
         ctl = [os.path.join(self.cluster.bin, "ctl"), "--data", os.path.join(self.cluster.folder, node)]
-        asked = subprocess.run([*ctl, "cache", *words], capture_output=True, text=True, check=False)
+        asked = subprocess.run([*ctl, self.role, *words], capture_output=True, text=True, check=False)
         return asked.stdout.strip() if asked.returncode == 0 else None
 
     def processor_time(self) -> int:
@@ -83,6 +85,31 @@ class Far(Rung):
         if owner is None:
             return None
         return self.ask("n1" if owner == "n2" else "n2", "url", APP)
+
+
+class Durable(Rung):
+    """An app with `[redis]`, on one node."""
+
+    name = "Rung, [redis]"
+    role = "redis"
+
+
+class Replicated(Durable):
+    """The same on three nodes, with space for a failover with much data."""
+
+    nodes = 3
+    memory = "4GB"
+
+    def has_replica(self, node: str) -> bool:
+        """Whether a restarted node can vote again. Its own view has no report from before."""
+        store = json.loads(self.ask(node, "show", APP, "-o", "json") or "[{}]")[0].get("store") or {}
+        return any(it["node"] == node and it["votes"] for it in store.get("replicas", []))
+
+    def ready_primary(self, replicas: int) -> str | None:
+        """The primary's node, if that many replicas serve."""
+        store = json.loads(self.ask("n1", "show", APP, "-o", "json") or "[{}]")[0].get("store") or {}
+        serving = [it for it in store.get("replicas", []) if it["state"] == "serving" and it["votes"]]
+        return store["primary"] if len(serving) >= replicas else None
 
 
 class Server:
@@ -121,6 +148,20 @@ class Redis(Server):
         return ["redis-server", "--bind", "127.0.0.1", "--port", str(port), "--save", ""]
 
 
+class SyncedRedis(Redis):
+    """redis-server that syncs every write before it replies."""
+
+    name = "Redis, synced"
+
+    def command(self, port: int) -> list[str]:
+        self.folder = tempfile.mkdtemp(prefix="rung-bench-redis-")
+        return [*super().command(port), "--dir", self.folder, "--appendonly", "yes", "--appendfsync", "always"]
+
+    def end(self) -> None:
+        super().end()
+        shutil.rmtree(self.folder)
+
+
 class Memcached(Server):
     """Debian's memcached."""
 
@@ -132,12 +173,14 @@ class Memcached(Server):
 
 
 KINDS: dict[str, type[Rung] | type[Server]] = {"rung": Rung, "far": Far, "redis": Redis, "memcached": Memcached}
+DURABLE_KINDS: dict[str, type[Rung] | type[Server]] = {"rung": Durable, "redis": SyncedRedis}
 
 
 def measure(options: argparse.Namespace, server: Any, what: str, pipeline: int) -> dict[str, float]:
     """Figures of one load."""
     command = [os.path.join(options.rung, "cache-load"), server.url, what, "--pipeline", str(pipeline)]
     command += ["--seconds", str(options.seconds), "--bytes", str(options.bytes)]
+    command += ["--connections", str(options.connections)]
     load = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
     assert load.stdout
     load.stdout.readline()
@@ -208,6 +251,56 @@ def measure_memory(options: argparse.Namespace) -> None:
         rung.end()
 
 
+def log_in(url: str) -> socket.socket:
+    parts = urlsplit(url)
+    client = socket.create_connection((parts.hostname, parts.port), timeout=120)
+    client.sendall(f"AUTH {parts.username} {parts.password}\r\n".encode())
+    client.recv(100)
+    return client
+
+
+def request(url: str, line: str) -> bytes:
+    """The reply on a new connection, or nothing if that fails."""
+    try:
+        with log_in(url) as client:
+            client.sendall(line.encode() + b"\r\n")
+            return client.recv(100)
+    except OSError:
+        return b""
+
+
+def measure_failover(options: argparse.Namespace) -> None:
+    """The time from `kill -9` of the primary's node to the next acknowledged write."""
+    rung = Replicated(options.rung)
+    try:
+        until("both replicas serve", lambda: rung.ready_primary(2))
+        keys = options.failover_mib * 1024
+        with log_in(rung.url) as client, client.makefile("rb") as replies:
+            for first in range(0, keys, 1024):
+                values = {key: os.urandom(512).hex() for key in range(first, first + 1024)}
+                client.sendall("".join(f"SET {key} {value}\r\n" for key, value in values.items()).encode())
+                if replies.read(5 * 1024) != b"+OK\r\n" * 1024:
+                    raise SystemExit("bench-cache: a write was refused")
+        for turn in range(options.rounds):
+            # The node that was killed last may still be loading its keys.
+            victim = until("a replica serves", lambda: rung.ready_primary(1), 300)
+            url = until("a URL", lambda other="n2" if victim == "n1" else "n1": rung.ask(other, "url", APP))
+            began = time.monotonic()
+            rung.cluster.nodes[victim].kill()
+            rung.cluster.nodes[victim].wait()
+            while request(url, "SET 0 new") != b"+OK\r\n":
+                if time.monotonic() > began + 120:
+                    raise SystemExit("bench-cache: no write succeeded after the kill")
+            took = time.monotonic() - began
+            if request(url, "DBSIZE") != b":%d\r\n" % keys:
+                raise SystemExit("bench-cache: keys are missing after the failover")
+            say(f"kill {turn + 1} with {options.failover_mib} MiB: the next write after {took:.3f} s")
+            rung.cluster.start(victim, int(victim[1:]) - 1)
+            until("the node has opened its replica", lambda: rung.has_replica(victim))
+    finally:
+        rung.end()
+
+
 def main() -> None:
     """Compares them, each load by turns."""
     parser = argparse.ArgumentParser(prog="bench-cache.sh")
@@ -217,13 +310,19 @@ def main() -> None:
     parser.add_argument("--bytes", type=int, default=64)
     parser.add_argument("--pipelines", default="1,16")
     parser.add_argument("--only", type=lambda text: text.split(","), default=list(KINDS))
+    parser.add_argument("--connections", type=int, default=50)
+    parser.add_argument("--durable", action="store_true")
+    parser.add_argument("--failover-mib", type=int, default=0)
     parser.add_argument("--memory-for", type=float, default=0)
     options = parser.parse_args()
     options.rung = os.path.abspath(options.rung)
     say(run(["uname", "-srm"]).strip() + f", {os.cpu_count()} processors")
     if options.memory_for:
         return measure_memory(options)
-    servers = {kind: KINDS[kind](options.rung) for kind in options.only}
+    if options.failover_mib:
+        return measure_failover(options)
+    kinds = DURABLE_KINDS if options.durable else KINDS
+    servers = {kind: kinds[kind](options.rung) for kind in options.only if kind in kinds}
     lost = []
     try:
         for pipeline in map(int, options.pipelines.split(",")):
@@ -241,10 +340,10 @@ def main() -> None:
                 }
                 for kind, row in middle.items():
                     ratio = middle["rung"]["rate"] / row["rate"] if "rung" in middle else 0.0
-                    say(f"{KINDS[kind].name:17} {row['rate']:10.0f} {row['cpu_us']:11.2f} "
+                    say(f"{kinds[kind].name:17} {row['rate']:10.0f} {row['cpu_us']:11.2f} "
                         f"{row['median_us']:10.0f} {row['p99_us']:8.0f} {ratio:7.2f}x")
                     if 0 < ratio < 1:
-                        lost.append(f"{what}, {pipeline} in a pipeline: {ratio:.2f} of {KINDS[kind].name}")
+                        lost.append(f"{what}, {pipeline} in a pipeline: {ratio:.2f} of {kinds[kind].name}")
     finally:
         for server in servers.values():
             server.end()

@@ -5,7 +5,9 @@
 # Beside it stands the way through another node, which has all keys.
 #
 #   scripts/bench-cache.sh [--seconds 3] [--rounds 3] [--bytes 64] [--pipelines 1,16]
-#                          [--only rung,far,redis,memcached]
+#                          [--only rung,far,redis,memcached] [--connections 50]
+#   scripts/bench-cache.sh --durable              `[redis]` beside Redis with `appendfsync always`
+#   scripts/bench-cache.sh --failover-mib 1024    failovers of `[redis]` with that much data
 #   scripts/bench-cache.sh --memory-for SECONDS   how much memory a cache of 256 MB takes instead,
 #                          while texts of all sizes come and expire
 #

@@ -221,7 +221,7 @@ def main():
         f"scale {options.scale}, {options.isolation}")
     parts = {
         "one": lambda: compare(options, "one node against one server", 1),
-        "three": lambda: compare(options, "three nodes against a server with a synchronous standby", 3),
+        "three": lambda: compare(options, "three nodes against a server with two standbys", 3),
         "far": lambda: compare_far(options),
     }
     loses = []

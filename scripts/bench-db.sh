@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Measures the database beside PostgreSQL 15, by turns on the same machine, with
 # PostgreSQL's own pgbench: one node against one server, three nodes against a server
-# with one synchronous standby, and both again with 50 ms between machines. Prints
+# with two standbys and a quorum of one, and both with 50 ms between machines. Prints
 # transactions per second, CPU time of all server processes per transaction, ratios,
 # and what loses.
 #

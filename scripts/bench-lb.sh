@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Measures the load balancer beside nginx and HAProxy: the same upstream, the same
-# load, in turns on the same machine. Prints medians over the rounds of requests
-# per second, requests per second of CPU time of the proxy, and latencies.
+# Measures the load balancer of a whole node beside nginx and HAProxy, in turns, with the same
+# upstream and load. Prints the medians of requests per second, requests per CPU second of the
+# proxy, and latency. Rung always writes an access log, so nginx is measured with and without one.
 #
 #   scripts/bench-lb.sh [seconds per run, default 5] [rounds, default 3]
 #
@@ -26,14 +26,20 @@ if [ ${#missing[@]} -gt 0 ]; then
     apt-get update -qq >&2
     DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${missing[@]}" >&2
 fi
-cargo build --quiet --profile dist -p rung-lb --example standalone
-standalone=${CARGO_TARGET_DIR:-target}/dist/examples/standalone
+if [ -z "${RUNG_BIN:-}" ]; then
+    cargo build --quiet --profile dist -p rung-node -p rung-control --bin rungd --bin ctl
+    RUNG_BIN=${CARGO_TARGET_DIR:-target}/dist
+fi
+# Apps are started through rungd as another user, who must be able to read it.
+cp "$RUNG_BIN/rungd" "$RUNG_BIN/ctl" "$dir"
 
 upstream=18080
 mkdir "$dir/www"
 head -c 100 /dev/zero | tr '\0' x >"$dir/www/small"
 head -c 1048576 /dev/zero | tr '\0' x >"$dir/www/large"
+mkdir "$dir/app"
 chmod -R a+rX "$dir"
+mkdir -m 777 "$dir/run"
 
 # nginx as the upstream, and once more as a proxy.
 nginx_config() { # file, worker processes, server block
@@ -46,13 +52,23 @@ events { worker_connections 4096; }
 http {
     access_log $4;
     keepalive_requests 1000000000;
-    client_body_temp_path $dir/body; proxy_temp_path $dir/proxy; fastcgi_temp_path $dir/f;
-    uwsgi_temp_path $dir/u; scgi_temp_path $dir/s;
+    client_body_temp_path $1.body; proxy_temp_path $1.proxy; fastcgi_temp_path $1.f;
+    uwsgi_temp_path $1.u; scgi_temp_path $1.s;
     $3
 }
 NGINX
 }
-nginx_config "$dir/upstream.conf" 2 "sendfile on; open_file_cache max=16; server { listen 127.0.0.1:$upstream reuseport; root $dir/www; }" off
+nginx_config "$dir/run/upstream.conf" 2 "sendfile on; open_file_cache max=16;
+    server { listen 127.0.0.1:$upstream reuseport; listen ADDRESS reuseport; root $dir/www; }" off
+chmod a+r "$dir/run/upstream.conf"
+cat >"$dir/app/rung.toml" <<TOML
+name = "bench"
+domain = "bench.test"
+[web]
+command = "sed s/ADDRESS/\$HOST:\$PORT/ $dir/run/upstream.conf >$dir/run/app.conf && exec $(command -v nginx) -c $dir/run/app.conf"
+health = "/small"
+start_timeout = "10s"
+TOML
 nginx_config "$dir/proxy.conf" 2 "upstream app { server 127.0.0.1:$upstream; keepalive 128; keepalive_requests 1000000000; }
     server { listen 127.0.0.1:18081 reuseport; location / { proxy_pass http://app; proxy_http_version 1.1;
     proxy_set_header Connection ''; proxy_set_header Host \$host; proxy_set_header X-Forwarded-For \$remote_addr;
@@ -85,24 +101,25 @@ start() { # name, command...
     pids+=($!)
     declare -g "pid_$name=$!"
 }
-start upstream nginx -c "$dir/upstream.conf"
+node=127.0.49.1
+start rung "$dir/rungd" --data "$dir/n1" --name n1 --bind $node
+for _ in $(seq 100); do
+    "$dir/ctl" --data "$dir/n1" status >/dev/null 2>&1 && break
+    sleep 0.1
+done
+"$dir/ctl" --data "$dir/n1" deploy "$dir/app" >&2
 start nginx nginx -c "$dir/proxy.conf"
 start nginxlog nginx -c "$dir/proxy-log.conf"
 start haproxy haproxy -f "$dir/haproxy.cfg"
-start rung "$standalone" 127.0.0.1:18083 127.0.0.1:$upstream --threads 2
-start runglog "$standalone" 127.0.0.1:18085 127.0.0.1:$upstream --threads 2 --log "$dir/rung.log"
-for port in $upstream 18081 18082 18083 18084 18085; do
-    for _ in $(seq 100); do
-        curl -fso /dev/null "http://127.0.0.1:$port/small" && break
-        sleep 0.1
-    done
-    curl -fso /dev/null "http://127.0.0.1:$port/small" || { echo "nothing answers on $port" >&2; cat "$dir"/*.out >&2; exit 1; }
+for address in 127.0.0.1:{18081,18082,18084} $node:8080; do
+    curl -fso /dev/null --retry 10 --retry-all-errors -H 'Host: bench.test' "http://$address/small" ||
+        { echo "nothing answers on $address" >&2; cat "$dir"/*.out >&2; exit 1; }
 done
 
-# CPU time of a process and its children, in clock ticks.
+# CPU time of a process and its children, in clock ticks. The child of rungd is the upstream.
 ticks() {
     local sum=0 stat process
-    for process in "$1" $(pgrep -P "$1" || true); do
+    for process in "$1" $([ "$1" = "$pid_rung" ] || pgrep -P "$1" || true); do
         stat=$(sed 's/.*) //' "/proc/$process/stat")
         set -- $stat
         sum=$((sum + ${12} + ${13}))
@@ -110,11 +127,11 @@ ticks() {
     echo "$sum"
 }
 
-run() { # label, pid, port, path
+run() { # label, pid, address, path
     local before after out
-    wrk -t1 -c$connections -d1 "http://127.0.0.1:$3$4" >/dev/null
+    wrk -t1 -c$connections -d1 -H 'Host: bench.test' "http://$3$4" >/dev/null
     before=$(ticks "$2")
-    out=$(wrk -t1 -c$connections -d"$seconds" --latency "http://127.0.0.1:$3$4")
+    out=$(wrk -t1 -c$connections -d"$seconds" --latency -H 'Host: bench.test' "http://$3$4")
     after=$(ticks "$2")
     awk -v s="$seconds" -v t="$((after - before))" -v hz="$(getconf CLK_TCK)" '
         function ms(text) { return text ~ /us$/ ? text / 1000 : text ~ /ms$/ ? text + 0 : text * 1000 }
@@ -129,15 +146,15 @@ median() { # file, column
     awk -v column="$2" '{ print $column }' "$1" | sort -n | awk '{ v[NR] = $1 } END { print v[int((NR + 1) / 2)] }'
 }
 
-proxies="rung:$pid_rung:18083 nginx:$pid_nginx:18081 haproxy:$pid_haproxy:18082
-    rung-with-log:$pid_runglog:18085 nginx-with-log:$pid_nginxlog:18084"
+proxies="rung:$pid_rung:$node:8080 nginx-with-log:$pid_nginxlog:127.0.0.1:18084
+    nginx:$pid_nginx:127.0.0.1:18081 haproxy:$pid_haproxy:127.0.0.1:18082"
 for path in /small /large; do
     [ $path = /small ] && echo "body of 100 bytes" || echo "body of 1 MiB"
     for _ in $(seq "$rounds"); do
         for proxy in $proxies; do
-            IFS=: read -r label pid port <<<"$proxy"
+            IFS=: read -r label pid address <<<"$proxy"
             mkdir -p "$dir/$label"
-            run "$label" "$pid" "$port" $path
+            run "$label" "$pid" "$address" $path
         done
     done
     printf "%-16s %10s %16s %10s %10s\n" proxy req/s req/CPU-second "p50 ms" "p99 ms"

@@ -130,7 +130,7 @@ class Machines:
 
 
 class Postgres:
-    """A server, with a synchronous standby if it is to be compared with several nodes."""
+    """A server, with a standby for each further node, one of which must confirm a commit."""
 
     name = "PostgreSQL 15"
 
@@ -145,16 +145,17 @@ class Postgres:
         self.configure(0, max_wal_senders=4)
         self.start(0)
         self.call(0, "createdb", *self.where(), "bench")
-        if nodes > 1:
+        for index in range(1, nodes):
             host = machines.address(0) if machines else "127.0.0.1"
-            self.call(1, "pg_basebackup", "-h", host, "-p", str(port), "-U", "bench", "-R", "-X",
-                      "stream", "-D", self.data(1))
-            self.configure(1)
-            self.start(1)
-            self.sql("ALTER SYSTEM SET synchronous_standby_names = '*'")
+            self.call(index, "pg_basebackup", "-h", host, "-p", str(port), "-U", "bench", "-R", "-X",
+                      "stream", "-D", self.data(index))
+            self.configure(index)
+            self.start(index)
+        if nodes > 1:
+            self.sql("ALTER SYSTEM SET synchronous_standby_names = 'ANY 1 (*)'")
             self.sql("SELECT pg_reload_conf()")
-            until("the standby is synchronous", lambda: "sync" in self.sql(
-                "SELECT sync_state FROM pg_stat_replication WHERE sync_state = 'sync'").split())
+            until("the standbys are synchronous", lambda: nodes - 1 == int(self.sql(
+                "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'quorum'")))
 
     def data(self, index):
         return os.path.join(self.folder, str(index))
