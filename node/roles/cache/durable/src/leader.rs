@@ -94,17 +94,14 @@ impl<'a> Leader<'a> {
         let changes = term.primary.access(|store, durable| {
             let was_disk_full = std::mem::replace(&mut durable.is_disk_full, is_disk_full);
             let receipts = std::mem::take(&mut durable.receipts);
-            let header =
-                Header { sequence, receipts, scripts: std::mem::take(&mut durable.scripts) };
-            match is_disk_full {
-                // Writes were refused, so the only effects are expiries, and those can wait.
-                true if was_disk_full => Changes::default(),
-                true => Changes { effects: store.take_effects(), header, piece: None },
-                false => {
-                    let effects = store.take_effects();
-                    Changes { piece: self.piece(store, &header, effects.len()), effects, header }
-                }
+            if is_disk_full && was_disk_full {
+                // Writes were refused. Expiries and scripts can wait, and messages get no receipts.
+                return Changes::default();
             }
+            let (scripts, effects) = (std::mem::take(&mut durable.scripts), store.take_effects());
+            let header = Header { sequence, receipts, scripts };
+            let piece = if is_disk_full { None } else { self.piece(store, &header, effects.len()) };
+            Changes { effects, header, piece }
         });
         let Changes { effects, header, piece } = changes.ok_or(ReplicaError::Panicked)?;
         let is_empty =
@@ -152,7 +149,8 @@ impl<'a> Leader<'a> {
             return None;
         }
         store.follow();
-        let receipts = std::mem::take(&mut *self.term.receipts());
+        // A recovery that the last round has released still reads those of the term.
+        let receipts = self.term.receipts().clone();
         Some(Follower { reader: self.writer.into_reader(), store, receipts, scripts: self.scripts })
     }
 }

@@ -9,7 +9,7 @@ use crate::link::{Outcome, Unanswered};
 const MAX_RECEIPTS: usize = 16_384;
 const MAX_BYTES: usize = 8 << 20;
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Receipts {
     /// In commit order, with the sequence numbers of their commits.
     all: VecDeque<(u64, Receipt)>,

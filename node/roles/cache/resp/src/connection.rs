@@ -122,7 +122,7 @@ impl Connection {
                     }
                 }
                 Step::Wait(waiting) => {
-                    self.send_replies(session, true).await?;
+                    self.send_replies(session, Some(self.input.offset(true))).await?;
                     let is_muted = waiting.is_muted;
                     if !self.wait(session, waiting).await? {
                         return Ok(());
@@ -151,7 +151,7 @@ impl Connection {
                     self.send(session).await?;
                     self.await_change(session).await?;
                 }
-                Step::Close => return self.send(session).await,
+                Step::Close => return self.send_replies(session, None).await,
             }
         }
     }
@@ -232,14 +232,14 @@ impl Connection {
 
     /// Sends the replies in one write, if the client takes them.
     async fn send(&mut self, session: &mut Session) -> io::Result<()> {
-        self.send_replies(session, false).await
+        self.send_replies(session, Some(self.input.offset(false))).await
     }
 
-    async fn send_replies(&mut self, session: &mut Session, is_blocked: bool) -> io::Result<()> {
+    async fn send_replies(&mut self, session: &mut Session, input: Option<u64>) -> io::Result<()> {
         if session.reply.out.is_empty() {
             return Ok(());
         }
-        session.note_sent(&self.input, is_blocked);
+        session.note_sent(input);
         let out = &mut session.reply.out;
         let sent = self.stream.try_write(out)?;
         if sent < out.len() {

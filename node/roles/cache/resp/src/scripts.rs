@@ -48,6 +48,7 @@ pub struct Scripts {
     compiled: HashMap<String, (Function, Option<Flags>)>,
     /// Set if they are logged.
     pub changes: Option<Vec<ScriptChange>>,
+    pub flushes: u64,
 }
 
 /// The hash of a source, in hexadecimal digits.
@@ -87,7 +88,7 @@ impl Scripts {
 
     pub fn clear(&mut self) {
         let changes = self.changes.is_some().then(|| vec![ScriptChange::Flushed]);
-        *self = Self { changes, ..Self::default() };
+        *self = Self { changes, flushes: self.flushes + 1, ..Self::default() };
     }
 
     /// A script that can run.

@@ -167,10 +167,15 @@ async fn full_memory_and_a_full_disk_refuse_writes_and_lose_nothing() {
     assert_eq!(client.call("SET small 1").await, "+OK");
     assert!(client.call(&format!("SET {} 1", "k".repeat(70_000))).await.starts_with("-ERR key"));
 
+    let mut scripts = Vec::new();
     for (is_full, reply) in [(true, "-MISCONF"), (false, "+OK")] {
         cluster.nodes[primary].shard().keep_room(is_full);
         assert_eq!(client.call("GET small").await, "1");
         assert!(client.call("SET small 2").await.starts_with(reply));
+        scripts.push(client.call(&format!("SCRIPT LOAD return^'{is_full}'")).await);
     }
+    cluster.promote((primary + 1) % 3).await;
+    let exists = format!("SCRIPT EXISTS {}", scripts.join(" "));
+    assert_eq!(cluster.client(primary).await.call(&exists).await, "*2 :1 :1");
     cluster.stop().await;
 }

@@ -16,7 +16,7 @@ use super::{AppFigures, Limits, Shared};
 use crate::app::{App, Tell, now};
 use crate::connection;
 use crate::directory::{Directories, Directory};
-use crate::durable::Durable;
+use crate::durable::{Durable, ScriptChange};
 use crate::session::Session;
 use crate::session::resume::{Checkpoint, Labels, Resumable, SessionProgress};
 
@@ -84,7 +84,11 @@ impl Primary {
     pub fn access<R>(&self, access: impl FnOnce(&mut Store, &mut Durable) -> R) -> Option<R> {
         let state = &mut *self.app.lock();
         let durable = state.durable.get_or_insert_default();
-        durable.scripts.append(state.scripts.changes.get_or_insert_default());
+        let changes = state.scripts.changes.get_or_insert_default();
+        if matches!(changes.first(), Some(ScriptChange::Flushed)) {
+            durable.scripts.clear();
+        }
+        durable.scripts.append(changes);
         (!self.app.is_poisoned()).then(|| access(&mut state.store, durable))
     }
 

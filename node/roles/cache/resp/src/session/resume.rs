@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::app::State;
 use crate::session::clients::Replies;
-use crate::session::{Input, Session, Step};
+use crate::session::{Session, Step};
 
 /// A point between two requests at which a session has no other state than this.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -107,12 +107,13 @@ impl Session {
         is_plain.then_some(Checkpoint { input, database, protocol })
     }
 
-    /// Accounts for the pending output, which is about to be sent.
-    pub(crate) fn note_sent(&mut self, input: &Input, is_blocked: bool) {
+    /// Accounts for the pending output, which is about to be sent. `input` is the length of the
+    /// requests that it answers, or `None` if the connection closes after it.
+    pub(crate) fn note_sent(&mut self, input: Option<u64>) {
         if self.resumable.is_none() {
             return;
         }
-        let checkpoint = self.checkpoint(input.offset(is_blocked));
+        let checkpoint = input.and_then(|input| self.checkpoint(input));
         let Some(resumable) = &mut self.resumable else { return };
         resumable.sent += self.reply.out.len() as u64;
         let mut sent = resumable.progress.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -140,7 +141,9 @@ impl Session {
         run: impl FnOnce(&mut Self, &mut State) -> Option<Step>,
     ) -> Option<Step> {
         self.resumable.iter_mut().for_each(|resumable| resumable.input = input);
-        let changes = |state: &State| (state.store.effect_bytes(), state.channels.deliveries);
+        let changes = |state: &State| {
+            (state.store.effect_bytes(), state.channels.deliveries, state.scripts.flushes)
+        };
         let (before, is_muted) = (changes(state), self.replies != Replies::On);
         let step = run(self, state);
         // A blocked command gets its receipt when it is served, unless its reply is discarded.

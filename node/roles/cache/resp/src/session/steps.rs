@@ -32,7 +32,7 @@ impl Input {
     }
 
     /// The total length of the completed requests. The last one is not among them if it blocks.
-    pub(super) fn offset(&self, is_blocked: bool) -> u64 {
+    pub(crate) fn offset(&self, is_blocked: bool) -> u64 {
         self.discarded + if is_blocked { self.last } else { self.done } as u64
     }
 
