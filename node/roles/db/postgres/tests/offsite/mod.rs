@@ -14,6 +14,7 @@ use rung_proto::ClusterId;
 use rung_proto::api::BackupSecrets;
 use rung_repository::{RecoveryKey, Repository, parse_target};
 use rung_runtime::Task;
+use rustix::fs::{CWD, RenameFlags, renameat_with};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -190,15 +191,17 @@ async fn a_backup_survives_an_outage_of_its_target_and_restarts_when_its_wal_is_
     let mut uploader = Uploader::start(&lab, 1, &target, 0);
     uploader.catch_up().await;
 
-    // A file in the place of the folder makes every upload fail.
-    fs::rename(target.path("db"), target.path("away")).unwrap();
-    fs::write(target.path("db"), "").unwrap();
+    // A file in the place of the folder makes every upload fail. They swap atomically, because a
+    // missing folder would mean that the backup was deleted.
+    let (folder, file) = (target.path("db"), target.path("away"));
+    let swap = || renameat_with(CWD, &folder, CWD, &file, RenameFlags::EXCHANGE).unwrap();
+    fs::write(&file, "").unwrap();
+    swap();
     lab.ask("INSERT INTO t VALUES (1)").await.unwrap();
     let written = now_ms();
     let status = uploader.until(|it| it.problem.is_some() && it.pending_bytes > 0).await;
     assert!(status.complete_ms < Some(written), "{status:?}");
-    fs::remove_file(target.path("db")).unwrap();
-    fs::rename(target.path("away"), target.path("db")).unwrap();
+    swap();
     uploader.catch_up().await;
     drop(uploader);
     let first = target.names(".tar.zst").await;
