@@ -47,7 +47,7 @@ stage_common() { # DIR
         echo
         cat "$root/LICENSE-MIT" "$root/LICENSE-APACHE"
         printf '\nThe dashboard includes uPlot:\n\n'
-        cat "$root/node/dashboard/assets/vendor/uPlot.LICENSE"
+        cat "$root/node/operations/dashboard/assets/vendor/uPlot.LICENSE"
     } >"$share/doc/rung/copyright"
     install -D -m 644 -t "$share/rung/examples/notes-python" "$root"/examples/notes-python/{README.md,app.py,rung.toml}
 }

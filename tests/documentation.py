@@ -7,7 +7,7 @@ from pathlib import Path
 from urllib.parse import unquote
 
 ROOT = Path(__file__).resolve().parent.parent
-TOP_FOLDERS = r"(?:node|control|docs|examples|fuzz|scripts|tests|\.ci|\.cargo)"
+TOP_FOLDERS = r"(?:node|control|docs|examples|scripts|tests|\.ci|\.cargo)"
 SEARCH_TERMS = [
     "failover",
     "replica",
@@ -75,7 +75,7 @@ def broken_links(page):
 def is_generated(path):
     """Build output, and the files in `control/` of a node's data directory."""
     in_data = re.fullmatch(r"control/(?!src|tests)[\w-]*/?", path)
-    return in_data or re.match(r"fuzz/(target|artifacts)\b", path)
+    return in_data or re.match(r"tests/fuzz/(target|artifacts)\b", path)
 
 
 def missing_paths(page):

@@ -26,7 +26,7 @@ mod deadline;
 mod env_file;
 #[cfg(test)]
 #[allow(dead_code, reason = "shared with other tests")]
-#[path = "../../node/admin/tests/admin/fake.rs"]
+#[path = "../../node/host/admin/tests/admin/fake.rs"]
 mod fake;
 mod files;
 mod lenient;

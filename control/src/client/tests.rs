@@ -1,7 +1,7 @@
 //! The remote client and the commands that transfer data, against a real admin server.
 
 #[allow(dead_code, reason = "shared with other tests")]
-#[path = "../../../node/admin/tests/admin/fake_remote.rs"]
+#[path = "../../../node/host/admin/tests/admin/fake_remote.rs"]
 mod fake_remote;
 
 use clap::Parser;

@@ -5,7 +5,7 @@ mod changes;
 mod console;
 mod dashboard;
 mod deploy;
-#[path = "../../../node/admin/tests/admin/fake.rs"]
+#[path = "../../../node/host/admin/tests/admin/fake.rs"]
 mod fake;
 mod logs;
 mod looks;
