@@ -16,4 +16,4 @@ if [ -z "${RUNG_BIN:-}" ]; then
     cargo build --release --quiet -p rung-node -p rung-control -p photos
     RUNG_BIN=${CARGO_TARGET_DIR:-target}/release
 fi
-PYTHONDONTWRITEBYTECODE=1 exec python3 scripts/journey.py --rung "$RUNG_BIN" "$@"
+PYTHONDONTWRITEBYTECODE=1 exec python3 scripts/journey/journey.py --rung "$RUNG_BIN" "$@"

@@ -404,7 +404,7 @@ copy_to() { # TARGET DIR
     local target=$1 here=$2
     # shellcheck disable=SC2029
     ssh "${ssh_options[@]}" "$target" "mkdir -p $(printf %q "$here/new")"
-    scp -q "${ssh_options[@]}" "$programs/rungd" "$programs/ctl" "$root/scripts/rungd.service.in" "$target:$here/new/"
+    scp -q "${ssh_options[@]}" "$programs/rungd" "$programs/ctl" "$root/scripts/packaging/rungd.service.in" "$target:$here/new/"
     # shellcheck disable=SC2029
     ssh "${ssh_options[@]}" "$target" "sh -s -- $(printf %q "$here")" <<'REMOTE'
 set -eu

@@ -56,7 +56,7 @@ build_archive() { # COMMON
     local name
     name=rung-$version-linux-$(uname -m)
     cp -al "$1" "$work/$name"
-    install -m 644 "$root/scripts/rungd.service.in" "$work/$name/share/rung/"
+    install -m 644 "$root/scripts/packaging/rungd.service.in" "$work/$name/share/rung/"
     tar -C "$work" --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" -cf - "$name" |
         gzip -n "-$gzip_level" >"$work/out/$name.tar.gz"
 }
@@ -69,7 +69,7 @@ packaged_unit() {
         -e '/^Wants=/a # Run rung-setup to create the node.\nAssertPathExists=|/var/lib/rung/data/node.json\nAssertPathExists=|/run/rung-setup.env' \
         -e '/^ExecStart=/i # Exists only while rung-setup runs. The node stores its options.\nEnvironmentFile=-/run/rung-setup.env' \
         -e "s|@DIR@/rungd|/usr/bin/rungd|; s|@DIR@|/var/lib/rung|; s|@ARGUMENTS@|\$RUNG_SETUP_OPTIONS|" \
-        "$root/scripts/rungd.service.in"
+        "$root/scripts/packaging/rungd.service.in"
 }
 
 library_dependencies() { # PROGRAM...

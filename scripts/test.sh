@@ -33,8 +33,8 @@ step() { printf '\n== %s (after %s s)\n' "$1" "$SECONDS"; }
 
 step "build, and install missing tools"
 mkdir -p target
-scripts/install-test-tools.sh compiler
-scripts/install-test-tools.sh >target/install.log 2>&1 &
+scripts/ci/install-test-tools.sh compiler
+scripts/ci/install-test-tools.sh >target/install.log 2>&1 &
 installer=$!
 # Always for the whole workspace: for fewer crates, cargo would select other features of the
 # dependencies and compile those again.
@@ -46,7 +46,7 @@ wait "$installer" || { cat target/install.log; exit 1; }
 [ "$status" = 0 ] || exit "$status"
 
 step "tests and lints, with RUNG_TEST_SEED=$RUNG_TEST_SEED"
-python3 scripts/run_tests.py target/test-artifacts.json "${options[@]}" || status=$?
+python3 scripts/ci/run_tests.py target/test-artifacts.json "${options[@]}" || status=$?
 if [ "$status" = 0 ]; then result=Passed; else result=FAILED; fi
 printf '\n%s after %s s, with RUNG_TEST_SEED=%s\n' "$result" "$SECONDS" "$RUNG_TEST_SEED"
 exit "$status"

@@ -37,7 +37,7 @@ impl Builder {
     }
 
     /// No other cluster of this process runs meanwhile. `scripts/test.sh` runs each test in its
-    /// own process and keeps CPU time in reserve instead; see `scripts/run_tests.py`.
+    /// own process and keeps CPU time in reserve instead; see `scripts/ci/run_tests.py`.
     #[must_use]
     pub fn alone(mut self) -> Self {
         self.company = Company::Nobody;

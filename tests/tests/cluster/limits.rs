@@ -8,7 +8,7 @@ use rung_tests::app::Hello;
 use rung_tests::cluster::SOON;
 use rung_tests::{Cluster, eventually, http};
 
-const OFFENDER: &str = include_str!("../../../scripts/offender.py");
+const OFFENDER: &str = include_str!("../../../scripts/bench/offender.py");
 const MANIFEST: &str = r#"
 name = "offender"
 domain = "offender.test"

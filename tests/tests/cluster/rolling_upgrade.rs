@@ -1,4 +1,4 @@
-//! `ctl upgrade` under load. `scripts/check-upgrade.py` covers hangs, canceling and old releases.
+//! `ctl upgrade` under load. `scripts/ci/check-upgrade.py` covers hangs, canceling and old releases.
 
 use std::fs::{self, OpenOptions};
 use std::io::Write;

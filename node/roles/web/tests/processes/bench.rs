@@ -21,7 +21,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 pub const APP: &str = include_str!("app.py");
-const OFFENDER: &str = include_str!("../../../../../scripts/offender.py");
+const OFFENDER: &str = include_str!("../../../../../scripts/bench/offender.py");
 const WORKER: &str = include_str!("worker.py");
 /// Long for a loaded machine; nothing waits this long unless it fails.
 const DEADLINE: Duration = Duration::from_secs(60);

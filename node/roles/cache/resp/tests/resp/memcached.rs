@@ -48,7 +48,7 @@ fn start() -> (Memcached, Client) {
     let process = Command::new("memcached")
         .args(["-u", "nobody", "-t", "1", "-l", "127.0.0.1", "-p", &address.port().to_string()])
         .spawn()
-        .expect("memcached is installed by scripts/install-test-tools.sh");
+        .expect("memcached is installed by scripts/ci/install-test-tools.sh");
     let memcached = Memcached(process);
     eventually("memcached listens", || TcpStream::connect(address).is_ok());
     (memcached, Client::stranger(address))

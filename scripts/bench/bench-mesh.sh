@@ -3,11 +3,11 @@
 # through the mesh, encrypted, beside nginx and HAProxy, which reach the same
 # process by plain TCP. Rung's CPU time is that of both nodes.
 #
-#   scripts/bench-mesh.sh [seconds per run, default 5] [rounds, default 3]
+#   scripts/bench/bench-mesh.sh [seconds per run, default 5] [rounds, default 3]
 #
 # RUNG_BIN names a directory with rungd, ctl and hello; otherwise they are built.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 
 seconds=${1:-5} rounds=${2:-3} connections=64
 dir=$(mktemp -d)

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures a cluster of many nodes on this machine, and one node alone.
 
-    scripts/bench-nodes.sh [NODES]
+    scripts/bench/bench-nodes.sh [NODES]
 
 Prints: time from start to serving of one node, its idle memory and CPU with all
 roles; then for NODES nodes the time until each has the full view, the time until

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Runs rustfmt, clippy, shellcheck, ruff and mypy, and checks that the fuzz targets compile.
 #
-#   scripts/lint.sh [scripts]      with `scripts`, only the checks of shell and Python files
+#   scripts/ci/lint.sh [scripts]      with `scripts`, only the checks of shell and Python files
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 PATH=$PWD/target/test-clients/python/bin:$PATH
 
 # The files with this extension, except those that .ci/lint-exempt lists.

@@ -5,13 +5,13 @@
 # and those about the others are the fewer the higher their key: how long the slowest hundredth
 # of both takes, before and after that key gets a shard of its own.
 #
-#   scripts/bench-shards.sh [--seconds 10] [--clients 8] [--shards 4]
+#   scripts/bench/bench-shards.sh [--seconds 10] [--clients 8] [--shards 4]
 #   RUNG_BIN=DIR       uses the programs in DIR instead of building them
 #
 # Needs pgbench, which is in Debian's postgresql-contrib or postgresql-15. The node listens on
 # 127.0.0.71; everything is gone afterwards.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 
 seconds=10 clients=8 shards=4
 while [ $# -gt 0 ]; do

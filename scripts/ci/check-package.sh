@@ -2,7 +2,7 @@
 # Installs the Debian package in a fresh Debian container with systemd, and checks that three
 # commands give a site with a database and HTTPS. Then upgrades, removes and purges the package.
 #
-#   sudo scripts/check-package.sh FILE.deb
+#   sudo scripts/ci/check-package.sh FILE.deb
 #
 # Needs mmdebstrap, systemd-container, pebble, openssl and curl. The container has no network
 # once its packages are downloaded, and its CA is a local Pebble. DEBIAN_SUITE and DEBIAN_MIRROR
@@ -151,7 +151,7 @@ check_removal() {
 
 main() {
     local tool
-    [ -f "${1:-}" ] || die "usage: scripts/check-package.sh FILE.deb"
+    [ -f "${1:-}" ] || die "usage: scripts/ci/check-package.sh FILE.deb"
     [ "$(id -u)" = 0 ] || die "run this script as root"
     for tool in mmdebstrap systemd-nspawn pebble openssl curl ip pgrep; do
         command -v "$tool" >/dev/null ||

@@ -4,7 +4,7 @@
 # rounds of requests per second, requests per second of CPU time of the cache, and
 # latencies. Then it measures the first byte of a 1 GiB file that is not cached yet.
 #
-#   scripts/bench-cdn.sh [seconds per run, default 5] [rounds, default 3]
+#   scripts/bench/bench-cdn.sh [seconds per run, default 5] [rounds, default 3]
 #
 # RUNG_EDGE names a prebuilt `standalone` example of rung-edge. The caches take about
 # 4 GiB in TMPDIR, which should be on a disk.
@@ -13,7 +13,7 @@
 # loses is shown like what wins.
 set -euo pipefail
 [ -z "${RUNG_EDGE:-}" ] || RUNG_EDGE=$(realpath "$RUNG_EDGE")
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 
 seconds=${1:-5}
 rounds=${2:-3}

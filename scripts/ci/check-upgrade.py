@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Checks the whole upgrade path of three nodes under load.
 
-Usage: sudo scripts/check-upgrade.py OLD_DIR NEW_DIR [--ssh-only]
+Usage: sudo scripts/ci/check-upgrade.py OLD_DIR NEW_DIR [--ssh-only]
 
 Each directory holds rungd and ctl. `launch.sh ssh` installs the old release and upgrades it to the
 new one. `ctl upgrade` then tries a binary that crashes and one that hangs, is canceled, and resumes
@@ -27,7 +27,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 NODES = {f"n{number}": f"127.65.0.{number}" for number in (1, 2, 3)}
 DNS_TTL = 5
 CACHE_KEYS = 200
@@ -230,7 +230,7 @@ def check_all(cluster: Cluster, old: Path, new: Path) -> None:
 
 
 def main() -> None:
-    check(len(sys.argv) >= 3 and os.geteuid() == 0, "usage: sudo scripts/check-upgrade.py OLD_DIR NEW_DIR")
+    check(len(sys.argv) >= 3 and os.geteuid() == 0, "usage: sudo scripts/ci/check-upgrade.py OLD_DIR NEW_DIR")
     if "RUNG_CHECK_ISOLATED" not in os.environ:
         # An empty /run/systemd keeps launch.sh from installing a service on this machine.
         isolate = 'ip link set lo up && { [ ! -d /run/systemd ] || mount -t tmpfs none /run/systemd; } && exec "$@"'

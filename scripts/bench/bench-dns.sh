@@ -4,13 +4,13 @@
 # generator and server share cores. Each server has one UDP thread. Prints for
 # every workload whether Rung wins or loses against the best of the others.
 #
-#     scripts/bench-dns.sh [seconds a run, default 5] [rounds, default 1]
+#     scripts/bench/bench-dns.sh [seconds a run, default 5] [rounds, default 1]
 #
 # Needs dnsperf; Knot and NSD where they are installed (on Debian: apt-get
 # install dnsperf knot nsd). Of several rounds the best one counts.
 set -euo pipefail
 
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 seconds=${1:-5}
 rounds=${2:-1}
 work=$(mktemp -d)

@@ -2,9 +2,9 @@
 # Installs what scripts/test.sh needs and is missing: Debian packages (as root), and clients and
 # linters from PyPI and npm, which go to target/test-clients.
 #
-#   scripts/install-test-tools.sh [compiler]      with `compiler`, only what the build needs
+#   scripts/ci/install-test-tools.sh [compiler]      with `compiler`, only what the build needs
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 
 die() { printf 'test: %s\n' "$*" >&2; exit 1; }
 have() { command -v "$1" >/dev/null 2>&1; }

@@ -21,7 +21,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 LOGS = ROOT / "target/test-logs"
 IS_LONG = os.environ.get("RUNG_TEST_LONG") == "1"
 JOB_TIMEOUT_SECONDS = 3600 if IS_LONG else 900
@@ -289,7 +289,7 @@ def main() -> int:
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
     LOGS.mkdir(exist_ok=True)
     # Both need cargo's lock on the target directory. They get only CPU time that no test wants.
-    script = "cargo test --workspace --doc --quiet && scripts/lint.sh"
+    script = "cargo test --workspace --doc --quiet && scripts/ci/lint.sh"
     lints = Job("lints and doc tests", ["chrt", "--idle", "0", "sh", "-c", script])
     background = lints if re.search(options.only, lints.name) else None
     fixed_jobs = int(os.environ.get("RUNG_TEST_JOBS", "0")) or None

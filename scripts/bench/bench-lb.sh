@@ -3,12 +3,12 @@
 # upstream and load. Prints the medians of requests per second, requests per CPU second of the
 # proxy, and latency. Rung always writes an access log, so nginx is measured with and without one.
 #
-#   scripts/bench-lb.sh [seconds per run, default 5] [rounds, default 3]
+#   scripts/bench/bench-lb.sh [seconds per run, default 5] [rounds, default 3]
 #
 # Figures of one machine say little; the ratios of one run say something. What
 # loses is shown like what wins.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 
 seconds=${1:-5}
 rounds=${2:-3}

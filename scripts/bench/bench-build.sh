@@ -2,11 +2,11 @@
 # Measures the CPU seconds (user + system) of the build in scripts/launch.sh, from an empty
 # target directory. Downloads are not counted.
 #
-#   scripts/bench-build.sh [COMMIT...]      default: HEAD
+#   scripts/bench/bench-build.sh [COMMIT...]      default: HEAD
 #
 # Only figures from the same machine are comparable. Uncommitted changes are not measured.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT

@@ -2,18 +2,18 @@
 # Simulates whole shards of a database, the shipped code on disks that lose power
 # and tear pages, and on links that lose messages, and checks what clients saw.
 #
-#   scripts/simulate-db.sh                    2000 seeds
-#   scripts/simulate-db.sh --seeds N          so many
-#   scripts/simulate-db.sh --first N          beginning with this one
-#   scripts/simulate-db.sh --seed N           this one alone
-#   scripts/simulate-db.sh --at-once N        so many at the same time
-#   scripts/simulate-db.sh --bugs             sees that seeded bugs are caught
-#   scripts/simulate-db.sh --release          with an optimised build
+#   scripts/ci/simulate-db.sh                    2000 seeds
+#   scripts/ci/simulate-db.sh --seeds N          so many
+#   scripts/ci/simulate-db.sh --first N          beginning with this one
+#   scripts/ci/simulate-db.sh --seed N           this one alone
+#   scripts/ci/simulate-db.sh --at-once N        so many at the same time
+#   scripts/ci/simulate-db.sh --bugs             sees that seeded bugs are caught
+#   scripts/ci/simulate-db.sh --release          with an optimised build
 #
 # A seed chooses what goes wrong and what clients do, not how threads are scheduled:
 # run one that found something several times. Exit code 1 when a promise was broken.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 
 die() { printf 'simulate-db: %s\n' "$*" >&2; exit 2; }
 number() { [[ ${2:-} =~ ^[0-9]+$ ]] || die "$1 takes a number"; }

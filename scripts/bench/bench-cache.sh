@@ -4,16 +4,16 @@
 # commands per second, CPU time of the server per command, the longest waits, and what loses.
 # Beside it stands the way through another node, which has all keys.
 #
-#   scripts/bench-cache.sh [--seconds 3] [--rounds 3] [--bytes 64] [--pipelines 1,16]
+#   scripts/bench/bench-cache.sh [--seconds 3] [--rounds 3] [--bytes 64] [--pipelines 1,16]
 #                          [--only rung,far,redis,memcached] [--connections 50]
-#   scripts/bench-cache.sh --durable              `[redis]` beside Redis with `appendfsync always`
-#   scripts/bench-cache.sh --failover-mib 1024    failovers of `[redis]` with that much data
-#   scripts/bench-cache.sh --memory-for SECONDS   how much memory a cache of 256 MB takes instead,
+#   scripts/bench/bench-cache.sh --durable              `[redis]` beside Redis with `appendfsync always`
+#   scripts/bench/bench-cache.sh --failover-mib 1024    failovers of `[redis]` with that much data
+#   scripts/bench/bench-cache.sh --memory-for SECONDS   how much memory a cache of 256 MB takes instead,
 #                          while texts of all sizes come and expire
 #
 # Figures of one machine say little; the ratios of one run say something.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 
 missing=()
 command -v redis-server >/dev/null || missing+=(redis-server)
@@ -31,4 +31,4 @@ if [ -z "${RUNG_BIN:-}" ]; then
         --bin rungd --bin ctl --bin cache-load
     RUNG_BIN=${CARGO_TARGET_DIR:-target}/dist
 fi
-PYTHONDONTWRITEBYTECODE=1 exec python3 scripts/bench-cache.py --rung "$RUNG_BIN" "$@"
+PYTHONDONTWRITEBYTECODE=1 exec python3 scripts/bench/bench-cache.py --rung "$RUNG_BIN" "$@"

@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Any
 
 BIN = Path(os.environ["RUNG_BIN"]).resolve()
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 NODES = range(1, 6)
 CLIENTS = 2
 SETUP_TIMEOUT = 300
@@ -154,7 +154,7 @@ def traffic(person: int, end: float) -> list[tuple[float, str | None]]:
 
 def measure(cluster: Cluster, seconds: int, spinners: str, cleanup: ExitStack) -> bool:
     """Prints the figures and returns whether the cluster was stable."""
-    script = ROOT / "scripts/spinners.py"
+    script = ROOT / "scripts/bench/spinners.py"
     photos = (ROOT / "examples/photos/rung.toml").read_text()
     photos = photos.replace("[db]\n", '[db]\nengine = "postgres"\n')
     apps = [(BIN / "photos", photos)] + [(script, SPIN_MANIFEST)] * (spinners == "inside")

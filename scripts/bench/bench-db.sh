@@ -5,14 +5,14 @@
 # transactions per second, CPU time of all server processes per transaction, ratios,
 # and what loses.
 #
-#   scripts/bench-db.sh [--seconds 5] [--rounds 3] [--scale 10] [--clients 1,8,32]
+#   scripts/bench/bench-db.sh [--seconds 5] [--rounds 3] [--scale 10] [--clients 1,8,32]
 #                       [--parts one,three,far] [--left postgres] [--right rung|rung-postgres]
 #                       [--modes select-only,simple-update,TPC-B-like]
 #                       [--isolation 'read committed']
 #
 # Figures of one machine say little; the ratios of one run say something.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 
 postgres=/usr/lib/postgresql/15/bin
 if [ ! -x "$postgres/pgbench" ] || [ ! -x "$postgres/postgres" ]; then
@@ -36,4 +36,4 @@ if [ -z "${RUNG_BIN:-}" ]; then
         --bin rungd --bin ctl --bin packet-delay
     RUNG_BIN=${CARGO_TARGET_DIR:-target}/dist
 fi
-PYTHONDONTWRITEBYTECODE=1 exec python3 scripts/bench-db.py --postgres "$postgres" --rung "$RUNG_BIN" "$@"
+PYTHONDONTWRITEBYTECODE=1 exec python3 scripts/bench/bench-db.py --postgres "$postgres" --rung "$RUNG_BIN" "$@"

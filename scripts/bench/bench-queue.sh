@@ -4,12 +4,12 @@
 # consuming with acknowledgements, on one node and on three. Prints jobs per second, CPU time
 # of all server processes per job, ratios, and what loses.
 #
-#   scripts/bench-queue.sh [--seconds 5] [--rounds 3] [--bytes 256] [--in-flight 1,500]
+#   scripts/bench/bench-queue.sh [--seconds 5] [--rounds 3] [--bytes 256] [--in-flight 1,500]
 #                          [--nodes 1,3] [--only rung,rabbitmq,nats]
 #
 # Figures of one machine say little; the ratios of one run say something.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 
 missing=()
 [ -x /usr/lib/rabbitmq/bin/rabbitmq-server ] || missing+=(rabbitmq-server)
@@ -27,4 +27,4 @@ if [ -z "${RUNG_BIN:-}" ]; then
         --bin rungd --bin ctl --bin queue-load
     RUNG_BIN=${CARGO_TARGET_DIR:-target}/dist
 fi
-PYTHONDONTWRITEBYTECODE=1 exec python3 scripts/bench-queue.py --rung "$RUNG_BIN" "$@"
+PYTHONDONTWRITEBYTECODE=1 exec python3 scripts/bench/bench-queue.py --rung "$RUNG_BIN" "$@"

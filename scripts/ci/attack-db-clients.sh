@@ -3,10 +3,10 @@
 # connections, a COPY of 1 GiB in and out, statements that never end, clients that
 # begin a transaction and go away. Says what happened to them and to others.
 #
-#   scripts/attack-db-clients.sh [idle [N] | copy [MiB] | endless | gone]...
+#   scripts/ci/attack-db-clients.sh [idle [N] | copy [MiB] | endless | gone]...
 #   RUNG_BIN=DIR                 programs to run (target/release, or target/debug)
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 
 bin=${RUNG_BIN:-target/release}
 [ -x "$bin/rungd" ] || bin=target/debug
@@ -38,6 +38,6 @@ while [ $# -gt 0 ]; do
         endless | gone) ;;
         *) sed -n '2,8s/^# \{0,1\}//p' "$0"; exit 2 ;;
     esac
-    python3 scripts/attack-db-clients.py "$what" "$url" "$pid" ${amount:+"$amount"}
+    python3 scripts/ci/attack-db-clients.py "$what" "$url" "$pid" ${amount:+"$amount"}
 done
 kill -0 "$pid" || { echo "attack: the node has died" >&2; tail -n 5 "$dir/log" >&2; exit 1; }

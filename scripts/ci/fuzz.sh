@@ -1,11 +1,11 @@
 #!/bin/sh
 # Fuzzes the parsers of outside bytes. See tests/fuzz/README.md.
 #
-#   scripts/fuzz.sh [SECONDS] [TARGET...]   fuzz each target for so long (120)
-#   scripts/fuzz.sh replay [TARGET...]      run every kept input once
-#   scripts/fuzz.sh keep [TARGET...]        keep what the last runs found of use
+#   scripts/ci/fuzz.sh [SECONDS] [TARGET...]   fuzz each target for so long (120)
+#   scripts/ci/fuzz.sh replay [TARGET...]      run every kept input once
+#   scripts/ci/fuzz.sh keep [TARGET...]        keep what the last runs found of use
 set -eu
-cd "$(dirname "$0")/../tests/fuzz"
+cd "$(dirname "$0")/../../tests/fuzz"
 
 # A corpus that is kept stays small: so many files, so many bytes.
 KEEP_FILES=100
@@ -19,7 +19,7 @@ case ${1:-} in
         shift
         ;;
     -h | --help)
-        sed -n '2,7s/^# \{0,1\}//p' "../../scripts/$(basename "$0")"
+        sed -n '2,7s/^# \{0,1\}//p' "../../scripts/ci/$(basename "$0")"
         exit 0
         ;;
     [0-9]*)

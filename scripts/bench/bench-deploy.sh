@@ -3,7 +3,7 @@
 # line under load. Exits with 1 if a request fails or the second takes more than a fifth of the first.
 # Needs root, PostgreSQL, python3-venv, curl and access to PyPI.
 set -euo pipefail
-root=$(cd "$(dirname "$0")/.." && pwd)
+root=$(cd "$(dirname "$0")/../.." && pwd)
 if [ -z "${RUNG_BIN:-}" ]; then
     (cd "$root" && cargo build --release --quiet -p rung-node -p rung-control)
 fi

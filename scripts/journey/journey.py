@@ -20,7 +20,7 @@ from journey_page import write_page
 from photographer import Photographer
 from visitors import SITE, Names, Visit, Visitors
 
-ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
+ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 MANIFEST = """name = "photos"
 domain = "photos.test"
 
