@@ -38,7 +38,7 @@ fn read_whole<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, rmp_serde::decode:
     // value where nothing is left.
     match bool::deserialize(&mut deserializer) {
         Err(Error::InvalidMarkerRead(_)) => Ok(value),
-        _ => Err(Error::custom("more bytes follow it")),
+        _ => Err(Error::custom("unexpected trailing bytes")),
     }
 }
 

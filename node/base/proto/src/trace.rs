@@ -82,7 +82,7 @@ impl FromStr for TraceId {
     fn from_str(text: &str) -> Result<Self, String> {
         let is_plain = text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
         let id = u128::from_str_radix(text, 16).ok().filter(|id| is_plain && *id != 0);
-        id.map(Self).ok_or_else(|| "a trace has 32 hexadecimal digits".to_owned())
+        id.map(Self).ok_or_else(|| "a trace ID must have 32 hexadecimal digits".to_owned())
     }
 }
 

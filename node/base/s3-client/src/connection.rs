@@ -199,7 +199,7 @@ fn broken(error: hyper::Error) -> S3Error {
 }
 
 fn stalled(idle: Duration) -> S3Error {
-    S3Error::new(ErrorKind::Timeout, format_args!("no data moved for {idle:?}"))
+    S3Error::new(ErrorKind::Timeout, format_args!("no data was transferred for {idle:?}"))
 }
 
 fn tls_error(error: impl Error) -> S3Error {

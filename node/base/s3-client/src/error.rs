@@ -28,7 +28,7 @@ pub enum ErrorKind {
     Full,
     #[error("the object changed during the download")]
     Changed,
-    #[error("the S3 service throttles requests")]
+    #[error("the S3 service is throttling requests")]
     Throttled,
     #[error("the S3 service failed")]
     Server,

@@ -60,7 +60,7 @@ pub enum ArchiveError {
     TooLarge { what: &'static str, limit: u64 },
     #[error("the bundle is damaged: {0}")]
     Damaged(#[source] io::Error),
-    #[error("the bundle is not the one that was asked for: its hash is {got}")]
+    #[error("the bundle does not match the requested digest: its hash is {got}")]
     WrongDigest { got: rung_proto::Digest },
     #[error("there is no rung.toml at the top of the bundle")]
     NoManifest,
@@ -181,7 +181,7 @@ fn visit_metered<R: Read>(
         walk.entry(&mut entry.map_err(ArchiveError::Damaged)?, sink)?;
     }
     if walk.long_path.is_some() || walk.long_target.is_some() {
-        return Err(entry_error("", "a long name belongs to no entry"));
+        return Err(entry_error("", "a long name header is not followed by an entry"));
     }
     expect_only_zeros(&mut archive.into_inner())?;
     if walk.manifest.is_none() && !walk.is_layer {
@@ -253,10 +253,13 @@ impl Walk {
         };
         let long_target = self.long_target.take();
         if !kind.is_symlink() && long_target.is_some() {
-            return Err(entry_error(&path, "a long link target belongs to no link"));
+            return Err(entry_error(
+                &path,
+                "a long link target precedes an entry that is not a link",
+            ));
         }
         if !kind.is_file() && entry.size() != 0 {
-            return Err(entry_error(&path, "only files have content"));
+            return Err(entry_error(&path, "only regular files can have content"));
         }
         if kind.is_dir() {
             let path = path.strip_suffix('/').unwrap_or(&path);
@@ -311,8 +314,13 @@ impl Walk {
         if let Some((parent, _)) = path.rsplit_once('/') {
             match self.seen.get(&path_hash(parent)) {
                 Some(Kind::Directory) => {}
-                Some(Kind::Leaf) => return Err(entry_error(path, "its parent is no directory")),
-                None => return Err(entry_error(path, "its directory does not come before it")),
+                Some(Kind::Leaf) => return Err(entry_error(path, "its parent is not a directory")),
+                None => {
+                    return Err(entry_error(
+                        path,
+                        "its parent directory does not precede it in the archive",
+                    ));
+                }
             }
         }
         if self.seen.len() >= self.max_entries {

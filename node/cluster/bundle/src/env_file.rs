@@ -46,8 +46,7 @@ pub fn parse(text: &str) -> Result<Vec<Variable>, EnvFileError> {
             continue;
         }
         let error = |why: &str| EnvFileError { line, why: why.to_owned() };
-        let (name, value) =
-            this.split_once('=').ok_or_else(|| error("a variable is written NAME=VALUE"))?;
+        let (name, value) = this.split_once('=').ok_or_else(|| error("expected NAME=VALUE"))?;
         let begins = name.len() + 1;
         let name = match name.split_once([' ', '\t']) {
             Some(("export", name)) => name,
@@ -60,7 +59,7 @@ pub fn parse(text: &str) -> Result<Vec<Variable>, EnvFileError> {
                 let (value, after_quote) = read_quoted(&rest[at..], quote).map_err(error)?;
                 let (behind, after) = after_quote.split_once('\n').unwrap_or((after_quote, ""));
                 if !(behind.trim().is_empty() || behind.trim_start().starts_with('#')) {
-                    return Err(error("something follows the closing quote"));
+                    return Err(error("unexpected characters after the closing quote"));
                 }
                 rest = after;
                 value
@@ -75,7 +74,7 @@ pub fn parse(text: &str) -> Result<Vec<Variable>, EnvFileError> {
 }
 
 const REFERENCE: &str =
-    "${...} is not expanded; write what it stands for, or use single quotes to mean it as it is";
+    "${...} is not expanded; write the value itself, or use single quotes for a literal string";
 
 /// A value without quotes ends where a comment begins.
 fn read_plain(value: &str) -> Result<String, &'static str> {

@@ -126,7 +126,7 @@ fn parse_line(line: &str) -> Result<Option<Pattern>, &'static str> {
     let quoted = |quote: char| line.strip_prefix(quote)?.strip_suffix(quote);
     let line = quoted('"').or_else(|| quoted('\'')).unwrap_or(line);
     if line.is_empty() {
-        return if negated { Err("there is nothing behind the !") } else { Ok(None) };
+        return if negated { Err("expected a pattern after the !") } else { Ok(None) };
     }
     let (parts, ends_with_slash) = split(line)?;
     let slashes = parts.len() > 1;
@@ -137,7 +137,7 @@ fn parse_line(line: &str) -> Result<Option<Pattern>, &'static str> {
             // `a//b` and `./a` are a longer way to say the same.
             0 => {}
             1 if name(&part) => {}
-            2 if name(&part) => return Err("it leads out of the folder"),
+            2 if name(&part) => return Err("the pattern points outside the folder"),
             2 if part.iter().all(|token| *token == Token::Any) => {
                 components.push(Component::Folders);
             }
@@ -145,7 +145,7 @@ fn parse_line(line: &str) -> Result<Option<Pattern>, &'static str> {
         }
     }
     if components.is_empty() {
-        return Err("it names no file");
+        return Err("the pattern contains no file name");
     }
     Ok(Some(Pattern { components, anchored: slashes, directory_only: ends_with_slash, negated }))
 }
@@ -198,7 +198,9 @@ fn class(letters: &mut std::iter::Peekable<std::str::Chars<'_>>) -> Result<Token
         let mut from = letters.next().ok_or(OPEN)?;
         match from {
             ']' if !ranges.is_empty() => return Ok(Token::Class { negated, ranges }),
-            '[' if letters.peek() == Some(&':') => return Err("names of classes are not known"),
+            '[' if letters.peek() == Some(&':') => {
+                return Err("named character classes are not supported");
+            }
             '\\' => from = letters.next().ok_or(OPEN)?,
             _ => {}
         }

@@ -194,7 +194,7 @@ mod tests {
         writer.file("out/escaped", false, 1, &b"x"[..]).unwrap();
         writer.finish().unwrap();
         let error = crate::unpack(&bytes[..], &root.path().join("a"), &Limits::default());
-        assert!(error.unwrap_err().to_string().contains("its parent is no directory"));
+        assert!(error.unwrap_err().to_string().contains("its parent is not a directory"));
         assert!(!root.path().join("escaped").exists());
     }
 }

@@ -364,7 +364,7 @@ fn check_length(length: usize) -> Result<(), ManifestError> {
     if length <= MAX_BYTES {
         return Ok(());
     }
-    let message = format!("{length} bytes are more than the {MAX_BYTES} allowed");
+    let message = format!("{length} bytes is more than the limit of {MAX_BYTES}");
     Err(ManifestError { line: None, message })
 }
 
@@ -402,7 +402,7 @@ pub fn parse_manifest(text: &str) -> Result<Manifest, ManifestError> {
         ));
     }
     if raw.image.is_some() && (raw.build.is_some() || raw.files.is_some()) {
-        return Err(whole("an image runs as it is; remove [build] and [static]"));
+        return Err(whole("an image is deployed unmodified; remove [build] and [static]"));
     }
     let has_new_units = (raw.web.iter().flat_map(|web| web.get_ref().durations()))
         .chain(raw.worker.values().flat_map(workers::RawWorker::durations))
@@ -455,7 +455,7 @@ fn db_of(raw: &RawDb) -> Result<Db, (usize, String)> {
     let engine = engine.transpose()?;
     let replicas = match &raw.replicas {
         Some(count) if *count.get_ref() > MAX_REPLICAS => {
-            let message = format!("a database has at most {MAX_REPLICAS} replicas");
+            let message = format!("a database can have at most {MAX_REPLICAS} replicas");
             return Err((count.span().start, message));
         }
         Some(count) => *count.get_ref(),
@@ -527,7 +527,8 @@ pub fn check_name(name: &str) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "a name has 1 to 63 of a-z, 0-9 and '-', and no '-' at either end; got {:?}",
+        "a name must have 1 to 63 characters (a-z, 0-9 and '-') and cannot start or end with '-'; \
+         got {:?}",
         name.chars().take(80).collect::<String>()
     ))
 }
@@ -537,10 +538,10 @@ fn check_command(command: &str) -> Result<(), String> {
         return Err("the command is empty".into());
     }
     if command.len() > MAX_COMMAND_BYTES {
-        return Err(format!("a command has at most {MAX_COMMAND_BYTES} bytes"));
+        return Err(format!("a command can have at most {MAX_COMMAND_BYTES} bytes"));
     }
     if command.contains(|c: char| c.is_control()) {
-        return Err("a command is one line without control characters".into());
+        return Err("a command must be one line without control characters".into());
     }
     Ok(())
 }

@@ -31,9 +31,8 @@ pub enum PackError {
     #[error(".rungignore: {0}")]
     Ignore(String),
     #[error(
-        "{0}, which the command runs, has the line ends of Windows (\\r\\n), so the system does not \
-         find the programs that it names; save it with line ends of Unix, or run \
-         `sed -i 's/\\r$//' {0}`"
+        "{0}, which the command runs, has Windows line endings (\\r\\n), so the programs that it \
+         calls will not be found; save it with Unix line endings, or run `sed -i 's/\\r$//' {0}`"
     )]
     LineEnds(String),
     #[error(
@@ -53,19 +52,17 @@ pub enum PackError {
     #[error("the name of {0} is not UTF-8")]
     Name(PathBuf),
     #[error(
-        "{folder} is a virtual environment of Python that works only on this machine: its \
-         {link} is a link to {target}. Make it anew with `python3 -m venv --copies`, and start \
-         programs in it as `{folder}/bin/python -m PROGRAM`; or name it in .rungignore, and \
-         add [build] to rung.toml"
+        "{folder} is a Python virtual environment that works only on this machine: its {link} is \
+         a link to {target}. Recreate it with `python3 -m venv --copies`, and start programs in \
+         it as `{folder}/bin/python -m PROGRAM`; or add it to .rungignore, and add [build] to \
+         rung.toml"
     )]
     VirtualEnvironment { folder: String, link: String, target: String },
     #[error("{0} changed while it was read; pack again")]
     Changed(PathBuf),
     #[error(transparent)]
     Entry(#[from] ArchiveError),
-    #[error(
-        "the folder exceeds the limit of {limit} {what}; name what it does not need in .rungignore"
-    )]
+    #[error("the folder exceeds the limit of {limit} {what}; list unneeded files in .rungignore")]
     TooLarge { what: &'static str, limit: u64 },
     #[error("cannot write the bundle: {0}")]
     Write(#[source] io::Error),

@@ -23,7 +23,7 @@ const FILE_MODE: u32 = 0o600;
 /// What went wrong in the store.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    #[error("the bundle {0} is not stored here")]
+    #[error("the bundle {0} is not stored on this node")]
     Missing(Digest),
     #[error("the bundle {wanted} arrived with the hash {got}")]
     WrongDigest { wanted: Digest, got: Digest },

@@ -348,7 +348,7 @@ impl Consensus {
 
     async fn close_group(&self, group: &Group) {
         if let Err(error) = group.0.raft.shutdown().await {
-            tracing::warn!(group = %group.id(), %error, "a group ended with a panic");
+            tracing::warn!(group = %group.id(), %error, "a consensus group panicked");
         }
         group.0.machine_unused.clone().wait().await;
         self.0.groups().remove(&group.id());
@@ -450,11 +450,11 @@ impl Consensus {
             return Err(Refusal::Impersonation);
         }
         let group = self.group(header.group).ok_or(Refusal::UnknownGroup(header.group))?;
-        let _permit = self
-            .0
-            .receivers
-            .try_acquire()
-            .map_err(|_| Refusal::Snapshot(format!("{SNAPSHOTS_AT_ONCE} others arrive now")))?;
+        let _permit = self.0.receivers.try_acquire().map_err(|_| {
+            Refusal::Snapshot(format!(
+                "the node is already receiving {SNAPSHOTS_AT_ONCE} snapshots"
+            ))
+        })?;
         let answer = receive::snapshot(&group, &header, &mut stream).await;
         let answer = stream_answer(&answer?);
         let answered = async {

@@ -24,16 +24,16 @@ const MEMBERSHIP: u8 = 2;
 #[derive(Debug, thiserror::Error)]
 pub enum EntryError {
     /// No kind at all.
-    #[error("an entry of the log is empty; it needs at least its kind")]
+    #[error("a log entry is empty; its kind is missing")]
     Empty,
     /// A kind from a newer version, or damage.
-    #[error("an entry of the log has the unknown kind {0}; was it written by a newer version?")]
+    #[error("a log entry has the unknown kind {0}; a newer version may have written it")]
     UnknownKind(u8),
     /// A blank entry with content.
-    #[error("a blank entry of the log has {0} bytes of content")]
+    #[error("a blank log entry has a {0}-byte payload")]
     BlankWithContent(usize),
     /// A membership that cannot be read.
-    #[error("a membership in the log is damaged: {0}")]
+    #[error("a membership entry in the log is damaged: {0}")]
     Membership(String),
 }
 

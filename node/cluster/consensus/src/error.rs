@@ -13,16 +13,16 @@ pub enum ProposeError {
     },
     /// Not proposed: this leader has not heard from a quorum for longer than an
     /// election takes.
-    #[error("no quorum of the group has answered for {millis} ms; nothing was proposed")]
+    #[error("no quorum of the group has responded for {millis} ms; nothing was proposed")]
     NoQuorum {
         /// Since when.
         millis: u64,
     },
     /// Not proposed: too many proposals wait already.
-    #[error("too many proposals wait in the group; nothing was proposed, try later")]
+    #[error("the group has too many pending proposals; nothing was proposed, try again later")]
     Overloaded,
     /// Not proposed: larger than the group allows.
-    #[error("a proposal of {bytes} bytes; the group takes at most {limit}")]
+    #[error("a proposal of {bytes} bytes exceeds the group's limit of {limit}")]
     TooLarge {
         /// Its size.
         bytes: usize,
@@ -74,14 +74,14 @@ pub enum ChangeError {
         leader: Option<NodeId>,
     },
     /// Nothing was changed: another change is under way.
-    #[error("another change of the group's members is under way: {0}")]
+    #[error("another membership change is in progress: {0}")]
     InProgress(String),
     /// Nothing was changed: not possible as asked.
-    #[error("the group's members cannot change this way: {0}")]
+    #[error("the membership change is invalid: {0}")]
     Invalid(String),
     /// Not finished within the deadline; it may be done later, wholly or up to
     /// the joint membership. Asking for the same again is safe.
-    #[error("the change was not confirmed before its deadline; ask for the same again")]
+    #[error("the change was not confirmed before its deadline; retry the same request")]
     OutcomeUnknown,
     /// The group does no more work on this node.
     #[error("the group has stopped on this node: {0}")]
@@ -131,10 +131,10 @@ pub enum Refusal {
     #[error("the message cannot be read: {0}")]
     Malformed(String),
     /// It belongs to another life of the cluster's logs.
-    #[error("the message is of another generation of the cluster")]
+    #[error("the message belongs to another generation of the cluster")]
     Generation,
     /// The sender speaks for somebody else.
-    #[error("the message speaks for a node that did not send it")]
+    #[error("the node ID in the message does not match its sender")]
     Impersonation,
     /// No such group here.
     #[error("group {0} does not run on this node")]
@@ -144,17 +144,17 @@ pub enum Refusal {
     Stopped(String),
     /// The replica has forgotten what it promised, and takes no part in elections
     /// before it has caught up.
-    #[error("the replica of this node was dropped once and has not caught up yet")]
+    #[error("the replica on this node was reset and has not caught up yet")]
     Returning,
     /// Too many snapshots arrive already, or this one is not wanted.
-    #[error("the snapshot is refused: {0}")]
+    #[error("the snapshot was rejected: {0}")]
     Snapshot(String),
 }
 
 fn not_leader(leader: &Option<NodeId>) -> String {
     match leader {
         Some(leader) => format!("node {leader} leads the group, not this node"),
-        None => "nobody is known to lead the group".to_owned(),
+        None => "the group has no known leader".to_owned(),
     }
 }
 
@@ -166,11 +166,13 @@ impl From<&ProposeError> for Failure {
                 (Code::NoQuorum, "start enough of the group's voters, then try again")
             }
             ProposeError::Overloaded => (Code::Overloaded, "try again in a moment"),
-            ProposeError::TooLarge { .. } => (Code::Usage, "make it smaller"),
+            ProposeError::TooLarge { .. } => (Code::Usage, "reduce the size of the change"),
             ProposeError::OutcomeUnknown => {
-                (Code::OutcomeUnknown, "look whether it was done before you try again")
+                (Code::OutcomeUnknown, "check whether the change was applied before you try again")
             }
-            ProposeError::Stopped(_) => (Code::DiskFailed, "look at the node's log; restart it"),
+            ProposeError::Stopped(_) => {
+                (Code::DiskFailed, "check the node's log, then restart the node")
+            }
         };
         Failure::new(code, "the change was not confirmed").because(error).next(next)
     }

@@ -369,7 +369,7 @@ impl Group {
                 return Err(ChangeError::NotLeader { leader: now.leader });
             }
             if !now.voters.contains(&to) {
-                return Err(ChangeError::Invalid(format!("node {to} does not vote in the group")));
+                return Err(ChangeError::Invalid(format!("node {to} is not a voter of the group")));
             }
         }
         if to == self.0.node {
@@ -437,7 +437,7 @@ impl Group {
             other => other.map(drop),
         };
         if let Err(error) = suspected {
-            tracing::debug!(group = %self.id(), %error, "the group ended before an election");
+            tracing::debug!(group = %self.id(), %error, "the group stopped before an election");
         }
     }
 

@@ -133,7 +133,7 @@ pub(crate) async fn begin_log(
 pub(crate) async fn take_over_log(wal: &Wal, group: GroupId, node: NodeId) -> io::Result<Position> {
     let log = GroupLog::open(wal.clone(), group, 1).await?;
     let last = log.last().ok_or_else(|| {
-        io::Error::new(io::ErrorKind::NotFound, format!("group {group} has no log here"))
+        io::Error::new(io::ErrorKind::NotFound, format!("group {group} has no log on this node"))
     })?;
     let voted = log.known().vote.as_ref().map_or(0, |vote| Ballot::from(vote).term);
     let at = Position { term: voted.max(last.term) + 1, index: last.index + 1 };
@@ -179,7 +179,8 @@ impl GroupLog {
                 return Err(io::Error::new(
                     io::ErrorKind::InvalidData,
                     format!(
-                        "the log of group {group} begins after {purged:?}, its record says {recorded:?}"
+                        "the log of group {group} begins after {purged:?}, but its metadata \
+                         specifies {recorded:?}"
                     ),
                 ));
             }

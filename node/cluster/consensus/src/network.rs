@@ -15,7 +15,7 @@ pub enum NetworkError {
     #[error("node {0} cannot be reached: {1}")]
     Unreachable(NodeId, String),
     /// It may have been delivered.
-    #[error("node {0} did not answer: {1}")]
+    #[error("node {0} did not respond: {1}")]
     NoAnswer(NodeId, String),
     /// It was delivered and refused.
     #[error("node {0} refused: {1}")]

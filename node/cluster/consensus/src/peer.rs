@@ -80,7 +80,7 @@ fn rpc_error(error: &NetworkError) -> RPCError<Types> {
 
 fn strange(answer: &Answer) -> RPCError<Types> {
     RPCError::Unreachable(Unreachable::from_string(format!(
-        "an answer to another question: {answer:?}"
+        "the response does not match the request: {answer:?}"
     )))
 }
 
@@ -253,7 +253,7 @@ impl RaftNetworkV2<Types> for Peer {
             sent = transfer => match sent {
                 Ok(sent) => sent.map_err(|error| rpc_error(&error).into()),
                 Err(_) => {
-                    let error = NetworkError::NoAnswer(self.to, "the snapshot took too long".to_owned());
+                    let error = NetworkError::NoAnswer(self.to, "the snapshot timed out".to_owned());
                     Err(rpc_error(&error).into())
                 }
             },
@@ -335,7 +335,10 @@ impl Peer {
         send.shutdown().await.map_err(lost)?;
         let size = receive.read_u32().await.map_err(lost)?;
         if size > MAX_STREAM_ANSWER {
-            return Err(NetworkError::Refused(self.to, format!("an answer of {size} bytes")));
+            return Err(NetworkError::Refused(
+                self.to,
+                format!("a response of {size} bytes exceeds the limit"),
+            ));
         }
         let mut answer = vec![0; size as usize];
         receive.read_exact(&mut answer).await.map_err(lost)?;
@@ -480,7 +483,7 @@ where
         // says nothing about its log, and the protocol would take it for a loss.
         if self.answered > 0 && matches!(result, Err(StreamAppendError::Conflict(_))) {
             return Err(RPCError::Network(RaftNetworkError::from_string(
-                "a message overtook an earlier one",
+                "a message arrived out of order",
             )));
         }
         Ok(result)

@@ -96,7 +96,7 @@ impl LandingSnapshot<'_> {
         let header =
             decoder.header().filter(|_| decoder.is_whole()).ok_or_else(|| decoder.cut())?;
         if header.group != group.id() {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "it is of another group"));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "it belongs to another group"));
         }
         Ok((header.meta()?, blocking(|| arrival.finish())?))
     }
@@ -147,7 +147,7 @@ async fn fill(stream: &mut ByteStream, buffer: &mut [u8]) -> io::Result<usize> {
         let read = stream.receive.read(&mut buffer[filled..]);
         let read = tokio::time::timeout(STREAM_IDLE, read)
             .await
-            .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "the stream stands still"))??;
+            .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "the stream stalled"))??;
         if read == 0 {
             break;
         }

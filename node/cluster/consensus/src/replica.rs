@@ -173,7 +173,7 @@ impl Replica {
         };
         if answers.len() != entries.len() {
             return Err(io::Error::other(format!(
-                "the state machine gave {} answers for {} entries",
+                "the state machine returned {} results for {} entries",
                 answers.len(),
                 entries.len()
             )));
@@ -385,7 +385,7 @@ impl RaftStateMachine<Types> for Replica {
             SnapshotData::File(file) => self.restore(file)?,
             SnapshotData::Landed(state) => self.take_over(meta, state)?,
             SnapshotData::Live(_) | SnapshotData::Nothing => {
-                return Err(io::Error::other("a snapshot without its content"));
+                return Err(io::Error::other("the snapshot has no content"));
             }
         }
         self.last = meta.last_log_id;
@@ -394,7 +394,7 @@ impl RaftStateMachine<Types> for Replica {
         self.log.set_applied_membership(self.memberships.newest()).await?;
         if let Some(own) = self.own_copy() {
             if own.durable.map(log_id) < self.last {
-                return Err(io::Error::other("the state machine did not keep the snapshot"));
+                return Err(io::Error::other("the state machine did not store the snapshot"));
             }
             // It has it all, so a copy of the copy would only take room.
             self.store.remove_all()?;

@@ -99,7 +99,7 @@ pub(crate) async fn watch_group(
             match returns.finish().await {
                 Ok(()) => raft.runtime_config().elect(true),
                 // The protocol meets the same error and stops.
-                Err(error) => tracing::warn!(%error, "a replica stays out of elections"),
+                Err(error) => tracing::warn!(%error, "cannot re-enable elections on a replica"),
             }
         }
         status.send_replace(now);
@@ -116,7 +116,7 @@ pub(crate) async fn watch_group(
             () = snapshot_due.notified() => {
                 let asked: Result<(), Fatal<Types>> = raft.trigger().snapshot().await;
                 if let Err(error) = asked {
-                    tracing::debug!(%error, "the group ended before its snapshot");
+                    tracing::debug!(%error, "the group stopped before its snapshot was taken");
                 }
             }
         }

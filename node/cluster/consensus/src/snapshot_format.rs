@@ -226,10 +226,10 @@ impl SnapshotDecoder {
     pub(crate) fn cut(&self) -> io::Error {
         match self.expects {
             Expects::Fixed => SnapshotDamage::Magic.into(),
-            Expects::Header { .. } => SnapshotDamage::Header("it is cut off".to_owned()).into(),
-            Expects::End { .. } => self.damage("the end is cut off"),
+            Expects::Header { .. } => SnapshotDamage::Header("it is truncated".to_owned()).into(),
+            Expects::End { .. } => self.damage("the trailer is truncated"),
             Expects::ChunkHead | Expects::Chunk { .. } | Expects::Nothing => {
-                self.damage("it is cut off")
+                self.damage("it is truncated")
             }
         }
     }
@@ -239,7 +239,7 @@ impl SnapshotDecoder {
         while !bytes.is_empty() {
             let whole = self.whole();
             if whole == 0 {
-                return Err(self.damage("something follows the end"));
+                return Err(self.damage("unexpected data follows the trailer"));
             }
             if self.begun.is_empty() && bytes.len() >= whole {
                 let (item, rest) = bytes.split_at(whole);
@@ -290,7 +290,7 @@ impl SnapshotDecoder {
             Expects::ChunkHead => match (field(item, 0) as usize, field(item, 4)) {
                 (0, checksum) => Expects::End { checksum },
                 (size, _) if size > CHUNK => {
-                    return Err(self.damage("its length is impossible"));
+                    return Err(self.damage("its length is invalid"));
                 }
                 (size, checksum) => Expects::Chunk { size, checksum },
             },
@@ -306,7 +306,7 @@ impl SnapshotDecoder {
             Expects::End { checksum } => {
                 let expected = [self.chunks.to_be_bytes(), self.content.to_be_bytes()].concat();
                 if item != expected || chunk_checksum(u64::MAX, item) != checksum {
-                    return Err(self.damage("the end does not fit the chunks before it"));
+                    return Err(self.damage("the trailer does not match the preceding chunks"));
                 }
                 Expects::Nothing
             }

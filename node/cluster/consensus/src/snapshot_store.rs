@@ -107,7 +107,7 @@ impl SnapshotStore {
             let file = SnapshotFile { path, file, bytes, handled };
             let meta = self.verify_header(&file)?;
             if meta.last_log_id.map_or(0, |last| last.index) != index {
-                return Err(damaged(&file.path, "its name does not fit its content"));
+                return Err(damaged(&file.path, "its name does not match its content"));
             }
             Ok(Some((meta, file)))
         })
@@ -116,7 +116,7 @@ impl SnapshotStore {
     fn verify_header(&self, file: &SnapshotFile) -> io::Result<RaftSnapshotMeta> {
         let (header, _) = file.reader().map_err(|error| naming(&file.path, &error))?;
         if header.group != self.group {
-            return Err(damaged(&file.path, "it is of another group"));
+            return Err(damaged(&file.path, "it belongs to another group"));
         }
         Ok(header.meta()?)
     }
@@ -186,7 +186,7 @@ impl SnapshotStore {
     pub(crate) fn discard(&self, path: &Path) {
         match blocking(|| self.disk.remove(path)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                tracing::warn!(path = %path.display(), %error, "an unused snapshot stays");
+                tracing::warn!(path = %path.display(), %error, "cannot delete an unused snapshot");
             }
             _ => {}
         }

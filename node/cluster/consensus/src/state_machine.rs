@@ -132,6 +132,9 @@ pub trait StateMachine: Send + 'static {
     /// The group stops on this node and asks for repair.
     fn take_over(&mut self, landed: Landed) -> io::Result<()> {
         drop(landed);
-        Err(io::Error::new(io::ErrorKind::Unsupported, "states of others do not land here"))
+        Err(io::Error::new(
+            io::ErrorKind::Unsupported,
+            "this state machine cannot install a streamed snapshot",
+        ))
     }
 }

@@ -112,11 +112,11 @@ impl MembershipActor {
                 tracing::info!(
                     %node, member = %member.node, name = %member.name,
                     incarnation = %member.incarnation, address = %member.address, before,
-                    state = member.state.name(), "a member changed"
+                    state = member.state.name(), "a member's state changed"
                 );
             }
             Event::Forgotten(member) => mesh.remove_peer(*member),
-            Event::Renewed => tracing::warn!(%node, "the cluster had taken this node for down"),
+            Event::Renewed => tracing::warn!(%node, "the cluster had declared this node down"),
             // The protocol has logged it as an error.
             Event::Superseded(_) => {}
         }

@@ -22,17 +22,17 @@ const IPV6: u8 = 2;
 /// Why bytes were refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    #[error("membership bytes end before their {0}")]
+    #[error("a membership message is truncated before its {0}")]
     Truncated(&'static str),
     #[error(
         "membership encoding has version {0}, this node reads {VERSION}; upgrade the older one"
     )]
     Version(u8),
-    #[error("membership bytes hold an impossible {0}")]
+    #[error("a membership message has an invalid {0}")]
     Invalid(&'static str),
     #[error("{0} bytes follow the end of a membership message")]
     Trailing(usize),
-    #[error("no room for a membership record")]
+    #[error("the buffer is too small for a membership record")]
     NoRoom,
 }
 

@@ -147,7 +147,10 @@ impl Membership {
     /// Announces that this node leaves. Returns when peers know, or after two seconds.
     pub async fn leave(&self) {
         if let Err(error) = self.inbox.call(Message::Leave, EXCHANGE_DEADLINE).await {
-            tracing::warn!(%error, "left, but not every peer asked has confirmed it");
+            tracing::warn!(
+                %error,
+                "this node left the cluster, but not every notified peer has confirmed it"
+            );
         }
     }
 

@@ -15,7 +15,7 @@ pub struct Text(Arc<str>);
 
 /// A name that is too long.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("a name has at most {MAX_TEXT} bytes, this one has {0}; choose a shorter one")]
+#[error("a name can have at most {MAX_TEXT} bytes, this one has {0}; choose a shorter one")]
 pub struct InvalidText(pub usize);
 
 impl Text {

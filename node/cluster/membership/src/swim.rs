@@ -203,10 +203,10 @@ impl Swim {
         let leaving = self.foca.identity().leaving();
         let mut runtime = Runtime::new();
         if let Err(error) = self.foca.change_identity(leaving, &mut runtime) {
-            tracing::warn!(node = %self.node(), %error, "could not announce leaving");
+            tracing::warn!(node = %self.node(), %error, "could not send the leave message");
         }
         if let Err(error) = self.foca.leave_cluster(&mut runtime) {
-            tracing::warn!(node = %self.node(), %error, "could not leave in order");
+            tracing::warn!(node = %self.node(), %error, "could not leave the cluster gracefully");
         }
         self.absorb(now, runtime, false);
         self.left = true;
@@ -301,7 +301,11 @@ impl Swim {
         if !self.settings.damping || late < self.settings.pause {
             return false;
         }
-        tracing::info!(node = %self.node(), ?late, "this process stood still, its timers wait");
+        tracing::info!(
+            node = %self.node(),
+            ?late,
+            "this process stalled; postponing its membership timers"
+        );
         self.observe(Symptom::Paused);
         self.lateness.observe(now, late);
         // A moment longer than the pause, so that datagrams which arrived during
@@ -348,7 +352,7 @@ impl Swim {
         if self.superseded_by != Some(incarnation) {
             tracing::error!(
                 node = %self.node(), own = %self.identity().incarnation, seen = %incarnation,
-                "a later start of this node is in the cluster: another process uses its \
+                "a newer incarnation of this node is in the cluster: another process uses its \
                  identity, or its data directory is an old copy; stop one of the two"
             );
             self.superseded_by = Some(incarnation);
@@ -386,7 +390,7 @@ impl Swim {
         let mut runtime = Runtime::new();
         let suspicions = self.counters.suspicions;
         if let Err(error) = self.foca.handle_timer(timer, &mut runtime) {
-            tracing::debug!(node = %self.node(), %error, "a membership timer came at a wrong time");
+            tracing::debug!(node = %self.node(), %error, "could not handle a membership timer");
         }
         self.absorb(now, runtime, false);
         if let Some(member) = judged {
@@ -407,7 +411,7 @@ impl Swim {
     fn apply(&mut self, now: Duration, members: Vec<foca::Member<Identity>>, broadcast: bool) {
         let mut runtime = Runtime::new();
         if let Err(error) = self.foca.apply_many(members.into_iter(), broadcast, &mut runtime) {
-            tracing::warn!(node = %self.node(), %error, "could not apply members");
+            tracing::warn!(node = %self.node(), %error, "could not apply membership updates");
         }
         self.absorb(now, runtime, true);
     }
@@ -549,7 +553,7 @@ impl Swim {
         let node = identity.node;
         let mut runtime = Runtime::new();
         if let Err(error) = self.foca.handle_timer(Timer::RemoveDown(identity), &mut runtime) {
-            tracing::warn!(node = %self.node(), %error, "could not forget a member");
+            tracing::warn!(node = %self.node(), %error, "could not remove a member");
         }
         self.known.remove(&node);
         self.emit(Event::Forgotten(node));

@@ -69,7 +69,7 @@ impl Listener {
                 Ok(accepted) => accepted,
                 Err(error) => {
                     if !std::mem::replace(&mut is_failing, true) {
-                        tracing::warn!(role, %address, %error, "connections are not accepted");
+                        tracing::warn!(role, %address, %error, "cannot accept connections");
                     }
                     tokio::time::sleep(ACCEPT_BACKOFF).await;
                     continue;

@@ -40,12 +40,12 @@ pub struct CallOptions {
 pub enum RemoteError {
     /// The node or its actor did not do it, unless
     /// [`RemoteError::outcome_unknown`] says otherwise.
-    #[error("the actor was not asked or refused: {0}")]
+    #[error("the request did not reach the actor or was refused: {0}")]
     Refused(ActorRefusal),
     #[error(transparent)]
     Mesh(CallError),
     /// The answer is not of the expected type. It was done.
-    #[error("the actor's answer cannot be read: {0}")]
+    #[error("the actor's response cannot be decoded: {0}")]
     Malformed(String),
 }
 
@@ -127,7 +127,7 @@ pub async fn call<Req: Serialize, Resp: DeserializeOwned>(
         let Some(pause) = pause_before_retry(&error, options.retry, attempt, left) else {
             return Err(error);
         };
-        tracing::debug!(actor = %to, %error, attempt, ?pause, "calling again");
+        tracing::debug!(actor = %to, %error, attempt, ?pause, "retrying the call");
         tokio::time::sleep(pause).await;
         attempt += 1;
     }

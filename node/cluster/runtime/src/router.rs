@@ -53,10 +53,10 @@ pub enum ActorRefusal {
     #[error("the actor is not running now")]
     NotRunning,
     /// Nothing was done.
-    #[error("the actor does not understand the message: {0}")]
+    #[error("the actor cannot decode the message: {0}")]
     Malformed(String),
     /// It took the message and ended before it answered. It may have been done.
-    #[error("the actor ended before it answered; it may have been done")]
+    #[error("the actor stopped before it replied; the outcome is unknown")]
     NoAnswer,
     /// The actor says why.
     #[error(transparent)]
@@ -135,7 +135,7 @@ type RouteKey = (Option<Role>, String);
 
 /// Two actors want one address.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("there is an actor {name:?} of that role already; names are unique within a role")]
+#[error("the role already has an actor {name:?}; names must be unique within a role")]
 pub struct RouteTaken {
     pub role: Option<Role>,
     pub name: String,

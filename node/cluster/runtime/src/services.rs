@@ -25,7 +25,7 @@ where
 
 /// Two services want one number.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("service {number} is {owner} already and cannot be {wanted} too")]
+#[error("cannot register service {number} as {wanted}: it is already registered as {owner}")]
 pub struct ServiceTaken {
     pub number: u16,
     pub owner: &'static str,

@@ -110,13 +110,13 @@ fn worth_beginning<Req, Resp>(
 }
 
 fn waited_too_long() -> Failure {
-    Failure::new(Code::Overloaded, "the request waited too long for its turn; nothing was done")
+    Failure::new(Code::Overloaded, "the request timed out in the queue; nothing was done")
         .next("try again in a moment")
 }
 
 fn stopping() -> Failure {
     Failure::new(Code::Unreachable, "the node is stopping; nothing was done")
-        .next("try again; another node answers")
+        .next("try again; another node will handle the request")
 }
 
 #[cfg(test)]

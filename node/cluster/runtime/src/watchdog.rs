@@ -177,7 +177,7 @@ fn watch(
         last = now;
         if let Some(length) = pause {
             counters.pauses.fetch_add(1, Ordering::Relaxed);
-            tracing::info!(?length, "the process stood still, or the machine is overloaded");
+            tracing::info!(?length, "the process stalled, or the machine is overloaded");
         }
         // Aborting a node that is merely short of CPU would add to the overload.
         let config = WatchdogConfig { fatal: rung_sched::stretch(config.fatal), ..config };
@@ -185,13 +185,13 @@ fn watch(
             if stall.fatal {
                 tracing::error!(
                     event_loop = %stall.name, stalled = ?stall.stalled, thread = ?stall.thread,
-                    busy = ?stall.busy, "an event loop that the node needs hangs, the process ends"
+                    busy = ?stall.busy, "an essential event loop is hung; the process exits"
                 );
             } else {
                 counters.stalls.fetch_add(1, Ordering::Relaxed);
                 tracing::warn!(
                     event_loop = %stall.name, stalled = ?stall.stalled, thread = ?stall.thread,
-                    busy = ?stall.busy, "an event loop stands still"
+                    busy = ?stall.busy, "an event loop is stalled"
                 );
             }
             report(&stall);
@@ -225,7 +225,7 @@ fn look(
             match watched.state.look(config, now, pause, count) {
                 Verdict::Fine => {}
                 Verdict::Recovered { stalled } => {
-                    tracing::warn!(event_loop = %watched.name, ?stalled, "the loop goes on");
+                    tracing::warn!(event_loop = %watched.name, ?stalled, "event loop resumed");
                 }
                 verdict @ (Verdict::Stalled { stalled } | Verdict::Fatal { stalled }) => {
                     let thread = watched.beat.thread.load(Ordering::Relaxed);

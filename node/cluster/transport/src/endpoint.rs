@@ -44,7 +44,7 @@ pub(crate) fn open(
 ) -> Result<EndpointParts, MeshError> {
     if config.limits.max_frame > MAX_FRAME_LIMIT {
         return Err(MeshError::Limits(format!(
-            "frames of {} bytes are over {MAX_FRAME_LIMIT}",
+            "the frame size of {} bytes exceeds {MAX_FRAME_LIMIT}",
             config.limits.max_frame
         )));
     }
@@ -189,7 +189,7 @@ pub(crate) async fn accept_all(mesh: Arc<Inner>) {
 
 async fn accept_one(mesh: &Arc<Inner>, incoming: quinn::Incoming) -> Result<(), String> {
     let limit = mesh.limits.connect_timeout;
-    let too_slow = |_| "it took too long".to_owned();
+    let too_slow = |_| "the handshake timed out".to_owned();
     let connecting = incoming.accept().map_err(|error| tls::explain(&error))?;
     let connection = tokio::time::timeout(limit, connecting)
         .await
@@ -202,7 +202,7 @@ async fn accept_one(mesh: &Arc<Inner>, incoming: quinn::Incoming) -> Result<(), 
             return Ok(());
         }
         Some(tls::ALPN_MESH) => {}
-        _ => return Err("no protocol was agreed on".to_owned()),
+        _ => return Err("no protocol was negotiated".to_owned()),
     }
     let greeted = tokio::time::timeout(limit, handshake::accept(mesh, &connection)).await;
     let greeted = greeted.map_err(too_slow).and_then(|greeted| greeted);
@@ -230,7 +230,7 @@ pub(crate) async fn dial(mesh: Arc<Inner>, peer: Arc<Peer>, class: LinkClass) {
     let connecting = handshake::connect(&mesh, peer.node, address, class);
     let greeted = tokio::time::timeout(limit, connecting)
         .await
-        .unwrap_or_else(|_| Err(format!("no answer within {limit:?}")));
+        .unwrap_or_else(|_| Err(format!("no response within {limit:?}")));
     let adopted = greeted.and_then(|greeted| {
         let link = greeted.link.clone();
         adopt(&mesh, &peer, greeted).inspect_err(|why| link.close(CloseCode::Refused, why))
@@ -247,7 +247,7 @@ fn adopt(mesh: &Arc<Inner>, peer: &Arc<Peer>, greeted: Greeted) -> Result<(), St
     mesh.shapes.learn(link.connection.remote_address(), &link.identity.dc);
     mesh.meet_generation(link.generation);
     for old in peer.install(&link)? {
-        old.close(CloseCode::Superseded, "another connection took its place");
+        old.close(CloseCode::Superseded, "another connection replaced it");
     }
     mesh.connections.fetch_add(1, Ordering::Relaxed);
     tracing::debug!(
@@ -274,7 +274,7 @@ async fn watch(mesh: Arc<Inner>, peer: Arc<Peer>, link: Arc<Link>) {
     let was_last = peer.link_ended(&link);
     tracing::debug!(
         node = %mesh.me.node, peer = %peer.node, class = ?link.class,
-        why = %tls::explain(&reason), "connection ended"
+        why = %tls::explain(&reason), "connection closed"
     );
     if was_last && link.class == LinkClass::Main {
         // It is a hint; whoever is too busy to take it has others.

@@ -14,13 +14,13 @@ pub enum CallRefusal {
     #[error("the node has no service {0}")]
     UnknownService(u16),
     /// Too many calls of ours are being worked on there; nothing was begun.
-    #[error("the node works on as many of our calls as it allows")]
+    #[error("the peer has reached its limit of concurrent calls from this node")]
     Overloaded,
     /// The deadline had passed before the work began; nothing was begun.
     #[error("the call arrived after its deadline")]
     Expired,
     /// The answer does not fit a frame.
-    #[error("the answer of {size} bytes is over the limit of {limit} bytes")]
+    #[error("the response of {size} bytes is over the limit of {limit} bytes")]
     AnswerTooLarge { size: u64, limit: u64 },
     /// The handler says why.
     #[error(transparent)]
@@ -52,10 +52,10 @@ pub enum CallError {
     #[error("refused: {0}")]
     Refused(CallRefusal),
     /// No answer in time. It may have been done.
-    #[error("no answer before the deadline; it may have been done")]
+    #[error("no response before the deadline; the outcome is unknown")]
     Deadline,
     /// The connection broke after the call was sent. It may have been done.
-    #[error("the connection was lost before the answer; it may have been done")]
+    #[error("the connection was lost before the response; the outcome is unknown")]
     ConnectionLost,
 }
 
@@ -119,7 +119,7 @@ pub enum JoinError {
     Unreachable(String),
     /// The seed does not belong to the cluster that made the token; nothing was
     /// sent.
-    #[error("the seed is not of the token's cluster: {0}")]
+    #[error("the seed does not belong to the token's cluster: {0}")]
     WrongCluster(String),
     /// A certificate is not valid at this machine's time; nothing was sent.
     #[error("a certificate is not valid now, check the clocks of this machine and the seed: {0}")]
@@ -131,6 +131,9 @@ pub enum JoinError {
     #[error(transparent)]
     Refused(Failure),
     /// The request was sent and no answer came. Ask again with the same key.
-    #[error("the seed did not answer: {0}; it may have accepted, ask again with the same key")]
+    #[error(
+        "the seed did not respond: {0}; it may have accepted the request, so retry with the same \
+         key"
+    )]
     NoAnswer(String),
 }

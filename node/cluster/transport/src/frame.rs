@@ -43,7 +43,7 @@ pub enum Frame {
 pub enum FrameError {
     #[error("a frame of {size} bytes is over the limit of {limit} bytes")]
     TooLarge { size: usize, limit: usize },
-    #[error("a frame ends within its header")]
+    #[error("a frame header is truncated")]
     Truncated,
     #[error("frame kind {0} is unknown")]
     UnknownKind(u8),
@@ -186,7 +186,8 @@ impl Hello {
     pub(crate) fn check_protocol(&self) -> Result<(), String> {
         if self.protocol < OLDEST_PROTOCOL || self.oldest_protocol > PROTOCOL {
             return Err(format!(
-                "it speaks mesh versions {} to {}, this node {OLDEST_PROTOCOL} to {PROTOCOL}",
+                "the peer supports mesh versions {} to {}, this node {OLDEST_PROTOCOL} to \
+                 {PROTOCOL}",
                 self.oldest_protocol, self.protocol
             ));
         }

@@ -60,7 +60,10 @@ async fn greet(
         .map_err(|error| explain_write(connection, &error))?;
     let answer = read_hello(connection, &mut recv).await?;
     if let Some(why) = answer.refused {
-        return Err(format!("it refused us: {}", why.chars().take(300).collect::<String>()));
+        return Err(format!(
+            "the peer refused this node: {}",
+            why.chars().take(300).collect::<String>()
+        ));
     }
     answer.check_protocol()?;
     let mut lanes = Vec::new();
@@ -111,10 +114,12 @@ async fn accept_lanes(
     for _ in Lane::ALL {
         let (send, mut recv) = connection.accept_bi().await.map_err(|error| explain(&error))?;
         let mut tag = [0; 1];
-        recv.read_exact(&mut tag).await.map_err(|error| format!("a lane broke: {error}"))?;
+        recv.read_exact(&mut tag)
+            .await
+            .map_err(|error| format!("a lane's stream failed: {error}"))?;
         match lanes.get_mut(usize::from(tag[0])) {
             Some(place @ None) => *place = Some((send, recv)),
-            _ => return Err(format!("lane {} is unknown or there already", tag[0])),
+            _ => return Err(format!("lane {} is unknown or already open", tag[0])),
         }
     }
     Ok(lanes.into_iter().flatten().collect())
@@ -180,7 +185,9 @@ async fn read_hello(
     recv.read_exact(&mut length).await.map_err(broken)?;
     let length = usize::from(u16::from_be_bytes(length));
     if length > MAX_HELLO {
-        return Err(format!("a greeting of {length} bytes is over the limit of {MAX_HELLO}"));
+        return Err(format!(
+            "a handshake message of {length} bytes is over the limit of {MAX_HELLO}"
+        ));
     }
     let mut bytes = vec![0; length];
     recv.read_exact(&mut bytes).await.map_err(broken)?;

@@ -101,7 +101,7 @@ pub(crate) fn parse_certificate(der: &[u8]) -> Result<X509Certificate<'_>, Ident
     let (rest, certificate) = X509Certificate::from_der(der)
         .map_err(|error| IdentityError::Certificate(format!("it is not X.509: {error}")))?;
     if !rest.is_empty() {
-        return Err(IdentityError::Certificate("bytes follow it".into()));
+        return Err(IdentityError::Certificate("it has trailing bytes".into()));
     }
     Ok(certificate)
 }
@@ -110,7 +110,7 @@ fn peer_of(certificate: &X509Certificate<'_>) -> Result<PeerIdentity, IdentityEr
     let names = certificate
         .subject_alternative_name()
         .map_err(|error| IdentityError::Certificate(format!("its names are malformed: {error}")))?
-        .ok_or_else(|| IdentityError::Certificate("it names nobody".into()))?;
+        .ok_or_else(|| IdentityError::Certificate("it has no subject alternative name".into()))?;
     let mut uris = names.value.general_names.iter().filter_map(|name| match name {
         GeneralName::URI(uri) => Some(*uri),
         _ => None,

@@ -88,9 +88,9 @@ pub(crate) async fn serve(mesh: Arc<Inner>, connection: quinn::Connection) {
     let limit = mesh.limits.join_timeout;
     if tokio::time::timeout(limit, exchange(&mesh, &connection)).await.is_err() {
         let address = connection.remote_address();
-        tracing::debug!(node = %mesh.me.node, peer = %address, "a join took too long");
+        tracing::debug!(node = %mesh.me.node, peer = %address, "a join request timed out");
     }
-    close(&connection, CloseCode::Done, "the exchange is over");
+    close(&connection, CloseCode::Done, "the exchange is complete");
 }
 
 async fn exchange(mesh: &Inner, connection: &quinn::Connection) {
@@ -122,7 +122,7 @@ async fn decide(mesh: &Inner, request: Bytes, address: SocketAddr) -> Result<Byt
     let answer = (mesh.handlers.join)(request, address).await?;
     if answer.len() >= MAX_JOIN_ANSWER {
         let why = format!("it has {} bytes, more than {MAX_JOIN_ANSWER}", answer.len());
-        return Err(Failure::new(Code::Internal, "the answer does not fit").because(why));
+        return Err(Failure::new(Code::Internal, "the join response is too large").because(why));
     }
     Ok(answer)
 }
@@ -154,7 +154,7 @@ pub fn parse_join_answer(bytes: &[u8]) -> Result<Bytes, JoinError> {
             Ok(failure) => Err(JoinError::Refused(failure)),
             Err(error) => Err(JoinError::NoAnswer(error.to_string())),
         },
-        _ => Err(JoinError::NoAnswer("its answer is malformed".into())),
+        _ => Err(JoinError::NoAnswer("its response is malformed".into())),
     }
 }
 
@@ -179,11 +179,11 @@ pub async fn join_request(
     let connecting = connect(&endpoint, seed, &verifier);
     let connection = tokio::time::timeout_at(until, connecting)
         .await
-        .map_err(|_| JoinError::Unreachable(format!("no answer within {deadline:?}")))??;
+        .map_err(|_| JoinError::Unreachable(format!("no response within {deadline:?}")))??;
     let answer = tokio::time::timeout_at(until, ask(&connection, request))
         .await
-        .map_err(|_| JoinError::NoAnswer(format!("nothing came within {deadline:?}")))?;
-    close(&connection, CloseCode::Done, "the exchange is over");
+        .map_err(|_| JoinError::NoAnswer(format!("no data was received within {deadline:?}")))?;
+    close(&connection, CloseCode::Done, "the exchange is complete");
     // So that the close is sent before the socket goes.
     let _ = tokio::time::timeout(Duration::from_millis(200), endpoint.wait_idle()).await;
     answer
@@ -203,11 +203,12 @@ pub async fn identify_seed(
     let connection =
         tokio::time::timeout(deadline, connect(&endpoint, seed, &verifier))
             .await
-            .map_err(|_| JoinError::Unreachable(format!("no answer within {deadline:?}")))??;
+            .map_err(|_| JoinError::Unreachable(format!("no response within {deadline:?}")))??;
     let chain = connection.peer_identity().and_then(|it| it.downcast::<Vec<CertificateDer>>().ok());
-    close(&connection, CloseCode::Done, "the exchange is over");
+    close(&connection, CloseCode::Done, "the exchange is complete");
     let identity = chain.and_then(|chain| PeerIdentity::from_certificate(chain.first()?).ok());
-    let identity = identity.ok_or_else(|| JoinError::NoAnswer("it has no node's identity".into()));
+    let identity =
+        identity.ok_or_else(|| JoinError::NoAnswer("its certificate has no node identity".into()));
     identity.map(|identity| identity.node)
 }
 

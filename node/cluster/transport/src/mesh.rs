@@ -137,7 +137,7 @@ impl Mesh {
             counters: Counters::default(),
         });
         runtime.spawn(endpoint::accept_all(inner.clone()));
-        tracing::info!(node = %inner.me.node, address = %inner.local_addr, "mesh listens");
+        tracing::info!(node = %inner.me.node, address = %inner.local_addr, "the mesh is listening");
         Ok(Mesh { inner })
     }
 
@@ -200,7 +200,7 @@ impl Mesh {
     pub fn disconnect(&self, node: NodeId) {
         let links = self.inner.peer(node).map(|peer| peer.all_links());
         for link in links.into_iter().flatten() {
-            link.close(CloseCode::Done, "the process at the other end is gone");
+            link.close(CloseCode::Done, "the peer process has exited");
         }
     }
 
@@ -208,11 +208,14 @@ impl Mesh {
     /// One that TLS cannot use is logged and the old one kept.
     pub fn replace_identity(&self, identity: NodeIdentity) {
         if identity.peer() != self.inner.me {
-            tracing::error!(identity = %identity.peer(), "a certificate of another node was not taken");
+            tracing::error!(
+                identity = %identity.peer(),
+                "rejected a certificate that belongs to another node"
+            );
             return;
         }
         if let Err(error) = self.inner.credentials.replace(&identity) {
-            tracing::error!(%error, "the renewed certificate was not taken");
+            tracing::error!(%error, "cannot install the renewed certificate");
         }
     }
 
@@ -353,7 +356,9 @@ impl Mesh {
 
     /// Ends all connections, tells the peers so, and stops listening.
     pub async fn close(&self) {
-        self.inner.endpoint.close((CloseCode::Shutdown as u32).into(), b"the node shuts down");
+        self.inner
+            .endpoint
+            .close((CloseCode::Shutdown as u32).into(), b"the node is shutting down");
         // The peers learn of it by the closing packets; one that does not
         // acknowledge them must not hold us up.
         let _ = tokio::time::timeout(Duration::from_secs(1), self.inner.endpoint.wait_idle()).await;

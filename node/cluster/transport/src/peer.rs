@@ -443,7 +443,10 @@ impl Peer {
             if self.push(link, lane, &outgoing).is_err() {
                 let failed =
                     Abandoned { waiting: [(lane, outgoing)].into(), ..Abandoned::default() };
-                self.fail(failed, &CallError::Unreachable("the connection ended at once".into()));
+                self.fail(
+                    failed,
+                    &CallError::Unreachable("the connection closed immediately".into()),
+                );
             }
         }
         for body in waiting.kept_datagrams {
@@ -508,7 +511,7 @@ impl Peer {
 fn check_incarnation(connecting: Incarnation, seen: Incarnation) -> Result<(), String> {
     if connecting < seen {
         return Err(format!(
-            "start {connecting} of the node is older than start {seen}, which was seen already"
+            "incarnation {connecting} of the node is older than the known incarnation {seen}"
         ));
     }
     Ok(())

@@ -52,7 +52,7 @@ pub(crate) async fn read_lane(
         buffer.reserve(READ_SIZE);
         match stream.read_buf(&mut buffer).await {
             Ok(0) => {
-                server.link.close(CloseCode::Protocol, "a lane was ended");
+                server.link.close(CloseCode::Protocol, "a lane's stream was closed");
                 return;
             }
             Ok(_) => {}
@@ -236,7 +236,7 @@ fn panicked() -> CallRefusal {
     tracing::error!("a call handler panicked");
     CallRefusal::Failed(
         Failure::new(Code::OutcomeUnknown, "the handler of the call crashed")
-            .next("look into the log of the node that was called"),
+            .next("check the log of the node that was called"),
     )
 }
 

@@ -73,7 +73,7 @@ impl ServerCertificate {
         let names = certificate
             .subject_alternative_name()
             .map_err(|_| unusable("its names are malformed"))?
-            .ok_or_else(|| unusable("it names nobody"))?;
+            .ok_or_else(|| unusable("it has no subject alternative name"))?;
         let addresses = names.value.general_names.iter().filter_map(address).collect();
         let validity = certificate.validity();
         let not_before_ms = millis(validity.not_before.timestamp());

@@ -184,7 +184,7 @@ impl PinVerifier {
         let authority = intermediates
             .iter()
             .find(|certificate| certificate_hash(certificate) == self.ca_hash)
-            .ok_or_else(|| cluster(&"it shows no certificate with the token's hash"))?;
+            .ok_or_else(|| cluster(&"it presented no certificate with the token's hash"))?;
         let roots = roots(authority).map_err(|error| cluster(&error))?;
         let parsed = ParsedCertificate::try_from(end_entity).map_err(|error| cluster(&error))?;
         rustls::client::verify_server_cert_signed_by_trust_anchor(
@@ -232,7 +232,7 @@ impl ServerCertVerifier for PinVerifier {
         _certificate: &CertificateDer<'_>,
         _signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Err(rustls::Error::General("the mesh speaks TLS 1.3 only".into()))
+        Err(rustls::Error::General("the mesh supports only TLS 1.3".into()))
     }
 
     fn verify_tls13_signature(
@@ -281,13 +281,13 @@ pub(crate) fn explain(error: &quinn::ConnectionError) -> String {
         quinn::ConnectionError::ConnectionClosed(close)
             if u64::from(close.error_code) == ALERT_CERTIFICATE_EXPIRED =>
         {
-            format!("it found our certificate not valid at its time; {clock}")
+            format!("this node's certificate is not valid at the peer's time; {clock}")
         }
         quinn::ConnectionError::ApplicationClosed(close) if !close.reason.is_empty() => {
             let reason: String = String::from_utf8_lossy(&close.reason).chars().take(300).collect();
             format!("it closed the connection: {reason}")
         }
-        quinn::ConnectionError::TimedOut => "no answer".to_owned(),
+        quinn::ConnectionError::TimedOut => "no response".to_owned(),
         quinn::ConnectionError::Reset => "it was restarted".to_owned(),
         other => other.to_string(),
     }

@@ -53,7 +53,7 @@ pub enum OpenError {
 pub enum WalError {
     /// Syncing or writing failed, now or earlier. What was written may or may
     /// not be durable, and nothing will be any more: end the process.
-    #[error("the log is dead and the process must end: {reason}")]
+    #[error("the log has failed and the process must exit: {reason}")]
     Dead {
         /// What failed.
         reason: String,
@@ -62,16 +62,16 @@ pub enum WalError {
     /// log, nor of later writes of the same group that waited behind it; the
     /// group's state is as if they had never been queued. Purging still works,
     /// and appending works again as soon as there is space.
-    #[error("no space left on the disk of the log; nothing of this write was kept")]
+    #[error("no space left on the disk of the log; the write was rolled back")]
     DiskFull,
     /// Too much is waiting to be written. Nothing was queued.
-    #[error("{queued} bytes wait to be written to the log, more than allowed; try later")]
+    #[error("the log's write queue is full with {queued} bytes; try again later")]
     QueueFull {
         /// How many bytes wait.
         queued: usize,
     },
     /// The write is larger than the log can take. Nothing was queued.
-    #[error("{what} has {bytes} bytes, the log takes at most {limit}")]
+    #[error("{what} has {bytes} bytes, which exceeds the log's limit of {limit}")]
     TooLarge {
         /// What is too large.
         what: &'static str,
@@ -133,7 +133,7 @@ pub enum ReadError {
         source: io::Error,
     },
     /// The runtime ended while the read was running.
-    #[error("the read was given up because the runtime is shutting down")]
+    #[error("the read was aborted because the runtime is shutting down")]
     Cancelled,
 }
 

@@ -161,16 +161,16 @@ pub enum Record<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Invalid {
     /// There are fewer bytes than the record says.
-    #[error("the record reaches beyond the end")]
+    #[error("the record is truncated")]
     Short,
     /// Only zeros: nothing was ever written here.
-    #[error("nothing was written here")]
+    #[error("no record was written at this offset")]
     Blank,
     /// The checksum is another one.
     #[error("the checksum does not match")]
     Checksum,
     /// The checksum is right but the content makes no sense.
-    #[error("the record has an unknown kind or a field of an impossible value")]
+    #[error("the record has an unknown kind or an invalid field")]
     Content,
 }
 

@@ -262,7 +262,7 @@ impl Recovering<'_> {
             }
             Record::Cleared => self.damage = None,
             Record::Manifest { .. } | Record::Image { .. } | Record::HeadEnd => {
-                return Err("a record of the head lies behind it");
+                return Err("a header record appears after the segment header");
             }
         }
         Ok(())
@@ -525,7 +525,8 @@ impl Recovering<'_> {
         let file = self.disk.open(path).map_err(failed("open", path))?;
         let length = file.bytes().map_err(failed("measure", path))?;
         if length > u64::from(u32::MAX) {
-            let source = io::Error::other(format!("{length} bytes are too many for a segment"));
+            let source =
+                io::Error::other(format!("{length} bytes exceed the maximum segment size"));
             return Err(failed("read", path)(source));
         }
         let mut content = Content { bytes: vec![0; length as usize], unreadable: None };

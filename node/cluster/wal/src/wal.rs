@@ -239,7 +239,11 @@ fn report(config: &WalConfig, recovery: &Recovery) {
     let dir = config.dir.display();
     info!(%dir, segments, entries, rewritten, groups = recovery.groups.len(), "log opened");
     if let Some(torn) = &recovery.torn {
-        info!(file = %torn.file.display(), offset = torn.offset, "torn tail cut off");
+        info!(
+            file = %torn.file.display(),
+            offset = torn.offset,
+            "truncated a torn write at the end of the log"
+        );
     }
     let Some(corruption) = &recovery.corruption else { return };
     for damage in &corruption.damages {
@@ -248,7 +252,11 @@ fn report(config: &WalConfig, recovery: &Recovery) {
             "the log is damaged"
         );
     }
-    error!(groups = ?corruption.groups, unknown = corruption.unknown_groups, "groups to be repaired");
+    error!(
+        groups = ?corruption.groups,
+        unknown = corruption.unknown_groups,
+        "some groups need repair"
+    );
 }
 
 impl Shared {
@@ -295,7 +303,7 @@ impl Shared {
             }
         };
         if let Err(error) = result {
-            warn!(segment = id, %error, "a segment that is not needed could not be put away");
+            warn!(segment = id, %error, "cannot recycle or delete an obsolete segment");
         }
     }
 

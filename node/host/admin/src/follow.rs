@@ -60,8 +60,8 @@ impl Streams {
     /// [`Code::Overloaded`] at the limit.
     pub fn reserve(&self) -> Result<(OwnedSemaphorePermit, watch::Receiver<bool>), Failure> {
         let permit = Arc::clone(&self.permits).try_acquire_owned().map_err(|_| {
-            Failure::new(Code::Overloaded, "this node streams to as many readers as it may")
-                .next("end some of the commands that follow, or ask another node")
+            Failure::new(Code::Overloaded, "this node has reached its limit of streaming clients")
+                .next("stop some streaming commands, such as `ctl logs --follow`, or use another node")
         })?;
         Ok((permit, self.stop.clone()))
     }

@@ -77,7 +77,10 @@ fn read<T>(path: &str, parse: impl Fn(&str) -> Option<T>) -> io::Result<T> {
     let text = fs::read_to_string(path)
         .map_err(|error| io::Error::new(error.kind(), format!("cannot read {path}: {error}")))?;
     parse(&text).ok_or_else(|| {
-        io::Error::new(io::ErrorKind::InvalidData, format!("{path} is not as proc(5) describes it"))
+        io::Error::new(
+            io::ErrorKind::InvalidData,
+            format!("{path} does not have the format described in proc(5)"),
+        )
     })
 }
 

@@ -221,7 +221,7 @@ where
     F: Future<Output = Result<T, Failure>> + Send + 'static,
 {
     let permit = Arc::clone(&shared.changes).try_acquire_owned().map_err(|_| {
-        Failure::new(Code::Overloaded, "nothing was changed: too many changes at once")
+        Failure::new(Code::Overloaded, "nothing was changed: too many concurrent changes")
             .next("wait for some to finish, then try again")
     })?;
     let work = make(Arc::clone(&shared.backend));
@@ -234,8 +234,8 @@ where
     });
     match tokio::time::timeout(deadline, outcome).await {
         Ok(Ok(result)) => result,
-        Ok(Err(_)) => Err(unknown("the node failed while it worked on it")),
-        Err(_) => Err(unknown(&format!("no answer within {} s", deadline.as_secs()))),
+        Ok(Err(_)) => Err(unknown("the node failed while processing the request")),
+        Err(_) => Err(unknown(&format!("no response within {} s", deadline.as_secs()))),
     }
 }
 
@@ -346,8 +346,8 @@ async fn logs(shared: &Arc<Shared>, caller: &Caller, query: &str) -> Result<Repl
         follow: query.flag("follow")?,
     };
     if wanted.lines > MAX_LOG_LINES {
-        return Err(Failure::new(Code::Usage, "so many lines are not given at once")
-            .because(format!("{} asked for, at most {MAX_LOG_LINES}", wanted.lines)));
+        return Err(Failure::new(Code::Usage, "too many log lines were requested")
+            .because(format!("{} requested, the limit is {MAX_LOG_LINES}", wanted.lines)));
     }
     let (writer, reply) = shared.streams.open()?;
     let lines = ask(shared, shared.backend.logs(wanted)).await?;
@@ -375,7 +375,7 @@ async fn read_body(shared: &Shared, body: Incoming) -> Result<Bytes, Failure> {
         tokio::time::timeout(limits.stalled, Limited::new(body, limits.body_bytes).collect());
     let read = whole
         .await
-        .map_err(|_| Failure::new(Code::Usage, "the request's body did not come in time"))?
+        .map_err(|_| Failure::new(Code::Usage, "timed out reading the request body"))?
         .map_err(|error| {
             Failure::new(Code::Usage, "the request's body cannot be read").because(error)
         })?;

@@ -53,7 +53,7 @@ pub async fn handle(shared: &Arc<Shared>, request: Request<Incoming>) -> Reply {
         return refusal;
     }
     if !has_session(shared, headers) {
-        let refusal = Failure::new(Code::Usage, "the dashboard's session is over or not begun")
+        let refusal = Failure::new(Code::Usage, "the dashboard session is missing or has expired")
             .next("run `ctl ui` and open the link that it prints");
         return respond::failure_as(StatusCode::UNAUTHORIZED, &refusal);
     }
@@ -180,8 +180,8 @@ fn without_port(host: &str) -> &str {
 }
 
 fn wrong_host() -> Reply {
-    let refusal = Failure::new(Code::Usage, "this node is not known by that name")
-        .next("use its IP address, or name it in the configuration of the admin port");
+    let refusal = Failure::new(Code::Usage, "this node does not accept that host name")
+        .next("use its IP address, or add the name to the configuration of the admin port");
     respond::failure_as(StatusCode::MISDIRECTED_REQUEST, &refusal)
 }
 

@@ -21,7 +21,7 @@ impl Query {
     pub fn parse(text: &str, allowed: &[&str]) -> Result<Self, Failure> {
         if text.len() > Self::MAX_BYTES {
             return Err(Failure::new(Code::Usage, "the query is too long").because(format!(
-                "{} bytes, at most {}",
+                "it has {} bytes; the limit is {}",
                 text.len(),
                 Self::MAX_BYTES
             )));
@@ -31,13 +31,13 @@ impl Query {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             if !allowed.contains(&name) {
                 return Err(Failure::new(Code::Usage, format!("there is no parameter {name:?}"))
-                    .because(format!("known here: {}", allowed.join(", "))));
+                    .because(format!("valid parameters: {}", allowed.join(", "))));
             }
             let value = decode(value).ok_or_else(|| {
                 Failure::new(Code::Usage, format!("the value of {name:?} is badly encoded"))
             })?;
             if found.insert(name.to_owned(), value).is_some() {
-                return Err(Failure::new(Code::Usage, format!("{name:?} is given twice")));
+                return Err(Failure::new(Code::Usage, format!("{name:?} is specified twice")));
             }
         }
         Ok(Self(found))
@@ -57,7 +57,7 @@ impl Query {
     {
         let Some(text) = self.0.get(name) else { return Ok(None) };
         text.parse().map(Some).map_err(|error: T::Err| {
-            Failure::new(Code::Usage, format!("{name}={text:?} cannot be used")).because(error)
+            Failure::new(Code::Usage, format!("{name}={text:?} is invalid")).because(error)
         })
     }
 

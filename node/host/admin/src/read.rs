@@ -88,7 +88,7 @@ async fn operation(
 ) -> Result<Reply, Failure> {
     let query = Query::parse(query, asker.parameters(&["follow"]))?;
     let id: OperationId = id.parse().map_err(|_| {
-        Failure::new(rung_proto::Code::Usage, format!("{id:?} is not the number of an operation"))
+        Failure::new(rung_proto::Code::Usage, format!("{id:?} is not an operation ID"))
     })?;
     // Subscribed before the first look, so that no change falls in between.
     let changed = shared.backend.changed();

@@ -226,7 +226,7 @@ fn unlisted() -> Failure {
 fn too_many_connections() -> Failure {
     Failure::new(Code::Overloaded, "this token has too many connections to this node")
         .because(format!("the limit is {MAX_CONNECTIONS_PER_TOKEN}"))
-        .next("close some tunnels, consoles or commands that follow, or use another node")
+        .next("close some tunnels, consoles or streaming commands, or use another node")
 }
 
 fn rate_limited(seconds: u64) -> Reply {

@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 
 /// Why a stream of lines broke off: the client must not take it for complete.
 #[derive(Debug, thiserror::Error)]
-#[error("the stream broke off: {0}")]
+#[error("the stream was interrupted: {0}")]
 pub struct BrokenOff(pub Failure);
 
 /// The body of a response.
@@ -118,14 +118,14 @@ pub fn failure_as(status: StatusCode, failure: &Failure) -> Reply {
 pub fn not_found(path: &str) -> Reply {
     let path: String = path.chars().take(200).collect();
     failure(
-        &Failure::new(Code::NotFound, format!("there is nothing at {path}"))
+        &Failure::new(Code::NotFound, format!("there is no endpoint at {path}"))
             .next("see the list of endpoints in the API's documentation"),
     )
 }
 
 pub fn method_not_allowed(allowed: &'static str) -> Reply {
-    let refusal = Failure::new(Code::Usage, "this path does not take that method")
-        .because(format!("it takes {allowed}"));
+    let refusal = Failure::new(Code::Usage, "the method is not allowed for this path")
+        .because(format!("allowed methods: {allowed}"));
     let mut response = failure_as(StatusCode::METHOD_NOT_ALLOWED, &refusal);
     response.headers_mut().insert(ALLOW, HeaderValue::from_static(allowed));
     response

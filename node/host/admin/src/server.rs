@@ -140,15 +140,17 @@ impl From<StartError> for Failure {
                     .next("stop it, or start this one on another directory")
             }
             StartError::Port { source, .. } if source.kind() == io::ErrorKind::AddrInUse => {
-                Failure::new(Code::PortTaken, "the admin port is taken")
-                    .next("stop what listens there, or choose another address with --bind")
+                Failure::new(Code::PortTaken, "the admin port is already in use").next(
+                    "stop the process that listens on it, or choose another address with \
+                         --bind",
+                )
             }
             StartError::MetricsPort { .. } => {
-                Failure::new(Code::Config, "the port for metrics cannot be opened")
-                    .next("give another one with --metrics")
+                Failure::new(Code::Config, "the metrics port cannot be opened")
+                    .next("specify another address with --metrics")
             }
             StartError::RemotePort { .. } => {
-                Failure::new(Code::Config, "the port for operators cannot be opened")
+                Failure::new(Code::Config, "the operator port cannot be opened")
                     .next("specify another address with --admin, or close it with --admin none")
             }
             _ => Failure::new(Code::Config, "the admin API cannot listen"),
@@ -245,7 +247,7 @@ impl AdminServer {
             listeners.push(spawn(serve_tcp(listener, shared, true, stopped)));
             address
         });
-        tracing::info!(%tcp, socket = %config.socket_dir.display(), "admin API listens");
+        tracing::info!(%tcp, socket = %config.socket_dir.display(), "the admin API is listening");
         Ok(Self { tcp, metrics, config, backend, stop, listeners })
     }
 
@@ -263,7 +265,7 @@ impl AdminServer {
         let (address, finished) = remote::listen(config, shared, operators, stop)
             .map_err(|source| StartError::RemotePort { address: config.address, source })?;
         self.listeners.push(spawn(async move { finished.await.unwrap_or_default() }));
-        tracing::info!(%address, "admin API listens for operators");
+        tracing::info!(%address, "the admin API is listening for operators");
         Ok(address)
     }
 
@@ -310,9 +312,9 @@ pub async fn within<T>(
     answer: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Failure> {
     tokio::time::timeout(deadline, answer).await.unwrap_or_else(|_| {
-        Err(Failure::new(Code::Unreachable, "the node did not answer in time")
+        Err(Failure::new(Code::Unreachable, "the node did not respond in time")
             .because(format!("waited {} s", deadline.as_secs()))
-            .next("try again, or ask another node"))
+            .next("try again, or use another node"))
     })
 }
 
@@ -449,6 +451,6 @@ pub async fn serve<S, H, HF>(
         }
     };
     if let Err(error) = result {
-        tracing::debug!(%error, "an admin connection ended early");
+        tracing::debug!(%error, "an admin connection closed early");
     }
 }

@@ -20,7 +20,7 @@ const BACKLOG: i32 = 128;
 /// Why the socket could not be made.
 #[derive(Debug, thiserror::Error)]
 pub enum SocketError {
-    #[error("another process answers on {path}; stop it first")]
+    #[error("another process is listening on {path}; stop it first")]
     InUse { path: PathBuf },
     #[error("{path} is not a socket; move it away")]
     NotASocket { path: PathBuf },

@@ -76,7 +76,7 @@ pub async fn receive(
     loop {
         let frame = tokio::time::timeout(stalled, body.frame()).await.map_err(|_| {
             Failure::new(Code::Usage, "the bundle was not received")
-                .because(format!("nothing came for {} s", stalled.as_secs()))
+                .because(format!("no data was received for {} s", stalled.as_secs()))
         })?;
         let Some(frame) = frame else { break };
         let frame = frame.map_err(|error| {
@@ -112,8 +112,8 @@ async fn create(path: &Path) -> io::Result<File> {
 
 fn too_large(limit: u64) -> Failure {
     Failure::new(Code::InvalidBundle, "the bundle is too large")
-        .because(format!("at most {} MiB are taken", limit / (1024 * 1024)))
-        .next("leave out what the app does not need, see .rungignore")
+        .because(format!("the limit is {} MiB", limit / (1024 * 1024)))
+        .next("list the files that the app does not need in .rungignore")
 }
 
 fn disk(error: io::Error) -> Failure {

@@ -80,7 +80,7 @@ impl NodeBackend {
 }
 
 fn unexpected() -> Failure {
-    Failure::new(Code::Internal, "the leader answered something else")
+    Failure::new(Code::Internal, "the leader sent an unexpected response")
 }
 
 fn no_app(app: &str) -> Failure {
@@ -120,7 +120,7 @@ impl Backend for NodeBackend {
             let record = state.operations.get(&id);
             record.map(|record| record.to_api()).ok_or_else(|| {
                 Failure::new(Code::NotFound, format!("there is no operation {id}"))
-                    .next("`ctl op ls` lists those that are kept")
+                    .next("`ctl op ls` lists the retained operations")
             })
         })
     }
@@ -224,7 +224,10 @@ impl Backend for NodeBackend {
         match part.or_else(|| self.node.role(role)) {
             Some(role) => role.request(request),
             None => Box::pin(async move {
-                Err(Failure::new(Code::NotFound, format!("this node does not know of {role}")))
+                Err(Failure::new(
+                    Code::NotFound,
+                    format!("this node does not support the role {role}"),
+                ))
             }),
         }
     }
@@ -289,7 +292,7 @@ impl Backend for NodeBackend {
         let owned = self.node.roles.iter().filter(|it| state.owns(self.node.host.id, it.role()));
         reasons.extend(owned.filter_map(|role| role.not_ready()));
         let broken = self.node.host.broken_roles();
-        reasons.extend(broken.iter().map(|(role, why)| format!("{role} does not run: {why}")));
+        reasons.extend(broken.iter().map(|(role, why)| format!("{role} is not running: {why}")));
         if reasons.is_empty() { Ok(()) } else { Err(reasons) }
     }
 

@@ -126,9 +126,9 @@ fn clear_interrupted(data: &DataDir, known: Option<&NodeFile>) -> Result<(), Fai
     match (known, there) {
         (None, Some(name)) => Err(Failure::new(
             Code::DataCorrupt,
-            format!("{} has lost its node.json", data.path().display()),
+            format!("node.json is missing from {}", data.path().display()),
         )
-        .because(format!("it still holds {name}"))
+        .because(format!("the directory still contains {name}"))
         .next("restore node.json, or start with an empty directory as a new node")),
         _ => LEFTOVERS.into_iter().try_for_each(|name| remove_dir(&data.join(name))),
     }
@@ -141,12 +141,9 @@ fn create(
     known: Option<NodeFile>,
 ) -> Result<Beginning, Failure> {
     if let Some(seed) = known.as_ref().and_then(|file| file.joining.as_ref()) {
-        return Err(Failure::new(
-            Code::Config,
-            "this node began to join a cluster and has not joined",
-        )
-        .because(format!("its seed was {seed}"))
-        .next("start it again with --join and --token-file, or with an empty --data"));
+        return Err(Failure::new(Code::Config, "this node has not finished joining a cluster")
+            .because(format!("its seed was {seed}"))
+            .next("start it again with --join and --token-file, or with an empty --data"));
     }
     clear_interrupted(data, known.as_ref())?;
     let (cluster, node) = (ClusterId::random(), NodeId::random());
@@ -202,7 +199,9 @@ fn remove_dir(path: &Path) -> Result<(), Failure> {
     match fs::remove_dir_all(path) {
         Ok(()) => Ok(()),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
-        Err(error) => Err(disk_failure("removing what an interrupted start left", path, &error)),
+        Err(error) => {
+            Err(disk_failure("removing files left by an interrupted start", path, &error))
+        }
     }
 }
 
@@ -214,13 +213,13 @@ fn read_token(start: &Start) -> Result<JoinToken, Failure> {
     let bytes = fs::read(path).map_err(|error| {
         Failure::new(Code::Config, "the token file cannot be read")
             .because(format!("{}: {error}", path.display()))
-            .next("write what `ctl token create` prints into it")
+            .next("write the output of `ctl token create` to the file")
     })?;
     // What is no text is no token either, and is refused as such.
     String::from_utf8_lossy(&bytes).trim().parse().map_err(|error| {
-        Failure::new(Code::TokenInvalid, "the token file holds no join token")
+        Failure::new(Code::TokenInvalid, "the token file contains no join token")
             .because(error)
-            .next("write what `ctl token create` prints into it")
+            .next("write the output of `ctl token create` to the file")
     })
 }
 
@@ -310,7 +309,7 @@ async fn ask_seed(seed: &str, token: &JoinToken, mut joiner: Joiner) -> Result<W
             Err((failure, _)) => return Err(failure),
         };
         if !said {
-            tracing::info!(%failure, "the seed does not answer yet");
+            tracing::info!(%failure, "the seed is not responding yet");
             said = true;
         }
         sleep(JOIN_PAUSE).await;
@@ -329,13 +328,12 @@ pub async fn send(
     let unreachable = |why: String| {
         Failure::new(Code::Unreachable, format!("the seed {seed} cannot be reached"))
             .because(why)
-            .next("check --join and that the node there runs")
+            .next("check --join and that the seed node is running")
     };
-    let address = tokio::net::lookup_host(seed)
-        .await
-        .ok()
-        .and_then(|mut found| found.next())
-        .ok_or_else(|| (unreachable("no such address; give HOST:PORT".to_owned()), false))?;
+    let address =
+        tokio::net::lookup_host(seed).await.ok().and_then(|mut found| found.next()).ok_or_else(
+            || (unreachable("the address cannot be resolved; specify HOST:PORT".to_owned()), false),
+        )?;
     let body = Bytes::from(encoding::encode(request));
     let answer =
         join_request(address, ca_hash, body, JOIN_DEADLINE).await.map_err(|error| match error {
@@ -352,14 +350,18 @@ pub async fn send(
                 Failure::new(Code::ClockSkew, "a certificate is not valid at this machine's time")
                     .because(why)
                     .next(
-                        "set the clocks here and on the seed, such as with chrony, then join again",
+                        "set the clocks on this machine and the seed, for example with chrony, \
+                         then join again",
                     ),
                 false,
             ),
             JoinError::WrongCluster(why) => (
-                Failure::new(Code::WrongCluster, "the seed is of another cluster than the token")
-                    .because(why)
-                    .next("use a token from that cluster, or the right seed"),
+                Failure::new(
+                    Code::WrongCluster,
+                    "the seed and the token belong to different clusters",
+                )
+                .because(why)
+                .next("use a token from that cluster, or the right seed"),
                 false,
             ),
             error @ JoinError::TooLarge { .. } => (
@@ -368,7 +370,7 @@ pub async fn send(
             ),
         })?;
     encoding::decode(&answer).map_err(|error| {
-        let failure = Failure::new(Code::Internal, "the seed's answer cannot be read");
+        let failure = Failure::new(Code::Internal, "the seed's response cannot be decoded");
         (failure.because(error), false)
     })
 }

@@ -84,7 +84,7 @@ impl Bundles {
                 Err(why) => last = why,
             }
         }
-        Err(format!("no node gave the bundle {digest}: {last}"))
+        Err(format!("no node provided the bundle {digest}: {last}"))
     }
 
     async fn pull(&self, peer: NodeId, digest: Digest) -> Result<(), String> {
@@ -244,7 +244,7 @@ impl Bundles {
             if control.group().is_some() {
                 for digest in &wanted {
                     if let Err(why) = self.fetch(*digest).await {
-                        tracing::debug!(%digest, why, "a release is not kept here yet");
+                        tracing::debug!(%digest, why, "a bundle is not stored on this node yet");
                         missing = true;
                     }
                 }
@@ -264,7 +264,7 @@ impl Bundles {
         let store = Arc::clone(&self.store);
         match on_disk(move || store.gc(&wanted, KEEP_UPLOADS)).await {
             Ok(0) => {}
-            Ok(bytes) => tracing::info!(bytes, "removed bundles that no release names"),
+            Ok(bytes) => tracing::info!(bytes, "removed bundles that no release references"),
             Err(why) => tracing::warn!(why, "old bundles could not be removed"),
         }
     }
@@ -287,7 +287,7 @@ async fn fill(stream: &mut MeshStream, piece: &mut [u8]) -> Result<usize, String
             Ok(Ok(0)) => break,
             Ok(Ok(more)) => count += more,
             Ok(Err(error)) => return Err(error.to_string()),
-            Err(_) => return Err("the transfer stood still".to_owned()),
+            Err(_) => return Err("the transfer stalled".to_owned()),
         }
     }
     Ok(count)
@@ -330,7 +330,7 @@ fn enough_copies(copies: usize, others_up: usize) -> Result<(), Failure> {
     if copies >= COPIES.min(others_up + 1) || copies >= 2 {
         return Ok(());
     }
-    let why = format!("{others_up} other nodes were asked and none has stored it");
+    let why = format!("replication to other nodes failed ({others_up} tried)");
     Err(Failure::new(Code::Unreachable, "the bundle is stored on 1 node only")
         .because(why)
         .next("try again when `ctl status` shows that the nodes reach each other"))

@@ -110,7 +110,7 @@ async fn renew(node: &Arc<Host>) -> Result<(), Failure> {
         let request = LeaderRequest::Renew { node: node.id, csr };
         match node.ask_leader(&request).await? {
             LeaderAnswer::Welcome(welcome) => *welcome,
-            _ => return Err(internal(&"the leader answered something else")),
+            _ => return Err(internal(&"the leader sent an unexpected response")),
         }
     };
     let renewed = bootstrap::accept(&welcome, &keys, &node.data)?;

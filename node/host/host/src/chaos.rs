@@ -43,11 +43,11 @@ impl Chaos {
             let name = host.name();
             return Err(Failure::new(
                 Code::Precondition,
-                format!("{name} takes part in no trials"),
+                format!("fault injection is disabled on {name}"),
             )
             .next("start it with `rungd --simulate-links`"));
         }
-        tracing::warn!(fault = ?request.fault, by = request.requested_by, "a fault is simulated");
+        tracing::warn!(fault = ?request.fault, by = request.requested_by, "injecting a fault");
         let lasts = Duration::from_millis(request.for_ms.min(LONGEST_MS));
         match &request.fault {
             Fault::Link { between, delay_ms, loss, bytes_per_second, cut } => {
@@ -95,7 +95,7 @@ impl Chaos {
             let ends = async move {
                 tokio::time::sleep(lasts).await;
                 mesh.shape(&dc, None);
-                tracing::info!(dc, "a simulated link is as it was");
+                tracing::info!(dc, "a simulated link fault has ended");
             };
             rung_runtime::spawn(ends)
         });
@@ -123,7 +123,8 @@ fn pause(lasts: Duration) -> Result<(), Failure> {
     shell.args(["-c", script, "sh", &pid, &lasts.as_secs_f64().to_string()]);
     shell.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     let mut child = shell.spawn().map_err(|error| {
-        Failure::new(Code::Internal, "nothing could wake the node again").because(error)
+        Failure::new(Code::Internal, "cannot start the process that pauses and resumes the node")
+            .because(error)
     })?;
     std::thread::spawn(move || child.wait());
     Ok(())
@@ -135,12 +136,12 @@ fn meant<'a>(fault: &Fault, state: &'a State) -> Result<Vec<&'a NodeRecord>, Fai
     match fault {
         Fault::Link { between, .. } | Fault::Heal { between } => {
             if between[0] == between[1] {
-                return Err(Failure::new(Code::Usage, "a link is between two data centers"));
+                return Err(Failure::new(Code::Usage, "a link needs two different data centers"));
             }
             let known = state.data_centers();
             if let Some(unknown) = between.iter().find(|dc| !known.contains(dc)) {
                 return Err(none(format!("there is no data center {unknown}"))
-                    .because(format!("there are {}", known.join(", "))));
+                    .because(format!("known data centers: {}", known.join(", "))));
             }
             Ok(state.nodes.values().filter(|node| between.contains(&node.dc)).collect())
         }
@@ -176,7 +177,7 @@ pub async fn make(host: &Arc<Host>, request: &FaultRequest) -> Result<ChaosDone,
     }
     if done.nodes.is_empty() {
         let silent = done.silent.join(" ");
-        return Err(Failure::new(Code::Unreachable, format!("{silent} does not answer")));
+        return Err(Failure::new(Code::Unreachable, format!("{silent} does not respond")));
     }
     Ok(done)
 }

@@ -218,8 +218,11 @@ impl Control {
     async fn open_replica(&self) -> Result<(), Failure> {
         self.refuse_sealed()?;
         if self.published.is_outdated() {
-            return Err(Failure::new(Code::DataNewer, "this Rung is too old for the control log")
-                .next("install the version that the other voters run"));
+            return Err(Failure::new(
+                Code::DataNewer,
+                "this version of Rung is too old for the control log",
+            )
+            .next("install the version that the other voters run"));
         }
         let machine = ControlMachine::new(self.published.clone());
         let group = self
@@ -244,7 +247,7 @@ impl Control {
     pub async fn leave_group(&self) -> Result<(), Failure> {
         let _alone = self.replica.lock().await;
         self.drop_replica().await?;
-        tracing::info!("this node votes in the control group no more");
+        tracing::info!("this node is no longer a control voter");
         Ok(())
     }
 
@@ -308,7 +311,8 @@ impl Control {
         match group.propose(payload, PROPOSE).await {
             Ok(applied) => {
                 let outcome: Outcome = encoding::decode(&applied.answer).map_err(|error| {
-                    let failure = Failure::new(Code::Internal, "an outcome cannot be read");
+                    let failure =
+                        Failure::new(Code::Internal, "the result of a change cannot be decoded");
                     ProposeFailure::Refused(failure.because(error))
                 })?;
                 outcome.map_err(ProposeFailure::Refused)
@@ -336,7 +340,7 @@ impl Control {
         let give_up = Instant::now() + FIND_LEADER;
         let mut hint = self.answering_leader();
         let mut tried = BTreeSet::new();
-        let mut last = String::from("nobody is known to lead the control group");
+        let mut last = String::from("the control group has no known leader");
         loop {
             let target = hint.or_else(|| self.next_to_ask(&tried));
             if let Some(target) = target {
@@ -521,22 +525,25 @@ fn leadership_of(status: &GroupStatus, generation: u64) -> Leadership {
 }
 
 fn overloaded(error: &RemoteError) -> Failure {
-    Failure::new(Code::Overloaded, "the leader has as much to do as it takes; nothing was done")
+    Failure::new(Code::Overloaded, "the leader is overloaded; nothing was done")
         .because(error)
         .next("try again in a moment")
 }
 
 fn unknown_outcome(error: &RemoteError) -> Failure {
-    Failure::new(Code::OutcomeUnknown, "the leader did not answer; it may have done it")
-        .because(error)
-        .next("`ctl op ls` and `ctl status` tell whether it was done")
+    Failure::new(
+        Code::OutcomeUnknown,
+        "the leader did not respond; the change may have been applied",
+    )
+    .because(error)
+    .next("`ctl op ls` and `ctl status` show whether the change was applied")
 }
 
 fn no_leader(last: &str) -> Failure {
-    Failure::new(Code::NoQuorum, "no leader of the control group answers; nothing was changed")
+    Failure::new(Code::NoQuorum, "no leader of the control group responds; nothing was changed")
         .because(last)
         .next(
-            "`ctl status` shows the voters; start enough of them that a majority is alive; if \
-             they are gone for good, `ctl recover` says what would be lost",
+            "`ctl status` shows the voters; start enough of them to form a majority; if they are \
+             permanently lost, `ctl recover` reports what would be lost",
         )
 }

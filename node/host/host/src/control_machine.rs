@@ -101,7 +101,7 @@ impl StateMachine for ControlMachine {
             let (outcome, delta) = self.machine.apply(entry.index, &proposal);
             let format = self.machine.state.format;
             if format > FORMAT {
-                return Err(self.outdated(format!("it speaks format {format}")));
+                return Err(self.outdated(format!("it uses format {format}")));
             }
             // Nobody follows, or they take the whole state when they do.
             let _ = self.published.deltas.send(Arc::new(delta));
@@ -121,7 +121,7 @@ impl StateMachine for ControlMachine {
         // What arrives was verified, so that it cannot be read has one reason.
         let machine: Machine = encoding::decode(&bytes).map_err(|error| self.outdated(error))?;
         if machine.state.format > FORMAT {
-            return Err(self.outdated(format!("it speaks format {}", machine.state.format)));
+            return Err(self.outdated(format!("it uses format {}", machine.state.format)));
         }
         self.machine = machine;
         self.publish();

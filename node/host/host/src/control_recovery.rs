@@ -82,7 +82,7 @@ async fn seal(
         let name = node.control.state().node_name(survivor);
         Failure::new(Code::Unreachable, format!("{name} did not stop for the new generation"))
             .because(failure)
-            .next("`ctl recover` again; nothing can be changed meanwhile")
+            .next("run `ctl recover` again; no changes are possible until then")
     })?;
     Ok((survivor, last))
 }
@@ -96,18 +96,22 @@ async fn ask<T: DeserializeOwned>(
     let body = Bytes::from(encoding::encode(request));
     let answer = node.mesh.call(other, Lane::Calls, service::CONTROL_GROUP, body, deadline).await;
     let answer = answer.map_err(|error| {
-        Failure::new(Code::Unreachable, "a node does not answer").because(error)
+        Failure::new(Code::Unreachable, "a node does not respond").because(error)
     })?;
-    encoding::decode(&answer)
-        .map_err(|error| Failure::new(Code::Internal, "an answer cannot be read").because(error))
+    encoding::decode(&answer).map_err(|error| {
+        Failure::new(Code::Internal, "a response cannot be decoded").because(error)
+    })
 }
 
 /// Waits until the new group has said what it is.
 async fn begin(control: &Control, me: NodeId, generation: u64, by: &str) -> Result<(), Failure> {
     let not_begun = |why: String| {
-        Failure::new(Code::OutcomeUnknown, "the new generation does not answer yet")
-            .because(why)
-            .next("`ctl status`, then `ctl recover` again")
+        Failure::new(
+            Code::OutcomeUnknown,
+            "the control group of the new generation does not respond yet",
+        )
+        .because(why)
+        .next("check `ctl status`, then run `ctl recover` again")
     };
     let group = control.group().ok_or_else(|| not_begun("it is not open".to_owned()))?;
     let mut status = group.status();
@@ -143,7 +147,7 @@ pub async fn follow_generations(node: Arc<Host>) -> TaskResult {
             match node.control.adopt(newest).await {
                 Ok(()) => node.report_mended(rung_proto::Role::Control),
                 Err(failure) => {
-                    tracing::error!(%failure, "this node cannot go over to a new generation");
+                    tracing::error!(%failure, "this node cannot switch to a new generation");
                     sleep(ADOPT_AGAIN).await;
                 }
             }

@@ -60,7 +60,7 @@ impl DataDir {
         builder.recursive(true).mode(0o711);
         builder
             .create(path)
-            .map_err(|error| disk_failure("making the data directory", path, &error))?;
+            .map_err(|error| disk_failure("creating the data directory", path, &error))?;
         let path = path
             .canonicalize()
             .map_err(|error| disk_failure("opening the data directory", path, &error))?;
@@ -76,7 +76,7 @@ impl DataDir {
                 Code::DataInUse,
                 format!("{} is used by another rungd", path.display()),
             )
-            .next("stop that one, or give this one its own --data"));
+            .next("stop the other process, or specify a different --data"));
         }
         let directory = Self { path, _lock: lock };
         directory.check_format()?;
@@ -93,7 +93,7 @@ impl DataDir {
                 Code::DataNewer,
                 format!("{} was written by a newer Rung", self.path.display()),
             )
-            .because(format!("its format is {found}, this build knows up to {FORMAT}"))
+            .because(format!("its format is {found}, and this build supports up to {FORMAT}"))
             .next("start it with that version or a newer one; nothing was changed"));
         }
         Ok(())
@@ -124,10 +124,12 @@ impl DataDir {
             if !beside && !name.starts_with("rungd.") {
                 return Err(Failure::new(
                     Code::Config,
-                    format!("{} is not a data directory of Rung", self.path.display()),
+                    format!("{} is not a Rung data directory", self.path.display()),
                 )
-                .because(format!("it holds {name:?} and no file named format"))
-                .next("give an empty directory, or restore the lost files; nothing was changed"));
+                .because(format!("it contains {name:?} and no file named format"))
+                .next(
+                    "specify an empty directory, or restore the lost files; nothing was changed",
+                ));
             }
         }
         Ok(())
@@ -145,7 +147,7 @@ impl DataDir {
         let path = self.join(name);
         let mut builder = fs::DirBuilder::new();
         let made = blocking(|| builder.recursive(true).mode(0o700).create(&path));
-        made.map_err(|error| disk_failure("making a directory", &path, &error))?;
+        made.map_err(|error| disk_failure("creating a directory", &path, &error))?;
         Ok(path)
     }
 

@@ -49,14 +49,14 @@ pub fn examine(running: &Node, view: &View) -> Vec<Finding> {
                 Severity::Problem,
                 "nodes",
                 format!("{name} is {word}"),
-                "start it, or `ctl node remove` it if it is gone for good",
+                "start it, or run `ctl node remove` if it is permanently lost",
             ));
         }
         let Some(soft) = view.soft.get(&record.id) else { continue };
         for (role, why) in &soft.broken_roles {
             let next =
                 if *role == Role::Control { "`ctl explain data-corrupt`" } else { "`ctl logs`" };
-            let message = format!("{role} does not run on {name}: {why}");
+            let message = format!("{role} is not running on {name}: {why}");
             findings.push(finding(Severity::Problem, "roles", message, next));
         }
         findings.extend(machine(name, &soft.host));
@@ -72,7 +72,8 @@ pub fn examine(running: &Node, view: &View) -> Vec<Finding> {
     findings.extend(listening::findings(&node.settings, &Kernel));
     findings.push(certificate(node));
     if findings.iter().all(|finding| finding.severity == Severity::Ok) {
-        let message = format!("{} nodes, nothing to complain about", state.nodes.len());
+        let noun = if state.nodes.len() == 1 { "node" } else { "nodes" };
+        let message = format!("{} {noun}, no problems found", state.nodes.len());
         findings.push(finding(Severity::Ok, "cluster", message, ""));
     }
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
@@ -87,8 +88,11 @@ fn control(state: &State, view: &View) -> Option<Finding> {
         .filter(|voter| !view.is_up(**voter))
         .map(|voter| state.node_name(*voter))
         .collect();
-    let message = format!("nothing can be changed: the control voters {} are down", lost.join(" "));
-    let next = "start them; if they are gone for good, `ctl recover` says what would be lost";
+    let (noun, verb) = if lost.len() == 1 { ("voter", "is") } else { ("voters", "are") };
+    let message =
+        format!("nothing can be changed: the control {noun} {} {verb} down", lost.join(" "));
+    let next =
+        "start the voters; if they are permanently lost, `ctl recover` reports what would be lost";
     let majority_is_lost = lost.len() * 2 >= view.voters.len() && !lost.is_empty();
     majority_is_lost.then(|| finding(Severity::Problem, "control", message, next))
 }
@@ -107,7 +111,7 @@ fn machine(name: &str, host: &rung_proto::soft::HostStatus) -> Vec<Finding> {
         findings.push(finding(
             Severity::Problem,
             "disk",
-            format!("{name} has {} MiB of disk left", free >> 20),
+            format!("{name} has {} MiB of disk space left", free >> 20),
             "free space on the file system of its data directory",
         ));
     }
@@ -116,7 +120,7 @@ fn machine(name: &str, host: &rung_proto::soft::HostStatus) -> Vec<Finding> {
             Severity::Warning,
             "memory",
             format!("{name} has {} MiB of memory left", host.memory_available >> 20),
-            "run fewer instances there, or give the machine more",
+            "run fewer instances on the node, or add memory",
         ));
     }
     findings
@@ -129,12 +133,11 @@ fn distance(name: &str, peer: &str, rtt: Duration, timing: Timing) -> Option<Fin
             Severity::Warning,
             "links",
             format!(
-                "a round trip from {name} to {peer} takes {} ms, and leaders wait for answers \
-                 for {} ms",
+                "a round trip from {name} to {peer} takes {} ms, and leaders time out after {} ms",
                 rtt.as_millis(),
                 timing.answer().as_millis()
             ),
-            "give all nodes the longest round trip there is, `rungd --round-trip`, up to 400ms",
+            "set `rungd --round-trip` on all nodes to the longest round-trip time, up to 400ms",
         )
     })
 }

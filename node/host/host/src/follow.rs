@@ -43,7 +43,7 @@ pub async fn run(control: Control, mesh: Mesh, me: NodeId, known: impl Fn() -> V
                     break;
                 }
                 if let Err(why) = follow_one(&control, &mesh, source).await {
-                    tracing::debug!(%source, why, "following the control state ended");
+                    tracing::debug!(%source, why, "the control state stream ended");
                 }
             }
         }
@@ -76,26 +76,26 @@ async fn follow_one(control: &Control, mesh: &Mesh, source: NodeId) -> Result<()
         let frame = tokio::select! {
             frame = timeout(SILENCE, read_frame(&mut stream)) => match frame {
                 Ok(frame) => frame?,
-                Err(_) => return Err("it fell silent".to_owned()),
+                Err(_) => return Err("the stream timed out".to_owned()),
             },
             () = control.stops_answering(source) => {
-                return Err("it is suspected to be down".to_owned());
+                return Err("the source node is suspected to be down".to_owned());
             }
         };
         match frame {
             FollowFrame::Leadership(leadership) => control.learn_leadership(leadership),
             FollowFrame::State(whole) if whole.format > FORMAT => {
-                return Err(format!("the cluster speaks format {}", whole.format));
+                return Err(format!("the cluster uses format {}", whole.format));
             }
             FollowFrame::State(whole) => state = Some(*whole),
             FollowFrame::Delta(delta) => {
                 let Some(state) = state.as_mut() else {
-                    return Err("a change came before the state".to_owned());
+                    return Err("a change arrived before the initial state".to_owned());
                 };
                 // A delta from before the state that was sent is already in it.
                 if delta.index > state.index {
                     let followed = state.follow(delta);
-                    followed.map_err(|index| format!("entry {index} came out of order"))?;
+                    followed.map_err(|index| format!("entry {index} arrived out of order"))?;
                 }
             }
         }
@@ -119,7 +119,7 @@ fn publish(control: &Control, state: &State) {
 async fn read_frame(stream: &mut MeshStream) -> Result<FollowFrame, String> {
     let length = stream.read_u32().await.map_err(|error| error.to_string())?;
     if length > MAX_FRAME {
-        return Err(format!("a frame of {length} bytes"));
+        return Err(format!("a frame of {length} bytes exceeds the limit"));
     }
     let mut bytes = vec![0; length as usize];
     stream.read_exact(&mut bytes).await.map_err(|error| error.to_string())?;

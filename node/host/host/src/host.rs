@@ -113,7 +113,7 @@ fn open_log(data: &DataDir) -> Result<(Wal, Recovery), Failure> {
     Wal::open(disk, WalConfig::new(data.join("wal"))).map_err(|error| {
         use rung_wal::OpenError;
         let (code, next) = match &error {
-            OpenError::Config(_) => (Code::Internal, "report this"),
+            OpenError::Config(_) => (Code::Internal, "report this as a bug"),
             OpenError::InUse { .. } => (Code::DataInUse, "stop the other process"),
             OpenError::Newer { .. } => (Code::DataNewer, "start the newer version of rungd"),
             OpenError::DiskFull { .. } => (Code::DiskFull, "free space, then start again"),
@@ -195,8 +195,8 @@ fn start_mesh(
         rung_transport::MeshError::Bind { address, source }
             if source.kind() == std::io::ErrorKind::AddrInUse =>
         {
-            Failure::new(Code::PortTaken, format!("UDP {address} is taken"))
-                .because("another process listens there")
+            Failure::new(Code::PortTaken, format!("UDP {address} is already in use"))
+                .because("another process is listening on that address")
                 .next("stop it, or choose another --bind or --port-offset")
         }
         _ => Failure::new(Code::Config, "the mesh could not start").because(&error),
@@ -264,7 +264,7 @@ impl Host {
         )?;
         let soft = SoftState::new(beginning.node, incarnation);
         let store = rung_bundle::Store::open(&data.join("bundles"), Default::default())
-            .map_err(|error| start_failure("the store of bundles could not be opened", &error))?;
+            .map_err(|error| start_failure("the bundle store could not be opened", &error))?;
         let bundles = Bundles::new(
             beginning.node,
             beginning.settings.dc.clone(),
@@ -285,7 +285,7 @@ impl Host {
         let router = ActorRouter::new(incarnation);
         request_actors
             .route(&router)
-            .map_err(|error| start_failure("an actor of the node is there twice", &error))?;
+            .map_err(|error| start_failure("an actor is registered twice", &error))?;
         let supervisor = Supervisor::root(Arc::clone(&actors));
         supervise(&supervisor, membership_actor).keep();
         let host = Arc::new(Self {
@@ -334,7 +334,7 @@ impl Host {
         handler: ServiceHandler,
     ) -> Result<(), Failure> {
         let registered = self.services.register(number, name, handler);
-        registered.map_err(|error| start_failure("a service of the mesh is there twice", &error))
+        registered.map_err(|error| start_failure("a mesh service is registered twice", &error))
     }
 
     /// Takes the streams of this kind that other nodes open; see [`crate::protocol`] for
@@ -348,7 +348,8 @@ impl Host {
         serve: impl Fn(PeerIdentity, Bytes, MeshStream) + Send + Sync + 'static,
     ) -> Result<(), Failure> {
         let registered = self.streams.register(kind, serve);
-        registered.map_err(|error| start_failure("streams of the mesh are served twice", &error))
+        registered
+            .map_err(|error| start_failure("a mesh stream handler is registered twice", &error))
     }
 
     /// Adds a child to the root of the supervision tree. If it keeps crashing, the process exits.

@@ -115,9 +115,9 @@ impl Leader {
                     cx.pipe(change.map(|()| Message::VoterChangeEnded));
                 }
                 Action::TransferLeadership(to) => {
-                    tracing::info!(%to, "handing the control group's leadership over");
+                    tracing::info!(%to, "transferring the control group's leadership");
                     if let Err(error) = group.transfer_leader(to, voters::CHANGE_TIMEOUT).await {
-                        tracing::warn!(%error, %to, "the leadership was not handed over");
+                        tracing::warn!(%error, %to, "the leadership transfer failed");
                     }
                 }
             }
@@ -166,7 +166,7 @@ pub(crate) async fn propose(control: &Control, command: Command, if_index: Optio
         Ok(_) | Err(ProposeFailure::NotLeader(_)) => {}
         Err(ProposeFailure::Refused(failure)) if failure.code == Code::IndexChanged => {}
         Err(ProposeFailure::Refused(failure)) => {
-            tracing::warn!(%failure, "a change of the leader was not made");
+            tracing::warn!(%failure, "a change proposed by the leader failed");
         }
     }
 }

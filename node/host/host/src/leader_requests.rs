@@ -161,7 +161,8 @@ impl LeaderRequests {
         };
         group.read_barrier(BARRIER).await.map_err(|error| {
             ProposeFailure::Refused(
-                Failure::new(Code::NoQuorum, "no quorum confirms the state").because(error),
+                Failure::new(Code::NoQuorum, "no quorum has confirmed the control state")
+                    .because(error),
             )
         })?;
         Ok(group)
@@ -214,9 +215,10 @@ impl LeaderRequests {
         if let Some(expected) = request.if_index
             && expected != state.index
         {
-            let failure = Failure::new(Code::IndexChanged, "the state has changed meanwhile")
-                .because(format!("it is at index {}, not {expected}", state.index))
-                .next("look at it again and repeat with the new index");
+            let failure =
+                Failure::new(Code::IndexChanged, "the cluster state has changed in the meantime")
+                    .because(format!("it is at index {}, not {expected}", state.index))
+                    .next("review the current state and retry with the new index");
             return Err(ProposeFailure::Refused(failure));
         }
         self.authorize(request, &state).await.map_err(refused)?;
@@ -243,7 +245,7 @@ impl LeaderRequests {
         };
         let state = self.control.state();
         let Some(record) = state.operations.get(&id) else {
-            return Err(internal("an operation was started and is not there"));
+            return Err(internal("a started operation is missing"));
         };
         Ok(LeaderAnswer::Change(ChangeAnswer::Started { operation: record.to_api() }))
     }
@@ -330,12 +332,12 @@ impl LeaderRequests {
     /// When this node does not vote, or there is none.
     pub fn account(&self) -> Result<AcmeAccount, Failure> {
         let unreadable = |why: &dyn std::fmt::Display| {
-            Failure::new(Code::Internal, "the account with the authority cannot be read")
+            Failure::new(Code::Internal, "the ACME account cannot be read")
                 .because(why)
-                .next("`ctl cert auto` makes a new one")
+                .next("`ctl cert auto` creates a new account")
         };
         let sealed = self.secrets().acme_account;
-        let sealed = sealed.ok_or_else(|| unreadable(&"there is none"))?;
+        let sealed = sealed.ok_or_else(|| unreadable(&"no account is stored"))?;
         let opened = self.key()?.open(ACME_PURPOSE, &sealed).map_err(|error| unreadable(&error))?;
         encoding::decode(&opened).map_err(|error| unreadable(&error))
     }
@@ -362,7 +364,7 @@ impl LeaderRequests {
         if request.uses == 0 || request.ttl_s == 0 || request.ttl_s > MAX_TOKEN_TTL_S {
             return Err(ProposeFailure::Refused(Failure::new(
                 Code::Usage,
-                "a token has at least one use and lasts at most 30 days",
+                "a token must allow at least one use and be valid for at most 30 days",
             )));
         }
         let authority = self.authority()?;
@@ -400,7 +402,8 @@ impl LeaderRequests {
 
     fn authority(&self) -> Result<CertificateAuthority, ProposeFailure> {
         let sealed = self.secrets().ca_key;
-        let sealed = sealed.ok_or_else(|| internal("the control state has no authority"))?;
+        let sealed =
+            sealed.ok_or_else(|| internal("the control state has no certificate authority"))?;
         let key = self.key().map_err(ProposeFailure::Refused)?;
         let bytes = key.open(CA_PURPOSE, &sealed).map_err(|error| internal(&error.to_string()))?;
         CertificateAuthority::from_secret_bytes(&bytes)
@@ -421,13 +424,14 @@ impl LeaderRequests {
             check_name(what, name).map_err(ProposeFailure::Refused)?;
         }
         if joiner.version.len() > MAX_VERSION {
-            let failure = Failure::new(Code::Usage, "the joiner's version is too long");
+            let failure =
+                Failure::new(Code::Usage, "the joining node's version string is too long");
             return Err(ProposeFailure::Refused(failure));
         }
         formats::refuse_older(joiner.format, &joiner.version, &self.control.state())
             .map_err(ProposeFailure::Refused)?;
         let key = csr_public_key(&joiner.csr).map_err(|error| {
-            let failure = Failure::new(Code::IdentityRefused, "the joiner's request is not usable");
+            let failure = Failure::new(Code::IdentityRefused, "the join request is invalid");
             ProposeFailure::Refused(failure.because(error))
         })?;
         let record = NodeRecord {
@@ -465,7 +469,10 @@ impl LeaderRequests {
     pub fn renew_own(&self, node: NodeId, csr: &[u8]) -> Result<Welcome, Failure> {
         self.renew(node, csr).map_err(|failure| match failure {
             ProposeFailure::Refused(failure) => failure,
-            ProposeFailure::NotLeader(_) => Failure::new(Code::Internal, "this needs no leader"),
+            ProposeFailure::NotLeader(_) => Failure::new(
+                Code::Internal,
+                "a local certificate renewal unexpectedly required the leader",
+            ),
         })
     }
 
@@ -476,7 +483,7 @@ impl LeaderRequests {
                     .next("join as a new node with an empty data directory and a new token"),
             )
         };
-        let key = csr_public_key(csr).map_err(|_| refuse("the request is not usable"))?;
+        let key = csr_public_key(csr).map_err(|_| refuse("the renewal request is invalid"))?;
         let known = self.secrets().node_keys.get(&node).copied();
         match known {
             Some(known) if known == hash(&key) => self.sign(node, csr),
@@ -489,7 +496,8 @@ impl LeaderRequests {
         let state = self.control.state();
         let record = state.nodes.get(&node);
         let record = record.ok_or_else(|| {
-            let failure = Failure::new(Code::IdentityRefused, "the node was removed meanwhile");
+            let failure =
+                Failure::new(Code::IdentityRefused, "the node was removed in the meantime");
             ProposeFailure::Refused(failure)
         })?;
         let authority = self.authority()?;
@@ -511,7 +519,8 @@ impl LeaderRequests {
         let state = self.control.state();
         let record = state.nodes.get(&node);
         let record = record.ok_or_else(|| {
-            let failure = Failure::new(Code::IdentityRefused, "the node was removed meanwhile");
+            let failure =
+                Failure::new(Code::IdentityRefused, "the node was removed in the meantime");
             ProposeFailure::Refused(failure)
         })?;
         let names = access::server_names(record);
@@ -552,10 +561,10 @@ pub fn check_clock(theirs_ms: u64) -> Result<(), Failure> {
     if ours.abs_diff(theirs_ms) <= MAX_CLOCK_SKEW_MS {
         return Ok(());
     }
-    let direction = if theirs_ms > ours { "ahead" } else { "behind" };
+    let direction = if theirs_ms > ours { "ahead of" } else { "behind" };
     Err(Failure::new(Code::ClockSkew, "the clocks differ too much")
         .because(format!(
-            "the joining machine is {} s {direction} of the cluster",
+            "the joining machine is {} s {direction} the cluster",
             ours.abs_diff(theirs_ms) / 1000
         ))
         .next("set the clock, for example with chrony, then join again"))

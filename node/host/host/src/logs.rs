@@ -319,7 +319,7 @@ async fn all_lines(node: &Node, out: &mpsc::Sender<Piece>) {
 async fn app_lines(node: &Node, app: &str, request: &LogRequest, out: &mpsc::Sender<Piece>) {
     let Some(AppLog { past, mut new }) = node.app_log(app, request.lines as usize) else {
         // An app that never ran here may be placed here while it is followed,
-        // which the next `ctl logs -f` shows.
+        // which the next `ctl logs --follow` shows.
         let _ = out.send(Piece::PastEnds).await;
         return;
     };
@@ -372,7 +372,7 @@ async fn role_lines(node: &Host, role: Role, request: &LogRequest, out: &mpsc::S
             received = new.recv() => match received {
                 Ok(received) if received.role == role => line(received.at_ms, received.text.clone()),
                 Ok(_) => continue,
-                Err(RecvError::Lagged(count)) => line(now_ms(), format!("({count} lines were lost)")),
+                Err(RecvError::Lagged(count)) => line(now_ms(), format!("(lines lost: {count})")),
                 Err(RecvError::Closed) => return,
             },
             () = out.closed() => return,

@@ -15,17 +15,22 @@ pub fn render(node: &Host, view: &View, out: &mut String) {
 
 fn host(node: &Host, out: &mut String) {
     let host = node.soft.mine().host;
-    gauge(out, "rung_host_cpu_busy", "Busy share of all processors, 0 to 1.").value(&[], host.cpu);
-    gauge(out, "rung_host_cores", "Processors.").count(&[], u64::from(host.cores));
+    gauge(out, "rung_host_cpu_busy", "CPU utilization across all cores, 0 to 1.")
+        .value(&[], host.cpu);
+    gauge(out, "rung_host_cores", "Number of CPU cores.").count(&[], u64::from(host.cores));
     gauge(out, "rung_host_memory_bytes", "Memory of the machine.")
         .count(&[("state", "total")], host.memory_total)
         .count(&[("state", "available")], host.memory_available);
-    gauge(out, "rung_host_disk_bytes", "The file system of the data directory.")
+    gauge(out, "rung_host_disk_bytes", "Disk space on the file system of the data directory.")
         .count(&[("state", "total")], host.disk_total)
         .count(&[("state", "available")], host.disk_available);
-    counter(out, "rung_host_network_bytes_total", "All interfaces but loopback.")
-        .count(&[("direction", "received")], host.network_received)
-        .count(&[("direction", "sent")], host.network_sent);
+    counter(
+        out,
+        "rung_host_network_bytes_total",
+        "Network traffic on all interfaces except loopback.",
+    )
+    .count(&[("direction", "received")], host.network_received)
+    .count(&[("direction", "sent")], host.network_sent);
     gauge(out, "rung_process_resident_bytes", "Memory of rungd itself.")
         .count(&[], host.process_memory);
     gauge(out, "rung_process_scheduling_delay_seconds", "Expected wait of a core task for a CPU.")
@@ -34,14 +39,14 @@ fn host(node: &Host, out: &mut String) {
 
 fn cluster(node: &Host, view: &View, out: &mut String) {
     let state = node.control.state();
-    gauge(out, "rung_control_index", "Last entry of the control log applied here.")
+    gauge(out, "rung_control_index", "Index of the last control log entry applied on this node.")
         .count(&[], state.index);
     gauge(out, "rung_control_voters", "Voters of the control group.")
         .count(&[], view.voters.len() as u64);
     let leads = view.leader == Some(node.id);
     gauge(out, "rung_control_leader", "Whether this node leads the control group.")
         .count(&[], u64::from(leads));
-    let mut members = gauge(out, "rung_members", "Nodes by what membership says of them.");
+    let mut members = gauge(out, "rung_members", "Nodes by membership state.");
     for word in ["Alive", "Suspect", "Down", "Left"] {
         let count = view.members.values().filter(|m| format!("{:?}", m.state) == word).count();
         members = members.count(&[("state", &word.to_lowercase())], count as u64);
@@ -61,11 +66,12 @@ fn actors(node: &Host, out: &mut String) {
     for actor in with_inbox() {
         depth = depth.count(&[("actor", label(actor))], actor.depth);
     }
-    let mut capacity = gauge(out, "rung_actor_inbox_capacity", "Messages that may wait for it.");
+    let mut capacity = gauge(out, "rung_actor_inbox_capacity", "Capacity of an actor's inbox.");
     for actor in with_inbox() {
         capacity = capacity.count(&[("actor", label(actor))], actor.capacity);
     }
-    let mut handled = counter(out, "rung_actor_handled_total", "Messages that an actor took.");
+    let mut handled =
+        counter(out, "rung_actor_handled_total", "Messages that an actor has received.");
     for actor in with_inbox() {
         handled = handled.count(&[("actor", label(actor))], actor.handled);
     }
@@ -84,8 +90,10 @@ fn label(actor: &rung_proto::soft::ActorStatus) -> &str {
 
 fn log(node: &Host, out: &mut String) {
     let stats = node.wal.stats();
-    gauge(out, "rung_log_disk_bytes", "Length of all segment files.").count(&[], stats.disk_bytes);
-    gauge(out, "rung_log_live_bytes", "What is still needed of them.").count(&[], stats.live_bytes);
+    gauge(out, "rung_log_disk_bytes", "Total size of all log segment files.")
+        .count(&[], stats.disk_bytes);
+    gauge(out, "rung_log_live_bytes", "Size of the live data in the log segments.")
+        .count(&[], stats.live_bytes);
     counter(out, "rung_log_entries_total", "Entries written.").count(&[], stats.entries);
     counter(out, "rung_log_batches_total", "Batches written, each with one sync.")
         .count(&[], stats.batches);
@@ -96,7 +104,7 @@ fn log(node: &Host, out: &mut String) {
         counts: &stats.syncs.buckets,
         sum: stats.syncs.sum_micros as f64 / 1e6,
     };
-    histogram(out, "rung_log_sync_seconds", "How long a sync took.").buckets(&[], buckets);
+    histogram(out, "rung_log_sync_seconds", "Duration of log syncs.").buckets(&[], buckets);
     counter(out, "rung_log_refused_full_total", "Writes refused because the disk was full.")
         .count(&[], stats.refused_full);
 }
@@ -110,11 +118,12 @@ fn mesh(node: &Host, out: &mut String) {
     for (name, link) in &named {
         sent = sent.count(&[("peer", name)], link.bytes_sent);
     }
-    let mut received = counter(out, "rung_mesh_received_bytes_total", "Bytes from a peer.");
+    let mut received =
+        counter(out, "rung_mesh_received_bytes_total", "Bytes received from a peer.");
     for (name, link) in &named {
         received = received.count(&[("peer", name)], link.bytes_received);
     }
-    let mut rtt = gauge(out, "rung_mesh_rtt_seconds", "Round trip to a peer.");
+    let mut rtt = gauge(out, "rung_mesh_rtt_seconds", "Round-trip time to a peer.");
     for (name, link) in &named {
         if let Some(time) = link.rtt {
             rtt = rtt.value(&[("peer", name)], time.as_secs_f64());

@@ -13,7 +13,7 @@ pub fn raise_limit() {
     let wanted = hard.unwrap_or(MOST).min(MOST);
     let raised = Rlimit { current: Some(wanted), maximum: hard };
     if let Err(error) = setrlimit(Resource::Nofile, raised) {
-        tracing::warn!(%error, "the limit of open files was not raised");
+        tracing::warn!(%error, "cannot raise the open file limit");
     }
 }
 

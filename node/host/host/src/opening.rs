@@ -19,7 +19,7 @@ pub async fn open(host: &Host, beginning: &Beginning, recovery: &Recovery) -> Re
         && corruption.groups.contains(&GROUP)
     {
         let why = format!("{:?}", corruption.damages);
-        tracing::error!(why, "the control log is damaged here; this node does not vote");
+        tracing::error!(why, "the local control log is damaged; this node does not vote");
         host.report_broken(Role::Control, format!("its log is damaged: {why}"));
         return Ok(());
     }
@@ -29,14 +29,14 @@ pub async fn open(host: &Host, beginning: &Beginning, recovery: &Recovery) -> Re
         return create_cluster(host, creation).await;
     }
     if let Some(generation) = host.control.accepted_generation() {
-        let why = format!("generation {generation} of the cluster has begun and is waited for");
+        let why = format!("this node is waiting for generation {generation} of the cluster");
         host.report_broken(Role::Control, why);
         return Ok(());
     }
     if host.consensus.has_replica(GROUP) {
         return match host.control.open().await {
             Err(failure) if failure.code == Code::DataCorrupt => {
-                tracing::error!(%failure, "this node does not vote");
+                tracing::error!(%failure, "this node is not a control voter");
                 host.report_broken(Role::Control, failure.to_string());
                 Ok(())
             }

@@ -65,7 +65,12 @@ impl<S> Port<S> {
     pub fn complain(&self, why: String) {
         let mut problem = self.problem.lock().unwrap_or_else(PoisonError::into_inner);
         if problem.as_ref() != Some(&why) {
-            tracing::error!(role = %self.role, why, "apps here cannot reach their {}", self.missed);
+            tracing::error!(
+                role = %self.role,
+                why,
+                "apps on this node cannot reach their {}",
+                self.missed
+            );
             *problem = Some(why);
         }
     }

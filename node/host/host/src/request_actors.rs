@@ -104,18 +104,21 @@ async fn serve_leader(
     let state = node.control.state();
     let serves_tls = state.owns(from, Role::Lb) || state.owns(from, Role::Cdn);
     if matches!(request, LeaderRequest::CertificateKey { .. }) && !serves_tls {
-        let why = "keys are given to load balancers and edges only";
+        let why = "only load balancers and edges may request private keys";
         return Err(Failure::new(Code::IdentityRefused, why));
     }
     if matches!(request, LeaderRequest::TsigSecrets) && !state.owns(from, Role::Dns) {
-        let why = "TSIG secrets are given to name servers only";
+        let why = "only name servers may request TSIG secrets";
         return Err(Failure::new(Code::IdentityRefused, why));
     }
     Ok(node.leader_requests.serve(request).await)
 }
 
 fn speaks_for(from: NodeId, about: NodeId) -> Failure {
-    Failure::new(Code::IdentityRefused, format!("node {from} speaks for node {about}"))
+    Failure::new(
+        Code::IdentityRefused,
+        format!("node {from} may not send requests on behalf of node {about}"),
+    )
 }
 
 /// Gives an app's variables to a node that runs it, and to no other.

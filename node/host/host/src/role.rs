@@ -114,14 +114,14 @@ pub trait NodeRole: Send + Sync + 'static {
 pub fn json<T: Serialize>(value: &T) -> Result<Bytes, Failure> {
     let text = serde_json::to_vec(value);
     text.map(Bytes::from).map_err(|error| {
-        Failure::new(Code::Internal, "the answer cannot be written").because(error)
+        Failure::new(Code::Internal, "the response cannot be encoded").because(error)
     })
 }
 
 /// The refusal of a request that a role does not know.
 pub fn unknown_request(role: Role, request: &RoleRequest) -> Failure {
-    let what = format!("{role} does not know of {:?}", request.path.join("/"));
-    Failure::new(Code::NotFound, what).next("is ctl of the same version as this node?")
+    let what = format!("{role} does not support the request {:?}", request.path.join("/"));
+    Failure::new(Code::NotFound, what).next("check that ctl and this node have the same version")
 }
 
 /// The lines of an app on this node.

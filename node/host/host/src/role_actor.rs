@@ -73,11 +73,11 @@ impl RoleActor {
         if owns && self.owned.is_none() {
             let specs = Arc::clone(&self.role).tasks();
             if !specs.is_empty() {
-                tracing::info!(role = role.name(), "this node takes the role on");
+                tracing::info!(role = role.name(), "starting the role on this node");
             }
             self.owned = Some(specs.into_iter().map(|it| supervise(it.role(role), cx)).collect());
         } else if let Some(children) = self.owned.take_if(|_| !owns).filter(|it| !it.is_empty()) {
-            tracing::info!(role = role.name(), "this node gives the role up");
+            tracing::info!(role = role.name(), "stopping the role on this node");
             for child in children {
                 child.stop(STOP_TIMEOUT).await;
             }

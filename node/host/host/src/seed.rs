@@ -32,7 +32,9 @@ pub async fn run(node: Arc<Host>) -> TaskResult {
                 tracing::warn!(address, %error, "--join names a node of another cluster");
                 return Ok(());
             }
-            Err(error) => tracing::debug!(address, %error, "the node of --join does not respond"),
+            Err(error) => {
+                tracing::debug!(address, %error, "the node specified by --join does not respond")
+            }
         }
         sleep(pause).await;
         pause = (pause * 2).min(PAUSES.1);

@@ -29,7 +29,9 @@ const FETCHES: usize = 4;
 
 fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, CallRefusal> {
     encoding::decode(body).map_err(|error| {
-        Failure::new(Code::Usage, "a call of another node cannot be read").because(error).into()
+        Failure::new(Code::Usage, "a request from another node cannot be decoded")
+            .because(error)
+            .into()
     })
 }
 
@@ -121,7 +123,7 @@ fn register_streams(running: &Node) -> Result<(), Failure> {
         tasks.spawn(async move {
             let served = consensus.serve_stream(peer.node, header, ByteStream::from(stream)).await;
             if let Err(refusal) = served {
-                tracing::warn!(peer = %peer.node, %refusal, "a snapshot was not taken");
+                tracing::warn!(peer = %peer.node, %refusal, "an incoming snapshot was rejected");
             }
         });
     })?;
@@ -165,11 +167,15 @@ async fn soft_state(node: Node, call: IncomingCall) -> Result<Bytes, CallRefusal
     let told: NodeSoftState = decode(&call.body)?;
     let (incarnation, version) = (told.incarnation, told.version);
     if incarnation != call.from_incarnation {
-        return Err(Failure::new(Code::Usage, "the state is of another start of that node").into());
+        return Err(Failure::new(
+            Code::Usage,
+            "the state belongs to another incarnation of that node",
+        )
+        .into());
     }
     let from = call.from.node;
     if told.node != from {
-        return Err(Failure::new(Code::Usage, "the state is of another node").into());
+        return Err(Failure::new(Code::Usage, "the state belongs to another node").into());
     }
     node.host.soft.learn(told).await.map_err(|error| {
         Failure::new(Code::Overloaded, "the node has not recorded the state").because(error)
@@ -178,7 +184,7 @@ async fn soft_state(node: Node, call: IncomingCall) -> Result<Bytes, CallRefusal
     if join_all(each).await.into_iter().all(|routes| routes) {
         return Ok(Bytes::new());
     }
-    Err(Failure::new(Code::Overloaded, "the balancer has not taken the change in yet").into())
+    Err(Failure::new(Code::Overloaded, "the load balancer has not applied the change yet").into())
 }
 
 async fn control_group(node: Arc<Host>, call: IncomingCall) -> Result<Bytes, CallRefusal> {
@@ -195,14 +201,14 @@ async fn control_group(node: Arc<Host>, call: IncomingCall) -> Result<Bytes, Cal
     // Anybody in the cluster could ask; only a voter, as far as is known, may.
     // Who knows of no voter yet refuses, and is asked again.
     if !leadership.voters.contains(&from) {
-        let failure = Failure::new(Code::Precondition, "only a voter may change who votes");
+        let failure = Failure::new(Code::Precondition, "only a voter may change the set of voters");
         return Err(failure.into());
     }
     match request {
         ControlGroupRequest::Open { cluster_key } => {
             let key: [u8; 32] = cluster_key
                 .try_into()
-                .map_err(|_| Failure::new(Code::Usage, "a cluster key has 32 bytes"))?;
+                .map_err(|_| Failure::new(Code::Usage, "a cluster key must have 32 bytes"))?;
             if node.is_broken(rung_proto::Role::Control) {
                 node.control.leave_group().await?;
                 node.report_mended(rung_proto::Role::Control);
@@ -213,7 +219,8 @@ async fn control_group(node: Arc<Host>, call: IncomingCall) -> Result<Bytes, Cal
         ControlGroupRequest::Leave => {
             // A farewell that was under way for long may be about an earlier time.
             if node.is_member().await != Some(false) {
-                let failure = Failure::new(Code::Precondition, "no leader confirms the removal");
+                let failure =
+                    Failure::new(Code::Precondition, "no leader has confirmed the removal");
                 return Err(failure.into());
             }
             node.control.leave_group().await?;
@@ -249,7 +256,7 @@ pub(crate) fn join_handler(cell: HostCell) -> JoinHandler {
             let request: JoinRequest = encoding::decode(&body).map_err(|error| {
                 Failure::new(Code::Usage, "the join request cannot be read").because(error)
             })?;
-            tracing::info!(%address, "a node asks to join");
+            tracing::info!(%address, "received a join request");
             let request = match request {
                 JoinRequest::Join(joiner) => {
                     check_clock(joiner.now_ms)?;
@@ -262,7 +269,7 @@ pub(crate) fn join_handler(cell: HostCell) -> JoinHandler {
             };
             match node.ask_leader(&request).await? {
                 LeaderAnswer::Welcome(welcome) => Ok(encode(&*welcome)),
-                _ => Err(Failure::new(Code::Internal, "the leader answered something else")),
+                _ => Err(Failure::new(Code::Internal, "the leader sent an unexpected response")),
             }
         }
         .boxed()

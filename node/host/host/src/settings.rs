@@ -157,8 +157,8 @@ pub fn check_name(what: &str, name: &str) -> Result<(), Failure> {
     if good {
         return Ok(());
     }
-    Err(Failure::new(Code::Config, format!("{name:?} will not do as a {what}"))
-        .next("use 1 to 63 of a-z, 0-9 and -, not - at an end"))
+    Err(Failure::new(Code::Config, format!("{name:?} is not a valid {what}"))
+        .next("use 1 to 63 characters (a-z, 0-9 and -), without a leading or trailing -"))
 }
 
 /// Parses the size of the CDN's disk tier: `None` for `auto`, and zero for `off`.
@@ -194,7 +194,7 @@ pub fn parse_pins(roles: &str) -> Result<BTreeMap<Role, Pin>, Failure> {
         let role: Role = word
             .trim()
             .parse()
-            .map_err(|error| Failure::new(Code::Config, "--roles is wrong").because(error))?;
+            .map_err(|error| Failure::new(Code::Config, "--roles is invalid").because(error))?;
         pins.insert(role, Pin::Include);
     }
     Ok(pins)

@@ -110,7 +110,7 @@ fn warnings(state: &State, view: &View) -> Vec<String> {
     let up = |node: &&NodeId| view.is_up(**node);
     let voters_up = view.voters.iter().filter(up).count();
     if leader(view).is_none() {
-        warnings.push("nobody leads the control group: nothing can be changed".to_owned());
+        warnings.push("the control group has no leader: nothing can be changed".to_owned());
     }
     match view.voters.len() {
         0 => {}
@@ -119,7 +119,7 @@ fn warnings(state: &State, view: &View) -> Vec<String> {
             "two control voters: if either is lost, nothing can be changed; add a node".to_owned(),
         ),
         count if voters_up * 2 <= count => {
-            warnings.push(format!("{voters_up} of {count} control voters are up: no majority"));
+            warnings.push(format!("control voters up: {voters_up} of {count}, no majority"));
         }
         count if voters_up < count => {
             warnings.push(format!("{voters_up} of {count} control voters are up"));
@@ -130,7 +130,7 @@ fn warnings(state: &State, view: &View) -> Vec<String> {
     let waited_for = formats::waited_for(state, view);
     if !waited_for.is_empty() {
         warnings.push(format!(
-            "what came with {} waits until every node runs it: {}",
+            "the new features of {} are disabled until every node runs it: {}",
             env!("CARGO_PKG_VERSION"),
             waited_for.join("; ")
         ));
@@ -139,9 +139,9 @@ fn warnings(state: &State, view: &View) -> Vec<String> {
         let least = rules(role).warn_below;
         match owners(role, state, view).iter().filter(up).count() {
             have if have >= least => {}
-            0 => warnings.push(format!("no node that is up has {role}")),
+            0 => warnings.push(format!("no running node has the role {role}")),
             1 => warnings.push(format!("one node has {role}: a single point of failure")),
-            have => warnings.push(format!("{have} nodes have {role}; {least} are better")),
+            have => warnings.push(format!("{have} nodes have {role}; {least} are recommended")),
         }
     }
     warnings

@@ -15,7 +15,7 @@ pub type ServeStream = Arc<dyn Fn(PeerIdentity, Bytes, MeshStream) + Send + Sync
 
 /// Two parts of a node want the streams of one kind.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("streams of kind {0} are served already")]
+#[error("streams of kind {0} already have a handler")]
 pub struct StreamTaken(u8);
 
 /// Who serves the streams of each kind. It may be filled after the mesh was started:

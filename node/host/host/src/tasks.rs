@@ -110,7 +110,7 @@ async fn announce(node: Arc<Host>) -> TaskResult {
             continue;
         }
         if let Err(failure) = node.ask_leader(&request).await {
-            tracing::debug!(%failure, "the leader does not know of this start yet");
+            tracing::debug!(%failure, "the leader has not recorded this node's start yet");
         }
         // A node that follows late must not fill the log by repeating itself.
         let known = state.wait_for(|state| is_announced(&node, state));

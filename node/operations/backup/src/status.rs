@@ -145,7 +145,7 @@ pub(crate) fn metrics(mine: &[BackupProgress], now_ms: u64, out: &mut String) {
         ("rung_backup_age_seconds", "Age of the newest restorable point.", &|it| {
             it.complete_ms.map(age)
         }),
-        ("rung_backup_pending_bytes", "Bytes that wait for their upload.", &|it| {
+        ("rung_backup_pending_bytes", "Bytes waiting to be uploaded.", &|it| {
             Some(it.pending_bytes as f64)
         }),
         ("rung_backup_failing", "1 if the last upload failed.", &|it| {

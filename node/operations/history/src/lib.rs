@@ -86,9 +86,12 @@ impl Recorder {
             }))
         };
         self.store.call(message, STORE_TIMEOUT).await.map_err(|error| {
-            Failure::new(Code::Overloaded, "the history of this node did not respond")
-                .because(error)
-                .next("try again in a moment, or query another node")
+            Failure::new(
+                Code::Overloaded,
+                "the metrics history service on this node did not respond",
+            )
+            .because(error)
+            .next("try again in a moment, or query another node")
         })
     }
 

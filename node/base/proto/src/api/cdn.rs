@@ -56,12 +56,12 @@ impl Purge {
                 && text.bytes().all(|byte| (0x21..0x7f).contains(&byte))
         };
         match self {
-            Purge::Url { host, .. } if host.is_empty() => Err("the URL names no host"),
+            Purge::Url { host, .. } if host.is_empty() => Err("the URL has no host"),
             Purge::Url { host, path } if !is_good(host) || !is_good(path) => {
-                Err("the URL is too long, or has a blank or another character that none has")
+                Err("the URL is too long, or contains a space or another invalid character")
             }
             Purge::Tag(tag) if !is_good(tag) => {
-                Err("a tag has no blanks, and 1 to 8192 letters, digits or signs")
+                Err("a tag must have 1 to 8192 letters, digits or punctuation marks, and no spaces")
             }
             Purge::Url { .. } | Purge::Tag(_) | Purge::App(_) => Ok(()),
         }
@@ -92,8 +92,8 @@ impl fmt::Display for Purge {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Purge::Url { host, path } => write!(f, "{host}{path}"),
-            Purge::Tag(tag) => write!(f, "what is tagged {tag}"),
-            Purge::App(app) => write!(f, "everything of {app}"),
+            Purge::Tag(tag) => write!(f, "responses tagged {tag}"),
+            Purge::App(app) => write!(f, "all responses of {app}"),
         }
     }
 }

@@ -41,7 +41,7 @@ impl FromStr for Engine {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let found = Engine::ALL.into_iter().find(|engine| engine.name() == text);
-        found.ok_or_else(|| "an engine is \"embedded\" or \"postgres\"".to_owned())
+        found.ok_or_else(|| "the engine must be \"embedded\" or \"postgres\"".to_owned())
     }
 }
 

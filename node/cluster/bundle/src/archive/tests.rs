@@ -146,7 +146,7 @@ fn a_file_through_a_link_is_refused() {
     let error = refused(
         Forger::with_manifest().directory("real").link("link", "real").file("link/x", b"x"),
     );
-    assert!(error.contains("its parent is no directory"), "{error}");
+    assert!(error.contains("its parent is not a directory"), "{error}");
     let error = refused(Forger::with_manifest().link("link", "rung.toml").file("link", b"x"));
     assert!(error.contains("twice"), "{error}");
 }
@@ -156,7 +156,7 @@ fn what_occurs_twice_or_before_its_directory_is_refused() {
     assert!(refused(Forger::with_manifest().file("a", b"1").file("a", b"2")).contains("twice"));
     assert!(refused(Forger::with_manifest().directory("a").directory("a/")).contains("twice"));
     assert!(refused(Forger::with_manifest().directory("a").link("a", "b")).contains("twice"));
-    assert!(refused(Forger::with_manifest().file("a/b", b"")).contains("before"));
+    assert!(refused(Forger::with_manifest().file("a/b", b"")).contains("does not precede"));
     assert!(
         refused(Forger::with_manifest().file("rung.toml", MANIFEST.as_bytes())).contains("twice")
     );
@@ -202,7 +202,7 @@ fn long_names_are_checked_like_short_ones() {
     assert!(refused(long(b"a\0b\0").file("short", b"x")).contains("control"));
     assert!(refused(long(&[b'a'; 5000]).file("short", b"")).contains("1024"));
     assert!(refused(long(&[b'a'; 300]).file("short", b"")).contains("255"));
-    assert!(refused(long(b"a")).contains("belongs to no entry"));
+    assert!(refused(long(b"a")).contains("not followed by an entry"));
     let twice = long(b"a").entry(EntryType::GNULongName, b"x", b"", 0o644, b"b").file("c", b"");
     assert!(refused(twice).contains("two long names"));
     let target = Forger::with_manifest()
@@ -212,7 +212,7 @@ fn long_names_are_checked_like_short_ones() {
     let stray = Forger::with_manifest()
         .entry(EntryType::GNULongLink, b"x", b"", 0o644, b"rung.toml")
         .file("a", b"");
-    assert!(refused(stray).contains("belongs to no link"));
+    assert!(refused(stray).contains("an entry that is not a link"));
 }
 
 #[test]
@@ -287,7 +287,7 @@ fn every_truncation_is_refused() {
 #[test]
 fn content_where_none_belongs_is_refused() {
     let forger = Forger::with_manifest().entry(EntryType::Directory, b"d", b"", 0o755, b"content");
-    assert!(refused(forger).contains("only files have content"));
+    assert!(refused(forger).contains("only regular files can have content"));
 }
 
 proptest::proptest! {

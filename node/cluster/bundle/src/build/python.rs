@@ -161,7 +161,10 @@ fn requirement_inputs(
     let directory = path.rsplit_once('/').map_or("", |(directory, _)| directory);
     for line in source.merged_text(path)?.unwrap_or_default().lines() {
         if inputs.len() > MAX_INPUTS {
-            return Err(PlanError::invalid(path, format!("it names over {MAX_INPUTS} paths")));
+            return Err(PlanError::invalid(
+                path,
+                format!("it references more than {MAX_INPUTS} paths"),
+            ));
         }
         let line = line.split(" #").next().unwrap_or(line).trim();
         let option = |short: &str, long: &str| {

@@ -75,7 +75,7 @@ pub(super) fn bucket(
     let raw = raw.get_ref();
     let replicas = reader.optional(&raw.replicas, |count| match *count {
         0..=MAX_REPLICAS => Ok(*count),
-        _ => Err(format!("a bucket has at most {MAX_REPLICAS} replicas")),
+        _ => Err(format!("a bucket can have at most {MAX_REPLICAS} replicas")),
     })?;
     let external = match reader.optional(&raw.endpoint, |url| endpoint(url))? {
         Some(endpoint) => Some(ExternalBucket {
@@ -160,7 +160,7 @@ fn prefixes(list: &[String]) -> Result<Vec<String>, String> {
 
 fn dirs(list: &[String], has_image: bool) -> Result<Vec<String>, String> {
     if list.len() > MAX_ENTRIES {
-        return Err(format!("an app has at most {MAX_ENTRIES} shared directories"));
+        return Err(format!("an app can have at most {MAX_ENTRIES} shared directories"));
     }
     let mut dirs: Vec<String> = Vec::new();
     for written in list {

@@ -80,7 +80,7 @@ pub(super) fn cache(text: &str, raw: RawCache) -> Result<Cache, ManifestError> {
         Some(memory) => {
             let bytes = parse_size(memory.get_ref()).and_then(|bytes| match bytes {
                 LEAST_MEMORY.. => Ok(bytes),
-                _ => Err("a cache has at least 1MB".to_owned()),
+                _ => Err("a cache needs at least 1MB of memory".to_owned()),
             });
             bytes.map_err(|message| at(memory.span().start, message))?
         }
@@ -94,8 +94,9 @@ pub(super) fn cache(text: &str, raw: RawCache) -> Result<Cache, ManifestError> {
             "noeviction" => Eviction::NoEviction,
             "volatile-lru" => Eviction::VolatileLru,
             _ => {
-                let message = "a policy is \"lru\", \"lfu\", \"fifo\", \"volatile-lru\" or \
-                               \"noeviction\"; the default keeps the most frequently used keys";
+                let message = "the eviction policy must be \"lru\", \"lfu\", \"fifo\", \
+                     \"volatile-lru\" or \"noeviction\"; the default \
+                     keeps the most frequently used keys";
                 return Err(at(policy.span().start, message.to_owned()));
             }
         },
@@ -106,8 +107,8 @@ pub(super) fn cache(text: &str, raw: RawCache) -> Result<Cache, ManifestError> {
             "dc" => CacheScope::DataCenter,
             "cluster" => CacheScope::Cluster,
             _ => {
-                let message = "a scope is \"dc\", where each data center has keys of its own, or \
-                               \"cluster\"";
+                let message =
+                    "the scope must be \"dc\" (separate keys in each data center) or \"cluster\"";
                 return Err(at(scope.span().start, message.to_owned()));
             }
         },
@@ -115,7 +116,10 @@ pub(super) fn cache(text: &str, raw: RawCache) -> Result<Cache, ManifestError> {
     let headroom = match &raw.headroom {
         None => 0,
         Some(headroom) => parse_headroom(headroom.get_ref()).ok_or_else(|| {
-            at(headroom.span().start, "headroom is a share such as \"20%\", up to 90%".to_owned())
+            at(
+                headroom.span().start,
+                "headroom must be a percentage such as \"20%\", up to 90%".to_owned(),
+            )
         })?,
     };
     Ok(Cache { memory_bytes, policy, scope, headroom })

@@ -134,7 +134,8 @@ pub(super) fn check_variable_name(name: &str) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "a variable's name has letters, digits and '_', no digit first, at most 128; got {:?}",
+        "a variable's name must have 1 to 128 letters, digits or '_' and cannot start with a \
+         digit; got {:?}",
         name.chars().take(80).collect::<String>()
     ))
 }

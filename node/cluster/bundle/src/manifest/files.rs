@@ -69,7 +69,7 @@ pub(super) fn files(
 ) -> Result<Files, ManifestError> {
     let dir = reader.read(&raw.dir, |dir| match dir.trim_end_matches('/') {
         dir if is_relative(dir) => Ok(dir.to_owned()),
-        _ => Err("expected a folder in the app's, such as \"static\" or \"web/public\"".to_owned()),
+        _ => Err("expected a folder of the app, such as \"static\" or \"web/public\"".to_owned()),
     })?;
     let path = reader.optional(&raw.path, |path| match path.as_str() {
         "/" => Ok(String::new()),

@@ -40,16 +40,16 @@ pub(super) fn limits(
     processes: &Option<Spanned<u32>>,
 ) -> Result<ResourceLimits, ManifestError> {
     let memory_bytes = reader.optional(memory, |text| match parse_size(text)? {
-        bytes if bytes < MIN_MEMORY_BYTES => Err("memory is at least \"8MB\"".to_owned()),
+        bytes if bytes < MIN_MEMORY_BYTES => Err("memory must be at least \"8MB\"".to_owned()),
         bytes => Ok(bytes),
     })?;
     let millicpus = reader.optional(cpu, |cpus| match (MIN_CPUS..=MAX_CPUS).contains(cpus) {
         true => Ok((cpus * 1000.0).round() as u32),
-        false => Err(format!("cpu is a number of CPUs from {MIN_CPUS} to {MAX_CPUS}")),
+        false => Err(format!("cpu must be a number of CPUs from {MIN_CPUS} to {MAX_CPUS}")),
     })?;
     let processes = reader.optional(processes, |count| match count {
         1..=MAX_PROCESSES => Ok(*count),
-        _ => Err(format!("processes is a number from 1 to {MAX_PROCESSES}")),
+        _ => Err(format!("processes must be a number from 1 to {MAX_PROCESSES}")),
     })?;
     Ok(ResourceLimits { memory_bytes, millicpus, processes })
 }

@@ -48,7 +48,10 @@ fn check_name(name: &str) -> Result<(), String> {
         return Ok(());
     }
     let shown: String = name.chars().take(80).collect();
-    Err(format!("a metric's name has a-z, 0-9 and '_', no digit first; got {shown:?}"))
+    Err(format!(
+        "a metric's name must consist of a-z, 0-9 and '_' and cannot start with a digit; got \
+         {shown:?}"
+    ))
 }
 
 fn check_query(query: &str) -> Result<(), String> {
@@ -56,7 +59,9 @@ fn check_query(query: &str) -> Result<(), String> {
         return Err("the query is empty".to_owned());
     }
     if query.len() > MAX_QUERY_BYTES {
-        return Err(format!("a query has at most {MAX_QUERY_BYTES} bytes; a view can have more"));
+        return Err(format!(
+            "a query can have at most {MAX_QUERY_BYTES} bytes; put a longer one in a view"
+        ));
     }
     match query.contains('\0') {
         true => Err("the query contains a NUL byte".to_owned()),

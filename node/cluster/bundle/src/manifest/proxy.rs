@@ -43,7 +43,7 @@ enum Invalid {
     Network(String),
     #[error("{0} would let every client forge its address; list only the networks of the proxy")]
     Everyone(Prefix),
-    #[error("an app has at most {MAX_TRUSTED_PROXIES} trusted proxies")]
+    #[error("an app can have at most {MAX_TRUSTED_PROXIES} trusted proxies")]
     TooManyProxies,
     #[error("expected \"http1\" or \"h2c\"; gRPC servers need \"h2c\"")]
     Protocol,

@@ -36,7 +36,7 @@ pub(super) fn redis(reader: Reader<'_>, raw: &RawRedis) -> Result<Redis, Manifes
     })?;
     let replicas = reader.optional(&raw.replicas, |count| match *count {
         count @ ..=MAX_REPLICAS => Ok(count),
-        _ => Err(format!("[redis] has at most {MAX_REPLICAS} replicas")),
+        _ => Err(format!("[redis] can have at most {MAX_REPLICAS} replicas")),
     })?;
     let default = Redis::default();
     Ok(Redis {

@@ -51,7 +51,7 @@ pub struct Rate {
 
 /// One text or several.
 #[derive(Deserialize)]
-#[serde(untagged, expecting = "expected a text or a list of texts")]
+#[serde(untagged, expecting = "expected a string or a list of strings")]
 pub(super) enum Texts {
     One(String),
     Several(Vec<String>),
@@ -116,10 +116,10 @@ pub(super) fn domains(
     let wrong =
         |message: String| ManifestError { line: Some(line_of(text, raw.span().start)), message };
     let [first, others @ ..] = raw.get_ref().all() else {
-        return Err(wrong("an app has at least one domain".to_owned()));
+        return Err(wrong("an app needs at least one domain".to_owned()));
     };
     if others.len() > MAX_NAMES {
-        return Err(wrong(format!("an app has at most {} domains", MAX_NAMES + 1)));
+        return Err(wrong(format!("an app can have at most {} domains", MAX_NAMES + 1)));
     }
     check_domain(first).map_err(wrong)?;
     for other in others {
@@ -146,7 +146,7 @@ pub(super) fn routing(text: &str, web: &RawWeb) -> Result<Option<Routing>, Manif
         let paths = raw.get_ref().all().iter().map(|path| prefix(path));
         let paths = paths.collect::<Result<Vec<String>, _>>().map_err(at(raw.span().start))?;
         if paths.len() > MAX_PATHS {
-            return Err(at(raw.span().start)(format!("an app has at most {MAX_PATHS} paths")));
+            return Err(at(raw.span().start)(format!("an app can have at most {MAX_PATHS} paths")));
         }
         // The whole site is no path of it.
         routing.paths = if paths.iter().any(String::is_empty) { Vec::new() } else { paths };
@@ -184,7 +184,7 @@ fn prefix(path: &str) -> Result<String, String> {
         return Ok(path.trim_end_matches('/').to_owned());
     }
     Err(format!(
-        "expected the beginning of a path such as \"/api\", got {:?}",
+        "expected a path prefix such as \"/api\", got {:?}",
         path.chars().take(80).collect::<String>()
     ))
 }

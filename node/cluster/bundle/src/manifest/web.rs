@@ -214,7 +214,7 @@ pub(super) fn web(
     let command = |command: &String| check_command(command).map(|()| command.clone());
     let duration = |text: &String| parse_duration(text).map_err(|why| why.to_string());
     let idle = reader.optional(&raw.idle_timeout, |text| match duration(text)? {
-        idle if idle < MIN_IDLE => Err("an idle_timeout is at least \"1s\"".to_owned()),
+        idle if idle < MIN_IDLE => Err("idle_timeout must be at least \"1s\"".to_owned()),
         idle => Ok(milliseconds(idle)),
     });
     let https = reader.optional(&raw.https, |text| match text.as_str() {

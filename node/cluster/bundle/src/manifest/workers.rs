@@ -114,7 +114,7 @@ impl Reader<'_> {
         };
         let target_wait_ms = self.duration(raw.target_wait.as_ref(), DEFAULT_TARGET_WAIT)?;
         if let Some(given) = raw.target_wait.as_ref().filter(|_| target_wait_ms == 0) {
-            self.read(given, |_| Err::<(), _>("jobs always wait for a moment".to_owned()))?;
+            self.read(given, |_| Err::<(), _>("target_wait must be greater than zero".to_owned()))?;
         }
         Ok(Worker {
             queue,
@@ -144,8 +144,9 @@ fn queue_setting(setting: &Texts) -> Result<(String, Vec<String>), String> {
     for entry in entries {
         if !(1..=MAX_QUEUE_BYTES).contains(&entry.len()) || !entry.chars().all(allowed) {
             return Err(format!(
-                "a queue name has 1 to {MAX_QUEUE_BYTES} bytes of letters, digits, -_.:@=+ and the \
-                 wildcards * and ?, and several names form a list such as [\"a\", \"b\"]; got {:?}",
+                "a queue name must have 1 to {MAX_QUEUE_BYTES} bytes of letters, digits, -_.:@=+ \
+                 and the wildcards * and ?, and several names form a list such as [\"a\", \"b\"]; \
+                 got {:?}",
                 entry.chars().take(80).collect::<String>()
             ));
         }
@@ -156,7 +157,9 @@ fn queue_setting(setting: &Texts) -> Result<(String, Vec<String>), String> {
 pub(super) fn queue(text: &str, raw: RawQueue) -> Result<Queue, ManifestError> {
     let Some(replicas) = raw.replicas else { return Ok(Queue::default()) };
     let replicas = Reader(text).read(&replicas, |replicas| match *replicas {
-        more if more > MAX_REPLICAS => Err(format!("a queue has at most {MAX_REPLICAS} replicas")),
+        more if more > MAX_REPLICAS => {
+            Err(format!("a queue can have at most {MAX_REPLICAS} replicas"))
+        }
         replicas => Ok(replicas),
     })?;
     Ok(Queue { replicas })

@@ -129,7 +129,7 @@ fn a_folder_from_windows_is_packed_as_it_is_meant() {
     assert!(!names(folder.path()).iter().any(|name| name == "secrets.json"));
     fs::write(at("run"), "#!/bin/sh\r\n").unwrap();
     let error = pack_to_vec(folder.path(), &Limits::default()).unwrap_err().to_string();
-    assert!(error.contains("./run") && error.contains("line ends of Windows"), "{error}");
+    assert!(error.contains("./run") && error.contains("Windows line endings"), "{error}");
 }
 
 #[test]
@@ -142,7 +142,7 @@ fn a_virtual_environment_that_cannot_travel_is_explained() {
     pack_to_vec(folder.path(), &Limits::default()).unwrap();
     symlink("/usr/bin/python3", bin.join("python3")).unwrap();
     let error = pack_to_vec(folder.path(), &Limits::default()).unwrap_err().to_string();
-    for part in ["env is a virtual environment", "bin/python3", "--copies", ".rungignore"] {
+    for part in ["env is a Python virtual environment", "bin/python3", "--copies", ".rungignore"] {
         assert!(error.contains(part), "{part}: {error}");
     }
 }

@@ -255,7 +255,7 @@ impl Children {
             }
             Decision::GiveUp => tracing::error!(
                 %actor, reason, intensity = policy.intensity, window = ?policy.window,
-                "crashed too often; it is not restarted again"
+                "the actor crashed too often and will not be restarted"
             ),
             Decision::Finish => tracing::debug!(%actor, reason, "finished"),
         }
@@ -309,7 +309,7 @@ impl Children {
     fn kill(&mut self, id: ChildId) {
         if let Some(Supervised { phase: Phase::Stopping(life), path, .. }) = self.children.get(&id)
         {
-            tracing::warn!(actor = %path, "did not stop in time; killing it");
+            tracing::warn!(actor = %path, "the actor did not stop in time; killing it");
             life.kill();
         }
     }

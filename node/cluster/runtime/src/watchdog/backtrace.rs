@@ -99,7 +99,10 @@ fn install() -> Option<c_int> {
         if install_handler(signal) {
             SIGNAL.store(signal, Ordering::Release);
         } else {
-            tracing::warn!(signal, "the signal is taken, stalls are reported without backtraces");
+            tracing::warn!(
+                signal,
+                "the signal is already in use; stalls are reported without backtraces"
+            );
         }
     });
     Some(SIGNAL.load(Ordering::Acquire)).filter(|signal| *signal != 0)

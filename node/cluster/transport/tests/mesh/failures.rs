@@ -55,7 +55,7 @@ async fn when_nobody_listens_the_caller_knows_that_nothing_was_sent() {
     a.mesh.set_peer(NodeId(2), silent.local_addr().unwrap());
     let ask = |deadline| a.mesh.call(NodeId(2), Lane::Calls, ECHO, Bytes::new(), deadline);
     let why = unreachable_because(ask(LONG).await);
-    assert!(why.contains("no answer"), "{why}");
+    assert!(why.contains("no response"), "{why}");
     unreachable_because(ask(Duration::from_millis(20)).await);
     let stream = a.mesh.open_stream(NodeId(2), StreamKind(1), Bytes::new(), LONG).await;
     assert!(matches!(stream, Err(CallError::Unreachable(_))));
@@ -70,7 +70,7 @@ async fn a_peer_that_may_not_talk_is_refused_on_both_sides() {
     refuses.lock().unwrap().push(a.id);
     a.knows(&b);
     let why = unreachable_because(a.echo(&b).await);
-    assert!(why.contains("refused us") && why.contains("removed"), "{why}");
+    assert!(why.contains("refused this node") && why.contains("removed"), "{why}");
     eventually("the refusal is counted", || b.mesh.counters().connections_refused >= 1).await;
     b.knows(&a);
     let why = unreachable_because(b.echo(&a).await);

@@ -59,7 +59,7 @@ pub(super) fn read_head(bytes: &[u8], id: u64) -> Result<Head, HeadError> {
                 head.end += decoded.bytes;
                 return Ok(head);
             }
-            _ => return Err(damaged(head.end, &"a record that does not belong in a head")),
+            _ => return Err(damaged(head.end, &"unexpected record in the segment header")),
         }
         head.end += decoded.bytes;
     }

@@ -29,7 +29,7 @@ pub(super) fn void(batch: &Batch) -> Failed {
         Ok(()) => Failed::Full,
         Err(error) => {
             let path = batch.path.display();
-            Failed::Fatal(format!("taking back a write for which {path} had no space: {error}"))
+            Failed::Fatal(format!("rolling back a write for which {path} had no space: {error}"))
         }
     }
 }
@@ -126,7 +126,7 @@ pub(super) fn load_one(
     let (Record::Entry { group, index, header, payload }
     | Record::Copy { group, index, header, payload }) = record
     else {
-        return Err(corrupt("a record of another kind".to_owned()));
+        return Err(corrupt("unexpected record kind".to_owned()));
     };
     if (group, index, header) != (wanted_group, wanted_index, slot.header) {
         return Err(corrupt(format!("entry {index} of term {header} of group {group}")));

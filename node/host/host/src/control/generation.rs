@@ -68,8 +68,8 @@ impl Control {
                 Code::Precondition,
                 format!("generation {generation} of the cluster has begun"),
             )
-            .because("this node has accepted it and waits for it")
-            .next("`ctl recover` again, if whoever began it is gone")),
+            .because("this node has accepted the generation and is waiting for its state")
+            .next("run `ctl recover` again if the node that started the recovery is down")),
         }
     }
 
@@ -115,17 +115,17 @@ impl Control {
             let what = format!("generation {generation} of the cluster has begun already");
             return Err(Failure::new(Code::Precondition, what)
                 .because(format!("this node has accepted generation {known}"))
-                .next("`ctl recover` again"));
+                .next("run `ctl recover` again"));
         }
         let Some(replica) = told.replica else {
             return Err(Failure::new(Code::Precondition, "this node has no control log"));
         };
-        tracing::warn!(generation, "a new generation of the cluster begins");
+        tracing::warn!(generation, "accepted a new generation of the cluster");
         let accepted = Some(Accepted { generation, voters: replica.voters });
         self.remember(Generations { current: told.generation, accepted })?;
         self.consensus.close(GROUP).await;
         let last = self.consensus.last_entry(GROUP).map(place);
-        last.ok_or_else(|| Failure::new(Code::Internal, "a control log vanished"))
+        last.ok_or_else(|| Failure::new(Code::Internal, "the control log is missing"))
     }
 
     /// Begins a generation that every survivor has accepted, from this node's log.
@@ -135,12 +135,12 @@ impl Control {
     pub async fn found(&self, generation: u64) -> Result<(), Failure> {
         let _alone = self.replica.lock().await;
         if self.accepted_generation() != Some(generation) {
-            let what = format!("generation {generation} was given up for a later one");
-            return Err(Failure::new(Code::Precondition, what).next("`ctl recover` again"));
+            let what = format!("generation {generation} was superseded by a later one");
+            return Err(Failure::new(Code::Precondition, what).next("run `ctl recover` again"));
         }
         let taken = self.consensus.take_over(GROUP).await.map_err(|error| open_failure(&error))?;
         self.enter(generation)?;
-        tracing::warn!(generation, position = %taken, "this node begins a new generation");
+        tracing::warn!(generation, position = %taken, "this node is starting a new generation");
         self.open_replica().await
     }
 
@@ -164,7 +164,7 @@ impl Control {
         self.enter(generation)?;
         let leadership = Leadership { generation, ..Leadership::default() };
         self.leadership.send_replace(leadership);
-        tracing::warn!(generation, ?last, "this node goes over to a new generation");
+        tracing::warn!(generation, ?last, "this node is switching to a new generation");
         Ok(())
     }
 

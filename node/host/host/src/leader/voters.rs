@@ -22,7 +22,7 @@ enum JoinError {
     Unreachable(#[from] CallError),
     #[error(transparent)]
     Change(#[from] ChangeError),
-    #[error("adding it took too long")]
+    #[error("adding the voter timed out")]
     Timeout,
 }
 

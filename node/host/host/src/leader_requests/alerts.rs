@@ -45,7 +45,7 @@ impl LeaderRequests {
     ) -> Result<LeaderAnswer, ProposeFailure> {
         use AlertCommand::{Fire, MarkDelivered, SetFailure};
         if !matches!(command, Fire(_) | MarkDelivered { .. } | SetFailure { .. }) {
-            let failure = Failure::new(Code::Forbidden, "only an admin changes alert settings");
+            let failure = Failure::new(Code::Forbidden, "only an admin can change alert settings");
             return Err(ProposeFailure::Refused(failure));
         }
         self.control.propose(Command::Alert(command), "", None).await?;

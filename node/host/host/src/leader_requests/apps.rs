@@ -81,7 +81,7 @@ impl LeaderRequests {
     /// When this node has no replica, or a stale one. The caller then asks another voter.
     pub fn env_answer(&self, request: &EnvRequest) -> Result<EnvAnswer, Failure> {
         if self.control.group().is_none() {
-            return Err(Failure::new(Code::Precondition, "this node does not vote"));
+            return Err(Failure::new(Code::Precondition, "this node is not a control voter"));
         }
         let (app, state) = (&request.app, self.control.state());
         let record = state.apps.get(app);

@@ -34,7 +34,9 @@ impl LeaderRequests {
         let proposed = self.control.propose(Command::Decide { key, decision }, "", None).await;
         match outcome(&self.control.state(), key) {
             Some(outcome) => Ok(outcome),
-            None => Err(proposed.err().unwrap_or_else(|| super::internal("a decision is missing"))),
+            None => Err(proposed
+                .err()
+                .unwrap_or_else(|| super::internal("the result of the change is missing"))),
         }
     }
 }

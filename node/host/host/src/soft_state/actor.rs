@@ -117,7 +117,7 @@ async fn push(host: Arc<Host>, peer: NodeId, incarnation: Incarnation, format: u
                 let _ = mine.changed().await;
             }
             Err(error) => {
-                tracing::debug!(%peer, %error, "a peer did not take this node's state");
+                tracing::debug!(%peer, %error, "a peer did not accept this node's state");
                 let _ = timeout(RETRY, mine.changed()).await;
             }
         }

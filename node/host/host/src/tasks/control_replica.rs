@@ -54,12 +54,15 @@ impl ControlReplica {
                 // It neither votes nor follows. A restart finds out what is on the disk.
                 tracing::error!(
                     why,
-                    "the control group has stopped on this node; the process ends"
+                    "the control group has stopped on this node; the process exits"
                 );
                 std::process::exit(1);
             }
             // The log is retained for a version that can read it.
-            tracing::error!(why, "this Rung is too old for the control log; it only follows");
+            tracing::error!(
+                why,
+                "this version of Rung is too old for the control log; the node stops voting"
+            );
             host.control.rest().await;
             host.report_broken(Role::Control, OUTDATED.to_owned());
             return Ok(());
@@ -70,7 +73,9 @@ impl ControlReplica {
         // Excluded twice with no entry received in between: it is not being added right now, so
         // nothing depends on its log.
         if excluded_at.is_some_and(|at| (at.term, at.last) == (status.term, status.last)) {
-            tracing::info!("the control group goes on without this node; it follows again");
+            tracing::info!(
+                "this node was excluded from the control group; continuing as a non-voter"
+            );
             host.control.leave_group().await?;
             host.report_mended(Role::Control);
         } else {

@@ -50,7 +50,10 @@ impl Peers {
         let view = self.host.membership.view();
         if let Some(other) = view.superseded_by {
             // Two processes with one identity would both be trusted.
-            tracing::error!(%other, "a later start of this node runs elsewhere; this one ends");
+            tracing::error!(
+                %other,
+                "a newer incarnation of this node is running elsewhere; the process exits"
+            );
             std::process::exit(1);
         }
         let down = view.members.values().filter(|member| member.state == MemberState::Down);
@@ -64,7 +67,7 @@ impl Peers {
     async fn forget_removed_peers(&mut self) {
         let state = self.host.control.state();
         if state.removed.contains_key(&self.host.id) {
-            tracing::error!("this node was removed from the cluster; the process ends");
+            tracing::error!("this node was removed from the cluster; the process exits");
             std::process::exit(1);
         }
         for &node in state.removed.keys() {

@@ -38,7 +38,7 @@ impl Actor for HostSampler {
         self.host.soft.update(|mine| {
             match sample {
                 Ok(sample) => mine.host = sample,
-                Err(error) => tracing::debug!(%error, "the machine could not be measured"),
+                Err(error) => tracing::debug!(%error, "cannot sample host metrics"),
             }
             mine.actors = restarted;
         });

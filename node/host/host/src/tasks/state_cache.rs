@@ -75,7 +75,7 @@ impl StateCache {
             data.write_private(CONTACTS_FILE, &encoding::encode(&contacts))
         });
         if let Err(failure) = written.await? {
-            tracing::warn!(%failure, "the last known state could not be kept");
+            tracing::warn!(%failure, "cannot cache the last known state on disk");
         }
         Ok(())
     }

@@ -29,7 +29,8 @@ impl Backlogs {
         for queue in reported(state, view) {
             let QueueStatus { app, name, ready, consumers, .. } = queue;
             let subject = one_line(&format!("{app}/{name}"));
-            let summary = format!("the queue {name} of {app} has {ready} waiting jobs");
+            let jobs = if *ready == 1 { "job" } else { "jobs" };
+            let summary = format!("the queue {name} of {app} has {ready} waiting {jobs}");
             if *ready == 0 || queue.next_is_scheduled || queue.oldest_ms < threshold_ms {
                 verdicts.insert(subject, Verdict::Clear(summary));
                 continue;
@@ -38,8 +39,9 @@ impl Backlogs {
             verdicts.remove(&subject);
             if *ready > lowest {
                 let waited = span(queue.oldest_ms);
+                let noun = if *consumers == 1 { "consumer" } else { "consumers" };
                 let summary =
-                    format!("{summary} and {consumers} consumers; the oldest has waited {waited}");
+                    format!("{summary} and {consumers} {noun}; the oldest has waited {waited}");
                 let breach = Breach { summary, app: Some(app.clone()), ..Breach::default() };
                 verdicts.insert(subject.clone(), Verdict::Breached(breach));
             }

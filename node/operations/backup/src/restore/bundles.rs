@@ -30,7 +30,7 @@ pub(super) async fn fetch_all(
             continue;
         }
         if fetch(backups, repository, *digest, None).await?.digest != *digest {
-            let what = format!("the backup of the bundle {digest} has other contents");
+            let what = format!("the backup of the bundle {digest} does not match its digest");
             return Err(Failure::new(Code::DataCorrupt, what));
         }
     }

@@ -175,7 +175,9 @@ async fn configure(backups: &Backups, recovery: &Recovery) -> Result<(), Failure
     for command in commands {
         host.control.propose(command, REQUESTED_BY, None).await.map_err(|error| match error {
             ProposeFailure::Refused(failure) => failure,
-            ProposeFailure::NotLeader(_) => Failure::new(Code::NoQuorum, "this node does not lead"),
+            ProposeFailure::NotLeader(_) => {
+                Failure::new(Code::NoQuorum, "this node is not the leader")
+            }
         })?;
     }
     let (domains, certificates) = (catalog.domains.len(), catalog.certificates.len());
@@ -207,7 +209,7 @@ async fn restore_app(host: Arc<Host>, recovery: Arc<Recovery>, name: String) -> 
             Ok(id) => follow(&host, id).await,
             Err(failure) if failure.code == Code::DataLoss => {
                 let failure =
-                    Failure::new(Code::AlreadyExists, "the cluster has that name already");
+                    Failure::new(Code::AlreadyExists, "the name already exists in the cluster");
                 break Outcome::Incomplete(failure);
             }
             Err(failure) => break Outcome::Failed(failure),
@@ -229,7 +231,8 @@ async fn restore_app(host: Arc<Host>, recovery: Arc<Recovery>, name: String) -> 
             selection::keep_current_release(&mut request.restore);
         } else {
             selection::drop_releases(&mut request.restore);
-            lost_release = Some(failure.next("its data and variables are back; deploy it again"));
+            lost_release =
+                Some(failure.next("its data and variables were restored; deploy it again"));
         }
     };
     (name, outcome)

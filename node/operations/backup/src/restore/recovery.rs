@@ -187,7 +187,7 @@ fn unfinished(data: &Path, journal: &Journal) -> Failure {
         .because("some apps may be missing")
         .next(format!(
             "run the same command with `{flags}` again to resume it, or delete {} to start with \
-             what is there",
+             the data restored so far",
             data.join(JOURNAL_FILE).display()
         ))
 }

@@ -32,7 +32,7 @@ fn choose(times: &[u64], at_ms: Option<u64>, now_ms: u64) -> Result<u64, Failure
     };
     let Some(at_ms) = at_ms else { return Ok(*last) };
     let why = if at_ms.saturating_add(SLACK_MS) < *first {
-        format!("the oldest one is of {}", utc(*first))
+        format!("the oldest backup is from {}", utc(*first))
     } else if at_ms > now_ms.max(*last).saturating_add(SLACK_MS) {
         "that time is in the future".to_owned()
     } else {
