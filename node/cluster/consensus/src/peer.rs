@@ -253,7 +253,7 @@ impl RaftNetworkV2<Types> for Peer {
             sent = transfer => match sent {
                 Ok(sent) => sent.map_err(|error| rpc_error(&error).into()),
                 Err(_) => {
-                    let error = NetworkError::NoAnswer(self.to, "the snapshot timed out".to_owned());
+                    let error = NetworkError::NoAnswer(self.to, "snapshot timed out".to_owned());
                     Err(rpc_error(&error).into())
                 }
             },

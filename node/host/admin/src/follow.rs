@@ -61,7 +61,7 @@ impl Streams {
     pub fn reserve(&self) -> Result<(OwnedSemaphorePermit, watch::Receiver<bool>), Failure> {
         let permit = Arc::clone(&self.permits).try_acquire_owned().map_err(|_| {
             Failure::new(Code::Overloaded, "this node has reached its limit of streaming clients")
-                .next("stop some streaming commands, such as `ctl logs --follow`, or use another node")
+                .next("stop some streaming commands, or use another node")
         })?;
         Ok((permit, self.stop.clone()))
     }
