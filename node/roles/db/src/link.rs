@@ -134,7 +134,7 @@ impl Link {
             }
             Exchanged::NotAnswered(why) => {
                 (self.has_transaction, self.lock_life) = (false, None);
-                tracing::debug!(node = %self.node, why, "a link to the database broke");
+                tracing::debug!(node = %self.node, why, "a connection to a database node failed");
                 Err(match operation {
                     // What was not committed is gone with the stream.
                     Operation::Write(_) | Operation::Alone(_) => unknown(),
@@ -152,11 +152,11 @@ impl Link {
                 return Ok(open);
             }
             if self.has_transaction {
-                return Err("the node that had the transaction was lost".to_owned());
+                return Err("the node that ran the transaction was lost".to_owned());
             }
         }
         let Some(mesh) = &self.shared.config.mesh else {
-            return Err("this node has no connection to others".to_owned());
+            return Err("this node is not connected to other nodes".to_owned());
         };
         let purpose = Purpose::Session { database: self.database.clone() };
         let left = bounds.deadline.saturating_duration_since(Instant::now());
@@ -170,7 +170,7 @@ impl Link {
                 Err(why.to_owned())
             }
         };
-        let stream = opened.map_err(|why| format!("node {} of the database: {why}", self.node))?;
+        let stream = opened.map_err(|why| format!("database node {}: {why}", self.node))?;
         Ok(Open { frames: Frames::new(stream), known: CallForms::default() })
     }
 
@@ -194,7 +194,7 @@ impl Link {
                     Err(error) => {
                         return Exchanged::answered(Err(Failure::sql(
                             SqlState::INTERNAL,
-                            format!("a request to another node could not be written: {error}"),
+                            format!("a request to another node could not be encoded: {error}"),
                         )));
                     }
                 }
@@ -206,7 +206,7 @@ impl Link {
         let answer = self.answer(open, bounds);
         match tokio::time::timeout(left + GRACE, answer).await {
             Ok(exchanged) => exchanged,
-            Err(_) => Exchanged::NotAnswered("no answer before the deadline".to_owned()),
+            Err(_) => Exchanged::NotAnswered("no response before the deadline".to_owned()),
         }
     }
 
@@ -244,7 +244,9 @@ impl Link {
                 }
                 Ok((Kind::Answer, form)) => {
                     let Some(form) = AnswerForm::decode(&form) else {
-                        return Exchanged::NotAnswered("its answer could not be read".to_owned());
+                        return Exchanged::NotAnswered(
+                            "the node's response could not be decoded".to_owned(),
+                        );
                     };
                     self.has_transaction = form.has_transaction;
                     self.lock_life = form.lock_life();
@@ -253,10 +255,14 @@ impl Link {
                     }
                     return Exchanged::answered(form.into_answer(rows));
                 }
-                Ok(_) => return Exchanged::NotAnswered("it sent something else".to_owned()),
+                Ok(_) => {
+                    return Exchanged::NotAnswered("unexpected response from the node".to_owned());
+                }
                 Err(FrameError::Refused) => {
                     let node = self.node;
-                    return Exchanged::NotSent(format!("node {node} serves no copy of it now"));
+                    return Exchanged::NotSent(format!(
+                        "node {node} is not serving a replica of the database"
+                    ));
                 }
                 Err(error) => return Exchanged::NotAnswered(error.to_string()),
             }
@@ -319,7 +325,7 @@ pub(crate) async fn forward_cancel(config: &ServerConfig, node: NodeId, process:
         Ok::<_, rung_transport::CallError>(())
     };
     if let Ok(Err(error)) = tokio::time::timeout(CANCEL, forwarded).await {
-        tracing::debug!(%node, %error, "a cancel request was not passed on");
+        tracing::debug!(%node, %error, "a cancel request was not forwarded");
     }
 }
 

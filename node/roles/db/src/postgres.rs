@@ -193,7 +193,7 @@ async fn begin_with(
             Ok(Ok((_, _, Err(tie)))) => return Err(Refused::ByNode(moved(tie.text()))),
             Ok(Ok((_, _, Ok(Begun::NotYet)))) => "it is starting".to_owned(),
             Ok(Err(why)) => why,
-            Err(_) => "it does not answer".to_owned(),
+            Err(_) => "the server does not respond".to_owned(),
         };
         if std::mem::take(&mut reads) {
             continue;
@@ -205,7 +205,7 @@ async fn begin_with(
                     SqlState::CANNOT_CONNECT_NOW,
                     format!("the server of database \"{database}\" cannot be reached: {why}"),
                 )
-                .hint("`ctl doctor` says what is wrong; then connect again"),
+                .hint("run `ctl doctor` to find the cause, then reconnect"),
             ));
         }
         // It may be known to be elsewhere before that.
@@ -222,7 +222,7 @@ async fn connect(shared: &Shared, database: &str) -> Way {
     tokio::select! {
         reached = reach(shared, &place, socket, place.node, CLIENT) => reached,
         // It may have died.
-        _ = places.wait_for(moves) => Err("it is elsewhere by now".to_owned()),
+        _ = places.wait_for(moves) => Err("it has moved to another node".to_owned()),
     }
 }
 
@@ -235,7 +235,7 @@ async fn connect_to_copy(shared: &Shared, database: &str) -> Way {
 
 fn place_of(shared: &Shared, database: &str) -> Result<PostgresPlace, String> {
     let place = shared.config.postgres.borrow().get(database).cloned();
-    place.ok_or_else(|| "it is gone".to_owned())
+    place.ok_or_else(|| "it no longer exists".to_owned())
 }
 
 async fn reach(
@@ -418,9 +418,9 @@ fn last_words(end: End) -> Option<BytesMut> {
 
 /// The session has to leave its server, and no other one can go on with it.
 fn moved(why: &str) -> SqlError {
-    let what = "terminating connection because it cannot stay at its server";
+    let what = "terminating connection because the session cannot be moved to another server";
     SqlError::new(SqlState::ADMIN_SHUTDOWN, what)
-        .detail(format!("The session had what no other server has: {why}."))
+        .detail(format!("The session had state that cannot be transferred: {why}."))
         .hint("connect again")
 }
 

@@ -208,7 +208,7 @@ impl Rows {
             return Err(too_large("the result", self.spool.per_result));
         }
         if self.spool.used() + more > self.spool.total {
-            return Err(too_large("what all sessions of this node read", self.spool.total));
+            return Err(too_large("the total size of the results on this node", self.spool.total));
         }
         let file = match &mut self.file {
             Some(file) => file,
@@ -269,7 +269,7 @@ fn too_large(what: &str, limit: u64) -> SqlError {
         SqlState::CONFIGURATION_LIMIT_EXCEEDED,
         format!("{what} is larger than the limit of {limit} bytes"),
     )
-    .hint("read it in parts, with LIMIT or by ranges of a key")
+    .hint("read the result in parts, with LIMIT or by key ranges")
 }
 
 fn disk(error: io::Error) -> SqlError {
@@ -278,7 +278,7 @@ fn disk(error: io::Error) -> SqlError {
     } else {
         SqlState::IO_ERROR
     };
-    SqlError::new(state, format!("a result that does not fit into memory was not kept: {error}"))
+    SqlError::new(state, format!("a large result could not be spooled to disk: {error}"))
 }
 
 /// A place within rows, for portals and cursors that give a few at a time.
@@ -346,7 +346,7 @@ impl RowCursor {
             let most = end - self.buffer.len();
             let read = self.rows.read(self.offset, most, &mut self.buffer)?;
             if read == 0 {
-                return Err(SqlError::new(SqlState::INTERNAL, "a kept result ends within a row"));
+                return Err(SqlError::new(SqlState::INTERNAL, "a spooled result is truncated"));
             }
             self.offset += read as u64;
         }

@@ -79,7 +79,7 @@ pub struct ServerConfig {
 pub enum ServerError {
     #[error("cannot listen on {address}: {source}; is another database running there?")]
     Listen { address: SocketAddr, source: std::io::Error },
-    #[error("a thread for clients of the database could not be started: {0}")]
+    #[error("a thread for database clients could not be started: {0}")]
     Thread(std::io::Error),
 }
 
@@ -286,7 +286,7 @@ impl Server {
         {
             let (address, threads) = (listener.address(), pool.runtimes().len());
             let tls = if require_tls { "required" } else { "offered" };
-            tracing::info!(role = "db", %address, tls, threads, "the database listens");
+            tracing::info!(role = "db", %address, tls, threads, "listening for database clients");
             let (shared, logins) = (Arc::clone(&shared), Unfinished::new(logins));
             pool.accept(listener, SqlService { shared, require_tls, logins });
         }

@@ -347,13 +347,13 @@ impl Hands {
 }
 
 fn elsewhere() -> SqlError {
-    SqlError::new(SqlState::ROWS_ELSEWHERE, "the rows are on their way to another shard")
+    SqlError::new(SqlState::ROWS_ELSEWHERE, "the rows are being moved to another shard")
 }
 
 fn moved_away() -> SqlError {
     SqlError::new(
         SqlState::SERIALIZATION_FAILURE,
-        "rows of the transaction have moved to another shard; nothing of it was done",
+        "rows of the transaction have moved to another shard; the transaction was rolled back",
     )
-    .hint("begin the transaction again")
+    .hint("retry the transaction")
 }

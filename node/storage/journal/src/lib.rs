@@ -23,7 +23,7 @@ pub enum JournalError {
     #[error("the log could not be accessed: {0}")]
     Sqlite(#[from] rusqlite::Error),
     /// Another writer has appended, or the store was restored.
-    #[error("the log no longer ends where this writer left it")]
+    #[error("the log no longer ends at this writer's last position")]
     Fenced,
     #[error("the log is damaged ({0}); restore the store from a backup")]
     Damaged(&'static str),

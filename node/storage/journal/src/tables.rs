@@ -127,7 +127,10 @@ pub fn read_after(
     let mut rows = select.query([previous])?;
     let mut whole = Row { id: previous, tag: 0, more: false, data: Vec::new() };
     while let Some(row) = rows.next()? {
-        let data = row.get_ref(3)?.as_blob().map_err(|_| JournalError::Damaged("no blob"))?;
+        let data = row
+            .get_ref(3)?
+            .as_blob()
+            .map_err(|_| JournalError::Damaged("a row's data is not a blob"))?;
         whole.id = next_id(whole.id, data.len());
         if row.get::<_, i64>(0)? != whole.id {
             return Err(JournalError::Damaged("a row is missing"));

@@ -129,7 +129,7 @@ impl PageStore {
                 (Decision::Keep, Entry::Pages(part)) => self
                     .spool
                     .add(part.part, step.pending.map_or(0, |one| one.first_index), step.bytes)
-                    .map_err(PagesError::io("keep a part of a commit in", &self.dir))?,
+                    .map_err(PagesError::io("store a partial commit in", &self.dir))?,
                 (Decision::Write { kept }, Entry::Pages(part)) => {
                     let overlay = match &mut overlay {
                         Some(overlay) => overlay,

@@ -37,10 +37,13 @@ use crate::error::PagesError;
 pub enum ArchiveError {
     /// The directory is not there: it is never made, since it may be a share that is
     /// not mounted.
-    #[error("the directory {0} is not there; mount or make it")]
+    #[error("the directory {0} does not exist; mount or create it")]
     Missing(PathBuf),
     /// The directory has files of something else.
-    #[error("{0} is of another database or another cluster; give this one a directory of its own")]
+    #[error(
+        "{0} belongs to another database or another cluster; use a separate directory for \
+         this database"
+    )]
     Foreign(PathBuf),
     /// A file is not what was written.
     #[error("{file} is damaged at byte {offset}: {what}{}", restorable(.before))]
@@ -77,7 +80,7 @@ pub enum ArchiveError {
 fn restorable(before: &Option<(u64, u64)>) -> String {
     let Some((at_ms, sequence)) = before else { return String::new() };
     let at = Moment(*at_ms);
-    format!("; position {sequence} of {at} is the last before it that can be restored")
+    format!("; the last restorable position before the damage is {sequence} at {at}")
 }
 
 pub(crate) fn io_error(

@@ -121,7 +121,7 @@ impl PageStore {
         if self.pin.is_autocommit() {
             return Ok(());
         }
-        let failed = PagesError::sqlite("end a reading", &self.files.main);
+        let failed = PagesError::sqlite("end a read transaction", &self.files.main);
         self.pin.execute_batch("ROLLBACK").map_err(failed)
     }
 
@@ -171,7 +171,7 @@ impl PageStore {
             return Ok(());
         }
         let disk = &self.options.disk;
-        let failed = PagesError::io("make durable", &self.files.wal);
+        let failed = PagesError::io("sync", &self.files.wal);
         disk.sync(&self.files.wal, &self.images.wal).map_err(&failed)?;
         self.spool.sync().map_err(&failed)?;
         disk.sync_dir(&self.dir).map_err(failed)

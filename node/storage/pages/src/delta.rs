@@ -64,7 +64,7 @@ pub(crate) fn unpack(before: &[u8], packed: &[u8], expected: usize) -> io::Resul
         decompressor.decompress(packed, with_flags)
     })?;
     if images.len() != with_flags {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, "there are fewer images"));
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "page images are missing"));
     }
     let differs = images.split_off(expected);
     let pages = images.chunks_exact_mut(PAGE_BYTES).zip(before.chunks_exact(PAGE_BYTES));

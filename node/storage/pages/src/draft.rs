@@ -17,7 +17,7 @@ impl Gate {
     pub fn connect_draft(&self, reading: &Reading) -> Result<Option<Reader>, PagesError> {
         let Some(snapshot) = reading.snapshot() else { return Ok(None) };
         let main = reading.main();
-        let failed = PagesError::sqlite("open a connection for drafts", main);
+        let failed = PagesError::sqlite("open a connection for optimistic transactions", main);
         let opened = draft_vfs::over(self.vfs()).and_then(|vfs| {
             let connection = connection::open(main, Some(&vfs), Purpose::Draft)?;
             if !is_shown(&connection, snapshot)? {
@@ -53,7 +53,7 @@ impl Gate {
         let Some(snapshot) = reading.snapshot() else { return Ok(false) };
         let begun = is_shown(connection, snapshot)
             .and_then(|shown| if shown { begin(connection).map(|()| true) } else { Ok(false) });
-        begun.map_err(PagesError::sqlite("begin a draft", reading.main()))
+        begun.map_err(PagesError::sqlite("begin an optimistic transaction", reading.main()))
     }
 }
 

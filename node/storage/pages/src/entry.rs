@@ -64,13 +64,13 @@ pub struct Part<'a> {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EntryError {
     /// Another version of Rung wrote it.
-    #[error("its format version is {0}, and this version of Rung reads {VERSION} alone")]
+    #[error("its format version is {0}, but this version of Rung reads only {VERSION}")]
     Version(u8),
     /// It ends too early, or holds more than it should.
-    #[error("it is cut off or has bytes behind its end")]
+    #[error("it is truncated or has trailing bytes")]
     Length,
     /// A field has a value that it cannot have.
-    #[error("its {0} cannot be right")]
+    #[error("its {0} is invalid")]
     Field(&'static str),
     /// The images do not decompress to the pages.
     #[error("its page images cannot be decompressed")]

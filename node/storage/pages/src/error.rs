@@ -16,13 +16,14 @@ pub enum PagesError {
     /// The connection was opened before an undo, a foreign entry or a restore.
     /// What it caches may be of another history: open a new one.
     #[error(
-        "this connection was opened before the database was set back or replaced; open a new one"
+        "this connection was opened before the database was rolled back or replaced; open a new \
+         one"
     )]
     Stale,
     /// The commit cannot become an entry: undo it. The last entry is of another
     /// epoch, so somebody else may be the primary.
     #[error(
-        "the last entry {tip} is not of epoch {epoch}; undo, and wait for a barrier of the epoch"
+        "the last entry {tip} is not in epoch {epoch}; roll back, and wait for the epoch's barrier"
     )]
     NotPrimary {
         /// The last entry, of another epoch.
@@ -31,7 +32,7 @@ pub enum PagesError {
         epoch: u64,
     },
     /// The commit changed more pages than may be replicated: undo it.
-    #[error("the transaction changed {pages} pages of 4 KiB, the most is {most}; split it")]
+    #[error("the transaction changed {pages} pages of 4 KiB, but the limit is {most}; split it")]
     TooLarge {
         /// Pages that it changed.
         pages: u64,
@@ -39,10 +40,10 @@ pub enum PagesError {
         most: u32,
     },
     /// A capture has failed before: undo first.
-    #[error("the database holds a commit that could not be captured; undo first")]
+    #[error("the database holds a commit that could not be captured; roll it back first")]
     Uncaptured,
     /// Entries must be given in the order of their log indexes, each once.
-    #[error("entry {index} was given after entry {applied} had been applied")]
+    #[error("entry {index} was received after entry {applied} had been applied")]
     OutOfOrder {
         /// The index that came.
         index: u64,
@@ -58,7 +59,7 @@ pub enum PagesError {
         source: EntryError,
     },
     /// This copy differs from the primary's: stop serving, fetch a snapshot.
-    #[error("this copy differs from the primary's at {position}: {what}; it needs a snapshot")]
+    #[error("this replica differs from the primary at {position}: {what}; it needs a snapshot")]
     Divergence {
         /// The position before the entry that showed it.
         position: Position,
@@ -70,7 +71,9 @@ pub enum PagesError {
     DiskFull(PathBuf),
     /// Files on the disk are damaged, which a power failure cannot explain: delete
     /// the directory and fetch a snapshot from another copy.
-    #[error("{file} is damaged: {what}; remove this copy and let it be fetched from another one")]
+    #[error(
+        "{file} is damaged: {what}; remove this replica so that it is rebuilt from another one"
+    )]
     Damaged {
         /// The file.
         file: PathBuf,
@@ -100,7 +103,7 @@ pub enum PagesError {
     },
     /// An earlier failure left the store unusable; nothing is lost: close it and
     /// open it again, the log repeats what is missing.
-    #[error("the database's files cannot be used any more since an earlier failure: {0}")]
+    #[error("the database's files are unusable after an earlier failure: {0}")]
     Broken(String),
 }
 

@@ -111,13 +111,13 @@ impl Frozen {
             .filter(|page| *page <= index.size && unread.contains(page) && !is_elsewhere(page))
             .collect();
         if cut.len() > MOST_CUT as usize {
-            kept.give_up("the database became much smaller while it was copied");
+            kept.give_up("the database shrank too much while it was being copied");
             return;
         }
         pages.extend(cut);
         pages.sort_unstable();
         if let Err(error) = self.keep_pages(&mut kept, &pages) {
-            kept.give_up(&format!("what is overwritten could not be kept: {error}"));
+            kept.give_up(&format!("overwritten pages could not be preserved: {error}"));
         }
     }
 

@@ -120,7 +120,7 @@ impl Gate {
                 }
                 Err(error) if tried < TRIES && passed(&error) => tried += 1,
                 Err(error) => {
-                    return Err(PagesError::sqlite("begin a reading", &state.main)(error));
+                    return Err(PagesError::sqlite("begin a read transaction", &state.main)(error));
                 }
             }
             std::thread::yield_now();
@@ -246,7 +246,7 @@ impl Reading {
         let ended = connection.prepare_cached("ROLLBACK").and_then(|mut end| end.execute([]));
         ended
             .map(|_| ())
-            .map_err(|error| PagesError::sqlite("end a reading", &self.state.main)(error))
+            .map_err(|error| PagesError::sqlite("end a read transaction", &self.state.main)(error))
     }
 }
 

@@ -34,7 +34,9 @@ pub enum MarkerError {
     #[error("it is not a marker, or its checksum is wrong")]
     Damaged,
     /// A newer version of Rung wrote it.
-    #[error("its format version is {0}, this program reads {VERSION}; start the newer program")]
+    #[error(
+        "its format version is {0}, but this version of Rung reads {VERSION}; upgrade this node"
+    )]
     Version(u32),
 }
 

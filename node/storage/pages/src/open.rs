@@ -39,7 +39,7 @@ impl PageStore {
         let parts = marker.parts.map(|(pending, _)| spool.path(pending.first_index));
         remove_others(dir, &files, parts.as_deref(), &options)?;
         if let Some((pending, bytes)) = marker.parts {
-            let what = "read the kept parts of a commit in";
+            let what = "read the stored partial commit in";
             spool.resume(pending, bytes).map_err(PagesError::io(what, dir))?;
         }
         let main = open_main(&files)?;
@@ -96,7 +96,7 @@ fn make_empty(dir: &Path, options: &Options) -> Result<Marker, PagesError> {
     remove_others(dir, &Files::new(dir, 0), None, options)?;
     connection::create(&files.main, disk.vfs())
         .map_err(PagesError::sqlite("create a database", &files.main))?;
-    let failed = PagesError::io("make durable", &files.main);
+    let failed = PagesError::io("sync", &files.main);
     let main = File::open(&files.main).map_err(&failed)?;
     disk.sync(&files.main, &main).map_err(&failed)?;
     disk.sync_dir(dir).map_err(&failed)?;
@@ -160,7 +160,7 @@ pub(crate) fn open_main(files: &Files) -> Result<File, PagesError> {
 fn missing_or(error: io::Error, path: &Path) -> PagesError {
     match error.kind() {
         io::ErrorKind::NotFound => {
-            PagesError::Damaged { file: path.to_path_buf(), what: "it is gone".to_owned() }
+            PagesError::Damaged { file: path.to_path_buf(), what: "the file is missing".to_owned() }
         }
         _ => PagesError::io("open", path)(error),
     }
@@ -223,10 +223,13 @@ fn complete(
 }
 
 fn in_use(files: &Files) -> PagesError {
-    PagesError::Broken(format!("another process uses {}; end it", files.main.display()))
+    PagesError::Broken(format!(
+        "another process is using {}; stop that process",
+        files.main.display()
+    ))
 }
 
 /// Makes the main file durable.
 pub(crate) fn sync_main(files: &Files, main: &File, options: &Options) -> Result<(), PagesError> {
-    options.disk.sync(&files.main, main).map_err(PagesError::io("make durable", &files.main))
+    options.disk.sync(&files.main, main).map_err(PagesError::io("sync", &files.main))
 }

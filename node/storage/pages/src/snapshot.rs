@@ -94,7 +94,7 @@ impl PageStore {
         let in_flight = self.in_flight.iter();
         let pages = self.copies.freeze(&self.dir, &self.images, &self.index, in_flight);
         let pages = pages.map_err(failed)?;
-        let failed = PagesError::io("read the kept parts of a commit in", &self.dir);
+        let failed = PagesError::io("read the stored partial commit in", &self.dir);
         let pending = self.spool.pending;
         let parts = pending.map(|pending| self.spool.read(pending.first_index, pending.parts));
         let parts = parts.transpose().map_err(failed)?;

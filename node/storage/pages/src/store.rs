@@ -261,7 +261,7 @@ impl PageStore {
             return Ok(None);
         }
         if frames < self.index.frames {
-            let what = format!("it had {} frames and has {frames}", self.index.frames);
+            let what = format!("the frame count changed from {} to {frames}", self.index.frames);
             return Err(PagesError::Damaged { file: self.files.wal.clone(), what });
         }
         let failed = PagesError::io("read new frames of", &self.files.wal);
@@ -286,7 +286,7 @@ impl PageStore {
 
 /// Frames of the `-wal` up to the last commit.
 pub(crate) fn wal_frames(observer: &Connection, main: &Path) -> Result<u32, PagesError> {
-    let failed = PagesError::sqlite("count the frames of the -wal", main);
+    let failed = PagesError::sqlite("count the WAL frames", main);
     let mut count = observer.prepare_cached("PRAGMA main.wal_checkpoint(NOOP)").map_err(&failed)?;
     let frames: i64 = count.query_row([], |row| row.get(1)).map_err(&failed)?;
     u32::try_from(frames).map_err(|_| PagesError::Damaged {
@@ -317,7 +317,7 @@ impl Connections {
         let observer = connection::connect(&files.main, disk.vfs(), Purpose::Write)
             .map_err(failed("open the database"))?;
         let applier = connection::connect_applier(&files.main, disk.vfs())
-            .map_err(failed("open the database for applying"))?;
+            .map_err(failed("open the database for replay"))?;
         let pin = connection::connect(&files.main, disk.vfs(), Purpose::Read)
             .map_err(failed("open the database for reading"))?;
         Ok(Connections { main, applier, observer, pin })
@@ -359,7 +359,7 @@ pub(crate) fn begin_wal(
     if begun.is_err() && !applier.is_autocommit() {
         applier.execute_batch("ROLLBACK").map_err(PagesError::sqlite("roll back", main))?;
     }
-    begun.map_err(PagesError::sqlite("begin a new -wal", main))?;
+    begun.map_err(PagesError::sqlite("start a new WAL", main))?;
     wal_file::hide(disk, &files.wal).map_err(PagesError::io("begin", &files.wal))
 }
 
@@ -370,7 +370,7 @@ pub(crate) fn backfill(observer: &Connection, main: &Path) -> Result<bool, Pages
         .query_row("PRAGMA main.wal_checkpoint(PASSIVE)", [], |row| {
             Ok(row.get::<_, i64>(0)? == 0 && row.get::<_, i64>(1)? == row.get::<_, i64>(2)?)
         })
-        .map_err(PagesError::sqlite("copy the -wal into the main file of", main))
+        .map_err(PagesError::sqlite("checkpoint the WAL of", main))
 }
 
 /// Empties the `-wal`, all of which is in the main file; whether readers let it.
@@ -380,6 +380,6 @@ pub(crate) fn empty_wal(observer: &Connection, main: &Path) -> Result<bool, Page
     match busy {
         Ok(busy) => Ok(busy == 0),
         Err(error) if error.sqlite_error_code() == Some(ErrorCode::DatabaseBusy) => Ok(false),
-        Err(error) => Err(PagesError::sqlite("empty the -wal of", main)(error)),
+        Err(error) => Err(PagesError::sqlite("truncate the WAL of", main)(error)),
     }
 }

@@ -63,15 +63,16 @@ impl SnapshotHeader {
     fn decode(bytes: &[u8; HEADER_BYTES]) -> Result<SnapshotHeader, PagesError> {
         let (body, sum) = bytes.split_at(HEADER_BYTES - 4);
         if body[..8] != *MAGIC || sum != crc32fast::hash(body).to_le_bytes() {
-            return Err(damaged("it does not begin with the header of a snapshot"));
+            return Err(damaged("the snapshot header is missing"));
         }
         let version = u32::from_le_bytes(field(body, 8));
         if version != VERSION {
-            let what = format!("its version is {version}, this program reads {VERSION}");
+            let what =
+                format!("its version is {version}, but this version of Rung reads {VERSION}");
             return Err(damaged(&what));
         }
         if u32::from_le_bytes(field(body, 12)) != PAGE_BYTES as u32 {
-            return Err(damaged("its pages have another size"));
+            return Err(damaged("its page size is different"));
         }
         let rest = 16 + 2 * POSITION_BYTES;
         let parts = u32::from_le_bytes(field(body, rest + 12));
@@ -87,7 +88,7 @@ impl SnapshotHeader {
             parts: (parts > 0).then_some(pending),
         };
         if header.size == 0 || header.size == u32::MAX || parts >= MAX_PARTS {
-            return Err(damaged("its number of pages or parts cannot be right"));
+            return Err(damaged("its page count or part count is invalid"));
         }
         Ok(header)
     }
@@ -112,8 +113,8 @@ pub fn check_snapshot(source: &mut dyn Read) -> Result<SnapshotHeader, PagesErro
 /// Reads the next bytes of a snapshot.
 pub(crate) fn read_exact(source: &mut dyn Read, bytes: &mut [u8]) -> Result<(), PagesError> {
     source.read_exact(bytes).map_err(|error| match error.kind() {
-        io::ErrorKind::UnexpectedEof => damaged("it is cut off"),
-        _ => PagesError::Snapshot(format!("reading it failed: {error}")),
+        io::ErrorKind::UnexpectedEof => damaged("it is truncated"),
+        _ => PagesError::Snapshot(format!("read failed: {error}")),
     })
 }
 
@@ -160,7 +161,7 @@ impl StreamDecoder {
         while !bytes.is_empty() {
             let whole = self.whole();
             if whole == 0 {
-                return Err(damaged("something follows its end"));
+                return Err(damaged("it has trailing bytes"));
             }
             if self.begun.is_empty() && bytes.len() >= whole {
                 let (item, rest) = bytes.split_at(whole);
@@ -185,7 +186,7 @@ impl StreamDecoder {
     pub fn finish(self) -> Result<SnapshotHeader, PagesError> {
         match (self.expects, self.header) {
             (Expects::Nothing, Some(header)) => Ok(header),
-            _ => Err(damaged("it is cut off")),
+            _ => Err(damaged("it is truncated")),
         }
     }
 
@@ -224,7 +225,7 @@ impl StreamDecoder {
             Expects::Length(part) => match u32::from_le_bytes(field(item, 0)) as usize {
                 0 => return Err(damaged("a part is empty")),
                 length if length > MAX_PART_BYTES => {
-                    return Err(damaged("a part is longer than parts are"));
+                    return Err(damaged("a part exceeds the maximum size"));
                 }
                 length => Expects::Part(part, length),
             },
@@ -235,7 +236,7 @@ impl StreamDecoder {
             Expects::End
                 if item[..8] != *END || item[8..] != *self.hasher.finalize().as_bytes() =>
             {
-                return Err(damaged("its end does not fit what came before"));
+                return Err(damaged("its trailer does not match its contents"));
             }
             Expects::End | Expects::Nothing => Expects::Nothing,
         };

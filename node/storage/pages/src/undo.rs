@@ -63,7 +63,7 @@ fn put_back(overlay: &mut Overlay<'_>, commits: &VecDeque<InFlight>) -> Result<(
     let mut image = vec![0; PAGE_BYTES];
     for (page, place) in places.range(..=size) {
         let read = overlay.images.read(*page, *place, &mut image);
-        read.map_err(PagesError::io("read a page to undo of", "the -wal".as_ref()))?;
+        read.map_err(PagesError::io("read a page to roll back from", "the WAL".as_ref()))?;
         overlay.put(*page, &image)?;
     }
     Ok(())

@@ -97,7 +97,7 @@ impl WalIndex {
             for frame in bytes.chunks_exact(FRAME_BYTES as usize) {
                 at += 1;
                 if frame[8..16] != salts {
-                    return Err(unexpected(format!("frame {at} is of another filling")));
+                    return Err(unexpected(format!("frame {at} belongs to another WAL cycle")));
                 }
                 newest.insert(be32(&frame[..4]), at as u32);
                 size = be32(&frame[4..8]);
@@ -200,11 +200,11 @@ pub(crate) fn validate(wal: &File, salts: Salts, frames: u32) -> io::Result<()> 
     let big_endian = match be32(&header[..4]) {
         MAGIC => false,
         BIG_ENDIAN_MAGIC => true,
-        other => return Err(unexpected(format!("it begins with {other:#x}"))),
+        other => return Err(unexpected(format!("invalid magic number {other:#x}"))),
     };
     let mut sum = checksum(big_endian, [0, 0], &header[..24]);
     if header[16..24] != salts || read_sum(&header[24..]) != sum {
-        return Err(unexpected("its header is of another filling".to_owned()));
+        return Err(unexpected("its header belongs to another WAL cycle".to_owned()));
     }
     let mut frame = vec![0; FRAME_BYTES as usize];
     for number in 1..=u64::from(frames) {
@@ -239,7 +239,7 @@ fn be32(bytes: &[u8]) -> u32 {
 
 fn cut(error: io::Error) -> io::Error {
     match error.kind() {
-        io::ErrorKind::UnexpectedEof => unexpected("it is shorter than it was".to_owned()),
+        io::ErrorKind::UnexpectedEof => unexpected("the WAL was truncated".to_owned()),
         _ => error,
     }
 }

@@ -22,12 +22,12 @@ pub(crate) fn write_commit(
     };
     overlay.size = last.size;
     if let Some(kept) = kept {
-        let failed = PagesError::io("read kept parts of a commit in", spool.dir());
+        let failed = PagesError::io("read the stored partial commit in", spool.dir());
         let mut parts = spool.read(kept.first_index, kept.parts).map_err(&failed)?;
         while let Some(bytes) = parts.next().map_err(&failed)? {
             match Entry::decode(&bytes) {
                 Ok(Entry::Pages(part)) => writing.write(overlay, &part, last)?,
-                _ => return Err(diverged(last, "a kept part cannot be read again")),
+                _ => return Err(diverged(last, "a stored part of a commit cannot be read")),
             }
         }
     }
@@ -55,7 +55,7 @@ impl Writing {
         let fits = part.part as usize == self.digests.len()
             && (part.position, part.size, part.parts) == (last.position, last.size, last.parts);
         if !in_order || !fits {
-            return Err(diverged(last, "its parts do not fit together"));
+            return Err(diverged(last, "the parts of the commit are inconsistent"));
         }
         let old = part.pages.partition_point(|page| *page <= self.old_size);
         let mut before = vec![0; old * PAGE_BYTES];
@@ -63,11 +63,11 @@ impl Writing {
             overlay.read(*page, image)?;
         }
         if images_hash(&before) != part.before {
-            return Err(diverged(last, "the pages before it are others here"));
+            return Err(diverged(last, "the pages before the commit do not match"));
         }
         let after = part.images_after(&before).map_err(|error| diverged(last, error))?;
         if images_hash(&after) != part.after {
-            return Err(diverged(last, "the pages after it are not those that it names"));
+            return Err(diverged(last, "the pages after the commit do not match"));
         }
         for (page, image) in part.pages.iter().zip(after.chunks_exact(PAGE_BYTES)) {
             overlay.put(*page, image)?;
@@ -82,12 +82,12 @@ impl Writing {
         let pending = (self.old_size + 1..=last.size).contains(&PENDING_BYTE_PAGE);
         let grown = u64::from(last.size.saturating_sub(self.old_size)) - u64::from(pending);
         if self.grown != grown {
-            return Err(diverged(last, "the database had another size before it"));
+            return Err(diverged(last, "the database size before the commit does not match"));
         }
         let content = entry::content(last.size, &self.digests);
         let (generation, epoch) = (last.position.generation, last.position.epoch);
         if last.parent.next(generation, epoch, &content) != last.position {
-            return Err(diverged(last, "its pages are not what its position says"));
+            return Err(diverged(last, "the commit's pages do not match the hash in its position"));
         }
         Ok(())
     }

@@ -62,10 +62,10 @@ fn local_copy(storage: &Storage, database: &str, number: u32) -> Result<Shard, F
     let names: Vec<String> = holders.map(|soft| state.node_name(soft.node)).collect();
     Err(Failure::new(
         Code::Precondition,
-        format!("{} has no copy of {database}", storage.host.name()),
+        format!("{} has no replica of {database}", storage.host.name()),
     )
-    .because(format!("the copies are on {}", names.join(", ")))
-    .next("ask one of these nodes, with its data directory"))
+    .because(format!("the replicas are on {}", names.join(", ")))
+    .next("run the command on one of these nodes, with its data directory"))
 }
 
 fn failed(what: &str, why: impl std::fmt::Display) -> Failure {
@@ -93,8 +93,8 @@ pub async fn back_up(
         }
     };
     if path.exists() {
-        let what = format!("{} exists already", path.display());
-        return Err(Failure::new(Code::AlreadyExists, what).next("say another path with --to"));
+        let what = format!("{} already exists", path.display());
+        return Err(Failure::new(Code::AlreadyExists, what).next("specify another path with --to"));
     }
     let unfinished = path.with_extension("unfinished");
     let state = storage.host.control.state();
@@ -108,7 +108,7 @@ pub async fn back_up(
     let (token, bytes) = blocking(move || {
         let named = written.and_then(|token| {
             let named = std::fs::rename(&unfinished, &target).map(|()| token);
-            named.map_err(|error| failed("the backup could not be named", error))
+            named.map_err(|error| failed("the backup could not be moved to its final path", error))
         });
         let token = named.inspect_err(|_| drop(std::fs::remove_file(&unfinished)))?;
         Ok((token, std::fs::metadata(&target).map_or(0, |file| file.len())))
@@ -166,7 +166,9 @@ async fn write_shards(
         let join = move || join_shards(&first, &read).map_err(Box::new);
         let joined = tokio::task::spawn_blocking(join).await;
         match joined.map_err(|error| failed("the backup was not written", error))? {
-            Ok(()) => return token.ok_or_else(|| failed("there is no backup", "no first shard")),
+            Ok(()) => {
+                return token.ok_or_else(|| failed("there is no backup", "shard 0 is missing"));
+            }
             Err(error) if *error == JoinError::Moved => copies.reverse(),
             Err(error) => return Err(failed("the backup was not written", error)),
         }
@@ -255,13 +257,16 @@ pub(crate) async fn restore_store(
         Err(ShardError::NotPrimary { primary }) => {
             let state = storage.host.control.state();
             let primary = primary.map_or("nobody".to_owned(), |primary| state.node_name(primary));
-            Err(Failure::new(Code::Precondition, "a restore begins at the primary")
+            Err(Failure::new(Code::Precondition, "a restore must run on the primary")
                 .because(format!("the primary is {primary}"))
-                .next(format!("`ctl promote {}`, or ask that node", storage.host.name())))
+                .next(format!(
+                    "run `ctl promote {}`, or run the command on the primary's node",
+                    storage.host.name()
+                )))
         }
         Err(ShardError::OutcomeUnknown) => {
-            Err(Failure::new(Code::OutcomeUnknown, "it is not known whether it was restored")
-                .next("look at the data, then restore again if need be"))
+            Err(Failure::new(Code::OutcomeUnknown, "the outcome of the restore is unknown")
+                .next("check the data, then restore again if necessary"))
         }
         Err(error) => Err(failed("the database was not restored", error)),
     }
@@ -274,7 +279,7 @@ struct Prepared(Executor, #[allow(dead_code, reason = "keeps the file")] tempfil
 /// cached.
 fn prepare(executor: &mut Executor, path: &Path, dir: &Path) -> Result<Prepared, Failure> {
     let unusable = |why: &dyn std::fmt::Display| {
-        Failure::new(Code::Usage, format!("{} is no usable backup", path.display())).because(why)
+        Failure::new(Code::Usage, format!("{} is not a usable backup", path.display())).because(why)
     };
     let copied = tempfile::NamedTempFile::new_in(dir).map_err(|error| unusable(&error))?;
     let copied = copied.into_temp_path();
@@ -297,7 +302,7 @@ fn prepare(executor: &mut Executor, path: &Path, dir: &Path) -> Result<Prepared,
     );
     match raised {
         Ok(1) => Ok(Prepared(backup, copied)),
-        Ok(_) => Err(unusable(&"it has no version")),
+        Ok(_) => Err(unusable(&"it has no schema version")),
         Err(error) => Err(unusable(&error)),
     }
 }

@@ -32,10 +32,12 @@ pub fn stores(kind: StoreKind, state: &State, view: &View) -> Vec<Finding> {
                     recovery::advice(&shard.database)
                 }
                 _ if kind == StoreKind::Postgres => {
-                    "start the node that has it; `ctl logs db` has what its server says".to_owned()
+                    "start the node that hosts the database; `ctl logs db` shows the server log"
+                        .to_owned()
                 }
-                _ if serves => "free space on that disk; reads go on meanwhile".to_owned(),
-                _ => "a majority of its copies must be up: `ctl status`, then start their nodes"
+                _ if serves => "free space on that disk; reads continue meanwhile".to_owned(),
+                _ => "a majority of its replicas must be up: see `ctl status`, then start their \
+                     nodes"
                     .to_owned(),
             };
             findings.push(finding(Severity::Problem, "databases", message, &next));
@@ -48,12 +50,12 @@ pub fn stores(kind: StoreKind, state: &State, view: &View) -> Vec<Finding> {
                 severity,
                 "databases",
                 format!(
-                    "the copy of {name} on {} is {}{}",
+                    "the replica of {name} on {} is {}{}",
                     copy.node,
                     copy.state,
                     problem.unwrap_or_default()
                 ),
-                "`ctl logs db`; a damaged copy is made anew, a missing one is replaced",
+                "see `ctl logs db`; a damaged replica is rebuilt, and a missing one is replaced",
             ));
         }
         findings.extend(shard.scrub.as_ref().and_then(|it| scrub(&name, it)));
@@ -64,7 +66,7 @@ pub fn stores(kind: StoreKind, state: &State, view: &View) -> Vec<Finding> {
             findings.push(finding(
                 Severity::Warning,
                 "databases",
-                format!("{name} has {have} of {want} copies"),
+                format!("{name} has {have} of {want} replicas"),
                 "add nodes, uncordon one, or `ctl scale replicas`",
             ));
         }
@@ -75,19 +77,19 @@ pub fn stores(kind: StoreKind, state: &State, view: &View) -> Vec<Finding> {
 /// What the last scrub found.
 fn scrub(name: &str, scrub: &ScrubStatus) -> Option<Finding> {
     if scrub.undecided {
-        let message = format!("the copies of {name} differ: {}", scrub.damage.join("; "));
-        let next = "back up from each node and compare what differs; `ctl move db` takes a copy \
-                    away that is known to be wrong";
+        let message = format!("the replicas of {name} differ: {}", scrub.damage.join("; "));
+        let next = "back up from each node and compare the backups; `ctl move db` removes a \
+             replica that is known to be wrong";
         return Some(finding(Severity::Problem, "scrub", message, next));
     }
     if !scrub.damage.is_empty() {
         let message = format!("a scrub of {name} found damage: {}", scrub.damage.join("; "));
-        let next = "check the disk of that node; `ctl db scrub` looks again";
+        let next = "check the disk of that node; `ctl db scrub` repeats the check";
         return Some(finding(Severity::Warning, "scrub", message, next));
     }
     let problem = scrub.problem.as_ref().filter(|_| !scrub.running)?;
-    let message = format!("the last scrub of {name} did not compare everything: {problem}");
-    Some(finding(Severity::Warning, "scrub", message, "`ctl db scrub` begins another"))
+    let message = format!("the last scrub of {name} was incomplete: {problem}");
+    Some(finding(Severity::Warning, "scrub", message, "`ctl db scrub` starts a new scrub"))
 }
 
 /// An archive that lacks something.
@@ -97,22 +99,23 @@ fn archive(name: &str, archive: &DatabaseArchive) -> Option<Finding> {
         (Some(problem), _) => (
             Severity::Problem,
             problem.clone(),
-            "make room or mount the directory on every node with a copy; writing goes on by itself",
+            "free disk space or mount the directory on every node with a replica; archiving \
+             resumes automatically",
         ),
         (None, None) => (
             Severity::Warning,
-            "it does not have everything yet".to_owned(),
-            "`ctl db show` tells how far it is",
+            "it has not caught up yet".to_owned(),
+            "`ctl db show` shows its progress",
         ),
         (None, Some(age_ms)) if age_ms > ARCHIVE_AGE_MS => (
             Severity::Problem,
-            format!("what was written in the last {} s is not in it", age_ms / 1000),
-            "is the directory slow? `ctl logs db` on the node that writes it",
+            format!("the writes of the last {} s are not archived", age_ms / 1000),
+            "check whether the directory is slow; see `ctl logs db` on the archiving node",
         ),
         (None, Some(_)) if archive.gaps > 0 => (
             Severity::Warning,
-            format!("it fell behind {} times, and new bases were made", archive.gaps),
-            "`ctl db archive ls` shows the moments that can be restored",
+            format!("it fell behind and continued from a new base backup (gaps: {})", archive.gaps),
+            "`ctl db archive ls` shows the times that can be restored",
         ),
         (None, Some(_)) => return None,
     };

@@ -92,8 +92,10 @@ pub async fn take(step: MemberStep, name: String, shard: Shard, group: Group) {
         }
     };
     match result {
-        Ok(()) => tracing::info!(shard = name, ?step, "the shard's group changed"),
-        Err(why) => tracing::warn!(shard = name, ?step, why, "the shard's group did not change"),
+        Ok(()) => tracing::info!(shard = name, ?step, "the shard's membership changed"),
+        Err(why) => {
+            tracing::warn!(shard = name, ?step, why, "a membership change of the shard failed")
+        }
     }
 }
 

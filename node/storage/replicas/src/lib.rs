@@ -89,7 +89,7 @@ impl Storage {
 /// Tells of the tails here.
 async fn tell_tails(storage: Storage, call: IncomingCall) -> Result<Bytes, CallRefusal> {
     let question: tail::everywhere::Question = encoding::decode(&call.body).map_err(|error| {
-        Failure::new(Code::Usage, "a call of another node cannot be read").because(error)
+        Failure::new(Code::Usage, "a request from another node cannot be decoded").because(error)
     })?;
     let answered =
         tokio::task::spawn_blocking(move || tail::everywhere::answer(&storage, &question));

@@ -26,7 +26,11 @@ pub fn copies(storage: &Storage, out: &mut String) {
     }
     let labels =
         |copy: &rung_proto::soft::CopyStatus| (copy.database.clone(), copy.shard.to_string());
-    let mut state = gauge(out, "rung_db_copy_state", "1 for what a copy is and does, else 0.");
+    let mut state = gauge(
+        out,
+        "rung_db_copy_state",
+        "1 for the replica's current kind and state, otherwise 0.",
+    );
     for copy in &told.databases {
         let (database, shard) = labels(copy);
         for (kind, kind_name) in KINDS {
@@ -42,7 +46,7 @@ pub fn copies(storage: &Storage, out: &mut String) {
             }
         }
     }
-    let mut epoch = gauge(out, "rung_db_copy_epoch", "The term that a copy's group is in.");
+    let mut epoch = gauge(out, "rung_db_copy_epoch", "Current term of the replica's Raft group.");
     for copy in &told.databases {
         let (database, shard) = labels(copy);
         epoch = epoch.count(&[("database", &database), ("shard", &shard)], copy.epoch);
@@ -50,7 +54,7 @@ pub fn copies(storage: &Storage, out: &mut String) {
     let mut lag = gauge(
         out,
         "rung_db_copy_lag_seconds",
-        "Since a copy last had all that its primary had told.",
+        "Time since the replica was last caught up with its primary.",
     );
     for copy in &told.databases {
         let (database, shard) = labels(copy);
@@ -76,13 +80,13 @@ fn archives(copies: &[CopyStatus], out: &mut String) {
     }
     type Value = fn(&ArchiveStatus) -> u64;
     let series: [(&str, &str, Value); 4] = [
-        ("rung_db_archive_position", "The last batch in an archive.", |it| it.sequence),
+        ("rung_db_archive_position", "Position of the last archived batch.", |it| it.sequence),
         (
             "rung_db_archive_complete_timestamp_ms",
-            "When an archive last had everything, since 1970.",
+            "Unix time at which the archive was last up to date.",
             |it| it.complete_ms,
         ),
-        ("rung_db_archive_gaps", "How often the log lacked what came next.", |it| it.gaps),
+        ("rung_db_archive_gaps", "Gaps caused by missing log entries.", |it| it.gaps),
         ("rung_db_archive_failing", "1 while an archive cannot be written.", |it| {
             u64::from(it.problem.is_some())
         }),
@@ -108,11 +112,13 @@ fn scrubs(copies: &[CopyStatus], out: &mut String) {
     }
     type Value = fn(&ScrubStatus) -> u64;
     let series: [(&str, &str, bool, Value); 3] = [
-        ("rung_db_scrub_pages_total", "Pages compared between copies.", true, |it| it.total_pages),
+        ("rung_db_scrub_pages_total", "Pages compared between replicas.", true, |it| {
+            it.total_pages
+        }),
         ("rung_db_scrub_damage_total", "Damage that scrubs found.", true, |it| it.total_damage),
         (
             "rung_db_scrub_complete_timestamp_ms",
-            "When a scrub last compared everything, since 1970.",
+            "Unix time of the last complete scrub.",
             false,
             |it| it.complete_ms,
         ),
@@ -129,33 +135,34 @@ fn scrubs(copies: &[CopyStatus], out: &mut String) {
 type Series = (&'static str, &'static str, bool, fn(&ShardStatus) -> u64);
 
 const SERIES: [Series; 11] = [
-    ("rung_db_copy_position", "The last batch that a copy shows.", false, |it| {
+    ("rung_db_copy_position", "Position of the last batch visible on the replica.", false, |it| {
         it.position.sequence
     }),
     (
         "rung_db_copy_lag_entries",
-        "Entries of the log that it has and does not show yet.",
+        "Log entries received but not yet visible on the replica.",
         false,
         |it| it.lag,
     ),
-    ("rung_db_copy_reads_total", "Reads that a copy executed.", true, |it| it.reads),
-    ("rung_db_copy_writes_total", "Writes that it executed as primary.", true, |it| it.writes),
-    ("rung_db_copy_batches_total", "Batches of writes that it proposed.", true, |it| it.batches),
-    ("rung_db_copy_wal_bytes", "SQLite's log beside its file.", false, |it| it.wal_bytes),
-    ("rung_db_copy_queued", "Writes that wait for the writer.", false, |it| it.queued as u64),
-    ("rung_db_copy_in_flight", "Batches executed and not on a quorum yet.", false, |it| {
-        it.in_flight as u64
-    }),
-    ("rung_db_copy_drafts", "Transactions that do not hold the writer.", false, |it| {
-        it.drafts as u64
-    }),
+    ("rung_db_copy_reads_total", "Reads executed by the replica.", true, |it| it.reads),
+    ("rung_db_copy_writes_total", "Writes executed as primary.", true, |it| it.writes),
+    ("rung_db_copy_batches_total", "Write batches proposed.", true, |it| it.batches),
+    ("rung_db_copy_wal_bytes", "Size of SQLite's WAL file.", false, |it| it.wal_bytes),
+    ("rung_db_copy_queued", "Writes waiting for the writer.", false, |it| it.queued as u64),
+    (
+        "rung_db_copy_in_flight",
+        "Batches executed but not yet replicated to a quorum.",
+        false,
+        |it| it.in_flight as u64,
+    ),
+    ("rung_db_copy_drafts", "Open optimistic transactions.", false, |it| it.drafts as u64),
     (
         "rung_db_copy_conflicts_total",
-        "Transactions whose commit failed because others had changed what they read.",
+        "Transactions that failed to commit because of a concurrent update.",
         true,
         |it| it.conflicts,
     ),
-    ("rung_db_copy_reading", "Reads under way.", false, |it| it.reading as u64),
+    ("rung_db_copy_reading", "Reads in progress.", false, |it| it.reading as u64),
 ];
 
 fn open_copies(storage: &Storage, out: &mut String) {

@@ -110,7 +110,8 @@ fn newest_generation(
 }
 
 fn failed(error: &FormerError) -> Failure {
-    Failure::new(Code::DataCorrupt, "a copy of a former generation cannot be read").because(error)
+    Failure::new(Code::DataCorrupt, "a replica of an earlier generation cannot be read")
+        .because(error)
 }
 
 impl Storage {
@@ -142,7 +143,7 @@ impl Storage {
         let before = record.accepted.and_then(|accepted| accepted.committed);
         record.accepted = Some(Acceptance { generation, committed: committed.max(before) });
         let why = format!("generation {generation} of the database has begun");
-        tracing::warn!(database = record.database, generation, "a copy is stopped: {why}");
+        tracing::warn!(database = record.database, generation, "stopping a replica: {why}");
         // From here on nothing opens it again.
         let closed = |sealed| LocalReplica {
             record: record.clone(),
@@ -193,8 +194,15 @@ impl Storage {
                 Former::open(&files, &consensus, old, runtime).map_err(|error| failed(&error))?;
             while former.advance().map_err(|error| failed(&error))?.is_some() {}
             if position(former.position()) != fork.end {
-                return Err(Failure::new(Code::DataCorrupt, "the copy is not what it was")
-                    .because(format!("it is at {}, not at {}", former.position(), fork.end)));
+                return Err(Failure::new(
+                    Code::DataCorrupt,
+                    "the replica has changed since it was sealed",
+                )
+                .because(format!(
+                    "its position is {}, expected {}",
+                    former.position(),
+                    fork.end
+                )));
             }
             former.copy_to(&target).map_err(|error| failed(&error))
         });
@@ -202,7 +210,7 @@ impl Storage {
         let (term, voters) = (fork.last.term, [self.host.id].into());
         let begun = self.host.consensus.begin_at(record.group, base, term, &voters).await;
         begun.map_err(|error| {
-            Failure::new(Code::DiskFailed, "the group of the new generation was not made")
+            Failure::new(Code::DiskFailed, "the Raft group of the new generation was not created")
                 .because(error)
         })?;
         self.store_record(&record).await?;
@@ -210,7 +218,7 @@ impl Storage {
             database = record.database,
             generation = record.generation,
             position = %fork.end,
-            "made a new generation from the copy here"
+            "created a new generation from the local replica"
         );
         // The manager starts an actor for it, which opens it.
         self.put(LocalReplica::unopened(record));
@@ -245,7 +253,11 @@ impl Storage {
         let consensus = self.host.consensus.clone();
         let runtime = Handle::current();
         let kept = blocking(move || tail::extract(&source, &consensus, runtime)).await?;
-        tracing::warn!(database = record.database, file = kept, "kept the tail of a copy");
+        tracing::warn!(
+            database = record.database,
+            file = kept,
+            "saved the unreplicated writes of a replica"
+        );
         Ok(())
     }
 
@@ -253,11 +265,11 @@ impl Storage {
     fn put_aside(&self, record: &ReplicaRecord) -> Result<(), Failure> {
         let dir = self.host.data.make_private_dir(tail::DIRECTORY)?;
         let aside = tail::put_aside(&self.files(record.group), &dir, record).map_err(|error| {
-            Failure::new(Code::DiskFailed, "a copy could not be put aside").because(error)
+            Failure::new(Code::DiskFailed, "a replica could not be set aside").because(error)
         })?;
         if let Some(aside) = aside {
             let (database, aside) = (&record.database, aside.display());
-            tracing::error!(database, %aside, "a copy cannot be read and was put aside");
+            tracing::error!(database, %aside, "set aside an unreadable replica");
         }
         Ok(())
     }
@@ -281,7 +293,9 @@ fn sealed_copy(
     record: &ReplicaRecord,
     runtime: Handle,
 ) -> Result<SealedCopy, Failure> {
-    let accepted = record.accepted.ok_or_else(|| Failure::new(Code::Internal, "not accepted"))?;
+    let accepted = record.accepted.ok_or_else(|| {
+        Failure::new(Code::Internal, "the replica has not accepted the new generation")
+    })?;
     let log = runtime.block_on(consensus.closed_log(record.group));
     let log = log.map_err(|error| failed(&error.into()))?;
     let mut former =

@@ -23,7 +23,7 @@ impl Storage {
         let disk = match rustix::fs::statvfs(self.host.data.path()) {
             Ok(disk) => disk,
             Err(error) => {
-                tracing::debug!(%error, "the room on the disk is not known");
+                tracing::debug!(%error, "cannot determine the free disk space");
                 return;
             }
         };
@@ -33,8 +33,12 @@ impl Storage {
             let keep = left < ROOM && is_only(&self.host.consensus, copy.record.group);
             if shard.keep_room(keep) {
                 let database = &copy.record.database;
-                let takes = if keep { "no writes" } else { "writes again" };
-                tracing::warn!(database, left, "an only copy takes {takes}");
+                let takes = if keep {
+                    "rejects writes: its disk is almost full"
+                } else {
+                    "accepts writes again"
+                };
+                tracing::warn!(database, left, "the only replica {takes}");
             }
         }
     }

@@ -102,7 +102,8 @@ pub fn warnings(state: &State, view: &View) -> Vec<String> {
         for (number, shard) in &database.shards {
             if recovery::needs_operator(shard, state, view) {
                 warnings.push(format!(
-                    "a majority of the copies of {}/{number} is lost: nothing can be written; {}",
+                    "a majority of the replicas of {}/{number} is lost: it cannot accept writes; \
+                     {}",
                     database.name,
                     recovery::advice(&database.name)
                 ));

@@ -98,7 +98,7 @@ impl Actor for FailureDetector {
             }
             let now = Instant::now();
             let (_, since) = *self.suspected.entry(group.id()).or_insert_with(|| {
-                tracing::warn!(group = %group.id(), %leader, "the process of the leader is gone");
+                tracing::warn!(group = %group.id(), %leader, "the leader's process has exited");
                 // Pending calls to it fail now instead of timing out.
                 host.mesh.disconnect(leader);
                 (leader, now)

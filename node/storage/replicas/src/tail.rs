@@ -88,9 +88,9 @@ struct Views {
 }
 
 fn failed(why: impl std::fmt::Display) -> Failure {
-    Failure::new(Code::DiskFailed, "the tail of a copy was not kept")
+    Failure::new(Code::DiskFailed, "the unreplicated writes of a replica were not saved")
         .because(why)
-        .next("make room on the disk of the node; it is tried again")
+        .next("free disk space on the node; it retries automatically")
 }
 
 /// Writes the tail of a copy to a file and returns its name.
@@ -272,7 +272,7 @@ fn header(file: &mut impl BufRead) -> io::Result<Tail> {
 /// When there is no such tail.
 pub fn page(dir: &Path, name: &str, most: usize) -> Result<TailPage, Failure> {
     let unreadable = |error: io::Error| {
-        Failure::new(Code::NotFound, format!("there is no tail {name} here"))
+        Failure::new(Code::NotFound, format!("there is no tail file {name} on this node"))
             .because(error)
             .next("`ctl db tail ls` lists them")
     };
@@ -295,7 +295,7 @@ pub fn page(dir: &Path, name: &str, most: usize) -> Result<TailPage, Failure> {
 fn path_of(dir: &Path, name: &str) -> Result<PathBuf, Failure> {
     let is_name = name.ends_with(SUFFIX) && !name.contains('/');
     if !is_name {
-        return Err(Failure::new(Code::Usage, format!("{name:?} is no name of a tail"))
+        return Err(Failure::new(Code::Usage, format!("{name:?} is not a valid tail file name"))
             .next("`ctl db tail ls` lists them"));
     }
     Ok(dir.join(name))

@@ -173,11 +173,11 @@ fn copy_status(
             (told.kind, told.state, told.epoch) = (CopyKind::Primary, CopyState::Serving, epoch);
             told.lag_ms = Some(0);
             if shard.keeps_room() {
-                told.problem = Some("its disk has hardly any room left".to_owned());
+                told.problem = Some("its disk is almost full".to_owned());
             }
             if is_alone {
                 told.state = CopyState::CatchingUp;
-                told.problem = Some("its primary does not reach a majority".to_owned());
+                told.problem = Some("its primary cannot reach a majority".to_owned());
             }
         }
         ShardState::Taking { epoch } => {

@@ -51,7 +51,7 @@ pub async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
 ) -> Result<T, Failure> {
     tokio::task::spawn_blocking(work).await.unwrap_or_else(|error| {
-        Err(Failure::new(Code::Internal, "a file operation ended early").because(error))
+        Err(Failure::new(Code::Internal, "a file operation was interrupted").because(error))
     })
 }
 

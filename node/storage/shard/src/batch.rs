@@ -254,7 +254,7 @@ fn waiting(done: Vec<Done>) -> Vec<Waiting> {
 }
 
 pub(crate) fn panicked() -> ShardError {
-    ShardError::Failed("it panicked; the node's log has the place".to_owned())
+    ShardError::Failed("panic; see the node's log for the location".to_owned())
 }
 
 pub(crate) fn sqlite_error(error: &rusqlite::Error) -> ShardError {

@@ -176,7 +176,7 @@ impl Core {
     pub fn store(&self) -> Result<StoreGuard<'_>, PagesError> {
         let store = self.store.lock().unwrap_or_else(PoisonError::into_inner);
         if store.is_none() {
-            return Err(PagesError::Broken("the copy is closed".to_owned()));
+            return Err(PagesError::Broken("the replica is closed".to_owned()));
         }
         Ok(StoreGuard(store))
     }
@@ -195,7 +195,7 @@ impl Core {
         }
         if let Err(error) = self.store().and_then(|mut store| store.checkpoint()) {
             let shard = &self.config.group.name;
-            tracing::warn!(%shard, %error, "a copy was closed without a checkpoint");
+            tracing::warn!(%shard, %error, "a replica was closed without a checkpoint");
         }
     }
 
@@ -302,7 +302,7 @@ impl Core {
             return;
         }
         if stop != Stop::Closed {
-            tracing::error!(shard = %self.config.group.name, %stop, "a copy of a shard has stopped");
+            tracing::error!(shard = %self.config.group.name, %stop, "a shard replica has stopped");
         }
         self.set_state(CopyState::Stopped(stop));
         self.readers.stop();

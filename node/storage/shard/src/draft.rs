@@ -130,7 +130,7 @@ impl Snapshot {
             Ok(held) => held?,
             Err(error) => {
                 // The writer can do it.
-                tracing::debug!(%error, "a draft could not begin");
+                tracing::debug!(%error, "an optimistic transaction could not begin");
                 return None;
             }
         };

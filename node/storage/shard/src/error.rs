@@ -17,30 +17,30 @@ pub enum ShardError {
     },
     /// The primary changed, and what was done or read before is not part of its
     /// history. It can be done again (40001).
-    #[error("the primary of the shard changed; nothing was changed, begin again")]
+    #[error("the primary of the shard changed; nothing was changed, retry the transaction")]
     Lost,
     /// Executed and proposed, and not known to be committed or lost; it may still
     /// become visible (08007).
-    #[error("the outcome is unknown: it may have been done, or may yet be")]
+    #[error("the outcome is unknown: the write may have committed or may still commit")]
     OutcomeUnknown,
     /// This primary hears no quorum of the shard's voters.
-    #[error("no quorum of the shard's copies answers; nothing was changed")]
+    #[error("no quorum of the shard's replicas is reachable; nothing was changed")]
     NoQuorum,
     /// Too much waits already.
-    #[error("too much waits in the shard ({0}); nothing was changed, try later")]
+    #[error("the shard is overloaded (too many {0}); nothing was changed, try again later")]
     Overloaded(&'static str),
     /// Its turn did not come, or it did not finish, before the deadline.
-    #[error("the deadline passed while it {0}; nothing was changed")]
+    #[error("the request timed out while it {0}; nothing was changed")]
     TimedOut(&'static str),
     /// The caller canceled it.
-    #[error("it was canceled; nothing was changed")]
+    #[error("the request was canceled; nothing was changed")]
     Canceled,
     /// An interactive transaction waited for its client while others waited for
     /// it, or ran too long (25P03).
-    #[error("the transaction was ended after {0:?}, because others wait for it")]
+    #[error("the transaction was aborted after {0:?} because it blocked other transactions")]
     TransactionTooLong(Duration),
     /// A read has held its snapshot for so long that a checkpoint could not wait.
-    #[error("the snapshot of the read is too old: a checkpoint had to be made; begin again")]
+    #[error("the read snapshot is too old: a checkpoint was required; retry the transaction")]
     SnapshotTooOld,
     /// It cannot be committed as it is: a deferred foreign key does not hold.
     #[error(transparent)]
@@ -54,10 +54,12 @@ pub enum ShardError {
     DiskFull,
     /// This copy is further behind than the read allows, or cannot tell. Read
     /// at the primary.
-    #[error("this copy is too far behind for the read")]
+    #[error("this replica is too far behind for the read")]
     TooFarBehind,
     /// The token belongs to another life of the cluster's logs.
-    #[error("the position is of generation {token:?}, the shard is of generation {shard:?}")]
+    #[error(
+        "the position belongs to generation {token:?}, but the shard is in generation {shard:?}"
+    )]
     WrongGeneration {
         /// The token's.
         token: Generation,
@@ -65,7 +67,7 @@ pub enum ShardError {
         shard: Generation,
     },
     /// The token is of another shard.
-    #[error("the position is of shard {token}, not of shard {shard}")]
+    #[error("the position belongs to shard {token}, not to shard {shard}")]
     WrongShard {
         /// The token's.
         token: u16,
@@ -73,10 +75,10 @@ pub enum ShardError {
         shard: u16,
     },
     /// A piece of work panicked; what it did was rolled back.
-    #[error("executing it failed: {0}")]
+    #[error("execution failed: {0}")]
     Failed(String),
     /// This copy serves nothing any more, and why.
-    #[error("the copy of the shard on this node has stopped: {0}")]
+    #[error("the replica of the shard on this node has stopped: {0}")]
     Stopped(String),
 }
 
@@ -97,11 +99,12 @@ pub enum HandOverError {
         primary: Option<NodeId>,
     },
     /// It holds no voting copy of the shard.
-    #[error("node {0} holds no voting copy of the shard")]
+    #[error("node {0} holds no voting replica of the shard")]
     NotAVoter(NodeId),
     /// It lacks entries and did not receive them in time.
     #[error(
-        "node {node} is {behind} entries behind and did not catch up in time; the primary stays"
+        "node {node} did not catch up in time (log entries behind: {behind}); the primary is \
+         unchanged"
     )]
     Behind {
         /// Who.
@@ -110,19 +113,19 @@ pub enum HandOverError {
         behind: u64,
     },
     /// The other node did not take over in time; this one goes on if it still can.
-    #[error("node {0} did not take over in time; look at the status for who is the primary")]
+    #[error("node {0} did not take over in time; `ctl db show` shows the current primary")]
     TimedOut(NodeId),
     /// Another one is under way.
-    #[error("the shard is being handed over already")]
+    #[error("a switchover of the shard is already in progress")]
     UnderWay,
     /// This copy serves nothing any more.
-    #[error("the copy of the shard on this node has stopped: {0}")]
+    #[error("the replica of the shard on this node has stopped: {0}")]
     Stopped(String),
 }
 
 fn not_primary(primary: &Option<NodeId>) -> String {
     match primary {
-        Some(primary) => format!("node {primary} is the shard's primary, not this one"),
-        None => "nobody is known to be the shard's primary".to_owned(),
+        Some(primary) => format!("the shard's primary is node {primary}, not this node"),
+        None => "the shard has no known primary".to_owned(),
     }
 }

@@ -37,7 +37,7 @@ pub enum FormerError {
     #[error(transparent)]
     Log(#[from] OpenError),
     /// An entry of the log is none of a shard.
-    #[error("entry {0} of the log is not one of a shard")]
+    #[error("log entry {0} is not a shard entry")]
     Entry(u64),
 }
 

@@ -67,7 +67,7 @@ pub(crate) async fn hand_over(
     if transferred.is_ok() {
         wait_for_step_down(core, epoch).await;
         let (shard, took) = (&core.config.group.name, began.elapsed());
-        tracing::info!(shard, %to, ?rested, ?caught_up, ?took, "handed over");
+        tracing::info!(shard, %to, ?rested, ?caught_up, ?took, "handed over the primary role");
     }
     drop(pause);
     transferred.map_err(|error| match error {

@@ -156,7 +156,7 @@ impl StateMachine for Machine {
                     }
                 },
                 None => {
-                    let what = format!("entry {} of the log is not one of a shard", entry.index);
+                    let what = format!("log entry {} is not a shard entry", entry.index);
                     return Err(io::Error::new(io::ErrorKind::InvalidData, what));
                 }
             }
@@ -183,7 +183,7 @@ impl StateMachine for Machine {
     }
 
     fn take_over(&mut self, landed: Landed) -> io::Result<()> {
-        let landed = landed.downcast().map_err(|_| io::Error::other("not of a shard"))?;
+        let landed = landed.downcast().map_err(|_| io::Error::other("not a shard snapshot"))?;
         self.replace(|store| store.take_over(*landed))
     }
 

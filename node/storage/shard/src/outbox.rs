@@ -192,7 +192,7 @@ impl NotCaptured {
     /// Tells those who wait, of whose commits nothing is left.
     pub fn tell(self, core: &Core) {
         let error = &self.error;
-        tracing::warn!(%error, "a commit could not become an entry");
+        tracing::warn!(%error, "a commit could not be converted to a log entry");
         let told = match error {
             PagesError::DiskFull(_) => ShardError::DiskFull,
             PagesError::NotPrimary { .. } | PagesError::Stale | PagesError::Uncaptured => {

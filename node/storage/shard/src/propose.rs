@@ -192,7 +192,7 @@ fn note(core: &Core, (position, proposed): Proposed) {
         Ok(_) | Err(ProposeError::OutcomeUnknown) => return,
         Err(ProposeError::NotLeader { leader }) => ShardError::NotPrimary { primary: leader },
         Err(ProposeError::NoQuorum { .. }) => ShardError::NoQuorum,
-        Err(ProposeError::Overloaded) => ShardError::Overloaded("entries of the group's log"),
+        Err(ProposeError::Overloaded) => ShardError::Overloaded("pending Raft log entries"),
         Err(error @ ProposeError::TooLarge { .. }) => ShardError::Failed(error.to_string()),
         Err(ProposeError::Stopped(why)) => ShardError::Stopped(why),
     };

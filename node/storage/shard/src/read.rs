@@ -79,7 +79,7 @@ fn attempt<R>(
         return Err(ShardError::Canceled);
     }
     if Instant::now() >= until {
-        return Err(ShardError::TimedOut("waited for a thread to read on"));
+        return Err(ShardError::TimedOut("waited for a reader thread"));
     }
     let turn = Turn::new(budget.is_none());
     let ReadConnection { executor, meter, .. } = &mut held.connection;
@@ -173,10 +173,10 @@ pub(crate) async fn elsewhere<R>(
         () = cancel.canceled() => return Err(ShardError::Canceled),
     };
     match answered {
-        Err(_) => Err(ShardError::TimedOut("was executed")),
+        Err(_) => Err(ShardError::TimedOut("was running")),
         Ok(Err(_)) => Err(ShardError::Stopped("it was closed".to_owned())),
         Ok(Ok(Ok(Attempt::Done(result)))) => Ok(result),
-        Ok(Ok(Ok(Attempt::Moves))) => Err(ShardError::TimedOut("was executed")),
+        Ok(Ok(Ok(Attempt::Moves))) => Err(ShardError::TimedOut("was running")),
         Ok(Ok(Err(error))) => Err(error),
     }
 }

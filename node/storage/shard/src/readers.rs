@@ -39,7 +39,7 @@ impl Idle {
         let connection = self.connection.executor.connection();
         let ended = self.kept.take().map_or(Ok(()), |kept| kept.end(connection));
         if let Err(error) = ended {
-            tracing::warn!(%error, "a read did not end");
+            tracing::warn!(%error, "a read transaction could not be closed");
         }
         connection.is_autocommit()
     }
@@ -128,7 +128,7 @@ impl Readers {
         match tokio::time::timeout_at(until.into(), permit).await {
             Ok(Ok(permit)) => Ok(permit),
             Ok(Err(_)) => Err(ShardError::Stopped("it was closed".to_owned())),
-            Err(_) => Err(ShardError::TimedOut("waited for a connection to read on")),
+            Err(_) => Err(ShardError::TimedOut("waited for a read connection")),
         }
     }
 
@@ -229,7 +229,7 @@ impl Readers {
             }
         };
         if let Err(error) = &ended {
-            tracing::warn!(%error, "a draft did not end");
+            tracing::warn!(%error, "an optimistic transaction could not be closed");
         }
         let mut idle = lock(&self.idle_drafts);
         if ended.is_ok() && !self.has_stopped() {
@@ -350,7 +350,9 @@ impl Readers {
                 threads.running -= 1;
                 if threads.running == 0 {
                     threads.tasks.pop_back();
-                    return Err(ShardError::Failed(format!("no thread for a long read: {error}")));
+                    return Err(ShardError::Failed(format!(
+                        "cannot start a thread for a long read: {error}"
+                    )));
                 }
             }
         }

@@ -140,12 +140,12 @@ impl Shard {
         if let Some(writer) = writer {
             let joined = tokio::task::spawn_blocking(move || writer.join()).await;
             if !matches!(joined, Ok(Ok(()))) {
-                tracing::warn!(shard = ?self, "the writer of a shard ended with a panic");
+                tracing::warn!(shard = ?self, "the writer of a shard panicked");
             }
         }
         // Who opens the files again must not meet somebody who still reads them.
         if tokio::time::timeout(READERS, core.readers.closed()).await.is_err() {
-            tracing::warn!(shard = ?self, "a read goes on after its copy was closed");
+            tracing::warn!(shard = ?self, "a read is still running after its replica was closed");
         }
         let core = Arc::clone(core);
         let closed = tokio::task::spawn_blocking(move || {

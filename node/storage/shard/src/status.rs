@@ -54,10 +54,10 @@ impl std::fmt::Display for Stop {
             Stop::Closed => f.write_str("it was closed"),
             Stop::Damaged(why) => write!(
                 f,
-                "{why}; take this node out of the shard's voters, remove the copy, and let it be \
-                 fetched from the others"
+                "{why}; remove this node from the shard's voters and delete the replica so that \
+                 it is rebuilt from the others"
             ),
-            Stop::DiskFull(why) => write!(f, "{why}; make room and start the copy again"),
+            Stop::DiskFull(why) => write!(f, "{why}; free disk space and restart the replica"),
             Stop::Failed(why) => write!(f, "{why}; restart the node"),
         }
     }

@@ -172,7 +172,7 @@ impl Stopped {
     /// What the caller of the work is told.
     pub(crate) fn error(self) -> ShardError {
         match self {
-            Stopped::Deadline | Stopped::Budget => ShardError::TimedOut("was executed"),
+            Stopped::Deadline | Stopped::Budget => ShardError::TimedOut("was running"),
             Stopped::Canceled => ShardError::Canceled,
             Stopped::Evicted => ShardError::Lost,
         }

@@ -185,9 +185,9 @@ impl SessionLocks {
         let mut own = self.own();
         if !own.held.contains_key(&lock) {
             if own.held.len() >= MOST {
-                let message = format!("a session holds at most {MOST} advisory locks");
+                let message = format!("a session can hold at most {MOST} advisory locks");
                 return Err(SqlError::new(SqlState::OUT_OF_MEMORY, message)
-                    .hint("Free some, or lock a row that stands for all of them."));
+                    .hint("Release some locks, or lock one row that represents all of them."));
             }
             let mut table = self.table.lock();
             let place = own.place.unwrap_or(u64::MAX);
@@ -221,7 +221,10 @@ impl SessionLocks {
             return Err(SqlError::new(SqlState::DEADLOCK_DETECTED, "deadlock detected")
                 .hint("Take locks in the same order everywhere."));
         }
-        Err(SqlError::new(SqlState::LOCK_NOT_AVAILABLE, "the advisory lock is held by others"))
+        Err(SqlError::new(
+            SqlState::LOCK_NOT_AVAILABLE,
+            "the advisory lock is held by another session",
+        ))
     }
 
     /// Whether the last execution ended to wait for a lock.

@@ -380,7 +380,7 @@ impl Executor {
                 schema::maintain(&self.connection, &catalog, vacuum, is_vacuum)
             }
             Body::None | Body::Explain(_) | Body::Shard(_) => {
-                Err(SqlError::new(SqlState::INTERNAL, "a change of the schema without a statement"))
+                Err(SqlError::new(SqlState::INTERNAL, "a schema change has no statement"))
             }
         };
         // A statement that SQLite rolled back may have taken the catalog with it.
@@ -469,7 +469,7 @@ fn refuse_if_moved(catalog: &Catalog) -> Result<(), SqlError> {
 }
 
 fn for_the_session() -> SqlError {
-    SqlError::new(SqlState::INTERNAL, "a command for the session was given to the executor")
+    SqlError::new(SqlState::INTERNAL, "the executor received a session command")
 }
 
 fn explain_column() -> ResultColumn {

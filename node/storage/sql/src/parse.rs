@@ -49,7 +49,8 @@ pub fn parse(text: &str) -> Result<Vec<Statement>, SqlError> {
 /// Parses one statement with its literals.
 pub(crate) fn parse_whole(text: &str) -> Result<Statement, SqlError> {
     let statement = parse_text(text)?.pop();
-    statement.ok_or_else(|| SqlError::new(SqlState::INTERNAL, "a text without a statement"))
+    statement
+        .ok_or_else(|| SqlError::new(SqlState::INTERNAL, "the query string contains no statement"))
 }
 
 fn parse_text(text: &str) -> Result<Vec<Statement>, SqlError> {

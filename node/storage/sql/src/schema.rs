@@ -179,7 +179,7 @@ fn select_into(
 ) -> Result<(&'static str, Option<Rows>), SqlError> {
     let mut query = query.clone();
     let into = take_into(&mut query.body).ok_or_else(|| {
-        SqlError::new(SqlState::INTERNAL, "a query without INTO came as a change of the schema")
+        SqlError::new(SqlState::INTERNAL, "a query without INTO was executed as a schema change")
     })?;
     if into.temporary {
         let hint = "Use an ordinary table and drop it, or WITH.";

@@ -77,7 +77,7 @@ impl Recorder {
         match &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner) {
             Mode::Records(tape) => {
                 tape.refused = true;
-                Err(SqlError::new(SqlState::INTERNAL, "this cannot be executed twice"))
+                Err(SqlError::new(SqlState::INTERNAL, "the statement cannot be executed twice"))
             }
             Mode::Off | Mode::Plays(_) => Ok(()),
         }

@@ -97,7 +97,12 @@ pub async fn now(role: &DbRole, app: &str) -> Vec<AppMetric> {
 
 async fn ask(role: &DbRole, app: &str, queries: &Queries) -> Vec<AppMetric> {
     let until = Instant::now() + PATIENCE;
-    let late = || format!("the queries of {app} took {} s together", PATIENCE.as_secs());
+    let late = || {
+        format!(
+            "the metric queries of {app} exceeded their total timeout of {} s",
+            PATIENCE.as_secs()
+        )
+    };
     let client = match timeout_at(until, connect(role, app)).await {
         Ok(connected) => connected,
         Err(_) => Err(late()),
@@ -157,11 +162,13 @@ async fn values(client: &Client, query: &str) -> Result<Vec<MetricValue>, String
     }
     let series: BTreeSet<_> = values.iter().map(|value| &value.labels).collect();
     if values.len() > MOST_ROWS {
-        return Err(format!("it gives more than {MOST_ROWS} rows; group them, or use LIMIT"));
+        return Err(format!(
+            "the query returns more than {MOST_ROWS} rows; group them, or use LIMIT"
+        ));
     }
     match series.len() == values.len() {
         true => Ok(values),
-        false => Err("two rows differ in nothing but their last column, the number".to_owned()),
+        false => Err("two rows have the same labels (all columns except the last)".to_owned()),
     }
 }
 
@@ -180,7 +187,7 @@ fn value(row: &SimpleQueryRow) -> Result<Option<MetricValue>, String> {
     let (Some((column, _)), Some(number)) = (labels.pop(), number) else { return Ok(None) };
     let value = number.parse::<f64>().map_err(|_| {
         let shown: String = number.chars().take(40).collect();
-        format!("its last column, {column}, is {shown:?}, and not a number")
+        format!("its last column, {column}, is {shown:?}, which is not a number")
     })?;
     let labels = labels.into_iter().map(|(name, text)| (name, text.to_owned())).collect();
     Ok(Some(MetricValue { labels, value }))
@@ -209,7 +216,7 @@ pub fn write(kept: &Kept, out: &mut String) {
         return;
     }
     let mut family =
-        gauge(out, "rung_app_metric", "What the queries in [metrics] of rung.toml gave.");
+        gauge(out, "rung_app_metric", "Results of the queries in [metrics] of rung.toml.");
     for (app, metric) in kept.iter().flat_map(|(app, all)| all.iter().map(move |one| (app, one))) {
         for one in &metric.values {
             let mut labels = vec![("app", app.as_str()), ("metric", metric.name.as_str())];

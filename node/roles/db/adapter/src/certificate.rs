@@ -154,14 +154,17 @@ impl Keeper {
         let loaded = tokio::task::spawn_blocking(move || load(&paths)).await;
         match loaded.unwrap_or(Ok(None)) {
             Ok(Some(tls)) => {
-                tracing::info!(role = "db", "the port shows the certificate in tls/postgres.crt");
+                tracing::info!(
+                    role = "db",
+                    "the SQL port uses the certificate in tls/postgres.crt"
+                );
                 self.set_tls(tls);
                 self.own = true;
             }
             Ok(None) => self.show_issued(),
             Err(why) => {
                 let role = "db";
-                tracing::error!(role, why, "the port does not show tls/postgres.crt");
+                tracing::error!(role, why, "the SQL port cannot use tls/postgres.crt");
                 // One that was good until now may be shown until it is mended.
                 if !self.own {
                     self.show_issued();
@@ -207,12 +210,12 @@ impl Keeper {
                 let (data, bytes) = (Arc::clone(&self.role.host.data), issued.to_secret_bytes());
                 let stored = blocking(move || data.write_private(ISSUED, &bytes)).await;
                 if let Err(failure) = stored {
-                    tracing::warn!(%failure, "the certificate is kept in memory only");
+                    tracing::warn!(%failure, "the certificate could not be saved to disk");
                 }
                 self.take(issued);
             }
             Err(failure) => {
-                tracing::debug!(role = "db", %failure, "no certificate for the port yet");
+                tracing::debug!(role = "db", %failure, "the SQL port has no certificate yet");
             }
         }
     }
@@ -227,7 +230,7 @@ async fn ask(host: &Host) -> Result<ServerCertificate, Failure> {
     let csr = key.to_csr().map_err(unusable)?;
     let request = LeaderRequest::CertifyServer { node: host.id, csr };
     let LeaderAnswer::ServerCertificate(certificate) = host.ask_leader(&request).await? else {
-        return Err(Failure::new(Code::Internal, "the leader answered something else"));
+        return Err(Failure::new(Code::Internal, "unexpected response from the leader"));
     };
     let authority = host.identity().ca_certificate().to_vec();
     ServerCertificate::new(&key, certificate.into_vec(), authority).map_err(unusable)

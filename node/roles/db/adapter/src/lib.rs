@@ -140,7 +140,7 @@ impl NodeRole for DbRole {
         findings.extend(rung_postgres_replicas::findings(state, view));
         findings.extend(shard_findings::findings(state, view));
         if let Some(why) = self.port.problem() {
-            let next = "stop what listens there; it is tried again every two seconds";
+            let next = "stop the process that uses the port; the node retries every two seconds";
             findings.push(finding(Severity::Problem, "databases", why, next));
         }
         findings.extend(few_files(self.host.name(), open_files::limit()));
@@ -165,8 +165,8 @@ fn few_files(name: &str, limit: u64) -> Option<Finding> {
             Severity::Warning,
             "files",
             format!(
-                "{name} may open {limit} files, and so serves {clients} clients of databases, \
-                 not {wanted}"
+                "{name} has an open file limit of {limit}, which lowers its database connection \
+                 limit from {wanted} to {clients}"
             ),
             "raise the hard limit of open files (LimitNOFILE of the unit, ulimit -Hn)",
         )

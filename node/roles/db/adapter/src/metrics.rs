@@ -6,17 +6,17 @@ use rung_db::Server;
 /// What this node did for the clients that are connected to it.
 pub fn clients(server: &Server, out: &mut String) {
     let done = server.statistics().counters();
-    gauge(out, "rung_db_connections", "Connections of clients of databases.")
+    gauge(out, "rung_db_connections", "Database client connections.")
         .count(&[], server.connections() as u64);
-    counter(out, "rung_db_connections_total", "Connections of clients of databases.")
+    counter(out, "rung_db_connections_total", "Database client connections.")
         .count(&[("outcome", "accepted")], done.connections)
         .count(&[("outcome", "refused")], done.connections_refused)
         .count(&[("outcome", "login-failed")], done.logins_failed);
-    counter(out, "rung_db_statements_total", "Statements of clients, those that failed included.")
+    counter(out, "rung_db_statements_total", "Client statements, including failed ones.")
         .count(&[], done.statements);
     counter(out, "rung_db_errors_total", "Statements that failed.").count(&[], done.errors);
-    counter(out, "rung_db_client_writes_total", "Statements that wrote.").count(&[], done.writes);
-    counter(out, "rung_db_client_reads_total", "Statements that read, by how fresh it had to be.")
+    counter(out, "rung_db_client_writes_total", "Write statements.").count(&[], done.writes);
+    counter(out, "rung_db_client_reads_total", "Read statements, by consistency level.")
         .count(&[("level", "any")], done.reads_any)
         .count(&[("level", "bounded")], done.reads_bounded)
         .count(&[("level", "session")], done.reads_session)
@@ -31,8 +31,8 @@ pub fn clients(server: &Server, out: &mut String) {
         .count(&[], done.canceled);
     counter(out, "rung_db_waited_total", "Statements that had to wait for a primary.")
         .count(&[], done.waited_for_primary);
-    gauge(out, "rung_db_spooled_bytes", "Results that did not fit into memory.")
+    gauge(out, "rung_db_spooled_bytes", "Size of the results spooled to disk.")
         .count(&[], server.spooled());
-    gauge(out, "rung_db_kept_bytes", "Answers that their queries let be kept.")
+    gauge(out, "rung_db_kept_bytes", "Size of the cached query results.")
         .count(&[], server.kept() as u64);
 }

@@ -139,7 +139,7 @@ fn users(state: &State) -> Vec<UserRecord> {
                 reads_newest: has_jobs(&database.name, state),
             }),
             Err(error) => {
-                tracing::error!(database = database.name, %error, "nobody can log in");
+                tracing::error!(database = database.name, %error, "clients cannot log in");
             }
         }
     }

@@ -61,7 +61,8 @@ pub async fn answer(role: &DbRole, request: RoleRequest) -> Result<Bytes, Failur
             }
             [database, "restore"] => {
                 let path = request.json::<BackupRequest>()?.path;
-                let path = path.ok_or_else(|| Failure::new(Code::Usage, "which backup?"))?;
+                let path =
+                    path.ok_or_else(|| Failure::new(Code::Usage, "the backup path is missing"))?;
                 let path = absolute(path)?;
                 match is_server(role, database) {
                     true => json(&Box::pin(backup::restore(replicas, database, path)).await?),
@@ -109,7 +110,7 @@ fn refuse_servers(role: &DbRole, request: &RoleRequest) -> Result<(), Failure> {
     let is_there =
         ["url", "metrics", "settings", "backup", "restore", "restore-archive"].contains(&what);
     let (Some(database), false) = (state.database(name), is_there) else { return Ok(()) };
-    let next = "`ctl help db` says what there is";
+    let next = "`ctl help db` lists the commands";
     postgres::refuse(database, &format!("no `ctl db {what}` in this version of Rung"), next)
 }
 
@@ -135,6 +136,8 @@ fn absolute(path: String) -> Result<PathBuf, Failure> {
     let path = PathBuf::from(path);
     match path.is_absolute() {
         true => Ok(path),
-        false => Err(Failure::new(Code::Usage, "the path of a backup or an archive is absolute")),
+        false => {
+            Err(Failure::new(Code::Usage, "the path of a backup or an archive must be absolute"))
+        }
     }
 }

@@ -137,7 +137,7 @@ fn status(name: &str, shard: u32, bytes: u64, kept: Result<Kept, SqlError>) -> S
         }
         Err(error) => {
             let refusals = [SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE, SqlState::NOT_SUPPORTED];
-            tracing::warn!(role = "db", database = name, shard, %error, "a shard waits");
+            tracing::warn!(role = "db", database = name, shard, %error, "a shard is blocked");
             ShardStatus {
                 problem: Some(error.to_string()),
                 is_refused: refusals.contains(&error.state),
@@ -195,10 +195,9 @@ fn operator(role: &DbRole, database: &str) -> Result<Operator, Failure> {
             return Err(Failure::new(Code::NotFound, format!("there is no database {database}")));
         }
     }
-    let server = role
-        .port
-        .server()
-        .ok_or_else(|| Failure::new(Code::Unreachable, "the SQL port of this node does not run"))?;
+    let server = role.port.server().ok_or_else(|| {
+        Failure::new(Code::Unreachable, "the SQL server is not running on this node")
+    })?;
     Operator::new(&server, database).map_err(failure)
 }
 
@@ -307,9 +306,10 @@ pub async fn spread(
     };
     let is_spread = role.host.control.state().database(name).is_some_and(|it| it.shards.len() > 1);
     if is_spread {
-        let what = format!("{name} has several shards already");
-        return Err(Failure::new(Code::Precondition, what)
-            .next("merge them, or say it of a new table in its comment, before it has rows"));
+        let what = format!("{name} already has several shards");
+        return Err(Failure::new(Code::Precondition, what).next(
+            "merge the shards, or declare the sharding in the comment of a new, empty table",
+        ));
     }
     operator(role, name)?.spread(&request.table, spread).await.map_err(failure)?;
     list(role, name).await

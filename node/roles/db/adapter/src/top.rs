@@ -120,7 +120,7 @@ async fn ask(role: &DbRole, other: NodeId, most: usize) -> Option<DatabaseTop> {
     match call.await {
         Ok(answer) => encoding::decode(&answer).ok(),
         Err(error) => {
-            tracing::debug!(%other, %error, "a node did not tell what its clients do");
+            tracing::debug!(%other, %error, "a node did not report its client activity");
             None
         }
     }

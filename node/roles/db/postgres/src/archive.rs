@@ -158,7 +158,7 @@ pub async fn archive(
             _ = &mut child.0.exited => {}
         }
         if !tail.text().contains(GONE) {
-            return Err(Problem::because("the log cannot be archived", tail.text()));
+            return Err(Problem::because("the WAL cannot be archived", tail.text()));
         }
         said.send_modify(|said| (said.gaps, said.base_ms) = (said.gaps + 1, None));
         let next = successor.clone();
@@ -195,7 +195,7 @@ async fn at<T: Send + 'static>(
 fn claim(path: &Path, system: &str) -> io::Result<()> {
     match fs::read_to_string(path) {
         Ok(known) if known.trim() == system => Ok(()),
-        Ok(_) => Err(io::Error::other("it is the archive of another database")),
+        Ok(_) => Err(io::Error::other("the archive belongs to another database")),
         Err(error) if error.kind() == ErrorKind::NotFound => fs::write(path, system),
         Err(error) => Err(error),
     }
@@ -219,7 +219,7 @@ fn begin_log(
 ) -> io::Result<Dated> {
     let dir = &options.dir;
     if let (Some(_), Some(closed)) = (account, closed_above(&dir.join("log"))) {
-        let what = format!("the user of PostgreSQL cannot pass through {}", closed.display());
+        let what = format!("the PostgreSQL user cannot traverse {}", closed.display());
         return Err(io::Error::new(ErrorKind::PermissionDenied, what));
     }
     let ms = now_ms().max(dated(dir, "log-")?.pop().map_or(0, |last| last.ms.saturating_add(1)));
@@ -357,7 +357,7 @@ impl Admin {
         let query = "SELECT (flush_lsn - '0/0')::text || ' ' || (flush_lsn >= pg_current_wal_flush_lsn()) \
                      FROM pg_stat_replication WHERE application_name = 'pg_receivewal'";
         let answer = timeout(LOOK * 10, self.ask(query)).await;
-        let answer = answer.map_err(|_| Problem::new("the server does not answer"))??;
+        let answer = answer.map_err(|_| Problem::new("the server does not respond"))??;
         Ok(answer.and_then(|answer| {
             let (position, has_all) = answer.split_once(' ')?;
             Some((position.parse().ok()?, has_all == "true"))

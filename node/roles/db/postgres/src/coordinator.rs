@@ -88,7 +88,7 @@ async fn recall_copies(group: &dyn Group, term: &Term) -> bool {
     let reports = join_all(others.map(|node| ask_report(group, *node))).await;
     let holds = |report: &Report| report.doing == Doing::Holds;
     if term.fork.is_some() && reports.iter().flatten().any(holds) {
-        tracing::info!(role = "db", term = term.number, "copies wait for a term that did not come");
+        tracing::info!(role = "db", term = term.number, "replicas are waiting for an aborted term");
         let _ = group.propose(Entry::Keep { number: term.number + 1 }).await;
         return false;
     }
@@ -151,12 +151,12 @@ async fn appoint(
     wish: Option<NodeId>,
 ) -> Option<NodeId> {
     let Seals { sealed, floors } = seals;
-    tracing::debug!(role = "db", ?sealed, "copies that take nothing from the old primary");
+    tracing::debug!(role = "db", ?sealed, "fenced replicas from the old primary");
     let voters = group.voters().len();
     let entry =
         choose(sealed, floors, voters, ledger, term, wish).or_else(|| keep(sealed, term))?;
     let next = if let Entry::Appoint { node, .. } = entry { node } else { term.node };
-    tracing::info!(role = "db", ?entry, ?sealed, "a copy is appointed");
+    tracing::info!(role = "db", ?entry, ?sealed, "selected the primary for the next term");
     group.propose(entry).await.ok().map(|_| next)
 }
 
@@ -197,7 +197,7 @@ async fn seal(
             Ok(Some((node, Ok(Answer::Sealed(it))))) => sealed.push((node, it)),
             Ok(Some((_, Ok(Answer::Rewinding { floor })))) => floors.push(floor),
             Ok(Some((node, Err(why)))) => {
-                tracing::debug!(role = "db", %node, %why, "a copy does not say what it has");
+                tracing::debug!(role = "db", %node, %why, "a replica did not report its LSN");
             }
             Ok(Some(_)) => {}
             Ok(None) | Err(_) => return seals,

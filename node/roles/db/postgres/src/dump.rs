@@ -65,8 +65,9 @@ pub async fn dump(home: &Home, leads: bool, database: &str, to: File) -> Result<
     // Another primary may have taken over before that began, and acknowledged more.
     let admin = if leads { Admin::connect(home).await? } else { Admin::through_gate(home).await? };
     let settled = timeout(CONFIRM, admin.settle(0)).await;
-    settled
-        .map_err(|_| Problem::new("no majority of its copies confirms that it is the primary"))?
+    settled.map_err(|_| {
+        Problem::new("no majority of the replicas confirms that this node is the primary")
+    })?
 }
 
 /// Puts a backup in the place of what a database holds, whole or not at all. `script` is an

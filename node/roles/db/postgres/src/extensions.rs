@@ -42,7 +42,7 @@ END $$;
 pub async fn follow_machine(home: &Home, admin: &Admin) {
     // A full disk, for example, is told elsewhere and is no reason to stop serving.
     if let Err(problem) = configure(home, admin).await {
-        tracing::debug!(role = "db", %problem, "extensions stay as they were");
+        tracing::debug!(role = "db", %problem, "the extension settings were not updated");
     }
 }
 

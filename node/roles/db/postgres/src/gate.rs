@@ -160,7 +160,7 @@ async fn serve(mut stream: ServerSocket, state: &watch::Sender<State>, cluster: 
         let mut primary = match connected.map_err(io::Error::from).flatten() {
             Ok(primary) => primary,
             Err(error) => {
-                tracing::debug!(role = "db", %error, "the primary of a copy cannot be reached");
+                tracing::debug!(role = "db", %error, "the replica cannot reach its primary");
                 sleep(AGAIN).await;
                 continue;
             }

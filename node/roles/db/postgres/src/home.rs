@@ -88,7 +88,7 @@ impl Home {
     /// Why there is none where there should be.
     pub(crate) fn lost(&self, database: &str) -> Problem {
         Problem::new(format!(
-            "the files of {database} are gone from {}; restore that directory, or a backup",
+            "the files of {database} are missing from {}; restore that directory, or a backup",
             self.0.display()
         ))
     }
@@ -125,8 +125,8 @@ impl Home {
             && let Some(closed) = closed_above(&self.data())
         {
             return Err(Problem::new(format!(
-                "the user of PostgreSQL cannot pass through {}; chmod o+x it, or start the node \
-                 with another --data",
+                "the PostgreSQL user cannot traverse {}; chmod o+x it, or start the node with \
+                 another --data",
                 closed.display()
             )));
         }

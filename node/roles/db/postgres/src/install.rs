@@ -79,7 +79,7 @@ pub(crate) fn newest(versions: &[Installation]) -> Result<&Installation, Problem
 /// The version that a database is of.
 pub(crate) fn version_of(major: u32, versions: &[Installation]) -> Result<&Installation, Problem> {
     versions.iter().find(|version| version.major == major).ok_or_else(|| {
-        Problem::new(format!("PostgreSQL {major}, which made the database, is not installed"))
+        Problem::new(format!("PostgreSQL {major}, which created the database, is not installed"))
     })
 }
 

@@ -81,7 +81,7 @@ impl Life {
 
     pub fn complain(&self, problem: Problem) {
         let database = &self.config.database;
-        tracing::warn!(role = "db", database, %problem, "a copy is not as it should be");
+        tracing::warn!(role = "db", database, %problem, "a replica is unhealthy");
         let position = self.report.borrow().position;
         let problem = Some(problem.to_string());
         self.say_all(Report { position, problem, ..Report::default() });
@@ -106,7 +106,7 @@ impl Life {
             Err(problem) => return problem,
         };
         let step = step(self.config.me, ledger, promise);
-        tracing::debug!(role = "db", node = %self.config.me, ?step, "a copy has something to do");
+        tracing::debug!(role = "db", node = %self.config.me, ?step, "running a replica step");
         let ended = match step {
             Step::Wait => std::future::pending().await,
             Step::Promote(term) => self.promote(&term, ledger).await,
@@ -241,7 +241,9 @@ impl Life {
         let timeline = admin.timeline().await?;
         if timeline != term.timeline {
             let right = term.timeline;
-            return Err(Problem::new(format!("it is on timeline {timeline}, not on {right}")));
+            return Err(Problem::new(format!(
+                "the server is on timeline {timeline}, expected {right}"
+            )));
         }
         let fork = home.correct_history(timeline, |fork| ledger.history(term.from, fork))?;
         self.say(Doing::Promoted { term: term.number, fork });
@@ -295,7 +297,7 @@ impl Life {
         self.promise(term)?;
         self.close_gate().await?;
         if !home.is_whole() {
-            let floor = home.rewind_floor().ok_or_else(|| Problem::new("it is being made"))?;
+            let floor = home.rewind_floor().ok_or_else(|| Problem::new("it is being created"))?;
             return Ok(Answer::Rewinding { floor });
         }
         // One that does not answer has nobody who reads.
@@ -313,7 +315,7 @@ impl Life {
         }
         self.stand_by().await?;
         let place = self.place().await?;
-        let place = place.ok_or_else(|| Problem::new("a part of its log is missing"))?;
+        let place = place.ok_or_else(|| Problem::new("part of its WAL is missing"))?;
         Ok(Answer::Sealed(Sealed { place, leads: false }))
     }
 
@@ -341,9 +343,9 @@ impl Life {
         match &mut self.running {
             Some(running) if running.mode() == mode => {
                 let admin = timeout(LOOK, running.admin(&self.config.home)).await;
-                admin.map_err(|_| Problem::new("it does not answer"))?
+                admin.map_err(|_| Problem::new("the server does not respond"))?
             }
-            _ => Err(Problem::new("it runs in another mode")),
+            _ => Err(Problem::new("the server is running in another mode")),
         }
     }
 }
@@ -364,7 +366,7 @@ async fn wait_for_clients(admin: &Admin) {
 /// The report of a copy that does what it should.
 fn goes_on(home: &Home, doing: Doing, position: u64) -> Report {
     let is_full = !home.has_room();
-    let problem = is_full.then(|| "its disk is almost full: make space".to_owned());
+    let problem = is_full.then(|| "its disk is almost full: free disk space".to_owned());
     Report { doing, position, problem, is_full, ..Report::default() }
 }
 

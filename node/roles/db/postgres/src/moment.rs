@@ -128,9 +128,9 @@ pub async fn restore_moment(
     files: [File; 2],
 ) -> Result<Vec<String>, Problem> {
     let unreadable = |error| Problem::because(dir.display(), error);
-    let (base, log) = base_for(dir, at_ms)
-        .map_err(unreadable)?
-        .ok_or_else(|| Problem::new(format!("{} has no base that is old enough", dir.display())))?;
+    let (base, log) = base_for(dir, at_ms).map_err(unreadable)?.ok_or_else(|| {
+        Problem::new(format!("{} has no base backup that is old enough", dir.display()))
+    })?;
     let until = match at_ms {
         Some(at_ms) => Some(Admin::connect(home).await?.moment(at_ms).await?),
         None => None,
@@ -145,7 +145,7 @@ pub async fn restore_moment(
     let directory = scratch.clone();
     let removed = spawn_blocking(move || directory.remove()).await;
     replayed.map_err(|problem| match at_ms.is_some_and(|at_ms| ends_before(&log, at_ms)) {
-        true => Problem::because("the archive has nothing from that moment", problem),
+        true => Problem::because("the archive does not cover that time", problem),
         false => problem,
     })?;
     removed.map_err(|error| Problem::new(error.to_string()))?.map_err(unreadable)?;
@@ -193,7 +193,7 @@ async fn recover(
     let defaults = StartupSettings::default();
     let mut server = Running::start(home, database, Mode::Primary, defaults, STALL).await?;
     let admin = timeout(REPLAY, server.admin(home)).await;
-    let replayed = match admin.map_err(|_| Problem::new("the archive was not replayed in time"))? {
+    let replayed = match admin.map_err(|_| Problem::new("replaying the archive timed out"))? {
         Ok(admin) => admin.replayed().await,
         Err(problem) => Err(problem),
     };

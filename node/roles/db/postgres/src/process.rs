@@ -156,7 +156,7 @@ pub fn spawn(mut command: Command, log: impl FnMut(&str) + Send + 'static) -> io
         });
         // It is there until it is waited for, so this descriptor is of no other.
         let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
-        let pid = pid.ok_or_else(|| io::Error::other("a process without a number"));
+        let pid = pid.ok_or_else(|| io::Error::other("the process has no valid PID"));
         let process =
             pid.and_then(|pid| Ok((rustix::process::pidfd_open(pid, PidfdFlags::empty())?, pid)));
         let _ = started.send(process);
@@ -172,7 +172,7 @@ pub fn spawn(mut command: Command, log: impl FnMut(&str) + Send + 'static) -> io
             let _ = exit.send(status);
         }
     })?;
-    let (process, pid) = start.recv().map_err(|_| io::Error::other("the thread has ended"))??;
+    let (process, pid) = start.recv().map_err(|_| io::Error::other("the thread has exited"))??;
     Ok(Child { process, pid, exited })
 }
 

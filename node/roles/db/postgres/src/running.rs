@@ -220,7 +220,7 @@ impl Running {
         let status = (&mut self.child.exited).await;
         let status = status.map_or_else(|error| error.to_string(), |status| status.to_string());
         let problem =
-            Problem::because(format!("PostgreSQL has ended ({status})"), self.last.text());
+            Problem::because(format!("PostgreSQL has exited ({status})"), self.last.text());
         self.ended.insert(problem).clone()
     }
 
@@ -307,7 +307,7 @@ impl Running {
             if timeout(STOP, self.ended()).await.is_ok() {
                 return;
             }
-            tracing::warn!(role = "db", ?signal, "a server of PostgreSQL did not end in time");
+            tracing::warn!(role = "db", ?signal, "PostgreSQL did not exit in time");
         }
         if self.has_ended().await {
             return;

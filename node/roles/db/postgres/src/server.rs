@@ -174,7 +174,9 @@ impl ServerActor {
             self.life = (&mut activity.returned).await.ok();
             self.activity = None;
         }
-        self.life.as_deref_mut().ok_or_else(|| Problem::new("the server's activity panicked"))
+        self.life
+            .as_deref_mut()
+            .ok_or_else(|| Problem::new("the task that manages the server panicked"))
     }
 
     /// Starts the activity that the current ledger calls for, unless one is running.

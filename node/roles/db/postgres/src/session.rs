@@ -112,7 +112,7 @@ where
 }
 
 fn strange() -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, "the server said what was not expected")
+    io::Error::new(io::ErrorKind::InvalidData, "unexpected message from the server")
 }
 
 /// The next message, with its header.
@@ -174,7 +174,7 @@ where
     tokio::pin!(connection);
     let answer = tokio::select! {
         answer = asked => answer.map_err(failed)?,
-        _ = &mut connection => return Err(Problem::new("the server is gone")),
+        _ = &mut connection => return Err(Problem::new("the connection to the server was lost")),
     };
     Ok(!answer.iter().any(|message| matches!(message, SimpleQueryMessage::Row(_))))
 }

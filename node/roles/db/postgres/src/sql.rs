@@ -109,7 +109,8 @@ impl Admin {
     /// A value that there always is.
     pub(crate) async fn value<T: FromStr>(&self, query: &str) -> Result<T, Problem> {
         let value = self.ask(query).await?.and_then(|value| value.parse().ok());
-        value.ok_or_else(|| Problem::new(format!("the server has no answer to {query}")))
+        value
+            .ok_or_else(|| Problem::new(format!("the server returned no valid result for {query}")))
     }
 
     /// Makes the database and the user whose it is, who both have its name.
@@ -210,7 +211,7 @@ impl Admin {
     pub async fn timeline(&self) -> Result<u32, Problem> {
         let file = self.value::<String>("SELECT pg_walfile_name(pg_current_wal_lsn())").await?;
         let timeline = file.get(..8).and_then(|name| u32::from_str_radix(name, 16).ok());
-        timeline.ok_or_else(|| Problem::new(format!("{file} is no file of the log")))
+        timeline.ok_or_else(|| Problem::new(format!("{file} is not a WAL segment")))
     }
 
     /// The timeline of the last checkpoint.
@@ -230,7 +231,7 @@ impl Admin {
         // Nothing at all is an empty text, which is no value to others.
         while self.ask("SHOW synchronous_standby_names").await?.unwrap_or_default() != synchronous {
             if Instant::now() > until {
-                return Err(Problem::new("the server does not read its configuration"));
+                return Err(Problem::new("the server did not reload its configuration"));
             }
             sleep(ASK_AGAIN).await;
         }
@@ -255,7 +256,7 @@ impl Admin {
 }
 
 fn hangs() -> Problem {
-    Problem::new(format!("the server has not answered for {} s", PATIENCE.as_secs()))
+    Problem::new(format!("the server has not responded for {} s", PATIENCE.as_secs()))
 }
 
 /// The server's own words, if they are its.

@@ -43,7 +43,7 @@ impl Home {
         let breaks_off = || breaks_off(&wal.join(&begun), &wal.join(whole), fork);
         let dropped = || -> io::Result<()> {
             if is_last && breaks_off()? {
-                tracing::info!(role = "db", file = begun, "a part of the log had not come whole");
+                tracing::info!(role = "db", file = begun, "removing an incomplete WAL segment");
                 fs::remove_file(wal.join(&begun))?;
                 File::open(&wal)?.sync_all()?;
             }
@@ -91,7 +91,7 @@ impl Home {
             fs::read_to_string(&path).map_err(|error| Problem::because(path.display(), error))?;
         let lines = places(&text);
         let Some((_, fork)) = lines.last() else {
-            return Err(Problem::new(format!("{} says nothing", path.display())));
+            return Err(Problem::new(format!("{} has no timeline entries", path.display())));
         };
         let right = right(*fork);
         if places(&right) != lines {

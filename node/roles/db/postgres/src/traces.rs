@@ -22,10 +22,10 @@ impl Tie {
         match self {
             Self::Temporary => "temporary tables",
             Self::Lock => "advisory locks",
-            Self::Listens => "channels that it listens on",
+            Self::Listens => "LISTEN registrations",
             Self::Cursor => "cursors WITH HOLD",
-            Self::Setting => "settings that cannot be made again",
-            Self::Statement => "prepared statements that cannot be made again",
+            Self::Setting => "settings that cannot be restored",
+            Self::Statement => "prepared statements that cannot be restored",
             Self::Transaction => "an open transaction",
             Self::Function => "state that a function of the database may have changed",
         }

@@ -163,9 +163,10 @@ impl Transfer<'_> {
         let [dump, script] = self.files;
         match restore_with(self.target, self.database, dump, &script, epilogue).await {
             Ok(skipped) if skipped.is_empty() => Ok(()),
-            Ok(skipped) => {
-                Err(UpgradeError::Rejected(Problem::because("it skipped", skipped.join("; "))))
-            }
+            Ok(skipped) => Err(UpgradeError::Rejected(Problem::because(
+                "the restore skipped",
+                skipped.join("; "),
+            ))),
             // `psql` exits with 3 after an error in its script, and with 2 if it loses the server.
             Err(problem) => Err(match problem.0.split_once("(exit status: 3): ") {
                 Some((_, error)) => UpgradeError::Rejected(Problem::new(error)),

@@ -199,7 +199,7 @@ async fn no_two_copies_take_the_same_timeline() {
         }
         lab.appoint_in_vain(2).await;
         if makes_a_mistake {
-            lab.until_problem(&[1, 3], "it is on timeline 2, not on 3").await;
+            lab.until_problem(&[1, 3], "the server is on timeline 2, expected 3").await;
         } else {
             lab.until_other(2).await;
             assert_eq!(lab.ask(timeline).await, Ok(vec![(3, 0)]));

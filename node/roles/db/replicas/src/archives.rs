@@ -52,7 +52,7 @@ pub async fn restore(
         ArchiveMoment::Latest => None,
         ArchiveMoment::Time(ms) => Some(ms),
         ArchiveMoment::Position(_) => {
-            let what = "an archive of PostgreSQL is restored by time";
+            let what = "a PostgreSQL archive can only be restored by time";
             return Err(Failure::new(Code::Usage, what).next("`--at 2026-11-29T12:00:00Z`"));
         }
     };

@@ -36,8 +36,11 @@ pub(crate) fn local_replica(replicas: &Replicas, database: &str) -> Result<Membe
 /// The replica to restore into.
 pub(crate) fn local_primary(replicas: &Replicas, database: &str) -> Result<Member, Failure> {
     Some(local_replica(replicas, database)?).filter(Member::is_primary).ok_or_else(|| {
-        let next = format!("`ctl promote {}`, or ask that node", replicas.host.name());
-        Failure::new(Code::Precondition, "a restore begins at the primary").next(next)
+        let next = format!(
+            "run `ctl promote {}`, or run the command on the primary's node",
+            replicas.host.name()
+        );
+        Failure::new(Code::Precondition, "a restore must run on the primary").next(next)
     })
 }
 
@@ -74,7 +77,7 @@ pub async fn back_up(
             None => host.data.make_private_dir(BACKUPS)?.join(name),
         };
         if path.exists() {
-            let what = format!("{} exists already", path.display());
+            let what = format!("{} already exists", path.display());
             return Err(
                 Failure::new(Code::AlreadyExists, what).next("specify another path with --to")
             );
@@ -121,7 +124,7 @@ pub async fn restore(
     let (host, database) = (replicas.host.clone(), database.to_owned());
     on_own_thread(async move {
         let backup = File::open(&path).map_err(|error| {
-            Failure::new(Code::Usage, format!("{} is no usable backup", path.display()))
+            Failure::new(Code::Usage, format!("{} is not a usable backup", path.display()))
                 .because(error)
         })?;
         let script = scratch_file(&host, NOT_RESTORED)?;

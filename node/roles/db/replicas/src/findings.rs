@@ -18,7 +18,7 @@ pub fn findings(state: &State, view: &View) -> Vec<Finding> {
         let (name, major) = (&database.name, plan::major(shard.group, view));
         let version = major.map_or_else(String::new, |major| format!(" {major}"));
         let package = major.map_or_else(String::new, |major| format!("-{major}"));
-        let next = format!("there, as root: {}{package}", plan::INSTALL);
+        let next = format!("on that node, as root: {}{package}", plan::INSTALL);
         for record in state.nodes.values().filter(|node| view.is_up(node.id)) {
             let (node, soft) = (&record.name, view.soft.get(&record.id));
             let Some(soft) = soft.filter(|_| !plan::can_run(record.id, shard, view)) else {

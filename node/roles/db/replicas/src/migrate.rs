@@ -17,7 +17,7 @@ use crate::backup::{failed, local_replica, scratch_file};
 
 /// How long clients may be paused for a large database.
 const TIMEOUT: Duration = Duration::from_secs(3600);
-const FAILED: &str = "the database was not moved";
+const FAILED: &str = "the database was not migrated";
 
 /// Loads an embedded database into the PostgreSQL database `to`, and closes the source to clients,
 /// who wait meanwhile. The source keeps its data, so the migration can be repeated.
@@ -33,7 +33,9 @@ pub async fn to_postgres(
     let state = replicas.host.control.state();
     if state.database(database).is_some_and(|database| database.shards.len() > 1) {
         let failure = Failure::new(Code::Precondition, format!("{database} has several shards"));
-        return Err(failure.next(format!("`ctl shard merge {database}` until there is one")));
+        return Err(
+            failure.next(format!("run `ctl shard merge {database}` until one shard remains"))
+        );
     }
     let shard = rung_storage::local_shard(&replicas.storage, database)?;
     let (member, host) = (local_replica(replicas, to)?, replicas.host.clone());
@@ -55,17 +57,25 @@ pub async fn to_postgres(
     };
     match shard.alone(TIMEOUT, &Cancel::new(), move_all).await {
         Ok((Ok(done), _)) => {
-            tracing::warn!(role = "db", database, bytes = done.bytes, "moved to PostgreSQL");
+            tracing::warn!(
+                role = "db",
+                database,
+                bytes = done.bytes,
+                "migrated a database to PostgreSQL"
+            );
             Ok(done)
         }
         Ok((Err(failure), _)) => Err(failure),
         Err(ShardError::NotPrimary { .. }) => {
-            let next = format!("`ctl promote {}`, or ask that node", replicas.host.name());
-            Err(Failure::new(Code::Precondition, "a move begins at the primary").next(next))
+            let next = format!(
+                "run `ctl promote {}`, or run the command on the primary's node",
+                replicas.host.name()
+            );
+            Err(Failure::new(Code::Precondition, "a migration must run on the primary").next(next))
         }
         Err(ShardError::OutcomeUnknown) => {
-            Err(Failure::new(Code::OutcomeUnknown, "it is not known whether it was moved")
-                .next("give the command again: it goes on where it was"))
+            Err(Failure::new(Code::OutcomeUnknown, "the outcome of the migration is unknown")
+                .next("run the command again to resume the migration"))
         }
         Err(error) => Err(failed(FAILED, error)),
     }
@@ -90,6 +100,6 @@ async fn load(
     loaded.map_err(|error| {
         Failure::new(Code::Precondition, FAILED)
             .because(error)
-            .next("nothing has changed; change what PostgreSQL refuses, and try again")
+            .next("nothing has changed; correct what PostgreSQL rejects, then try again")
     })
 }

@@ -44,7 +44,7 @@ pub async fn serve(replicas: Replicas, call: IncomingCall) -> Result<Bytes, Call
         return Ok(Bytes::from(encoding::encode(&statements::here(&replicas, limit).await)));
     }
     let Request { group, question } = encoding::decode(&call.body).map_err(|error| {
-        Failure::new(Code::Usage, "a call of another node cannot be read").because(error)
+        Failure::new(Code::Usage, "a request from another node cannot be decoded").because(error)
     })?;
     let result = match replicas.member(group) {
         Some(member) => member.server.answer(question).await,

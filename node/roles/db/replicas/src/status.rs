@@ -111,7 +111,7 @@ fn place(
     let lease = member.map(|member| member.lease);
     let primary = view.primary(shard.group).filter(|_| shard.founded);
     let problem = match (shard.founded, primary) {
-        (false, _) => Some("it is being made"),
+        (false, _) => Some("it is being created"),
         (true, None) => Some("it has no primary"),
         (true, Some(_)) => None,
     };

@@ -39,8 +39,8 @@ impl Failure {
             | Failure::NotDone { why: error, .. } => *error,
             Failure::TooFarBehind => SqlError::new(
                 SqlState::CANNOT_CONNECT_NOW,
-                "no copy of the database is fresh enough for the read, and its primary does not \
-                 answer",
+                "no replica of the database is fresh enough for the read, and the primary does \
+                 not respond",
             )
             .hint("try again, or read with SET rung.read = 'any'"),
         }
@@ -64,7 +64,7 @@ impl From<ShardError> for Failure {
             ShardError::TooFarBehind => return Failure::TooFarBehind,
             ShardError::WrongGeneration { .. } | ShardError::WrongShard { .. } => {
                 let error = SqlError::new(SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE, message)
-                    .hint("the database was recovered since; RESET rung.token");
+                    .hint("the token predates a recovery of the database; run RESET rung.token");
                 return Failure::WrongGeneration(Box::new(error));
             }
             ShardError::OutcomeUnknown => return Failure::Unknown(Box::new(outcome_unknown())),
@@ -72,7 +72,7 @@ impl From<ShardError> for Failure {
             ShardError::Changed => {
                 let error = SqlError::new(SqlState::SERIALIZATION_FAILURE, message).hint(
                     "the transaction might succeed if retried; with SET rung.optimistic = off it \
-                     keeps others from writing until it ends",
+                     blocks other writers until it ends",
                 );
                 return Failure::Sql(Box::new(error));
             }
@@ -90,19 +90,20 @@ impl From<ShardError> for Failure {
 pub fn outcome_unknown() -> SqlError {
     SqlError::new(
         SqlState::OUTCOME_UNKNOWN,
-        "the outcome is unknown: the primary of the database was lost before it answered, what \
-         was asked may have been done or may yet be",
+        "the outcome is unknown: the primary of the database was lost before it responded; the \
+         request may have committed or may still commit",
     )
-    .hint("look whether it was done before you do it again")
+    .hint("check whether it committed before you retry")
 }
 
 /// The transaction is gone with the primary that it was open at.
 pub fn transaction_lost() -> SqlError {
     SqlError::new(
         SqlState::SERIALIZATION_FAILURE,
-        "the primary of the database changed during the transaction; nothing of it was done",
+        "the primary of the database changed during the transaction; the transaction was rolled \
+         back",
     )
-    .hint("begin the transaction again")
+    .hint("retry the transaction")
 }
 
 /// The session has lost advisory locks that it had: it must not go on as if it had them.
@@ -110,7 +111,7 @@ pub fn locks_lost() -> SqlError {
     SqlError::new(
         SqlState::ADMIN_SHUTDOWN,
         "terminating connection: the primary of the database changed, and the advisory locks of \
-         this session are gone with it",
+         this session were lost",
     )
-    .hint("connect again, and take the locks again")
+    .hint("reconnect and acquire the locks again")
 }

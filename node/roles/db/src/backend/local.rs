@@ -377,7 +377,7 @@ impl LocalSession {
         let context = call.context.clone();
         let work = move |executor: &mut Executor| match call.statement.kind() {
             Kind::Copy(command) => executor.copy_in(command, &call.context),
-            _ => Err(SqlError::new(SqlState::INTERNAL, "COPY was asked for without a COPY")),
+            _ => Err(SqlError::new(SqlState::INTERNAL, "the COPY request has no COPY statement")),
         };
         let copy = self.within(bounds, work).await?;
         let mut answer = Answer::empty(&self.spool);
@@ -553,11 +553,11 @@ fn length_of(call: &Arc<Call>) -> impl FnMut(&mut Executor) -> Length + use<> {
 }
 
 fn not_open() -> Failure {
-    Failure::not_done("the transaction is not open here", None)
+    Failure::not_done("the transaction is not open on this node", None)
 }
 
 fn no_copy() -> Failure {
-    Failure::sql(SqlState::PROTOCOL_VIOLATION, "no COPY from the client is under way")
+    Failure::sql(SqlState::PROTOCOL_VIOLATION, "no COPY FROM STDIN is in progress")
 }
 
 fn execute(executor: &mut Executor, call: &Call, mut rows: Rows) -> Executed {

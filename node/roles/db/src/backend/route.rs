@@ -285,7 +285,7 @@ impl Backend {
                     Ok(answer) => return Ok(answer),
                     Err(failure) => failure,
                 },
-                None => Failure::not_done("the database has no primary now", None),
+                None => Failure::not_done("the database currently has no primary", None),
             };
             self.primary = None;
             let (why, hint) = match failure {
@@ -385,12 +385,12 @@ impl Backend {
     async fn here(&mut self, operation: Operation, bounds: &Bounds) -> Result<Answer, Failure> {
         if self.local.is_none() {
             let Some(shard) = self.shard(|place| place.local.clone())? else {
-                return Err(Failure::not_done("this node has no copy of the database", None));
+                return Err(Failure::not_done("this node has no replica of the database", None));
             };
             self.local = Some(LocalSession::new(&self.shared, shard, &self.database));
         }
         let Some(local) = &mut self.local else {
-            return Err(Failure::not_done("this node has no copy of the database", None));
+            return Err(Failure::not_done("this node has no replica of the database", None));
         };
         let done = local.perform(operation, bounds).await;
         if matches!(done, Err(Failure::NotDone { .. })) && !local.has_transaction() {

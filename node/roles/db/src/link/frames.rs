@@ -43,13 +43,13 @@ impl Kind {
 /// Why there is no further frame.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum FrameError {
-    #[error("the other node did not take the stream")]
+    #[error("the other node refused the stream")]
     Refused,
-    #[error("the stream has ended")]
+    #[error("the stream is closed")]
     Ended,
     #[error("the stream is broken: {0}")]
     Broken(String),
-    #[error("a frame of {0} bytes, or of an unknown kind")]
+    #[error("a frame has an invalid size ({0} bytes) or an unknown type")]
     Malformed(usize),
 }
 

@@ -53,7 +53,7 @@ pub(crate) async fn serve(
                 parsed: LruCache::new(PARSED),
             };
             if let Err(error) = session.run().await {
-                tracing::debug!(peer = %peer.node, %error, "a link of the database ended");
+                tracing::debug!(peer = %peer.node, %error, "a database peer connection closed");
             }
             session.local.rollback().await;
             session.frames.abort(CODE_ENDED);
@@ -124,13 +124,13 @@ impl Served {
         let context = self
             .known
             .context(&form, &self.database)
-            .ok_or_else(|| malformed("a session was not told before its first call"))?;
+            .ok_or_else(|| malformed("the session state was not sent before the first request"))?;
         let statement = match self.parsed.get(form.text()) {
             Some(statement) => statement.clone(),
             None => {
                 let mut statements = rung_sql::parse(form.text())?;
                 let statement =
-                    statements.pop().ok_or_else(|| malformed("a call without a statement"))?;
+                    statements.pop().ok_or_else(|| malformed("the request has no statement"))?;
                 if form.text().len() <= MAX_PARSED {
                     self.parsed.put(form.text().to_owned(), statement.clone());
                 }

@@ -58,7 +58,7 @@ impl Session {
             }
             SessionCommand::Prepare { name, types, statement } => {
                 if name.is_empty() {
-                    return Err(SqlError::new(SqlState::SYNTAX_ERROR, "a name is needed"));
+                    return Err(SqlError::new(SqlState::SYNTAX_ERROR, "a name is required"));
                 }
                 self.prepare(name, statement.clone(), types.iter().cloned().map(Some).collect())?;
                 "PREPARE"
@@ -440,7 +440,8 @@ impl Session {
 
 /// The fields of the first row.
 fn first_row(rows: &Rows) -> Result<Vec<Option<Bytes>>, SqlError> {
-    let malformed = || SqlError::new(SqlState::INTERNAL, "the arguments gave no row");
+    let malformed =
+        || SqlError::new(SqlState::INTERNAL, "evaluating the arguments returned no row");
     let mut row = Vec::new();
     rows.read(0, usize::try_from(rows.length()).unwrap_or(usize::MAX), &mut row)?;
     // Kind and length of the message, then the number of fields.

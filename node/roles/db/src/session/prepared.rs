@@ -45,11 +45,11 @@ impl Statements {
             return Err(SqlError::new(
                 SqlState::LIMIT_EXCEEDED,
                 format!(
-                    "a session has at most {MAX_STATEMENTS} prepared statements of {MAX_TEXT} \
-                     bytes together"
+                    "a session can have at most {MAX_STATEMENTS} prepared statements, totaling \
+                     {MAX_TEXT} bytes"
                 ),
             )
-            .hint("deallocate those that are no longer needed"));
+            .hint("deallocate statements that are no longer needed"));
         }
         self.bytes += bytes;
         self.by_name.insert(name.to_owned(), prepared);
@@ -137,9 +137,9 @@ impl<T> Named<T> {
         if self.0.len() >= MAX_PORTALS {
             return Err(SqlError::new(
                 SqlState::LIMIT_EXCEEDED,
-                format!("a session has at most {MAX_PORTALS} cursors"),
+                format!("a session can have at most {MAX_PORTALS} cursors"),
             )
-            .hint("close those that are no longer needed"));
+            .hint("close cursors that are no longer needed"));
         }
         self.0.insert(name.to_owned(), thing);
         Ok(())

@@ -279,7 +279,7 @@ impl Session {
             format!("cannot execute {what} in a read-only transaction"),
         );
         Err(match is_replica(&self.settings) {
-            true => error.hint("this connection is for reading; write with DATABASE_URL"),
+            true => error.hint("this connection is read-only; write with DATABASE_URL"),
             false => error,
         })
     }

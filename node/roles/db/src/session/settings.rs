@@ -148,7 +148,7 @@ impl Settings {
                 if custom >= MAX_CUSTOM && !self.values.contains_key(lower) {
                     return Err(SqlError::new(
                         SqlState::LIMIT_EXCEEDED,
-                        format!("a session has at most {MAX_CUSTOM} settings of its own"),
+                        format!("a session can have at most {MAX_CUSTOM} custom settings"),
                     ));
                 }
                 value.to_owned()
@@ -276,11 +276,11 @@ fn normal_form(known: &Setting, value: &str, current: &str) -> Result<String, Sq
             .map(str::to_owned)
             .ok_or_else(|| refuse().hint("the only encoding is UTF8: set PGCLIENTENCODING=UTF8")),
         Form::DateStyle => date_style(value, current).ok_or_else(|| {
-            refuse().hint("dates are shown as ISO 8601 has them; read with MDY, DMY or YMD")
+            refuse().hint("the output format must be ISO; the input order can be MDY, DMY or YMD")
         }),
         Form::ReadLevel => {
             Freshness::parse(value).ok_or_else(|| {
-                refuse().hint("say 'any', 'bounded 200ms', 'session' or 'linearizable'")
+                refuse().hint("specify 'any', 'bounded 200ms', 'session' or 'linearizable'")
             })?;
             Ok(value.trim().to_ascii_lowercase())
         }

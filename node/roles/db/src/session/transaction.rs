@@ -134,7 +134,7 @@ impl Transaction {
             if !read_only && is_replica(settings) {
                 return Err(SqlError::new(
                     SqlState::READ_ONLY_TRANSACTION,
-                    "cannot set transaction read-write mode on a connection for reading",
+                    "cannot set transaction read-write mode on a read-only connection",
                 )
                 .hint("connect with DATABASE_URL to write"));
             }
@@ -178,7 +178,7 @@ impl Transaction {
         if self.savepoints.len() >= MAX_SAVEPOINTS {
             return Err(SqlError::new(
                 SqlState::LIMIT_EXCEEDED,
-                format!("a transaction has at most {MAX_SAVEPOINTS} savepoints at a time"),
+                format!("a transaction can have at most {MAX_SAVEPOINTS} savepoints at a time"),
             )
             .hint("release savepoints that are no longer needed"));
         }

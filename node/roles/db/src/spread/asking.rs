@@ -108,7 +108,7 @@ pub(super) fn response<T: DeserializeOwned>(answer: &Answer) -> Result<T, SqlErr
 
 pub(super) fn only_field(answer: &Answer) -> Result<Bytes, SqlError> {
     let value = fields(&answer.rows)?.pop().and_then(|mut row| row.pop());
-    value.ok_or_else(|| SqlError::new(SqlState::INTERNAL, "a shard gave no answer"))
+    value.ok_or_else(|| SqlError::new(SqlState::INTERNAL, "a shard returned no result"))
 }
 
 /// Parses the result of `RUNG SHARD CHANGES`.
@@ -128,9 +128,9 @@ pub(crate) fn messages(rows: &Rows) -> Result<Vec<u8>, SqlError> {
     if rows.length() > MOST as u64 {
         return Err(SqlError::new(
             SqlState::CONFIGURATION_LIMIT_EXCEEDED,
-            format!("the statement reads more than {MOST} bytes of other shards"),
+            format!("the statement reads more than {MOST} bytes from other shards"),
         )
-        .hint("Name the shard key, or leave out rows by comparing columns with constants."));
+        .hint("Specify the shard key, or filter rows by comparing columns with constants."));
     }
     let (mut all, mut read) = (Vec::new(), 1);
     while read > 0 {
@@ -142,7 +142,8 @@ pub(crate) fn messages(rows: &Rows) -> Result<Vec<u8>, SqlError> {
 /// The fields of each row of an answer.
 pub(crate) fn fields(rows: &Rows) -> Result<Vec<Vec<Bytes>>, SqlError> {
     let mut rest = Bytes::from(messages(rows)?);
-    let damaged = || SqlError::new(SqlState::DATA_CORRUPTED, "the answer of a shard is damaged");
+    let damaged =
+        || SqlError::new(SqlState::DATA_CORRUPTED, "the response from a shard is malformed");
     let number = |bytes: &Bytes, at: usize| {
         let bytes = bytes.get(at..at + 4)?.try_into().ok()?;
         Some(u32::from_be_bytes(bytes) as usize)

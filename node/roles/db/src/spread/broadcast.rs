@@ -105,7 +105,7 @@ impl Hands {
 
     fn state(&mut self) -> Result<&mut Broadcast, SqlError> {
         let state = self.coordinator.broadcast.as_deref_mut();
-        state.ok_or_else(|| try_again("the transaction has lost the other shards"))
+        state.ok_or_else(|| try_again("the transaction is no longer open on the other shards"))
     }
 
     /// Holds the writers of shards that together own all slots, so that no row is in transit,

@@ -198,7 +198,7 @@ impl ShardKeeper {
             return self.tell(0, "RUNG SHARD BEGIN 0").await;
         }
         if !self.report(0).await?.has_begun {
-            let what = "shard 0 has not begun to be one";
+            let what = "shard 0 is not initialized for sharding yet";
             return Err(SqlError::new(SqlState::CANNOT_CONNECT_NOW, what));
         }
         let context = self.context.clone();

@@ -83,7 +83,10 @@ impl Operator {
         // It parses and routes hundreds of statements in many ways.
         let advised = tokio::task::spawn_blocking(move || advise(&catalog, &seen, &context));
         advised.await.map_err(|error| {
-            SqlError::new(SqlState::INTERNAL, format!("the advice was given up: {error}"))
+            SqlError::new(
+                SqlState::INTERNAL,
+                format!("the shard key analysis was aborted: {error}"),
+            )
         })
     }
 

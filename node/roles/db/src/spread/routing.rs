@@ -198,7 +198,8 @@ impl Hands {
             Operation::Run { .. } | Operation::CopyIn { .. } if is_elsewhere => {
                 return Err(SqlError::not_supported(
                     "a transaction on several shards",
-                    "Write rows of one shard key in a transaction, and nothing that is not spread.",
+                    "In one transaction, write only rows with the same shard key, and no \
+                     unsharded tables.",
                 ));
             }
             Operation::Run { .. } | Operation::CopyIn { .. } if opens && self.is_repeatable => {

@@ -47,11 +47,11 @@ pub(crate) async fn serve(
         Ok(Ok(Some(started))) => started,
         Ok(Ok(None)) => return,
         Ok(Err(error)) => {
-            tracing::debug!(role = "db", %error, "a client did not get in");
+            tracing::debug!(role = "db", %error, "a client handshake failed");
             return;
         }
         Err(_) => {
-            tracing::debug!(role = "db", "a client did not get in in time");
+            tracing::debug!(role = "db", "a client handshake timed out");
             return;
         }
     };
@@ -153,7 +153,7 @@ impl Connection {
             }
             Message::Password => Err(End::Fatal(SqlError::new(
                 SqlState::PROTOCOL_VIOLATION,
-                "a password was sent after the connection was let in",
+                "unexpected password message after authentication",
             ))),
             Message::Terminate => Err(End::Terminated),
         }
@@ -361,7 +361,7 @@ impl Connection {
                 let limit = shared.config.limits.slow_client.min(Duration::from_secs(5));
                 let _ = tokio::time::timeout(limit, wire.close()).await;
             }
-            End::Broken(error) => tracing::debug!(role = "db", %error, "a client is gone"),
+            End::Broken(error) => tracing::debug!(role = "db", %error, "a client disconnected"),
         }
     }
 }

@@ -54,7 +54,10 @@ impl Connection {
             ));
         }
         let Some(statement) = statements.pop() else {
-            return Err(SqlError::new(SqlState::INTERNAL, "a text without a statement"));
+            return Err(SqlError::new(
+                SqlState::INTERNAL,
+                "the query string contains no statement",
+            ));
         };
         let ends = matches!(statement.kind(), Kind::Control(_) | Kind::Empty);
         if self.session.phase() == Phase::Failed && !ends {
@@ -156,7 +159,7 @@ impl Connection {
             if !tell_columns {
                 let error = SqlError::new(
                     SqlState::PROTOCOL_VIOLATION,
-                    "a portal was described and another one executed right after it",
+                    "cannot execute a portal directly after describing a different one",
                 );
                 return self.refuse(&error).await;
             }

@@ -21,19 +21,19 @@ const MAX_COPY_DATA: usize = 1024 * 1024 * 1024;
 /// Why bytes are no message. The connection ends with it.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ProtocolError {
-    #[error("a message of kind {kind:?} announces {length} bytes, allowed are {limit}")]
+    #[error("a message of type {kind:?} has invalid length {length}; the limit is {limit} bytes")]
     Length { kind: char, length: i64, limit: usize },
-    #[error("there is no message of kind {0:?}")]
+    #[error("invalid message type {0:?}")]
     UnknownKind(char),
-    #[error("a message of kind {0:?} ends before what it announces")]
+    #[error("a message of type {0:?} is truncated")]
     Truncated(char),
-    #[error("a message of kind {0:?} has bytes after its end")]
+    #[error("a message of type {0:?} has trailing bytes")]
     Trailing(char),
-    #[error("a message of kind {0:?} holds text that is not UTF-8")]
+    #[error("a message of type {0:?} contains invalid UTF-8")]
     Encoding(char),
-    #[error("a message of kind {0:?} has an unknown target")]
+    #[error("a message of type {0:?} has an unknown target")]
     Target(char),
-    #[error("the first message of the connection is malformed: {0}")]
+    #[error("the startup message is malformed: {0}")]
     Startup(&'static str),
 }
 
@@ -272,7 +272,7 @@ impl<'a> First<'a> {
         };
         let length = u32::from_be_bytes([length[0], length[1], length[2], length[3]]) as usize;
         if !(8..=MAX_STARTUP).contains(&length) {
-            return Err(ProtocolError::Startup("its length is not that of a startup message"));
+            return Err(ProtocolError::Startup("its length is invalid"));
         }
         Ok((bytes.len() >= length).then_some(length))
     }
@@ -283,7 +283,7 @@ impl<'a> First<'a> {
     /// Whatever is not of one of the four forms.
     pub fn parse(bytes: &'a [u8]) -> Result<First<'a>, ProtocolError> {
         let mut reader = Reader { kind: ' ', rest: bytes };
-        let short = |_| ProtocolError::Startup("it ends too early");
+        let short = |_| ProtocolError::Startup("it is truncated");
         reader.take(4).map_err(short)?;
         let first = match reader.u32().map_err(short)? {
             CODE_TLS => First::Tls,
@@ -298,14 +298,14 @@ impl<'a> First<'a> {
             },
             _ => return Err(ProtocolError::Startup("its protocol version is not 3")),
         };
-        reader.end().map_err(|_| ProtocolError::Startup("it has bytes after its end"))?;
+        reader.end().map_err(|_| ProtocolError::Startup("it has trailing bytes"))?;
         Ok(first)
     }
 }
 
 impl<'a> Reader<'a> {
     fn parameters(&mut self) -> Result<Vec<(&'a str, &'a str)>, ProtocolError> {
-        let malformed = |_| ProtocolError::Startup("its parameters are not pairs of UTF-8 texts");
+        let malformed = |_| ProtocolError::Startup("its parameters are not pairs of UTF-8 strings");
         let mut parameters = Vec::new();
         loop {
             let name = self.text().map_err(malformed)?;

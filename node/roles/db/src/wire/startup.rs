@@ -77,7 +77,7 @@ pub(super) async fn start(
         let first = First::parse(&first)?;
         match first {
             First::Tls | First::Gss if asked >= 2 || entrance.wire.is_tls() => {
-                return Err(ProtocolError::Startup("it asks again").into());
+                return Err(ProtocolError::Startup("repeated encryption request").into());
             }
             First::Tls if shared.tls().is_some() => entrance = entrance.encrypt(shared).await?,
             First::Tls | First::Gss => {
@@ -143,7 +143,7 @@ impl Entrance {
             if entrance.wire.protocol() == Some(PROTOCOL) {
                 return Ok(entrance);
             }
-            return Err(ProtocolError::Startup("it is TLS without ALPN postgresql").into());
+            return Err(ProtocolError::Startup("direct TLS requires ALPN postgresql").into());
         }
         let wire = WireStream::plain(stream, shared.config.limits.slow_client);
         Ok(Self { wire, end_point: None })
@@ -173,7 +173,7 @@ fn wishes(parameters: &[(&str, &str)]) -> Result<Wishes, SqlError> {
             "replication" => {
                 return Err(SqlError::not_supported(
                     "PostgreSQL's replication protocol",
-                    "copies of the database are made with ctl",
+                    "use ctl to manage replicas and backups",
                 ));
             }
             name if name.starts_with("_pq_.") => wishes.unknown.push(name.to_owned()),
@@ -412,7 +412,7 @@ async fn authenticate(
 async fn sasl(wire: &mut WireStream) -> Result<BytesMut, WireError> {
     let header = wire.header().await?;
     if header.kind != b'p' || header.body > MAX_SASL {
-        let what = "a message of SASL was expected";
+        let what = "expected a SASL message";
         return Err(ProtocolError::Startup(what).into());
     }
     debug_assert!(header.body + HEADER <= MAX_SASL + HEADER);

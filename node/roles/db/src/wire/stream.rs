@@ -33,7 +33,7 @@ pub enum WireError {
     Io(#[from] io::Error),
     #[error(transparent)]
     Protocol(#[from] ProtocolError),
-    #[error("the client took nothing for {0:?}")]
+    #[error("the client read no data for {0:?}")]
     SlowClient(Duration),
 }
 
@@ -84,13 +84,16 @@ impl WireStream {
     /// handshake: these would pass for encrypted ones.
     pub async fn agree_to_tls(mut self) -> Result<TcpStream, WireError> {
         if self.has_input() {
-            return Err(ProtocolError::Startup("bytes came ahead of the TLS handshake").into());
+            return Err(ProtocolError::Startup(
+                "received unencrypted data before the TLS handshake",
+            )
+            .into());
         }
         self.output.extend_from_slice(b"S");
         self.flush().await?;
         match self.transport {
             Stream::Tcp(stream) => Ok(stream),
-            _ => Err(ProtocolError::Startup("it is encrypted already").into()),
+            _ => Err(ProtocolError::Startup("the connection is already encrypted").into()),
         }
     }
 

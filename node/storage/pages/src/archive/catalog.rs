@@ -225,7 +225,7 @@ fn open(path: &Path) -> Result<(File, u64), String> {
 
 fn read_header(file: &mut File) -> Result<[u8; HEADER_BYTES], String> {
     let mut header = [0; HEADER_BYTES];
-    file.read_exact(&mut header).map_err(|error| format!("its header: {error}"))?;
+    file.read_exact(&mut header).map_err(|error| format!("invalid header: {error}"))?;
     Ok(header)
 }
 
@@ -241,7 +241,7 @@ pub(super) fn read_whole(path: &Path) -> Result<EntriesFile, String> {
     let mut end = [0; END_BYTES];
     file.seek(SeekFrom::End(-(END_BYTES as i64)))
         .and_then(|_| file.read_exact(&mut end))
-        .map_err(|error| format!("its end: {error}"))?;
+        .map_err(|error| format!("invalid trailer: {error}"))?;
     let end = SegmentEnd::decode(&end)?;
     Ok(EntriesFile {
         path: path.to_path_buf(),

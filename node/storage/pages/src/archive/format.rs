@@ -99,12 +99,12 @@ fn decode_header(
 ) -> Result<(ArchiveId, Position, [u64; 2]), String> {
     let (body, sum) = bytes.split_at(HEADER_BYTES - 4);
     if body[..8] != *magic || *sum != crc32fast::hash(body).to_le_bytes() {
-        return Err("it does not begin as a file of an archive does".to_owned());
+        return Err("the archive file header is missing".to_owned());
     }
     let version = u32::from_le_bytes(field(body, 8));
     if version != VERSION {
         return Err(format!(
-            "its version is {version}, and this version of Rung reads {VERSION} alone"
+            "its version is {version}, but this version of Rung reads only {VERSION}"
         ));
     }
     let rest = 28 + POSITION_BYTES;
@@ -182,7 +182,7 @@ impl SegmentEnd {
     /// What is wrong with it.
     pub fn decode(bytes: &[u8; END_BYTES]) -> Result<SegmentEnd, String> {
         if bytes[..4] != END_MARK.to_le_bytes() || bytes[4..12] != *END_MAGIC {
-            return Err("it does not end as a whole file of entries does".to_owned());
+            return Err("the segment trailer is missing or invalid".to_owned());
         }
         let numbers = 12 + POSITION_BYTES;
         let number = |at: usize| u64::from_le_bytes(field(bytes, numbers + 8 * at));

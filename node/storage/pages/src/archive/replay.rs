@@ -75,15 +75,20 @@ fn too_early(dir: &Path, catalog: &Catalog) -> ArchiveError {
     let begins = catalog.bases.first().map(|base| base.header);
     ArchiveError::NotThere(match (begins, catalog.damaged.first()) {
         (Some(begins), _) => format!(
-            "the archive in {} begins at position {} of {}",
+            "the archive in {} begins at position {} ({})",
             dir.display(),
             begins.position.sequence,
             Moment(begins.taken_ms)
         ),
         (None, Some(damage)) => {
-            format!("{} has no base; {}: {}", dir.display(), damage.path.display(), damage.what)
+            format!(
+                "{} has no base backup; {}: {}",
+                dir.display(),
+                damage.path.display(),
+                damage.what
+            )
         }
-        (None, None) => format!("{} has no base of an archive", dir.display()),
+        (None, None) => format!("{} has no base backup", dir.display()),
     })
 }
 
@@ -183,7 +188,7 @@ impl Replay {
             other => other?,
         }
         if store.position() != base.header.position {
-            return Err(damaged(0, "its pages are of another position".to_owned()));
+            return Err(damaged(0, "its pages belong to another position".to_owned()));
         }
         Ok(Replay { store, at_ms: base.header.taken_ms, log_index: base.header.log_index })
     }
@@ -223,8 +228,8 @@ impl Replay {
             Target::At(_) | Target::Sequence(_) => {
                 let later = self.next_range(catalog, &position);
                 Err(ArchiveError::NotThere(format!(
-                    "the archive has nothing after position {} of {}{later}; `latest` restores \
-                     what it has",
+                    "the archive has no data after position {} ({}){later}; `latest` restores the \
+                     newest position",
                     position.sequence,
                     Moment(self.at_ms)
                 )))
@@ -235,7 +240,7 @@ impl Replay {
     fn next_range(&self, catalog: &Catalog, position: &Position) -> String {
         let later = catalog.bases.iter().find(|base| rank(&base.header.position) > rank(position));
         later.map_or_else(String::new, |base| {
-            format!(" until {}, where it begins again", Moment(base.header.taken_ms))
+            format!(" until {}, where it resumes", Moment(base.header.taken_ms))
         })
     }
 
@@ -284,7 +289,7 @@ impl Replay {
         }
         self.apply(file, &mut batch)?;
         if self.store.position() != file.end {
-            let what = "its entries do not lead to its last position".to_owned();
+            let what = "its entries do not end at its recorded last position".to_owned();
             return Err(self.damaged(file, file.bytes, what));
         }
         Ok(false)
@@ -305,7 +310,7 @@ impl Replay {
             Ok(outcomes) => {
                 let skipped = outcomes.iter().position(|outcome| *outcome == Outcome::Skipped);
                 if let Some(at) = skipped {
-                    let what = "an entry does not continue the one before".to_owned();
+                    let what = "an entry does not follow the previous entry".to_owned();
                     return Err(self.damaged(file, offset(at), what));
                 }
             }

@@ -117,7 +117,7 @@ impl<R: Read> SegmentReader<R> {
         self.read(&mut sum)?;
         let bytes = u32::from_le_bytes(length) as usize;
         if !(FIELDS_BYTES..=FIELDS_BYTES + MAX_PART_BYTES).contains(&bytes) {
-            return Err(format!("a record of {bytes} bytes cannot be"));
+            return Err(format!("invalid record length {bytes}"));
         }
         let mut body = vec![0; bytes];
         self.read(&mut body)?;
@@ -143,12 +143,12 @@ impl<R: Read> SegmentReader<R> {
         let end = SegmentEnd::decode(&bytes)?;
         self.hasher.update(&bytes[..END_BYTES - 32]);
         if *self.hasher.finalize().as_bytes() != end.hash {
-            return Err("its end does not fit what came before".to_owned());
+            return Err("its trailer does not match its contents".to_owned());
         }
         let mut more = [0; 1];
         match self.source.read(&mut more) {
             Ok(0) => Ok(Next::End(end)),
-            Ok(_) => Err("bytes follow its end".to_owned()),
+            Ok(_) => Err("it has trailing bytes".to_owned()),
             Err(error) => Err(cut(&error)),
         }
     }
@@ -160,8 +160,8 @@ impl<R: Read> SegmentReader<R> {
 
 fn cut(error: &io::Error) -> String {
     match error.kind() {
-        io::ErrorKind::UnexpectedEof => "it is cut off".to_owned(),
-        _ => format!("reading it failed: {error}"),
+        io::ErrorKind::UnexpectedEof => "it is truncated".to_owned(),
+        _ => format!("read failed: {error}"),
     }
 }
 

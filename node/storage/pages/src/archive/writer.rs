@@ -497,7 +497,7 @@ impl OpenSegment {
     }
 
     fn sync(&self) -> Result<(), ArchiveError> {
-        self.file.sync_data().map_err(io_error("make durable", &self.path))
+        self.file.sync_data().map_err(io_error("sync", &self.path))
     }
 
     fn finish(
@@ -527,5 +527,5 @@ impl OpenSegment {
 }
 
 fn sync_dir(dir: &Path) -> Result<(), ArchiveError> {
-    File::open(dir).and_then(|dir| dir.sync_all()).map_err(io_error("make durable", dir))
+    File::open(dir).and_then(|dir| dir.sync_all()).map_err(io_error("sync", dir))
 }

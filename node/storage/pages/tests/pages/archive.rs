@@ -198,7 +198,7 @@ fn a_gap_is_seen_and_closed_by_a_new_base() {
     assert_eq!(Catalog::read(archived.dir.path()).unwrap().ranges().len(), 2);
     let lost = restored(archived.dir.path(), Target::Sequence(before.1.sequence + 1));
     let lost = lost.err().expect("it was lost").to_string();
-    assert!(lost.contains("until 1970-01-01T00:00:04.000Z, where it begins again"), "{lost}");
+    assert!(lost.contains("until 1970-01-01T00:00:04.000Z, where it resumes"), "{lost}");
 }
 
 #[test]

@@ -220,7 +220,7 @@ impl Archiver {
         let Some(base) = self.base.take_if(|base| base.is_finished()) else { return Ok(self) };
         // What follows is worth nothing without a base.
         let (bytes, taken_ms) = base.await??;
-        tracing::info!(bytes, "an archive has a new base");
+        tracing::info!(bytes, "wrote a new base backup to an archive");
         blocking(move || self.writer.note_base(bytes, taken_ms, now_ms()).map(|()| self)).await
     }
 
@@ -240,7 +240,7 @@ impl Archiver {
     /// Leaves a whole file to who goes on.
     pub async fn end(self) {
         if let Err(error) = self.end_chain().await {
-            tracing::warn!(%error, "a file of an archive could not be finished");
+            tracing::warn!(%error, "an archive file could not be finalized");
         }
     }
 }

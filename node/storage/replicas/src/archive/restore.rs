@@ -21,7 +21,7 @@ const SHARD: u32 = 0;
 fn failure(dir: &Path, error: ArchiveError) -> Failure {
     let next = match &error {
         ArchiveError::Damaged { before: Some((_, sequence)), .. } => {
-            format!("`--at position:{sequence}` restores what is before it")
+            format!("`--at position:{sequence}` restores the data before the damage")
         }
         ArchiveError::NotThere(_) | ArchiveError::Damaged { .. } => {
             format!("`ctl db archive ls {}` shows what can be restored", dir.display())
@@ -34,7 +34,7 @@ fn failure(dir: &Path, error: ArchiveError) -> Failure {
         ArchiveError::Pages(PagesError::DiskFull(_)) => Code::DiskFull,
         _ => Code::ArchiveUnusable,
     };
-    Failure::new(code, "the archive does not give back that moment").because(error).next(next)
+    Failure::new(code, "the archive cannot restore that point in time").because(error).next(next)
 }
 
 /// Where the files are: in the folder of the first shard, or right here.
@@ -92,13 +92,18 @@ pub async fn restore(
     let (path, position, at_ms) =
         made.await.map_err(|error| Failure::new(Code::Internal, error.to_string()))??;
     let moment = Moment(at_ms).to_string();
-    tracing::info!(database, position = position.sequence, moment, "made a database of an archive");
+    tracing::info!(
+        database,
+        position = position.sequence,
+        moment,
+        "rebuilt a database from an archive"
+    );
     let done = backup::restore(storage, database, path).await?;
     Ok(RestoreDone { from_archive: Some((position.sequence, at_ms)), ..done })
 }
 
 fn unwritable(error: &dyn std::fmt::Display) -> Failure {
-    Failure::new(Code::DiskFailed, "the database of the archive cannot be written here")
+    Failure::new(Code::DiskFailed, "the restored database cannot be written on this node")
         .because(error)
 }
 
@@ -114,8 +119,8 @@ fn make(dir: &Path, work: &Path, target: Target) -> Result<(PathBuf, Position, u
         return Ok((first, position, at_ms));
     }
     if matches!(target, Target::Sequence(_)) {
-        let what = "an archive of several shards has positions of each";
-        return Err(Failure::new(Code::Usage, what).next("name a time"));
+        let what = "an archive of several shards cannot be restored by position";
+        return Err(Failure::new(Code::Usage, what).next("specify a time"));
     }
     let mut missing = None;
     for (number, other) in others.iter().enumerate() {
@@ -137,9 +142,9 @@ fn make(dir: &Path, work: &Path, target: Target) -> Result<(PathBuf, Position, u
     if is_split(&first).map_err(|error| unwritable(&error))? {
         join_shards(&first, &read).map_err(|error| match missing {
             Some(missing) => missing,
-            None => Failure::new(Code::Precondition, "the shards do not fit together")
+            None => Failure::new(Code::Precondition, "the shards are inconsistent at that time")
                 .because(error)
-                .next("name a moment some seconds earlier or later"),
+                .next("specify a time a few seconds earlier or later"),
         })?;
     }
     Ok((first, position, at_ms))
@@ -162,7 +167,7 @@ fn make_shard(
     let path = work.join("moment.db");
     let position = extract(&made, &path).map_err(|error| Ok(unwritable(&error)))?;
     for base in &made.passed_over {
-        tracing::warn!(base = %base.display(), "a base of an archive is damaged");
+        tracing::warn!(base = %base.display(), "a base backup in an archive is damaged");
     }
     Ok((path, position, made.at_ms))
 }

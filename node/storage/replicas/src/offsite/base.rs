@@ -63,7 +63,8 @@ impl BaseUpload {
 
     pub async fn result(&mut self) -> Result<Base, Failure> {
         (&mut self.task).await.map_err(|error| {
-            Failure::new(Code::Internal, "the upload of a base ended early").because(error)
+            Failure::new(Code::Internal, "the upload of a base backup was interrupted")
+                .because(error)
         })?
     }
 }

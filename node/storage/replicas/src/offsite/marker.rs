@@ -53,7 +53,7 @@ impl Marker {
         if let Some(previous) = previous.filter(|previous| *previous != marker)
             && let Err(error) = folder.delete(&previous.name()).await
         {
-            tracing::debug!(%error, "a former marker is left to retention");
+            tracing::debug!(%error, "an old marker was not deleted; retention will remove it");
         }
         Ok(marker)
     }

@@ -94,7 +94,7 @@ fn unrestorable(store: &StoreIndex, at: Option<u64>, why: Unrestorable) -> Failu
         return failure.because(why).next("see `ctl backup status`");
     }
     failure
-        .because(format!("{why}; restorable are {}", ranges.join(", ")))
+        .because(format!("{why}; restorable times: {}", ranges.join(", ")))
         .next("choose one of these times with --at")
 }
 

@@ -66,7 +66,7 @@ impl Retention {
     pub async fn found_broken_chain(&mut self) -> bool {
         let Some(task) = self.running.take_if(|task| task.is_finished()) else { return false };
         let result = task.await.unwrap_or_else(|error| {
-            Err(Failure::new(Code::Internal, "a retention pass ended early").because(error))
+            Err(Failure::new(Code::Internal, "a retention pass was interrupted").because(error))
         });
         self.failure = result.as_ref().err().cloned();
         if result.is_err() {

@@ -125,7 +125,7 @@ impl Spool {
     }
 
     pub async fn end_chain(&mut self, why: &str) -> Result<(), Failure> {
-        tracing::warn!(why, "the backup continues with a new base");
+        tracing::warn!(why, "the backup continues with a new base backup");
         let dir = self.dir.path().to_owned();
         self.write(ArchiveWriter::end_chain).await?;
         let remove = move || files(&dir, "partial")?.iter().try_for_each(std::fs::remove_file);

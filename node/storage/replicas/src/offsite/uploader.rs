@@ -134,7 +134,7 @@ impl Uploader {
         self.poll_base(reporter).await?;
         let had_failed = self.retention.failure.is_some();
         if self.retention.found_broken_chain().await && self.chain.take().is_some() {
-            tracing::warn!("files are missing from the backup, which continues with a new base");
+            tracing::warn!("files are missing from the backup; starting a new base backup");
             self.next_round = Instant::now();
         }
         // The next round withdraws the reported problem.
@@ -190,7 +190,7 @@ impl Uploader {
                 && is_late > CONFIRM_TIMEOUT + LOG_TIMEOUT
         });
         if has_diverged {
-            self.spool.end_chain("the log does not continue the backup").await?;
+            self.spool.end_chain("there is a gap between the backup and the log").await?;
         }
         if self.spool.state.next_index.is_none() {
             if self.chain.take().is_some() {
@@ -291,7 +291,7 @@ impl Uploader {
         let result = if upload.is_finished() {
             upload.result().await
         } else if upload.endangers_disk(self.spool.free_bytes().await?) {
-            Err(Failure::new(Code::DiskFull, "the upload of a base was aborted")
+            Err(Failure::new(Code::DiskFull, "the upload of a base backup was aborted")
                 .because("the node's disk is almost full"))
         } else {
             return Ok(());
@@ -300,7 +300,7 @@ impl Uploader {
         self.base_failure = result.as_ref().err().cloned();
         match result {
             Ok(base) => {
-                tracing::info!(bytes = base.bytes, "uploaded a base");
+                tracing::info!(bytes = base.bytes, "uploaded a base backup");
                 let marker = self.chain.take().and_then(|chain| chain.marker);
                 self.chain =
                     upload.is_continued.then_some(Chain { base, weight: upload.weight, marker });

@@ -59,7 +59,7 @@ impl Scrub {
 
     pub async fn run(mut self) {
         let database = self.copy.record.database.clone();
-        tracing::info!(role = "db", database, "a scrub begins");
+        tracing::info!(role = "db", database, "scrub started");
         let ended = self.compare_all().await;
         self.status.running = false;
         match ended {
@@ -68,7 +68,7 @@ impl Scrub {
         }
         let status = &self.status;
         let (pages, problem, damage) = (status.pages_done, &status.problem, &status.damage);
-        tracing::info!(role = "db", database, pages, ?problem, ?damage, "a scrub has ended");
+        tracing::info!(role = "db", database, pages, ?problem, ?damage, "scrub finished");
         self.tell();
     }
 
@@ -77,10 +77,10 @@ impl Scrub {
         loop {
             let began = Instant::now();
             let mine = self.shard.scrub(self.asked.id, first, PART, MARK).await;
-            let mine = mine.map_err(|error| format!("it ended early: {error}"))?;
+            let mine = mine.map_err(|error| format!("it was aborted: {error}"))?;
             self.compare(first, &mine).await;
             if stops(&self.copy) {
-                return Err("the primary's own copy is damaged; another takes over".to_owned());
+                return Err("the primary is damaged; another replica will be promoted".to_owned());
             }
             let last = (first - 1 + PART).min(mine.size);
             self.status.total_pages += u64::from(last.saturating_sub(first - 1));
@@ -116,7 +116,7 @@ impl Scrub {
         found.insert(self.storage.host.id, found_of(mine));
         for (node, _) in found.iter().filter(|(_, found)| **found == Found::Silent) {
             let name = self.storage.host.control.state().node_name(*node);
-            self.status.problem = Some(format!("{name} did not answer and was not compared"));
+            self.status.problem = Some(format!("{name} did not respond and was not compared"));
             self.without.insert(*node);
         }
         let damaged = match judge(&found) {
@@ -177,7 +177,7 @@ impl Scrub {
         let pages = format!("pages {first} to {}", first - 1 + PART);
         self.status.undecided = true;
         self.note_damage(format!(
-            "{pages} differ between {}, and nothing tells who is right",
+            "{pages} differ between {}, and the correct version cannot be determined",
             names.join(" and ")
         ));
     }
@@ -185,10 +185,12 @@ impl Scrub {
     async fn condemn(&mut self, node: NodeId, first: u32, size: u32) {
         let name = self.storage.host.control.state().node_name(node);
         let last = (first - 1 + PART).min(size);
-        let line = format!("pages {first} to {last} on {name} are damaged; its copy is made anew");
+        let line =
+            format!("pages {first} to {last} on {name} are damaged; its replica will be rebuilt");
         self.without.insert(node);
         self.note_damage(line);
-        let what = format!("a scrub found that pages {first} to {last} differ from other copies'");
+        let what =
+            format!("a scrub found that pages {first} to {last} differ from the other replicas");
         let request = ScrubRequest::Condemn {
             group: self.copy.record.group,
             scrub: self.asked.id,
@@ -196,7 +198,8 @@ impl Scrub {
             what,
         };
         if let Err(error) = service::ask(&self.storage, node, &request, MARK).await {
-            self.status.problem = Some(format!("{name} was not told that it is damaged: {error}"));
+            self.status.problem =
+                Some(format!("{name} was not notified that its replica is damaged: {error}"));
         }
     }
 }

@@ -86,10 +86,12 @@ pub async fn ask(
     let answer =
         storage.host.mesh.call(to, Lane::Calls, service::DATABASE_SCRUB, body, deadline).await;
     let answer = answer.map_err(|error| {
-        Failure::new(Code::Unreachable, "the node did not answer about a scrub").because(error)
+        Failure::new(Code::Unreachable, "the node did not respond to a scrub request")
+            .because(error)
     })?;
-    encoding::decode(&answer)
-        .map_err(|error| Failure::new(Code::Internal, "an answer cannot be read").because(error))
+    encoding::decode(&answer).map_err(|error| {
+        Failure::new(Code::Internal, "a scrub response cannot be decoded").because(error)
+    })
 }
 
 /// Has the primary of a database begin a scrub.
@@ -117,7 +119,7 @@ pub async fn start(
     })?;
     match ask(storage, primary, &ScrubRequest::Start { group, rate }, START).await? {
         ScrubReply::Started(id) => Ok(ScrubStarted { id }),
-        _ => Err(Failure::new(Code::Internal, "the primary answered something else")),
+        _ => Err(Failure::new(Code::Internal, "unexpected response from the primary")),
     }
 }
 
@@ -127,7 +129,7 @@ pub async fn start(
 /// This node has no such copy, or is not to be asked this.
 pub async fn serve(storage: &Storage, call: IncomingCall) -> Result<Bytes, CallRefusal> {
     let request = encoding::decode(&call.body).map_err(|error| {
-        Failure::new(Code::Usage, "a question about a scrub cannot be read").because(error)
+        Failure::new(Code::Usage, "a scrub request cannot be decoded").because(error)
     })?;
     let reply = answer(storage, call.from.node, request).await?;
     Ok(Bytes::from(encoding::encode(&reply)))
@@ -145,7 +147,9 @@ async fn answer(
         | ScrubRequest::Condemn { group, .. } => *group,
     };
     let shard = storage.replica(group).and_then(|copy| copy.shard);
-    let shard = shard.ok_or_else(|| Failure::new(Code::Precondition, "there is no copy here"))?;
+    let shard = shard.ok_or_else(|| {
+        Failure::new(Code::Precondition, "this node has no replica of the database")
+    })?;
     Ok(match request {
         ScrubRequest::Start { rate, .. } => {
             if !shard.state().borrow().is_primary() {
@@ -168,7 +172,10 @@ async fn answer(
             // Only whom the log follows may say so, and only of what was compared here.
             let leader = shard.group().status().borrow().leader;
             if leader != Some(from) || shard.scrubbed(scrub, first).is_none() {
-                return Err(Failure::new(Code::Precondition, "that was not compared here"));
+                return Err(Failure::new(
+                    Code::Precondition,
+                    "these pages were not compared on this node",
+                ));
             }
             if !matches!(*shard.state().borrow(), CopyState::Stopped(_)) {
                 shard.condemn(what);

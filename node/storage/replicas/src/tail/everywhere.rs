@@ -52,7 +52,7 @@ async fn here(storage: &Storage, question: Question) -> Result<Answer, Failure> 
     let here = storage.clone();
     let answered = tokio::task::spawn_blocking(move || answer(&here, &question)).await;
     answered.unwrap_or_else(|error| {
-        Err(Failure::new(Code::Internal, "the tails could not be read").because(error))
+        Err(Failure::new(Code::Internal, "the tail files could not be read").because(error))
     })
 }
 
@@ -83,14 +83,14 @@ pub async fn of_database(storage: &Storage, database: &str) -> Result<Vec<Tail>,
 pub async fn show(storage: &Storage, database: &str, file: &str) -> Result<TailPage, Failure> {
     let tails = of_database(storage, database).await?;
     let Some(tail) = tails.iter().find(|tail| tail.file == file) else {
-        let what = format!("no node that answers has a tail {file} of {database}");
+        let what = format!("no reachable node has a tail file {file} of {database}");
         return Err(Failure::new(Code::NotFound, what).next("`ctl db tail ls` lists them"));
     };
     let question = Question::Show { file: file.to_owned() };
     if tail.node == storage.host.name() {
         return match here(storage, question).await? {
             Answer::Page(page) => Ok(*page),
-            Answer::Tails(_) => Err(Failure::new(Code::Internal, "another answer was given")),
+            Answer::Tails(_) => Err(Failure::new(Code::Internal, "unexpected response type")),
         };
     }
     let owner = storage.host.control.state().node_named(&tail.node).map(|node| node.id);
@@ -100,8 +100,11 @@ pub async fn show(storage: &Storage, database: &str, file: &str) -> Result<TailP
     };
     match answered {
         Some(Answer::Page(page)) => Ok(*page),
-        _ => Err(Failure::new(Code::Unreachable, format!("{} did not show it", tail.node))
-            .next("try again, or ask that node")),
+        _ => Err(Failure::new(
+            Code::Unreachable,
+            format!("{} did not return the tail file", tail.node),
+        )
+        .next("try again, or run the command on that node")),
     }
 }
 
@@ -110,7 +113,7 @@ async fn ask(storage: &Storage, other: NodeId, question: Question) -> Option<Ans
     match storage.host.mesh.call(other, Lane::Calls, service::TAILS, body, ASK).await {
         Ok(answer) => encoding::decode(&answer).ok(),
         Err(error) => {
-            tracing::debug!(%other, %error, "a node did not tell of its tails");
+            tracing::debug!(%other, %error, "a node did not report its tail files");
             None
         }
     }

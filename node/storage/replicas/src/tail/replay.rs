@@ -60,20 +60,33 @@ pub async fn replay(
         Err(ShardError::NotPrimary { primary }) => {
             let state = storage.host.control.state();
             let primary = primary.map_or("nobody".to_owned(), |primary| state.node_name(primary));
-            Err(failed("a replay begins at the primary", format!("the primary is {primary}"))
+            Err(failed("a replay must run on the primary", format!("the primary is {primary}"))
                 .next(format!("`ctl promote {}`, then try again", storage.host.name())))
         }
         Err(ShardError::OutcomeUnknown) => {
-            Err(Failure::new(Code::OutcomeUnknown, "it is not known whether the tail was replayed")
-                .next("look at the data; replaying it again does no harm to tables with a key"))
+            Err(Failure::new(Code::OutcomeUnknown, "the outcome of the replay is unknown")
+                .next("check the data; replaying again is safe for tables with a key"))
         }
-        Err(error) => Err(failed("the tail was not replayed", error).next("see `ctl db show`")),
+        Err(error) => {
+            Err(failed("the unreplicated writes were not replayed", error)
+                .next("see `ctl db show`"))
+        }
     }?;
-    tracing::warn!(database, tail.file, done.applied, done.conflicts, "replayed a tail");
+    tracing::warn!(
+        database,
+        tail.file,
+        done.applied,
+        done.conflicts,
+        "replayed unreplicated writes"
+    );
     // Without it a table without a key would get its rows twice.
     blocking(move || {
-        fs::write(replayed(&path), now_ms().to_string())
-            .map_err(|error| failed("the tail was replayed, which could not be noted", error))
+        fs::write(replayed(&path), now_ms().to_string()).map_err(|error| {
+            failed(
+                "the writes were replayed, but the tail file could not be marked as replayed",
+                error,
+            )
+        })
     })
     .await?;
     Ok(done)
@@ -83,35 +96,43 @@ fn check(path: &Path, database: &str) -> Result<Tail, Failure> {
     let shown = path.display();
     let read = File::open(path).and_then(|file| header(&mut BufReader::new(file)));
     let tail = read.map_err(|error| {
-        Failure::new(Code::NotFound, format!("{shown} is no tail that can be read here"))
+        Failure::new(Code::NotFound, format!("{shown} is not a readable tail file on this node"))
             .because(error)
-            .next("`ctl db tail ls` says on which node it is; ask that one, or copy the file")
+            .next(
+                "`ctl db tail ls` shows which node has it; run the command there, or copy the file",
+            )
     })?;
     if tail.database != database {
-        return Err(failed("the tail is of another database", tail.database));
+        return Err(failed("the tail file belongs to another database", tail.database));
     }
     if let Some(whole) = &tail.whole {
         return Err(failed(
-            "the tail has no rows to replay",
-            format!("where the histories part was not known any more, so {whole} beside it is the whole copy"),
+            "the tail file has no rows to replay",
+            format!(
+                "the point of divergence was no longer known, so the whole replica was saved \
+                 next to it as {whole}"
+            ),
         )
-        .next("compare it with the database by hand, for example with sqlite3"));
+        .next("compare it with the database manually, for example with sqlite3"));
     }
     if replayed(path).exists() {
-        return Err(Failure::new(Code::AlreadyExists, format!("{shown} was replayed already"))
-            .next("remove the file of that name with .replayed at its end to do it again"));
+        return Err(Failure::new(Code::AlreadyExists, format!("{shown} was already replayed"))
+            .next(
+                "to replay it again, remove the file of the same name with the suffix .replayed",
+            ));
     }
     Ok(tail)
 }
 
 fn apply(connection: &mut Connection, path: &Path) -> Result<TailReplayed, Failure> {
-    let not_done = |error: &dyn std::fmt::Display| failed("the tail was not replayed", error);
+    let not_done =
+        |error: &dyn std::fmt::Display| failed("the unreplicated writes were not replayed", error);
     let transaction = connection.transaction().map_err(|error| not_done(&error))?;
     let deferred = transaction.execute_batch("PRAGMA defer_foreign_keys = ON");
     deferred.map_err(|error| not_done(&error))?;
     let done = apply_lines(&transaction, path).map_err(|error| not_done(&error))?;
     transaction.commit().map_err(|error| {
-        not_done(&error).next("rows that refer to others may be missing; add those first")
+        not_done(&error).next("rows referenced by foreign keys may be missing; insert them first")
     })?;
     Ok(done)
 }
@@ -152,12 +173,12 @@ fn schema(line: &Line, table: Option<&Table>) -> rusqlite::Result<Done> {
     Ok(if wanted == table.map(|table| table.sql.as_str()) {
         Done::Already
     } else {
-        Done::Conflict("the table has another definition; change it by hand".to_owned())
+        Done::Conflict("the table has a different definition; change it manually".to_owned())
     })
 }
 
 fn change(connection: &Connection, table: &Table, line: &Line) -> rusqlite::Result<Done> {
-    let bad = || Ok(Done::Conflict("the line cannot be understood".to_owned()));
+    let bad = || Ok(Done::Conflict("the line cannot be parsed".to_owned()));
     let Some(key) = values(&line.key) else { return bad() };
     if line.change == Change::Insert && table.key.is_empty() {
         return insert(connection, table, line);
@@ -169,7 +190,7 @@ fn change(connection: &Connection, table: &Table, line: &Line) -> rusqlite::Resu
     if there != line.before {
         return Ok(Done::Conflict(match there {
             Some(row) => format!("the row is now {}", serde_json::Value::Object(row)),
-            None => "the row is gone".to_owned(),
+            None => "the row no longer exists".to_owned(),
         }));
     }
     match (line.change, &line.after) {
@@ -197,7 +218,7 @@ fn change(connection: &Connection, table: &Table, line: &Line) -> rusqlite::Resu
 fn insert(connection: &Connection, table: &Table, line: &Line) -> rusqlite::Result<Done> {
     let row = line.after.as_ref().and_then(|after| Some((after, values(after)?)));
     let Some((after, values)) = row else {
-        return Ok(Done::Conflict("the line cannot be understood".to_owned()));
+        return Ok(Done::Conflict("the line cannot be parsed".to_owned()));
     };
     let names = after.keys().map(|name| quoted(name)).collect::<Vec<_>>().join(", ");
     let places = (1..=values.len()).map(|at| format!("?{at}")).collect::<Vec<_>>().join(", ");

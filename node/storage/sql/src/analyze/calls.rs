@@ -202,8 +202,8 @@ impl Analyzer<'_> {
         }
         if Signatures::get().named(&name).iter().any(|s| s.kind == FunctionKind::Table) {
             return Err(SqlError::not_supported(
-                format!("{name} at this place"),
-                "Call it in FROM, or as an item of the select list by itself.",
+                format!("{name} in this position"),
+                "Call it in FROM, or as a separate item of the select list.",
             ));
         }
         self.call_function(&name, arguments)
@@ -223,7 +223,7 @@ impl Analyzer<'_> {
                 _ => {
                     return Err(SqlError::not_supported(
                         "named arguments",
-                        "Give the arguments in their order.",
+                        "Use positional arguments.",
                     ));
                 }
             }
@@ -277,7 +277,7 @@ impl Analyzer<'_> {
                 let sql = format!("(CASE WHEN {equal} THEN NULL ELSE {value} END)");
                 Ok(Some(Expression::typed(sql, data_type)))
             }
-            "row" => Err(SqlError::not_supported("a row as a value", "Select its parts.")),
+            "row" => Err(SqlError::not_supported("a row as a value", "Select its fields.")),
             "grouping" => Err(SqlError::not_supported("GROUPING", "Use UNION ALL of groupings.")),
             _ => Ok(None),
         }
@@ -399,7 +399,7 @@ impl Analyzer<'_> {
         if !is_text(value.base()) || !is_fixed {
             return Err(SqlError::not_supported(
                 "this string_agg(DISTINCT ...)",
-                "Join text with a delimiter that is a string.",
+                "Aggregate text values, with a string as the delimiter.",
             ));
         }
         let value = self.sql_as(value, PgType::Text, Conversion::Implicit)?;
@@ -441,7 +441,7 @@ fn aggregate_parts<'e>(
             other => {
                 return Err(SqlError::not_supported(
                     format!("{other} in a function's arguments"),
-                    "Leave it out.",
+                    "Omit it.",
                 ));
             }
         }

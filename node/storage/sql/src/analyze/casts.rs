@@ -207,7 +207,7 @@ impl Analyzer<'_> {
             return Err(cannot_convert(&from.base, &target.base));
         }
         let Form::Sql(sql) = &expression.form else {
-            return Err(SqlError::new(SqlState::INTERNAL, "an expression without a text"));
+            return Err(SqlError::new(SqlState::INTERNAL, "an expression has no SQL text"));
         };
         if from.base == target.base {
             return Ok(with_modifier(expression, target, why));
@@ -317,7 +317,7 @@ impl Analyzer<'_> {
     pub fn sql_of(&mut self, expression: Expression) -> Result<String, SqlError> {
         match self.settle(expression)?.form {
             Form::Sql(sql) => Ok(sql),
-            _ => Err(SqlError::new(SqlState::INTERNAL, "an expression without a text")),
+            _ => Err(SqlError::new(SqlState::INTERNAL, "an expression has no SQL text")),
         }
     }
 

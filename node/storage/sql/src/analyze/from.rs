@@ -219,7 +219,7 @@ impl Analyzer<'_> {
                 Ok(FromText { sql: format!("({})", inner.sql), ..inner })
             }
             other => Err(SqlError::not_supported(
-                format!("this in FROM: {other}"),
+                format!("the FROM item {other}"),
                 "Use tables, subqueries, functions and joins.",
             )),
         }
@@ -477,7 +477,7 @@ pub(super) fn named(
         if renamed.data_type.is_some() {
             return Err(SqlError::not_supported(
                 "a list of columns with types in FROM",
-                "Take the parts from the JSON value with -> and ->>.",
+                "Extract the fields from the JSON value with -> and ->>.",
             ));
         }
         column.name = folded(&renamed.name);

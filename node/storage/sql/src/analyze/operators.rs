@@ -463,7 +463,7 @@ pub(super) fn no_operator(name: &str, types: &[PgType]) -> SqlError {
     if types.iter().any(|base| matches!(base, PgType::Record(_))) {
         return SqlError::not_supported(
             format!("the operator {}", operator_text(name, types)),
-            "Name the fields of the record that are meant.",
+            "Specify individual fields of the record.",
         );
     }
     SqlError::new(

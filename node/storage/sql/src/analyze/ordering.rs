@@ -255,8 +255,8 @@ pub(super) fn check_groupable(base: &PgType) -> Result<(), SqlError> {
             "could not identify an equality operator for type json",
         )),
         PgType::Record(_) => Err(SqlError::not_supported(
-            "telling records apart",
-            "Name the fields of the record that are meant.",
+            "comparing records for equality",
+            "Specify individual fields of the record.",
         )),
         _ => Ok(()),
     }

@@ -148,7 +148,7 @@ impl Analyzer<'_> {
             ast::Statement::Insert(insert) => self.insert(insert),
             ast::Statement::Update(update) => self.update(update),
             ast::Statement::Delete(delete) => self.delete(delete),
-            _ => Err(SqlError::new(SqlState::INTERNAL, "a statement that has no plan")),
+            _ => Err(SqlError::new(SqlState::INTERNAL, "the statement has no plan")),
         }
     }
 

@@ -475,7 +475,7 @@ fn check_plain(query: &Query) -> Result<(), SqlError> {
     if query.locks.iter().any(skips) {
         return Err(SqlError::absent(
             "SKIP LOCKED",
-            "A transaction that writes has the database for itself; use the queue for jobs.",
+            "A write transaction locks the whole database; use the queue for jobs.",
         ));
     }
     Ok(())

@@ -52,7 +52,7 @@ impl Analyzer<'_> {
         let own = relations.visible.len();
         let mut others = others;
         for other in &mut others.relations {
-            other.out_of_reach = Some("RETURNING gives columns of the changed table only.");
+            other.out_of_reach = Some("RETURNING can only return columns of the modified table.");
         }
         relations.append(others)?;
         // By name alone the changed table's columns come first.
@@ -71,7 +71,7 @@ impl Analyzer<'_> {
                 SelectItem::Wildcard(_) if relations.relations.len() > 1 => {
                     return Err(SqlError::not_supported(
                         "RETURNING * with several tables",
-                        "Name the columns of the changed table.",
+                        "List the columns of the modified table.",
                     ));
                 }
                 SelectItem::Wildcard(_) => {

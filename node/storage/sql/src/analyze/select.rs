@@ -429,7 +429,7 @@ fn check_order_of_steps(
         return Ok(());
     }
     Err(SqlError::not_supported(
-        "a function that gives rows beside groups, aggregates or window functions",
+        "a set-returning function combined with grouping, aggregates or window functions",
         "Group in a subquery, and call the function in the select list around it.",
     ))
 }
@@ -463,7 +463,7 @@ fn group_key(key: &Expr, select: &Select, scope: Scope<'_>) -> Result<Expr, SqlE
     if let Some(position) = ordinal(key, select.projection.len(), "GROUP BY")? {
         let item = select.projection.get(position - 1).and_then(named_item);
         return item.map(|(_, expr)| expr.clone()).ok_or_else(|| {
-            SqlError::not_supported("GROUP BY of a number that means *", "Name the columns.")
+            SqlError::not_supported("a GROUP BY position that refers to *", "Name the columns.")
         });
     }
     let Expr::Identifier(ident) = key else { return Ok(key.clone()) };

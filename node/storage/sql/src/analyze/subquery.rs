@@ -429,8 +429,8 @@ impl Analyzer<'_> {
                 AccessExpr::Dot(Expr::Identifier(ident)) => self.field(value, &folded(ident))?,
                 _ => {
                     return Err(SqlError::not_supported(
-                        "all fields of a record",
-                        "Take fields one by one.",
+                        "expanding all fields of a record",
+                        "Select the fields individually.",
                     ));
                 }
             };
@@ -566,7 +566,7 @@ fn check_element(base: &PgType) -> Result<(), SqlError> {
     match base {
         PgType::Record(_) => Err(SqlError::not_supported(
             "an array of records",
-            "Make an array of each field that is meant.",
+            "Build a separate array for each field.",
         )),
         _ => Ok(()),
     }

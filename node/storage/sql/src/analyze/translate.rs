@@ -88,7 +88,7 @@ impl Analyzer<'_> {
             Expr::Collate { expr, collation } => self.collate(expr, &collation.to_string(), scope),
             Expr::Tuple(_) => Err(SqlError::not_supported(
                 "a row as a value",
-                "Rows can be compared with =, <>, <, >, IN; select their parts one by one.",
+                "Rows can be compared with =, <>, <, >, IN; select their fields individually.",
             )),
             Expr::Array(array) => self.array(&array.elem, scope),
             Expr::CompoundFieldAccess { root, access_chain } => {
@@ -292,7 +292,7 @@ impl Analyzer<'_> {
         if matches!(inner.base(), PgType::Record(_)) {
             return Err(SqlError::not_supported(
                 format!("{test} of a record"),
-                "Test the fields that are meant.",
+                "Test the fields individually.",
             ));
         }
         let inner = self.sql_of(inner)?;
@@ -385,7 +385,7 @@ impl Analyzer<'_> {
             _ => {
                 return Err(SqlError::not_supported(
                     "INTERVAL with a range of fields",
-                    "Name the units in the string.",
+                    "Specify the units in the string.",
                 ));
             }
         };

@@ -33,7 +33,7 @@ impl Analyzer<'_> {
             None => None,
             Some(UpdateTableFromKind::AfterSet(from)) => Some(self.relations_of(from, None)?),
             Some(UpdateTableFromKind::BeforeSet(_)) => {
-                return Err(SqlError::new(SqlState::SYNTAX_ERROR, "FROM stands after SET"));
+                return Err(SqlError::new(SqlState::SYNTAX_ERROR, "FROM must follow SET"));
             }
         };
         let mut relations = Relations::one(ScopeRelation {

@@ -84,6 +84,6 @@ pub(super) fn violation(connection: &Connection) -> Option<SqlError> {
             SqlState::FOREIGN_KEY_VIOLATION,
             "the transaction violates a deferred foreign key constraint",
         )
-        .hint("Insert the rows that are referred to before COMMIT."),
+        .hint("Insert the referenced rows before COMMIT."),
     )
 }

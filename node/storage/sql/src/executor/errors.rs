@@ -39,9 +39,10 @@ pub(super) fn plain(error: &rusqlite::Error) -> SqlError {
         ErrorCode::DiskFull => {
             SqlError::new(SqlState::DISK_FULL, "the disk is full").hint("Free space on the node.")
         }
-        ErrorCode::SystemIoFailure | ErrorCode::CannotOpen => {
-            SqlError::new(SqlState::IO_ERROR, format!("the database's file failed: {message}"))
-        }
+        ErrorCode::SystemIoFailure | ErrorCode::CannotOpen => SqlError::new(
+            SqlState::IO_ERROR,
+            format!("could not access the database file: {message}"),
+        ),
         ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase => {
             SqlError::new(SqlState::DATA_CORRUPTED, format!("the database is damaged: {message}"))
         }

@@ -173,7 +173,7 @@ pub(super) fn translated(
     context: &Context,
 ) -> Result<Arc<Plan>, SqlError> {
     let Body::Statement(ast) = statement.body() else {
-        return Err(SqlError::new(SqlState::INTERNAL, "a statement that has no plan"));
+        return Err(SqlError::new(SqlState::INTERNAL, "the statement has no plan"));
     };
     analyze::plan(ast, statement.extras(), parameter_types, catalog, context).map(Arc::new)
 }

@@ -239,7 +239,7 @@ fn write_field(
     buffer.extend_from_slice(&[0; 4]);
     write(buffer)?;
     let length = i32::try_from(buffer.len() - start - 4).map_err(|_| {
-        SqlError::new(SqlState::LIMIT_EXCEEDED, "a value is larger than a message can be")
+        SqlError::new(SqlState::LIMIT_EXCEEDED, "a value exceeds the maximum message size")
     })?;
     buffer[start..start + 4].copy_from_slice(&length.to_be_bytes());
     Ok(())

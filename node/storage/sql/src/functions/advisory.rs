@@ -81,7 +81,7 @@ fn advisory(call: &Call<'_>) -> Outcome {
         }
         return Err(SqlError::not_supported(
             "an advisory lock taken by a statement that writes",
-            "Take it before, by a SELECT of its own.",
+            "Acquire the lock first, in a separate SELECT.",
         ));
     };
     match what {

@@ -130,7 +130,7 @@ pub(super) fn within_memory(bytes: usize) -> Result<(), SqlError> {
     }
     Err(SqlError::new(
         SqlState::LIMIT_EXCEEDED,
-        format!("an aggregate gathered more than {} MiB", MOST_BYTES >> 20),
+        format!("the state of an aggregate exceeds {} MiB", MOST_BYTES >> 20),
     )
     .hint("Aggregate fewer rows at a time."))
 }

@@ -71,7 +71,7 @@ fn unexpected(expected: &str, value: ValueRef<'_>) -> SqlError {
     let seen = value.data_type();
     SqlError::new(
         SqlState::DATA_CORRUPTED,
-        format!("a function was given {seen} in place of {expected}"),
+        format!("a function received {seen} instead of {expected}"),
     )
 }
 
@@ -104,7 +104,7 @@ impl<'a> Call<'a> {
     pub fn text(&self, index: usize) -> Result<&'a str, SqlError> {
         match self.get(index) {
             ValueRef::Text(text) => std::str::from_utf8(text).map_err(|_| {
-                SqlError::new(SqlState::DATA_CORRUPTED, "a stored text is not valid UTF-8")
+                SqlError::new(SqlState::DATA_CORRUPTED, "a stored string is not valid UTF-8")
             }),
             other => Err(unexpected("text", other)),
         }
@@ -165,7 +165,10 @@ impl<'a> Call<'a> {
             name => PgType::from_name(name),
         };
         found.ok_or_else(|| {
-            SqlError::new(SqlState::INTERNAL, format!("a function was given the type \"{name}\""))
+            SqlError::new(
+                SqlState::INTERNAL,
+                format!("a function received the unexpected type \"{name}\""),
+            )
         })
     }
 

@@ -349,8 +349,8 @@ fn translate(pattern: &str) -> Result<String, SqlError> {
                 || after.starts_with("?<") =>
             {
                 return Err(SqlError::not_supported(
-                    "a regular expression that looks around",
-                    "Match what is around as well, and take a part of it in parentheses.",
+                    "lookahead or lookbehind in a regular expression",
+                    "Match the surrounding text too, and use a capture group.",
                 ));
             }
             '{' if !after.starts_with(|c: char| c.is_ascii_digit()) => {

@@ -55,7 +55,7 @@ unsafe impl<'vtab> VTab<'vtab> for Table {
         _table_name: &[u8],
         _args: &[&[u8]],
     ) -> rusqlite::Result<(Cow<'static, CStr>, Self)> {
-        let source = aux.ok_or_else(|| error("a table function without its source"))?.clone();
+        let source = aux.ok_or_else(|| error("a table function has no source"))?.clone();
         db.config(VTabConfig::Innocuous)?;
         let declaration = Cow::Borrowed(source.function.declaration);
         Ok((declaration, Self { base: ffi::sqlite3_vtab::default(), source }))
@@ -78,7 +78,7 @@ unsafe impl<'vtab> VTab<'vtab> for Table {
             }
         }
         for (argument, index) in given.iter().enumerate() {
-            let index = index.ok_or_else(|| error("a table function without arguments"))?;
+            let index = index.ok_or_else(|| error("a table function has no arguments"))?;
             let mut usage = info.constraint_usage(index);
             usage.set_argv_index(argument as c_int + 1);
             usage.set_omit(true);

@@ -249,7 +249,7 @@ fn time_series(arguments: &[Value], session: &SharedContext) -> Result<Rows, Sql
     if calendar::is_infinite(first) {
         return Err(SqlError::not_supported(
             "a series from infinity",
-            "Begin with a finite moment.",
+            "Start with a finite timestamp.",
         ));
     }
     let mut next = Some(Ok(first));

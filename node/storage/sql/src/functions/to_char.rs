@@ -580,7 +580,7 @@ fn read_number<'t>(
         "D" | "W" | "Q" | "WW" => {}
         word => {
             return Err(SqlError::not_supported(
-                format!("reading a date by \"{word}\""),
+                format!("parsing a date with \"{word}\""),
                 "Use year, month and day.",
             ));
         }

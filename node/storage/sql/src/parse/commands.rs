@@ -87,7 +87,7 @@ fn routines(tokens: &mut Tokens<'_>) -> Option<Result<(Kind, Body), SqlError>> {
     let start = tokens.place();
     let functions = || {
         let hint = "Compute the value in the application.";
-        SqlError::absent("functions of one's own, in PL/pgSQL or any language", hint)
+        SqlError::absent("user-defined functions, in PL/pgSQL or any other language", hint)
     };
     if tokens.word("do") || tokens.word("call") {
         return Some(Err(functions()));

@@ -105,7 +105,7 @@ fn take_overriding(tokens: &mut Vec<TokenWithSpan>) -> Result<bool, SqlError> {
     if !is(tokens, place + 1, "system") {
         return Err(SqlError::not_supported(
             "OVERRIDING USER VALUE",
-            "Leave the identity column out of the list.",
+            "Omit the identity column from the list.",
         ));
     }
     tokens.drain(place..place + 3);

@@ -82,7 +82,7 @@ fn refused(statement: &ast::Statement) -> SqlError {
         }
         S::CreateDatabase { .. } => ("CREATE DATABASE", "Databases are created with ctl."),
         S::CreateOperator(_) | S::CreateCollation(_) | S::CreateServer(_) => {
-            ("this kind of object", "Use what PostgreSQL has built in.")
+            ("this kind of object", "Use PostgreSQL's built-in objects.")
         }
         other => {
             let word = other.to_string();

@@ -131,7 +131,7 @@ fn operate(
         other => {
             return Err(SqlError::not_supported(
                 format!("ALTER TABLE ... {other}"),
-                "Make a new table and copy the rows with INSERT ... SELECT.",
+                "Create a new table and copy the rows with INSERT ... SELECT.",
             ));
         }
     }

@@ -83,8 +83,8 @@ pub(super) fn add(
 fn same_name(name: &str, other: &Column, table: &Relation, is_new: bool) -> SqlError {
     if other.name != name {
         return SqlError::not_supported(
-            format!("the column name \"{name}\" beside \"{}\"", other.name),
-            "Names must differ by more than the case of letters.",
+            format!("the column name \"{name}\" together with \"{}\"", other.name),
+            "Names must differ by more than letter case.",
         );
     }
     let table = &table.name;

@@ -68,7 +68,7 @@ fn refuse_characteristics(
             ))
         }
         Some(c) if c.enforced == Some(false) => {
-            Err(SqlError::not_supported("NOT ENFORCED", "Leave the constraint out."))
+            Err(SqlError::not_supported("NOT ENFORCED", "Omit the constraint."))
         }
         _ => Ok(()),
     }
@@ -198,7 +198,7 @@ fn add_check(
     check: &CheckConstraint,
 ) -> Result<(), SqlError> {
     if check.enforced == Some(false) {
-        return Err(SqlError::not_supported("NOT ENFORCED", "Leave the constraint out."));
+        return Err(SqlError::not_supported("NOT ENFORCED", "Omit the constraint."));
     }
     let mentioned = translate::columns_of(&check.expr);
     let columns: Vec<String> = table
@@ -232,7 +232,7 @@ fn add_foreign_key(
     {
         return Err(SqlError::not_supported(
             "MATCH FULL or PARTIAL",
-            "Declare the columns NOT NULL, which MATCH SIMPLE then checks alike.",
+            "Declare the columns NOT NULL; MATCH SIMPLE is then equivalent.",
         ));
     }
     let columns = names::idents(&key.columns);
@@ -257,7 +257,7 @@ fn add_foreign_key(
         .as_ref()
         .is_some_and(|c| c.initially == Some(DeferrableInitial::Deferred));
     if key.characteristics.as_ref().is_some_and(|c| c.enforced == Some(false)) {
-        return Err(SqlError::not_supported("NOT ENFORCED", "Leave the constraint out."));
+        return Err(SqlError::not_supported("NOT ENFORCED", "Omit the constraint."));
     }
     let kind = ConstraintKind::ForeignKey {
         table: parent_name,

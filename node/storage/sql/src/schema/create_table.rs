@@ -63,16 +63,16 @@ fn empty(change: &Change<'_>, name: String) -> Result<Relation, SqlError> {
 fn refuse_clauses(statement: &CreateTable) -> Result<(), SqlError> {
     let refusals = [
         (statement.temporary, "a temporary table", "Use an ordinary table and drop it, or WITH."),
-        (statement.partition_by.is_some(), "PARTITION BY", "Use one table; shards split it."),
-        (statement.partition_of.is_some(), "PARTITION OF", "Use one table; shards split it."),
+        (statement.partition_by.is_some(), "PARTITION BY", "Use one table and shard it."),
+        (statement.partition_of.is_some(), "PARTITION OF", "Use one table and shard it."),
         (statement.inherits.is_some(), "INHERITS", "Repeat the columns, or use LIKE."),
         (statement.on_commit.is_some(), "ON COMMIT", "Delete the rows in the transaction."),
         (statement.external || statement.location.is_some(), "an external table", "Use COPY."),
-        (statement.or_replace, "CREATE OR REPLACE TABLE", "Use DROP TABLE IF EXISTS before."),
+        (statement.or_replace, "CREATE OR REPLACE TABLE", "Use DROP TABLE IF EXISTS first."),
         (
             statement.without_rowid || statement.strict,
             "SQLite's table options",
-            "Leave them out: the database chooses how rows are stored.",
+            "Omit them: the database chooses how rows are stored.",
         ),
     ];
     if let Some((_, what, hint)) = refusals.into_iter().find(|(present, ..)| *present) {
@@ -81,7 +81,7 @@ fn refuse_clauses(statement: &CreateTable) -> Result<(), SqlError> {
     match &statement.table_options {
         CreateTableOptions::None => Ok(()),
         CreateTableOptions::With(options) => options.iter().try_for_each(check_option),
-        other => Err(SqlError::not_supported(format!("{other}"), "Leave the clause out.")),
+        other => Err(SqlError::not_supported(format!("{other}"), "Omit the clause.")),
     }
 }
 

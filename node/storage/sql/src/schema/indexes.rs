@@ -57,10 +57,10 @@ fn is_other(method: Option<&IndexType>) -> bool {
 pub(super) fn note_parts(change: &mut Change<'_>, method: Option<&IndexType>, includes: bool) {
     if let Some(method) = method.filter(|method| is_other(Some(method))) {
         let method = method.to_string().to_lowercase();
-        change.notices.push(format!("an ordinary index (btree) is made in place of {method}"));
+        change.notices.push(format!("an ordinary index (btree) is created instead of {method}"));
     }
     if includes {
-        change.notices.push("the columns of INCLUDE are left out of the index".to_owned());
+        change.notices.push("the INCLUDE columns are omitted from the index".to_owned());
     }
 }
 
@@ -97,7 +97,7 @@ fn key(column: &IndexColumn, table: &Relation, is_ordered: bool) -> Result<Strin
         if !parts.last().is_some_and(|last| OPERATOR_CLASSES.contains(&last.as_str())) {
             return Err(SqlError::not_supported(
                 format!("the operator class {class}"),
-                "Leave it out: the type's own order is used.",
+                "Omit it: the type's default ordering is used.",
             ));
         }
     }

@@ -59,7 +59,7 @@ pub(super) fn check_new(catalog: &Catalog, name: &str) -> Result<(), SqlError> {
     if lower.starts_with("sqlite_") || lower.starts_with("_rung_") {
         return Err(SqlError::not_supported(
             format!("the name \"{name}\""),
-            "Names that begin with sqlite_ or _rung_ are the database's own.",
+            "Names that begin with sqlite_ or _rung_ are reserved.",
         ));
     }
     match taken(catalog, name) {
@@ -69,8 +69,8 @@ pub(super) fn check_new(catalog: &Catalog, name: &str) -> Result<(), SqlError> {
             format!("relation \"{name}\" already exists"),
         )),
         Some(other) => Err(SqlError::not_supported(
-            format!("the name \"{name}\" beside \"{other}\""),
-            "Names must differ by more than the case of letters.",
+            format!("the name \"{name}\" together with \"{other}\""),
+            "Names must differ by more than letter case.",
         )),
     }
 }

@@ -66,11 +66,11 @@ pub(super) fn other(statement: &Statement) -> Result<&'static str, SqlError> {
             true => Ok("DROP EXTENSION"),
             false => Err(SqlError::not_supported(
                 "DROP EXTENSION",
-                "What extensions bring is part of the database.",
+                "Extension functions are built into the database.",
             )),
         },
         Statement::CreateType { .. } | Statement::AlterType(_) => Err(SqlError::absent(
-            "enum types, nor others of one's own",
+            "enum types or other user-defined types",
             "Use text with a CHECK, such as CHECK (mood IN ('happy', 'sad')).",
         )),
         Statement::CreateDomain(_) | Statement::DropDomain(_) => {
@@ -78,7 +78,7 @@ pub(super) fn other(statement: &Statement) -> Result<&'static str, SqlError> {
         }
         Statement::Grant(_) | Statement::Revoke(_) => Err(SqlError::not_supported(
             "granting privileges by SQL",
-            "A database's user may do everything in it.",
+            "A database's user has all privileges on it.",
         )),
         Statement::AlterView { .. } => {
             Err(SqlError::new(SqlState::SYNTAX_ERROR, "syntax error at or near \"AS\"")
@@ -102,7 +102,7 @@ fn create_schema(name: &SchemaName, if_not_exists: bool) -> Result<&'static str,
         ("public", false) => {
             Err(SqlError::new(SqlState::DUPLICATE_SCHEMA, "schema \"public\" already exists"))
         }
-        _ => Err(SqlError::absent("schemas but public", "Use a prefix of the tables' names.")),
+        _ => Err(SqlError::absent("schemas other than public", "Use a table name prefix.")),
     }
 }
 
@@ -120,7 +120,7 @@ fn create_extension(extension: &CreateExtension) -> Result<&'static str, SqlErro
         )),
         _ => Err(SqlError::absent(
             format!("extensions such as \"{name}\""),
-            "What it has is built in.",
+            "Use the built-in functions.",
         )),
     }
 }

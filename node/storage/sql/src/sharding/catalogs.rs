@@ -83,7 +83,7 @@ pub(crate) fn install(
     context: &Context,
 ) -> Result<(i64, u16), SqlError> {
     if !before.relations.is_empty() || !before.sequences.is_empty() {
-        let what = "a schema is taken over by empty databases only";
+        let what = "a schema can only be imported into an empty database";
         return Err(SqlError::new(SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE, what));
     }
     adopt(connection, before, text, context)

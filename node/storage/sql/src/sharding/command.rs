@@ -68,7 +68,10 @@ impl ShardCommand {
 }
 
 fn is_not_allowed() -> SqlError {
-    SqlError::new(SqlState::INSUFFICIENT_PRIVILEGE, "permission denied: RUNG SHARD is Rung's own")
+    SqlError::new(
+        SqlState::INSUFFICIENT_PRIVILEGE,
+        "permission denied: RUNG SHARD is an internal command",
+    )
 }
 
 /// A row of bytes that their reader understands.
@@ -115,7 +118,7 @@ impl Executor {
                 self.begin_shard(*shard, schema.as_deref(), context)?;
             }
             ShardCommand::Follow { number, text } => {
-                let share = self.share()?.ok_or_else(|| bad("the file is no shard"))?;
+                let share = self.share()?.ok_or_else(|| bad("the file is not a shard"))?;
                 self.follow(&share, &[(*number, text.clone())], context)?;
             }
             ShardCommand::Give { first, last, to } => self.give(*first, *last, *to)?,
@@ -133,7 +136,7 @@ impl Executor {
                 self.take(*first, *last, *changes, data)?;
             }
             ShardCommand::Sent { first } => {
-                let head: &[u8] = data.ok_or_else(|| bad("it is not said which rows"))?;
+                let head: &[u8] = data.ok_or_else(|| bad("the rows are not specified"))?;
                 // These slots may have come back and left again since.
                 let delete = "DELETE FROM _rung_parcels
                     WHERE first = ?1 AND substr(data, 1, length(?2)) = ?2";
@@ -178,7 +181,7 @@ impl Executor {
         if let Some(known) = catalog.shard {
             return match known == shard {
                 true => Ok(()),
-                false => Err(bad("the file is another shard")),
+                false => Err(bad("the file belongs to another shard")),
             };
         }
         let (slots, (changes, former)) = match schema {
@@ -234,9 +237,9 @@ impl Executor {
     }
 
     fn give(&mut self, first: u16, last: u16, to: u16) -> Result<(), SqlError> {
-        let Some(share) = self.share()? else { return Err(bad("the file is no shard")) };
+        let Some(share) = self.share()? else { return Err(bad("the file is not a shard")) };
         if (first..=last).any(|slot| !share.slots.contains(slot)) {
-            return Err(bad("the shard does not have these slots"));
+            return Err(bad("the shard does not own these slots"));
         }
         let catalog = self.catalog()?;
         check_movable(&catalog)?;
@@ -274,9 +277,9 @@ impl Executor {
         changes: Option<i64>,
         data: &[u8],
     ) -> Result<(), SqlError> {
-        let Some(share) = self.share()? else { return Err(bad("the file is no shard")) };
+        let Some(share) = self.share()? else { return Err(bad("the file is not a shard")) };
         let Some(Item::From { shard, version }) = Unpack::new(data).next()? else {
-            return Err(bad("the rows come from nowhere"));
+            return Err(bad("the rows have no source shard"));
         };
         // It may be sent twice, also after the slots have gone on to another shard.
         let taken = "SELECT 1 FROM _rung_taken WHERE shard = ?1 AND first = ?2 AND version >= ?3";
@@ -291,7 +294,8 @@ impl Executor {
                 true => SqlState::NEEDS_COORDINATION,
                 false => SqlState::ROWS_ELSEWHERE,
             };
-            let message = format!("the rows are of change {changes}, the shard is at change {own}");
+            let message =
+                format!("the rows are from change {changes}, but the shard is at change {own}");
             return Err(SqlError::new(state, message));
         }
         let note = "INSERT OR REPLACE INTO _rung_taken (shard, first, version) VALUES (?1, ?2, ?3)";
@@ -345,7 +349,7 @@ impl Executor {
                 (Item::Row(values), Some(insert)) => {
                     insert.execute(rusqlite::params_from_iter(values)).map_err(store_error)?;
                 }
-                (Item::Row(_), None) => return Err(bad("rows without a table")),
+                (Item::Row(_), None) => return Err(bad("the rows specify no table")),
             }
         }
         Ok(())
@@ -354,12 +358,12 @@ impl Executor {
     /// Only what differs is changed: other tables may refer to the rows.
     fn replace(&mut self, data: &[u8]) -> Result<(), SqlError> {
         let Some(Item::Table { name, .. }) = Unpack::new(data).next()? else {
-            return Err(bad("rows without a table"));
+            return Err(bad("the rows specify no table"));
         };
         let catalog = self.catalog()?;
         let relation = catalog.relation(&name).ok_or_else(|| bad("there is no such table"))?;
         if spread_of(relation) != Some(Spread::Reference) {
-            return Err(bad("it is no reference table"));
+            return Err(bad("the table is not a reference table"));
         }
         let mut here = Parcel::default();
         self.pack(relation, None, &mut here)?;

@@ -63,7 +63,7 @@ impl Need {
     }
 
     fn error(self) -> SqlError {
-        SqlError::new(SqlState::NEEDS_COORDINATION, "the statement concerns other shards")
+        SqlError::new(SqlState::NEEDS_COORDINATION, "the statement involves other shards")
             .detail(serde_json::to_string(&self).unwrap_or_default())
     }
 }

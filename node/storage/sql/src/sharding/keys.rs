@@ -93,12 +93,12 @@ pub fn slot_of_key(
         SqlError::new(SqlState::UNDEFINED_TABLE, format!("relation \"{table}\" does not exist"))
     })?;
     let columns = key_of(relation).ok_or_else(|| {
-        let what = format!("\"{table}\" is not spread by a key");
+        let what = format!("\"{table}\" is not sharded by a key");
         SqlError::new(SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE, what)
     })?;
     let values = columns.parse_values(relation, key, context)?;
     slot_of_values(values.iter().map(ValueRef::from))
-        .ok_or_else(|| SqlError::new(SqlState::INVALID_PARAMETER_VALUE, "that is no key"))
+        .ok_or_else(|| SqlError::new(SqlState::INVALID_PARAMETER_VALUE, "invalid shard key value"))
 }
 
 /// Makes a table ready for what its comment says, or refuses that. Gives the index that is
@@ -107,20 +107,20 @@ pub(crate) fn declare(relation: &Relation) -> Result<Option<Index>, SqlError> {
     let declared = relation.comment.as_deref().and_then(declared_in);
     let Some(Spread::Key(key)) = declared else { return Ok(None) };
     let refuse = |why: String, hint: &str| {
-        let what = format!("\"{}\" cannot be spread by \"{key}\": {why}", relation.name);
+        let what = format!("\"{}\" cannot be sharded by \"{key}\": {why}", relation.name);
         Err(SqlError::new(SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE, what).hint(hint))
     };
     for (position, name) in key.columns().iter().enumerate() {
         let subject = if key.is_composite() { format!("\"{name}\"") } else { "it".to_owned() };
         let Some(column) = relation.column(name) else {
-            return refuse("there is no such column".to_owned(), "Name a column of the table.");
+            return refuse("there is no such column".to_owned(), "Specify a column of the table.");
         };
         if key.columns()[..position].contains(name) {
             return refuse(format!("{subject} is listed twice"), "List each column once.");
         }
         if !may_be_key(&column.data_type.base) {
-            let hint = "Keys are integers, texts and UUIDs.";
-            return refuse(format!("{subject} has another type"), hint);
+            let hint = "A shard key must be an integer, a string or a UUID.";
+            return refuse(format!("{subject} has an unsupported type"), hint);
         }
         let is_primary = relation.primary_key().is_some_and(|it| it.columns.contains(name));
         if !column.not_null && !is_primary {
@@ -129,11 +129,11 @@ pub(crate) fn declare(relation: &Relation) -> Result<Option<Index>, SqlError> {
         }
     }
     if relation.primary_key().is_none() {
-        return refuse("the table has no primary key".to_owned(), "Give it one.");
+        return refuse("the table has no primary key".to_owned(), "Add a primary key.");
     }
     if let Some(constraint) = relation.keys().find(|it| !is_unique_by_itself(it, &key, relation)) {
         return refuse(
-            format!("\"{}\" must be unique over all shards", constraint.name),
+            format!("\"{}\" must be unique across all shards", constraint.name),
             "Add the key's column to it, or use a column whose values come from a sequence or \
              are UUIDs.",
         );
@@ -179,7 +179,7 @@ pub(crate) fn keyed_tables(catalog: &Catalog) -> Result<Vec<(&Relation, ShardKey
         };
         let Some(next) = left.iter().position(|(relation, _)| !waits(relation)) else {
             return Err(SqlError::not_supported(
-                "spreading tables that refer to each other in a circle",
+                "sharding tables with circular foreign keys",
                 "Drop one of the foreign keys.",
             ));
         };
@@ -215,13 +215,13 @@ pub(super) fn check_foreign_keys_of(
         };
         if !is_near {
             let what = format!(
-                "the foreign key \"{}\" of \"{}\" refers to rows of \"{table}\" that other \
-                     shards would have",
+                "the foreign key \"{}\" of \"{}\" refers to rows of \"{table}\" that would be on \
+                 other shards",
                 constraint.name, relation.name
             );
             let hint = format!(
-                "Spread both tables by the same key, make \"{table}\" a reference table, or \
-                     drop the foreign key."
+                "Shard both tables by the same key, make \"{table}\" a reference table, or drop \
+                 the foreign key."
             );
             let state = SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE;
             return Err(SqlError::new(state, what).hint(hint));

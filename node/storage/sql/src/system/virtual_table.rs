@@ -61,7 +61,7 @@ unsafe impl<'table> VTab<'table> for SystemTable {
         _arguments: &[&[u8]],
     ) -> Result<(Cow<'static, CStr>, Self)> {
         let Some(source) = source else {
-            return Err(Error::ModuleError("a relation of the system has no source".to_owned()));
+            return Err(Error::ModuleError("a system relation has no source".to_owned()));
         };
         connection.config(VTabConfig::Innocuous)?;
         let table = Self {

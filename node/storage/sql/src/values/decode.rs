@@ -114,7 +114,7 @@ pub(crate) fn parse_text(
 /// As PostgreSQL says it: nothing tells what the fields would be.
 fn anonymous() -> SqlError {
     SqlError::new(SqlState::NOT_SUPPORTED, "input of anonymous composite types is not implemented")
-        .hint("Give the fields one by one.")
+        .hint("Pass the fields individually.")
 }
 
 /// At most so many bytes, without cutting a character.

@@ -113,12 +113,13 @@ fn write_escaped(out: &mut Vec<u8>, bytes: &[u8]) {
 }
 
 fn stored_interval(text: &[u8]) -> Result<Interval, SqlError> {
-    Interval::from_stored(utf8(text)?).ok_or_else(|| damaged(&PgType::Interval, "another text"))
+    Interval::from_stored(utf8(text)?)
+        .ok_or_else(|| damaged(&PgType::Interval, "a malformed string"))
 }
 
 fn utf8(text: &[u8]) -> Result<&str, SqlError> {
     std::str::from_utf8(text)
-        .map_err(|_| SqlError::new(SqlState::DATA_CORRUPTED, "a stored text is not valid UTF-8"))
+        .map_err(|_| SqlError::new(SqlState::DATA_CORRUPTED, "a stored string is not valid UTF-8"))
 }
 
 fn damaged(data_type: &PgType, seen: &str) -> SqlError {
@@ -126,7 +127,7 @@ fn damaged(data_type: &PgType, seen: &str) -> SqlError {
         SqlState::DATA_CORRUPTED,
         format!("a value of type {} is stored as {seen}", data_type.name()),
     )
-    .hint("The column holds a value that was not written through its type.")
+    .hint("The column holds a value that does not match its type.")
 }
 
 /// Writes PostgreSQL's binary format; nothing for NULL, which the caller tells apart.
@@ -196,7 +197,7 @@ pub(super) fn write_binary(
         }
         (T::Uuid, ValueRef::Text(text)) => {
             let uuid = super::decode::parse_uuid(utf8(text)?)
-                .ok_or_else(|| damaged(data_type, "another text"))?;
+                .ok_or_else(|| damaged(data_type, "a malformed string"))?;
             out.extend_from_slice(&uuid.to_be_bytes());
         }
         (T::Jsonb, ValueRef::Text(text)) => {
@@ -267,5 +268,5 @@ pub(crate) fn to_text(
     let mut out = Vec::new();
     write_text(&mut out, value, data_type, style)?;
     String::from_utf8(out)
-        .map_err(|_| SqlError::new(SqlState::DATA_CORRUPTED, "a stored text is not valid UTF-8"))
+        .map_err(|_| SqlError::new(SqlState::DATA_CORRUPTED, "a stored string is not valid UTF-8"))
 }

@@ -111,7 +111,7 @@ impl Skipped {
         if self.notes.len() < MAX_NOTES && !self.notes.contains(&note) {
             self.notes.push(note);
         } else if self.notes.len() == MAX_NOTES && !self.notes.contains(&note) {
-            self.notes.push("more that is not listed".to_owned());
+            self.notes.push("further items that are not listed".to_owned());
         }
     }
 }
@@ -174,7 +174,7 @@ fn remove_final_commit(script: &File) -> io::Result<()> {
     let start = length - tail.len() as u64;
     script.read_exact_at(&mut tail, start)?;
     let at = memchr::memmem::rfind(&tail, COMMIT);
-    let at = at.ok_or_else(|| io::Error::other("pg_restore did not end it with COMMIT"))?;
+    let at = at.ok_or_else(|| io::Error::other("pg_restore did not end the script with COMMIT"))?;
     script.write_all_at(&[b'\n'; COMMIT.len()], start + at as u64)
 }
 

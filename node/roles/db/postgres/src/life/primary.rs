@@ -22,7 +22,7 @@ const ALONE: Duration = Duration::from_secs(2);
 const MAX_UNCONFIRMED_POLLS: u32 = 10;
 /// A primary resigns after a crash at most once in this time: a query may crash every server.
 const RESIGNS: Duration = Duration::from_secs(60);
-const NO_MAJORITY: &str = "no majority of its copies confirms what it writes";
+const NO_MAJORITY: &str = "no majority of the replicas acknowledges its writes";
 
 impl Life {
     /// Leads a term until that fails.
@@ -107,7 +107,7 @@ impl Life {
                 say(report, now);
                 tokio::select! {
                     changed = voters.changed() => {
-                        changed.map_err(|_| Problem::new("the group has ended"))?;
+                        changed.map_err(|_| Problem::new("the Raft group has stopped"))?;
                     }
                     () = sleep(LOOK) => {}
                 }
@@ -153,7 +153,7 @@ impl CommitWatch {
 async fn unless_hung<T>(query: impl Future<Output = Result<T, Problem>>) -> Result<T, Problem> {
     timeout(rung_sched::stretch(HANGS), query)
         .await
-        .map_err(|_| Problem::new("its server hangs"))?
+        .map_err(|_| Problem::new("its server is unresponsive"))?
 }
 
 /// Returns when the server stops responding. It uses a connection of its own, since the main one

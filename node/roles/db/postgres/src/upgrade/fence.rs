@@ -122,7 +122,7 @@ async fn terminate(admin: &Admin, sessions: &str) -> Result<(), Problem> {
         }
         sleep(POLL_INTERVAL).await;
     }
-    Err(Problem::new("a session does not exit"))
+    Err(Problem::new("a session did not exit"))
 }
 
 impl Admin {

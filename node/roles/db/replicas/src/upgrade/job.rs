@@ -155,9 +155,7 @@ fn failure(job: &UpgradeJob, node: &str, error: &UpgradeError) -> Failure {
         UpgradeError::Changed => (
             Code::DataLoss,
             format!("a rollback would lose the writes to {database} since its upgrade"),
-            format!(
-                "`ctl db upgrade {database} --rollback --accept-data-loss` returns without them"
-            ),
+            format!("`ctl db upgrade {database} --rollback --accept-data-loss` discards them"),
         ),
         UpgradeError::Server(_) => (
             Code::Precondition,

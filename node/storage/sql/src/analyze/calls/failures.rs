@@ -17,7 +17,7 @@ pub(in crate::analyze) fn no_function(name: &str, types: &[PgType], failure: &Fa
     if types.iter().any(|base| matches!(base, PgType::Record(_))) {
         return SqlError::not_supported(
             format!("the call {call}"),
-            "Give the fields of the record one by one.",
+            "Pass the fields of the record individually.",
         );
     }
     match failure {

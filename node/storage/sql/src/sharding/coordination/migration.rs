@@ -243,7 +243,7 @@ pub(super) fn check_key(table: &Relation) -> Result<(), SqlError> {
         let requirement = match table.column(name) {
             None => "exist",
             Some(column) if !may_be_key(&column.data_type.base) => {
-                "be an integer, a text or a UUID"
+                "be an integer, a string or a UUID"
             }
             Some(column) if !column.not_null && !is_primary => "be NOT NULL",
             Some(_) => continue,
