@@ -55,7 +55,7 @@ impl Value<'_> {
 
 /// The key has a value of another kind than was asked for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("the key has a value of another kind")]
+#[error("the key holds a value of another type")]
 pub struct WrongKind;
 
 /// What has happened since the store was made.

@@ -37,7 +37,7 @@ pub async fn look_up(server: SocketAddr, host: &str) -> Result<Vec<IpAddr>, Stri
         let answer = ask(kind).await.map_err(|error: std::io::Error| error.to_string())?;
         let code = answer.metadata.response_code;
         if code != ResponseCode::NoError {
-            return Err(format!("the name server says {code}"));
+            return Err(format!("the name server returned {code}"));
         }
         let addresses = answer.answers.iter().filter_map(|record| match &record.data {
             RData::A(address) => Some(IpAddr::V4(address.0)),
@@ -49,5 +49,5 @@ pub async fn look_up(server: SocketAddr, host: &str) -> Result<Vec<IpAddr>, Stri
             return Ok(addresses);
         }
     }
-    Err("it has no address".to_owned())
+    Err("the name has no A or AAAA record".to_owned())
 }

@@ -20,7 +20,9 @@ pub enum NameError {
     Long(String),
     /// A byte that no host name has; names in other scripts are given in their
     /// ASCII form (xn--...).
-    #[error("the name {name:?} has the character {character:?}; allowed are a-z, 0-9, - and _")]
+    #[error(
+        "the name {name:?} has the character {character:?}; only a-z, 0-9, - and _ are allowed"
+    )]
     Character { name: String, character: char },
 }
 

@@ -110,11 +110,12 @@ impl From<DnsError> for Failure {
                 let what = format!("DNS cannot listen on {address}");
                 let failure = match source.kind() {
                     io::ErrorKind::AddrInUse => Failure::new(Code::PortTaken, what).next(format!(
-                        "see who has the port: ss -lnptu 'sport = {}'",
+                        "find the process that uses the port: ss -lnptu 'sport = {}'",
                         address.port()
                     )),
-                    _ => Failure::new(Code::Config, what)
-                        .next("choose an address of this machine, and a port that it may use"),
+                    _ => Failure::new(Code::Config, what).next(
+                        "specify an address of this machine and a port that this user may bind",
+                    ),
                 };
                 failure.because(source)
             }
@@ -184,7 +185,7 @@ impl DnsServer {
                     sockets.extend(more);
                 }
                 Err(error) => {
-                    tracing::warn!(role = "dns", %error, "a port stays closed");
+                    tracing::warn!(role = "dns", %error, "cannot listen on an additional address");
                     closed.push(Failure::from(error));
                 }
             }
@@ -206,7 +207,7 @@ impl DnsServer {
         let mut server =
             Self { shared, address, closed, sockets, threads: Vec::new(), stop, failed };
         server.start_threads(listeners, &failure, &stopping).map_err(DnsError::Thread)?;
-        tracing::info!(role = "dns", %address, threads, "DNS listens");
+        tracing::info!(role = "dns", %address, threads, "the DNS server is listening");
         Ok(server)
     }
 
@@ -283,7 +284,7 @@ impl DnsServer {
         let mut failed = self.failed.clone();
         match failed.wait_for(Option::is_some).await {
             Ok(reason) => reason.clone().unwrap_or_default(),
-            Err(_) => "all DNS threads have ended".to_owned(),
+            Err(_) => "all DNS threads have exited".to_owned(),
         }
     }
 
@@ -297,8 +298,8 @@ impl DnsServer {
         });
         match joined.await {
             Ok(0) => {}
-            Ok(panicked) => tracing::error!(role = "dns", panicked, "DNS threads had panicked"),
-            Err(error) => tracing::error!(role = "dns", %error, "DNS threads were not awaited"),
+            Ok(panicked) => tracing::error!(role = "dns", panicked, "DNS threads panicked"),
+            Err(error) => tracing::error!(role = "dns", %error, "cannot join the DNS threads"),
         }
     }
 

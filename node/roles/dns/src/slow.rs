@@ -217,7 +217,7 @@ fn encode(message: &Message, out: &mut Vec<u8>) -> bool {
             true
         }
         Err(error) => {
-            tracing::error!(%error, "an answer could not be encoded");
+            tracing::error!(%error, "cannot encode a response");
             false
         }
     }

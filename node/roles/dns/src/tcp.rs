@@ -103,7 +103,7 @@ impl Drop for Admitted {
 async fn serve(admitted: Admitted, stream: TcpStream, client: SocketAddr) {
     // A connection that breaks or idles is the client's affair.
     if let Err(error) = converse(&admitted, stream, client).await {
-        tracing::debug!(role = "dns", %client, %error, "a TCP connection ended");
+        tracing::debug!(role = "dns", %client, %error, "a TCP connection was closed");
     }
 }
 

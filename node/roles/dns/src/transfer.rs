@@ -182,7 +182,8 @@ fn encode(
         let outcome = write(request, Ok(batch), &mut message)?;
         total += message.len();
         if message[2] & TC != 0 || message.len() > max_message || total > MAX_TRANSFER_BYTES {
-            tracing::warn!(role = "dns", zone = %request.queries[0].name, "too large to transfer");
+            tracing::warn!(role = "dns", zone = %request.queries[0].name,
+                "the zone is too large to transfer");
             return None;
         }
         messages.push(message);

@@ -69,7 +69,7 @@ pub(crate) fn run(shared: &Arc<Shared>, index: usize, socket: &UdpSocket) -> Res
             Err(error) => match error.kind() {
                 io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted => {}
                 _ if errors < MOST_ERRORS => errors += 1,
-                _ => return Err(format!("receiving DNS queries over UDP fails: {error}")),
+                _ => return Err(format!("cannot receive DNS queries over UDP: {error}")),
             },
         }
     }

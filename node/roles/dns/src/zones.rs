@@ -89,7 +89,7 @@ pub enum ZonesError {
     #[error(transparent)]
     Name(#[from] NameError),
     /// Two zones have one apex.
-    #[error("the zone {0:?} is given twice")]
+    #[error("the zone {0:?} is specified twice")]
     Duplicate(String),
     /// RFC 1034 section 4.2.1 wants at least one.
     #[error("the zone {0:?} has no name server")]

@@ -23,13 +23,14 @@ use crate::upstream::{Connection, NotForwarded};
 
 const CLOSED: ErrorPage =
     ErrorPage::new(502, "The instance closed the connection without a response");
-const LOST: ErrorPage = ErrorPage::new(502, "The instance was lost while it had the request");
+const LOST: ErrorPage =
+    ErrorPage::new(502, "The instance became unreachable while handling the request");
 const OUT_OF_TRIES: ErrorPage = ErrorPage::new(502, "Several instances failed to respond");
 const NO_RESPONSE: ErrorPage = ErrorPage::new(504, "The instance did not respond in time");
-const STALLED: ErrorPage = ErrorPage::new(504, "The instance did not take the request in time");
-const BODY_TIMEOUT: ErrorPage = ErrorPage::new(408, "The body of the request came too slowly");
+const STALLED: ErrorPage = ErrorPage::new(504, "The instance did not read the request in time");
+const BODY_TIMEOUT: ErrorPage = ErrorPage::new(408, "Timed out reading the request body");
 const BODY_LOST: ErrorPage =
-    ErrorPage::new(500, "The body of the request was lost on the disk of the load balancer");
+    ErrorPage::new(500, "The load balancer cannot read the buffered request body from disk");
 
 /// One try with one connection.
 pub(crate) struct Attempt {
@@ -128,12 +129,12 @@ impl Forwarding<'_> {
                 let tunnelled = self.succeeded(app, at, connection, finish, waited);
                 let delivered = self.deliver(&mut delivery, self.idle_timeout(app)).await;
                 if delivered.is_err() {
-                    record.problem = "the client did not take the whole response";
+                    record.problem = "the client did not read the whole response";
                 }
                 Some(delivered.map(|()| tunnelled).map_err(|_| Refusal::Abort))
             }
             Err(failure) if responding => {
-                record.problem = "the response was cut off";
+                record.problem = "the response was truncated";
                 let outcome = match failure {
                     Failure::Client(_) | Failure::ClientSlow => Outcome::Unknown,
                     _ => Outcome::Bad,
@@ -237,7 +238,8 @@ impl Forwarding<'_> {
             }
             Failure::BadResponse(what) => {
                 self.note(app, at, Outcome::Bad);
-                tracing::info!(role = "lb", app = %app.name, instance = %at.instance.id, what, "a response breaks HTTP");
+                tracing::info!(role = "lb", app = %app.name, instance = %at.instance.id, what,
+                    "a response is not valid HTTP");
                 page(ErrorPage::new(502, what))
             }
             Failure::CutOff | Failure::Client(_) | Failure::ClientSlow | Failure::BodyLost => {

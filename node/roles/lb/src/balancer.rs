@@ -57,7 +57,7 @@ impl Balancer {
         let mut closed = Vec::new();
         for &(address, tls) in &config.others {
             if let Err(error) = doors.open(address, tls) {
-                tracing::warn!(role = "lb", %error, "a port stays closed");
+                tracing::warn!(role = "lb", %error, "cannot listen on an additional address");
                 closed.push(error.failure());
             }
         }
@@ -94,7 +94,8 @@ impl Balancer {
             balancer.threads.push(commands);
             balancer.handles().push(handle);
         }
-        tracing::info!(role = "lb", %http_address, ?https_address, threads, "load balancer listens");
+        tracing::info!(role = "lb", %http_address, ?https_address, threads,
+            "the load balancer is listening");
         Ok(balancer)
     }
 
@@ -203,7 +204,7 @@ impl Balancer {
         match reason {
             Some(reason) => reason,
             None if self.shared.stopping.load(Relaxed) => std::future::pending().await,
-            None => "every data-plane thread of the load balancer has ended".into(),
+            None => "every data-plane thread of the load balancer has exited".into(),
         }
     }
 
@@ -256,7 +257,7 @@ fn run_thread(
     }));
     let reason = match ended {
         Ok(Ok(())) if shared.stopping.load(Relaxed) => return,
-        Ok(Ok(())) => "it was told to end".to_owned(),
+        Ok(Ok(())) => "it received a stop command".to_owned(),
         Ok(Err(error)) => error.to_string(),
         Err(panic) => {
             let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
@@ -264,7 +265,7 @@ fn run_thread(
             text.unwrap_or_else(|| "it panicked".to_owned())
         }
     };
-    let reason = format!("data-plane thread {index} of the load balancer ended: {reason}");
+    let reason = format!("data-plane thread {index} of the load balancer exited: {reason}");
     tracing::error!(role = "lb", "{reason}");
     failed.send_replace(Some(reason));
 }

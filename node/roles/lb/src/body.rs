@@ -137,13 +137,13 @@ fn framing_byte(state: State, byte: u8) -> Result<State, BadBody> {
         State::Size { size, digits } => size_byte(size, digits, byte),
         State::Extension { size, length, quoted, escaped } => {
             if length >= MAX_SIZE_LINE {
-                return Err(BadBody("the extensions of a chunk are too long"));
+                return Err(BadBody("the chunk extensions are too long"));
             }
             if byte == b'\r' && !quoted {
                 return Ok(State::SizeNewline { size });
             }
             if (byte < b' ' && byte != b'\t') || byte == 0x7f {
-                return Err(BadBody("a control character in the extensions of a chunk"));
+                return Err(BadBody("the chunk extensions contain a control character"));
             }
             let (quoted, escaped) = match byte {
                 _ if escaped => (quoted, false),
@@ -156,12 +156,12 @@ fn framing_byte(state: State, byte: u8) -> Result<State, BadBody> {
         State::SizeNewline { size } => match byte {
             b'\n' if size == 0 => Ok(State::TrailerStart { length: 0 }),
             b'\n' => Ok(State::Data { left: size }),
-            _ => Err(BadBody("the size of a chunk does not end in CR LF")),
+            _ => Err(BadBody("the chunk size does not end in CR LF")),
         },
         State::DataReturn if byte == b'\r' => Ok(State::DataNewline),
         State::DataNewline if byte == b'\n' => Ok(State::Size { size: 0, digits: 0 }),
         State::DataReturn | State::DataNewline => {
-            Err(BadBody("the data of a chunk does not end in CR LF"))
+            Err(BadBody("the chunk data does not end in CR LF"))
         }
         State::TrailerStart { .. }
         | State::TrailerName { .. }
@@ -178,17 +178,17 @@ fn size_byte(size: u64, digits: u8, byte: u8) -> Result<State, BadBody> {
         b'0'..=b'9' => byte - b'0',
         b'a'..=b'f' => byte - b'a' + 10,
         b'A'..=b'F' => byte - b'A' + 10,
-        _ if digits == 0 => return Err(BadBody("the size of a chunk is missing")),
+        _ if digits == 0 => return Err(BadBody("the chunk size is missing")),
         b'\r' => return Ok(State::SizeNewline { size }),
         b';' => {
             return Ok(State::Extension { size, length: 0, quoted: false, escaped: false });
         }
-        _ => return Err(BadBody("the size of a chunk is not hexadecimal")),
+        _ => return Err(BadBody("the chunk size is not hexadecimal")),
     };
     // Sixteen digits would fit into 64 bits; fifteen are plenty, and leave no
     // room for a parser behind us to overflow.
     if digits >= 15 {
-        return Err(BadBody("the size of a chunk is too large"));
+        return Err(BadBody("the chunk size is too large"));
     }
     Ok(State::Size { size: size << 4 | u64::from(digit), digits: digits + 1 })
 }
@@ -218,7 +218,7 @@ fn trailer_byte(state: State, byte: u8) -> Result<State, BadBody> {
             Ok(State::TrailerValue { length })
         }
         State::TrailerNewline { .. } if byte == b'\n' => Ok(State::TrailerStart { length }),
-        _ => Err(BadBody("a trailer field is not well formed")),
+        _ => Err(BadBody("a trailer field is malformed")),
     }
 }
 

@@ -93,7 +93,8 @@ impl Forwarding<'_> {
     ) -> Result<bool, Refusal> {
         let response = &mut self.session.response;
         if let Err(bad) = response.read(&cached.head, self.request.method, &LIMITS) {
-            tracing::error!(role = "lb", app = %app.name, reason = bad.reason, "a stored response cannot be read");
+            tracing::error!(role = "lb", app = %app.name, reason = bad.reason,
+                "cannot read a cached response");
             return Ok(false);
         }
         let context = ResponseContext {
@@ -112,8 +113,8 @@ impl Forwarding<'_> {
         let sent = self.send_body(body, app, &mut record.sent).await;
         record.problem = match sent {
             Ok(()) => return Ok(true),
-            Err(Failure::CutOff) => "the response was cut off",
-            Err(_) => "the client did not take the whole response",
+            Err(Failure::CutOff) => "the response was truncated",
+            Err(_) => "the client did not read the whole response",
         };
         Err(Refusal::Abort)
     }

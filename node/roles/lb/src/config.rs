@@ -191,7 +191,7 @@ pub enum LbError {
     Thread(io::Error),
     #[error("cannot write the access log {path}: {source}")]
     AccessLog { path: PathBuf, source: io::Error },
-    #[error("cannot make the directory for bodies {path}: {source}")]
+    #[error("cannot create the body buffer directory {path}: {source}")]
     Buffers { path: PathBuf, source: io::Error },
     #[error("the certificate for {domain} cannot be used: {source}")]
     Certificate { domain: String, source: rustls::Error },
@@ -205,19 +205,19 @@ impl LbError {
                 Failure::new(Code::PortTaken, format!("the load balancer cannot use {address}"))
                     .because("another program listens there")
                     .next(format!(
-                        "stop it (`ss -ltnp 'sport = :{}'`) or give another port",
+                        "stop it (`ss -ltnp 'sport = :{}'`) or specify another port",
                         address.port()
                     ))
             }
             LbError::Listen { .. } => Failure::new(Code::Config, self.to_string())
-                .next("give an address of this machine and a port that this user may open"),
+                .next("specify an address of this machine and a port that this user may bind"),
             LbError::Thread(_) => Failure::new(Code::Internal, self.to_string()),
             LbError::AccessLog { .. } | LbError::Buffers { .. } => {
                 Failure::new(Code::Config, self.to_string())
-                    .next("give a path in a folder that this user may write")
+                    .next("specify a path in a directory that this user can write to")
             }
             LbError::Certificate { .. } => Failure::new(Code::Config, self.to_string())
-                .next("check that key and chain belong together and are PEM or DER as expected"),
+                .next("check that the key matches the chain, and that both are valid PEM or DER"),
         }
     }
 }

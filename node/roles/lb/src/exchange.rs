@@ -357,7 +357,9 @@ impl<'a, 'b> Exchange<'a, 'b> {
                 if self.connection.input.is_empty() && self.interims == 0 {
                     return Err(Failure::Closed);
                 }
-                Err(Failure::BadResponse("the connection ended within the head of the response"))
+                Err(Failure::BadResponse(
+                    "the connection closed before the end of the response headers",
+                ))
             }
         }
     }
@@ -368,7 +370,7 @@ impl<'a, 'b> Exchange<'a, 'b> {
         let end = scanner.find_end(input).map_err(|bad| Failure::BadResponse(bad.reason))?;
         let Some(end) = end else {
             if input.len() > self.context.limits.head_bytes {
-                return Err(Failure::BadResponse("the head of the response is too large"));
+                return Err(Failure::BadResponse("the response headers are too large"));
             }
             return self.fill(cx);
         };
@@ -461,12 +463,12 @@ impl<'a, 'b> Exchange<'a, 'b> {
     fn check_upgrade(&self) -> Result<(), Failure> {
         let asked = self.context.request.upgrade.map(|span| self.context.request.bytes(span));
         let (Some(asked), Some(given)) = (asked, self.response.upgrade) else {
-            return Err(Failure::BadResponse("101 to a request that asked for no other protocol"));
+            return Err(Failure::BadResponse("status 101 for a request without an upgrade"));
         };
         let given = self.response.bytes(given);
         let known = |token: &[u8]| list_elements(asked).any(|one| one.eq_ignore_ascii_case(token));
         if given.is_empty() || !list_elements(given).all(known) || self.sending != Sending::Done {
-            return Err(Failure::BadResponse("101 for a protocol that was not asked for"));
+            return Err(Failure::BadResponse("status 101 for a protocol that was not requested"));
         }
         Ok(())
     }

@@ -60,16 +60,16 @@ pub(crate) enum Refusal {
 const NO_APPS: ErrorPage =
     ErrorPage::new(404, "No app is deployed here yet; `ctl deploy` deploys one");
 const UNKNOWN_HOST: ErrorPage = ErrorPage::new(404, "No app has this host name and path");
-const AMBIGUOUS_PATH: ErrorPage = ErrorPage::new(400, "The path can be read in more than one way");
+const AMBIGUOUS_PATH: ErrorPage = ErrorPage::new(400, "The path is ambiguous");
 const MISDIRECTED: ErrorPage =
-    ErrorPage::new(421, "The TLS connection was made for the host of another app");
+    ErrorPage::new(421, "The TLS connection was established for another app's host name");
 const READ_ONLY: ErrorPage =
     ErrorPage::new(405, "A static site supports only GET and HEAD").allow("GET, HEAD");
 const RATE_LIMITED: ErrorPage = ErrorPage::new(429, "Too many requests from this address");
 const SHED: ErrorPage =
-    ErrorPage::new(503, "The app has as many requests as it may have").retry_after(1);
+    ErrorPage::new(503, "The app has reached its limit of concurrent requests").retry_after(1);
 const CROWDED: ErrorPage =
-    ErrorPage::new(503, "Too many requests wait for an instance").retry_after(1);
+    ErrorPage::new(503, "Too many requests are waiting for an instance").retry_after(1);
 const NO_INSTANCE: ErrorPage =
     ErrorPage::new(503, "No instance of the app can be reached").retry_after(2);
 
@@ -319,7 +319,8 @@ impl Forwarding<'_> {
         match opened {
             Ok(connection) => Some(connection),
             Err(error) => {
-                tracing::debug!(role = "lb", instance = %at.instance.id, node = %at.instance.node, %error, "no connection to an instance");
+                tracing::debug!(role = "lb", instance = %at.instance.id, node = %at.instance.node,
+                    %error, "cannot connect to an instance");
                 at.instance.counters[index].connect_failure();
                 app.lasting.counters[index].connect_failure();
                 self.note(app, at, Outcome::Unreachable);

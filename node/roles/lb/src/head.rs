@@ -124,14 +124,14 @@ pub(crate) fn read_framing(raw: &[u8], fields: &mut [Field]) -> Result<Framing, 
                     return Err(bad("Transfer-Encoding is repeated"));
                 }
                 if !value.eq_ignore_ascii_case(b"chunked") {
-                    return Err(bad("the only transfer coding known here is chunked"));
+                    return Err(bad("only the chunked transfer coding is supported"));
                 }
                 framing.chunked = true;
             }
             FieldKind::Connection => {
                 for token in list_elements(value) {
                     if !is_token(token) {
-                        return Err(bad("Connection holds something that is no field name"));
+                        return Err(bad("Connection contains an invalid field name"));
                     } else if token.eq_ignore_ascii_case(b"close") {
                         framing.close = true;
                     } else if token.eq_ignore_ascii_case(b"keep-alive") {
@@ -147,7 +147,7 @@ pub(crate) fn read_framing(raw: &[u8], fields: &mut [Field]) -> Result<Framing, 
         }
     }
     if framing.chunked && framing.content_length.is_some() {
-        return Err(bad("both Content-Length and Transfer-Encoding"));
+        return Err(bad("both Content-Length and Transfer-Encoding are present"));
     }
     if listed > MAX_LISTED {
         return Err(bad("Connection names too many fields"));

@@ -52,15 +52,18 @@ pub(crate) async fn run(worker: Arc<Worker>, mut session: Session, stream: Strea
             Next::Request => {}
             Next::Closed => return,
             Next::TimedOut => {
-                let late = refused(408, "The head of the request came too slowly");
+                let late = refused(408, "Timed out reading the request headers");
                 return refuse(&worker, &mut session, client, late).await;
             }
             Next::Http2 if is_first && matches!(http1.stream, Stream::Tcp(_)) => {
                 return serve_http2(worker, session, client).await;
             }
             Next::Http2 => {
-                let late =
-                    refused(505, "HTTP/2 begins with the connection, and needs ALPN with TLS");
+                let late = refused(
+                    505,
+                    "HTTP/2 must be used from the start of the connection, and \
+                                  requires ALPN over TLS",
+                );
                 return refuse(&worker, &mut session, client, late).await;
             }
             Next::Bad(bad) => return refuse(&worker, &mut session, client, bad).await,
@@ -124,7 +127,7 @@ async fn read_head(
                 && *first != b'\r'
                 && !is_token(&[*first])
             {
-                return Poll::Ready(Next::Bad(bad("the request line is not well formed")));
+                return Poll::Ready(Next::Bad(bad("the request line is malformed")));
             }
             match scanner.find_end(input) {
                 Ok(Some(end)) => {
@@ -136,7 +139,7 @@ async fn read_head(
                     return Poll::Ready(read.map_or_else(Next::Bad, |()| Next::Request));
                 }
                 Ok(None) if input.len() > config.limits.head.head_bytes => {
-                    let large = refused(431, "the head of the request is too large");
+                    let large = refused(431, "the request headers are too large");
                     return Poll::Ready(Next::Bad(large));
                 }
                 Ok(None) => {}

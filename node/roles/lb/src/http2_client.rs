@@ -24,9 +24,11 @@ use crate::rewrite::response_field_goes_on;
 
 /// Most data handed to the connection at once.
 const PIECE: usize = 32 * 1024;
-const TOO_LONG: ClientError = ClientError::BadBody(BadBody("more body than content-length says"));
-const TOO_SHORT: ClientError = ClientError::BadBody(BadBody("less body than content-length says"));
-const CUT_OFF: ErrorPage = ErrorPage::new(502, "The response of the instance was cut off");
+const TOO_LONG: ClientError =
+    ClientError::BadBody(BadBody("the body is longer than content-length"));
+const TOO_SHORT: ClientError =
+    ClientError::BadBody(BadBody("the body is shorter than content-length"));
+const CUT_OFF: ErrorPage = ErrorPage::new(502, "The instance's response was truncated");
 
 pub(crate) struct Http2Client {
     receive: RecvStream,

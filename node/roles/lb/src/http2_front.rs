@@ -118,7 +118,8 @@ pub(crate) async fn run(
             resets += 1;
             if !bucket.take(&GIVEN_UP, worker.shared.ms(last)) {
                 count(&worker.shared.totals.bad_requests);
-                tracing::info!(role = "lb", %client, "an HTTP/2 client that resets too many streams is cut off");
+                tracing::info!(role = "lb", %client,
+                    "disconnecting an HTTP/2 client that reset too many streams");
                 connection.abrupt_shutdown(Reason::ENHANCE_YOUR_CALM);
                 let closed = poll_fn(|cx| connection.poll_closed(cx));
                 // It may refuse to read why.
@@ -167,7 +168,7 @@ async fn serve_stream(
 /// The head as HTTP/1.1.
 fn write_head(parts: &Parts, without_body: bool) -> Result<Vec<u8>, BadHead> {
     if parts.method == http::Method::CONNECT {
-        return Err(refused(405, "CONNECT is not served here"));
+        return Err(refused(405, "CONNECT is not supported"));
     }
     let mut out = Vec::with_capacity(512);
     out.extend_from_slice(parts.method.as_str().as_bytes());
@@ -202,7 +203,7 @@ fn write_head(parts: &Parts, without_body: bool) -> Result<Vec<u8>, BadHead> {
             // The reader has refused these; nothing of the sort may slip through
             // into the framing below.
             "connection" | "transfer-encoding" | "upgrade" | "keep-alive" | "proxy-connection" => {
-                return Err(bad("a field that HTTP/2 does not have"));
+                return Err(bad("a header field is not allowed in HTTP/2"));
             }
             name => write_field(name.as_bytes(), value.as_bytes(), &mut out),
         }

@@ -184,7 +184,8 @@ fn tell(trace: TraceId, request: &RequestHead, record: &Record, started: Instant
     let is_kept = record.instance.is_none() && record.app.is_some();
     tracing::info!(
         target: trace::TARGET, role = "lb", %trace, at_us = at_us(started), took_us,
-        "{method} {path}: {}{}", record.status, if is_kept { ", no process asked" } else { "" }
+        "{method} {path}: {}{}", record.status,
+        if is_kept { ", not sent to an instance" } else { "" }
     );
     if let (Some(instance), Some((since, waited)), Some(app)) =
         (&record.instance, record.answered, &record.app)

@@ -108,7 +108,7 @@ impl RequestHead {
     /// `self`, whose memory is used again.
     pub fn read(&mut self, head: &[u8], limits: &HeadLimits) -> Result<(), BadHead> {
         if head.len() > limits.head_bytes {
-            return Err(refused(431, "the head of the request is too large"));
+            return Err(refused(431, "the request headers are too large"));
         }
         self.raw.clear();
         self.raw.extend_from_slice(head);
@@ -120,7 +120,7 @@ impl RequestHead {
             Ok(httparse::Status::Complete(length)) if length == head.len() => {
                 parsed.path.unwrap_or_default()
             }
-            Ok(_) => return Err(bad("the head ends in an odd place")),
+            Ok(_) => return Err(bad("the headers end unexpectedly")),
             Err(error) => return Err(explain(error)),
         };
         if target.len() > limits.target_bytes {
@@ -140,7 +140,7 @@ impl RequestHead {
         }
         let target = Span::of(target.as_bytes(), &self.raw);
         if self.bytes(self.method_name) == b"CONNECT" {
-            return Err(refused(405, "CONNECT is not served here"));
+            return Err(refused(405, "CONNECT is not supported"));
         }
         self.read_connection()?;
         self.read_target(target)
@@ -149,7 +149,7 @@ impl RequestHead {
     fn read_connection(&mut self) -> Result<(), BadHead> {
         let framing = read_framing(&self.raw, &mut self.fields)?;
         if framing.chunked && self.http10 {
-            return Err(bad("Transfer-Encoding with HTTP/1.0"));
+            return Err(bad("Transfer-Encoding is not allowed in HTTP/1.0"));
         }
         self.body = Some(match framing.content_length {
             _ if framing.chunked => BodyLength::Chunked,
@@ -157,14 +157,14 @@ impl RequestHead {
             None => BodyLength::Empty,
         });
         if self.method == Method::Trace && !self.is_without_body() {
-            return Err(bad("TRACE with a body"));
+            return Err(bad("TRACE must not have a body"));
         }
         self.keep_alive =
             if self.http10 { framing.keep_alive && !framing.close } else { !framing.close };
         self.expect_continue = false;
         if let Some(expect) = self.field(FieldKind::Expect) {
             if !expect.eq_ignore_ascii_case(b"100-continue") {
-                return Err(refused(417, "the only expectation met here is 100-continue"));
+                return Err(refused(417, "only Expect: 100-continue is supported"));
             }
             self.expect_continue = !self.http10 && !self.is_without_body();
         }
@@ -196,7 +196,7 @@ impl RequestHead {
         self.host = host.unwrap_or_default();
         let bytes = target.get(&self.raw);
         if bytes.iter().any(|byte| !(0x21..0x7f).contains(byte) || *byte == b'#') {
-            return Err(bad("the request target holds a byte that it may not"));
+            return Err(bad("the request target contains an invalid byte"));
         }
         self.path = target;
         if bytes.first() == Some(&b'/') {
@@ -204,7 +204,7 @@ impl RequestHead {
         }
         if bytes == b"*" {
             if self.method != Method::Options {
-                return Err(bad("the target * goes with OPTIONS only"));
+                return Err(bad("the target * is valid only with OPTIONS"));
             }
             return check_host(self.bytes(self.host));
         }
@@ -221,7 +221,7 @@ impl RequestHead {
             return Err(bad("the URL has a query but no path"));
         }
         if authority.is_empty() {
-            return Err(bad("the URL names no host"));
+            return Err(bad("the URL has no host"));
         }
         // RFC 9112, 3.2.2 lets the URL win; here the two must not differ.
         if host.is_some() && !authority.eq_ignore_ascii_case(self.bytes(self.host)) {
@@ -237,20 +237,22 @@ impl RequestHead {
 /// What httparse complains of.
 fn explain(error: httparse::Error) -> BadHead {
     match error {
-        httparse::Error::HeaderName => bad("a header name holds a byte that it may not"),
-        httparse::Error::HeaderValue => bad("a header value holds a control character"),
+        httparse::Error::HeaderName => bad("a header name contains an invalid byte"),
+        httparse::Error::HeaderValue => bad("a header value contains a control character"),
         httparse::Error::NewLine => bad("a line does not end in CR LF"),
-        httparse::Error::Token => bad("the request line is not well formed"),
+        httparse::Error::Token => bad("the request line is malformed"),
         httparse::Error::TooManyHeaders => refused(431, "too many header fields"),
-        httparse::Error::Version => refused(505, "only HTTP/1.0, HTTP/1.1 and HTTP/2"),
-        _ => bad("the head is not well formed"),
+        httparse::Error::Version => {
+            refused(505, "only HTTP/1.0, HTTP/1.1 and HTTP/2 are supported")
+        }
+        _ => bad("the headers are malformed"),
     }
 }
 
 /// `host`, `host:port`, `1.2.3.4`, `[::1]:80`; never user information, a path or
 /// a blank.
 fn check_host(host: &[u8]) -> Result<(), BadHead> {
-    const BAD: BadHead = bad("Host is not well formed");
+    const BAD: BadHead = bad("Host is malformed");
     if host.len() > 300 {
         return Err(BAD);
     }
@@ -294,11 +296,11 @@ pub fn parse_request(
         && *first != b'\r'
         && !is_token(&[*first])
     {
-        return Err(bad("the request line is not well formed"));
+        return Err(bad("the request line is malformed"));
     }
     let Some(end) = HeadScanner::default().find_end(input)? else {
         if input.len() > limits.head_bytes {
-            return Err(refused(431, "the head of the request is too large"));
+            return Err(refused(431, "the request headers are too large"));
         }
         return Ok(None);
     };

@@ -57,7 +57,7 @@ impl ResponseHead {
         limits: &HeadLimits,
     ) -> Result<(), BadHead> {
         if head.len() > limits.head_bytes {
-            return Err(bad("the head of the response is too large"));
+            return Err(bad("the response headers are too large"));
         }
         self.raw.clear();
         self.raw.extend_from_slice(head);
@@ -68,9 +68,9 @@ impl ResponseHead {
         let config = httparse::ParserConfig::default();
         match config.parse_response_with_uninit_headers(&mut parsed, &self.raw, slots) {
             Ok(httparse::Status::Complete(length)) if length == head.len() => {}
-            Ok(_) => return Err(bad("the head ends in an odd place")),
+            Ok(_) => return Err(bad("the headers end unexpectedly")),
             Err(httparse::Error::TooManyHeaders) => return Err(bad("too many header fields")),
-            Err(_) => return Err(bad("the head is not well formed")),
+            Err(_) => return Err(bad("the headers are malformed")),
         }
         self.status = parsed.code.unwrap_or_default();
         if !(100..600).contains(&self.status) {
@@ -99,14 +99,14 @@ impl ResponseHead {
     fn read_connection(&mut self, http10: bool, method: Method) -> Result<(), BadHead> {
         let framing = read_framing(&self.raw, &mut self.fields)?;
         if framing.chunked && http10 {
-            return Err(bad("Transfer-Encoding with HTTP/1.0"));
+            return Err(bad("Transfer-Encoding is not allowed in HTTP/1.0"));
         }
         let bodiless = method == Method::Head || matches!(self.status, 100..200 | 204 | 304);
         // RFC 9112, 6.1 and RFC 9110, 8.6: these may not announce a body.
         let announced = framing.chunked || framing.content_length.is_some_and(|length| length > 0);
         if matches!(self.status, 100..200) && announced {
             // Whether the next head follows at once or behind the body is anybody's guess.
-            return Err(bad("a body with a status that has none"));
+            return Err(bad("the status does not allow a body"));
         }
         self.content_length = framing.content_length;
         self.body = Some(match framing.content_length {
@@ -156,7 +156,7 @@ pub fn parse_response(
 ) -> Result<Option<(ResponseHead, usize)>, BadHead> {
     let Some(end) = HeadScanner::default().find_end(input)? else {
         if input.len() > limits.head_bytes {
-            return Err(bad("the head of the response is too large"));
+            return Err(bad("the response headers are too large"));
         }
         return Ok(None);
     };

@@ -215,7 +215,7 @@ impl Disk {
                 self.written += length;
             }
             Err((error, mut piece)) => {
-                tracing::warn!(role = "lb", %error, "a body is not kept on the disk");
+                tracing::warn!(role = "lb", %error, "cannot buffer a body on disk");
                 piece.append(&mut self.tail);
                 self.tail = piece;
                 self.is_full = true;

@@ -66,7 +66,7 @@ pub(crate) struct Connection {
 /// Why there is no connection. Nothing was sent in any case.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ConnectError {
-    #[error("no connection within {0:?}")]
+    #[error("the connection attempt timed out after {0:?}")]
     Timeout(Duration),
     #[error("{0}")]
     Failed(#[from] io::Error),

@@ -165,7 +165,7 @@ impl QueueOptions {
                 "x-queue-type" => drop(argument.one_of(&["classic", "quorum"])?),
                 name if ACCEPTED.contains(&name) || !name.starts_with("x-") => {}
                 name if ACCEPTED_SINCE_FORMAT_8.contains(&name) => {}
-                _ => return Err(argument.refused("is not known")),
+                _ => return Err(argument.refused("is not supported")),
             }
         }
         match (&mut options.dead_letters, routing_key) {
@@ -223,7 +223,7 @@ pub(crate) fn consumer_priority(arguments: &FieldTable) -> Result<i64, Refusal> 
     match arguments.inner().get("x-priority") {
         None => Ok(0),
         Some(value) => whole(value)
-            .ok_or_else(|| Argument { name: "x-priority", value }.refused("is no number")),
+            .ok_or_else(|| Argument { name: "x-priority", value }.refused("is not a number")),
     }
 }
 
@@ -281,13 +281,13 @@ impl<'a> Argument<'a> {
     }
 
     fn text(self) -> Result<&'a str, Refusal> {
-        text(self.value).ok_or_else(|| self.refused("is not a text"))
+        text(self.value).ok_or_else(|| self.refused("is not a string"))
     }
 
     fn yes(self) -> Result<bool, Refusal> {
         match self.value {
             AMQPValue::Boolean(yes) => Ok(*yes),
-            _ => Err(self.refused("is neither true nor false")),
+            _ => Err(self.refused("is not a boolean")),
         }
     }
 
@@ -296,7 +296,7 @@ impl<'a> Argument<'a> {
         if values.contains(&value) {
             return Ok(value);
         }
-        Err(self.refused(&format!("is \"{value}\" and can be {}", values.join(", "))))
+        Err(self.refused(&format!("is \"{value}\" but must be one of: {}", values.join(", "))))
     }
 }
 

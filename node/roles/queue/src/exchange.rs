@@ -28,11 +28,14 @@ impl Kind {
             "headers" => Ok(Kind::Headers),
             "x-delayed-message" => match arguments.inner().get("x-delayed-type").and_then(text) {
                 Some(of) if of != kind => Kind::parse(of, arguments),
-                _ => Err(refusal(406, "x-delayed-type says no type of exchange")),
+                _ => Err(refusal(406, "x-delayed-type must specify an exchange type")),
             },
             _ => {
                 let known = "direct, fanout, topic, headers and x-delayed-message";
-                Err(refusal(503, format!("there is no type of exchange \"{kind}\", but {known}")))
+                Err(refusal(
+                    503,
+                    format!("unknown exchange type \"{kind}\"; the types are {known}"),
+                ))
             }
         }
     }
@@ -155,7 +158,10 @@ impl Exchanges {
         let Binding { source, destination, routing_key, arguments } = binding;
         let exchange = self.0.get_mut(source).ok_or_else(|| no_exchange(source))?;
         if exchange.bindings.len() >= MOST {
-            return Err(refusal(506, format!("the exchange \"{source}\" has {MOST} bindings")));
+            return Err(refusal(
+                506,
+                format!("the exchange \"{source}\" has reached the limit of {MOST} bindings"),
+            ));
         }
         let bound = exchange.bindings.entry(routing_key.clone()).or_default();
         let is_new = !bound.iter().any(|(to, with)| to == destination && with == arguments);

@@ -21,7 +21,8 @@ pub(crate) fn why_blocked(config: &BrokerConfig, in_memory: usize) -> Option<(St
     let free = disk.f_bavail.saturating_mul(disk.f_frsize);
     if free < config.keep_free {
         let why = format!(
-            "the disk of the queues' leader has {} MiB left, and {} are kept free; make room",
+            "the disk of the queues' leader has {} MiB left, and {} MiB are reserved; free some \
+             disk space",
             free >> 20,
             config.keep_free >> 20
         );

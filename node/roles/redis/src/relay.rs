@@ -119,7 +119,9 @@ impl Relay {
                 tokio::select! {
                     link = self.open(node, purpose()) => match link {
                         Ok(link) => return (node, link),
-                        Err(error) => tracing::debug!(%node, %error, "no link to the primary"),
+                        Err(error) => {
+                            tracing::debug!(%node, %error, "cannot connect to the primary");
+                        }
                     },
                     _ = self.primary_other_than(Some(node)) => continue,
                 }

@@ -132,7 +132,7 @@ impl Shared {
 
     pub async fn serve_link(self: Arc<Self>, header: Header, mut link: Stream) {
         if let Err(error) = Box::pin(self.accept(header, &mut link)).await {
-            tracing::debug!(%error, "a link was not served");
+            tracing::debug!(%error, "cannot serve a relay connection");
         }
         // The other end may be gone.
         let _ = link.shutdown().await;

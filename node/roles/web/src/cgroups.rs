@@ -46,7 +46,7 @@ impl Cgroups {
                 Some(Ok(tried)) => remove(&tried),
                 _ => {
                     tracing::info!(
-                        "there are no control groups; what apps start is found by marks"
+                        "cgroups are unavailable; tracking app processes through /proc instead"
                     );
                     hierarchies.unified = None;
                 }
@@ -62,7 +62,9 @@ impl Cgroups {
             let mut groups = Groups::default();
             if let Some(parent) = &self.hierarchies.unified {
                 groups.unified = create(parent)
-                    .inspect_err(|error| tracing::warn!(%error, "no control group for an app"))
+                    .inspect_err(
+                        |error| tracing::warn!(%error, "cannot create a cgroup for an app"),
+                    )
                     .ok();
             }
             for limit in Limit::all(limits) {
@@ -231,7 +233,7 @@ fn remove(dir: &Path) {
             io::ErrorKind::ResourceBusy if attempt < REMOVE_ATTEMPTS => {
                 std::thread::sleep(REMOVE_PAUSE);
             }
-            _ => return tracing::warn!(%error, group = %dir.display(), "a control group is left"),
+            _ => return tracing::warn!(%error, group = %dir.display(), "cannot remove a cgroup"),
         }
     }
 }

@@ -111,22 +111,22 @@ fn prepare(spec: &ExecSpec) -> Result<(), String> {
     if spec.below_node {
         rung_sched::enter_app_class(spec.parent, spec.groups.unified().is_some());
     }
-    spec.groups.enter().map_err(|e| format!("cannot enter the control group: {e}"))?;
+    spec.groups.enter().map_err(|e| format!("cannot join the cgroup: {e}"))?;
     // Where it cannot be written, the kernel chooses by size alone.
     let _ = fs::write("/proc/self/oom_score_adj", OOM_SCORE);
-    limit(Resource::Core, 0).map_err(failed("forbid core dumps"))?;
+    limit(Resource::Core, 0).map_err(failed("disable core dumps"))?;
     limit(Resource::Nofile, spec.open_files).map_err(failed("limit open files"))?;
     descriptors::close_on_exec_from(3).map_err(|e| format!("cannot close descriptors: {e}"))?;
     enter_surroundings(spec)?;
     // A node that is not root may have been given some. Old kernels have none.
     let _ = rustix::thread::clear_ambient_capability_set();
-    rustix::thread::set_no_new_privs(true).map_err(failed("forbid new privileges"))?;
+    rustix::thread::set_no_new_privs(true).map_err(failed("set no_new_privs"))?;
     // A change of user clears this, so it comes after.
     rustix::process::set_parent_process_death_signal(Some(Signal::KILL))
-        .map_err(failed("die with the node"))?;
+        .map_err(failed("set the parent-death signal"))?;
     let parent = rustix::process::getppid().map(|pid| pid.as_raw_nonzero().get());
     if parent.and_then(|pid| u32::try_from(pid).ok()) != Some(spec.parent) {
-        return Err("the node has ended".into());
+        return Err("the node has exited".into());
     }
     Ok(())
 }

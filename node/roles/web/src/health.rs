@@ -30,7 +30,7 @@ pub async fn check(address: SocketAddr, host: &str, path: Option<&str>) -> Resul
     let limit = rung_sched::stretch(TIMEOUT);
     timeout(limit, whole)
         .await
-        .unwrap_or_else(|_| Err(format!("no answer from {address} within {} s", limit.as_secs())))
+        .unwrap_or_else(|_| Err(format!("no response from {address} within {} s", limit.as_secs())))
 }
 
 async fn get(mut stream: TcpStream, host: &str, path: &str) -> Result<(), String> {
@@ -58,8 +58,8 @@ async fn get(mut stream: TcpStream, host: &str, path: &str) -> Result<(), String
     }
     match status {
         Some(200..=399) => Ok(()),
-        Some(other) => Err(format!("GET {path} answered {other}")),
-        None => Err(format!("GET {path}: the connection ended before an answer")),
+        Some(other) => Err(format!("GET {path} returned {other}")),
+        None => Err(format!("GET {path}: the connection closed without a response")),
     }
 }
 
@@ -69,7 +69,7 @@ async fn get(mut stream: TcpStream, host: &str, path: &str) -> Result<(), String
 /// # Errors
 /// When it is not HTTP/1.
 pub fn parse_status(mut bytes: &[u8]) -> Result<Option<u16>, &'static str> {
-    const NOT_HTTP: &str = "the answer is not HTTP/1.1";
+    const NOT_HTTP: &str = "the response is not HTTP/1.1";
     loop {
         let start = b"HTTP/1.";
         let known = bytes.len().min(start.len());

@@ -249,7 +249,7 @@ impl Instance {
             Outcome::Checked(result) => {
                 self.has_forbidden_listener = matches!(result, Err(CheckError::Listener(_)));
                 if let Err(CheckError::DiskUsage(problem)) = &result {
-                    self.note(format!("ending it: {problem}"));
+                    self.note(format!("stopping the instance: {problem}"));
                     self.last.add(std::iter::once(problem.as_str()));
                     self.signal(Signal::KILL).await;
                 }
@@ -305,7 +305,9 @@ impl Instance {
 
     fn note_termination(&self) {
         match (self.lifecycle.state(), self.lifecycle.problem()) {
-            (InstanceState::Starting, Some(problem)) => self.note(format!("ending it: {problem}")),
+            (InstanceState::Starting, Some(problem)) => {
+                self.note(format!("stopping the instance: {problem}"))
+            }
             (InstanceState::Draining, _) if self.spec.process.is_some() => {
                 self.note("stopping the worker with SIGTERM".to_owned());
             }

@@ -89,7 +89,7 @@ impl Launch {
     pub async fn run(self) -> Result<Running, String> {
         // Here rather than in `prepare`, which is retried for ever.
         self.check_packages().await?;
-        let lease = self.shared.take_port().ok_or("no port of the range is free")?;
+        let lease = self.shared.take_port().ok_or("the port range has no free port")?;
         let web = &self.spec.manifest.web;
         if let Some(test) = &web.test
             && !self.shared.has_passed(self.spec.digest)
@@ -123,10 +123,10 @@ impl Launch {
             Ok(Ok(status)) => {
                 Err(format!("{}its test command failed: {status}", oom.unwrap_or_default()))
             }
-            Ok(Err(error)) => Err(format!("its test command was lost: {error}")),
+            Ok(Err(error)) => Err(format!("cannot wait for its test command: {error}")),
             Err(_) => {
                 let limit = TEST.as_secs();
-                Err(format!("its test command did not end within {limit} s"))
+                Err(format!("its test command did not finish within {limit} s"))
             }
         }
     }
@@ -178,7 +178,7 @@ impl Launch {
             exec.groups.remove();
             format!("its process cannot be started: {error}")
         })?;
-        let pid = child.id().ok_or("its process ended at once")?;
+        let pid = child.id().ok_or("its process exited immediately")?;
         if let Some(receiver) = receiver {
             shared.directories.start(receiver, pid);
         }
@@ -267,7 +267,7 @@ impl Launch {
         tokio::task::spawn_blocking(move || folders::make(&path, &layers, means, user))
             .await
             .unwrap_or_else(|error| Err(io::Error::other(error)))
-            .map_err(|error| format!("its folder {} cannot be made: {error}", private.display()))
+            .map_err(|error| format!("its folder {} cannot be created: {error}", private.display()))
     }
 }
 

@@ -486,7 +486,7 @@ impl Lifecycle {
         if self.crashes >= self.max_crashes() {
             let last = self.problem.take().unwrap_or_default();
             self.problem =
-                Some(format!("{} starts in a row failed, the last: {last}", self.crashes));
+                Some(format!("{} starts in a row failed; last error: {last}", self.crashes));
             self.phase = Phase::Failed;
             return;
         }

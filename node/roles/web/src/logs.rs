@@ -135,7 +135,8 @@ impl AppLog {
         let mut bytes = Vec::new();
         lines.iter().for_each(|line| line.write_to(&mut bytes));
         if let Err(error) = self.write(&bytes) {
-            tracing::warn!(dir = %self.dir.display(), %error, "lines of an app are lost");
+            tracing::warn!(dir = %self.dir.display(), %error,
+                "cannot write an app's log; lines are dropped");
         }
         for line in lines {
             // Fails when nobody follows.

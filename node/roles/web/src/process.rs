@@ -67,7 +67,7 @@ impl Spawner {
     pub async fn launch(&self, program: &Path, spec: &ExecSpec) -> io::Result<Child> {
         let (answer, answered) = oneshot::channel();
         let order = Order { program: program.to_owned(), answer };
-        let ended = || io::Error::other("the thread that starts processes has ended");
+        let ended = || io::Error::other("the thread that starts processes has exited");
         self.orders.send(order).await.map_err(|_| ended())?;
         let mut child = answered.await.map_err(|_| ended())??;
         let mut bytes = serde_json::to_vec(spec).map_err(io::Error::other)?;
@@ -80,7 +80,7 @@ impl Spawner {
             // It ended early and says why in its log; its exit is noticed soon.
             Ok(Err(error)) if error.kind() == io::ErrorKind::BrokenPipe => Ok(child),
             Ok(Err(error)) => Err(error),
-            Err(_) => Err(io::Error::other("the exec helper does not read its orders")),
+            Err(_) => Err(io::Error::other("the exec helper did not read its configuration")),
         }
     }
 }

@@ -172,8 +172,8 @@ pub enum ListenerError {
     )]
     Forbidden { found: SocketAddr, expected: SocketAddr },
     #[error(
-        "it listens on {found} and not on {expected}; give it $HOST and $PORT, or name its fixed \
-         port as `[web] port` in rung.toml"
+        "it listens on {found} and not on {expected}; make it use $HOST and $PORT, or set its \
+         fixed port as `[web] port` in rung.toml"
     )]
     Elsewhere { found: String, expected: SocketAddr },
     #[error("none of its processes listens on {0}")]

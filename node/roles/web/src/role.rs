@@ -121,19 +121,22 @@ impl Shared {
     pub async fn user_of(self: &Arc<Self>, app: &str) -> Result<Owner, String> {
         let (shared, app) = (Arc::clone(self), app.to_owned());
         let asked = tokio::task::spawn_blocking(move || {
-            let user = shared.users.of(&app).map_err(|error| format!("no user for it: {error}"))?;
+            let user = shared
+                .users
+                .of(&app)
+                .map_err(|error| format!("cannot allocate a user for the app: {error}"))?;
             match closed_parent(&shared.config.data_dir) {
                 Some(parent) if user.is_some() && shared.means == Means::Path => {
                     let parent = parent.display();
                     Err(format!(
-                        "its user may not pass through {parent}, where the node's data lie; let \
-                         others pass (`chmod o+x {parent}`), or move the data directory"
+                        "the app's user cannot traverse {parent}, which contains the node's data; \
+                         run `chmod o+x {parent}`, or move the data directory"
                     ))
                 }
                 _ => Ok(user),
             }
         });
-        asked.await.unwrap_or_else(|error| Err(format!("its user was not asked for: {error}")))
+        asked.await.unwrap_or_else(|error| Err(format!("cannot look up the app's user: {error}")))
     }
 
     /// Removes what a process that is gone left: its record and its folder.

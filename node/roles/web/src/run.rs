@@ -81,7 +81,7 @@ impl Actor for Run {
         let RunMessage::Ended(result) = message;
         self.kill_processes().await;
         let (app, id, outcome) = (&self.spec.app, self.spec.id, &result.outcome);
-        tracing::info!(%app, %id, %outcome, "a run ended");
+        tracing::info!(%app, %id, %outcome, "a run finished");
         self.shared.runs.set_phase(&self.slot, RunPhase::Ended(result));
         cx.finish();
         Ok(())

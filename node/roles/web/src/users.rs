@@ -111,7 +111,8 @@ impl Users {
         let claims = match make_claims(&shared) {
             Ok(()) => shared,
             Err(error) => {
-                tracing::warn!(%error, "other nodes of this machine may give apps the same users");
+                tracing::warn!(%error,
+                    "other nodes on this machine may assign the same UIDs to apps");
                 path.with_file_name("users")
             }
         };
@@ -197,7 +198,7 @@ impl Users {
             let Some(lock) = self.claim(uid)? else { continue };
             if procfs::user_processes(uid).next().is_some() {
                 // Whatever that is, it must not meet an app.
-                tracing::warn!(uid, "somebody runs as this user; apps get others");
+                tracing::warn!(uid, "skipping a UID that another process is using");
                 continue;
             }
             taken.held.insert(app.to_owned(), Claim { uid, _lock: lock });
@@ -243,7 +244,7 @@ fn end_all(uid: u32, wanted: impl Fn(&Stat) -> bool) {
         if left.is_empty() || Instant::now() >= deadline {
             return;
         }
-        tracing::info!(uid, count = left.len(), "ending what an app left behind");
+        tracing::info!(uid, count = left.len(), "killing an app's leftover processes");
         family::send(&left, Signal::KILL);
         std::thread::sleep(Duration::from_millis(5));
     }

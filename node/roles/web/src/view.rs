@@ -62,13 +62,15 @@ impl Means {
     /// `base` is the role's directory.
     pub fn find(base: &Path) -> Self {
         if let Err(error) = fs::create_dir_all(ROOT) {
-            tracing::info!(%error, "there is no {ROOT} for apps");
+            tracing::info!(%error, "cannot create {ROOT} for apps");
             return Means::Path;
         }
         for (means, release) in [(Means::Overlay, Some("release")), (Means::Copy, None)] {
             match try_out(base, release) {
                 Ok(()) => return means,
-                Err(why) => tracing::info!(?means, why, "apps get no view of this kind"),
+                Err(why) => {
+                    tracing::info!(?means, why, "this file system isolation mode is unavailable");
+                }
             }
         }
         Means::Path
@@ -86,7 +88,9 @@ fn try_out(base: &Path, release: Option<&str>) -> Result<(), String> {
     };
     let thread = std::thread::Builder::new().name("web-view".to_owned());
     let tried = thread.spawn(move || enter(&view, (0, 0))).map_err(|error| error.to_string());
-    let result = tried.and_then(|thread| thread.join().unwrap_or_else(|_| Err("it broke".into())));
+    let result = tried.and_then(|thread| {
+        thread.join().unwrap_or_else(|_| Err("the probe thread panicked".into()))
+    });
     // What stays is removed with everything else in `run` at the next start.
     let _ = fs::remove_dir_all(scratch);
     result
@@ -103,12 +107,12 @@ fn tempfile_in(base: &Path) -> io::Result<PathBuf> {
 /// Makes the view for the calling thread, whose current directory changes.
 pub(crate) fn enter(view: &View, user: (u32, u32)) -> Result<(), String> {
     let failed = |what: &'static str| move |error: io::Error| format!("cannot {what}: {error}");
-    mounts::leave_shared_view().map_err(failed("leave the machine's view of files"))?;
+    mounts::leave_shared_view().map_err(failed("create a mount namespace"))?;
     rustix::process::chdir(&view.base).map_err(|e| failed("enter the node's folder")(e.into()))?;
     mounts::mount_new("tmpfs", Path::new(ROOT), "mode=0755,size=16m")
-        .map_err(failed("mount a place for the app"))?;
+        .map_err(failed("mount a tmpfs for the app"))?;
     for folder in [APP, HOME] {
-        fs::create_dir(folder).map_err(failed("make a place for the app"))?;
+        fs::create_dir(folder).map_err(failed("create the app's mount points"))?;
     }
     let (app, private) = (Path::new(APP), &view.private);
     match &view.release {
@@ -118,16 +122,19 @@ pub(crate) fn enter(view: &View, user: (u32, u32)) -> Result<(), String> {
             let (release, private) = (layers.join(":"), private.display());
             let options =
                 format!("lowerdir={release},upperdir={private}/app,workdir={private}/work");
-            mounts::mount_new("overlay", app, &options).map_err(failed("lay the app's folder"))?;
+            mounts::mount_new("overlay", app, &options)
+                .map_err(failed("mount the overlay for the app's folder"))?;
         }
-        None => mounts::bind(&private.join("app"), app).map_err(failed("show the app's folder"))?,
+        None => mounts::bind(&private.join("app"), app)
+            .map_err(failed("bind-mount the app's folder"))?,
     }
-    mounts::bind(&private.join("home"), Path::new(HOME)).map_err(failed("show the app's home"))?;
+    mounts::bind(&private.join("home"), Path::new(HOME))
+        .map_err(failed("bind-mount the app's home"))?;
     if let Some(cache) = &view.cache {
         let shown = fs::create_dir(CACHE).and_then(|()| mounts::bind(cache, Path::new(CACHE)));
         shown.map_err(failed("mount the build cache"))?;
     }
-    name_user(&view.user_name, user).map_err(failed("name the app's user"))
+    name_user(&view.user_name, user).map_err(failed("add the app's user to /etc/passwd"))
 }
 
 /// Adds the app's user and group to those that the machine knows.

@@ -39,7 +39,10 @@ pub fn records(me: NodeId, state: &State) -> Vec<AppRecord> {
                 let scope = scope(cache);
                 apps.push(AppRecord { name: name.clone(), verifier, memory, policy, scope });
             }
-            Err(error) => tracing::error!(app = name, %error, "nobody can log in"),
+            Err(error) => {
+                tracing::error!(app = name, %error,
+                    "invalid password verifier; the app cannot log in");
+            }
         }
     }
     apps

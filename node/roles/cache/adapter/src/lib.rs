@@ -97,32 +97,34 @@ impl NodeRole for CacheRole {
     fn findings(&self, state: &State, view: &View) -> Vec<Finding> {
         let mut findings = Vec::new();
         if let Some(why) = self.port.problem() {
-            let next = "stop what listens there; it is tried again every two seconds";
+            let next = "stop the program that listens there; the node retries every two seconds";
             findings.push(finding(Severity::Problem, "cache", why, next));
         }
         if state.apps.values().any(|app| app.cache().is_some())
             && state.role(Role::Cache).owners.is_empty()
         {
-            let what = "no node has the role cache, and commands of apps wait for one";
+            let what = "no node has the role cache, so the apps' cache commands are blocked";
             let next = "`ctl role add NODE cache`";
             findings.push(finding(Severity::Problem, "cache", what.to_owned(), next));
         }
         for (app, percent) in members::rarely_hit(view, FEW_HITS, MANY_REQUESTS) {
-            let what = format!("only {percent}% of what {app} asks its cache for is there");
-            let next = "keep it for longer, or raise memory in [cache] of its rung.toml";
+            let what = format!("the cache hit rate of {app} is only {percent}%");
+            let next = "use longer TTLs, or raise memory in [cache] of its rung.toml";
             findings.push(finding(Severity::Warning, "cache", what, next));
         }
         for (app, node, taken, free) in members::almost_full(state, view) {
             let node = state.node_name(node);
             let what = format!(
-                "{app}'s keys take {taken}% of their memory on {node}, and {free}% should be free"
+                "{app}'s keys use {taken}% of their memory limit on {node}, but {free}% should be \
+                 free"
             );
-            let next = "raise memory in [cache] of its rung.toml, or share the keys among more \
-                        nodes: `ctl scale cache`";
+            let next = "raise memory in [cache] of its rung.toml, or distribute the keys across \
+                        more nodes: `ctl scale cache`";
             findings.push(finding(Severity::Warning, "cache", what, next));
         }
         for (app, keys) in members::evicted_without_ttl(state, view) {
-            let what = format!("{app}'s cache has evicted {keys} keys that had no TTL");
+            let noun = if keys == 1 { "key" } else { "keys" };
+            let what = format!("{app}'s cache has evicted {keys} {noun} that had no TTL");
             let next = "if they were jobs or sessions, add [redis] to its rung.toml and store them \
                         at REDIS_URL, which never evicts; otherwise give them a TTL";
             findings.push(finding(Severity::Warning, "cache", what, next));

@@ -47,7 +47,8 @@ pub fn teller(host: &Arc<Host>) -> Tell {
         for node in others {
             let sent = host.mesh.post(node, Lane::Calls, service::CACHE_MESSAGE, message.clone());
             if let Err(error) = sent {
-                tracing::debug!(role = "cache", %node, %error, "a message was not sent");
+                tracing::debug!(role = "cache", %node, %error,
+                    "cannot send a message to another cache node");
             }
         }
     })
@@ -65,7 +66,8 @@ pub fn handler(role: Arc<CacheRole>) -> ServiceHandler {
             // Nobody listens here.
             (Ok(_), None) => Ok(Bytes::new()),
             (Err(error), _) => {
-                let failure = Failure::new(Code::Internal, "a message cannot be read");
+                let failure =
+                    Failure::new(Code::Internal, "cannot decode a message from another node");
                 Err(CallRefusal::Failed(failure.because(error)))
             }
         };

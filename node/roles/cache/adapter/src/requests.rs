@@ -74,7 +74,7 @@ fn server(role: &CacheRole, app: &str) -> Result<Arc<Server>, Failure> {
 
 async fn ask(role: &CacheRole, app: &str, words: &[&[u8]]) -> Result<Answer, Failure> {
     let answer = server(role, app)?.ask(app, words).await;
-    answer.map_err(|why| Failure::new(Code::Precondition, "the cache refused").because(why))
+    answer.map_err(|why| Failure::new(Code::Precondition, "the cache command failed").because(why))
 }
 
 fn overview(state: &State, view: &View) -> CacheOverview {
@@ -105,7 +105,7 @@ fn place(role: &CacheRole, app: &str, key: &str) -> Result<CacheKey, Failure> {
 /// The keys that stand out, after a look of some seconds.
 async fn top(role: &CacheRole, app: &str) -> Result<CacheTop, Failure> {
     let found = server(role, app)?.top(app, TOP, LOOK).await.map_err(|why| {
-        Failure::new(Code::Precondition, "the cache cannot be looked at").because(why)
+        Failure::new(Code::Precondition, "cannot sample the cache's keys").because(why)
     })?;
     let key = |it: TopKey| CacheTopKey {
         key: String::from_utf8_lossy(&it.name).into_owned(),

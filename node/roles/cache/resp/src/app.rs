@@ -255,7 +255,7 @@ impl State {
                 run(&mut Call { store, counts, directory: &self.directory, args, reply, database })
             }
             Run::Script => self.eval(spec, args, database, reply),
-            Run::Own(_) => Err(Refusal::text("ERR this command is about no data")),
+            Run::Own(_) => Err(Refusal::text("ERR this command does not operate on data")),
         };
         if outcome.is_err() {
             reply.out.truncate(start);

@@ -52,7 +52,7 @@ pub async fn serve(shared: Arc<Shared>, mut session: Session, stream: Stream) {
         result = connection.run(&mut session) => result,
     };
     if let Err(error) = result {
-        tracing::debug!(role = "cache", %error, "a connection has ended");
+        tracing::debug!(role = "cache", %error, "a connection was closed");
     }
     match &mut connection.stream {
         Stream::Mesh(stream) => stream.abort(0),
@@ -166,7 +166,7 @@ impl Connection {
         // One that changed just before is looked at again soon.
         let again = until.min(Instant::now() + RETRY);
         if timeout_at(again, directories.changed()).await.is_err() && Instant::now() >= until {
-            return Err(io::Error::other("no node has the keys"));
+            return Err(io::Error::other("no node owns the keys"));
         }
         Ok(())
     }
@@ -286,7 +286,7 @@ impl Connection {
                 }
             }
             if session.has_lost_messages() {
-                return Err(io::Error::other("the client is too slow for its messages"));
+                return Err(io::Error::other("the client reads its messages too slowly"));
             }
             self.send(session).await?;
         }

@@ -70,7 +70,7 @@ pub struct Links {
 }
 
 fn gone(what: &str) -> io::Error {
-    io::Error::other(format!("the node that has the keys {what}"))
+    io::Error::other(format!("the node that owns the keys {what}"))
 }
 
 impl Links {
@@ -95,7 +95,7 @@ impl Links {
             stream.write_all(PING).await?;
             while frames::end(&input, 0).is_none() {
                 if stream.read_buf(&mut input).await? == 0 {
-                    return Err(gone("has ended the stream"));
+                    return Err(gone("closed the stream"));
                 }
             }
             Ok(stream)
@@ -104,7 +104,7 @@ impl Links {
         let stream = tokio::select! {
             answered = timeout(OPEN, answers) => answered??,
             _ = directories.wait_for(|all| !all.has(member)) => {
-                return Err(gone("has lost them"));
+                return Err(gone("is no longer a cache member"));
             }
         };
         input.clear();
@@ -126,7 +126,7 @@ impl Links {
             if outbox.bytes.is_empty() {
                 continue;
             }
-            let link = self.all.get_mut(member).ok_or_else(|| gone("has no stream"))?;
+            let link = self.all.get_mut(member).ok_or_else(|| gone("is not connected"))?;
             let writing = link.stream.write_all(&outbox.bytes);
             timeout(self.shared.limits.peer, writing).await??;
             outbox.bytes.clear();
@@ -162,8 +162,9 @@ impl Links {
 
     /// The next reply of a node that somebody wants, or a keepalive.
     async fn next(&mut self, errands: &mut Errands, member: Member) -> io::Result<Vec<u8>> {
-        let outbox = errands.outboxes.get_mut(&member).ok_or_else(|| gone("was not asked"))?;
-        let link = self.all.get_mut(&member).ok_or_else(|| gone("has no stream"))?;
+        let outbox =
+            errands.outboxes.get_mut(&member).ok_or_else(|| gone("has no pending request"))?;
+        let link = self.all.get_mut(&member).ok_or_else(|| gone("is not connected"))?;
         let mut directories = self.shared.directories.subscribe();
         loop {
             if let Some(end) = frames::end(&link.input, 0) {
@@ -179,14 +180,14 @@ impl Links {
                 biased;
                 read = link.stream.read_buf(&mut link.input) => {
                     if read? == 0 {
-                        return Err(gone("has ended the stream"));
+                        return Err(gone("closed the stream"));
                     }
                 }
                 Ok(()) = directories.changed() => {}
                 // A node that has left still replies, unless it has died or cannot relay.
                 () = async { tokio::time::sleep(POLL).await }, if has_left => {
                     if outbox.version.is_none() || self.shared.is_down(member.node) {
-                        return Err(gone("has lost them"));
+                        return Err(gone("is no longer a cache member"));
                     }
                 }
             }

@@ -229,7 +229,9 @@ where
                     match frames::end(&replies, 0) {
                         Some(end) => break end,
                         None if receive.read_buf(&mut replies).await? == 0 => {
-                            return Err(io::Error::other("the node that has the key has gone"));
+                            return Err(io::Error::other(
+                                "the node that owns the key is unreachable",
+                            ));
                         }
                         None => {}
                     }

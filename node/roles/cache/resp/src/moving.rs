@@ -87,7 +87,7 @@ impl Mover<'_> {
             .block_on(async { timeout(PATIENCE, give(self.shared, self.app, member, link)).await });
         if let Err(error) = given.map_err(io::Error::from).flatten() {
             tracing::info!(role = "cache", app = self.app, node = %member.node, %error,
-                "keys that another node has from now on were lost");
+                "keys were lost in the transfer to their new node");
             link.has_failed = true;
         }
         link.waiting.clear();
@@ -99,7 +99,8 @@ async fn give(shared: &Shared, app: &str, member: Member, link: &mut Link) -> io
     let stream = match &mut link.stream {
         Some(stream) => stream,
         None => {
-            let mesh = shared.mesh.as_ref().ok_or_else(|| io::Error::other("there is no mesh"))?;
+            let mesh =
+                shared.mesh.as_ref().ok_or_else(|| io::Error::other("this node has no mesh"))?;
             let (app, epoch) = (app.to_owned(), member.epoch);
             let header = Header { app, epoch, protocol: 2, purpose: None, client: None };
             let header = encoding::encode(&header).into();

@@ -52,7 +52,7 @@ impl Shared {
     }
 
     pub async fn open(&self, node: NodeId, app: &str, purpose: Purpose) -> io::Result<MeshStream> {
-        let mesh = self.mesh.as_ref().ok_or_else(|| io::Error::other("there is no mesh"))?;
+        let mesh = self.mesh.as_ref().ok_or_else(|| io::Error::other("this node has no mesh"))?;
         let (app, purpose) = (app.to_owned(), Some(purpose));
         let header = Header { app, epoch: 0, protocol: 2, purpose, client: None };
         let header = encoding::encode(&header).into();

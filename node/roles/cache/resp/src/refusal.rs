@@ -42,7 +42,7 @@ pub enum Refusal {
     Other(Cow<'static, str>),
     /// No refusal: there is nothing yet, and the client waits for so many milliseconds, 0 for
     /// ever.
-    #[error("it waits")]
+    #[error("the command is blocked")]
     Waits(u64),
 }
 

@@ -123,7 +123,7 @@ const NON_LOCAL_KEY: &str = "ERR Script attempted to access a non local key: pas
     and give them a common {hash tag}, use one cache node, or add [redis] to rung.toml and use \
     REDIS_URL";
 const NEEDS_ALL_KEYS: &str =
-    "ERR Script attempted to run a command about all keys, which are on several cache nodes";
+    "ERR Script attempted to run a command on the whole keyspace, which spans several cache nodes";
 
 /// What EVAL and its kin were told.
 struct Call<'a> {
@@ -204,7 +204,7 @@ impl State {
             if begun.elapsed() < LONGEST {
                 return Ok(VmState::Continue);
             }
-            Err(mlua::Error::runtime("ERR the script ran for too long, and was ended"))
+            Err(mlua::Error::runtime("ERR the script ran for too long and was aborted"))
         })?;
         let state = RefCell::new(self);
         let run = |lua: &Lua, words: Variadic<Value>, raises: bool| {

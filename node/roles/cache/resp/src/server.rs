@@ -118,7 +118,7 @@ pub struct AppFigures {
 pub enum ServerError {
     #[error("cannot listen on {address}: {source}; is another cache running there?")]
     Listen { address: SocketAddr, source: std::io::Error },
-    #[error("a thread for clients of the cache could not be started: {0}")]
+    #[error("cannot start a thread for cache clients: {0}")]
     Thread(std::io::Error),
 }
 
@@ -191,7 +191,8 @@ impl Server {
         let (memcached, memcached_address) = open(config.memcached)?;
         let cluster = open(config.cluster);
         if let Err(error) = &cluster {
-            tracing::warn!(role = "cache", %error, "clients of Redis Cluster have no port");
+            tracing::warn!(role = "cache", %error,
+                "cannot open the port for Redis Cluster clients");
         }
         let (cluster, cluster_address) = cluster.ok().unzip();
         // The blocking thread checks passwords.
@@ -219,7 +220,7 @@ impl Server {
             pool.accept(listener, CacheService { shared: Arc::clone(&shared), protocol });
         }
         let threads = pool.runtimes().len();
-        tracing::info!(role = "cache", %address, threads, "the cache listens");
+        tracing::info!(role = "cache", %address, threads, "the cache is listening");
         Ok(Self { shared, address, memcached_address, cluster_address, pool })
     }
 

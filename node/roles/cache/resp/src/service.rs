@@ -38,7 +38,7 @@ impl Service for CacheService {
         let shared = &self.shared;
         if self.protocol == Protocol::Memcached {
             if let Err(error) = memcached::serve(shared, stream).await {
-                tracing::debug!(role = "cache", %error, "a connection has ended");
+                tracing::debug!(role = "cache", %error, "a connection was closed");
             }
             return;
         }

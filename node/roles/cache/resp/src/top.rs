@@ -66,7 +66,7 @@ impl Server {
         loop {
             let told = self.ask_for(app, &[b"KEYS.LARGEST".as_slice(), &cursor]).await?;
             let parts = frames::elements(&told).unwrap_or_default();
-            let [next, keys] = parts[..] else { return Err("a reply cannot be read".to_owned()) };
+            let [next, keys] = parts[..] else { return Err("cannot parse a reply".to_owned()) };
             largest.extend(read(keys));
             largest.sort_by_key(|key: &TopKey| Reverse(key.bytes));
             largest.truncate(most);

@@ -30,7 +30,7 @@ pub fn serve(role: &Arc<CdnRole>) -> Result<(), Failure> {
         let here = Arc::clone(&here);
         async move {
             let wanted = encoding::decode(&call.body).map_err(|error| {
-                let what = "a question about stored responses cannot be read";
+                let what = "cannot decode a query for cached responses";
                 CallRefusal::from(Failure::new(Code::Usage, what).because(error))
             })?;
             Ok(Bytes::from(encoding::encode(&stored(&here, wanted).await)))
@@ -85,7 +85,7 @@ async fn ask(role: &CdnRole, other: NodeId, wanted: CdnWanted) -> Option<CdnStor
     match call.await {
         Ok(answer) => encoding::decode(&answer).ok(),
         Err(error) => {
-            tracing::debug!(%other, %error, "a node did not tell what it has stored");
+            tracing::debug!(%other, %error, "a node did not report its cached responses");
             None
         }
     }

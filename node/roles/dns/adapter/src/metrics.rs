@@ -8,7 +8,7 @@ pub fn render(metrics: &DnsMetrics, out: &mut String) {
         .count(&[("transport", "udp")], metrics.udp_queries)
         .count(&[("transport", "tcp")], metrics.tcp_queries);
     let answers = &metrics.answers;
-    counter(out, "rung_dns_answers_total", "Answers by response code.")
+    counter(out, "rung_dns_answers_total", "Responses by response code.")
         .count(&[("rcode", "NOERROR")], answers.no_error)
         .count(&[("rcode", "FORMERR")], answers.format_error)
         .count(&[("rcode", "SERVFAIL")], answers.server_failure)
@@ -16,7 +16,7 @@ pub fn render(metrics: &DnsMetrics, out: &mut String) {
         .count(&[("rcode", "NOTIMP")], answers.not_implemented)
         .count(&[("rcode", "REFUSED")], answers.refused)
         .count(&[("rcode", "other")], answers.other);
-    counter(out, "rung_dns_rate_limited_total", "Answers not given, or cut, by rate limiting.")
+    counter(out, "rung_dns_rate_limited_total", "Responses dropped or truncated by rate limiting.")
         .count(&[("action", "dropped")], metrics.rate_dropped)
         .count(&[("action", "slipped")], metrics.rate_slipped);
 }

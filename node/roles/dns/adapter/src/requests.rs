@@ -126,10 +126,10 @@ pub fn places(state: &State, name: &str) -> Result<Vec<(String, String)>, Failur
     }
     let names: Vec<&str> = known.keys().map(String::as_str).collect();
     let why = match names[..] {
-        [] => "there is none yet".to_owned(),
+        [] => "the cluster has no domains yet".to_owned(),
         _ => format!("the domains are {}", names.join(", ")),
     };
-    Err(Failure::new(Code::NotFound, format!("{name} is in no domain of this cluster"))
+    Err(Failure::new(Code::NotFound, format!("{name} is not in any domain of this cluster"))
         .because(why)
         .next("import its zone file with `ctl dns import`, or deploy an app that has the domain"))
 }

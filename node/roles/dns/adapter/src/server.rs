@@ -84,7 +84,7 @@ impl NameServer {
         transfers::add_to(&mut zones, host.id, &state, &self.role.secrets.borrow());
         let recipients = notify::recipients(host.id, &state, &zones.transfers);
         if let Err(error) = server.update(zones) {
-            tracing::warn!(%error, "the zones could not be replaced; the last ones are served");
+            tracing::warn!(%error, "cannot update the zones; still serving the previous ones");
             return;
         }
         if *self.role.recipients.borrow() != recipients {

@@ -27,15 +27,25 @@ fn quota(bucket: &BucketInfo) -> Option<Finding> {
 
 fn replica(node: &str, bucket: &BucketStatus) -> Option<Finding> {
     let BucketStatus { missing, unavailable, damaged, problem, .. } = bucket;
+    let blobs = |count| if count == 1 { "blob" } else { "blobs" };
     let (severity, what, next) = if *unavailable > 0 {
-        let what = format!("lacks {unavailable} blobs that no reachable replica has");
+        let what =
+            format!("lacks {unavailable} {} that no reachable replica has", blobs(*unavailable));
         (Severity::Problem, what, "start the nodes that are down, or restore from a backup")
     } else if let Some(problem) = problem {
         (Severity::Problem, format!("has a problem: {problem}"), "`ctl logs files`")
     } else if *missing > 0 {
-        (Severity::Warning, format!("lacks {missing} blobs"), "wait; they are being fetched")
+        (
+            Severity::Warning,
+            format!("lacks {missing} {}", blobs(*missing)),
+            "wait; they are being fetched",
+        )
     } else if *damaged > 0 {
-        (Severity::Warning, format!("found {damaged} damaged blobs"), "check that node's disk")
+        (
+            Severity::Warning,
+            format!("found {damaged} damaged {}", blobs(*damaged)),
+            "check that node's disk",
+        )
     } else {
         return None;
     };

@@ -151,7 +151,7 @@ impl NodeRole for FilesRole {
     fn findings(&self, state: &State, view: &View) -> Vec<Finding> {
         let mut all = rung_storage::findings::stores(StoreKind::Files, state, view);
         all.extend(findings::buckets(state, view));
-        let next = "stop what listens there; the port is tried again every two seconds";
+        let next = "stop the program that listens there; the node retries every two seconds";
         all.extend(
             self.port.problem().map(|why| finding(Severity::Problem, findings::CHECK, why, next)),
         );

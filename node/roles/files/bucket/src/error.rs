@@ -19,7 +19,7 @@ pub enum BucketError {
     PartTooSmall(u32),
     #[error("an object or part is limited to 5 GiB; use a multipart upload with smaller parts")]
     TooLarge,
-    #[error("a key has 1 to 1,024 bytes")]
+    #[error("a key must have 1 to 1,024 bytes")]
     InvalidKey,
     /// A limit was exceeded, or an argument is malformed.
     #[error("{0}")]

@@ -60,8 +60,8 @@ pub async fn upload(
     let mut form = Multipart::new(barrier.limit(body), boundary(request).unwrap_or_default());
     let fields = barrier.within_limit(read_fields(&mut form));
     let fields = tokio::time::timeout(shared.config.limits.body_timeout, fields).await;
-    let (fields, mut file) =
-        fields.map_err(|_| Code::RequestTimeout.because("the form's fields came too slowly"))??;
+    let (fields, mut file) = fields
+        .map_err(|_| Code::RequestTimeout.because("timed out reading the form's fields"))??;
     let sizes = authorize(&fields, buckets, &config.name)?.sizes;
     let key = fields.get("key").map_or("", String::as_str);
     check_key(key)?;

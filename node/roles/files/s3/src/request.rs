@@ -75,7 +75,8 @@ pub fn header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
 pub fn to_header(name: &str, value: &str) -> Result<(HeaderName, HeaderValue)> {
     let header = HeaderName::from_str(name).ok().zip(HeaderValue::from_str(value).ok());
     header.ok_or_else(|| {
-        Code::InvalidArgument.because(format!("{name} has characters that a header cannot have"))
+        Code::InvalidArgument
+            .because(format!("{name} contains characters that are invalid in a header"))
     })
 }
 

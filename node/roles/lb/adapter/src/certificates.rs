@@ -73,7 +73,7 @@ pub async fn install(host: &Arc<Host>, domains: &[String], balancer: &Balancer) 
         tracing::warn!(role = "lb", "{}", finding.message);
     }
     if let Err(error) = balancer.set_certificates(certificates) {
-        tracing::error!(%error, "the certificates were not taken; the last ones are shown");
+        tracing::error!(%error, "cannot update the certificates; still serving the previous ones");
     }
     report
 }
@@ -106,7 +106,7 @@ fn certificates(
     if !uncovered.is_empty() {
         match self_signed(uncovered.into_iter().collect()) {
             Ok(certificate) => certificates.push(certificate),
-            Err(error) => tracing::error!(%error, "no self-signed certificate could be made"),
+            Err(error) => tracing::error!(%error, "cannot generate a self-signed certificate"),
         }
     }
     certificates.extend(unused);

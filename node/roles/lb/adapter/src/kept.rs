@@ -50,7 +50,7 @@ impl Actor for CertificateFiles {
         _: &Context<FilesMessage>,
     ) -> TaskResult {
         if let Err(failure) = self.reconcile().await {
-            tracing::warn!(role = "lb", %failure, "a certificate of the cluster's is missing");
+            tracing::warn!(role = "lb", %failure, "cannot load one of the cluster's certificates");
             self.retry.set(RETRY_DELAY);
         }
         Ok(())

@@ -135,7 +135,7 @@ impl NodeRole for LbRole {
 
     fn not_ready(&self) -> Option<String> {
         let runs = self.port.server().is_some();
-        (!runs).then(|| "the balancer does not run".to_owned())
+        (!runs).then(|| "the load balancer is not running".to_owned())
     }
 }
 

@@ -38,7 +38,7 @@ pub async fn answer(host: &Host, request: RoleRequest) -> Result<Bytes, Failure>
             let state = host.control.state();
             let read = tokio::task::spawn_blocking(move || read(&files, &state)).await;
             let read = read.map_err(|error| {
-                Failure::new(Code::Internal, "the certificate was not read").because(error)
+                Failure::new(Code::Internal, "cannot read the certificate").because(error)
             })?;
             json(&read.map_err(|error| {
                 let failure = Failure::new(Code::Usage, "the certificate cannot be used");
@@ -108,17 +108,18 @@ pub fn findings(state: &State) -> Vec<Finding> {
         let is_given = it.source == CertificateSource::Added;
         let (message, next) = match (&it.problem, left) {
             (Some(why), _) => {
-                let next = format!("`ctl cert renew {}` asks again at once", it.domain);
-                (format!("no new certificate for {}: {why}", it.domain), next)
+                let next = format!("run `ctl cert renew {}` to retry now", it.domain);
+                (format!("cannot obtain a certificate for {}: {why}", it.domain), next)
             }
             (None, Some(0)) if is_given => {
                 let message = format!("the certificate of {} has expired", it.domain);
-                (message, "`ctl cert add` a new one".to_owned())
+                (message, "add a new certificate with `ctl cert add`".to_owned())
             }
             (None, Some(left)) if is_given && left < SOON_MS => {
-                let message =
-                    format!("the certificate of {} ends in {} days", it.domain, left / DAY_MS);
-                (message, "`ctl cert add` a new one".to_owned())
+                let days = left / DAY_MS;
+                let unit = if days == 1 { "day" } else { "days" };
+                let message = format!("the certificate of {} expires in {days} {unit}", it.domain);
+                (message, "add a new certificate with `ctl cert add`".to_owned())
             }
             _ => return None,
         };
@@ -133,7 +134,8 @@ pub fn findings(state: &State) -> Vec<Finding> {
             "an older version stored the private key of {domain} unencrypted; the control log \
              and backups of data directories may still contain it"
         ),
-        next: "`ctl cert add` a certificate with a new key, and revoke the old one".to_owned(),
+        next: "add a certificate with a new key using `ctl cert add`, and revoke the old one"
+            .to_owned(),
     });
     domains(state).into_iter().filter_map(finding).chain(exposed).collect()
 }

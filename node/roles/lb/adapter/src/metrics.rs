@@ -7,7 +7,7 @@ use rung_lb::{LATENCY_BOUNDS_US, LbMetrics};
 const STATUS_CLASSES: [&str; 6] = ["other", "1xx", "2xx", "3xx", "4xx", "5xx"];
 
 pub fn render(metrics: &LbMetrics, state: &State, out: &mut String) {
-    gauge(out, "rung_lb_connections", "Client connections open.")
+    gauge(out, "rung_lb_connections", "Open client connections.")
         .count(&[], metrics.connections as u64);
     counter(out, "rung_lb_connections_total", "Client connections.")
         .count(&[("outcome", "accepted")], metrics.connections_accepted)
@@ -26,7 +26,11 @@ pub fn render(metrics: &LbMetrics, state: &State, out: &mut String) {
         }
     }
     let bounds: Vec<f64> = LATENCY_BOUNDS_US.iter().map(|micros| *micros as f64 / 1e6).collect();
-    let mut latency = histogram(out, "rung_lb_request_seconds", "From request to last byte.");
+    let mut latency = histogram(
+        out,
+        "rung_lb_request_seconds",
+        "Time from the request to the last response byte.",
+    );
     for app in &metrics.apps {
         let buckets = Buckets {
             bounds: &bounds,
@@ -36,7 +40,7 @@ pub fn render(metrics: &LbMetrics, state: &State, out: &mut String) {
         latency = latency.buckets(&[("app", &app.name)], buckets);
     }
     releases_and_instances("rung_lb", metrics, state, out);
-    let mut retries = counter(out, "rung_lb_retries_total", "Requests sent once more.");
+    let mut retries = counter(out, "rung_lb_retries_total", "Requests that were retried.");
     for app in &metrics.apps {
         retries = retries.count(&[("app", &app.name)], app.requests.retries);
     }
@@ -59,7 +63,8 @@ pub fn releases_and_instances(prefix: &str, metrics: &LbMetrics, state: &State, 
     }
     let bounds = LATENCY_BOUNDS_US.map(|micros| micros as f64 / 1e6);
     let name = format!("{prefix}_release_request_seconds");
-    let mut latency = histogram(out, &name, "From request to last byte, for a release.");
+    let mut latency =
+        histogram(out, &name, "Time from the request to the last response byte, by release.");
     for (of, release) in releases() {
         let sum = of.requests.latency_sum_us as f64 / 1e6;
         let buckets = Buckets { bounds: &bounds, counts: &of.requests.latency, sum };

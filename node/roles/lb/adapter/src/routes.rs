@@ -109,7 +109,7 @@ impl Routes {
         });
         let domains: Vec<_> = table.apps.iter().flat_map(|app| app.domains.clone()).collect();
         if !self.balancer.update(table).await {
-            tracing::error!("a data-plane thread did not take the routing table");
+            tracing::error!("a data-plane thread did not apply the routing table");
             return self.retry.set(RETRY_DELAY);
         }
         self.serve_challenges(&state);

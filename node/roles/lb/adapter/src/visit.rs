@@ -17,12 +17,12 @@ const MAX_HEAD: usize = 64 * 1024;
 /// Asks the load balancer at an address for a page, under a trace of its own.
 pub async fn visit(host: &Host, to: &str, name: &str, path: &str) -> Result<Visit, Failure> {
     let address = to.parse().ok().and_then(|public| route(host, public)).ok_or_else(|| {
-        Failure::new(Code::Precondition, format!("{to} is no node of this cluster"))
-            .next("records of your own lead there; ask whoever answers there")
+        Failure::new(Code::Precondition, format!("{to} is not a node of this cluster"))
+            .next("a custom DNS record points to that address; check the server there")
     })?;
     let is_plain = |text: &str| text.bytes().all(|byte| byte.is_ascii_graphic());
     if !is_plain(name) || !is_plain(path) || !path.starts_with('/') {
-        return Err(Failure::new(Code::Usage, "this is no URL of a page"));
+        return Err(Failure::new(Code::Usage, "the URL has an invalid host name or path"));
     }
     let trace = TraceId::new(rand::random());
     let request = format!(
@@ -38,7 +38,7 @@ pub async fn visit(host: &Host, to: &str, name: &str, path: &str) -> Result<Visi
     let answer =
         timeout(PATIENCE, asked).await.unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into()));
     let head = answer.map_err(|error| {
-        Failure::new(Code::Unreachable, format!("the load balancer at {address} does not answer"))
+        Failure::new(Code::Unreachable, format!("the load balancer at {address} does not respond"))
             .because(error)
     })?;
     let took_us = began.elapsed().as_micros() as u64;

@@ -30,18 +30,15 @@ pub struct Session {
 }
 
 fn lost(app: &str, why: &str) -> Failure {
-    Failure::new(Code::NoQuorum, format!("nobody leads the queues of {app}"))
+    Failure::new(Code::NoQuorum, format!("the queues of {app} have no leader"))
         .because(why)
-        .next("a majority of their copies must be up: `ctl doctor`")
+        .next("a majority of their replicas must be up: `ctl doctor`")
 }
 
 /// The leader has gone in the middle of something.
 fn unknown() -> Failure {
-    Failure::new(
-        Code::OutcomeUnknown,
-        "the leader of the queues changed; nobody knows if it was done",
-    )
-    .next("look at the queue, and try again")
+    Failure::new(Code::OutcomeUnknown, "the leader of the queues changed; the outcome is unknown")
+        .next("check the queue, then try again")
 }
 
 impl Session {
@@ -63,7 +60,7 @@ impl Session {
                     session.say(ToBroker::Hello(hello)).await?;
                     match session.try_ask(question.clone()).await? {
                         Some(answer) => return Ok((session, answer)),
-                        None => "another node took over".to_owned(),
+                        None => "another node became the leader".to_owned(),
                     }
                 }
                 Err(why) => why,
@@ -161,7 +158,7 @@ impl Session {
 
     async fn wait_for_confirms(&mut self, mut missing: BTreeSet<u64>) -> Result<(), Failure> {
         let refused = |why: &str| {
-            Failure::new(Code::Precondition, "a dead letter could not go back").because(why)
+            Failure::new(Code::Precondition, "cannot requeue a dead letter").because(why)
         };
         while !missing.is_empty() {
             match self.hear().await?.ok_or_else(unknown)? {
@@ -169,7 +166,7 @@ impl Session {
                     missing.retain(|number| !(first..=last).contains(number));
                 }
                 FromBroker::Confirmed { .. } => return Err(refused("the queue is full")),
-                FromBroker::Returned { .. } => return Err(refused("its queue is gone")),
+                FromBroker::Returned { .. } => return Err(refused("its queue no longer exists")),
                 FromBroker::Refused { refusal, .. } => return Err(refused(&refusal.text)),
                 _ => {}
             }

@@ -39,7 +39,7 @@ impl Brokers {
             .enable_all()
             .build();
         let runtime = runtime.map_err(|error| {
-            Failure::new(Code::Internal, "the queues got no thread").because(error)
+            Failure::new(Code::Internal, "cannot start a thread for the queues").because(error)
         })?;
         let handle = runtime.handle().clone();
         Ok(Self { runtime: Some(runtime), handle, directory: watch::Sender::default() })

@@ -94,7 +94,7 @@ impl NodeRole for QueueRole {
     fn findings(&self, state: &State, view: &View) -> Vec<Finding> {
         let mut findings = rung_storage::findings::stores(StoreKind::Queue, state, view);
         if let Some(why) = self.port.problem() {
-            let next = "stop what listens there; it is tried again every two seconds";
+            let next = "stop the program that listens there; the node retries every two seconds";
             findings.push(finding(Severity::Problem, "queues", why, next));
         }
         for (app, why) in self.brokers.blocked() {

@@ -9,17 +9,21 @@ use crate::brokers::Brokers;
 /// What this node did for the clients that are connected to it.
 pub fn clients(server: &Server, out: &mut String) {
     let done = server.counters();
-    gauge(out, "rung_queue_connections", "Connections of clients of queues.")
+    gauge(out, "rung_queue_connections", "Connections of queue clients.")
         .count(&[], server.connections() as u64);
-    counter(out, "rung_queue_connections_total", "Connections of clients of queues.")
+    counter(out, "rung_queue_connections_total", "Connections of queue clients.")
         .count(&[("outcome", "accepted")], done.connections)
         .count(&[("outcome", "refused")], done.connections_refused)
         .count(&[("outcome", "login-failed")], done.logins_failed);
-    counter(out, "rung_queue_client_published_total", "Messages that clients here published.")
-        .count(&[], done.published);
-    counter(out, "rung_queue_client_delivered_total", "Jobs that were delivered to clients here.")
+    counter(
+        out,
+        "rung_queue_client_published_total",
+        "Messages published by clients of this node.",
+    )
+    .count(&[], done.published);
+    counter(out, "rung_queue_client_delivered_total", "Jobs delivered to clients of this node.")
         .count(&[], done.delivered);
-    counter(out, "rung_queue_relinked_total", "Failovers that connections here went through.")
+    counter(out, "rung_queue_relinked_total", "Failovers of connections on this node.")
         .count(&[], done.relinked);
 }
 
@@ -27,16 +31,18 @@ pub fn clients(server: &Server, out: &mut String) {
 pub fn queues(brokers: &Brokers, out: &mut String) {
     type Figure = fn(&QueueFigures) -> u64;
     let gauges: [(&str, &str, Figure); 4] = [
-        ("rung_queue_ready", "Jobs that wait for a consumer.", |it| it.ready),
-        ("rung_queue_unacked", "Jobs that consumers have and did not finish yet.", |it| it.unacked),
-        ("rung_queue_delayed", "Jobs that come into the queue later.", |it| it.delayed),
+        ("rung_queue_ready", "Jobs waiting for a consumer.", |it| it.ready),
+        ("rung_queue_unacked", "Jobs delivered but not yet acknowledged.", |it| it.unacked),
+        ("rung_queue_delayed", "Delayed jobs that are not yet due.", |it| it.delayed),
         ("rung_queue_consumers", "Consumers of the queue.", |it| it.consumers),
     ];
     let counters: [(&str, &str, Figure); 2] = [
-        ("rung_queue_published_total", "Jobs that came since this leader began.", |it| {
+        ("rung_queue_published_total", "Jobs published since this node became the leader.", |it| {
             it.published
         }),
-        ("rung_queue_finished_total", "Jobs finished since this leader began.", |it| it.finished),
+        ("rung_queue_finished_total", "Jobs finished since this node became the leader.", |it| {
+            it.finished
+        }),
     ];
     let led = brokers.led();
     let all = || {
@@ -58,7 +64,8 @@ pub fn queues(brokers: &Brokers, out: &mut String) {
             family.count(&[("app", app), ("queue", &queue.name)], figure(queue))
         });
     }
-    let oldest = gauge(out, "rung_queue_oldest_seconds", "For how long the first job has waited.");
+    let oldest =
+        gauge(out, "rung_queue_oldest_seconds", "Time that the first job in the queue has waited.");
     all().fold(oldest, |family, (app, queue)| {
         let waited = queue.oldest_ms().unwrap_or(0) as f64 / 1e3;
         family.value(&[("app", app), ("queue", &queue.name)], waited)

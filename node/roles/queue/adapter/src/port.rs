@@ -102,7 +102,10 @@ fn users(state: &State) -> Vec<UserRecord> {
         let name = app_of(&store.name).to_owned();
         match store.verifier.parse() {
             Ok(verifier) => users.push(UserRecord { name, verifier }),
-            Err(error) => tracing::error!(app = name, %error, "nobody can log in"),
+            Err(error) => {
+                tracing::error!(app = name, %error,
+                    "invalid password verifier; the app cannot log in");
+            }
         }
     }
     users

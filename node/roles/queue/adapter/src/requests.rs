@@ -61,7 +61,7 @@ fn server(role: &QueueRole) -> Result<Arc<Server>, Failure> {
         let why = role.port.problem().unwrap_or_else(|| "no app has queues yet".to_owned());
         Failure::new(Code::Precondition, "the queues cannot be reached from this node")
             .because(why)
-            .next("deploy an app whose rung.toml has [queue], or ask another node")
+            .next("deploy an app whose rung.toml has [queue], or try another node")
     })
 }
 
@@ -133,7 +133,8 @@ async fn peek(
     queue: &str,
     most: &str,
 ) -> Result<WaitingJobs, Failure> {
-    let most = most.parse().map_err(|_| Failure::new(Code::Usage, "how many jobs?"))?;
+    let most =
+        most.parse().map_err(|_| Failure::new(Code::Usage, "the number of jobs is invalid"))?;
     let question = Question::Peek { queue: queue.to_owned(), most };
     match Session::open(&*server(role)?, app, question).await?.1 {
         Answer::Jobs { jobs } => Ok(WaitingJobs { jobs: jobs.iter().map(job).collect() }),
@@ -164,5 +165,5 @@ async fn remove(role: &QueueRole, app: &str, question: Question) -> Result<JobsR
 }
 
 fn surprise() -> Failure {
-    Failure::new(Code::Internal, "the broker answered something else").next("report this")
+    Failure::new(Code::Internal, "unexpected response from the broker").next("report this")
 }

@@ -160,11 +160,11 @@ impl Broker {
         let limit = self.shared.config.limits.leader_wait;
         let without = now.saturating_duration_since(since);
         if without >= limit {
-            let why = format!("the queues of {} have no leader since {limit:?}", self.app);
+            let why = format!("the queues of {} have had no leader for {limit:?}", self.app);
             return Err(Refusal::new(CONNECTION_FORCED, why));
         }
         if without >= SAY_LEADERLESS && !self.session.is_blocked() {
-            let why = format!("the queues of {} have no leader; messages wait", self.app);
+            let why = format!("the queues of {} have no leader; publishing is blocked", self.app);
             self.session.block(Some(why));
         }
         Ok(retry.unwrap_or(now + LOOK).min(now + LOOK))
@@ -271,7 +271,7 @@ impl Connection {
                 self.broker.session.hold(is_on_hold);
             }
             _ = self.shutdown.wait_for(|ends| *ends) => {
-                let why = "this node ends its work; connect again";
+                let why = "this node is shutting down; reconnect";
                 return Err(Refusal::new(CONNECTION_FORCED, why).into());
             }
             () = sleep_until(wake) => {}
@@ -309,7 +309,7 @@ impl Connection {
         let output = &mut self.broker.session.output;
         if let Some(heartbeat) = self.heartbeat {
             if now >= self.heard_at + 2 * heartbeat {
-                let why = format!("it gave no sign of life for {:?}", 2 * heartbeat);
+                let why = format!("the client sent no heartbeat for {:?}", 2 * heartbeat);
                 return Err(io::Error::new(io::ErrorKind::TimedOut, why).into());
             }
             if output.is_empty() && now >= self.sent_at + heartbeat / 2 {
@@ -327,7 +327,7 @@ impl Connection {
             let slow_client = self.broker.shared.config.limits.slow_client;
             let until = *self.stuck_since.get_or_insert(now) + slow_client;
             if now >= until {
-                let why = format!("it took nothing for {slow_client:?}");
+                let why = format!("the client read no data for {slow_client:?}");
                 return Err(io::Error::new(io::ErrorKind::TimedOut, why).into());
             }
             wake = wake.min(until);
@@ -357,14 +357,14 @@ impl Connection {
                     role = "queue",
                     app = broker.app,
                     refusal.text,
-                    "a client is refused"
+                    "closing a client connection with an error"
                 );
                 output.close_connection(&refusal);
                 let part = timeout(PART, wire::part(&mut socket, &mut output));
                 let _ = tokio::join!(part, broker.see_through());
             }
             End::Gone(error) => {
-                tracing::debug!(role = "queue", app = broker.app, %error, "a client is gone");
+                tracing::debug!(role = "queue", app = broker.app, %error, "a client disconnected");
                 drop(socket);
                 broker.see_through().await;
             }

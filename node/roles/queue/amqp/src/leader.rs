@@ -192,12 +192,13 @@ impl Search {
         let opened = remote::open(config.mesh.as_ref()?, config.stream_kind, node, &self.app);
         let opened = tokio::select! {
             opened = opened => opened,
-            () = self.clone().another_leads(node) => Err("another node leads".to_owned()),
+            () = self.clone().another_leads(node) => Err("another node is the leader".to_owned()),
         };
         match opened {
             Ok(link) => Some(Found { link, node }),
             Err(why) => {
-                tracing::debug!(role = "queue", app = self.app, %node, why, "no link to the leader");
+                tracing::debug!(role = "queue", app = self.app, %node, why,
+                    "cannot connect to the leader");
                 None
             }
         }

@@ -32,7 +32,7 @@ pub async fn log_in(shared: &Arc<Shared>, socket: &mut Socket) -> Option<Entry> 
             None
         }
         Err(WireError::Io(error)) => {
-            tracing::debug!(role = "queue", %error, "a client did not get in");
+            tracing::debug!(role = "queue", %error, "a client handshake failed");
             None
         }
     }
@@ -61,7 +61,7 @@ async fn enter(
     let Some(place) = shared.place() else {
         count(&shared.counters.connections_refused);
         let limit = shared.config.limits.connections;
-        let why = format!("this node has {limit} connections already, the most allowed");
+        let why = format!("this node has reached its connection limit of {limit}");
         return Err(Refusal::new(NOT_ALLOWED, why).into());
     };
     count(&shared.counters.connections);
@@ -95,9 +95,9 @@ async fn knows(shared: &Arc<Shared>, app: &str, password: Vec<u8>) -> bool {
 
 /// Clients that do not ask to be told find the connection closed.
 fn refuse_login(user: &str, capabilities: Capabilities) -> Result<Option<Entry>, WireError> {
-    tracing::debug!(role = "queue", user, "a client has the wrong name or password");
+    tracing::debug!(role = "queue", user, "a client failed to authenticate");
     if !capabilities.authentication_failure_close {
         return Ok(None);
     }
-    Err(Refusal::new(ACCESS_REFUSED, "the name or the password is wrong").into())
+    Err(Refusal::new(ACCESS_REFUSED, "the user name or password is wrong").into())
 }

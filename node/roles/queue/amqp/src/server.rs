@@ -84,7 +84,7 @@ impl Default for Limits {
 pub enum ServerError {
     #[error("cannot listen on {address}: {source}; is another broker running there?")]
     Listen { address: SocketAddr, source: std::io::Error },
-    #[error("a thread for clients of the queues could not be started: {0}")]
+    #[error("cannot start a thread for queue clients: {0}")]
     Thread(std::io::Error),
 }
 
@@ -185,7 +185,7 @@ impl Server {
             memory: AtomicUsize::new(0),
         });
         let threads = pool.runtimes().len();
-        tracing::info!(role = "queue", %address, threads, "the queues listen");
+        tracing::info!(role = "queue", %address, threads, "the AMQP server is listening");
         pool.accept(listener, AmqpService(Arc::clone(&shared)));
         Ok(Server { shared, address, pool })
     }
@@ -246,7 +246,7 @@ impl Server {
                 remote::open(mesh, config.stream_kind, node, app).await
             }
             (_, Some(broker)) => Ok(broker.connect().await),
-            _ => Err("nobody is known to lead them".to_owned()),
+            _ => Err("no leader is known".to_owned()),
         }
     }
 
@@ -258,7 +258,8 @@ impl Server {
             directory.queues.get(&app)?.local.clone()
         });
         let Some(broker) = local else {
-            tracing::debug!(role = "queue", peer = %peer.node, "there is no such broker here");
+            tracing::debug!(role = "queue", peer = %peer.node,
+                "this node does not run that broker");
             return stream.abort(CODE_REFUSED);
         };
         let (send, receive) = stream.into_parts();

@@ -156,11 +156,11 @@ impl Session {
             Frame::Heartbeat => {}
             Frame::Method(0, AMQPClass::Connection(method)) => return self.connection(method),
             Frame::Method(0, method) => {
-                let why = "it belongs on a channel other than 0";
+                let why = "this method is not allowed on channel 0";
                 return Err(Refusal::new(CHANNEL_ERROR, why).to(&method));
             }
             Frame::Method(_, method @ AMQPClass::Connection(_)) => {
-                let why = "methods of the connection belong on channel 0";
+                let why = "connection methods must use channel 0";
                 return Err(Refusal::new(COMMAND_INVALID, why).to(&method));
             }
             Frame::Method(number, method) => self.on_channel(number, method)?,
@@ -187,7 +187,7 @@ impl Session {
         match method {
             connection::AMQPMethod::Close(_) => Ok(Flow::Closes),
             method => {
-                let why = "the connection is open, and this method is not for it";
+                let why = "this method is not allowed on an open connection";
                 Err(Refusal::new(COMMAND_INVALID, why).to(&AMQPClass::Connection(method)))
             }
         }
@@ -199,7 +199,7 @@ impl Session {
             Some(channel) if channel.is_closing => Ok(None),
             Some(channel) => Ok(Some(channel)),
             None => {
-                let why = format!("a message on channel {number}, which is not open");
+                let why = format!("received a message on channel {number}, which is not open");
                 Err(Refusal::new(CHANNEL_ERROR, why))
             }
         }
@@ -229,11 +229,11 @@ impl Session {
             return Ok(());
         }
         if is_open {
-            let why = format!("channel {number} is open already");
+            let why = format!("channel {number} is already open");
             return Err(Refusal::new(CHANNEL_ERROR, why).to(&method));
         }
         if !channel.content.is_none() {
-            let why = "a method where the rest of a message is expected";
+            let why = "expected a content frame, but received a method";
             return Err(Refusal::new(UNEXPECTED_FRAME, why).to(&method));
         }
         let key = channel.key;

@@ -89,7 +89,7 @@ impl Leader {
             };
         }
         if name.is_empty() || name.len() > 255 {
-            return Err(refusal(406, "a queue has a name of 1 to 255 bytes"));
+            return Err(refusal(406, "a queue name must have 1 to 255 bytes"));
         }
         let options = QueueOptions::parse(&arguments, stored)?;
         if let Some(argument) = options.needs_format_8(&arguments).filter(|_| !self.has_format_8())
@@ -146,7 +146,7 @@ impl Leader {
                 );
                 Err(refusal(506, text))
             }
-            None => Err(Refusal { code: 506, ..needs_upgrade("a further durable queue") }),
+            None => Err(Refusal { code: 506, ..needs_upgrade("an additional durable queue") }),
         }
     }
 }

@@ -88,7 +88,7 @@ impl Leader {
         let Message { exchange, body, properties, .. } = message;
         if body.len() > MAX_BODY {
             let most = MAX_BODY >> 20;
-            return Err(refusal(311, format!("a message has more than {most} MiB")));
+            return Err(refusal(311, format!("the message exceeds {most} MiB")));
         }
         let record = match exchange.as_str() {
             "" => None,

@@ -85,7 +85,7 @@ impl Leader {
             return Err(refusal(403, format!("the exchange \"{name}\" cannot be deleted")));
         }
         if if_unused && self.exchanges.is_used(name) {
-            return Err(refusal(406, format!("the exchange \"{name}\" is used")));
+            return Err(refusal(406, format!("the exchange \"{name}\" is in use")));
         }
         let gone = self.exchanges.remove(name);
         self.forget(gone);
@@ -257,12 +257,15 @@ impl Leader {
         if is_exclusive || exclusive && queue.consumers > 0 {
             return Err(refusal(
                 403,
-                format!("the queue \"{name}\" has an exclusive consumer, or others"),
+                format!(
+                    "the queue \"{name}\" cannot have both an exclusive consumer and other \
+                         consumers"
+                ),
             ));
         }
         let Some(session) = self.sessions.get_mut(&id) else { return Ok(None) };
         if session.consumers.contains_key(&consumer) {
-            return Err(refusal(530, format!("the consumer {consumer} is there already")));
+            return Err(refusal(530, format!("the consumer {consumer} already exists")));
         }
         queue.is_consumed_alone = exclusive;
         queue.set_consumers(queue.consumers + 1);

@@ -50,7 +50,7 @@ async fn carry<In: DeserializeOwned, Out: Serialize>(
         ended = speak(send, said) => ended,
     };
     if let Err(error) = ended {
-        tracing::debug!(%error, "a link to the broker of queues broke");
+        tracing::debug!(%error, "a connection to the queue broker failed");
     }
 }
 
@@ -83,7 +83,8 @@ fn write_frame(frames: &mut Vec<u8>, word: &impl Serialize) -> std::io::Result<(
     word.serialize(&mut to).map_err(std::io::Error::other)?;
     let length = frames.len() - start - 4;
     let length = u32::try_from(length).ok().filter(|it| *it as usize <= MAX_WORD);
-    let length = length.ok_or_else(|| std::io::Error::other("a word is too long for a link"))?;
+    let length = length
+        .ok_or_else(|| std::io::Error::other("a frame is too large for a broker connection"))?;
     frames[start..start + 4].copy_from_slice(&length.to_be_bytes());
     Ok(())
 }
@@ -110,7 +111,9 @@ fn take_frame<In: DeserializeOwned>(input: &mut BytesMut) -> std::io::Result<Opt
     let Some(head) = input.first_chunk::<4>() else { return Ok(None) };
     let length = u32::from_be_bytes(*head) as usize;
     if length > MAX_WORD {
-        return Err(std::io::Error::other(format!("a word of {length} bytes on a link")));
+        return Err(std::io::Error::other(format!(
+            "a frame of {length} bytes is too large for a broker connection"
+        )));
     }
     if input.len() < 4 + length {
         // What comes is read in one piece, without room for a word that nobody sends.

@@ -82,7 +82,10 @@ impl NodeRole for WebRole {
                 Followed::Lost(count) => AppLine {
                     at_ms: now_ms(),
                     instance: None,
-                    text: format!("({count} lines were lost: the reader was too slow)"),
+                    text: format!(
+                        "({count} {} lost: the reader was too slow)",
+                        if count == 1 { "line was" } else { "lines were" }
+                    ),
                 },
             };
             Some((followed, new))
@@ -154,7 +157,8 @@ impl WebRole {
     pub async fn start(host: &Arc<Host>) -> Result<Arc<Self>, Failure> {
         let settings = &host.settings;
         let exec_helper = std::env::current_exe().map_err(|error| {
-            Failure::new(Code::Internal, "this program's own path is not known").because(error)
+            Failure::new(Code::Internal, "cannot determine the path of this executable")
+                .because(error)
         })?;
         let config = WebConfig {
             node: host.id,
@@ -279,6 +283,6 @@ fn balancers(node: &Host) -> Vec<NodeId> {
 async fn drained(node: &Host, instance: InstanceId) {
     let silent = node.soft.drain_acknowledged(instance, || balancers(node), SILENT_BALANCER).await;
     if !silent.is_empty() {
-        tracing::warn!(%instance, ?silent, "balancers did not acknowledge a removal");
+        tracing::warn!(%instance, ?silent, "load balancers did not acknowledge a removal");
     }
 }

@@ -39,11 +39,11 @@ impl WorkerRole {
         let state = self.host.control.state();
         if state.format < Role::Worker.format() {
             let waited_for = formats::waited_for(&state, &self.host.view());
-            return Err(formats::not_yet("to choose numbers of processes", &waited_for));
+            return Err(formats::not_yet("process autoscaling", &waited_for));
         }
         match self.host.ask_leader(&LeaderRequest::Scaling).await? {
             LeaderAnswer::Scaling(groups) => json(&groups),
-            _ => Err(Failure::new(Code::Internal, "the leader answered something else")),
+            _ => Err(Failure::new(Code::Internal, "unexpected response from the leader")),
         }
     }
 }

@@ -126,11 +126,11 @@ pub(super) async fn exit(mut child: Child, family: Arc<Family>) -> (String, Limi
     .await;
     let how = match status {
         Ok(status) if status.success() && off_thread(move || family.runs()).await => format!(
-            "process {pid} ended and left others in the background; the command must stay in the \
+            "process {pid} exited and left others in the background; the command must stay in the \
              foreground (no `&`, no --daemon)"
         ),
-        Ok(status) => format!("process {pid} ended: {status}"),
-        Err(error) => format!("process {pid} was lost: {error}"),
+        Ok(status) => format!("process {pid} exited: {status}"),
+        Err(error) => format!("cannot wait for process {pid}: {error}"),
     };
     (how, events)
 }

@@ -111,7 +111,7 @@ fn fail_fast_ends_a_new_instance_at_its_second_crash() {
     let now = restart(&mut life);
     crash(&mut life, now);
     assert_eq!(life.state(), InstanceState::Failed);
-    assert_eq!(life.problem(), Some("2 starts in a row failed, the last: exit status: 1"));
+    assert_eq!(life.problem(), Some("2 starts in a row failed; last error: exit status: 1"));
 }
 
 #[test]
@@ -193,7 +193,7 @@ fn five_crashes_in_a_row_are_final_and_the_backoff_grows_meanwhile() {
     }
     crash(&mut life, now);
     assert_eq!(life.state(), InstanceState::Failed);
-    assert_eq!(life.problem(), Some("5 starts in a row failed, the last: exit status: 1"));
+    assert_eq!(life.problem(), Some("5 starts in a row failed; last error: exit status: 1"));
     assert_eq!(life.deadline(), None);
     for (wait, expected) in waits.iter().zip([1000, 2000, 4000, 8000]) {
         assert!((expected * 8 / 10..=expected * 12 / 10).contains(wait), "{waits:?}");

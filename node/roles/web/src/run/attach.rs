@@ -112,7 +112,7 @@ pub(crate) async fn attach(
         ended = receive(reader, input) => ended,
     };
     if let Err(error) = ended {
-        tracing::debug!(%error, "an attached client is gone");
+        tracing::debug!(%error, "an attached client disconnected");
     }
 }
 
@@ -189,7 +189,9 @@ async fn console(
         _ => return Err(Failure::new(Code::Usage, "a console needs a command; use `ctl run`")),
     };
     let sender = client.sender.lock().await.take();
-    let sender = sender.ok_or_else(|| Failure::new(Code::Precondition, "the run has a client"))?;
+    let sender = sender.ok_or_else(|| {
+        Failure::new(Code::Precondition, "a client is already attached to the run")
+    })?;
     let ((started, streams), (_connected, gone)) = (oneshot::channel(), oneshot::channel());
     let _ = sender.send(Client { console, started, gone });
     let (stdin, queued) = mpsc::unbounded_channel();

@@ -176,7 +176,8 @@ impl Execution {
         let mut terminal = None;
         if let Some((term, size)) = console.terminal {
             let opened = Terminal::open(size);
-            let (master, path) = opened.map_err(|error| failed(format!("no terminal: {error}")))?;
+            let (master, path) =
+                opened.map_err(|error| failed(format!("cannot open a terminal: {error}")))?;
             (terminal, process.terminal) = (Some(master), Some((path, term)));
         }
         let (family, mut child) = self.launch.spawn(process).await.map_err(failed)?;

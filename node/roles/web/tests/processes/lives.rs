@@ -183,7 +183,7 @@ async fn an_instance_that_falls_sick_is_started_again() {
     get(address, "/sicken").await.unwrap();
     let all = bench.until("noticed", |all| all[0].state == InstanceState::Starting).await;
     let problem = all[0].problem.clone().unwrap();
-    assert!(problem.contains("failed 3 health checks in a row: GET /up answered 503"), "{problem}");
+    assert!(problem.contains("failed 3 health checks in a row: GET /up returned 503"), "{problem}");
     let (after, _) = bench.healthy(1).await;
     assert_ne!(before.pid, after.pid);
     bench.role.stop(Duration::from_secs(30)).await;
@@ -374,7 +374,7 @@ async fn an_app_whose_node_died_meanwhile_does_not_start() {
     child.stdin.take().unwrap().write_all(spec.to_string().as_bytes()).unwrap();
     let output = child.wait_with_output().unwrap();
     assert_eq!(output.status.code(), Some(126));
-    assert!(String::from_utf8_lossy(&output.stderr).contains("the node has ended"));
+    assert!(String::from_utf8_lossy(&output.stderr).contains("the node has exited"));
 }
 
 #[tokio::test]

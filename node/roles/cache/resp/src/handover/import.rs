@@ -291,7 +291,7 @@ impl Import {
                 result = timeout(limit, self.exchange(source, &request)) => {
                     result.map_err(io::Error::from).flatten()
                 }
-                () = self.shared.until_down(node, POLL) => Err(io::Error::other("it is down")),
+                () = self.shared.until_down(node, POLL) => Err(io::Error::other("node is down")),
             };
             match result {
                 Ok(Response::Ahead) => since = Instant::now(),

@@ -43,7 +43,7 @@ impl Server {
 
     /// The same, with the reply as it is.
     pub(crate) async fn ask_for(&self, app: &str, words: &[&[u8]]) -> Result<BytesMut, String> {
-        let app = self.shared.app(app).ok_or_else(|| format!("{app} has no cache here"))?;
+        let app = self.shared.app(app).ok_or_else(|| format!("{app} has no cache on this node"))?;
         let mut mine = {
             let _there = self.pool.first().enter();
             self.shared.pipe(app)
@@ -56,12 +56,12 @@ impl Server {
             let mut reply = BytesMut::new();
             while frames::end(&reply, 0).is_none() {
                 if mine.read_buf(&mut reply).await? == 0 {
-                    return Err(std::io::Error::other("the node that has the key has gone"));
+                    return Err(std::io::Error::other("the node that owns the key is unreachable"));
                 }
             }
             Ok(reply)
         };
-        let reply = tokio::time::timeout(ASK, asking).await.map_err(|_| "it took too long")?;
+        let reply = tokio::time::timeout(ASK, asking).await.map_err(|_| "the command timed out")?;
         reply.map_err(|error| error.to_string())
     }
 }

@@ -50,8 +50,8 @@ impl Session {
         }
         // Only one node can check its watched keys and commit in one step.
         if self.transaction.is_watching() && nodes.len() > 1 {
-            let why = "the keys that it watches and changes are on different nodes; a part in \
-                       {braces} keeps keys together";
+            let why = "the watched and modified keys are on different nodes; give them a common \
+                       {hash tag}";
             return Some(self.abort(why, state));
         }
         // Its own EXEC ends what a node watches.

@@ -20,7 +20,9 @@ fn an_undeclared_key_is_right_or_refused() {
             assert_eq!(client.eval("EVAL", write, &tagged), Reply::text("OK"));
         }
         assert!((1..30).contains(&refused), "{refused}");
-        assert!(client.eval("EVAL", "return redis.call('KEYS', '*')", "0").is_error("all keys"));
+        assert!(
+            client.eval("EVAL", "return redis.call('KEYS', '*')", "0").is_error("whole keyspace")
+        );
     }
 }
 

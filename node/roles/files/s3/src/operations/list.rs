@@ -112,7 +112,7 @@ pub async fn objects(call: Call<'_>) -> Result<Response> {
 
 fn decode_token(token: &str) -> Result<String> {
     let key = BASE64_URL_SAFE_NO_PAD.decode(token).ok().and_then(|it| String::from_utf8(it).ok());
-    key.ok_or(Code::InvalidArgument.because("the continuation token is not one of a listing"))
+    key.ok_or(Code::InvalidArgument.because("the continuation token is invalid"))
 }
 
 /// ListMultipartUploads. With a delimiter, a truncated page can have fewer entries than requested.

@@ -69,7 +69,7 @@ impl Session {
         };
         let delivery_tag = channel.deliver((!no_ack).then_some(held));
         if let Some(trace) = traced(&message.properties) {
-            tell(trace, format_args!("a job of {} goes to a worker", message.routing_key));
+            tell(trace, format_args!("delivered a job of {} to a worker", message.routing_key));
         }
         let method = basic::AMQPMethod::Deliver(basic::Deliver {
             consumer_tag,
@@ -95,7 +95,7 @@ impl Session {
                 self.consumer_lost(*consumer, &refusal, now);
             }
             (question, Err(refusal)) => {
-                tracing::debug!(role = "queue", ?question, %refusal, "it was not declared again");
+                tracing::debug!(role = "queue", ?question, %refusal, "a redeclaration failed");
             }
         }
     }

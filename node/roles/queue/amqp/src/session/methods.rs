@@ -55,7 +55,7 @@ impl Session {
                 Ok(())
             }
             AMQPClass::Tx(tx) => self.tx(key, tx),
-            _ => Err(Refusal::new(COMMAND_INVALID, "this method is the server's to send")),
+            _ => Err(Refusal::new(COMMAND_INVALID, "only the server may send this method")),
         }
     }
 
@@ -72,10 +72,12 @@ impl Session {
             }
             // As RabbitMQ answers it.
             channel::AMQPMethod::Flow(_) => {
-                return Err(not_implemented("deliveries are not stopped by flow; use basic.qos"));
+                return Err(not_implemented(
+                    "pausing deliveries with channel.flow is not supported; use basic.qos",
+                ));
             }
             channel::AMQPMethod::FlowOk(_) | channel::AMQPMethod::CloseOk(_) => {}
-            _ => return Err(Refusal::new(COMMAND_INVALID, "the channel is open already")),
+            _ => return Err(Refusal::new(COMMAND_INVALID, "the channel is already open")),
         }
         Ok(())
     }
@@ -139,7 +141,7 @@ impl Session {
                 let (if_unused, if_empty) = (delete.if_unused, delete.if_empty);
                 (delete.nowait, Question::DeleteQueue { name, if_unused, if_empty })
             }
-            _ => return Err(Refusal::new(COMMAND_INVALID, "this method is the server's to send")),
+            _ => return Err(Refusal::new(COMMAND_INVALID, "only the server may send this method")),
         };
         self.ask(key, nowait, method, question);
         Ok(())
@@ -152,7 +154,7 @@ impl Session {
             "" if declare.passive => self.queue_name(key, &declare.queue)?,
             "" => unique(GIVEN),
             name if name.starts_with(RESERVED) && !name.starts_with(GIVEN) && !passive => {
-                let why = format!("names like {name} that begin with {RESERVED} are reserved");
+                let why = format!("the name {name} begins with the reserved prefix {RESERVED}");
                 return Err(Refusal::new(ACCESS_REFUSED, why));
             }
             name => name.to_owned(),
@@ -231,7 +233,7 @@ impl Session {
                 };
                 (bind.nowait, Question::Unbind(binding))
             }
-            _ => return Err(Refusal::new(COMMAND_INVALID, "this method is the server's to send")),
+            _ => return Err(Refusal::new(COMMAND_INVALID, "only the server may send this method")),
         };
         self.ask(key, nowait, method, question);
         Ok(())
@@ -245,7 +247,7 @@ impl Session {
     ) -> Result<(), Refusal> {
         match basic {
             basic::AMQPMethod::Publish(publish) if publish.immediate => {
-                return Err(not_implemented("messages cannot be immediate"));
+                return Err(not_implemented("the immediate flag is not supported"));
             }
             basic::AMQPMethod::Publish(publish) => {
                 if let Some(channel) = self.channel(key) {
@@ -271,9 +273,7 @@ impl Session {
             basic::AMQPMethod::Recover(basic::Recover { requeue })
             | basic::AMQPMethod::RecoverAsync(basic::RecoverAsync { requeue }) => {
                 if !requeue {
-                    return Err(not_implemented(
-                        "jobs go back to their queue; recover with requeue",
-                    ));
+                    return Err(not_implemented("basic.recover is supported only with requeue"));
                 }
                 let held = self.channel(key).map(|channel| channel.take_all()).unwrap_or_default();
                 self.let_go(held, Settlement::Return);
@@ -283,7 +283,7 @@ impl Session {
                 }
             }
             basic::AMQPMethod::CancelOk(_) => {}
-            _ => return Err(Refusal::new(COMMAND_INVALID, "this method is the server's to send")),
+            _ => return Err(Refusal::new(COMMAND_INVALID, "only the server may send this method")),
         }
         Ok(())
     }

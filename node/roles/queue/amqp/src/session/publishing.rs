@@ -69,7 +69,7 @@ impl Session {
         };
         if let Some(trace) = traced(&message.properties) {
             let to = [&*message.exchange, &*message.routing_key].join(" ");
-            tell(trace, format_args!("a job for {}", to.trim()));
+            tell(trace, format_args!("received a job for {}", to.trim()));
         }
         let mandatory = publish.mandatory;
         let publishing = Publishing { channel: key, tag, mandatory, repeated: false, message };
@@ -91,7 +91,8 @@ impl Session {
         let user = Properties::parse(properties).and_then(|parsed| parsed.get(Field::UserId));
         match user.map(String::from_utf8_lossy) {
             Some(user) if Identity::parse(&user).app != self.setup.app => {
-                let why = format!("user_id is {user}, and the connection is of {}", self.setup.app);
+                let why =
+                    format!("user_id is {user}, but the authenticated user is {}", self.setup.app);
                 Err(Refusal::new(PRECONDITION_FAILED, why))
             }
             _ => Ok(()),

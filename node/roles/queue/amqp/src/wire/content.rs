@@ -49,11 +49,11 @@ impl Content {
     /// A header that nobody waits for, or a message that is too large.
     pub fn header(&mut self, header: Header, max: usize) -> Result<Option<Message>, Refusal> {
         let Content::Header(publish) = std::mem::take(self) else {
-            return Err(Refusal::new(UNEXPECTED_FRAME, "a content header where none is expected"));
+            return Err(Refusal::new(UNEXPECTED_FRAME, "unexpected content header"));
         };
         let Header { size, properties } = header;
         if size > max {
-            let why = format!("a message of {size} bytes is larger than {max}, the most allowed");
+            let why = format!("a message of {size} bytes exceeds the limit of {max}");
             return Err(Refusal {
                 class: 60,
                 method: 40,
@@ -75,10 +75,13 @@ impl Content {
     /// A piece that nobody waits for, or more than the header told.
     pub fn body(&mut self, piece: &[u8]) -> Result<Option<Message>, Refusal> {
         let Content::Body(partial) = self else {
-            return Err(Refusal::new(UNEXPECTED_FRAME, "a content body where none is expected"));
+            return Err(Refusal::new(UNEXPECTED_FRAME, "unexpected content body"));
         };
         if piece.len() > partial.size - partial.body.len() {
-            let why = format!("a message has more bytes than the {} of its header", partial.size);
+            let why = format!(
+                "the message body exceeds the size of {} declared in its header",
+                partial.size
+            );
             return Err(Refusal::new(UNEXPECTED_FRAME, why));
         }
         partial.body.extend_from_slice(piece);

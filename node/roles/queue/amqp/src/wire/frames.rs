@@ -55,18 +55,18 @@ pub fn take_frame(input: &mut BytesMut, max: usize) -> Result<Option<Frame>, Ref
     let channel = u16::from_be_bytes([c0, c1]);
     let size = u32::from_be_bytes([s0, s1, s2, s3]) as usize;
     if !matches!(kind, 1..=3 | 8) {
-        return Err(Refusal::new(FRAME_ERROR, format!("there are no frames of type {kind}")));
+        return Err(Refusal::new(FRAME_ERROR, format!("unknown frame type {kind}")));
     }
     // Many clients count the payload alone, and are let in with it as by RabbitMQ.
     if size > max {
-        let why = format!("a frame of {size} bytes is larger than the {max} that were agreed");
+        let why = format!("a frame of {size} bytes exceeds the negotiated maximum of {max}");
         return Err(Refusal::new(FRAME_ERROR, why));
     }
     if input.len() < AROUND + size {
         return Ok(None);
     }
     if input[HEAD + size] != END {
-        return Err(Refusal::new(FRAME_ERROR, "a frame does not end where its size says"));
+        return Err(Refusal::new(FRAME_ERROR, "a frame has an invalid end marker"));
     }
     input.advance(HEAD);
     let payload = input.split_to(size).freeze();
@@ -90,7 +90,7 @@ fn method(payload: &[u8]) -> Result<AMQPClass, Refusal> {
 /// The refusal of a method that does not exist, or whose arguments are malformed.
 fn unreadable(payload: &[u8]) -> Refusal {
     let &[c0, c1, m0, m1, ..] = payload else {
-        return Refusal::new(SYNTAX_ERROR, "a method without a number");
+        return Refusal::new(SYNTAX_ERROR, "a method frame has no class and method ID");
     };
     let (class, method) = (u16::from_be_bytes([c0, c1]), u16::from_be_bytes([m0, m1]));
     let why = format!("there is no method {class}.{method}, or its arguments are malformed");
@@ -100,12 +100,12 @@ fn unreadable(payload: &[u8]) -> Refusal {
 fn header(payload: &[u8]) -> Result<Header, Refusal> {
     let parts = payload.split_first_chunk::<FIXED>();
     let Some((fixed, _)) = parts.filter(|(_, rest)| Properties::parse(rest).is_some()) else {
-        return Err(Refusal::new(SYNTAX_ERROR, "the properties of a message cannot be read"));
+        return Err(Refusal::new(SYNTAX_ERROR, "the message properties are malformed"));
     };
     let [high, low, _, _, size @ ..] = *fixed;
     let class = u16::from_be_bytes([high, low]);
     if class != 60 {
-        let why = format!("a content header of class {class} where 60 is expected");
+        let why = format!("a content header has class {class}; expected 60");
         return Err(Refusal::new(UNEXPECTED_FRAME, why));
     }
     let size = usize::try_from(u64::from_be_bytes(size)).unwrap_or(usize::MAX);

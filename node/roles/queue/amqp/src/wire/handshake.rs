@@ -134,20 +134,24 @@ async fn method(socket: &mut Socket) -> Result<connection::AMQPMethod, WireError
                 return Err(Refusal::new(COMMAND_INVALID, why).to(&method).into());
             }
             Frame::Header(..) | Frame::Body(..) => {
-                return Err(Refusal::new(UNEXPECTED_FRAME, "a message before the opening").into());
+                return Err(Refusal::new(
+                    UNEXPECTED_FRAME,
+                    "received a message before connection.open",
+                )
+                .into());
             }
         }
     }
 }
 
 fn unexpected(method: connection::AMQPMethod, expected: &str) -> Refusal {
-    let why = format!("connection.{expected} is expected");
+    let why = format!("expected connection.{expected}");
     Refusal::new(COMMAND_INVALID, why).to(&AMQPClass::Connection(method))
 }
 
 fn agree(tune: &connection::TuneOk) -> Result<Agreed, Refusal> {
     let refuse = |what, asked: u32, limit: u32| {
-        let why = format!("{what} of {asked} is not within what was offered, {limit}");
+        let why = format!("{what} of {asked} is out of range; the server offered {limit}");
         let method = AMQPClass::Connection(connection::AMQPMethod::TuneOk(tune.clone()));
         Err(Refusal::new(NOT_ALLOWED, why).to(&method))
     };
@@ -202,8 +206,7 @@ fn capabilities(properties: &FieldTable) -> Capabilities {
 
 /// Reads user and password from the answer to either mechanism.
 pub fn login(mechanism: &str, response: &[u8]) -> Result<(String, Vec<u8>), Refusal> {
-    let malformed =
-        || Refusal::new(SYNTAX_ERROR, format!("the answer to {mechanism} is malformed"));
+    let malformed = || Refusal::new(SYNTAX_ERROR, format!("the {mechanism} response is malformed"));
     let (user, password) = match mechanism {
         "PLAIN" => {
             let mut parts = response.splitn(3, |byte| *byte == 0);
@@ -224,7 +227,7 @@ pub fn login(mechanism: &str, response: &[u8]) -> Result<(String, Vec<u8>), Refu
             (text("LOGIN").ok_or_else(malformed)?, text("PASSWORD").ok_or_else(malformed)?)
         }
         other => {
-            let why = format!("the mechanism {other} is not among PLAIN and AMQPLAIN");
+            let why = format!("the mechanism {other} is not supported; use PLAIN or AMQPLAIN");
             return Err(Refusal::new(NOT_ALLOWED, why));
         }
     };
