@@ -153,7 +153,7 @@ Exit codes:
 
 Examples:
   ctl --data .rung/n1 status
-  ctl deploy examples/hello
+  ctl init && ctl deploy         # in your app's directory
   ctl scale web 4 && ctl status -o json | jq .apps";
 
 /// Inspect and manage a Rung cluster

@@ -29,8 +29,8 @@ pub fn may_retry(refusal: &Failure) -> bool {
 pub async fn read_frame(stream: &mut (impl AsyncRead + Unpin)) -> Result<Output, Failure> {
     let closed = |_| Failure::new(Code::Unreachable, "the connection to the run was closed");
     let malformed = || {
-        Failure::new(Code::Internal, "a frame from the node is not understood")
-            .next("use the ctl that came with the node's version")
+        Failure::new(Code::Internal, "cannot decode a frame from the node")
+            .next("use the ctl version that matches the node")
     };
     let length = stream.read_u32().await.map_err(closed)? as usize;
     if length > MAX_FRAME_BYTES {

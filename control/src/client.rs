@@ -195,9 +195,9 @@ impl Client {
             }
             let bytes = whole_body(kind, response).await?;
             lenient::parse(&bytes).map_err(|error| {
-                Failure::new(Code::Internal, "the node's answer is not understood")
+                Failure::new(Code::Internal, "cannot decode the node's response")
                     .because(error)
-                    .next("use the ctl that came with the node's version")
+                    .next("use the ctl version that matches the node")
             })
         })
         .await
@@ -209,7 +209,7 @@ impl Client {
         mut request: Request<Payload>,
     ) -> Result<Response<Incoming>, Failure> {
         let timed_out = |limit: Duration, next: &str| {
-            Failure::new(Code::Unreachable, "the node does not take the connection")
+            Failure::new(Code::Unreachable, "the node is not accepting connections")
                 .because(format!("waited {} s", limit.as_secs()))
                 .next(next)
         };
@@ -217,7 +217,9 @@ impl Client {
             Node::Local(data) => {
                 let stream = tokio::time::timeout(CONNECT, connect(data))
                     .await
-                    .map_err(|_| timed_out(CONNECT, "see whether it is stopped or overloaded"))?
+                    .map_err(|_| {
+                        timed_out(CONNECT, "check whether the node is stopped or overloaded")
+                    })?
                     .map_err(|error| not_connected(data, &error))?;
                 send_on(Box::new(stream), kind, request).await
             }
@@ -273,9 +275,9 @@ impl<T: DeserializeOwned> Lines<T> {
         loop {
             if let Some(line) = self.take_line() {
                 return lenient::parse(&line).map(Some).map_err(|error| {
-                    Failure::new(Code::Internal, "a line of the node is not understood")
+                    Failure::new(Code::Internal, "cannot decode a line of the node's response")
                         .because(error)
-                        .next("use the ctl that came with the node's version")
+                        .next("use the ctl version that matches the node")
                 });
             }
             if self.ended {
@@ -291,7 +293,10 @@ impl<T: DeserializeOwned> Lines<T> {
                 Some(Err(error)) => return Err(lost(Kind::Question, &error.to_string())),
             }
             if self.buffer.len() > MAX_LINE_BYTES {
-                return Err(Failure::new(Code::Internal, "a line of the node is too long"));
+                return Err(Failure::new(
+                    Code::Internal,
+                    "a line of the node's response is too long",
+                ));
             }
         }
     }
@@ -345,18 +350,22 @@ fn not_connected(data: &Path, error: &io::Error) -> Failure {
         io::ErrorKind::NotFound if !data.exists() => {
             Failure::new(Code::Unreachable, format!("there is no node in {shown}"))
                 .because("the directory does not exist")
-                .next(format!("start one with `rungd --data {shown}`, or name another with --data"))
+                .next(format!(
+                    "start a node with `rungd --data {shown}`, or specify another directory with \
+                     --data"
+                ))
         }
         io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused => {
             Failure::new(Code::Unreachable, format!("the node in {shown} is not running"))
-                .because("nothing listens on its admin socket")
+                .because("no process is listening on its admin socket")
                 .next(format!("start it with `rungd --data {shown}`"))
         }
-        io::ErrorKind::PermissionDenied => {
-            Failure::new(Code::IdentityRefused, format!("you may not use the node in {shown}"))
-                .because("its admin socket belongs to another user")
-                .next("run ctl as the user that runs rungd")
-        }
+        io::ErrorKind::PermissionDenied => Failure::new(
+            Code::IdentityRefused,
+            format!("permission denied for the node in {shown}"),
+        )
+        .because("its admin socket belongs to another user")
+        .next("run ctl as the user that runs rungd"),
         _ => Failure::new(Code::Unreachable, format!("the node in {shown} cannot be reached"))
             .because(error),
     }
@@ -391,7 +400,7 @@ async fn deadline<T>(
     };
     tokio::time::timeout(limit, work)
         .await
-        .unwrap_or_else(|_| Err(lost(kind, &format!("no answer within {} s", limit.as_secs()))))
+        .unwrap_or_else(|_| Err(lost(kind, &format!("no response within {} s", limit.as_secs()))))
 }
 
 async fn whole_body(kind: Kind, response: Response<Incoming>) -> Result<Vec<u8>, Failure> {
@@ -404,8 +413,8 @@ async fn refusal(kind: Kind, response: Response<Incoming>) -> Failure {
     let status = response.status();
     match whole_body(kind, response).await {
         Ok(bytes) => lenient::parse(&bytes).unwrap_or_else(|_| {
-            Failure::new(Code::Internal, "the node refused without a reason")
-                .because(format!("it answered {status}"))
+            Failure::new(Code::Internal, "the node rejected the request without an error message")
+                .because(format!("it responded with {status}"))
         }),
         Err(failure) => failure,
     }

@@ -24,7 +24,7 @@ pub fn read_bytes(path: &Path) -> Result<Vec<u8>, Failure> {
     };
     read.map_err(|error| unreadable(path, error.to_string()))?;
     if bytes.len() as u64 > MOST {
-        return Err(unreadable(path, "it has more than 1 MiB".to_owned()));
+        return Err(unreadable(path, "it is larger than 1 MiB".to_owned()));
     }
     Ok(bytes)
 }

@@ -71,7 +71,7 @@ fn main() -> ExitCode {
             runtime.shutdown_background();
             result
         }
-        Err(error) => Err(Trouble::internal("this program could not start", error)),
+        Err(error) => Err(Trouble::internal("ctl could not start", error)),
     };
     match result {
         Ok(exit) => ExitCode::from(exit.code()),

@@ -77,9 +77,9 @@ pub async fn send(
 ) -> Result<ChangeAnswer, Failure> {
     tokio::select! {
         answer = submit(screen, client, request) => answer,
-        () = interrupted() => Err(given_up(request, "interrupted before the answer")),
+        () = interrupted() => Err(given_up(request, "interrupted before the node responded")),
         () = deadline.reached() => {
-            let waited = format!("no answer within {} s", deadline.timeout.as_secs());
+            let waited = format!("no response within {} s", deadline.timeout.as_secs());
             Err(given_up(request, &waited))
         }
     }
@@ -124,7 +124,7 @@ pub async fn follow(
     match watch.wait(first, deadline).await? {
         Some(operation) => finish(screen, &operation),
         None => {
-            screen.note(&format!("operation {id} goes on; see how it ends with"));
+            screen.note(&format!("operation {id} is still running; follow it with"));
             screen.note(&format!("  ctl op watch {id}"));
             if let (true, Some(last)) = (screen.is_json(), &watch.last) {
                 screen.json(last);
@@ -145,7 +145,9 @@ pub fn finish(screen: &Screen, operation: &Operation) -> Result<Exit, Trouble> {
             operation,
             |operation| vec![operation.id.to_string()],
             |operation| {
-                let result = operation.result.as_ref().unwrap_or(&operation.summary);
+                // Older nodes report only "done".
+                let result = operation.result.as_ref().filter(|result| result.as_str() != "done");
+                let result = result.unwrap_or(&operation.summary);
                 let took = operation
                     .finished_ms
                     .map(|end| time::took(end.saturating_sub(operation.created_ms)));
@@ -183,7 +185,7 @@ fn show_plan(screen: &Screen, answer: &ChangeAnswer) -> Exit {
                 out.push_str("  nothing to do\n");
             }
             out.push_str(&format!(
-                "made at index {index}; add --if-index {index} to do just this\n"
+                "planned at index {index}; add --if-index {index} to apply exactly this plan\n"
             ));
             out
         },
@@ -193,7 +195,7 @@ fn show_plan(screen: &Screen, answer: &ChangeAnswer) -> Exit {
 
 fn given_up(request: &ChangeRequest, why: &str) -> Failure {
     if request.dry_run {
-        return Failure::new(Code::Unreachable, "the plan was not made")
+        return Failure::new(Code::Unreachable, "the dry run did not complete")
             .because(why)
             .next("nothing was changed; try again");
     }

@@ -33,7 +33,7 @@ pub async fn submit(
         Err(failure) if failure.code == Code::OutcomeUnknown => failure,
         answered => return answered,
     };
-    screen.note("the response was lost; asking the cluster what became of the change");
+    screen.note("the response was lost; checking whether the change was applied");
     let (path, mut last_error) = (format!("{path}/retry"), None);
     let retries = async {
         loop {

@@ -84,11 +84,11 @@ impl Selection {
             (Some(data), None) => Ok(Client::local(data.clone())),
             (None, Some(name)) => contexts.endpoint(name).map(Client::remote),
             (None, None) => self.packaged_data.clone().map(Client::local).ok_or_else(|| {
-                Failure::new(Code::Usage, "which node to ask is not known")
+                Failure::new(Code::Usage, "no node is selected")
                     .because(format!(
                         "there is no --data, no RUNG_DATA, no ./{DEFAULT_DATA} and no {PACKAGED_DATA}"
                     ))
-                    .next("give the data directory of a node: ctl --data DIR ..., or run `ctl login`")
+                    .next("specify a data directory with `ctl --data DIR`, or run `ctl login`")
             }),
         }
     }

@@ -46,7 +46,7 @@ impl Tunnel {
                     let (local, _) = match accepted {
                         Ok(accepted) => accepted,
                         Err(error) => {
-                            let what = "the local port accepts no connections";
+                            let what = "cannot accept connections on the local port";
                             return Failure::new(Code::Internal, what).because(error);
                         }
                     };

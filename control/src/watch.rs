@@ -147,7 +147,7 @@ impl<'a> Watch<'a> {
                 return Err(self.unknown(failure));
             }
             let since = *away.get_or_insert_with(|| {
-                self.screen.note("  the node is away; trying again");
+                self.screen.note("  the node is unreachable; retrying");
                 Instant::now()
             });
             if since.elapsed() > if is_upgrade { UPGRADE_ABSENCE } else { ABSENCE } {
@@ -166,7 +166,7 @@ impl<'a> Watch<'a> {
                 Ok(None) => {
                     return Some(Failure::new(
                         Code::Unreachable,
-                        "the node ended the stream early",
+                        "the node closed the stream early",
                     ));
                 }
                 Err(failure) => return Some(failure),
@@ -180,9 +180,11 @@ impl<'a> Watch<'a> {
             return failure.into();
         }
         let id = self.id;
-        Failure::new(Code::OutcomeUnknown, format!("how operation {id} ends is not known"))
+        Failure::new(Code::OutcomeUnknown, format!("the outcome of operation {id} is unknown"))
             .because(failure)
-            .next(format!("it was accepted and goes on; ask again with `ctl op watch {id}`"))
+            .next(format!(
+                "the operation was accepted and continues; follow it with `ctl op watch {id}`"
+            ))
             .into()
     }
 }

@@ -12,8 +12,8 @@ use super::ChangeOptions;
     release that does not become healthy is rolled back, and its last log lines are\n\
     shown. A running deploy, rollback or change of variables of the same app is\n\
     canceled first, unless its release command is running.\n\n\
-    Examples:\n  \
-    ctl deploy examples/hello\n  \
+    Examples, in the app's directory (`ctl init` writes a rung.toml):\n  \
+    ctl deploy\n  \
     ctl deploy --env-file .env\n  \
     ctl deploy --image ghcr.io/acme/shop:1.4\n  \
     ctl deploy --dry-run ."

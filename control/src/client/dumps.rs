@@ -40,7 +40,8 @@ impl Client {
         while let Some(frame) = timeout(CHANGE, body.frame()).await.map_err(stalled)? {
             let frame = frame.map_err(|error| lost(Kind::Download, &error.to_string()))?;
             file.write_all(&frame.into_data().unwrap_or_default()).map_err(|error| {
-                Failure::new(Code::DiskFailed, "the backup cannot be written here").because(error)
+                Failure::new(Code::DiskFailed, "cannot write the backup on this machine")
+                    .because(error)
             })?;
         }
         Ok(position)

@@ -41,8 +41,8 @@ fn add_variables<'a>(
     for pair in pairs {
         let Some((name, value)) = pair.split_once('=') else {
             // It may be a secret, so the error does not repeat it.
-            return Err(Failure::new(Code::Usage, "a variable is written NAME=VALUE")
-                .because("there is no = in one of those given"));
+            return Err(Failure::new(Code::Usage, "expected a variable as NAME=VALUE")
+                .because("one of the arguments has no ="));
         };
         rung_bundle::check_variable(name, value)
             .map_err(|why| Failure::new(Code::Usage, "this variable cannot be set").because(why))?;
@@ -142,7 +142,7 @@ async fn show_metrics(screen: &Screen, client: &Client, app: &str) -> Result<Exi
     let path = format!("/api/v1/databases/{}/metrics", encode(app));
     let metrics: Vec<AppMetric> = client.get(&path).await?;
     if metrics.is_empty() {
-        screen.note(&format!("{app} has no section [metrics] in its rung.toml"));
+        screen.note(&format!("{app} has no [metrics] section in its rung.toml"));
     }
     screen.show(
         &metrics,
@@ -159,9 +159,10 @@ async fn show_metrics(screen: &Screen, client: &Client, app: &str) -> Result<Exi
 pub fn find(apps: Vec<App>, name: &str) -> Result<App, Failure> {
     let known: Vec<String> = apps.iter().map(|app| app.name.clone()).collect();
     apps.into_iter().find(|app| app.name == name).ok_or_else(|| {
-        let known = if known.is_empty() { "there is none".to_owned() } else { known.join(", ") };
+        let known =
+            if known.is_empty() { "no app is deployed".to_owned() } else { known.join(", ") };
         Failure::new(Code::NotFound, format!("there is no app {name:?}"))
-            .because(format!("apps here: {known}"))
+            .because(format!("deployed apps: {known}"))
             .next("deploy it with `ctl deploy <folder>`")
     })
 }

@@ -54,8 +54,9 @@ pub async fn list(screen: &Screen, client: &Client, what: &str) -> Result<(), Tr
         let shard = status.db.into_iter().find(|shard| shard.database == what);
         let shard = shard.ok_or_else(|| not_there(what, &known))?;
         let archive = shard.archive.ok_or_else(|| {
-            Failure::new(Code::NotFound, format!("{what} is not archived"))
-                .next(format!("`ctl db archive {what} --to DIR`, or say the directory"))
+            Failure::new(Code::NotFound, format!("{what} is not archived")).next(format!(
+                "run `ctl db archive {what} --to DIR`, or specify an archive directory"
+            ))
         })?;
         archive.dir
     };

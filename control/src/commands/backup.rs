@@ -12,7 +12,7 @@ use crate::args::BackupCommand;
 use crate::client::Client;
 use crate::mutation;
 use crate::output::{Exit, Screen, Trouble};
-use crate::render::text::clean;
+use crate::render::text::{clean, counted};
 use crate::render::{backups, time};
 
 const PATH: &str = "/api/v1/roles/control/backup";
@@ -77,7 +77,7 @@ async fn flush(
         let problem = late.iter().find_map(|it| it.problem.as_deref()).map(clean);
         if Instant::now() >= deadline {
             let names: Vec<String> = late.iter().map(|it| backups::name(it)).collect();
-            let what = format!("the target does not have all of {} yet", names.join(", "));
+            let what = format!("the backup of {} is not complete yet", names.join(", "));
             return Err(Failure::new(Code::Unreachable, what)
                 .because(problem.unwrap_or_else(|| "the upload is still running".to_owned()))
                 .next("the uploads continue; see `ctl backup status`"));
@@ -125,7 +125,11 @@ async fn verify(screen: &Screen, client: &Client, deadline: Instant) -> Result<E
         &trial,
         |trial| trial.problems.clone(),
         |trial| match &trial.problems[..] {
-            [] => format!("restored {} stores in {}\n", trial.stores, time::took(trial.took_ms)),
+            [] => format!(
+                "restored {} in {}\n",
+                counted(trial.stores, "store"),
+                time::took(trial.took_ms)
+            ),
             problems => problems.iter().map(|it| format!("failed: {}\n", clean(it))).collect(),
         },
     );

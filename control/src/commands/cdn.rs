@@ -38,5 +38,5 @@ fn purge(url: Option<String>, tag: Option<String>, app: Option<String>) -> Resul
         (.., app) => Ok(Purge::App(app.unwrap_or_default())),
     };
     let checked = purge.and_then(|purge| purge.check().map(|()| purge));
-    checked.map_err(|why| Failure::new(Code::Usage, "nothing can be purged by that").because(why))
+    checked.map_err(|why| Failure::new(Code::Usage, "the purge target is invalid").because(why))
 }

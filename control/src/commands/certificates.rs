@@ -52,7 +52,7 @@ pub async fn run(screen: &Screen, client: &Client, command: CertCommand) -> Resu
                     "there is only one certificate; if the CA also sent intermediate \
                      certificates, add them with --chain, or clients will not trust it",
                 ),
-                [1, _] => screen.note("using the intermediate certificates that the cluster has"),
+                [1, _] => screen.note("using the intermediate certificates stored in the cluster"),
                 _ => {}
             }
             (CertificateChange::Add { certificate, key: files.key }, options)
@@ -95,10 +95,10 @@ fn authority_of(
 ) -> Result<CertificateAuthority, Failure> {
     let directory = directory.unwrap_or_else(|| LETS_ENCRYPT.to_owned());
     if !directory.starts_with("https://") {
-        return Err(Failure::new(Code::Usage, "the URL of an authority begins with https://"));
+        return Err(Failure::new(Code::Usage, "the ACME directory URL must begin with https://"));
     }
     if email.as_ref().is_some_and(|email| !email.contains('@')) {
-        return Err(Failure::new(Code::Usage, "that is no e-mail address"));
+        return Err(Failure::new(Code::Usage, "the email address is invalid"));
     }
     Ok(CertificateAuthority { directory, ca: ca.map(read_text).transpose()?, email })
 }

@@ -76,7 +76,7 @@ async fn attach_and_relay(
             signal = signals.next() => break Ok(killed_by(signal)),
             () = sleep_until(deadline) => {
                 let failure = Failure::new(Code::Unreachable, "the command was not started")
-                    .because(format!("no node took it within {} s", ATTACH_TIMEOUT.as_secs()));
+                    .because(format!("no node started it within {} s", ATTACH_TIMEOUT.as_secs()));
                 break Err(failure.next("see `ctl doctor`").into());
             }
         };
@@ -154,5 +154,5 @@ fn exit_of(result: RunResult) -> Result<Exit, Trouble> {
 fn unknown_outcome(why: &str) -> Failure {
     Failure::new(Code::OutcomeUnknown, "it is not known whether the command finished")
         .because(why)
-        .next("it is not repeated; check what it has done before you run it again")
+        .next("the command is not retried; check its effects before you run it again")
 }

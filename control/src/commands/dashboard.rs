@@ -78,7 +78,7 @@ async fn accept(listener: TcpListener, relay: Arc<Relay>) -> Failure {
                 }
                 Err(error) if error.kind() == std::io::ErrorKind::ConnectionAborted => {}
                 Err(error) => {
-                    let what = "the local port accepts no connections";
+                    let what = "cannot accept connections on the local port";
                     return Failure::new(Code::Internal, what).because(error);
                 }
             },

@@ -32,8 +32,8 @@ pub async fn dc(screen: &Screen, client: &Client, command: DcCommand) -> Result<
             let networks = match file {
                 Some(file) => geo::read_networks(&file)?,
                 None if networks.is_empty() && !none => {
-                    let what = format!("which clients are near to {dc}?");
-                    let next = "name networks, a --file of them, or --none";
+                    let what = format!("no client networks were specified for {dc}");
+                    let next = "specify networks, --file or --none";
                     return Err(Failure::new(Code::Usage, what).next(next).into());
                 }
                 None => networks,
@@ -179,7 +179,7 @@ pub async fn can_lose(
 
 fn answer(loss: &CanLose) -> String {
     let nodes = clean(&loss.nodes.join(" "));
-    let verdict = if loss.breaks.is_empty() { "yes: everything goes on" } else { "no:" };
+    let verdict = if loss.breaks.is_empty() { "yes: the cluster stays available" } else { "no:" };
     let lines = loss.breaks.iter().chain(&loss.costs).map(|line| format!("  {}\n", clean(line)));
     format!("{verdict} without {nodes}\n{}", lines.collect::<String>())
 }
@@ -250,11 +250,13 @@ pub async fn chaos(
     screen.show(
         &done,
         |done| done.nodes.clone(),
-        |done| format!("done by {}\n", clean(&done.nodes.join(" "))),
+        |done| format!("applied on {}\n", clean(&done.nodes.join(" "))),
     );
     if !done.silent.is_empty() {
         let silent = clean(&done.silent.join(" "));
-        screen.note(&format!("{silent} did not answer; what is simulated there ends by itself"));
+        screen.note(&format!(
+            "{silent} did not respond; simulated faults there expire automatically"
+        ));
     }
     Ok(Exit::Done)
 }

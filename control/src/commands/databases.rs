@@ -81,14 +81,16 @@ pub async fn run(screen: &Screen, client: &Client, command: DbCommand) -> Result
             screen.show(
                 &report,
                 |report| vec![report.done.position.clone()],
-                |report| format!("{database} is restored, at position {}\n", report.done.position),
+                |report| {
+                    format!("restored {database}; it is now at position {}\n", report.done.position)
+                },
             );
             for skipped in &report.skipped {
                 screen.note(&format!("skipped {}", clean(skipped)));
             }
             if let Some((position, at_ms)) = report.done.from_archive {
                 let at = time::long(at_ms);
-                screen.note(&format!("as it was at position {position}, of {at}"));
+                screen.note(&format!("recovered to position {position}, committed at {at}"));
             }
         }
         DbCommand::Top => {
@@ -126,7 +128,8 @@ pub async fn run(screen: &Screen, client: &Client, command: DbCommand) -> Result
                     Change::CreatePostgresDatabase { name, locale }
                 }
                 (_, Some(_)) => {
-                    let failure = Failure::new(Code::Usage, "only PostgreSQL has locales");
+                    let failure =
+                        Failure::new(Code::Usage, "only PostgreSQL databases support --locale");
                     return Err(failure.next("add --engine postgres").into());
                 }
             };
@@ -232,9 +235,14 @@ pub async fn back_up(
 /// the address for other machines, if there is one.
 fn verified_url(urls: &DatabaseUrl, replica: bool, file: &Path) -> Result<String, Failure> {
     let Some(certificate) = &urls.ca_certificate else {
-        return Err(Failure::new(Code::Precondition, "there is no CA of the cluster to verify by")
-            .because("the node shows the certificate in tls/postgres.crt, or none yet")
-            .next("give clients the CA of that certificate; without one, try again in a moment"));
+        return Err(Failure::new(
+            Code::Precondition,
+            "the node's certificate cannot be verified with the cluster's CA",
+        )
+        .because("the node uses the certificate in tls/postgres.crt, or has no certificate yet")
+        .next(
+            "give clients the CA of that certificate; if there is no such file, try again shortly",
+        ));
     };
     let path = absolute(file)?;
     std::fs::write(&path, certificate).map_err(|error| {
@@ -252,7 +260,7 @@ fn verified_url(urls: &DatabaseUrl, replica: bool, file: &Path) -> Result<String
 /// A path as the node understands it, which works in another directory.
 pub fn absolute(path: &Path) -> Result<String, Failure> {
     let path = std::path::absolute(path)
-        .map_err(|error| Failure::new(Code::Usage, "the path is not usable").because(error))?;
+        .map_err(|error| Failure::new(Code::Usage, "the path is invalid").because(error))?;
     path.into_os_string()
         .into_string()
         .map_err(|_| Failure::new(Code::Usage, "the path is not UTF-8"))
@@ -267,7 +275,7 @@ pub fn names(shards: &[DatabaseShard]) -> Vec<String> {
 pub fn not_there(database: &str, known: &[String]) -> Failure {
     Failure::new(Code::NotFound, format!("there is no database {database}"))
         .because(format!("the databases are: {}", known.join(", ")))
-        .next("`ctl db create NAME` makes one")
+        .next("create it with `ctl db create NAME`")
 }
 
 async fn the_only_one(client: &Client) -> Result<String, Failure> {
@@ -278,9 +286,9 @@ async fn the_only_one(client: &Client) -> Result<String, Failure> {
     match known.len() {
         1 => Ok(known.remove(0)),
         0 => Err(Failure::new(Code::NotFound, "there is no database")
-            .next("deploy an app whose rung.toml has [db], or `ctl db create NAME`")),
+            .next("deploy an app whose rung.toml has [db], or run `ctl db create NAME`")),
         _ => Err(Failure::new(Code::Usage, "there are several databases")
             .because(known.join(", "))
-            .next("say which one")),
+            .next("specify the database name")),
     }
 }

@@ -7,7 +7,7 @@ use crate::client::Client;
 use crate::mutation;
 use crate::output::{Exit, Screen, Trouble};
 use crate::render::table::Table;
-use crate::render::text::clean;
+use crate::render::text::{clean, counted};
 use crate::render::time;
 use crate::wire::encode;
 
@@ -91,7 +91,9 @@ fn table(tails: &[Tail]) -> Table {
 fn text(screen: &Screen, page: &TailPage) -> String {
     let mut out = screen.table(&table(std::slice::from_ref(&page.tail)));
     if let Some(whole) = &page.tail.whole {
-        out.push_str(&format!("the whole copy is in tails/{whole} of the node's data directory\n"));
+        out.push_str(&format!(
+            "the complete replica is saved as tails/{whole} in the node's data directory\n"
+        ));
     }
     for line in &page.lines {
         out.push_str(&clean(line));
@@ -102,8 +104,11 @@ fn text(screen: &Screen, page: &TailPage) -> String {
 
 fn replayed(database: &str, done: &TailReplayed) -> String {
     let mut out = format!(
-        "{} rows applied, {} were there already, {} conflicts; {database} is at {}\n",
-        done.applied, done.already, done.conflicts, done.position
+        "{} applied, {} already present, {}; {database} is at {}\n",
+        counted(done.applied, "row"),
+        done.already,
+        counted(done.conflicts, "conflict"),
+        done.position
     );
     for conflict in &done.told {
         out.push_str(&format!("  {}\n", clean(conflict)));

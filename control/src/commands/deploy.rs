@@ -72,13 +72,14 @@ async fn pack(
         meter::fraction("packing", done, total)
     };
     let packed = meter::show(screen, packing, status).await;
-    Ok(packed.map_err(|error| Trouble::internal("the folder was not packed", error))??)
+    Ok(packed.map_err(|error| Trouble::internal("cannot pack the directory", error))??)
 }
 
 fn describe(screen: &Screen, packed: &Packed) {
     let (name, entries, size) = (&packed.manifest.name, packed.entries, bytes(packed.bytes));
     let short: String = packed.digest.to_string().chars().take(12).collect();
-    screen.note(&format!("packed {name}: {entries} entries, {size}, bundle {short}"));
+    let noun = if entries == 1 { "entry" } else { "entries" };
+    screen.note(&format!("packed {name}: {entries} {noun}, {size}, bundle {short}"));
     for warning in &packed.warnings {
         screen.note(&format!("warning: {}", clean(warning)));
     }
@@ -111,5 +112,5 @@ pub(super) async fn upload(
 }
 
 fn disk_failed(error: io::Error) -> Failure {
-    Failure::new(Code::DiskFailed, "the bundle cannot be written here").because(error)
+    Failure::new(Code::DiskFailed, "cannot write the bundle on this machine").because(error)
 }

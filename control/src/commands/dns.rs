@@ -68,7 +68,7 @@ fn find(zones: Vec<DnsZone>, domain: &str) -> Result<DnsZone, Failure> {
     let known: Vec<String> = zones.iter().map(|zone| zone.domain.clone()).collect();
     zones.into_iter().find(|zone| zone.domain == wanted).ok_or_else(|| {
         let why = match known.is_empty() {
-            true => "there is none yet".to_owned(),
+            true => "the cluster has no domains yet".to_owned(),
             false => format!("the domains are {}", known.join(", ")),
         };
         Failure::new(Code::NotFound, format!("there is no domain {wanted}")).because(why)

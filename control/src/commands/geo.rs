@@ -63,8 +63,8 @@ pub async fn upload_database(
 ) -> Result<GeoDatabase, Trouble> {
     let compiling = tokio::task::spawn_blocking(move || compile(&path));
     let compiled = meter::show(screen, compiling, || "reading the database".to_owned()).await;
-    let (database, layer, size) =
-        compiled.map_err(|error| Trouble::internal("the database was not compiled", error))??;
+    let (database, layer, size) = compiled
+        .map_err(|error| Trouble::internal("cannot compile the geolocation database", error))??;
     screen.note(&format!("read {}", describe(&database)));
     upload(screen, client, layer, size).await?;
     Ok(database)

@@ -48,7 +48,7 @@ pub async fn pack(
     });
     let converted = meter::show(screen, converting, || status.borrow().clone()).await;
     let Converted { layer: (layer, file), bundle } =
-        converted.map_err(|error| Trouble::internal("the image was not read", error))??;
+        converted.map_err(|error| Trouble::internal("cannot read the image", error))??;
     screen.note(&format!("flattened the image: {} entries, {}", layer.entries, bytes(layer.bytes)));
     super::deploy::upload(screen, client, file, layer.bytes).await?;
     Ok(bundle)

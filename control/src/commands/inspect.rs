@@ -109,7 +109,9 @@ pub async fn ui(screen: &Screen, client: &Client) -> Result<Exit, Trouble> {
     screen.show(&link, |link| vec![link.url.clone()], |link| format!("{}\n", link.url));
     if screen.terminal {
         let left = time::until(link.expires_ms, now_ms());
-        screen.note(&format!("The link works once, within {left}; the page then for 15 minutes."));
+        screen.note(&format!(
+            "The link can be used once and expires in {left}. The session lasts 15 minutes."
+        ));
     }
     Ok(Exit::Done)
 }

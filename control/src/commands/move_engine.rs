@@ -20,8 +20,8 @@ pub async fn run(
     patience: Patience,
 ) -> Result<Exit, Trouble> {
     if to != Engine::Postgres {
-        let failure = Failure::new(Code::Usage, "databases move to PostgreSQL only");
-        return Err(failure.next("`ctl db move-engine NAME --to postgres`").into());
+        let failure = Failure::new(Code::Usage, "a database can only be migrated to PostgreSQL");
+        return Err(failure.next("run `ctl db move-engine NAME --to postgres`").into());
     }
     let status: Status = client.get("/api/v1/status").await?;
     let archive = match status.db.iter().find(|shard| shard.database == database) {
@@ -43,7 +43,7 @@ pub async fn run(
     mutation::run(screen, client, create, &options()).await?;
     archives::lead_here(screen, client, database).await?;
     let backup = databases::back_up(client, database, None).await?;
-    screen.note(&format!("the last backup is {}", backup.path));
+    screen.note(&format!("the final backup is {}", backup.path));
     let path = format!("/api/v1/databases/{}/move", encode(database));
     let moved: Result<MoveDone, Failure> =
         client.long_change(&path, &MoveRequest { to: next.clone() }).await;
@@ -58,13 +58,13 @@ pub async fn run(
         }
     };
     let (size, seconds) = (bytes(moved.bytes), moved.paused_ms as f64 / 1e3);
-    screen.note(&format!("copied {size} while everybody waited for {seconds:.1} s"));
+    screen.note(&format!("copied {size}; clients were blocked for {seconds:.1} s"));
     let replace = Change::ReplaceDatabase { name: database.to_owned(), by: next };
     let exit = mutation::run(screen, client, replace, &options()).await?;
     if let Some(dir) = archive {
         screen.note(&format!(
-            "the archive in {dir} ends here; `ctl db archive {database} --to` another directory \
-             begins the next"
+            "archiving to {dir} has stopped; start a new archive in another directory with `ctl db \
+             archive {database} --to DIR`"
         ));
     }
     Ok(exit)

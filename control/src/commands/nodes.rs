@@ -56,16 +56,16 @@ pub fn scale(
         (Scaled::Workers, app) => (app, None),
         (Scaled::Process { app, name }, None) => (Some(app), Some(name)),
         (Scaled::Role(_) | Scaled::Replicas, Some(_)) => {
-            return usage("only web and workers belong to an app", "leave --app out");
+            return usage("--app applies only to web and workers", "omit --app");
         }
         (Scaled::Process { .. }, Some(_)) => {
-            return usage("the app is named twice", "leave --app out");
+            return usage("the app is specified twice", "omit --app");
         }
         (what @ (Scaled::Role(_) | Scaled::Replicas), None) => {
             let Some(count) = count.fixed().filter(|_| target_wait.is_none()) else {
                 return usage(
-                    "only the number of web processes and workers follows their load",
-                    "give one number, without --target-wait",
+                    "only web processes and workers support autoscaling",
+                    "specify a single number, without --target-wait",
                 );
             };
             return Ok(match what {

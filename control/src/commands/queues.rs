@@ -9,6 +9,7 @@ use rung_proto::{Code, Failure};
 use crate::args::QueueCommand;
 use crate::client::Client;
 use crate::output::{Exit, Screen, Trouble, now_ms};
+use crate::render::text::counted;
 use crate::render::{databases, queues};
 use crate::wire::encode;
 
@@ -51,23 +52,26 @@ pub async fn run(screen: &Screen, client: &Client, command: QueueCommand) -> Res
         QueueCommand::Purge { queue } => {
             let queue = find(client, &queue).await?;
             let done: JobsRemoved = client.long_change(&path(&queue, "/purge"), &()).await?;
-            told(screen, &done, format!("{} jobs are gone", done.removed));
+            told(screen, &done, format!("purged {}", counted(done.removed, "job")));
         }
         QueueCommand::Delete { queue, if_empty } => {
             let queue = find(client, &queue).await?;
             let wanted = QueueDeletion { if_empty };
             let done: JobsRemoved = client.long_change(&path(&queue, "/delete"), &wanted).await?;
             let name = full_name(&queue);
-            told(screen, &done, format!("{name} is gone, with {} jobs", done.removed));
+            told(screen, &done, format!("deleted {name} and {}", counted(done.removed, "job")));
         }
         QueueCommand::Replay { queue, jobs } => {
             let queue = find(client, &queue).await?;
             // Those that die again meanwhile are not taken a second time.
             let wanted = ReplayRequest { most: jobs.unwrap_or(queue.ready) };
             let done: JobsReplayed = client.long_change(&path(&queue, "/replay"), &wanted).await?;
-            told(screen, &done, format!("{} jobs went back", done.replayed));
+            told(screen, &done, format!("replayed {}", counted(done.replayed, "job")));
             if done.kept > 0 {
-                screen.note(&format!("{} others are no dead letters, and stay", done.kept));
+                screen.note(&format!(
+                    "skipped {} that had not been dead-lettered",
+                    counted(done.kept, "job")
+                ));
             }
         }
         QueueCommand::Url { app } => {
@@ -116,14 +120,14 @@ fn choose(queues: Vec<Queue>, wanted: &str) -> Result<Queue, Failure> {
         1 => Ok(named.remove(0)),
         0 => {
             let why = match known.is_empty() {
-                true => "no app has declared one yet".to_owned(),
+                true => "no app has declared a queue yet".to_owned(),
                 false => format!("the queues are: {}", known.join(", ")),
             };
             Err(Failure::new(Code::NotFound, format!("there is no queue {wanted}")).because(why))
         }
-        _ => Err(Failure::new(Code::Usage, format!("several apps have a queue {wanted}"))
+        _ => Err(Failure::new(Code::Usage, format!("several apps have a queue named {wanted}"))
             .because(named.iter().map(full_name).collect::<Vec<_>>().join(", "))
-            .next("say which one, as APP/QUEUE")),
+            .next("specify the queue as APP/QUEUE")),
     }
 }
 

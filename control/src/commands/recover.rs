@@ -22,11 +22,11 @@ pub async fn run(
         |ClusterRecovered { generation, node, entry, term }| {
             let node = clean(node);
             format!(
-                "generation {generation}, from the control log of {node} up to entry {entry} of \
-                 term {term}\n"
+                "started generation {generation} from the control log of {node}, up to entry \
+                 {entry} of term {term}\n"
             )
         },
     );
-    screen.note("`ctl doctor` says which databases have lost a majority as well");
+    screen.note("`ctl doctor` shows which databases have also lost their quorum");
     Ok(Exit::Done)
 }

@@ -22,7 +22,7 @@ pub async fn run(
         ArchiveMoment::Time(ms) => Some(ms),
         ArchiveMoment::Position(_) => {
             let failure = Failure::new(Code::Usage, "an app cannot be restored to a position")
-                .because("each of its stores has positions of its own")
+                .because("log positions are specific to each of its stores")
                 .next("specify a time such as 2026-11-29T12:00:00Z");
             return Err(failure.into());
         }

@@ -57,7 +57,7 @@ pub async fn run(
 
 fn not_ended(database: &str, last: Option<&ScrubStatus>) -> Failure {
     let done = last.map_or((0, 0), |scrub| (scrub.pages_done, scrub.pages));
-    Failure::new(Code::OutcomeUnknown, format!("the scrub of {database} has not ended"))
+    Failure::new(Code::OutcomeUnknown, format!("the scrub of {database} has not finished"))
         .because(format!("{} of {} pages were compared", done.0, done.1))
-        .next("it goes on; `ctl db show`, and `ctl doctor` tells what it finds")
+        .next("the scrub continues; see `ctl db show` and `ctl doctor` for its results")
 }

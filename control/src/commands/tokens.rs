@@ -8,6 +8,7 @@ use crate::client::Client;
 use crate::mutation;
 use crate::output::{Exit, Screen, Trouble, now_ms};
 use crate::render::table::Table;
+use crate::render::text::counted;
 use crate::render::time;
 use crate::wire::encode;
 
@@ -28,7 +29,10 @@ pub async fn run(screen: &Screen, client: &Client, command: TokenCommand) -> Res
                 |created| format!("{}\n", created.token),
             );
             let (id, life) = (&created.id, time::until(created.expires_ms, now_ms()));
-            screen.note(&format!("token {id}: {uses} use(s), expires in {life}, not shown again"));
+            screen.note(&format!(
+                "token {id}: {}, expires in {life}, not shown again",
+                counted(uses, "use")
+            ));
         }
         TokenCommand::Ls => {
             let tokens: Vec<Token> = client.get("/api/v1/tokens").await?;

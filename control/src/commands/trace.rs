@@ -33,9 +33,12 @@ pub async fn run(screen: &Screen, client: &Client, what: &str) -> Result<Exit, T
         Err(_) => visit(screen, client, what).await?,
     };
     if life.steps.is_empty() {
-        return Err(Failure::new(Code::NotFound, "no node knows of that trace")
-            .because("only the last ones are kept, of requests whose traceparent ends in -01")
-            .next("`ctl trace URL` makes a request and shows what it goes through")
+        return Err(Failure::new(Code::NotFound, "the trace was not found on any node")
+            .because(
+                "only recent traces are retained, and only for requests whose traceparent ends in \
+                 -01",
+            )
+            .next("`ctl trace URL` sends a request and shows its trace")
             .into());
     }
     screen.show(
@@ -68,7 +71,7 @@ async fn visit(screen: &Screen, client: &Client, url: &str) -> Result<Life, Fail
     let Visit { trace, status, took_us, location } = visit;
     screen.note(&format!("{status} after {}, trace {trace}", milliseconds(took_us)));
     if let Some(location) = location {
-        screen.note(&format!("it leads to {location}"));
+        screen.note(&format!("the response redirects to {location}"));
     }
     Ok(Life { trace, status: Some(status), steps })
 }
@@ -76,18 +79,20 @@ async fn visit(screen: &Screen, client: &Client, url: &str) -> Result<Life, Fail
 /// The host and the path of a URL, which may lack its beginning and its port.
 fn parts(url: &str) -> Result<(&str, &str), Failure> {
     let unusable = |why: &str| {
-        Err(Failure::new(Code::Usage, "there is no such trace or URL")
+        Err(Failure::new(Code::Usage, "the argument is not a valid trace ID or URL")
             .because(why)
             .next("for example `ctl trace photos.test/photos`"))
     };
     if url.starts_with("https://") {
-        return unusable("requests are made by plain HTTP, without https://");
+        return unusable("only plain HTTP is supported; omit https://");
     }
     let rest = url.strip_prefix("http://").unwrap_or(url);
     let (host, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
     let host = host.split(':').next().unwrap_or_default();
     match (host.contains('.'), path) {
-        (false, _) => unusable("a host has a dot, and a trace has 32 hexadecimal digits"),
+        (false, _) => {
+            unusable("expected a host name with a dot, or a trace ID of 32 hexadecimal digits")
+        }
         (true, "") => Ok((host, "/")),
         (true, path) => Ok((host, path.split('#').next().unwrap_or(path))),
     }

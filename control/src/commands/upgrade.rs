@@ -22,7 +22,7 @@ pub async fn run(
     let reading = spawn_blocking(move || Executable::read(&to, &sha256));
     let executable = meter::show(screen, reading, || "verifying the checksum".to_owned()).await;
     let executable =
-        executable.map_err(|error| Trouble::internal("the file was not read", error))??;
+        executable.map_err(|error| Trouble::internal("cannot read the file", error))??;
     let health_timeout_ms = u64::try_from(health_timeout.as_millis()).unwrap_or(u64::MAX);
     let binary = executable.describe();
     let mut upgrade = UpgradeRequest { binary, nodes, allow_downtime, health_timeout_ms };
@@ -39,7 +39,7 @@ pub async fn run(
     let packing = spawn_blocking(move || executable.pack());
     let packed = meter::show(screen, packing, || "compressing the binary".to_owned()).await;
     let (layer, size) =
-        packed.map_err(|error| Trouble::internal("the binary was not packed", error))??;
+        packed.map_err(|error| Trouble::internal("cannot compress the binary", error))??;
     upgrade.binary.layer = upload(screen, client, layer, size).await?;
     mutation::run(screen, client, Change::Upgrade { upgrade }, &options).await
 }

@@ -19,7 +19,7 @@ pub fn domains(all: &Certificates, now_ms: u64) -> Table {
         let problem = match (&one.problem, one.next_ms) {
             (None, _) => String::new(),
             (Some(why), Some(next)) if next > now_ms => {
-                format!("{why}; asked again in {}", time::until(next, now_ms))
+                format!("{why}; retrying in {}", time::until(next, now_ms))
             }
             (Some(why), _) => why.clone(),
         };
@@ -31,9 +31,11 @@ pub fn domains(all: &Certificates, now_ms: u64) -> Table {
 /// The table, and who is asked for certificates.
 pub fn list(all: &Certificates, table: &str) -> String {
     match &all.authority {
-        Some(authority) => format!("{table}\nCertificates come from {}\n", authority.directory),
+        Some(authority) => format!("{table}\nCertificates are issued by {}\n", authority.directory),
         None => {
-            format!("{table}\nNo authority is asked for certificates; `ctl cert auto` has one\n")
+            format!(
+                "{table}\nAutomatic certificates are disabled; enable them with `ctl cert auto`\n"
+            )
         }
     }
 }

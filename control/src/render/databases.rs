@@ -5,7 +5,7 @@ use rung_proto::api::{
 };
 
 use super::table::{Cell, Table, Tone};
-use super::text::{bytes, words};
+use super::text::{bytes, counted, words};
 use super::time;
 
 pub fn primary(shard: &DatabaseShard) -> Cell {
@@ -103,7 +103,7 @@ pub fn archives(shards: &[DatabaseShard]) -> Table {
         let problem = match (&archive.problem, archive.gaps) {
             (Some(problem), _) => problem.clone(),
             (None, 0) => String::new(),
-            (None, gaps) => format!("{gaps} gaps"),
+            (None, gaps) => counted(gaps, "gap"),
         };
         table.row(vec![
             shard.shard.to_string().into(),

@@ -3,7 +3,7 @@
 use rung_proto::api::{DnsRecord, DnsZone};
 
 use super::table::{Cell, Table, Tone};
-use super::text::words;
+use super::text::{counted, words};
 
 /// A row for each domain.
 pub fn domains(zones: &[DnsZone]) -> Table {
@@ -43,7 +43,7 @@ pub fn check(zone: &DnsZone) -> String {
     for server in &zone.servers {
         text.push_str(&format!("  {}  {}\n", server.name, server.addresses.join(" ")));
     }
-    text.push_str("They must answer on port 53: start these nodes with --dns 53.\n");
+    text.push_str("They must listen on port 53: start these nodes with --dns 53.\n");
     for finding in findings(zone) {
         text.push_str(&format!("! {finding}\n"));
     }
@@ -58,27 +58,29 @@ fn findings(zone: &DnsZone) -> Vec<String> {
     let mut findings = Vec::new();
     if zone.servers.len() < 2 {
         findings.push(format!(
-            "{domain} has {} name server; registrars want two: `ctl scale dns 2`",
-            zone.servers.len()
+            "{domain} has {}; registrars require two: run `ctl scale dns 2`",
+            counted(zone.servers.len(), "name server")
         ));
     }
     if !has("@", &["MX"]) {
         findings.push(format!(
-            "{domain} has no MX record: mail to it will not arrive. If it has mail today, export its \
-             zone there and `ctl dns import` the file first"
+            "{domain} has no MX record: mail to it will not arrive. If it receives mail today, \
+             first export its zone from the current provider and run `ctl dns import`"
         ));
     }
     let addresses = ["A", "AAAA", "CNAME"];
     for (name, full) in [("@", domain.clone()), ("www", format!("www.{domain}"))] {
         if let (Some(app), true) = (&zone.app, has(name, &addresses)) {
             findings.push(format!(
-                "{full} has addresses of its own, so {app} is not reached there: `ctl dns rm {full}` \
-                 and the type removes them"
+                "{full} has its own address records, so it does not resolve to {app}; remove them \
+                 with `ctl dns rm {full} TYPE`"
             ));
         }
     }
     if zone.app.is_none() && !has("@", &["A", "AAAA", "ALIAS"]) {
-        findings.push(format!("{domain} itself has no address, and no app has that domain"));
+        findings.push(format!(
+            "{domain} has no address record at its apex, and no app uses that domain"
+        ));
     }
     findings
 }
@@ -116,7 +118,7 @@ mod tests {
         assert!(bare.contains("no MX record: mail to it will not arrive"), "{bare}");
         let hidden = findings(&zone(Some("photos"), &[("@", "MX"), ("@", "A"), ("www", "CNAME")]));
         assert_eq!(hidden.len(), 2, "{hidden:?}");
-        assert!(hidden[1].contains("photos is not reached there"), "{hidden:?}");
+        assert!(hidden[1].contains("does not resolve to photos"), "{hidden:?}");
         assert_eq!(findings(&zone(None, &[("@", "MX")])).len(), 1);
     }
 }

@@ -61,7 +61,7 @@ pub fn table(operations: &[Operation], wide: bool, now_ms: u64) -> Table {
 pub fn page(operation: &Operation, color: bool) -> String {
     let (word, tone) = state(operation.state);
     let mut out = format!(
-        "operation {} {}: {}\n  {}\n  asked for by {} at {}\n",
+        "operation {} {}: {}\n  {}\n  requested by {} at {}\n",
         operation.id,
         clean(&operation.kind),
         tone.paint(word, color),

@@ -6,7 +6,7 @@ use rung_proto::api::{
 };
 
 use super::table::{Cell, Table, Tone};
-use super::text::{bytes, percent};
+use super::text::{bytes, counted, percent};
 use crate::output::Screen;
 
 /// Statements that do not suit a proposal; more are not shown.
@@ -49,13 +49,14 @@ pub fn tables(all: &[TableSpreadRequest]) -> Table {
 /// The best proposal, what does not suit it, and how to take it.
 pub fn advice(screen: &Screen, advice: &ShardAdvice) -> String {
     let Some(best) = advice.proposals.first() else {
-        return "no key suits what was asked since the nodes started\n".to_owned();
+        return "no shard key suits the statements run since the nodes started\n".to_owned();
     };
     let all: u64 = best.statements.iter().map(|statement| statement.calls).sum();
     let share = |fate| percent(best.calls(fate) as f64 / all.max(1) as f64);
     let mut text = format!(
-        "Of {all} statements {} would stay on one shard and {} on shard 0,\n{} would read all \
-         shards, and {} be refused.\n\n{}",
+        "Of {}, {} would run on one shard and {} on shard 0,\n{} would read all shards, and {} \
+         would be refused.\n\n{}",
+        counted(all, "statement"),
         share(StatementFate::OneShard),
         share(StatementFate::FirstShard),
         share(StatementFate::AllShards),
@@ -76,7 +77,7 @@ pub fn advice(screen: &Screen, advice: &ShardAdvice) -> String {
 /// A row for each key.
 pub fn hot(screen: &Screen, hot: &HotShardKeys) -> String {
     if hot.keys.is_empty() {
-        return "no statement has named a shard key lately\n".to_owned();
+        return "no recent statement has specified a shard key\n".to_owned();
     }
     let mut table = Table::new(&["KEY", "TIME", "SHARD", "TABLE"]);
     for one in &hot.keys {

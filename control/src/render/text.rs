@@ -64,6 +64,13 @@ pub fn milliseconds(us: u64) -> String {
     format!("{:.1} ms", us as f64 / 1e3)
 }
 
+/// A count with its noun, for example `1 job` or `2 jobs`.
+pub fn counted(number: impl std::fmt::Display, noun: &str) -> String {
+    let number = format!("{number}");
+    let suffix = if number == "1" { "" } else { "s" };
+    format!("{number} {noun}{suffix}")
+}
+
 /// A share of one, for example `25%`.
 pub fn percent(share: f64) -> String {
     format!("{:.0}%", share.clamp(0.0, 1.0) * 100.0)

@@ -99,7 +99,7 @@ async fn exit_3_when_the_plan_of_a_dry_run_has_changes() {
     assert_eq!(
         ran.out,
         "plan: photos release 5\n  1. start 2 instances\n\
-         made at index 42; add --if-index 42 to do just this\n"
+         planned at index 42; add --if-index 42 to apply exactly this plan\n"
     );
     assert!(world.fake.state().changes[0].dry_run);
     world.fake.state().script = Script::Plan(Vec::new());
@@ -115,7 +115,7 @@ async fn exit_4_when_the_end_is_not_seen_in_time() {
     let ran = world.ctl(&["role", "add", "n3", "web", "--timeout", "300ms"]).await;
     assert_eq!((ran.code, ran.out.as_str()), (4, ""), "{ran:?}");
     assert!(ran.err.contains("  running start an instance on n1: waits for its health\n"));
-    assert!(ran.err.ends_with("operation 7 goes on; see how it ends with\n  ctl op watch 7\n"));
+    assert!(ran.err.ends_with("operation 7 is still running; follow it with\n  ctl op watch 7\n"));
     world.fake.finish(OperationId(7), OperationState::Done, None);
     assert_eq!(world.ctl(&["op", "watch", "7"]).await.code, 0);
 }

@@ -142,7 +142,7 @@ async fn a_token_is_all_that_standard_output_gets() {
     let world = World::new().await;
     let ran = world.ctl(&["token", "create", "--ttl", "10m", "--uses", "3"]).await;
     assert_eq!((ran.code, ran.out.as_str()), (0, "rung1.aa.bb\n"));
-    assert!(ran.err.starts_with("token beef01: 3 use(s)"), "{}", ran.err);
+    assert!(ran.err.starts_with("token beef01: 3 uses"), "{}", ran.err);
     let ran = world.ctl(&["token", "ls", "-o", "json"]).await;
     let tokens: Vec<Token> = serde_json::from_str(&ran.out).unwrap();
     assert_eq!((tokens[0].uses_left, tokens.len()), (3, 1));

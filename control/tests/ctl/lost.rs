@@ -154,7 +154,7 @@ async fn exit_6_and_unknown_when_no_answer_comes_in_time_or_ctrl_c_is_pressed() 
     rustix::process::kill_process(pid, rustix::process::Signal::INT).unwrap();
     let ran = finish(child).await;
     assert_eq!(ran.code, 6, "{ran:?}");
-    assert!(ran.err.contains("interrupted before the answer"), "{}", ran.err);
+    assert!(ran.err.contains("interrupted before the node responded"), "{}", ran.err);
 }
 
 #[tokio::test]
@@ -200,6 +200,6 @@ async fn an_operation_is_followed_across_a_restart_of_the_node() {
     let _server = serve(root.path(), &fake, Limits::default()).await;
     let ran = finish(child).await;
     assert_eq!(ran.code, 0, "{ran:?}");
-    assert!(ran.err.contains("  the node is away; trying again\n"), "{}", ran.err);
+    assert!(ran.err.contains("  the node is unreachable; retrying\n"), "{}", ran.err);
     assert!(ran.err.contains("  done    drain the old instances\n"));
 }

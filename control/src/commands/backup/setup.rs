@@ -74,9 +74,9 @@ fn credentials(target: &BackupTarget, file: Option<&Path>) -> Result<(String, St
 
 fn read_key(path: &Path) -> Result<RecoveryKey, Failure> {
     RecoveryKey::parse(read_text(path)?.as_bytes()).map_err(|error| {
-        Failure::new(Code::Usage, format!("{} holds no recovery key", path.display()))
+        Failure::new(Code::Usage, format!("{} does not contain a recovery key", path.display()))
             .because(error)
-            .next("name the key's file with --key, or a new file with --key-out")
+            .next("specify an existing key file with --key, or a new file with --key-out")
     })
 }
 

@@ -47,7 +47,8 @@ impl Secrets {
 fn random() -> Result<String, Failure> {
     let mut bytes = [0; 32];
     let filled = SystemRandom::new().fill(&mut bytes);
-    filled.map_err(|_| Failure::new(Code::Internal, "the system provides no random numbers"))?;
+    filled
+        .map_err(|_| Failure::new(Code::Internal, "the system's random number generator failed"))?;
     Ok(URL_SAFE_NO_PAD.encode(bytes))
 }
 

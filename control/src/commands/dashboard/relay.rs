@@ -32,7 +32,7 @@ impl Relay {
     pub async fn handle(&self, request: Request<Incoming>) -> Response<Bytes> {
         let (method, path, headers) = (request.method(), request.uri().path(), request.headers());
         if !guard::is_loopback_host(headers) {
-            let failure = Failure::new(Code::Usage, "this port is not known by that name")
+            let failure = Failure::new(Code::Usage, "the request's Host header is not allowed")
                 .next("use the link that `ctl dashboard` printed");
             return respond(StatusCode::MISDIRECTED_REQUEST, &failure);
         }
@@ -50,7 +50,7 @@ impl Relay {
         if method == Method::POST && path == "/session" {
             return match self.secrets.redeem(headers) {
                 Some(session) => respond(StatusCode::OK, &session),
-                None => refuse(&no_session("this link is not valid, or was used already")),
+                None => refuse(&no_session("this link is invalid or has already been used")),
             };
         }
         if !self.secrets.has_session(headers) {

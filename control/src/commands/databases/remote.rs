@@ -31,7 +31,7 @@ pub async fn download(
     };
     let path = absolute(&to.unwrap_or_else(default))?;
     if Path::new(&path).exists() {
-        return Err(Failure::new(Code::AlreadyExists, format!("{path} exists already"))
+        return Err(Failure::new(Code::AlreadyExists, format!("{path} already exists"))
             .next("specify another path with --to"));
     }
     let failed = |error: io::Error| {
@@ -126,7 +126,7 @@ pub async fn psql(client: &Client, url: &str, arguments: &[OsString]) -> Result<
     let (tunnel, url) = forward(client, url, 0).await?;
     // Ctrl-C cancels a query in psql, and must not stop this process.
     let _interrupts = signal(SignalKind::interrupt())
-        .map_err(|error| Trouble::internal("signals cannot be caught", error))?;
+        .map_err(|error| Trouble::internal("cannot install signal handlers", error))?;
     let mut command = tokio::process::Command::from(shell::command(&url, arguments)?);
     let mut child = command.spawn().map_err(|error| shell::not_started(&error))?;
     let (status, refusal) = tokio::select! {
@@ -137,7 +137,8 @@ pub async fn psql(client: &Client, url: &str, arguments: &[OsString]) -> Result<
     if let Some(failure) = refusal {
         return Err(failure.into());
     }
-    let status = status.map_err(|error| Trouble::internal("psql was lost", error))?;
+    let status =
+        status.map_err(|error| Trouble::internal("cannot wait for psql to exit", error))?;
     let code = status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or_default());
     Ok(Exit::Command(u8::try_from(code).unwrap_or(u8::MAX)))
 }

@@ -35,7 +35,7 @@ pub async fn run(screen: &Screen, client: &Client, args: DnsImport) -> Result<Ex
     if !is_confirmed && removes_much(&diff) && can_prompt(screen) {
         confirm(screen, &read.domain, diff.removed.len())?;
         if compare(client, &text).await?.1 != diff {
-            let failure = Failure::new(Code::IndexChanged, "the records have changed meanwhile");
+            let failure = Failure::new(Code::IndexChanged, "the records were changed concurrently");
             return Err(failure.next("nothing was imported; run the command again").into());
         }
     }

@@ -7,6 +7,7 @@ use rung_proto::api::{AuditEntry, Event};
 use rung_proto::{Code, Failure};
 use serde::{Deserialize, Serialize};
 
+use crate::autoscale::words;
 use crate::command::{Answer, Command, DatabaseCommand, Outcome, Proposal};
 use crate::formats;
 use crate::idempotency::Decision;
@@ -93,9 +94,9 @@ impl Attempt<'_> {
         if let Some(expected) = self.proposal.if_index
             && expected != current
         {
-            return Err(Failure::new(Code::IndexChanged, "the state has changed meanwhile")
+            return Err(Failure::new(Code::IndexChanged, "the cluster state has changed")
                 .because(format!("it is at index {current}, not {expected}"))
-                .next("look at it again and repeat with the new index"));
+                .next("review the current state, and retry with the new index"));
         }
         if self.proposal.command.format() > self.machine.state.format {
             return Err(formats::not_yet(&describe(&self.proposal.command), &[]));
@@ -120,12 +121,12 @@ impl Attempt<'_> {
 
     fn command(&mut self, command: &Command, depth: usize) -> Outcome {
         if depth > MAX_DEPTH {
-            return refuse(Code::Usage, "a command holds commands too deeply");
+            return refuse(Code::Usage, "commands are nested too deeply");
         }
         match command {
             Command::CreateCluster { cluster, first, key, ca_key, format } => {
                 if !self.machine.state.nodes.is_empty() {
-                    return refuse(Code::AlreadyExists, "the cluster exists");
+                    return refuse(Code::AlreadyExists, "the cluster already exists");
                 }
                 self.speak(*format);
                 self.put(Update::Cluster(cluster.clone()));
@@ -135,7 +136,8 @@ impl Attempt<'_> {
             Command::SetFormat { format } => {
                 if *format > self.machine.state.format {
                     self.speak(*format);
-                    let message = format!("every node understands it: format {format} is spoken");
+                    let message =
+                        format!("raised the cluster format to {format}, which every node supports");
                     self.event("format", message, None, None);
                 }
             }
@@ -145,7 +147,10 @@ impl Attempt<'_> {
             Command::UpdateNode { node, incarnation, mesh, admin, public, addresses, version } => {
                 let mut record = self.node(*node)?;
                 if *incarnation < record.incarnation {
-                    return refuse(Code::Precondition, "a later start of this node was seen");
+                    return refuse(
+                        Code::Precondition,
+                        "a newer incarnation of this node is already registered",
+                    );
                 }
                 record.incarnation = *incarnation;
                 (record.mesh, record.admin, record.public) = (*mesh, *admin, *public);
@@ -284,7 +289,9 @@ fn describe(command: &Command) -> String {
             new.summary.clone()
         }
         Command::AdmitNode { node, .. } => format!("admit {}", node.name),
-        Command::CreateToken { uses, .. } => format!("create a token for {uses} nodes"),
+        Command::CreateToken { uses, .. } => {
+            format!("create a token for {}", words::count(u64::from(*uses), "node"))
+        }
         Command::Note { kind, message, .. } if kind == crate::operators::ACCESS_NOTE => {
             message.clone()
         }

@@ -24,7 +24,7 @@ mod meter;
 mod queues;
 mod requests;
 mod spread;
-mod words;
+pub(crate) mod words;
 
 pub use groups::Autoscaler;
 pub use jobs::Jobs;
@@ -210,7 +210,7 @@ fn down(seen: &Seen, memory: &mut Memory, need: &Need) -> (u32, String) {
     if too_many && now_ms.saturating_sub(memory.changed_ms) >= CALM_MS {
         let most = match highest {
             0 => "none was".to_owned(),
-            _ => format!("no more than {highest} were"),
+            _ => format!("at most {highest} {}", if highest == 1 { "was" } else { "were" }),
         };
         return (highest, format!("{would_do}, and {most} needed for {window}."));
     }
@@ -220,7 +220,7 @@ fn down(seen: &Seen, memory: &mut Memory, need: &Need) -> (u32, String) {
         }
         _ if too_many => "The count changed too recently.".to_owned(),
         _ => format!(
-            "{highest} were needed within the last {window}, so the count stays at {current}."
+            "Demand peaked at {highest} within the last {window}, so the count stays at {current}."
         ),
     };
     (current, format!("{would_do}. {why}"))

@@ -211,26 +211,24 @@ pub fn cannot_lead(node: NodeId, shard: &ShardRecord, view: &View) -> Option<Str
         return Some("is down".to_owned());
     }
     let Some(copy) = view.copy(node, shard.group) else {
-        return Some("has no copy".to_owned());
+        return Some("has no replica".to_owned());
     };
     let voters = view.primary(shard.group).map(|(_, primary)| &primary.voters);
     match copy.kind {
         CopyKind::Primary => Some("is the primary".to_owned()),
-        CopyKind::Witness => Some("keeps only the log".to_owned()),
+        CopyKind::Witness => Some("is a witness and stores only the log".to_owned()),
         CopyKind::Replica => match copy.state {
             CopyState::CatchingUp => Some(format!(
                 "is catching up{}",
                 copy.lag_ms.map(|ms| format!(", {ms} ms behind")).unwrap_or_default()
             )),
             CopyState::Stopped | CopyState::Broken => {
-                Some(copy.problem.clone().unwrap_or_else(|| "is broken".to_owned()))
+                Some(copy.problem.clone().unwrap_or_else(|| "has a failed replica".to_owned()))
             }
             CopyState::Serving => match voters {
-                Some(voters) if !voters.contains(&node) => {
-                    Some("does not vote in its group yet".to_owned())
-                }
+                Some(voters) if !voters.contains(&node) => Some("is not a voter yet".to_owned()),
                 Some(_) => None,
-                None => Some("is elected by its group, which has no primary now".to_owned()),
+                None => Some("must wait for its replication group to elect a primary".to_owned()),
             },
         },
     }

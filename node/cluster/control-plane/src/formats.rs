@@ -29,7 +29,7 @@ pub fn waited_for(state: &State, view: &View) -> Vec<String> {
     let waits = |node: &NodeRecord| {
         let why = match view.soft.get(&node.id) {
             _ if !view.is_up(node.id) => "is down".to_owned(),
-            None => "has not been heard of yet".to_owned(),
+            None => "has not reported its version yet".to_owned(),
             Some(told) if told.format < FORMAT => format!("runs {}", node.version),
             Some(_) => return None,
         };
@@ -53,9 +53,9 @@ pub(crate) fn change(state: &State, view: &View) -> Option<Command> {
 pub fn not_yet(what: &str, waited_for: &[String]) -> Failure {
     let failure =
         Failure::new(Code::Precondition, format!("{what} needs a newer Rung on every node"))
-            .next("upgrade those nodes, start those that are down, remove those that are gone");
+            .next("upgrade outdated nodes, start stopped nodes, and remove permanently lost nodes");
     match waited_for {
-        [] => failure.because("`ctl status` says which nodes are waited for"),
+        [] => failure.because("`ctl status` shows which nodes block the upgrade"),
         nodes => failure.because(nodes.join("; ")),
     }
 }
@@ -70,7 +70,10 @@ pub fn refuse_older(format: u32, version: &str, state: &State) -> Result<(), Fai
     }
     // The code is one that older versions know.
     Err(Failure::new(Code::DataNewer, format!("Rung {version} is too old for this cluster"))
-        .because(format!("the cluster speaks format {}, it knows up to {format}", state.format))
+        .because(format!(
+            "the cluster uses format {}, but this version supports only formats up to {format}",
+            state.format
+        ))
         .next("install the version that the other nodes run"))
 }
 

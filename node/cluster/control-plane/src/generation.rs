@@ -66,26 +66,26 @@ pub fn plan(
             Code::NoCandidate,
             "no replica of the control log can be reached",
         )
-        .next("start a node that had a vote"));
+        .next("start a node that was a control voter"));
     };
     let seen = seen(&replicas, &most.voters, state);
     let there = most.voters.iter().filter(|voter| replicas.contains_key(voter)).count();
     let has_begun = told.values().any(|told| told.accepted.is_some());
     if there * 2 > most.voters.len() && !has_begun {
         let what = "a majority of the control group's voters is reachable";
-        return Err(Failure::new(Code::MajorityReachable, what)
-            .because(seen)
-            .next("nothing needs to be lost; `ctl doctor` says what keeps it from serving"));
+        return Err(Failure::new(Code::MajorityReachable, what).because(seen).next(
+            "recovery is unnecessary; `ctl doctor` shows why the control group is unavailable",
+        ));
     }
     if replicas.get(&me).is_none_or(|mine| mine.last < most.last) {
         let best = state.node_name(*best);
-        let what = format!("the control log on {best} has more than the one here");
+        let what = format!("the control log on {best} is ahead of this node's log");
         return Err(Failure::new(Code::SurvivorBehind, what)
             .because(seen)
             .next(format!("run `ctl recover` on {best}")));
     }
     if !(consent.data_loss && consent.fenced) {
-        let what = "recovering the control group may lose changes of the cluster";
+        let what = "recovering the control group may lose changes to the cluster state";
         return Err(Failure::new(Code::DataLoss, what)
             .because(format!("{}; {seen}", loss(most)))
             .next(missing_consent(consent)));
@@ -108,7 +108,7 @@ pub fn check(
         None => Ok(()),
         Some((node, _)) => {
             let node = state.node_name(*node);
-            let what = format!("the control log on {node} turned out to have more");
+            let what = format!("the control log on {node} is more advanced");
             Err(Failure::new(Code::SurvivorBehind, what)
                 .next(format!("run `ctl recover` again, on {node}")))
         }
@@ -118,7 +118,10 @@ pub fn check(
 fn seen(replicas: &BTreeMap<NodeId, &Replica>, voters: &BTreeSet<NodeId>, state: &State) -> String {
     let reachable = replicas.iter().map(|(node, replica)| {
         let LogPlace { term, index } = replica.last;
-        format!("{} is reachable, its control log up to {term}.{index}", state.node_name(*node))
+        format!(
+            "{} is reachable, with its control log up to {term}.{index}",
+            state.node_name(*node)
+        )
     });
     let lost = voters.iter().filter(|voter| !replicas.contains_key(voter));
     let lost = lost.map(|node| format!("{} is unreachable", state.node_name(*node)));
@@ -130,8 +133,8 @@ fn loss(most: &Replica) -> String {
         format!("entry {index} of term {term}")
     });
     format!(
-        "known to be on a quorum: {known}; lost would be whatever the unreachable voters agreed on \
-         without this one after entry {}",
+        "known to be on a quorum: {known}; any changes that only the unreachable voters committed \
+         after entry {} would be lost",
         most.last.index
     )
 }

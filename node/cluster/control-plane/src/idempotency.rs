@@ -113,6 +113,7 @@ mod tests {
         let operation = NewOperation {
             kind: "test".to_owned(),
             summary: "test".to_owned(),
+            result: String::new(),
             subjects: Vec::new(),
             initial: Vec::new(),
             steps: Vec::new(),

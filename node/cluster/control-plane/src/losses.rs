@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use rung_proto::soft::{CopyKind, CopyState};
 use rung_proto::{Code, Failure, NodeId, Role};
 
+use crate::autoscale::words;
 use crate::databases::Blobs;
 use crate::rules::rules;
 use crate::state::{AppRecord, DatabaseRecord, NodeRecord, ShardRecord, State, StoreKind};
@@ -68,15 +69,16 @@ fn unknown(name: &str, state: &State) -> Failure {
     let known: BTreeSet<&str> =
         state.nodes.values().flat_map(|node| [&*node.name, &*node.dc]).collect();
     let known: Vec<&str> = known.into_iter().collect();
-    Failure::new(Code::NotFound, format!("there is no node and no data center {name}"))
-        .because(format!("there are {}", known.join(", ")))
+    Failure::new(Code::NotFound, format!("there is no node or data center named {name}"))
+        .because(format!("the nodes and data centers are {}", known.join(", ")))
 }
 
 /// The first set of so many nodes that cannot be lost, or the last one that was tried.
 fn worst(count: usize, state: &State, view: &View) -> Result<Loss, Failure> {
     let up: Vec<NodeId> = state.nodes.keys().copied().filter(|node| view.is_up(*node)).collect();
     if count > up.len() {
-        let what = format!("{count} nodes cannot be lost: {} are up", up.len());
+        let what =
+            format!("cannot lose {} with only {} up", words::count(count as u64, "node"), up.len());
         return Err(Failure::new(Code::Usage, what));
     }
     // Places of the chosen in `up`, rising.
@@ -88,8 +90,9 @@ fn worst(count: usize, state: &State, view: &View) -> Result<Loss, Failure> {
             return Ok(loss);
         }
     }
-    let what = format!("{count} of {} nodes can be chosen in too many ways", up.len());
-    Err(Failure::new(Code::Usage, what).next("name the nodes or the data center"))
+    let what =
+        format!("there are too many combinations of {count} out of {} nodes to check", up.len());
+    Err(Failure::new(Code::Usage, what).next("specify the nodes or the data center"))
 }
 
 /// The next choice out of `of`; false when there is none.
@@ -158,7 +161,10 @@ impl After<'_> {
         let left: Vec<NodeId> = voters.iter().copied().filter(able).collect();
         (left.len() * 2 <= voters.len()).then(|| {
             let (names, count) = (self.names(&left), voters.len());
-            format!("nothing can be changed: of {count} control voters {names} would be left")
+            format!(
+                "the control group would lose its quorum: of {}, {names} would remain",
+                words::count(count as u64, "control voter")
+            )
         })
     }
 
@@ -172,7 +178,12 @@ impl After<'_> {
         let now: Vec<NodeId> = owners.keys().copied().filter(serves).collect();
         let is_last = !now.is_empty() && !now.iter().any(|node| self.is_left(*node));
         let names = self.names(&now);
-        is_last.then(|| format!("clients find no {role} until another node has it: only {names}"))
+        is_last.then(|| {
+            format!(
+                "{role} would be unavailable until another node takes over: it runs only on \
+                 {names}"
+            )
+        })
     }
 
     fn store(&self, store: &DatabaseRecord, shard: &ShardRecord) -> Option<String> {
@@ -200,10 +211,13 @@ impl After<'_> {
         }
         let has_data = |node: &NodeId| copy(*node).is_some_and(|it| it.kind != CopyKind::Witness);
         if !left.iter().any(has_data) {
-            return Some(format!("{what} would be lost: no other node has a copy that votes"));
+            return Some(format!("{what} would be lost: no other node has a voting replica"));
         }
         let (names, count) = (self.names(&left), voters.len());
-        Some(format!("{what} could not be written: of {count} copies {names} would be left"))
+        Some(format!(
+            "{what} could not accept writes: of {}, {names} would remain",
+            words::count(count as u64, "replica")
+        ))
     }
 
     fn app(&self, app: &AppRecord) -> Option<String> {
@@ -212,7 +226,8 @@ impl After<'_> {
         let now: Vec<NodeId> =
             web.filter(|it| serves(it.node, it.id)).map(|instance| instance.node).collect();
         let is_last = !now.is_empty() && !now.iter().any(|node| self.is_left(*node));
-        is_last.then(|| format!("{} answers nothing until it has started elsewhere", app.name))
+        is_last
+            .then(|| format!("{} would be unavailable until it starts on another node", app.name))
     }
 }
 

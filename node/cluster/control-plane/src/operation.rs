@@ -132,6 +132,9 @@ impl StepRecord {
 pub struct NewOperation {
     pub kind: String,
     pub summary: String,
+    /// The sentence that reports success, for example "photos runs release 5".
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub result: String,
     /// What it changes, for example `app/notes`: one operation at a time each.
     pub subjects: Vec<String>,
     /// Changes made together with the operation's own record.
@@ -146,6 +149,9 @@ pub struct OperationRecord {
     pub id: OperationId,
     pub kind: String,
     pub summary: String,
+    /// See [`NewOperation::result`]. Empty if an older version planned or stored the operation.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub result: String,
     pub subjects: Vec<String>,
     pub state: OperationState,
     pub steps: Vec<StepRecord>,
@@ -223,7 +229,10 @@ impl OperationRecord {
             created_ms: self.created_ms,
             finished_ms: self.finished_ms,
             result: self.state.is_finished().then(|| match self.state {
-                OperationState::Done => "done".to_owned(),
+                OperationState::Done if self.result.is_empty() => {
+                    format!("operation {} succeeded", self.id)
+                }
+                OperationState::Done => self.result.clone(),
                 OperationState::RolledBack => "rolled back".to_owned(),
                 OperationState::Failed | OperationState::Running => "failed".to_owned(),
             }),
@@ -295,9 +304,11 @@ pub fn advance(operation: &OperationRecord, state: &State, view: &View) -> Optio
             if !got_further && waited > step.budget_ms {
                 let failure = match step.work {
                     Work::Upgrade(_) => upgrade::explain_timeout(step, &note, state),
-                    _ => Failure::new(Code::AppFailed, format!("{:?} took too long", step.name))
-                        .because(format!("after {} s: {note}", waited / 1000))
-                        .next("see `ctl status` and `ctl events`"),
+                    _ => {
+                        Failure::new(Code::AppFailed, format!("the step {:?} timed out", step.name))
+                            .because(format!("after {} s: {note}", waited / 1000))
+                            .next("see `ctl status` and `ctl events`")
+                    }
                 };
                 return Some(StepUpdate {
                     failure: Some(failure),

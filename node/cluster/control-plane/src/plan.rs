@@ -184,10 +184,10 @@ fn refuse_if_busy(new: &NewOperation, state: &State) -> Result<(), Failure> {
         None => Ok(()),
         Some(running) => Err(Failure::new(
             Code::OperationRunning,
-            format!("operation {} is changing the same thing", running.id),
+            format!("operation {} is changing the same resource", running.id),
         )
         .because(running.summary.clone())
-        .next(format!("`ctl op watch {}`, then try again", running.id))),
+        .next(format!("wait with `ctl op watch {}`, then try again", running.id))),
     }
 }
 
@@ -232,15 +232,16 @@ fn no_candidate(role: Role, state: &State, view: &View) -> Failure {
         } else if node.cordoned {
             "is cordoned"
         } else if node.pins.get(&role) == Some(&Pin::Exclude) {
-            "was told not to have the role"
+            "is excluded from the role"
         } else if view.is_broken(node.id, role) {
             "could not keep the role running"
         } else {
-            "has it already"
+            "already has the role"
         };
         reasons.push(format!("{} {reason}", node.name));
     }
-    Failure::new(Code::NoCandidate, format!("no node can take {role}")).because(reasons.join("; "))
+    Failure::new(Code::NoCandidate, format!("no node is eligible for the {role} role"))
+        .because(reasons.join("; "))
 }
 
 /// The new variables of an app: the old ones changed as asked.
@@ -261,7 +262,7 @@ pub fn merge_env(
         return Err(Failure::new(
             Code::Usage,
             format!(
-                "the variables take {bytes} bytes, more than {}",
+                "the variables total {bytes} bytes, which exceeds the limit of {}",
                 crate::secrets::MAX_ENV_BYTES
             ),
         ));

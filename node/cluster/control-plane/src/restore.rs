@@ -223,11 +223,11 @@ pub(crate) fn outcome(
         (Some(Ok(_)), RestoreTask::Bundles(_)) => Ok(String::new()),
         (Some(Ok(at_ms)), _) => Ok(format!("as of {}", utc(*at_ms))),
         (None, RestoreTask::Store(point)) if !state.databases.contains_key(&point.store) => {
-            let what = format!("{} was removed meanwhile", point.store);
+            let what = format!("{} was removed during the operation", point.store);
             Err(Progress::Failed(Failure::new(Code::NotFound, what)))
         }
         (None, _) if task.executor(state, view).is_some() => Err(Progress::Waiting(String::new())),
-        (None, _) => Err(Progress::Waiting("no node can do it yet".to_owned())),
+        (None, _) => Err(Progress::Waiting("no node can run this step yet".to_owned())),
     }
 }
 

@@ -48,7 +48,7 @@ fn next(run: &RunRecord, state: &State, view: &View) -> Option<RunCommand> {
     if age_ms > state.run_timeout_ms(run).saturating_add(OVERHEAD_MS) {
         return finish(
             run,
-            RunResult::new(RunOutcome::TimedOut, "its node did not report its end"),
+            RunResult::new(RunOutcome::TimedOut, "its node did not report an exit status"),
         );
     }
     match (run.node, run.start) {
@@ -197,7 +197,9 @@ fn failure(run: &RunRecord, result: &RunResult) -> Failure {
     let RunRecord { app, kind, .. } = run;
     let next = match (kind, &result.outcome) {
         (RunKind::Build { .. }, RunOutcome::Lost) => "deploy again".to_owned(),
-        (_, RunOutcome::Lost) => "it is not repeated; check how far it got first".to_owned(),
+        (_, RunOutcome::Lost) => {
+            "the run is not retried; check its effects before you run it again".to_owned()
+        }
         (_, RunOutcome::OutOfMemory) => "raise `memory` in its section of rung.toml".to_owned(),
         (_, RunOutcome::TimedOut) => "raise `timeout` in its section of rung.toml".to_owned(),
         (RunKind::Console, _) => String::new(),

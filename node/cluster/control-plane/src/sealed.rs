@@ -19,7 +19,7 @@ pub struct Sealed(#[serde(with = "serde_bytes")] Vec<u8>);
 
 /// A ciphertext that this key does not open for this purpose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a secret of the control state does not open with this node's cluster key")]
+#[error("cannot decrypt a secret in the control state with this node's cluster key")]
 pub struct WrongKey;
 
 impl ClusterKey {

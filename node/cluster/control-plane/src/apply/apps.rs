@@ -54,7 +54,10 @@ impl Attempt<'_> {
             }
             Command::SetWebWant { app, want } => {
                 if *want > MAX_INSTANCES {
-                    return refuse(Code::Usage, format!("at most {MAX_INSTANCES} instances"));
+                    return refuse(
+                        Code::Usage,
+                        format!("an app can have at most {MAX_INSTANCES} instances"),
+                    );
                 }
                 let mut app = self.app(app)?;
                 (app.web, app.web_scale) = (*want, None);
@@ -127,10 +130,10 @@ impl Attempt<'_> {
                     let purge = Purge::App(app.clone());
                     self.put(Update::Purge(PurgeRecord { index: self.index, purge }));
                 }
-                self.event("app-removed", format!("{app} is gone"), None, Some(app.clone()));
+                self.event("app-removed", format!("{app} was removed"), None, Some(app.clone()));
                 Ok(())
             }
-            _ => refuse(Code::Internal, "not a command of an app"),
+            _ => refuse(Code::Internal, "the command does not apply to an app"),
         }
     }
 
@@ -180,7 +183,7 @@ impl Attempt<'_> {
             app.web_scale = processes::web_scale(manifest, state.format);
         }
         if number != app.next_release() {
-            return refuse(Code::IndexChanged, format!("{name} has a newer release meanwhile"));
+            return refuse(Code::IndexChanged, format!("{name} already has a newer release"));
         }
         for (name, worker) in &release.manifest.workers {
             app.workers.entry(name.clone()).or_insert_with(|| processes::wanted(worker));
@@ -232,14 +235,17 @@ impl Attempt<'_> {
         if !record.has(release, process.map(String::as_str))
             || record.env_version_of(release) != env_version
         {
-            return refuse(Code::IndexChanged, format!("{app} has changed meanwhile"));
+            return refuse(Code::IndexChanged, format!("{app} was changed concurrently"));
         }
         // Twice as many as wanted may exist while one release replaces another.
         let limit = (MAX_INSTANCES as usize) * 2;
         let kind = process.map(String::as_str);
         let counted = self.machine.state.processes_of(app, kind).filter(|it| !it.retiring);
         if counted.count() >= limit {
-            return refuse(Code::Precondition, format!("{app} has {limit} instances already"));
+            return refuse(
+                Code::Precondition,
+                format!("{app} has reached the limit of {limit} instances"),
+            );
         }
         let id = InstanceId(self.next_id());
         let record = InstanceRecord {

@@ -3,6 +3,7 @@
 use rung_proto::Failure;
 
 use super::Attempt;
+use crate::autoscale::words;
 use crate::command::BackupCommand;
 use crate::state::{BackupRecord, Update};
 
@@ -34,7 +35,10 @@ impl Attempt<'_> {
                     return Ok(());
                 };
                 let message = match trial.problems.first() {
-                    None => format!("a trial restore of {} stores succeeded", trial.stores),
+                    None => format!(
+                        "a trial restore of {} succeeded",
+                        words::count(u64::from(trial.stores), "store")
+                    ),
                     Some(problem) => format!("a trial restore failed: {problem}"),
                 };
                 self.event("backup-trial", message, None, None);

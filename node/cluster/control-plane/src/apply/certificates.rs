@@ -30,7 +30,7 @@ impl Attempt<'_> {
             }
             CertificateCommand::Prove { token, domain, answer } => {
                 if self.machine.state.proofs.len() >= MAX_PROOFS {
-                    return refuse(Code::Precondition, "too many certificates are asked for");
+                    return refuse(Code::Precondition, "too many certificate requests are pending");
                 }
                 let (domain, answer, index) = (domain.clone(), answer.clone(), self.index);
                 let record = ProofRecord { domain, answer, index };
@@ -98,7 +98,7 @@ impl Attempt<'_> {
         if !known.contains_key(domain) && known.len() >= MAX_CERTIFICATES {
             return refuse(
                 Code::Precondition,
-                format!("there are {MAX_CERTIFICATES} certificates"),
+                format!("the cluster has reached the limit of {MAX_CERTIFICATES} certificates"),
             );
         }
         let mut record = known.get(domain).cloned().unwrap_or_default();

@@ -17,7 +17,7 @@ impl Attempt<'_> {
         match command {
             UpgradeCommand::SetMajor { major } => {
                 if active.shards.values().any(|shard| shard.founder.is_some()) {
-                    let what = format!("{} is initialized already", active.name);
+                    let what = format!("{} is already initialized", active.name);
                     return refuse(Code::Precondition, what);
                 }
                 active.postgres.major = Some(major);

@@ -39,14 +39,20 @@ impl Attempt<'_> {
             DatabaseCommand::Found { shard, node } => {
                 let shard = find(&mut record, *shard)?;
                 if shard.founded {
-                    return refuse(Code::Precondition, "the shard's group exists");
+                    return refuse(
+                        Code::Precondition,
+                        "the shard's replication group already exists",
+                    );
                 }
                 shard.founder = Some(*node);
             }
             DatabaseCommand::Founded { shard, node } => {
                 let shard = find(&mut record, *shard)?;
                 if shard.founder != Some(*node) {
-                    return refuse(Code::Precondition, "another node is to create the group");
+                    return refuse(
+                        Code::Precondition,
+                        "another node is assigned to create the replication group",
+                    );
                 }
                 shard.founded = true;
             }
@@ -55,7 +61,10 @@ impl Attempt<'_> {
             }
             DatabaseCommand::AddShard { shard } => {
                 if *shard < record.next_shard.max(1) {
-                    return refuse(Code::Precondition, format!("there was a shard {shard}"));
+                    return refuse(
+                        Code::Precondition,
+                        format!("shard number {shard} has already been used"),
+                    );
                 }
                 let group = GroupId(self.next_id());
                 record.shards.insert(*shard, ShardRecord::new(group));
@@ -77,7 +86,7 @@ impl Attempt<'_> {
             DatabaseCommand::SetArchive { archive } => record.archive.clone_from(archive),
             DatabaseCommand::SetLocale { locale } => {
                 if record.shards.values().any(|shard| shard.founder.is_some()) {
-                    return refuse(Code::Precondition, format!("{name} is initialized already"));
+                    return refuse(Code::Precondition, format!("{name} is already initialized"));
                 }
                 record.postgres.locale = Some(*locale);
             }
@@ -117,11 +126,19 @@ impl Attempt<'_> {
         let limit = kind.limit();
         if state.stores(kind).count() >= limit {
             let what = match kind {
-                StoreKind::Database => format!("there are {limit} databases"),
-                StoreKind::Postgres => format!("there are {limit} databases on PostgreSQL"),
-                StoreKind::Queue => format!("{limit} apps have queues"),
-                StoreKind::Files => format!("{limit} apps have buckets"),
-                StoreKind::Redis => format!("{limit} apps have [redis]"),
+                StoreKind::Database => format!("the limit of {limit} databases has been reached"),
+                StoreKind::Postgres => {
+                    format!("the limit of {limit} databases on PostgreSQL has been reached")
+                }
+                StoreKind::Queue => {
+                    format!("the limit of {limit} apps with queues has been reached")
+                }
+                StoreKind::Files => {
+                    format!("the limit of {limit} apps with buckets has been reached")
+                }
+                StoreKind::Redis => {
+                    format!("the limit of {limit} apps with [redis] has been reached")
+                }
             };
             return refuse(Code::Precondition, what);
         }

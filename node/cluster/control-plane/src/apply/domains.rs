@@ -16,7 +16,10 @@ impl Attempt<'_> {
     ) -> Result<(), Failure> {
         let domains = &self.machine.state.domains;
         if !domains.contains_key(domain) && domains.len() >= MAX_DOMAINS {
-            return refuse(Code::Precondition, format!("there are {MAX_DOMAINS} domains already"));
+            return refuse(
+                Code::Precondition,
+                format!("the cluster has reached the limit of {MAX_DOMAINS} domains"),
+            );
         }
         let records = changed(domains.get(domain).cloned().unwrap_or_default(), change);
         check(domain, &records)?;
@@ -50,7 +53,8 @@ pub(crate) fn changed(mut records: Vec<DnsRecord>, change: &DnsChange) -> Vec<Dn
 pub(crate) fn check(domain: &str, records: &[DnsRecord]) -> Result<(), Failure> {
     let bytes: usize = records.iter().map(|record| record.name.len() + record.data.len()).sum();
     if records.len() > MAX_RECORDS || bytes > MAX_RECORD_BYTES {
-        let what = format!("a domain has at most {MAX_RECORDS} records, {MAX_RECORD_BYTES} bytes");
+        let what =
+            format!("a domain is limited to {MAX_RECORDS} records and {MAX_RECORD_BYTES} bytes");
         return refuse(Code::Usage, what);
     }
     for record in records.iter().filter(|record| record.kind == CNAME) {
@@ -61,10 +65,10 @@ pub(crate) fn check(domain: &str, records: &[DnsRecord]) -> Result<(), Failure> 
         if beside {
             return Err(Failure::new(
                 Code::Precondition,
-                format!("a CNAME stands alone, and {name} of {domain} has other records"),
+                format!("a CNAME cannot coexist with the other records of {name} in {domain}"),
             )
             .because("resolvers would find only one of them")
-            .next("remove the others first; for the domain itself, use A, AAAA or ALIAS"));
+            .next("remove the other records first; at the apex, use A, AAAA or ALIAS"));
         }
     }
     Ok(())

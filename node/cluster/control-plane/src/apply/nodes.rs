@@ -55,7 +55,8 @@ impl Attempt<'_> {
             )
             .because(format!("{} joined as {}", node.name, other.id))
             .next(format!(
-                "choose another --name, or `ctl node remove {}` if that machine is gone for good",
+                "choose another --name, or run `ctl node remove {}` if that machine is permanently \
+                 lost",
                 node.name
             )));
         }
@@ -77,9 +78,9 @@ impl Attempt<'_> {
 
     pub(super) fn admit_by_token(&mut self, token: Hash, key: Hash, node: &NodeRecord) -> Outcome {
         let Some(mut record) = self.machine.secrets.tokens.get(&token).cloned() else {
-            return Err(Failure::new(Code::TokenInvalid, "the join token is not known here")
+            return Err(Failure::new(Code::TokenInvalid, "the join token is unknown")
                 .because("it was revoked, expired long ago, or belongs to another cluster")
-                .next("make a new one with `ctl token create`"));
+                .next("create a new token with `ctl token create`"));
         };
         if let Some(admitted) = record.admitted.get(&key) {
             if !self.machine.state.nodes.contains_key(admitted) {
@@ -96,11 +97,11 @@ impl Attempt<'_> {
                     "it expired {} s ago",
                     (self.proposal.at_ms - record.expires_ms) / 1000
                 ))
-                .next("make a new one with `ctl token create`"));
+                .next("create a new token with `ctl token create`"));
         }
         if record.uses_left == 0 {
-            return Err(Failure::new(Code::TokenSpent, "the join token was used up")
-                .next("make a new one with `ctl token create --uses N`"));
+            return Err(Failure::new(Code::TokenSpent, "the join token has no uses left")
+                .next("create a new token with `ctl token create --uses N`"));
         }
         self.admit(node, key)?;
         record.uses_left -= 1;
@@ -149,7 +150,12 @@ impl Attempt<'_> {
         // The index of the entry is an epoch that no later ownership can reuse.
         record.owners.insert(node, Epoch(self.index));
         self.put(Update::Role(role, record));
-        self.event("role-assigned", format!("{name} has {role}"), Some(name), None);
+        self.event(
+            "role-assigned",
+            format!("assigned the {role} role to {name}"),
+            Some(name),
+            None,
+        );
         Ok(())
     }
 
@@ -170,7 +176,10 @@ impl Attempt<'_> {
             return Ok(());
         }
         if tokens.len() >= MAX_TOKENS {
-            return refuse(Code::Precondition, format!("there are {MAX_TOKENS} tokens already"));
+            return refuse(
+                Code::Precondition,
+                format!("the cluster has reached the limit of {MAX_TOKENS} join tokens"),
+            );
         }
         let record = TokenRecord {
             expires_ms,

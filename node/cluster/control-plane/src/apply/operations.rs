@@ -50,10 +50,10 @@ impl Attempt<'_> {
         if let Some(busy) = busy {
             return Err(Failure::new(
                 Code::OperationRunning,
-                format!("operation {} is changing the same thing", busy.id),
+                format!("operation {} is changing the same resource", busy.id),
             )
             .because(busy.summary.clone())
-            .next(format!("`ctl op watch {}`, then try again", busy.id)));
+            .next(format!("wait with `ctl op watch {}`, then try again", busy.id)));
         }
         for command in &new.initial {
             self.command(command, depth + 1)?;
@@ -63,6 +63,7 @@ impl Attempt<'_> {
             id,
             kind: new.kind.clone(),
             summary: new.summary.clone(),
+            result: new.result.clone(),
             subjects: new.subjects.clone(),
             state: OperationState::Running,
             steps: new.steps.clone(),
@@ -111,7 +112,7 @@ impl Attempt<'_> {
         let seen = (update.step, update.from);
         if record.state.is_finished() || record.undoing != update.undoing || expected != Some(seen)
         {
-            return refuse(Code::IndexChanged, format!("operation {id} has moved on"));
+            return refuse(Code::IndexChanged, format!("operation {id} has already advanced"));
         }
         let mut failure = update.failure.clone();
         if let Err(refused) = self.all_or_none(&update.commands, depth) {
@@ -119,7 +120,7 @@ impl Attempt<'_> {
         }
         let steps = if record.undoing { &mut record.compensation } else { &mut record.steps };
         let Some(step) = steps.get_mut(update.step) else {
-            return refuse(Code::Internal, "a step that is not there");
+            return refuse(Code::Internal, "the operation has no such step");
         };
         if step.state == StepState::Waiting {
             step.started_ms = now;
@@ -181,7 +182,7 @@ impl Attempt<'_> {
         if record.undoing {
             // What else can be undone is; both reasons are left to read.
             let first = record.failure.take().map_or_else(String::new, |f| f.to_string());
-            record.failure = Some(failure.because(format!("while undoing: {first}")));
+            record.failure = Some(failure.because(format!("while rolling back after: {first}")));
             return;
         }
         for step in &mut record.steps {

@@ -73,7 +73,10 @@ impl Attempt<'_> {
         scale: Scale,
     ) -> Result<(), Failure> {
         if scale.min > scale.max || scale.max > MAX_INSTANCES {
-            return refuse(Code::Usage, format!("at most {MAX_INSTANCES} instances, min first"));
+            return refuse(
+                Code::Usage,
+                format!("the range must be MIN..MAX, with at most {MAX_INSTANCES} instances"),
+            );
         }
         let want = self.app(app)?.want(process).clamp(scale.min, scale.max);
         let chooses = (scale.min != scale.max).then_some(scale);
@@ -94,7 +97,10 @@ impl Attempt<'_> {
         let scale = self.app(app)?.scale(process);
         // Somebody may have changed the bounds since this was worked out.
         if scale.is_none_or(|scale| !(scale.min..=scale.max).contains(&want)) {
-            return refuse(Code::IndexChanged, format!("{want} is not within the bounds of {app}"));
+            return refuse(
+                Code::IndexChanged,
+                format!("{want} is outside the autoscaling range of {app}"),
+            );
         }
         // Older voters do not have the flag, and all voters must reach the same state.
         let autoscaled = self.machine.state.format >= 8;

@@ -22,7 +22,8 @@ impl Attempt<'_> {
         self.put(Update::Generation(generation));
         self.put(Update::NextId(self.machine.state.next_id + SKIPPED_IDS));
         let node = self.machine.state.node_name(node);
-        let message = format!("the cluster is in generation {generation}, from the log of {node}");
+        let message =
+            format!("the cluster started generation {generation} from the control log of {node}");
         self.event("generation-begun", message, Some(node), None);
     }
 
@@ -36,10 +37,10 @@ impl Attempt<'_> {
                 let shard = find(record, *shard)?;
                 let known = shard.recovery.as_ref().map_or(0, |recovery| recovery.generation);
                 if !shard.founded || *generation <= shard.generation.max(known) {
-                    return refuse(Code::Precondition, "this generation has begun already");
+                    return refuse(Code::Precondition, "this generation has already started");
                 }
                 if survivors.is_empty() {
-                    return refuse(Code::Precondition, "there is no survivor");
+                    return refuse(Code::Precondition, "there is no surviving replica");
                 }
                 shard.preferred = None;
                 shard.recovery = Some(RecoveryRecord {
@@ -53,7 +54,7 @@ impl Attempt<'_> {
             DatabaseCommand::ChooseSurvivor { shard, generation, node, fork } => {
                 let recovery = recovery_of(find(record, *shard)?, *generation)?;
                 if recovery.chosen.is_some() || !recovery.survivors.contains(node) {
-                    return refuse(Code::Precondition, "another survivor was taken");
+                    return refuse(Code::Precondition, "another surviving replica was selected");
                 }
                 recovery.chosen = Some((*node, *fork));
             }
@@ -62,12 +63,15 @@ impl Attempt<'_> {
                 let shard = find(record, number)?;
                 let recovery = recovery_of(shard, *generation)?.clone();
                 let Some((node, fork)) = recovery.chosen else {
-                    return refuse(Code::Precondition, "no survivor was taken yet");
+                    return refuse(
+                        Code::Precondition,
+                        "no surviving replica has been selected yet",
+                    );
                 };
                 retire(shard, &recovery, fork);
                 let node = self.machine.state.node_name(node);
                 let message = format!(
-                    "{}/{number} is in generation {generation}, made from the copy of {node} at {}",
+                    "{}/{number} started generation {generation} from the replica on {node} at {}",
                     record.name, fork.end
                 );
                 self.event("database-recovered", message, Some(node), None);
@@ -81,7 +85,10 @@ impl Attempt<'_> {
 fn recovery_of(shard: &mut ShardRecord, generation: u64) -> Result<&mut RecoveryRecord, Failure> {
     let begun = shard.recovery.as_mut().filter(|recovery| recovery.generation == generation);
     begun.ok_or_else(|| {
-        Failure::new(Code::Precondition, format!("generation {generation} is not being made"))
+        Failure::new(
+            Code::Precondition,
+            format!("no recovery to generation {generation} is in progress"),
+        )
     })
 }
 

@@ -101,7 +101,10 @@ impl Attempt<'_> {
         let is_held = !record.fires_cron_jobs();
         let job = record.cron.get_mut(name).filter(|job| job.handled_ms < due_ms && !is_held);
         let (Some(job), Some(release)) = (job, record.current) else {
-            return refuse(Code::IndexChanged, format!("{app}/{name} has been handled"));
+            return refuse(
+                Code::IndexChanged,
+                format!("this run of {app}/{name} has already been handled"),
+            );
         };
         // One run catches up with all due times that an outage has missed.
         job.handled_ms = due_ms.max(self.proposal.at_ms);

@@ -284,6 +284,7 @@ fn operation(subject: &str, steps: Vec<StepRecord>, compensation: Vec<StepRecord
     Command::StartOperation(Box::new(NewOperation {
         kind: "test".to_owned(),
         summary: "a test".to_owned(),
+        result: String::new(),
         subjects: vec![subject.to_owned()],
         initial: Vec::new(),
         steps,
@@ -356,7 +357,7 @@ fn what_fails_while_undoing_does_not_keep_the_rest_from_being_undone() {
     let record = &machine.state.operations[&id];
     assert_eq!(record.state, OperationState::Failed);
     let failure = record.failure.clone().unwrap().to_string();
-    assert!(failure.contains("while undoing: step 0"), "{failure}");
+    assert!(failure.contains("while rolling back after: step 0"), "{failure}");
 }
 
 #[test]

@@ -84,8 +84,10 @@ pub(crate) fn refuse_without_nodes(state: &State, view: &View) -> Result<(), Fai
     }
     let missing = state.nodes.values().map(|node| match view.is_up(node.id) {
         false => format!("{} is down", node.name),
-        true if has_postgres(node.id, view) => format!("{} takes no databases", node.name),
-        true => format!("{} lacks it", node.name),
+        true if has_postgres(node.id, view) => {
+            format!("{} is not eligible for databases", node.name)
+        }
+        true => format!("{} does not have it installed", node.name),
     });
     Err(Failure::new(Code::NoCandidate, "no node has PostgreSQL 15 or newer")
         .because(missing.collect::<Vec<_>>().join("; "))
@@ -226,8 +228,8 @@ pub(crate) fn refuse_to_leave(
         return Ok(());
     }
     let (name, here) = (&node.name, here.join(", "));
-    Err(Failure::new(Code::Precondition, format!("no other node than {name} can have {here}"))
-        .because("no other node that takes databases has PostgreSQL of the same major version")
+    Err(Failure::new(Code::Precondition, format!("no node other than {name} can host {here}"))
+        .because("no other eligible node has the same major version of PostgreSQL")
         .next(format!("as root on another node: {INSTALL}")))
 }
 

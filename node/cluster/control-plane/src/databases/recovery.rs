@@ -86,26 +86,26 @@ impl Copies {
     /// When there is none, or another one has more than the chosen one.
     pub fn choose(&self, from: Option<NodeId>, state: &State) -> Result<&Survivor, Failure> {
         let Some(best) = self.survivors.first() else {
-            return Err(Failure::new(Code::NoCandidate, "no copy of the database can be reached")
-                .next("start a node that has one, or restore a backup"));
+            return Err(Failure::new(Code::NoCandidate, "no replica of the database is reachable")
+                .next("start a node that has a replica, or restore a backup"));
         };
         let Some(from) = from else { return Ok(best) };
         let chosen = self.survivors.iter().find(|survivor| survivor.node == from);
         match chosen {
             None => Err(Failure::new(
                 Code::NoCandidate,
-                format!("{} has no copy to recover from", state.node_name(from)),
+                format!("{} has no replica to recover from", state.node_name(from)),
             )
             .because(self.seen(state))
-            .next("leave --from out, and the copy that has the most is taken")),
+            .next("omit --from to use the most advanced replica")),
             Some(chosen) if chosen.last < best.last => {
                 let (from, best) = (state.node_name(from), state.node_name(best.node));
                 Err(Failure::new(
                     Code::SurvivorBehind,
-                    format!("the copy on {from} has less than the one on {best}"),
+                    format!("the replica on {from} is behind the replica on {best}"),
                 )
                 .because(self.seen(state))
-                .next(format!("recover from {best}, or leave --from out")))
+                .next(format!("recover from {best}, or omit --from")))
             }
             Some(chosen) => Ok(chosen),
         }
@@ -117,7 +117,7 @@ impl Copies {
             let LogPlace { term, index } = survivor.last;
             let name = state.node_name(survivor.node);
             if self.on_postgres {
-                return format!("{name} is reachable, its log up to byte {index}");
+                return format!("{name} is reachable, with its log up to byte {index}");
             }
             let sequence = survivor.sequence;
             format!(
@@ -127,7 +127,7 @@ impl Copies {
         });
         let unit = if self.on_postgres { "byte" } else { "batch" };
         let lost = self.lost.iter().map(|(node, had)| {
-            let had = had.map_or("nothing is known of what it had".to_owned(), |sequence| {
+            let had = had.map_or("at an unknown position".to_owned(), |sequence| {
                 format!("last known at {unit} {sequence}")
             });
             format!("{} is unreachable, {had}", state.node_name(*node))
@@ -141,23 +141,24 @@ impl Copies {
         let missing = most.saturating_sub(survivor.sequence);
         if self.on_postgres {
             let known = match missing {
-                0 => "as far as known nothing".to_owned(),
-                more => format!("{more} bytes of the log that were known"),
+                0 => "none".to_owned(),
+                more => format!("{more} bytes of the log"),
             };
             return format!(
-                "lost would be {known}, and whatever the unreachable copies acknowledged without \
-                 this one after byte {} of the log",
+                "known loss: {known}; any writes that only the unreachable replicas acknowledged \
+                 after byte {} of the log would be lost",
                 survivor.last.index
             );
         }
         let least = match missing {
-            0 => "as far as known nothing".to_owned(),
-            1 => "1 batch of transactions that was known".to_owned(),
-            more => format!("{more} batches of transactions that were known"),
+            0 => "none".to_owned(),
+            1 => "1 batch of transactions".to_owned(),
+            more => format!("{more} batches of transactions"),
         };
         format!(
-            "the last position known to be on a quorum is batch {} of epoch {}; lost would be \
-             {least}, and whatever the unreachable copies acknowledged without this one after it",
+            "the last position known to be on a quorum is batch {} of epoch {}; known loss: \
+             {least}; any later writes that only the unreachable replicas acknowledged would be \
+             lost",
             survivor.sequence, survivor.last.term
         )
     }
@@ -176,8 +177,8 @@ pub fn needs_operator(shard: &ShardRecord, state: &State, view: &View) -> bool {
 /// What an operator does then.
 pub fn advice(database: &str) -> String {
     format!(
-        "start the nodes of the other copies; if they are gone for good, `ctl db recover \
-         {database}` says what would be lost"
+        "start the nodes of the other replicas; if they are permanently lost, `ctl db recover \
+         {database}` shows the possible data loss"
     )
 }
 
@@ -194,7 +195,8 @@ pub(crate) fn choose(
     let begun = record.and_then(|record| Some((record, record.recovery.as_ref()?)));
     let Some((record, recovery)) = begun.filter(|(_, recovery)| recovery.generation == generation)
     else {
-        let what = format!("generation {generation} of {database}/{shard} was given up");
+        let what =
+            format!("the recovery of {database}/{shard} to generation {generation} was aborted");
         return Err(Progress::Failed(Failure::new(Code::Precondition, what)));
     };
     let sealed = |node: &NodeId| {
@@ -214,7 +216,7 @@ pub(crate) fn choose(
         change: DatabaseCommand::ChooseSurvivor { shard, generation, node, fork },
     };
     let CopyPosition { epoch, sequence, .. } = fork.committed;
-    let mut note = format!("{} has the most: {}", state.node_name(node), fork.end);
+    let mut note = format!("{} is the most advanced: {}", state.node_name(node), fork.end);
     if state.kind_of(record) != StoreKind::Postgres {
         let _ = write!(note, "; known to be on a quorum: batch {sequence} of epoch {epoch}");
     }
@@ -231,7 +233,7 @@ fn take(
     };
     let best = all.iter().filter(|(_, sealed)| sealed.end.sequence > 0).max_by_key(key);
     let Some(best) = best else {
-        return Err(Failure::new(Code::NoCandidate, "no survivor has anything"));
+        return Err(Failure::new(Code::NoCandidate, "no surviving replica has any data"));
     };
     let seen = || {
         let each = all
@@ -244,7 +246,8 @@ fn take(
         Some(from) => all.iter().find(|(node, _)| *node == from).unwrap_or(best),
     };
     if key(&chosen) < key(&best) {
-        let what = format!("the copy on {} has less than another one", state.node_name(chosen.0));
+        let what =
+            format!("the replica on {} is behind another replica", state.node_name(chosen.0));
         return Err(Failure::new(Code::SurvivorBehind, what)
             .because(seen())
             .next("recover again, without --from"));
@@ -253,9 +256,12 @@ fn take(
         key(other) == key(&chosen) && other.1.end.hash != chosen.1.end.hash
     };
     if from.is_none() && all.iter().any(|other| differs(&other)) {
-        return Err(Failure::new(Code::Precondition, "two copies have as much and differ")
-            .because(seen())
-            .next("recover again, and say which one with --from"));
+        return Err(Failure::new(
+            Code::Precondition,
+            "two replicas are equally advanced but have diverged",
+        )
+        .because(seen())
+        .next("recover again, and select a replica with --from"));
     }
     Ok(*chosen)
 }
@@ -264,17 +270,19 @@ fn take(
 pub(crate) fn is_recovered(database: &str, shard: u32, generation: u64, state: &State) -> Progress {
     let record = state.databases.get(database).and_then(|record| record.shards.get(&shard));
     let Some(record) = record else {
-        let what = format!("shard {shard} of {database} was removed meanwhile");
+        let what = format!("shard {shard} of {database} was removed during the operation");
         return Progress::Failed(Failure::new(Code::NotFound, what));
     };
     match &record.recovery {
         None if record.generation == generation => Progress::Reached,
         Some(recovery) if recovery.generation == generation => {
             let node = recovery.chosen.map(|(node, _)| state.node_name(node)).unwrap_or_default();
-            Progress::Waiting(format!("{node} makes it from its copy"))
+            Progress::Waiting(format!("{node} is creating the new generation from its replica"))
         }
         _ => {
-            let what = format!("generation {generation} of {database}/{shard} was given up");
+            let what = format!(
+                "the recovery of {database}/{shard} to generation {generation} was aborted"
+            );
             Progress::Failed(Failure::new(Code::Precondition, what))
         }
     }

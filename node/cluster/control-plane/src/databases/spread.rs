@@ -55,7 +55,7 @@ pub(crate) fn rows_that_would_go(
         match shards_told(database, view).find(|told| told.shard == *shard) {
             Some(told) if told.slots.is_empty() => None,
             Some(_) => Some(format!("shard {shard} still has rows")),
-            None => Some(format!("shard {shard} has no primary to say that it is empty")),
+            None => Some(format!("shard {shard} has no primary to confirm that it is empty")),
         }
     })
 }
@@ -72,9 +72,9 @@ pub(crate) fn slots_placed(database: &str, state: &State, view: &View) -> Progre
         if let Some(why) = &told.problem {
             return match told.is_refused {
                 true => Progress::Failed(
-                    Failure::new(Code::Precondition, format!("{database} cannot be spread"))
+                    Failure::new(Code::Precondition, format!("{database} cannot be sharded"))
                         .because(why)
-                        .next("`ctl shard ls` shows how its tables are spread"),
+                        .next("`ctl shard ls` shows how its tables are distributed"),
                 ),
                 false => Progress::Waiting(format!("shard {number}: {why}")),
             };
@@ -90,7 +90,7 @@ pub(crate) fn slots_placed(database: &str, state: &State, view: &View) -> Progre
     }
     match left {
         0 => Progress::Reached,
-        left => Progress::Waiting(format!("{left} of 16384 slots are still to move")),
+        left => Progress::Waiting(format!("{left} of 16384 slots left to move")),
     }
 }
 

@@ -267,7 +267,7 @@ fn a_promotion_that_could_lose_something_is_refused_with_every_reason() {
         assert_eq!(failure.code, Code::NoCandidate);
         let why = failure.to_string();
         assert!(why.contains("is catching up, 1500 ms behind"), "{why}");
-        assert!(why.contains("has no copy") && why.contains("is the primary"), "{why}");
+        assert!(why.contains("has no replica") && why.contains("is the primary"), "{why}");
     }
 }
 
@@ -296,7 +296,7 @@ fn a_promotion_to_a_node_that_dies_meanwhile_fails_at_once_with_every_reason() {
     let failure = update.failure.expect("a reason");
     assert_eq!(failure.code, Code::NoCandidate);
     let why = failure.to_string();
-    assert!(why.contains(&format!("{name} is down")) && why.contains("has no copy"), "{why}");
+    assert!(why.contains(&format!("{name} is down")) && why.contains("has no replica"), "{why}");
 }
 
 #[test]
@@ -413,7 +413,7 @@ fn a_removed_database_is_deleted_by_every_node_that_had_a_copy() {
     let (mut machine, mut view) = with_database(&["east", "east", "east"]);
     let group = the_shard(&machine).group;
     let new = remove(&machine, &view).unwrap();
-    assert!(new.summary.ends_with("the last backup is /backups/photos.db"), "{}", new.summary);
+    assert!(new.summary.ends_with("the final backup is /backups/photos.db"), "{}", new.summary);
     machine.run(Command::StartOperation(Box::new(new))).unwrap();
     let step = |machine: &Machine, view: &View| {
         advance(last_operation(machine), &machine.state, view).expect("something new")

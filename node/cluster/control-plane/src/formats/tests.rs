@@ -43,7 +43,7 @@ fn the_format_is_raised_when_every_node_has_told_from_where_it_runs() {
     kill(&mut down, 3);
     for (seen, why) in [
         (one_old, "n2 runs 0.1.0"),
-        (unheard, "n3 has not been heard of yet"),
+        (unheard, "n3 has not reported its version yet"),
         (down, "n3 is down"),
     ] {
         assert!(!raises(&machine.state, &seen));

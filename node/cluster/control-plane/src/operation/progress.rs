@@ -4,6 +4,7 @@ use rung_proto::soft::{CopyState, CopyStatus, InstanceState};
 use rung_proto::{Code, Failure, NodeId, Role};
 
 use super::Work;
+use crate::autoscale::words;
 use crate::databases::{self, recovery};
 use crate::instances;
 use crate::placement::{self, Distribution};
@@ -85,7 +86,10 @@ pub(super) fn progress(work: &Work, undoing: bool, state: &State, view: &View) -
         Work::Certified { domain, after } => certified(domain, *after, state),
         Work::AppGone { app } => match state.instances_of(app).count() {
             0 => runs_ended(state.active_runs_of(app)),
-            left => Progress::Waiting(format!("{left} instances are still draining")),
+            left => Progress::Waiting(format!(
+                "{} still draining",
+                words::count(left as u64, "instance")
+            )),
         },
         Work::RunsEnded { app, release } => {
             runs_ended(state.active_runs_of(app).filter(|run| run.release == *release))
@@ -113,9 +117,9 @@ fn certified(domain: &str, after: u64, state: &State) -> Progress {
         Some(trouble) => Progress::Failed(
             Failure::new(Code::Unreachable, format!("there is no new certificate for {domain}"))
                 .because(&trouble.why)
-                .next("`ctl cert ls` says when the authority is asked again"),
+                .next("`ctl cert ls` shows when the request will be retried"),
         ),
-        None => Progress::Waiting("waiting for the authority".to_owned()),
+        None => Progress::Waiting("waiting for the certificate authority".to_owned()),
     }
 }
 
@@ -135,7 +139,7 @@ fn purged(state: &State, view: &View) -> Progress {
 
 fn database_serves(database: &str, state: &State, view: &View) -> Progress {
     let Some(record) = state.databases.get(database) else {
-        let what = format!("the database {database} was removed meanwhile");
+        let what = format!("the database {database} was removed during the operation");
         return Progress::Failed(Failure::new(Code::NotFound, what));
     };
     for (number, shard) in &record.shards {
@@ -160,13 +164,13 @@ fn database_gone(database: &str, state: &State, view: &View) -> Progress {
     let left: Vec<&str> = state.nodes.values().filter(has).map(|node| &*node.name).collect();
     match left.is_empty() {
         true => Progress::Reached,
-        false => Progress::Waiting(format!("{} still has a copy", left.join(", "))),
+        false => Progress::Waiting(format!("{} still has a replica", left.join(", "))),
     }
 }
 
 fn database_archived(database: &str, state: &State, view: &View) -> Progress {
     let Some(record) = state.databases.get(database) else {
-        let what = format!("the database {database} was removed meanwhile");
+        let what = format!("the database {database} was removed during the operation");
         return Progress::Failed(Failure::new(Code::NotFound, what));
     };
     for shard in record.shards.values() {
@@ -174,7 +178,7 @@ fn database_archived(database: &str, state: &State, view: &View) -> Progress {
             record.archive.as_ref().is_some_and(|archive| archive.dir == told.dir)
         });
         let Some((node, archive)) = told else {
-            return Progress::Waiting("no node has begun it yet".to_owned());
+            return Progress::Waiting("no node has started archiving yet".to_owned());
         };
         let name = state.node_name(node);
         match &archive.problem {
@@ -182,12 +186,13 @@ fn database_archived(database: &str, state: &State, view: &View) -> Progress {
                 let what = format!("{name} cannot write the archive");
                 return Progress::Failed(
                     Failure::new(Code::ArchiveUnusable, what).because(problem).next(format!(
-                        "it is tried again all the time; `ctl db archive {database} --off` ends that"
+                        "archiving is retried continuously; stop it with `ctl db archive \
+                         {database} --off`"
                     )),
                 );
             }
             None if archive.base_ms.is_none() || archive.complete_ms == 0 => {
-                return Progress::Waiting(format!("{name} makes the first base"));
+                return Progress::Waiting(format!("{name} is writing the first base backup"));
             }
             None => {}
         }
@@ -199,7 +204,7 @@ fn primary_on(database: &str, shard: u32, node: NodeId, state: &State, view: &Vi
     let found = state.databases.get(database);
     let found = found.and_then(|found| Some((found, found.shards.get(&shard)?)));
     let Some((database, record)) = found else {
-        let what = format!("shard {shard} of {database} was removed meanwhile");
+        let what = format!("shard {shard} of {database} was removed during the operation");
         return Progress::Failed(Failure::new(Code::NotFound, what));
     };
     if view.is_gone(node, 0) {
@@ -212,7 +217,7 @@ fn primary_on(database: &str, shard: u32, node: NodeId, state: &State, view: &Vi
             Progress::Reached
         }
         Some((primary, _)) if primary == node => {
-            Progress::Waiting("it leads and does not serve yet".to_owned())
+            Progress::Waiting("the replica was elected but is not serving yet".to_owned())
         }
         Some((primary, _)) => {
             Progress::Waiting(format!("{} is still the primary", state.node_name(primary)))
@@ -222,7 +227,7 @@ fn primary_on(database: &str, shard: u32, node: NodeId, state: &State, view: &Vi
 }
 
 fn app_is_gone(app: &str) -> Failure {
-    Failure::new(Code::NotFound, format!("the app {app} was removed meanwhile"))
+    Failure::new(Code::NotFound, format!("the app {app} was removed during the operation"))
 }
 
 /// The failure of an instance that shows that its release is bad.
@@ -238,11 +243,11 @@ fn bad_instance(instance: &InstanceRecord, state: &State, view: &View) -> Option
     }
     let node = state.node_name(instance.node);
     let what =
-        format!("{} release {} does not become healthy on {node}", instance.app, instance.release);
+        format!("{} release {} did not become healthy on {node}", instance.app, instance.release);
     Some(
         Failure::new(Code::AppFailed, what)
             .because(status.problem.clone().unwrap_or_default())
-            .next(format!("`ctl logs {}` shows more", instance.app)),
+            .next(format!("see `ctl logs {}` for details", instance.app)),
     )
 }
 
@@ -293,7 +298,10 @@ fn converged(app: &AppRecord, dc: &str, undoing: bool, state: &State, view: &Vie
         if unplaced > 0 {
             let of = process.map_or_else(String::new, |name| format!(" of {name}"));
             let all = app.want(process);
-            let note = format!("no node can take {unplaced} of {all} instances{of}");
+            let note = format!(
+                "no node is eligible for {unplaced} of {}{of}",
+                words::count(u64::from(all), "instance")
+            );
             return Progress::Waiting(note);
         }
         wanted += on
@@ -305,7 +313,7 @@ fn converged(app: &AppRecord, dc: &str, undoing: bool, state: &State, view: &Vie
     if healthy >= wanted && starting == 0 && old == 0 {
         return Progress::Reached;
     }
-    Progress::Waiting(format!("{healthy} of {wanted} healthy, {old} old ones left"))
+    Progress::Waiting(format!("{healthy} of {wanted} healthy, {old} outdated"))
 }
 
 fn instance_count(
@@ -343,18 +351,18 @@ fn role_on(role: Role, node: NodeId, state: &State, view: &View) -> Progress {
     if view.is_broken(node, role) {
         let name = state.node_name(node);
         return Progress::Failed(
-            Failure::new(Code::Internal, format!("{role} does not run on {name}"))
-                .because("it ended again and again")
-                .next(format!("`ctl logs {role} --node {name}`")),
+            Failure::new(Code::Internal, format!("the {role} role is not running on {name}"))
+                .because("it crashed repeatedly")
+                .next(format!("see `ctl logs {role} --node {name}`")),
         );
     }
     let changed = state.roles.get(&role).and_then(|record| record.owners.get(&node));
     match changed {
         Some(epoch) if view.applied(node) < epoch.0 => {
-            Progress::Waiting("the node has not seen it yet".to_owned())
+            Progress::Waiting("the node has not received the assignment yet".to_owned())
         }
         _ if !view.serves(node, role) => {
-            Progress::Waiting(format!("{role} does not listen there yet"))
+            Progress::Waiting(format!("the {role} role is not listening yet"))
         }
         _ => Progress::Reached,
     }
@@ -365,12 +373,17 @@ fn role_off(role: Role, node: NodeId, state: &State, view: &View) -> Progress {
         return Progress::Waiting("still assigned".to_owned());
     }
     if rules(role).holds_copies && has_copies_of(node, role, state, view) {
-        return Progress::Waiting("the others still count on its copies".to_owned());
+        return Progress::Waiting(
+            "its replicas are still members of their replication groups".to_owned(),
+        );
     }
     let here = |instance: &&InstanceRecord| instance.node == node && instance.role() == role;
     let left = state.instances.values().filter(here).count();
     if left > 0 && !view.is_gone(node, NODE_GRACE_MS) {
-        return Progress::Waiting(format!("{left} instances are still draining"));
+        return Progress::Waiting(format!(
+            "{} still draining",
+            words::count(left as u64, "instance")
+        ));
     }
     Progress::Reached
 }
@@ -404,7 +417,11 @@ fn node_empty(node: NodeId, state: &State, view: &View) -> Progress {
     if roles.is_empty() && instances == 0 && !has_copies(node, view) {
         return runs_ended(state.active_runs().filter(|run| run.node == Some(node)));
     }
-    Progress::Waiting(format!("{instances} instances left, roles {}", roles.join(" ")))
+    Progress::Waiting(format!(
+        "{} left, roles: {}",
+        words::count(instances as u64, "instance"),
+        roles.join(" ")
+    ))
 }
 
 /// Whether a node that is up holds copies of stores.

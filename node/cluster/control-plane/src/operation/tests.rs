@@ -35,6 +35,7 @@ fn waiting(work: Work, reached: u64, reached_ms: u64) -> OperationRecord {
         id: OperationId(1),
         kind: "scale".to_owned(),
         summary: String::new(),
+        result: String::new(),
         subjects: Vec::new(),
         state: OperationState::Running,
         steps: vec![step],
@@ -82,4 +83,19 @@ fn a_drain_waits_for_the_handover_of_cache_keys() {
     assert!(progress::is_empty(NodeId(2), &machine.state, &seen));
     seen.soft.get_mut(&NodeId(2)).unwrap().serving.push(Role::Cache);
     assert!(!progress::is_empty(NodeId(2), &machine.state, &seen));
+}
+
+#[test]
+fn only_a_successful_operation_reports_its_planned_result() {
+    let reported = |state, result: &str| {
+        let result = result.to_owned();
+        OperationRecord { state, result, ..waiting(Work::Purged, 0, 0) }.to_api().result
+    };
+    let planned = "photos runs release 5";
+    assert_eq!(reported(OperationState::Done, planned).unwrap(), planned);
+    assert_eq!(reported(OperationState::Running, planned), None);
+    assert_eq!(reported(OperationState::RolledBack, planned).unwrap(), "rolled back");
+    assert_eq!(reported(OperationState::Failed, planned).unwrap(), "failed");
+    // An older version stores no result.
+    assert_eq!(reported(OperationState::Done, "").unwrap(), "operation 1 succeeded");
 }

@@ -24,7 +24,7 @@ pub(super) fn change(
     view: &View,
 ) -> Result<Planned, Failure> {
     let known = &state.alerting;
-    let (summary, command) = match change {
+    let (summary, result, command) = match change {
         AlertChange::AddReceiver { name, endpoint, replace } => {
             add_receiver(name, endpoint, *replace, prepared, known)?
         }
@@ -34,7 +34,11 @@ pub(super) fn change(
                     .next("`ctl alert ls` lists the receivers"));
             }
             let command = AlertCommand::RemoveReceiver { name: name.clone() };
-            (format!("remove the alert receiver {name}"), command)
+            (
+                format!("remove the alert receiver {name}"),
+                format!("the alert receiver {name} was removed"),
+                command,
+            )
         }
         AlertChange::SetRule { rule, reset, enabled, threshold, for_ms } => {
             let base = if *reset { rule.defaults() } else { known.rule(*rule) };
@@ -52,7 +56,11 @@ pub(super) fn change(
             check_silence(matcher, *for_ms, comment)?;
             let (until_ms, comment) = (view.now_ms.saturating_add(*for_ms), comment.clone());
             let silence = Silence { matcher: matcher.clone(), until_ms, comment };
-            (format!("silence {matcher}"), AlertCommand::Silence(silence))
+            (
+                format!("silence {matcher}"),
+                format!("{matcher} are silenced"),
+                AlertCommand::Silence(silence),
+            )
         }
         AlertChange::Unsilence { matcher } => {
             if !known.active_silences(view.now_ms).any(|silence| silence.matcher == *matcher) {
@@ -62,12 +70,17 @@ pub(super) fn change(
                 )
                 .next("specify the rule and the subject of a silence in `ctl alert ls`"));
             }
-            (format!("end the silence of {matcher}"), AlertCommand::Unsilence(matcher.clone()))
+            (
+                format!("end the silence of {matcher}"),
+                format!("the silence of {matcher} has ended"),
+                AlertCommand::Unsilence(matcher.clone()),
+            )
         }
     };
     Ok(Some(NewOperation {
         kind: "alert".to_owned(),
         summary,
+        result,
         subjects: Vec::new(),
         initial: vec![Command::Alert(command)],
         steps: Vec::new(),
@@ -85,7 +98,7 @@ fn add_receiver(
     replace: bool,
     prepared: Prepared,
     known: &AlertSettings,
-) -> Result<(String, AlertCommand), Failure> {
+) -> Result<(String, String, AlertCommand), Failure> {
     // The name is not quoted: it may be a URL in the wrong position.
     if rung_bundle::check_name(name).is_err() {
         return Err(usage("the receiver's name is invalid")
@@ -104,7 +117,8 @@ fn add_receiver(
     };
     let (name, kind) = (name.to_owned(), endpoint.kind());
     let summary = format!("add the alert receiver {name}");
-    Ok((summary, AlertCommand::PutReceiver { name, kind, endpoint: sealed }))
+    let result = format!("the alert receiver {name} is configured");
+    Ok((summary, result, AlertCommand::PutReceiver { name, kind, endpoint: sealed }))
 }
 
 fn check_url(url: &str) -> Result<(), Failure> {
@@ -172,7 +186,7 @@ fn set_rule(
     rule: AlertRule,
     settings: RuleSettings,
     known: &AlertSettings,
-) -> Result<(String, AlertCommand), Failure> {
+) -> Result<(String, String, AlertCommand), Failure> {
     let expected = match (rule.defaults().threshold, settings.threshold) {
         (None, None) | (Some(Threshold::Percent(_)), Some(Threshold::Percent(1..=100))) => None,
         (Some(Threshold::Ms(_)), Some(Threshold::Ms(ms)))
@@ -185,7 +199,7 @@ fn set_rule(
         (Some(Threshold::Ms(_)), _) => Some("expected a duration from 1s to 365d"),
     };
     if let Some(expected) = expected {
-        return Err(usage(format!("the threshold does not fit {rule}")).because(expected));
+        return Err(usage(format!("the threshold is invalid for {rule}")).because(expected));
     }
     if settings.for_ms > DAY_MS {
         return Err(usage("--for is at most 1d"));
@@ -195,7 +209,11 @@ fn set_rule(
         (false, true) => "enable",
         _ => "change",
     };
-    Ok((format!("{verb} the alert rule {rule}"), AlertCommand::SetRule { rule, settings }))
+    Ok((
+        format!("{verb} the alert rule {rule}"),
+        format!("the alert rule {rule} was {verb}d"),
+        AlertCommand::SetRule { rule, settings },
+    ))
 }
 
 fn check_silence(matcher: &AlertMatcher, for_ms: u64, comment: &str) -> Result<(), Failure> {

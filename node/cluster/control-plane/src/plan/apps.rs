@@ -147,7 +147,7 @@ pub(super) fn rollback(
     let Some(record) = app.releases.get(&release) else {
         let kept: Vec<String> = app.releases.keys().map(u32::to_string).collect();
         return Err(Failure::new(Code::NotFound, format!("{name} has no release {release}"))
-            .because(format!("kept are {}", kept.join(", "))));
+            .because(format!("retained releases: {}", kept.join(", "))));
     };
     if release == current && app.targets.values().all(|target| *target == current) {
         return Ok(None);
@@ -161,11 +161,12 @@ pub(super) fn rollback(
     let drain = drain_ms(app);
     let mut steps = roll_out(name, Some(release), ("start", Order::Forth), drain, state);
     steps.push(make_current(name, release, state));
-    let mut compensation = roll_out(name, Some(current), ("put back", Order::Back), drain, state);
+    let mut compensation = roll_out(name, Some(current), ("restore", Order::Back), drain, state);
     compensation.push(make_current(name, current, state));
     Ok(Some(NewOperation {
         kind: "rollback".to_owned(),
-        summary: format!("go back to release {release} of {name}"),
+        summary: format!("roll back {name} to release {release}"),
+        result: format!("{name} runs release {release}"),
         subjects: vec![app_subject(name)],
         initial: Vec::new(),
         steps,
@@ -186,6 +187,7 @@ pub(super) fn set_env(
         return Ok(Some(NewOperation {
             kind: "env".to_owned(),
             summary: format!("store variables for the first deploy of {name}"),
+            result: format!("the variables are stored for the first deploy of {name}"),
             subjects: vec![app_subject(name)],
             initial: vec![
                 Command::CreateApp { app: app.clone() },
@@ -202,6 +204,7 @@ pub(super) fn set_env(
     let mut operation = NewOperation {
         kind: "env".to_owned(),
         summary: format!("change the variables of {name}"),
+        result: format!("the variables of {name} were updated"),
         subjects: vec![app_subject(name)],
         initial: vec![Command::SetEnv { app: name.to_owned(), sealed, names }],
         steps: roll_out(name, None, ("", Order::Forth), drain_ms(app), state),
@@ -234,7 +237,7 @@ pub(super) fn removal_steps(app: &str, drain_ms: u64) -> Vec<StepRecord> {
             STEP_MS.saturating_add(drain_ms),
         ),
         StepRecord::new(
-            format!("forget {app}"),
+            format!("remove {app} from the cluster state"),
             Work::Apply(vec![Command::RemoveApp { app: app.to_owned() }]),
             STEP_MS,
         ),
@@ -250,6 +253,7 @@ pub(super) fn remove_app(name: &str, state: &State) -> Result<Planned, Failure> 
     Ok(Some(NewOperation {
         kind: "app-remove".to_owned(),
         summary: format!("remove {name}"),
+        result: format!("{name} was removed"),
         subjects: vec![app_subject(name)],
         initial: Vec::new(),
         steps: removal_steps(name, drain_ms(app)),
@@ -270,6 +274,7 @@ pub(super) fn remove_app_and_data(
         false => Some(NewOperation {
             kind: "app-remove".to_owned(),
             summary: String::new(),
+            result: String::new(),
             subjects: vec![app_subject(name)],
             initial: Vec::new(),
             steps: Vec::new(),
@@ -285,5 +290,6 @@ pub(super) fn remove_app_and_data(
     let bucket = if has_bucket { ", including all files in its bucket" } else { "" };
     removal.summary =
         format!("remove {name} and its data{bucket}{}", databases::last_backup(backup));
+    removal.result = format!("{name} and its data were removed");
     Ok(Some(removal))
 }

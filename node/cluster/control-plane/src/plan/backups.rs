@@ -17,7 +17,7 @@ pub(super) fn change(
     prepared: Prepared,
     state: &State,
 ) -> Result<Planned, Failure> {
-    let (summary, command) = match (change, &state.backup) {
+    let (summary, result, command) = match (change, &state.backup) {
         (BackupChange::Resume { app }, _) => return resume(app.as_deref(), state),
         (BackupChange::Setup(setup), _) => {
             let secrets = prepared.secret;
@@ -26,23 +26,27 @@ pub(super) fn change(
             let (target, keep_ms) = (setup.target.clone(), retention(setup.keep_ms)?);
             (
                 format!("back up to {}", target.url),
+                format!("backups to {} are enabled", target.url),
                 BackupCommand::Setup { target, secrets, keep_ms },
             )
         }
         (BackupChange::Stop, None) => return Ok(None),
-        (BackupChange::Stop, Some(backup)) => {
-            (format!("stop backups to {}", backup.target.url), BackupCommand::Stop)
-        }
+        (BackupChange::Stop, Some(backup)) => (
+            format!("stop backups to {}", backup.target.url),
+            format!("backups to {} are stopped", backup.target.url),
+            BackupCommand::Stop,
+        ),
         (BackupChange::Retain { .. }, None) => return Err(not_set_up()),
         (BackupChange::Retain { keep_ms }, Some(backup)) if backup.keep_ms == *keep_ms => {
             return Ok(None);
         }
         (BackupChange::Retain { keep_ms }, Some(_)) => (
             "change the retention of backups".to_owned(),
+            "the backup retention period was changed".to_owned(),
             BackupCommand::Retain { keep_ms: retention(*keep_ms)? },
         ),
     };
-    Ok(Some(operation(summary, vec!["backup".to_owned()], vec![command])))
+    Ok(Some(operation(summary, result, vec!["backup".to_owned()], vec![command])))
 }
 
 /// The refusal of whatever needs a backup target.
@@ -70,16 +74,23 @@ fn resume(app: Option<&str>, state: &State) -> Result<Planned, Failure> {
     Ok((!names.is_empty()).then(|| {
         operation(
             format!("resume the workers and cron jobs of {}", names.join(", ")),
+            format!("the workers and cron jobs of {} were resumed", names.join(", ")),
             names.iter().map(|app| app_subject(app)).collect(),
             names.iter().map(unpause).collect(),
         )
     }))
 }
 
-fn operation(summary: String, subjects: Vec<String>, commands: Vec<BackupCommand>) -> NewOperation {
+fn operation(
+    summary: String,
+    result: String,
+    subjects: Vec<String>,
+    commands: Vec<BackupCommand>,
+) -> NewOperation {
     NewOperation {
         kind: "backup".to_owned(),
         summary,
+        result,
         subjects,
         initial: commands.into_iter().map(Command::Backup).collect(),
         steps: Vec::new(),

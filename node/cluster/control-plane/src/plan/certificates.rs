@@ -13,10 +13,16 @@ use crate::state::{CertificateRecord, State};
 /// An authority that is busy says so; this is for one that says nothing.
 const RENEWAL_MS: u64 = 300_000;
 
-fn operation(summary: String, subject: String, command: CertificateCommand) -> NewOperation {
+fn operation(
+    summary: String,
+    result: String,
+    subject: String,
+    command: CertificateCommand,
+) -> NewOperation {
     NewOperation {
         kind: "certificates".to_owned(),
         summary,
+        result,
         subjects: vec![subject],
         initial: vec![Command::Certificates(command)],
         steps: Vec::new(),
@@ -39,7 +45,8 @@ pub(super) fn change(
     };
     let planned = match change {
         CertificateChange::Automatic { authority, .. } => operation(
-            format!("certificates come from {}", authority.directory),
+            format!("enable automatic certificates from {}", authority.directory),
+            format!("automatic certificates from {} are enabled", authority.directory),
             "certificates".to_owned(),
             CertificateCommand::SetAuthority {
                 authority: Some(authority.clone()),
@@ -48,7 +55,8 @@ pub(super) fn change(
         ),
         CertificateChange::Manual if state.authority.is_none() => return Ok(None),
         CertificateChange::Manual => operation(
-            "no more certificates are asked for".to_owned(),
+            "disable automatic certificates".to_owned(),
+            "automatic certificates are disabled".to_owned(),
             "certificates".to_owned(),
             CertificateCommand::SetAuthority { authority: None, account: None },
         ),
@@ -62,7 +70,8 @@ pub(super) fn change(
 /// Installs a certificate, and removes the records whose names it covers completely.
 fn add(certificate: &IssuedCertificate, key: Sealed, state: &State) -> NewOperation {
     let domain = certificate.names.first().cloned().unwrap_or_default();
-    let mut summary = format!("show a certificate for {}", certificate.names.join(", "));
+    let mut summary = format!("install a certificate for {}", certificate.names.join(", "));
+    let result = format!("the certificate for {} is installed", certificate.names.join(", "));
     let overwritten = state.certificates.get(&domain).and_then(|record| record.issued.as_ref());
     let names = overwritten.into_iter().flat_map(|issued| &issued.names);
     let lost: Vec<&str> = names.filter(|it| !covers(certificate, it)).map(String::as_str).collect();
@@ -82,7 +91,7 @@ fn add(certificate: &IssuedCertificate, key: Sealed, state: &State) -> NewOperat
     let (certificate, subject) =
         (IssuedCertificate { chain, ..certificate.clone() }, subject(&domain));
     let put = CertificateCommand::Put { domain, certificate, key, given: true };
-    let mut planned = operation(summary, subject, put);
+    let mut planned = operation(summary, result, subject, put);
     planned.initial.extend(removals);
     planned
 }
@@ -94,7 +103,12 @@ fn remove(name: &str, state: &State) -> Result<NewOperation, Failure> {
     let (domain, record) = found.ok_or_else(|| unknown(name, state))?;
     let names = record.issued.as_ref().map_or_else(|| domain.clone(), |it| it.names.join(", "));
     let command = CertificateCommand::Remove { domain: domain.clone() };
-    Ok(operation(format!("remove the certificate of {names}"), subject(domain), command))
+    Ok(operation(
+        format!("remove the certificate of {names}"),
+        format!("the certificate for {names} was removed"),
+        subject(domain),
+        command,
+    ))
 }
 
 /// The certificate that is served for `name`, unless it covers it only with a wildcard.
@@ -106,8 +120,8 @@ fn listing<'a>(name: &str, state: &'a State) -> Option<(&'a String, &'a Certific
 
 fn renew(domain: &str, state: &State) -> Result<NewOperation, Failure> {
     if state.authority.is_none() {
-        return Err(Failure::new(Code::Precondition, "no authority is asked for certificates")
-            .next("`ctl cert auto`"));
+        return Err(Failure::new(Code::Precondition, "automatic certificates are disabled")
+            .next("enable them with `ctl cert auto`"));
     }
     let names = ManagedNames::of(state);
     if !names.contains(domain) {
@@ -118,16 +132,17 @@ fn renew(domain: &str, state: &State) -> Result<NewOperation, Failure> {
     let domain = owner.map_or(domain, |(owner, _)| owner.as_str());
     let command = CertificateCommand::Want { domain: domain.to_owned() };
     let work = Work::Certified { domain: domain.to_owned(), after: state.index };
-    let step = StepRecord::new("ask the authority", work, RENEWAL_MS);
+    let step = StepRecord::new("request the certificate from the CA", work, RENEWAL_MS);
     let summary = format!("get a certificate for {domain}");
-    Ok(NewOperation { steps: vec![step], ..operation(summary, subject(domain), command) })
+    let result = format!("{domain} has a new certificate");
+    Ok(NewOperation { steps: vec![step], ..operation(summary, result, subject(domain), command) })
 }
 
 fn unknown(domain: &str, state: &State) -> Failure {
     let known: Vec<&str> = state.certificates.keys().map(String::as_str).collect();
     let why = match known[..] {
-        [] => "there is none yet".to_owned(),
-        _ => format!("there are some for {}", known.join(", ")),
+        [] => "the cluster has no certificates yet".to_owned(),
+        _ => format!("the cluster has certificates for {}", known.join(", ")),
     };
-    Failure::new(Code::NotFound, format!("no certificate or app is for {domain}")).because(why)
+    Failure::new(Code::NotFound, format!("no certificate or app matches {domain}")).because(why)
 }

@@ -6,6 +6,7 @@ use rung_proto::api::Consent;
 use rung_proto::{Code, Failure, Prefix, Role};
 
 use super::{Planned, STEP_MS, drain_step_ms, no_candidate, node_subject, recovery};
+use crate::autoscale::words;
 use crate::command::Command;
 use crate::databases::recovery::Copies;
 use crate::operation::{self, NewOperation, StepRecord, Work};
@@ -22,7 +23,7 @@ pub(super) fn nodes_in<'a>(dc: &str, state: &'a State) -> Result<Vec<&'a NodeRec
     if nodes.is_empty() {
         let known = state.data_centers().join(", ");
         return Err(Failure::new(Code::NotFound, format!("there is no data center {dc}"))
-            .because(format!("there are {known}")));
+            .because(format!("the data centers are {known}")));
     }
     Ok(nodes)
 }
@@ -32,10 +33,10 @@ fn refuse_last(dc: &str, nodes: &[&NodeRecord], state: &State, view: &View) -> R
     let has = |role: &Role| nodes.iter().any(|node| has_role(node.id, *role, state, view));
     for role in Role::ALL.into_iter().filter(has) {
         if !placement::candidates(role, state, view).iter().any(|other| other.dc != dc) {
-            let what = format!("nothing outside {dc} can take over {role}");
+            let what = format!("no node outside {dc} can take over the {role} role");
             return Err(Failure::new(Code::NoCandidate, what)
                 .because(no_candidate(role, state, view).why)
-                .next("let a node of another data center join first"));
+                .next("add a node in another data center first"));
         }
     }
     Ok(())
@@ -56,7 +57,8 @@ pub(super) fn drain(dc: &str, state: &State, view: &View) -> Result<Planned, Fai
     };
     Ok(Some(NewOperation {
         kind: "dc-drain".to_owned(),
-        summary: format!("move everything out of {dc}"),
+        summary: format!("drain the data center {dc}"),
+        result: format!("{dc} is drained"),
         subjects: nodes.iter().map(|node| node_subject(&node.name)).collect(),
         initial: nodes.iter().map(leave).collect(),
         steps: nodes.iter().map(wait).collect(),
@@ -89,6 +91,7 @@ pub(super) fn fail_over(
     if let Some(operation) = &mut planned {
         "failover".clone_into(&mut operation.kind);
         operation.summary = format!("fail over from {dc}");
+        operation.result = format!("the cluster has failed over from {dc}");
     }
     Ok(planned)
 }
@@ -106,7 +109,10 @@ pub(super) fn split(shares: &BTreeMap<String, u32>, state: &State) -> Result<Pla
         nodes_in(dc, state)?;
     }
     if !shares.is_empty() && shares.values().all(|share| *share == 0) {
-        return Err(Failure::new(Code::Usage, "some data center must have a share"));
+        return Err(Failure::new(
+            Code::Usage,
+            "at least one data center must have a weight above 0",
+        ));
     }
     if *shares == state.shares {
         return Ok(None);
@@ -116,7 +122,11 @@ pub(super) fn split(shares: &BTreeMap<String, u32>, state: &State) -> Result<Pla
         kind: "dc-split".to_owned(),
         summary: match told.is_empty() {
             true => "send new clients to the nearest data center".to_owned(),
-            false => format!("share new clients out: {}", told.join(" ")),
+            false => format!("distribute new clients by weight: {}", told.join(" ")),
+        },
+        result: match told.is_empty() {
+            true => "new clients are routed to the nearest data center".to_owned(),
+            false => format!("new clients are distributed by weight: {}", told.join(" ")),
         },
         subjects: vec!["traffic".to_owned()],
         initial: vec![Command::SetShares { shares: shares.clone() }],
@@ -136,19 +146,23 @@ pub(super) fn set_near(dc: &str, networks: &[Prefix], state: &State) -> Result<P
         others.flat_map(|(name, near)| near.iter().map(move |it| (it, name))).collect();
     if let Some((network, other)) = others.iter().find(|(it, _)| networks.binary_search(it).is_ok())
     {
-        let what = format!("{network} is near to {other} already");
-        return Err(Failure::new(Code::Precondition, what).next("take it away there first"));
+        let what = format!("{network} is already routed to {other}");
+        return Err(Failure::new(Code::Precondition, what)
+            .next("remove the network from that data center first"));
     }
     if others.len() + networks.len() > MOST_NETWORKS {
-        let what = format!("there can be {MOST_NETWORKS} networks, all data centers together");
-        return Err(Failure::new(Code::Usage, what).next("join neighbours to larger ones"));
+        let what = format!("the limit is {MOST_NETWORKS} networks across all data centers");
+        return Err(
+            Failure::new(Code::Usage, what).next("merge adjacent networks into larger ones")
+        );
     }
     if state.near.get(dc).map(Vec::as_slice).unwrap_or_default() == networks {
         return Ok(None);
     }
     Ok(Some(NewOperation {
         kind: "dc-near".to_owned(),
-        summary: format!("say which clients are near to {dc}; networks: {}", networks.len()),
+        summary: format!("route {} to {dc}", words::count(networks.len() as u64, "client network")),
+        result: format!("{dc} has {}", words::count(networks.len() as u64, "client network")),
         subjects: vec!["traffic".to_owned()],
         initial: vec![Command::SetNear { dc: dc.to_owned(), networks }],
         steps: Vec::new(),
@@ -166,10 +180,15 @@ pub(super) fn undrain(dc: &str, state: &State) -> Result<Planned, Failure> {
     let commands = nodes.iter().map(back).collect();
     Ok(Some(NewOperation {
         kind: "dc-undrain".to_owned(),
-        summary: format!("let {dc} take work again"),
+        summary: format!("undrain the data center {dc}"),
+        result: format!("{dc} accepts roles and instances again"),
         subjects: nodes.iter().map(|node| node_subject(&node.name)).collect(),
         initial: Vec::new(),
-        steps: vec![StepRecord::new(format!("let {dc} take work"), Work::Apply(commands), STEP_MS)],
+        steps: vec![StepRecord::new(
+            format!("allow placement in {dc}"),
+            Work::Apply(commands),
+            STEP_MS,
+        )],
         compensation: Vec::new(),
     }))
 }

@@ -55,6 +55,7 @@ pub(super) fn configure(
     Ok(Some(NewOperation {
         kind: "db-set".to_owned(),
         summary: format!("configure {name}: {}", differences(old, &new)),
+        result: format!("{name} runs with the new settings"),
         subjects: vec![database_subject(name)],
         initial: Vec::new(),
         steps: steps("store", &new),

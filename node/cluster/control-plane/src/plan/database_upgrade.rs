@@ -114,7 +114,8 @@ impl Planner<'_> {
         let mut compensation = vec![self.discard(major)];
         compensation.extend(self.resume());
         let summary = format!("upgrade {name} from PostgreSQL {from} to {major}");
-        Ok(Some(NewOperation { steps, compensation, ..self.operation(summary, major) }))
+        let result = format!("{name} runs on PostgreSQL {major}");
+        Ok(Some(NewOperation { steps, compensation, ..self.operation(summary, result, major) }))
     }
 
     fn refuse_upgrade(&self, from: u32, major: u32) -> Result<(), Failure> {
@@ -194,7 +195,8 @@ impl Planner<'_> {
         let compensation = if is_fenced { self.resume().to_vec() } else { Vec::new() };
         let loss = if accept_data_loss { ", without the writes since the upgrade" } else { "" };
         let summary = format!("roll {name} back from PostgreSQL {from} to {major}{loss}");
-        Ok(Some(NewOperation { steps, compensation, ..self.operation(summary, major) }))
+        let result = format!("{name} runs on PostgreSQL {major}");
+        Ok(Some(NewOperation { steps, compensation, ..self.operation(summary, result, major) }))
     }
 
     fn finish(&self) -> Planned {
@@ -202,7 +204,8 @@ impl Planner<'_> {
         let gone = Work::DatabaseGone { database: inactive_name(self.name, major) };
         let gone = StepRecord::new("wait until every node has deleted its replica", gone, STEP_MS);
         let summary = format!("delete the retained PostgreSQL {major} version of {}", self.name);
-        let operation = self.operation(summary, major);
+        let result = format!("the PostgreSQL {major} version of {} was deleted", self.name);
+        let operation = self.operation(summary, result, major);
         let kind = "db-remove".to_owned();
         Some(NewOperation { kind, steps: vec![self.discard(major), gone], ..operation })
     }
@@ -212,11 +215,12 @@ impl Planner<'_> {
     }
 
     /// It excludes deploys, whose migrations would fail, but not failovers.
-    fn operation(&self, summary: String, other_major: u32) -> NewOperation {
+    fn operation(&self, summary: String, result: String, other_major: u32) -> NewOperation {
         let other = database_subject(&inactive_name(self.name, other_major));
         NewOperation {
             kind: upgrade::OPERATION.to_owned(),
             summary,
+            result,
             subjects: vec![database_subject(self.name), other, app_subject(self.name)],
             initial: Vec::new(),
             steps: Vec::new(),

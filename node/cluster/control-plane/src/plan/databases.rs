@@ -48,11 +48,14 @@ pub(super) fn kind_of_database(
         return match wanted {
             Some(wanted) if wanted != there.kind => Err(Failure::new(
                 Code::Precondition,
-                format!("the database {name} is there, with the engine {}", there.kind.engine()),
+                format!(
+                    "the database {name} already exists with the engine {}",
+                    there.kind.engine()
+                ),
             )
-            .because("a database keeps its engine until somebody moves it")
+            .because("changing the engine of a database requires a migration")
             .next(format!(
-                "leave the engine out, or `ctl db move-engine {name} --to postgres` first"
+                "omit the engine, or run `ctl db move-engine {name} --to postgres` first"
             ))),
             _ => Ok(there.kind),
         };
@@ -67,8 +70,11 @@ pub(super) fn kind_of_database(
 
 pub(super) fn refuse_reserved_name(name: &str) -> Result<(), Failure> {
     if TAKEN.contains(&name) {
-        return Err(Failure::new(Code::Usage, format!("PostgreSQL uses the name {name} itself"))
-            .next("choose another name"));
+        return Err(Failure::new(
+            Code::Usage,
+            format!("the name {name} is reserved by PostgreSQL"),
+        )
+        .next("choose another name"));
     }
     Ok(())
 }
@@ -148,6 +154,7 @@ pub(super) fn create(
     Ok(Some(NewOperation {
         kind: "db-create".to_owned(),
         summary: format!("create the database {name}"),
+        result: format!("the database {name} is ready"),
         subjects: vec![database_subject(name)],
         initial,
         steps: vec![wait],
@@ -167,6 +174,7 @@ pub(super) fn remove(name: &str, backup: Option<&str>, state: &State) -> Result<
     Ok(Some(NewOperation {
         kind: "db-remove".to_owned(),
         summary: format!("remove the database {name}{}", last_backup(backup)),
+        result: format!("the database {name} was removed"),
         subjects: vec![database_subject(name), app_subject(name)],
         initial: Vec::new(),
         steps: removal_steps(name),
@@ -178,18 +186,16 @@ pub(super) fn remove(name: &str, backup: Option<&str>, state: &State) -> Result<
 pub(super) fn replace(name: &str, by: &str, state: &State) -> Result<Planned, Failure> {
     let (there, next) = (find_database(Some(name), state)?, find_database(Some(by), state)?);
     if there.kind != StoreKind::Database || next.kind != StoreKind::Postgres {
-        return Err(Failure::new(
-            Code::Precondition,
-            format!("{by} cannot take the place of {name}"),
-        )
-        .because("only a database on PostgreSQL takes that of one of the embedded engine")
-        .next("`ctl db move-engine`"));
+        return Err(Failure::new(Code::Precondition, format!("{by} cannot replace {name}"))
+            .because("only an embedded database can be replaced, and only by a PostgreSQL database")
+            .next("use `ctl db move-engine`"));
     }
     let change = DatabaseCommand::Replace { by: by.to_owned() };
     let wait = Work::DatabaseServes { database: name.to_owned() };
     Ok(Some(NewOperation {
         kind: "db-replace".to_owned(),
         summary: format!("move the database {name} to PostgreSQL"),
+        result: format!("{name} runs on PostgreSQL"),
         subjects: vec![database_subject(name), database_subject(by)],
         initial: vec![Command::Database { database: name.to_owned(), change }],
         steps: vec![StepRecord::new(format!("wait for the database {name}"), wait, STEP_MS)],
@@ -198,7 +204,7 @@ pub(super) fn replace(name: &str, by: &str, state: &State) -> Result<Planned, Fa
 }
 
 pub(super) fn last_backup(path: Option<&str>) -> String {
-    path.map_or_else(String::new, |path| format!("; the last backup is {path}"))
+    path.map_or_else(String::new, |path| format!("; the final backup is {path}"))
 }
 
 pub(super) fn removal_steps(store: &str) -> Vec<StepRecord> {
@@ -206,7 +212,7 @@ pub(super) fn removal_steps(store: &str) -> Vec<StepRecord> {
     let gone = Work::DatabaseGone { database: store.to_owned() };
     vec![
         StepRecord::new(format!("remove {store}"), Work::Apply(vec![change]), STEP_MS),
-        StepRecord::new("wait until every node has deleted its copy", gone, STEP_MS),
+        StepRecord::new("wait until every node has deleted its replica", gone, STEP_MS),
     ]
 }
 
@@ -224,10 +230,10 @@ pub(super) fn find_database<'a>(
         }),
         (None, [only]) => Ok(&state.databases[*only]),
         (None, []) => Err(Failure::new(Code::NotFound, "there is no database")
-            .next("deploy an app whose rung.toml has [db], or `ctl db create NAME`")),
+            .next("deploy an app whose rung.toml has [db], or run `ctl db create NAME`")),
         (None, _) => Err(Failure::new(Code::Usage, "there are several databases")
             .because(names.join(", "))
-            .next("say which one with --database")),
+            .next("specify one with --database")),
     }
 }
 
@@ -259,21 +265,20 @@ pub(super) fn promote(
     if cannot_lead(node.id, record, view).is_some() {
         return Err(cannot_promote(name, database, record, state, view));
     }
-    let from = primary.map_or_else(|| "nobody".to_owned(), |primary| state.node_name(primary));
+    let from = primary.map_or_else(|| "none".to_owned(), |primary| state.node_name(primary));
     let prefer = |node| Command::Database {
         database: database.name.clone(),
         change: DatabaseCommand::Prefer { shard, node },
     };
-    let forget = || {
-        StepRecord::new(
-            "let the group choose again when it must",
-            Work::Apply(vec![prefer(None)]),
-            STEP_MS,
-        )
-    };
+    let forget =
+        || StepRecord::new("clear the preferred primary", Work::Apply(vec![prefer(None)]), STEP_MS);
     Ok(Some(NewOperation {
         kind: "promote".to_owned(),
-        summary: format!("promote {name} for {}/{shard}, from {from}", database.name),
+        summary: format!(
+            "promote {name} to primary of {}/{shard} (current primary: {from})",
+            database.name
+        ),
+        result: format!("{name} is the primary of {}/{shard}", database.name),
         subjects: vec![shard_subject(&database.name, shard)],
         initial: vec![prefer(Some(node.id))],
         steps: vec![
@@ -297,7 +302,7 @@ pub(super) fn archive(
 ) -> Result<Planned, Failure> {
     let database = find_database(Some(name), state)?;
     if !database.kind.is_sql() || database.is_inactive() {
-        return Err(Failure::new(Code::Usage, format!("{name} is no database")));
+        return Err(Failure::new(Code::Usage, format!("{name} is not a database")));
     }
     if database.kind == StoreKind::Postgres && state.format < ARCHIVES_SINCE {
         let waited_for = formats::waited_for(state, view);
@@ -307,13 +312,13 @@ pub(super) fn archive(
         return Ok(None);
     }
     if archive.as_ref().is_some_and(|archive| !archive.dir.starts_with('/')) {
-        return Err(Failure::new(Code::Usage, "the directory of an archive is absolute"));
+        return Err(Failure::new(Code::Usage, "the archive directory must be an absolute path"));
     }
     let (summary, steps) = match &archive {
-        None => (format!("archive {name} no longer"), Vec::new()),
+        None => (format!("stop archiving {name}"), Vec::new()),
         Some(archive) => {
             let wait = StepRecord::new(
-                format!("wait until everything is in {}", archive.dir),
+                format!("wait until the archive in {} is up to date", archive.dir),
                 Work::DatabaseArchived { database: name.to_owned() },
                 ARCHIVE_MS,
             );
@@ -323,6 +328,10 @@ pub(super) fn archive(
     Ok(Some(NewOperation {
         kind: "db-archive".to_owned(),
         summary,
+        result: match &archive {
+            Some(archive) => format!("{name} is archived to {}", archive.dir),
+            None => format!("{name} is no longer archived"),
+        },
         subjects: vec![database_subject(name)],
         initial: vec![Command::Database {
             database: name.to_owned(),
@@ -353,6 +362,8 @@ pub(crate) fn cannot_promote(
     .because(reasons.collect::<Vec<_>>().join("; "))
     .next(match Copies::of(record, state, view).majority_is_lost() {
         true => advice(&database.name),
-        false => "`ctl status` shows the copies; promote one that serves and votes".to_owned(),
+        false => {
+            "`ctl status` shows the replicas; promote a voting replica that is serving".to_owned()
+        }
     })
 }

@@ -24,7 +24,7 @@ pub(super) fn deploy(prepared: Prepared, state: &State, view: &View) -> Result<P
     let existing = state.apps.get(&app);
     if existing.is_some_and(|app| app.removing) {
         return Err(Failure::new(Code::Precondition, format!("{app} is being removed"))
-            .next("try again when it is gone"));
+            .next("try again when the removal has finished"));
     }
     refuse_covered_domains(&app, manifest, state)?;
     if env.is_none() && existing.is_some_and(|app| is_deployed(app, &release, state, view)) {
@@ -60,6 +60,7 @@ pub(super) fn deploy(prepared: Prepared, state: &State, view: &View) -> Result<P
     Ok(Some(NewOperation {
         kind: "deploy".to_owned(),
         summary: format!("deploy {app} release {number}"),
+        result: format!("{app} runs release {number}"),
         subjects: vec![app_subject(&app)],
         initial,
         steps,
@@ -160,7 +161,7 @@ fn compensation(
     drain: u64,
     state: &State,
 ) -> Vec<StepRecord> {
-    let forget = |command| apply(format!("forget release {number}"), vec![command]);
+    let forget = |command| apply(format!("discard release {number}"), vec![command]);
     let Some(current) = existing.and_then(|app| app.current) else {
         let mut steps = removal_steps(app, drain);
         if existing.is_some_and(|app| app.releases.is_empty()) {
@@ -170,7 +171,7 @@ fn compensation(
         }
         return steps;
     };
-    let mut steps = roll_out(app, Some(current), ("put back", Order::Back), drain, state);
+    let mut steps = roll_out(app, Some(current), ("restore", Order::Back), drain, state);
     steps.push(make_current(app, current, state));
     steps.push(forget(Command::DropRelease { app: app.to_owned(), release: number }));
     steps

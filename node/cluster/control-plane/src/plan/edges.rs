@@ -5,6 +5,7 @@ use rung_proto::{Code, Failure};
 
 use super::{Planned, STEP_MS, find_app};
 use crate::apply::domains;
+use crate::autoscale::words;
 use crate::command::Command;
 use crate::operation::{NewOperation, StepRecord, Work};
 use crate::state::State;
@@ -14,11 +15,13 @@ pub(super) fn purge(purge: &Purge, state: &State) -> Result<Planned, Failure> {
     if let Purge::App(app) = purge {
         find_app(app, state)?;
     }
-    let step = StepRecord::new("wait until every edge has forgotten it", Work::Purged, STEP_MS);
+    let step =
+        StepRecord::new("wait until every edge has applied the purge", Work::Purged, STEP_MS);
     Ok(Some(NewOperation {
         kind: "purge".to_owned(),
         summary: format!("purge {purge}"),
         // Purges do not get into each other's way.
+        result: format!("every reachable edge has purged {purge}"),
         subjects: Vec::new(),
         initial: vec![Command::Purge(purge.clone())],
         steps: vec![step],
@@ -37,7 +40,11 @@ pub(super) fn records(domain: &str, change: &DnsChange, state: &State) -> Result
     let gone = before.iter().filter(|record| !after.contains(record)).count();
     Ok(Some(NewOperation {
         kind: "dns".to_owned(),
-        summary: format!("{domain}: {new} new records, {gone} removed"),
+        summary: format!(
+            "add {} to {domain} and remove {gone}",
+            words::count(new as u64, "record")
+        ),
+        result: format!("the records of {domain} were updated: {new} added, {gone} removed"),
         subjects: vec![format!("domain/{domain}")],
         initial: vec![Command::Dns { domain: domain.to_owned(), change: change.clone() }],
         steps: Vec::new(),

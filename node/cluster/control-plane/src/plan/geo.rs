@@ -26,10 +26,11 @@ const COUNTRIES: &str = "\
     TH TJ TK TL TM TN TO TR TT TV TW TZ UA UG UM US UY UZ VA VC VE VG VI VN VU WF WS XK YE YT ZA \
     ZM ZW";
 
-fn operation(kind: &str, summary: String, command: GeoCommand) -> Planned {
+fn operation(kind: &str, summary: String, result: String, command: GeoCommand) -> Planned {
     Some(NewOperation {
         kind: kind.to_owned(),
         summary,
+        result,
         subjects: vec!["traffic".to_owned()],
         initial: vec![Command::Geo(command)],
         steps: Vec::new(),
@@ -51,7 +52,16 @@ pub(super) fn set_database(
         Some(database) => format!("locate clients with {}", database.name),
         None => "remove the geolocation database".to_owned(),
     };
-    Ok(operation("dc-geo", summary, GeoCommand::SetDatabase { database: database.cloned() }))
+    let result = match database {
+        Some(database) => format!("the geolocation database is {}", database.name),
+        None => "the geolocation database was removed".to_owned(),
+    };
+    Ok(operation(
+        "dc-geo",
+        summary,
+        result,
+        GeoCommand::SetDatabase { database: database.cloned() },
+    ))
 }
 
 pub(super) fn locate(dc: &str, location: &DcLocation, state: &State) -> Result<Planned, Failure> {
@@ -68,9 +78,10 @@ pub(super) fn locate(dc: &str, location: &DcLocation, state: &State) -> Result<P
     if current.map_or(location.is_empty(), |current| current == location) {
         return Ok(None);
     }
-    let verb = if location.is_empty() { "remove" } else { "set" };
+    let (verb, past) = if location.is_empty() { ("remove", "removed") } else { ("set", "set") };
+    let result = format!("the location of {dc} was {past}");
     let command = GeoCommand::Locate { dc: dc.to_owned(), location: location.clone() };
-    Ok(operation("dc-locate", format!("{verb} the location of {dc}"), command))
+    Ok(operation("dc-locate", format!("{verb} the location of {dc}"), result, command))
 }
 
 fn check_codes(location: &DcLocation) -> Result<(), Failure> {

@@ -22,6 +22,7 @@ pub(super) fn set(name: &str, on: bool, state: &State) -> Result<Planned, Failur
         kind: "maintenance".to_owned(),
         summary: format!("turn maintenance mode {} for {name}", if on { "on" } else { "off" }),
         // Not the app's subject: the mode can change while a deploy or a restore runs.
+        result: format!("maintenance mode is {} for {name}", if on { "on" } else { "off" }),
         subjects: vec![format!("maintenance/{name}")],
         initial: vec![Command::SetMaintenance { app: name.to_owned(), on }],
         steps: Vec::new(),

@@ -20,10 +20,10 @@ pub(super) fn refuse_last(node: &NodeRecord, state: &State, view: &View) -> Resu
         if !others {
             return Err(Failure::new(
                 Code::NoCandidate,
-                format!("nothing can take over {role} from {}", node.name),
+                format!("no node can take over the {role} role from {}", node.name),
             )
             .because(no_candidate(role, state, view).why)
-            .next("let another node join first"));
+            .next("add another node first"));
         }
     }
     Ok(())
@@ -38,7 +38,8 @@ pub(super) fn drain(name: &str, state: &State, view: &View) -> Result<Planned, F
     postgres::refuse_to_leave(node, state, view)?;
     Ok(Some(NewOperation {
         kind: "drain".to_owned(),
-        summary: format!("move everything off {name}"),
+        summary: format!("drain {name}"),
+        result: format!("{name} is drained"),
         subjects: vec![node_subject(name)],
         initial: vec![Command::SetDraining { node: node.id, on: true }],
         steps: vec![StepRecord::new(
@@ -62,11 +63,8 @@ pub(super) fn cordon(name: &str, on: bool, state: &State) -> Result<Planned, Fai
     }
     Ok(Some(NewOperation {
         kind: if on { "cordon" } else { "uncordon" }.to_owned(),
-        summary: if on {
-            format!("place nothing new on {name}")
-        } else {
-            format!("let {name} take work again")
-        },
+        summary: if on { format!("cordon {name}") } else { format!("uncordon {name}") },
+        result: format!("{name} is {}", if on { "cordoned" } else { "uncordoned" }),
         subjects: vec![node_subject(name)],
         initial,
         steps: Vec::new(),
@@ -84,18 +82,26 @@ pub(super) fn limit_caches(
 ) -> Result<Planned, Failure> {
     let node = name.map(|name| find_node(name, state)).transpose()?.map(|node| node.id);
     if bytes.is_some_and(|bytes| bytes < LEAST_CACHES) {
-        return Err(Failure::new(Code::Usage, "caches need 1MB at least")
-            .next("to have none, take [cache] out of the apps' rung.toml"));
+        return Err(Failure::new(Code::Usage, "the cache limit must be at least 1MB")
+            .next("to disable caching, remove [cache] from each app's rung.toml"));
     }
     if !state.cache_limits.clone().set(node, bytes) {
         return Ok(None);
     }
     let place = name.unwrap_or("every node");
+    let limit = match name {
+        Some(name) => format!("the cache memory limit of {name}"),
+        None => "the default cache memory limit".to_owned(),
+    };
     Ok(Some(NewOperation {
         kind: "cache-limit".to_owned(),
         summary: match bytes {
-            Some(bytes) => format!("let caches take {} MB on {place}", bytes >> 20),
-            None => format!("take the limit of caches away on {place}"),
+            Some(bytes) => format!("limit cache memory to {} MB on {place}", bytes >> 20),
+            None => format!("remove the cache memory limit on {place}"),
+        },
+        result: match bytes {
+            Some(bytes) => format!("{limit} is {} MB", bytes >> 20),
+            None => format!("{limit} was removed"),
         },
         subjects: vec!["cache-limits".to_owned()],
         initial: vec![Command::LimitCaches { node, bytes }],
@@ -111,6 +117,7 @@ pub(super) fn remove_node(name: &str, state: &State, view: &View) -> Result<Plan
     Ok(Some(NewOperation {
         kind: "node-remove".to_owned(),
         summary: format!("remove {name} from the cluster"),
+        result: format!("{name} was removed from the cluster"),
         subjects: vec![node_subject(name)],
         initial: vec![Command::SetDraining { node: node.id, on: true }],
         steps: vec![
@@ -120,7 +127,7 @@ pub(super) fn remove_node(name: &str, state: &State, view: &View) -> Result<Plan
                 drain_step_ms(state),
             ),
             StepRecord::new(
-                format!("forget {name}"),
+                format!("remove {name} from the cluster state"),
                 Work::Apply(vec![Command::RemoveNode { node: node.id }]),
                 STEP_MS,
             ),

@@ -18,7 +18,7 @@ pub(super) fn change(
     state: &State,
     view: &View,
 ) -> Result<Planned, Failure> {
-    let (summary, command) = match change {
+    let (summary, result, command) = match change {
         OperatorChange::Add { name, grant, token_hash, ttl_ms } => {
             check_name(name)?;
             check_grant(grant)?;
@@ -39,19 +39,28 @@ pub(super) fn change(
                 expires_ms: ttl_ms.map(|ttl_ms| view.now_ms.saturating_add(ttl_ms)),
             };
             let summary = format!("add the operator {name} as {}", grant.role);
-            (summary, Command::PutOperator(Box::new(operator)))
+            (
+                summary,
+                format!("the operator {name} was added"),
+                Command::PutOperator(Box::new(operator)),
+            )
         }
         OperatorChange::Remove { name } => {
             if !state.operators.contains_key(name) {
                 return Err(Failure::new(Code::NotFound, format!("there is no operator {name}"))
                     .next("`ctl operator ls` lists them"));
             }
-            (format!("remove the operator {name}"), Command::RemoveOperator { name: name.clone() })
+            (
+                format!("remove the operator {name}"),
+                format!("the operator {name} was removed"),
+                Command::RemoveOperator { name: name.clone() },
+            )
         }
     };
     Ok(Some(NewOperation {
         kind: "operator".to_owned(),
         summary,
+        result,
         subjects: Vec::new(),
         initial: vec![command],
         steps: Vec::new(),

@@ -48,15 +48,15 @@ pub(super) fn recover_shard(
     let name = format!("{}/{number}", database.name);
     let copies = Copies::of(shard, state, view);
     if !copies.majority_is_lost() && shard.recovery.is_none() {
-        let what = format!("a majority of the copies of {name} is reachable");
+        let what = format!("a majority of the replicas of {name} is reachable");
         return Err(Failure::new(Code::MajorityReachable, what)
             .because(copies.seen(state))
-            .next("nothing needs to be lost; `ctl doctor` says what keeps it from serving"));
+            .next("recovery is unnecessary; `ctl doctor` shows why the database is unavailable"));
     }
     let survivor = copies.choose(from, state)?;
     let taken = state.node_name(survivor.node);
     if !(consent.data_loss && consent.fenced) {
-        let what = format!("recovering {name} from the copy on {taken} may lose data");
+        let what = format!("recovering {name} from the replica on {taken} may lose data");
         return Err(Failure::new(Code::DataLoss, what)
             .because(format!("{}; {}", copies.loss(survivor), copies.seen(state)))
             .next(missing_consent(consent)));
@@ -72,8 +72,8 @@ pub(crate) fn missing_consent(consent: Consent) -> String {
         _ => "--confirm-fenced",
     };
     format!(
-        "start the unreachable nodes if they can be started; if they are gone for good and are \
-         off or cut off, add {flags}"
+        "start the unreachable nodes if possible; if they are permanently lost and are shut down \
+         or isolated, add {flags}"
     )
 }
 
@@ -103,19 +103,20 @@ fn operation(
             "recover {}/{number} as generation {generation} from {names}, accepting a loss of data",
             database()
         ),
+        result: format!("{}/{number} was recovered as generation {generation}", database()),
         subjects: vec![shard_subject(&database(), number)],
         initial: vec![Command::Database { database: database(), change: begin }],
         steps: vec![
             step(
                 format!(
-                    "stop generation {} on {names}, and see who has the most",
+                    "stop generation {} on {names}, and find the most advanced replica",
                     shard.generation
                 ),
                 Work::ChooseSurvivor { database: database(), shard: number, generation },
                 STEP_MS,
             ),
             step(
-                format!("make generation {generation} from that copy"),
+                format!("create generation {generation} from that replica"),
                 Work::Recovered { database: database(), shard: number, generation },
                 FOUND_MS,
             ),

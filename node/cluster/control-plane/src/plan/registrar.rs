@@ -16,6 +16,7 @@ pub(super) fn confirm(state: &State) -> Planned {
     (!changes.is_empty()).then(|| NewOperation {
         kind: "dns-confirm".to_owned(),
         summary: format!("confirm the changes at the registrar: {}", list(&changes)),
+        result: String::from("the changes at the registrar are confirmed"),
         subjects: vec!["name-servers".to_owned()],
         initial: vec![Command::ConfirmNameServers],
         steps: Vec::new(),

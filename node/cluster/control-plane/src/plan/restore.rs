@@ -94,7 +94,7 @@ impl Planner<'_> {
         rung_bundle::check_name(name).map_err(|why| Failure::new(Code::Usage, why))?;
         if self.existing().is_some_and(|app| app.removing) {
             return Err(Failure::new(Code::Precondition, format!("{name} is being removed"))
-                .next("try again when it is gone"));
+                .next("try again when the removal has finished"));
         }
         let is_replacing = state.has_app_or_store(name);
         if is_replacing && !accept_data_loss {
@@ -141,6 +141,7 @@ impl Planner<'_> {
         NewOperation {
             kind: restore::OPERATION.to_owned(),
             summary: format!("restore {original}{copy}{time}"),
+            result: format!("{original} was restored{copy}{time}"),
             subjects: std::iter::once(app_subject(name)).chain(stores).collect(),
             initial: Vec::new(),
             steps: fetch.into_iter().collect(),

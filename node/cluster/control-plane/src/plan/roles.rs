@@ -3,6 +3,7 @@
 use rung_proto::{Code, Failure, NodeId, Role};
 
 use super::{Planned, STEP_MS, drain_step_ms, find_node, no_candidate, node_subject};
+use crate::autoscale::words;
 use crate::command::Command;
 use crate::databases::postgres;
 use crate::operation::{NewOperation, StepRecord, Work};
@@ -22,11 +23,14 @@ pub(super) fn scale_role(
     view: &View,
 ) -> Result<Planned, Failure> {
     if matches!(rules(role).owners, Owners::Processes { .. }) {
-        return Err(Failure::new(Code::Usage, format!("{role} is scaled by instances"))
-            .next(format!("`ctl scale {role} N`, or `ctl role add NODE {role}`")));
+        return Err(Failure::new(
+            Code::Usage,
+            format!("{role} is scaled by instance count, not by node count"),
+        )
+        .next(format!("run `ctl scale {role} N` or `ctl role add NODE {role}`")));
     }
     if role == Role::Control && !matches!(count, 1 | 3 | 5) {
-        return Err(Failure::new(Code::Usage, "the control group has 1, 3 or 5 voters"));
+        return Err(Failure::new(Code::Usage, "the control group must have 1, 3 or 5 voters"));
     }
     if count == 0 && !rules(role).optional {
         return Err(Failure::new(Code::Precondition, format!("{role} cannot be scaled to 0")));
@@ -38,25 +42,30 @@ pub(super) fn scale_role(
     if possible < count as usize {
         return Err(Failure::new(
             Code::NoCandidate,
-            format!("{count} nodes are wanted for {role} and {possible} can have it"),
+            format!(
+                "cannot scale {role} to {count}: the cluster has {}",
+                words::count(possible as u64, "eligible node")
+            ),
         )
-        .next("let another node join, or uncordon one"));
+        .next("add or uncordon a node"));
     }
     let pinned = state.nodes.values().filter(|n| n.pins.get(&role) == Some(&Pin::Include)).count();
     if pinned > count as usize {
         return Err(Failure::new(
             Code::Precondition,
-            format!("{pinned} nodes were given {role} by hand"),
+            format!("the {role} role is pinned to {}", words::count(pinned as u64, "node")),
         )
-        .next(format!("take it from one with `ctl role rm NODE {role}`")));
+        .next(format!("remove it from a node with `ctl role rm NODE {role}`")));
     }
+    let nodes = words::count(u64::from(count), "node");
     Ok(Some(NewOperation {
         kind: "scale".to_owned(),
-        summary: format!("scale {role} from {} to {count} nodes", state.role(role).want),
+        summary: format!("scale {role} from {} to {nodes}", state.role(role).want),
+        result: format!("the {role} role is scaled to {nodes}"),
         subjects: vec![role_subject(role)],
         initial: vec![Command::SetRoleWant { role, want: count }],
         steps: vec![StepRecord::new(
-            format!("wait for {count} nodes to have {role}"),
+            format!("wait for {role} to run on {nodes}"),
             Work::RoleCount { role },
             STEP_MS,
         )],
@@ -78,7 +87,7 @@ fn pin_as_it_is(node: &NodeRecord, role: Role) -> Command {
 }
 
 fn undo(commands: Vec<Command>) -> Vec<StepRecord> {
-    vec![StepRecord::new("let things be as they were", Work::Apply(commands), STEP_MS)]
+    vec![StepRecord::new("restore the previous role assignments", Work::Apply(commands), STEP_MS)]
 }
 
 fn refuse_unusable(node: &NodeRecord, role: Role, view: &View) -> Result<(), Failure> {
@@ -88,9 +97,9 @@ fn refuse_unusable(node: &NodeRecord, role: Role, view: &View) -> Result<(), Fai
             .next("start it, then try again"));
     }
     if node.draining || node.cordoned {
-        return Err(Failure::new(Code::Precondition, format!("{name} takes nothing new"))
+        return Err(Failure::new(Code::Precondition, format!("{name} does not accept new roles"))
             .because(if node.draining { "it is being drained" } else { "it is cordoned" })
-            .next(format!("`ctl node uncordon {name}`")));
+            .next(format!("run `ctl node uncordon {name}`")));
     }
     if view.is_broken(node.id, role) {
         return Err(Failure::new(
@@ -120,9 +129,12 @@ fn refuse_too_many_pinned_voters(
     if names.len() < want as usize {
         return Ok(());
     }
-    Err(Failure::new(Code::Precondition, format!("all {want} control voters are chosen by hand"))
-        .because(format!("they are {}", names.join(", ")))
-        .next("`ctl move control` from one of them, or `ctl scale control`"))
+    Err(Failure::new(
+        Code::Precondition,
+        format!("every control voter is pinned ({want} in total)"),
+    )
+    .because(format!("pinned voters: {}", names.join(", ")))
+    .next("move the role from a pinned voter with `ctl move control`, or run `ctl scale control`"))
 }
 
 pub(super) fn add_role(
@@ -152,7 +164,8 @@ pub(super) fn add_role(
     }
     Ok(Some(NewOperation {
         kind: "role-add".to_owned(),
-        summary: format!("give {role} to {name}"),
+        summary: format!("assign the {role} role to {name}"),
+        result: format!("{name} has the {role} role"),
         subjects: vec![role_subject(role), node_subject(name)],
         initial,
         steps: vec![StepRecord::new(
@@ -188,17 +201,18 @@ pub(super) fn remove_role(
             state.nodes.values().filter(|other| other.id != node.id).collect();
         let mut failure = no_candidate(role, state, view);
         if without.is_empty() {
-            failure = failure.next("let another node join first");
+            failure = failure.next("add another node first");
         }
         return Err(failure);
     }
     Ok(Some(NewOperation {
         kind: "role-rm".to_owned(),
-        summary: format!("take {role} from {name}"),
+        summary: format!("remove the {role} role from {name}"),
+        result: format!("{name} no longer has the {role} role"),
         subjects: vec![role_subject(role), node_subject(name)],
         initial,
         steps: vec![StepRecord::new(
-            format!("wait for {role} to leave {name}"),
+            format!("wait for {role} to stop on {name}"),
             Work::RoleOff { role, node: node.id },
             drain_step_ms(state),
         )],
@@ -238,7 +252,7 @@ pub(super) fn move_role(
     {
         return Err(Failure::new(
             Code::Precondition,
-            format!("{} does not have {role}", from.name),
+            format!("{} does not have the {role} role", from.name),
         ));
     }
     if has_role(node.id, role, state, view) && from.is_none() {
@@ -252,11 +266,14 @@ pub(super) fn move_role(
         STEP_MS,
     )];
     let Some(from) = from.or_else(|| giver(role, node, state, view)) else {
-        return Err(Failure::new(Code::Precondition, format!("no node has {role} to move"))
-            .next(format!("`ctl role add {name} {role}`")));
+        return Err(Failure::new(Code::Precondition, format!("no node has the {role} role"))
+            .next(format!("run `ctl role add {name} {role}`")));
     };
     if from.id == node.id {
-        return Err(Failure::new(Code::Usage, format!("{name} cannot take {role} from itself")));
+        return Err(Failure::new(
+            Code::Usage,
+            format!("cannot move {role} from {name} to the same node"),
+        ));
     }
     if role == Role::Control {
         refuse_too_many_pinned_voters(node, Some(from.id), state)?;
@@ -274,24 +291,25 @@ pub(super) fn move_role(
         initial.push(exclude);
     } else {
         steps.push(StepRecord::new(
-            format!("take {role} from {}", from.name),
+            format!("remove the {role} role from {}", from.name),
             Work::Apply(vec![exclude]),
             STEP_MS,
         ));
     }
     steps.push(StepRecord::new(
-        format!("wait for {role} to leave {}", from.name),
+        format!("wait for {role} to stop on {}", from.name),
         Work::RoleOff { role, node: from.id },
         drain_step_ms(state),
     ));
     steps.push(StepRecord::new(
-        format!("let {} take {role} again when needed", from.name),
+        format!("make {} eligible for {role} again", from.name),
         Work::Apply(vec![lift]),
         STEP_MS,
     ));
     Ok(Some(NewOperation {
         kind: "move".to_owned(),
         summary: format!("move {role} from {} to {name}", from.name),
+        result: format!("the {role} role was moved from {} to {name}", from.name),
         subjects: vec![role_subject(role), node_subject(name), node_subject(&from.name)],
         initial,
         steps,

@@ -35,10 +35,11 @@ fn current_release(app: &str, state: &State, view: &View) -> Result<u32, Failure
     refuse_without_nodes(state, view).map(|()| release)
 }
 
-fn operation(kind: &str, summary: String, step: StepRecord) -> NewOperation {
+fn operation(kind: &str, summary: String, result: String, step: StepRecord) -> NewOperation {
     NewOperation {
         kind: kind.to_owned(),
         summary,
+        result,
         subjects: Vec::new(),
         initial: Vec::new(),
         steps: vec![step],
@@ -56,7 +57,8 @@ pub(super) fn console(
     let program: String =
         program.chars().filter(|it| !it.is_control()).take(MAX_PROGRAM_CHARS).collect();
     let step = step(format!("run it in release {release}"), app, release, RunKind::Console);
-    Ok(Some(operation("run", format!("run {program} in {app}"), step)))
+    let result = format!("{program} succeeded in {app}");
+    Ok(Some(operation("run", format!("run {program} in {app}"), result, step)))
 }
 
 pub(super) fn cron(app: &str, name: &str, state: &State, view: &View) -> Result<Planned, Failure> {
@@ -76,6 +78,7 @@ pub(super) fn cron(app: &str, name: &str, state: &State, view: &View) -> Result<
     Ok(Some(operation(
         "cron-run",
         summary,
+        format!("{kind} of {app} succeeded"),
         step(format!("run it in release {release}"), app, release, kind),
     )))
 }
@@ -99,6 +102,8 @@ pub(super) fn cancel(id: OperationId, state: &State) -> Result<Planned, Failure>
     let wait =
         StepRecord::new(format!("wait for operation {id} to end"), Work::Ended { id }, u64::MAX);
     let summary = format!("cancel operation {id}: {}", record.summary);
+    // The operation may have finished before the cancellation was applied.
+    let result = format!("operation {id} is no longer running");
     let initial = vec![Command::CancelOperation { id }];
-    Ok(Some(NewOperation { initial, ..operation("cancel", summary, wait) }))
+    Ok(Some(NewOperation { initial, ..operation("cancel", summary, result, wait) }))
 }

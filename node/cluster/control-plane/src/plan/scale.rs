@@ -4,6 +4,7 @@ use rung_proto::{Code, Failure};
 
 use super::apps::{drain_ms, refuse_without_nodes};
 use super::{Planned, STEP_MS, find_app};
+use crate::autoscale::words;
 use crate::command::Command;
 use crate::operation::{NewOperation, StepRecord, Work};
 use crate::reconcile::app_subject;
@@ -28,7 +29,8 @@ fn app_of<'a>(name: Option<&str>, state: &'a State) -> Result<&'a AppRecord, Fai
         (None, Some(only), None) => find_app(only, state),
         (None, None, _) => Err(Failure::new(Code::NotFound, "no app is deployed")),
         (None, Some(_), Some(_)) => {
-            Err(Failure::new(Code::Usage, "there is more than one app").next("name it with --app"))
+            Err(Failure::new(Code::Usage, "there is more than one app")
+                .next("specify one with --app"))
         }
     }
 }
@@ -42,19 +44,19 @@ fn process_of<'a>(asked: Option<&'a str>, app: &'a AppRecord) -> Result<Option<&
         (Some("web"), _) if has_web => Ok(None),
         (Some("web"), _) => {
             Err(Failure::new(Code::NotFound, format!("{app} has no web processes"))
-                .next("deploy it with a section [web] in its rung.toml"))
+                .next("deploy it with a [web] section in its rung.toml"))
         }
         (Some(name), names) if names.contains(&name) => Ok(Some(name)),
         (None, [only]) => Ok(Some(only)),
         (_, []) => Err(Failure::new(Code::NotFound, format!("{app} has no workers"))
-            .next("a section [worker.NAME] in its rung.toml says what they run")),
+            .next("define one in a [worker.NAME] section of its rung.toml")),
         (Some(name), names) => {
             Err(Failure::new(Code::NotFound, format!("{app} has no worker {name}"))
                 .because(format!("its workers are {}", names.join(", "))))
         }
         (None, names) => Err(Failure::new(Code::Usage, format!("{app} has several workers"))
             .because(names.join(", "))
-            .next(format!("name one: `ctl scale {app}/{} N`", names[0]))),
+            .next(format!("specify one: `ctl scale {app}/{} N`", names[0]))),
     }
 }
 
@@ -87,7 +89,7 @@ pub(super) fn processes(asked: &Asked, state: &State, view: &View) -> Result<Pla
         ));
     }
     if min > max {
-        return Err(Failure::new(Code::Usage, format!("{min}..{max} is no range")));
+        return Err(Failure::new(Code::Usage, format!("{min}..{max} is not a valid range")));
     }
     let scale = Scale { min, max, target_wait_ms: target_wait_ms(asked, process, app)? };
     let (want, chosen) = (app.want(process), app.scale(process));
@@ -112,13 +114,18 @@ pub(super) fn processes(asked: &Asked, state: &State, view: &View) -> Result<Pla
         }
     };
     let wait = StepRecord::new(
-        format!("wait for {min} healthy instances"),
+        format!("wait for {}", words::count(u64::from(min), "healthy instance")),
         Work::InstanceCount { app: name.clone(), count: min, process: process.map(str::to_owned) },
         STEP_MS.saturating_add(drain_ms(app)),
     );
+    let noun = if (min, max) == (1, 1) { "instance" } else { "instances" };
     Ok(Some(NewOperation {
         kind: "scale".to_owned(),
-        summary: format!("scale {what} from {want} to {to} instances"),
+        summary: format!("scale {what} from {want} to {to} {noun}"),
+        result: match min == max {
+            true => format!("{what} runs {min} {noun}"),
+            false => format!("{what} autoscales between {min} and {max} instances"),
+        },
         subjects: vec![app_subject(&name)],
         initial: vec![command],
         // Within bounds the number may be another one at any time.
@@ -132,8 +139,8 @@ fn target_wait_ms(asked: &Asked, process: Option<&str>, app: &AppRecord) -> Resu
     let Some(name) = process else {
         return match asked.target_wait_ms {
             None => Ok(0),
-            Some(_) => Err(Failure::new(Code::Usage, "only jobs of workers wait")
-                .next("leave --target-wait out")),
+            Some(_) => Err(Failure::new(Code::Usage, "--target-wait applies only to workers")
+                .next("omit --target-wait")),
         };
     };
     let so_far = app.scale(process).map(|scale| scale.target_wait_ms);

@@ -19,7 +19,7 @@ pub(super) fn change(
     state: &State,
 ) -> Result<Planned, Failure> {
     let known = &state.transfers.secondaries;
-    let (summary, command) = match change {
+    let (summary, result, command) = match change {
         SecondaryChange::Add { secondary, secret, replace } => {
             check(secondary, secret)?;
             let name = &secondary.name;
@@ -35,19 +35,28 @@ pub(super) fn change(
                 return Err(Failure::new(Code::Internal, "the TSIG secret was not sealed"));
             };
             let put = SecondaryCommand::Put { secondary: secondary.clone(), secret };
-            (format!("allow zone transfers with the key {name}"), put)
+            (
+                format!("allow zone transfers with the key {name}"),
+                format!("zone transfers with the key {name} are allowed"),
+                put,
+            )
         }
         SecondaryChange::Remove { name } => {
             if !known.contains_key(name) {
                 return Err(Failure::new(Code::NotFound, format!("there is no key {name}"))
                     .next("`ctl dns secondary ls` lists the keys"));
             }
-            (format!("remove the key {name}"), SecondaryCommand::Remove { name: name.clone() })
+            (
+                format!("remove the key {name}"),
+                format!("the key {name} was removed"),
+                SecondaryCommand::Remove { name: name.clone() },
+            )
         }
     };
     Ok(Some(NewOperation {
         kind: "dns-secondary".to_owned(),
         summary,
+        result,
         subjects: vec!["secondaries".to_owned()],
         initial: vec![Command::Secondary(command)],
         steps: Vec::new(),

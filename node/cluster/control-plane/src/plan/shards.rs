@@ -14,9 +14,9 @@ use crate::state::{DatabaseRecord, MAX_SHARDS, SLOTS, State, StoreKind, ranges};
 pub(super) fn change(name: &str, change: &ShardChange, state: &State) -> Result<Planned, Failure> {
     let database = find_database(Some(name), state)?;
     if database.kind != StoreKind::Database {
-        let what = format!("{name} is not a database of the embedded engine");
+        let what = format!("{name} does not use the embedded engine");
         return Err(Failure::new(Code::Precondition, what)
-            .next("spread the rows of a database on PostgreSQL with an extension of its own"));
+            .next("to shard a PostgreSQL database, use a PostgreSQL extension"));
     }
     let owners = database.slot_owners();
     match change {
@@ -30,7 +30,7 @@ pub(super) fn change(name: &str, change: &ShardChange, state: &State) -> Result<
                 None => evened(owners.clone(), &numbers(database, Some(new), None)),
             };
             let from = shard.map_or_else(|| "all shards".to_owned(), |it| format!("shard {it}"));
-            let summary = format!("split {name}: shard {new} gets rows of {from}");
+            let summary = format!("split {name}: move rows from {from} to shard {new}");
             Ok(Some(with_new(database, new, &owners, &wanted, summary)))
         }
         ShardChange::Isolate { slot } => {
@@ -40,7 +40,7 @@ pub(super) fn change(name: &str, change: &ShardChange, state: &State) -> Result<
                 Failure::new(Code::Usage, format!("slots are numbered from 0 to {}", SLOTS - 1))
             })?;
             *place = new;
-            let summary = format!("give slot {slot} of {name} a shard of its own, {new}");
+            let summary = format!("move slot {slot} of {name} to the dedicated shard {new}");
             Ok(Some(with_new(database, new, &owners, &wanted, summary)))
         }
         ShardChange::Merge { shard } => merge(database, *shard, owners),
@@ -51,8 +51,8 @@ fn merge(database: &DatabaseRecord, shard: u32, owners: Vec<u32>) -> Result<Plan
     let name = &database.name;
     find_shard(database, shard)?;
     if shard == 0 {
-        let what = "shard 0 has what is not spread, and stays";
-        return Err(Failure::new(Code::Precondition, what).next("name another shard"));
+        let what = "shard 0 holds the unsharded tables and cannot be removed";
+        return Err(Failure::new(Code::Precondition, what).next("specify another shard"));
     }
     let left = numbers(database, None, Some(shard));
     let mut wanted = owners;
@@ -69,6 +69,7 @@ fn merge(database: &DatabaseRecord, shard: u32, owners: Vec<u32>) -> Result<Plan
     Ok(Some(NewOperation {
         kind: "shard-merge".to_owned(),
         summary: format!("merge shard {shard} of {name} into the others"),
+        result: format!("shard {shard} of {name} was merged into the remaining shards"),
         subjects: vec![database_subject(name)],
         initial: vec![set_slots(name, &wanted)],
         steps,
@@ -81,8 +82,9 @@ fn next(database: &DatabaseRecord) -> Result<u32, Failure> {
     match new < MAX_SHARDS {
         true => Ok(new),
         false => {
-            let what = format!("{} has had {MAX_SHARDS} shards", database.name);
-            Err(Failure::new(Code::Precondition, what).next("split one of them no further"))
+            let what = format!("{} has used all {MAX_SHARDS} shard numbers", database.name);
+            Err(Failure::new(Code::Precondition, what)
+                .next("no more shards can be added to this database"))
         }
     }
 }
@@ -137,7 +139,7 @@ fn set_slots(name: &str, owners: &[u32]) -> Command {
 
 fn moved(name: &str) -> StepRecord {
     let work = Work::SlotsPlaced { database: name.to_owned() };
-    StepRecord::new("wait until all rows are in their places", work, STEP_MS)
+    StepRecord::new("wait until all rows are on their assigned shards", work, STEP_MS)
 }
 
 fn with_new(
@@ -155,20 +157,21 @@ fn with_new(
     NewOperation {
         kind: "shard-split".to_owned(),
         summary,
+        result: format!("shard {new} was added to {name}"),
         subjects: vec![database_subject(name)],
         initial: vec![command(DatabaseCommand::AddShard { shard: new })],
         steps: vec![
             StepRecord::new(format!("wait for shard {new}"), serves, STEP_MS),
             // It has the schema and the reference tables then.
             StepRecord {
-                name: format!("wait until shard {new} follows the others"),
+                name: format!("wait until shard {new} has the schema and reference tables"),
                 ..moved(name)
             },
-            apply("say whose rows are whose", set_slots(name, wanted)),
+            apply("assign slots to the new shard", set_slots(name, wanted)),
             moved(name),
         ],
         compensation: vec![
-            apply("let the rows be where they were", set_slots(name, before)),
+            apply("restore the previous slot assignment", set_slots(name, before)),
             moved(name),
             apply("remove the new shard", drop),
         ],

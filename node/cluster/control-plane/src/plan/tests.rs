@@ -62,12 +62,12 @@ fn a_deploy_goes_one_data_center_at_a_time_and_comes_back_the_other_way() {
     assert_eq!(
         names(&new.compensation),
         [
-            "put back release 1 in west",
+            "restore release 1 in west",
             "wait for west to be healthy",
-            "put back release 1 in east",
+            "restore release 1 in east",
             "wait for east to be healthy",
             "make release 1 the current one",
-            "forget release 2",
+            "discard release 2",
         ]
     );
 }
@@ -400,4 +400,20 @@ fn variables_are_merged_and_bounded() {
     assert_eq!(new, Ok(map(&[("A", "3"), ("C", "4")])));
     let large = "x".repeat(crate::secrets::MAX_ENV_BYTES);
     assert_eq!(merge_env(old, &map(&[("D", &large)]), &[]).unwrap_err().code, Code::Usage);
+}
+
+#[test]
+fn a_plan_states_its_result() {
+    let (machine, seen) = two();
+    let deployed = deploy("notes", 2, &machine, &seen).unwrap().unwrap();
+    assert_eq!(deployed.result, "notes runs release 2");
+    for (change, result) in [
+        (Change::ScaleWeb { app: None, count: 1 }, "notes runs 1 instance"),
+        (Change::ScaleWeb { app: None, count: 3 }, "notes runs 3 instances"),
+        (Change::RemoveApp { app: "notes".to_owned() }, "notes was removed"),
+        (Change::Cordon { node: node("n2"), on: true }, "n2 is cordoned"),
+        (Change::Drain { node: node("n2") }, "n2 is drained"),
+    ] {
+        assert_eq!(planned(&change, &machine, &seen).unwrap().unwrap().result, result);
+    }
 }

@@ -49,6 +49,7 @@ pub(super) fn plan(
     Ok(Some(NewOperation {
         kind: upgrade::KIND.to_owned(),
         summary: format!("upgrade {} to the binary {id}", names.join(", ")),
+        result: format!("the binary {id} is running on {}", names.join(", ")),
         subjects: subjects.chain([upgrade::KIND.to_owned()]).collect(),
         initial: Vec::new(),
         steps,

@@ -231,6 +231,7 @@ fn finish(world: &mut World, case: &Case) -> End {
     world.settle();
     let operation = world.operation(id);
     assert_eq!(operation.state, case.ends, "{}: {operation:#?}", case.name);
+    assert!(operation.result.contains(' '), "{}: the result is not a sentence", case.name);
     for ((id, undoing, step), times) in &world.steps {
         let record = world.operation(*id);
         let name = &if *undoing { &record.compensation } else { &record.steps }[*step].name;

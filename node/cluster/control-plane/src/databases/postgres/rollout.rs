@@ -63,7 +63,7 @@ pub fn may_restart(me: NodeId, database: &DatabaseRecord, view: &View) -> bool {
 /// serving is skipped: it reads the settings when it starts.
 pub(crate) fn progress(name: &str, restarts: bool, state: &State, view: &View) -> Progress {
     let Some(database) = state.databases.get(name) else {
-        let what = format!("the database {name} was removed meanwhile");
+        let what = format!("the database {name} was removed during the operation");
         return Progress::Failed(Failure::new(Code::NotFound, what));
     };
     let Some(members) = members(database, view) else {

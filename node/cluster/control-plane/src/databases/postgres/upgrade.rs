@@ -195,7 +195,7 @@ pub(crate) fn progress(
         UpgradeWork::Replicated { store } | UpgradeWork::Reopened { store } => store,
     };
     let Some(shard) = state.databases.get(store).and_then(|record| record.shards.get(&0)) else {
-        let what = format!("{store} was removed meanwhile");
+        let what = format!("{store} was removed during the operation");
         return Progress::Failed(Failure::new(Code::NotFound, what));
     };
     if let Some((id, job)) = operation.upgrade_job() {

@@ -136,7 +136,7 @@ fn without_consent_it_is_said_what_may_be_lost() {
     assert_eq!(failure.code, Code::DataLoss);
     let text = failure.to_string();
     for part in [
-        "from the copy on n3",
+        "from the replica on n3",
         "batch 12 of epoch 4",
         "3 batches of transactions",
         "n1 is unreachable, last known at batch 15",
