@@ -155,7 +155,7 @@ fn run(options: &Options, process: &Process, role_log: Arc<RoleLog>) -> Result<(
     let runtime = rung_sched::core_runtime(core_threads())
         .map_err(|error| internal("the core runtime could not start", &error))?;
     let watchdog = Watchdog::start(WatchdogConfig::default(), |stall| {
-        tracing::error!(?stall, "an event loop stood still");
+        tracing::error!(?stall, "an event loop stalled");
     })
     .map_err(|error| internal("the watchdog could not start", &error))?;
     let _watch = watchdog.watch("core", runtime.handle(), true);
@@ -185,9 +185,9 @@ async fn serve(
         Failure::new(Code::Internal, what).because(error)
     };
     let mut terminate = signal(SignalKind::terminate())
-        .map_err(|error| internal("signals cannot be received", &error))?;
+        .map_err(|error| internal("cannot install the signal handlers", &error))?;
     let mut interrupt = signal(SignalKind::interrupt())
-        .map_err(|error| internal("signals cannot be received", &error))?;
+        .map_err(|error| internal("cannot install the signal handlers", &error))?;
     let (node, storage, upgrades, actors) = tokio::select! {
         started = start(options, process, data, role_log, recovery) => started?,
         _ = terminate.recv() => return Ok(()),
@@ -230,13 +230,13 @@ async fn serve(
     if let Err(why) = ended {
         // What the disk holds is not known any more, so nothing may be promised
         // from it: the process ends, and a start finds out what is there.
-        return Err(Failure::new(Code::DiskFailed, "the log of this node has failed")
+        return Err(Failure::new(Code::DiskFailed, "this node's write-ahead log has failed")
             .because(why)
             .next("check the disk, then start the node again"));
     }
     tracing::info!(node = name, "stopping");
     if tokio::time::timeout(STOP, stop(&node, roles, &storage, admin)).await.is_err() {
-        tracing::warn!("stopping took too long; the rest ends with the process");
+        tracing::warn!("the graceful shutdown timed out; exiting");
     }
     tokio::select! {
         biased;

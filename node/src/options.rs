@@ -264,8 +264,8 @@ impl Options {
                     Code::Config,
                     "a node keeps the name and data center that it joined with",
                 )
-                .because(format!("this one is {} in {}", known.name, known.dc))
-                .next("leave --name and --dc out, or join as a new node with an empty --data"));
+                .because(format!("this node is {} in {}", known.name, known.dc))
+                .next("omit --name and --dc, or join as a new node with an empty --data"));
             }
         }
         let from_file = AddressOptions {
@@ -359,17 +359,18 @@ impl Options {
         check_name("data center", &settings.dc)?;
         check_name("cluster name", &settings.cluster)?;
         if u32::from(settings.port_offset) + 8443 > u32::from(u16::MAX) {
-            return Err(Failure::new(Code::Config, "--port-offset is at most 57000"));
+            return Err(Failure::new(Code::Config, "--port-offset must be at most 57000"));
         }
         parse_pins(&settings.roles)?;
         if !(1..=10_000).contains(&settings.scrub_rate) {
-            return Err(Failure::new(Code::Config, "scrub_rate is wrong")
+            return Err(Failure::new(Code::Config, "scrub_rate is invalid")
                 .next("use 1 to 10000 MiB a second"));
         }
         if settings.listen_postgres && settings.bind.is_unspecified() {
-            let what = format!("{} is no address to open a port on", settings.bind);
-            return Err(Failure::new(Code::Config, what)
-                .next("give the private address itself with --bind"));
+            let what = format!("cannot listen on {}", settings.bind);
+            return Err(
+                Failure::new(Code::Config, what).next("specify the private address with --bind")
+            );
         }
         Ok(settings)
     }
@@ -428,7 +429,7 @@ fn parse_port(option: &str, given: &str) -> Result<Option<u16>, Failure> {
     match given.parse() {
         _ if given == "none" => Ok(None),
         Ok(port) if port > 0 => Ok(Some(port)),
-        _ => Err(Failure::new(Code::Config, format!("{given:?} is no port"))
+        _ => Err(Failure::new(Code::Config, format!("{given:?} is not a valid port"))
             .next(format!("use {option} with 1 to 65535, or with none"))),
     }
 }
@@ -438,8 +439,10 @@ fn parse_listen(given: Option<&str>) -> Result<Option<bool>, Failure> {
         None => Ok(None),
         Some("postgres") => Ok(Some(true)),
         Some("none") => Ok(Some(false)),
-        Some(other) => Err(Failure::new(Code::Config, format!("{other:?} is no port to open"))
-            .next("use --listen postgres or --listen none")),
+        Some(other) => {
+            Err(Failure::new(Code::Config, format!("{other:?} is not a value of --listen"))
+                .next("use --listen postgres or --listen none"))
+        }
     }
 }
 
@@ -451,7 +454,7 @@ fn parse_ms(
     next: &str,
 ) -> Result<u64, Failure> {
     let duration = rung_duration::parse_in(given, range).map_err(|why| {
-        Failure::new(Code::Config, format!("{setting} is wrong")).because(why).next(next)
+        Failure::new(Code::Config, format!("{setting} is invalid")).because(why).next(next)
     })?;
     Ok(duration.as_millis() as u64)
 }

@@ -21,10 +21,10 @@ const SMALLEST_DISK: u64 = 4 << 30;
 /// start.
 pub fn make_room(data: &DataDir) {
     if let Err(error) = rung_web::make_room(&data.join("web")) {
-        tracing::warn!(%error, "what apps left in their folders could not be removed");
+        tracing::warn!(%error, "cannot remove leftover app files");
     }
     if let Err(error) = keep(&data.join("reserve"), SMALLEST_DISK) {
-        tracing::warn!(%error, "no room is kept for the next start");
+        tracing::warn!(%error, "cannot reserve disk space for the next start");
     }
 }
 
@@ -33,7 +33,7 @@ fn keep(path: &Path, smallest_disk: u64) -> io::Result<()> {
     let free = disk.f_bavail.saturating_mul(disk.f_frsize);
     let kept = fs::metadata(path).is_ok_and(|metadata| metadata.len() == RESERVE);
     if kept && free < RESERVE {
-        tracing::warn!("the disk is full; the room that was kept for this start is used");
+        tracing::warn!("the disk is full; using the space reserved for startup");
         return fs::remove_file(path);
     }
     let is_large = disk.f_blocks.saturating_mul(disk.f_frsize) >= smallest_disk;

@@ -13,7 +13,7 @@ const LIST_RANGES: ListRanges = |engine, folder| {
         match engine {
             Engine::Embedded => rung_storage::offsite::ranges(&folder).await,
             Engine::Postgres => rung_postgres::restorable_ranges(&folder).await.map_err(|error| {
-                Failure::new(Code::Unreachable, "a backup cannot be listed").because(error)
+                Failure::new(Code::Unreachable, "cannot list the backup").because(error)
             }),
         }
     })

@@ -41,16 +41,16 @@ mod tests {
             what: what.to_owned(),
         };
         let steps = [
-            step(5_000, 310, Role::Dns, "photos.test is 192.0.2.7"),
+            step(5_000, 310, Role::Dns, "photos.test resolves to 192.0.2.7"),
             step(5_400, 12_345, Role::Lb, "GET /: 200"),
-            step(9_000, 0, Role::Queue, "a job for thumbnails"),
+            step(9_000, 0, Role::Queue, "received a job for thumbnails"),
         ];
         assert_eq!(
             table(&steps).render(None, false),
             "AT      TOOK     ROLE   NODE  WHAT\n\
-             0.0 ms  0.3 ms   dns    n1    photos.test is 192.0.2.7\n\
+             0.0 ms  0.3 ms   dns    n1    photos.test resolves to 192.0.2.7\n\
              0.4 ms  12.3 ms  lb     n1    GET /: 200\n\
-             4.0 ms  -        queue  n1    a job for thumbnails\n"
+             4.0 ms  -        queue  n1    received a job for thumbnails\n"
         );
     }
 }

@@ -71,7 +71,7 @@ async function linkWorksOnce(browser, url) {
   await admin.page.reload();
   await admin.see("Live from n1");
   const second = await open(browser, url);
-  await second.see("was used already");
+  await second.see("has already been used");
   second.check(/status of 401/);
   await second.page.close();
   return admin;
