@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
-# Builds Rung and runs all tests and lints. See docs/how-to/run-the-tests.md.
+# Builds Rung and runs the tests and lints. See docs/how-to/run-the-tests.md.
 #
-#   scripts/test.sh              everything, with fixed seeds
-#   scripts/test.sh clusters     only the multi-process tests and the journey
-#   scripts/test.sh long         everything, with more repetitions, larger sizes and a random seed
+#   scripts/test.sh                  the default tier, with fixed seeds
+#   scripts/test.sh clusters         only its multi-process tests and the journey
+#   scripts/test.sh long [PATTERN]   all tests, or the jobs that match, with larger sizes and a random seed
 set -euo pipefail
 exec </dev/null
+[ -z "${RUNG_RELEASED:-}" ] || RUNG_RELEASED=$(realpath "$RUNG_RELEASED")
 cd "$(dirname "$0")/.."
 
 export CARGO_TERM_COLOR=${CARGO_TERM_COLOR:-auto}
@@ -18,8 +19,9 @@ unset RUNG_DATA RUNG_BIN RUNG_LOG
 options=()
 case ${1:-} in
     '') ;;
-    clusters) options=(--only '^(cluster |journey)') ;;
+    clusters) options=(--only '^(cluster |journey|quick start)') ;;
     long)
+        options=(--long --only "${2:-}")
         export RUNG_TEST_LONG=1
         export RUNG_TEST_SEED=${RUNG_TEST_SEED:-$((RANDOM << 15 | RANDOM))}
         export RUNG_ORACLE_SCALE=${RUNG_ORACLE_SCALE:-4} RUNG_ROUNDS=${RUNG_ROUNDS:-2}

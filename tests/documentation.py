@@ -8,6 +8,7 @@ from urllib.parse import unquote
 
 ROOT = Path(__file__).resolve().parent.parent
 TOP_FOLDERS = r"(?:node|control|docs|examples|scripts|tests|\.ci|\.cargo)"
+TEST_NAME = r"`(?:\w+::)*([a-z0-9]+(?:_[a-z0-9]+){3,})`"
 SEARCH_TERMS = [
     "failover",
     "replica",
@@ -107,9 +108,23 @@ class Documentation(unittest.TestCase):
         # Any function, because macros generate some tests from plain functions.
         tests = set(re.findall(r"\bfn (\w+)", sources))
         page = (ROOT / "docs/design/invariants.md").read_text()
-        named = re.findall(r"`(?:\w+::)*([a-z0-9]+(?:_[a-z0-9]+){3,})`", page)
+        named = re.findall(TEST_NAME, page)
         self.assertGreater(len(named), 10)
         self.assert_none([f"no test {name}" for name in named if name not in tests])
+
+    def test_each_invariant_has_a_test_in_the_default_tier(self):
+        sources = "\n".join(path.read_text() for path in FILES if path.suffix == ".rs")
+        ignored = set(re.findall(r"#\[ignore.*\s+fn (\w+)", sources))
+        problems = []
+        for row in (ROOT / "docs/design/invariants.md").read_text().splitlines():
+            cell = row.rpartition(" | ")[2]
+            named = set(re.findall(TEST_NAME, cell))
+            for file in re.findall(r"`(tests/tests/\S+\.rs)`", cell):
+                text = (ROOT / file).read_text()
+                named |= set(re.findall(r"#\[test]\s+(?:#.*\s+)?fn (\w+)", text))
+            if named and named <= ignored and "Unit tests" not in cell:
+                problems.append(f"only long tests: {row}")
+        self.assert_none(problems)
 
     def test_search_terms_lead_to_a_heading_or_table_row(self):
         manual = [page for page in PAGES if page.is_relative_to(ROOT / "docs")]

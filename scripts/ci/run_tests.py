@@ -42,11 +42,13 @@ EXCLUSIVE = re.compile(
 # A job that missed a deadline, or whose primary did and refused a write, may only have lacked CPU
 # time, so it runs once more, alone. No other failure is retried.
 MISSED_DEADLINE = re.compile(
-    r"panicked at .*\n.*(gave up after|cannot connect within|no answer within)"
-    r"|^standard error: .*(nothing was changed|nothing of it was done|it does not answer)",
+    r"panicked at .*\n.*(gave up after|cannot connect within|no response within).*"
+    r"|^standard error: .*(nothing was changed|the transaction was rolled back|does not respond)",
     re.MULTILINE,
 )
 MAX_RETRIES = 8
+# Ignored by cargo, but part of every run that has the released binaries.
+LATEST_UPGRADE = "upgrades::the_latest_release_"
 RETRIED = "(retried alone)"
 MIN_FREE_MEMORY = 8 << 30
 # Many nodes on one machine, each with a raised CPU weight, would starve the tests' clients.
@@ -59,6 +61,7 @@ class Job:
     command: list[str]
     folder: Path = ROOT
     environment: dict[str, str] = field(default_factory=dict)
+    is_ignored: bool = False
 
     @property
     def log(self) -> Path:
@@ -72,6 +75,16 @@ class Job:
         return self.log.read_text(errors="replace")
 
 
+def skipped_tests(output: str) -> dict[str, str]:
+    return dict(re.findall(r"^SKIPPED (.*?): (.*)", output, re.MULTILINE))
+
+
+def count_passed(output: str) -> int:
+    """Rust's test harness counts a test that reported a skip as passed."""
+    counts = re.findall(r"^test result: \w+\. (\d+) passed", output, re.MULTILINE)
+    return sum(map(int, counts)) - len(skipped_tests(output))
+
+
 class Run:
     """A job that has started, in a process group of its own."""
 
@@ -83,7 +96,7 @@ class Run:
             self.process = subprocess.Popen(
                 job.command,
                 cwd=job.folder,
-                env=os.environ | job.environment,
+                env={"RUNG_TEST_LOGS": str(job.log.with_suffix(""))} | os.environ | job.environment,
                 stdout=log,
                 stderr=log,
                 # Not a new session: the kernel would give it a CPU share of its own.
@@ -94,6 +107,14 @@ class Run:
         with contextlib.suppress(ProcessLookupError):
             os.killpg(self.process.pid, signal.SIGKILL)
         self.process.wait()
+
+    @property
+    def result(self) -> str:
+        if self.process.returncode:
+            return "FAILED"
+        output = self.job.output()
+        has_omitted = re.search(r"^SKIPPED |\.\.\. ignored", output, re.MULTILINE)
+        return "not run" if has_omitted and count_passed(output) == 0 else "ok"
 
     def has_finished(self, timeout: float) -> bool:
         self.seconds = time.monotonic() - self.started
@@ -167,15 +188,21 @@ def cluster_environment() -> Iterator[dict[str, str]]:
             shutil.copy(log, LOGS / f"journey-{log.name}")
 
 
+def list_tests(program: str, *flags: str) -> list[str]:
+    listed = subprocess.check_output([program, "--list", "--format=terse", *flags], text=True)
+    return [line.removesuffix(": test") for line in listed.splitlines()]
+
+
 def cluster_jobs(program: str, folder: Path, environment: dict[str, str]) -> list[Job]:
     """One job for each test."""
-    flags = ["--include-ignored"] if IS_LONG else []
-    listed = subprocess.check_output([program, "--list", "--format=terse"], text=True)
-    names = [line.removesuffix(": test") for line in listed.splitlines()]
+    ignored = list_tests(program, "--ignored")
+    if os.environ.get("RUNG_RELEASED"):
+        ignored = [name for name in ignored if not name.startswith(LATEST_UPGRADE)]
     jobs = []
-    for name in names:
+    for name in list_tests(program):
         variables = environment | ({} if name.startswith("core_threads::") else NO_PRIORITY)
-        jobs.append(Job(f"cluster {name}", [program, *flags, "--exact", name], folder, variables))
+        command = [program, "--include-ignored", "--exact", name]
+        jobs.append(Job(f"cluster {name}", command, folder, variables, name in ignored))
     return jobs
 
 
@@ -197,9 +224,13 @@ def find_jobs(artifacts: Path, environment: dict[str, str]) -> list[Job]:
         sys.exit(f"{artifacts} lists no test programs; run scripts/test.sh")
     python = str(ROOT / "target/test-clients/python/bin/python")
     journey = ["scripts/journey.sh", "--short", "--page", "target/journey.html"]
+    with_binaries = {"RUNG_BIN": "target/debug"} | environment | NO_PRIORITY
     others = [
-        Job("journey", journey, ROOT, {"RUNG_BIN": "target/debug"} | environment | NO_PRIORITY),
+        Job("journey", journey, ROOT, with_binaries),
         Job("documentation", [python, "tests/documentation.py"]),
+        Job("layers", [python, "tests/layers.py"]),
+        Job("test runner", [python, "tests/runner.py"]),
+        Job("quick start", [python, "tests/quick_start.py"], ROOT, with_binaries),
         Job("notes-python", [python, "-m", "unittest"], ROOT / "examples/notes-python"),
     ]
     # Programs that compute are spread evenly between the clusters, which mostly wait.
@@ -235,8 +266,7 @@ def run_all(waiting: list[Job], background: Job | None, fixed_jobs: int | None) 
                 if run.has_finished(JOB_TIMEOUT_SECONDS * (8 if run.job is background else 1)):
                     running.remove(run)
                     finished.append(run)
-                    result = "FAILED" if run.process.returncode else "ok"
-                    print(f"{result:6} {run.seconds:6.1f} s  {run.job.name}", flush=True)
+                    print(f"{run.result:7} {run.seconds:6.1f} s  {run.job.name}", flush=True)
     finally:
         for run in running:
             run.kill()
@@ -244,7 +274,7 @@ def run_all(waiting: list[Job], background: Job | None, fixed_jobs: int | None) 
 
 
 def retry_missed_deadlines(runs: list[Run]) -> list[Run]:
-    """Replaces those runs by a second attempt. The first attempt's log is retained."""
+    """Replaces those runs by a second attempt. The first attempt's logs are retained."""
     late = [
         run for run in runs if run.process.returncode and MISSED_DEADLINE.search(run.job.output())
     ]
@@ -254,7 +284,7 @@ def retry_missed_deadlines(runs: list[Run]) -> list[Run]:
     return [run for run in runs if run not in late] + run_all(again, None, 1)
 
 
-def summarize(runs: list[Run]) -> bool:
+def summarize(runs: list[Run], omitted: int) -> bool:
     """Prints failures and totals, the essentials last because CI logs may be cut at the top."""
     failed = [run.job for run in runs if run.process.returncode]
     for job in failed:
@@ -264,20 +294,23 @@ def summarize(runs: list[Run]) -> bool:
         print(f"\n== FAILED: {job.name}", *(panic[:1500] for panic in panics[:3]), sep="\n")
     output = "\n".join(run.job.output() for run in runs)
     ignored = re.findall(r"^test (\S+) \.\.\. ignored(.*)", output, re.MULTILINE)
-    skips = dict(re.findall(r"^SKIPPED (.*?): (.*)", output, re.MULTILINE))
-    passed = sum(map(int, re.findall(r"^test result: \w+\. (\d+) passed", output, re.MULTILINE)))
+    skips = skipped_tests(output)
     print()
     for name, reason in ignored:
         print(f"not part of this run: {name}{reason}")
     for run in runs:
         if run.job.name.endswith(RETRIED):
-            print(f"missed a deadline at first: {run.job.name}")
+            first = replace(run.job, name=run.job.name.removesuffix(f" {RETRIED}"))
+            print(f"RETRIED: {first.name}; its first attempt missed a deadline ({first.log}):")
+            print(*(f"    {late[0][:300]}" for late in MISSED_DEADLINE.finditer(first.output())))
     for name, reason in sorted(skips.items()):
         print(f"skipped: {name}: {reason}")
-    print(
-        f"{passed - len(skips)} Rust tests passed, {len(skips)} skipped; "
-        f"{len(failed)} of {len(runs)} jobs failed"
-    )
+    if omitted:
+        print(f"{omitted} jobs did not run; `scripts/test.sh long` runs them")
+    print(f"Rust tests: {count_passed(output)} passed; {len(skips)} skipped")
+    results = [run.result for run in runs]
+    omitted += results.count("not run")
+    print(f"jobs: {results.count('ok')} passed, {len(failed)} failed, {omitted} skipped")
     return not failed
 
 
@@ -285,6 +318,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("artifacts", type=Path, help="the JSON messages of cargo build")
     parser.add_argument("--only", default="", help="a regular expression for the jobs' names")
+    parser.add_argument("--long", action="store_true", help="also run the ignored cluster tests")
     options = parser.parse_args()
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
     LOGS.mkdir(exist_ok=True)
@@ -296,8 +330,14 @@ def main() -> int:
     with cluster_environment() as environment:
         jobs = find_jobs(options.artifacts, environment)
         jobs = [job for job in jobs if re.search(options.only, job.name)]
+        if not jobs and not background:
+            sys.exit(f"test: no job matches {options.only!r}")
+        omitted = [job for job in jobs if job.is_ignored and not options.long]
+        for job in omitted:
+            print(f"{'not run':16}  {job.name}", flush=True)
+        jobs = [job for job in jobs if job not in omitted]
         runs = retry_missed_deadlines(run_all(jobs, background, fixed_jobs))
-        return 0 if summarize(runs) else 1
+        return 0 if summarize(runs, len(omitted)) else 1
 
 
 if __name__ == "__main__":

@@ -64,6 +64,7 @@ fn load(cluster: &Cluster, connections: usize, every: Option<Duration>) -> Load 
 }
 
 #[test]
+#[ignore = "long"]
 fn instances_follow_a_step_of_load_up_and_down_and_no_request_fails() {
     let mut cluster = Cluster::builder().nodes(3).argument(QUICKLY).start();
     deploy(&mut cluster, "");
@@ -95,6 +96,7 @@ fn instances_follow_a_step_of_load_up_and_down_and_no_request_fails() {
 }
 
 #[test]
+#[ignore = "long"]
 fn workers_are_as_many_as_somebody_says_from_none_and_back() {
     let mut cluster = Cluster::builder().nodes(3).argument(QUICKLY).start();
     deploy(&mut cluster, WORKER);
@@ -150,6 +152,7 @@ fn waiting(cluster: &Cluster, queue: &str) -> u64 {
 }
 
 #[test]
+#[ignore = "long"]
 fn workers_follow_their_queue_from_none_and_back_and_finish_their_jobs() {
     let mut cluster = Cluster::builder().nodes(3).argument(QUICKLY).start();
     deploy(&mut cluster, CHORES);
@@ -179,6 +182,7 @@ drain_timeout = "1s"
 "#;
 
 #[test]
+#[ignore = "long"]
 fn scale_in_lets_a_busy_worker_finish_while_its_discovered_queue_wakes_another() {
     let mut cluster = Cluster::builder().nodes(1).argument("--scale-down-after=1").start();
     deploy(&mut cluster, HELPER);

@@ -25,6 +25,7 @@ fn bases(cluster: &Cluster) -> usize {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_postgresql_database_is_restored_to_times_before_and_after_a_failover() {
     let mut cluster = Cluster::builder().nodes(3).start();
     cluster.create_database_on("postgres", DATABASE, 2);

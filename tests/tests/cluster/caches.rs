@@ -139,6 +139,7 @@ fn losing_a_node_loses_its_part_of_the_keys_and_no_service() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_graceful_restart_hands_the_keys_over() {
     // With two data centers the only cache node can move to the other one.
     let mut cluster = Cluster::builder().nodes(3).dcs(&["east", "west"]).alone().start();

@@ -37,6 +37,7 @@ fn status(cluster: &Cluster, node: &str, port: u16, path: &str) -> String {
 }
 
 #[test]
+#[ignore = "long"]
 fn what_apps_allow_is_kept_until_it_is_purged_everywhere() {
     let mut cluster = Cluster::builder().nodes(3).start();
     deploy(&mut cluster);

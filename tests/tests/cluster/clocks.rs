@@ -45,6 +45,7 @@ int clock_gettime(clockid_t clock, struct timespec *now) {
 "#;
 
 #[test]
+#[ignore = "long"]
 fn a_node_whose_clock_is_far_off_does_not_join_and_is_told_why() {
     let mut cluster = Cluster::builder().nodes(1).start();
     cluster.make_token(1);
@@ -113,6 +114,7 @@ fn now_ms() -> u64 {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_first_node_whose_clock_was_years_ahead_recovers_without_a_restart() {
     let mut first = FirstNode::start(5 * YEAR_S, &binaries(), &["--admin", "ADMIN"]);
     let app = first.cluster.new_folder();

@@ -82,6 +82,7 @@ fn node_cgroup(pid: u32) -> Option<String> {
 }
 
 #[test]
+#[ignore = "long"]
 fn core_threads_do_no_file_work() {
     let mut cluster = Cluster::builder().nodes(3).start();
     let recorder = preload::build(cluster.dir(), "recorder", RECORDER);
@@ -118,6 +119,7 @@ fn core_threads_do_no_file_work() {
 }
 
 #[test]
+#[ignore = "long"]
 fn an_app_with_sixty_busy_processes_destabilises_nothing() {
     let mut cluster = Cluster::builder().nodes(3).alone().prioritized().start();
     cluster.create_database_on("postgres", "shop", 2);
@@ -125,7 +127,8 @@ fn an_app_with_sixty_busy_processes_destabilises_nothing() {
     let incidents = |cluster: &Cluster| -> Vec<String> {
         let logs = cluster.running().into_iter().map(|node| fs::read_to_string(cluster.log(&node)));
         let logs: String = logs.map(Result::unwrap).collect();
-        let marks = ["elected leader", r#""state":"down""#, "a copy is appointed"];
+        let marks =
+            ["elected leader", r#""state":"down""#, "selected the primary for the next term"];
         logs.lines()
             .filter(|line| marks.iter().any(|it| line.contains(it)))
             .map(From::from)

@@ -54,6 +54,7 @@ fn deploy_shop(cluster: &mut Cluster) {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_browser_finds_a_failed_release_and_changes_what_its_role_permits() {
     if skipped(missing()) {
         return;

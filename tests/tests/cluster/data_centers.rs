@@ -8,6 +8,7 @@ use rung_tests::{Cluster, eventually};
 const DATABASE: &str = "orders";
 
 #[test]
+#[ignore = "long"]
 fn a_data_center_that_had_the_majorities_is_given_up_with_the_operators_word() {
     let mut cluster = Cluster::builder().nodes(3).dcs(&["east", "east", "west"]).start();
     cluster.create_database(DATABASE, 2);
@@ -20,8 +21,8 @@ fn a_data_center_that_had_the_majorities_is_given_up_with_the_operators_word() {
     write(1).expect("a row");
     cluster.wait_level(DATABASE);
     cluster.ctl_of("n3", &["can-lose", "west"]).expect(0).saying("without n3");
-    cluster.ctl_of("n3", &["can-lose", "east"]).expect(1).saying("of 3 control voters n3");
-    cluster.ctl_of("n3", &["dc", "ls"]).expect(0).saying("no: nothing can be changed");
+    cluster.ctl_of("n3", &["can-lose", "east"]).expect(1).saying("of 3 control voters, n3");
+    cluster.ctl_of("n3", &["dc", "ls"]).expect(0).saying("no: the control group");
 
     cluster.kill_all(&["n1".to_owned(), "n2".to_owned()]);
     let seen = |cluster: &Cluster, name: &str| {
@@ -47,11 +48,12 @@ fn a_data_center_that_had_the_majorities_is_given_up_with_the_operators_word() {
 }
 
 #[test]
+#[ignore = "long"]
 fn links_are_cut_on_purpose_for_a_time_and_only_where_that_is_allowed() {
     let allowed = Cluster::builder().nodes(2).dcs(&["east", "west"]).argument("--simulate-links");
     let cluster = allowed.start();
     let cut = ["chaos", "link", "east", "west", "--cut", "--for", "5s"];
-    cluster.ctl(&cut).expect(0).saying("done by");
+    cluster.ctl(&cut).expect(0).saying("applied on");
     cluster.wait_state("n2", NodeState::Down);
     cluster.wait_state("n2", NodeState::Alive);
     drop(cluster);

@@ -92,11 +92,11 @@ fn a_moment_of_an_archive_is_restored_in_another_cluster_after_its_primary_died(
 
     // A directory that is not there is a problem that is told, and is never made.
     let archive_to = ["db", "archive", DATABASE, "--to", path.as_str()];
-    cluster.ctl(&archive_to).expect(1).saying("is not there");
+    cluster.ctl(&archive_to).expect(1).saying("does not exist");
     eventually("the directory is missed", SOON, || {
-        archive(&cluster).is_some_and(|it| it.problem.is_some_and(|why| why.contains("not there")))
+        archive(&cluster).is_some_and(|it| it.problem.is_some_and(|why| why.contains("not exist")))
     });
-    cluster.ctl(&["doctor"]).expect(1).saying("is not there");
+    cluster.ctl(&["doctor"]).expect(1).saying("does not exist");
     assert!(!dir.exists());
     fs::create_dir(&dir).expect("a directory");
     eventually("it is written now", SOON, || {
@@ -156,13 +156,13 @@ fn a_moment_of_an_archive_is_restored_in_another_cluster_after_its_primary_died(
     restore("latest").expect(0);
     assert_rows(&door, &records, "at the end");
     restore("2001-01-01T00:00:00Z").expect(5).saying("begins at position");
-    restore("position:99999999").expect(5).saying("has nothing after position");
+    restore("position:99999999").expect(5).saying("has no data after position");
     assert_rows(&door, &records, "after what was refused");
     // The whole backup goes into a new database as well.
     other.ctl(&["db", "restore", "copied", &backup, "--replace"]).expect(0);
     assert_rows(&other.doors("n1", "copied"), &records, "from the backup");
     // It is the archive of another cluster's database.
-    other.ctl(&archive_to).expect(1).saying("of another database");
+    other.ctl(&archive_to).expect(1).saying("belongs to another database");
     eventually("it is not mixed with another", SOON, || {
         archive(&other).is_some_and(|it| it.problem.is_some_and(|why| why.contains("another")))
     });
@@ -171,6 +171,7 @@ fn a_moment_of_an_archive_is_restored_in_another_cluster_after_its_primary_died(
 }
 
 #[test]
+#[ignore = "long"]
 fn an_archive_without_room_says_so_harms_nobody_and_catches_up_when_there_is_some() {
     let kept = tempfile::Builder::new().prefix("rung-archive-").tempdir().expect("a directory");
     let dir = kept.path().join("orders");

@@ -28,6 +28,7 @@ fn no_acknowledged_row_is_lost_or_doubled_when_primaries_are_killed() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_primary_that_was_stopped_takes_nothing_back_when_it_wakes() {
     let mut attack = attack(Mix::WRITERS);
     attack.pause_primary(FAULT);
@@ -35,6 +36,7 @@ fn a_primary_that_was_stopped_takes_nothing_back_when_it_wakes() {
 }
 
 #[test]
+#[ignore = "long"]
 fn what_was_acknowledged_survives_the_end_of_all_nodes() {
     let mut attack = attack(Mix::WRITERS);
     attack.kill_everybody();
@@ -42,6 +44,7 @@ fn what_was_acknowledged_survives_the_end_of_all_nodes() {
 }
 
 #[test]
+#[ignore = "long"]
 fn promotions_lose_nothing() {
     let mut attack = attack(Mix::WRITERS);
     for _ in 0..size(2, 3) {
@@ -51,6 +54,7 @@ fn promotions_lose_nothing() {
 }
 
 #[test]
+#[ignore = "long"]
 fn what_clients_see_has_an_order_while_primaries_are_killed_and_replaced() {
     let mut attack = attack(Mix::HISTORIES);
     attack.go_on_for(50);
@@ -74,16 +78,19 @@ fn cut_off_the_primary(cuts: &[Cut]) {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_primary_that_is_cut_off_one_way_acknowledges_nothing_alone() {
     cut_off_the_primary(&[Cut::Out, Cut::In]);
 }
 
 #[test]
+#[ignore = "long"]
 fn a_primary_that_is_cut_off_both_ways_acknowledges_nothing_alone() {
     cut_off_the_primary(&[Cut::Both]);
 }
 
 #[test]
+#[ignore = "long"]
 fn copies_on_other_continents_keep_their_primary_and_replace_one_that_died() {
     if skipped(missing()) {
         return;

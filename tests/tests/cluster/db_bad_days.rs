@@ -39,6 +39,7 @@ fn pages(cluster: &Cluster, node: &str) -> Option<PathBuf> {
 }
 
 #[test]
+#[ignore = "long"]
 fn another_copy_takes_over_from_a_primary_that_died_and_a_third_is_made() {
     let mut busy = Busy::begin(Cluster::builder().alone().start(), 2);
     let mut primary = busy.primary();
@@ -69,6 +70,7 @@ fn another_copy_takes_over_from_a_primary_that_died_and_a_third_is_made() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_witness_keeps_the_primary_writable_without_its_only_replica() {
     let mut busy = Busy::begin(Cluster::builder().nodes(3).alone().start(), 1);
     eventually("there is a witness", SOON, || {
@@ -132,7 +134,7 @@ fn damaged_copy_is_made_anew(damage: impl Fn(&mut Vec<u8>)) {
     eventually("the node says that its copy is damaged", SOON, || {
         let log = fs::read_to_string(busy.cluster.log(&node)).unwrap_or_default();
         // Whether SQLite cannot read it, or the next change of a page does not fit.
-        log.contains("damaged") || log.contains("differs from the primary's")
+        log.contains("damaged") || log.contains("differs from the primary")
     });
     busy.go_on();
     busy.wait_serving(2);
@@ -141,6 +143,7 @@ fn damaged_copy_is_made_anew(damage: impl Fn(&mut Vec<u8>)) {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_copy_with_a_changed_page_is_made_anew() {
     // Those of the table that is written to are among them.
     damaged_copy_is_made_anew(|bytes| {
@@ -149,6 +152,7 @@ fn a_copy_with_a_changed_page_is_made_anew() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_copy_that_cannot_be_opened_is_made_anew() {
     damaged_copy_is_made_anew(|bytes| bytes[..100].fill(0x7f));
 }
@@ -173,6 +177,7 @@ fn corrupt_log(cluster: &Cluster, node: &str) {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_copy_with_a_corrupt_log_record_is_made_anew() {
     let cluster = Cluster::builder().nodes(3).alone().start();
     // The log is that of the control group as well, which is not to be repaired here.
@@ -197,7 +202,7 @@ fn a_copy_with_a_corrupt_log_record_is_made_anew() {
     eventually("the node says that its copy is damaged", SOON, || {
         let log = fs::read_to_string(busy.cluster.log(&node)).unwrap_or_default();
         // Whether SQLite cannot read it, or the next change of a page does not fit.
-        log.contains("damaged") || log.contains("differs from the primary's")
+        log.contains("damaged") || log.contains("differs from the primary")
     });
     busy.go_on();
     busy.wait_serving(2);
@@ -241,6 +246,7 @@ fn a_copy_without_room_stops_says_so_and_goes_on_when_there_is_room() {
 }
 
 #[test]
+#[ignore = "long"]
 fn an_only_copy_is_read_and_says_why_nothing_can_be_written_while_its_disk_is_full() {
     let mut cluster = Cluster::empty(Cluster::builder().nodes(1).alone());
     let Some(disk) = SmallDisk::mount(&cluster.data("n1"), MEBIBYTES) else { return };
@@ -260,7 +266,7 @@ fn an_only_copy_is_read_and_says_why_nothing_can_be_written_while_its_disk_is_fu
         assert!(run(row).is_err(), "there is no room");
         assert_eq!(count(), there, "what was refused is not there");
     }
-    cluster.ctl(&["doctor"]).expect(1).saying("hardly any room").saying("reads go on");
+    cluster.ctl(&["doctor"]).expect(1).saying("its disk is almost full").saying("reads continue");
     disk.free();
     eventually("it is written again", SOON, || run(row).is_ok());
     assert_eq!(count().parse::<u64>().ok(), there.parse::<u64>().ok().map(|there| there + 1));
@@ -282,6 +288,7 @@ fn sync_fails(busy: &mut Busy, node: &str, disk: &FailingSync) {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_sync_that_fails_ends_the_process_and_the_others_go_on() {
     let mut busy = Busy::begin(Cluster::builder().nodes(3).alone().start(), 2);
     let disk = FailingSync::build(busy.cluster.dir());
@@ -298,6 +305,7 @@ fn a_sync_that_fails_ends_the_process_and_the_others_go_on() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_transaction_of_a_node_that_dies_holds_nobody_up() {
     let mut cluster = Cluster::builder().nodes(3).start();
     cluster.create_database(DATABASE, 2);

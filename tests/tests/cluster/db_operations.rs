@@ -150,6 +150,7 @@ impl Busy {
 }
 
 #[test]
+#[ignore = "long"]
 fn promotions_make_writers_wait_and_nobody_fail() {
     let busy = Busy::begin(Cluster::builder().alone().start(), 2);
     let mut stalls = Vec::new();
@@ -169,6 +170,7 @@ fn promotions_make_writers_wait_and_nobody_fail() {
 }
 
 #[test]
+#[ignore = "long"]
 fn an_open_transaction_is_lost_to_a_promotion_with_a_code_that_says_to_repeat_it() {
     let busy = Busy::begin(Cluster::builder().nodes(3).alone().start(), 2);
     let (primary, target) = (busy.primary(), busy.replicas().remove(0));
@@ -197,6 +199,7 @@ fn an_open_transaction_is_lost_to_a_promotion_with_a_code_that_says_to_repeat_it
 }
 
 #[test]
+#[ignore = "long"]
 fn a_promotion_that_could_lose_something_is_refused_with_every_reason() {
     let mut busy = Busy::begin(Cluster::builder().alone().start(), 2);
     let (primary, spare) = (busy.primary(), busy.spare());
@@ -209,7 +212,7 @@ fn a_promotion_that_could_lose_something_is_refused_with_every_reason() {
         let refused = busy.cluster.ctl_of(&asked, &["promote", target]);
         assert_ne!(refused.code, 0, "{refused}");
         let refused = refused.saying(&format!("{dead} is down"));
-        refused.saying(&format!("{primary} is the primary")).saying("has no copy");
+        refused.saying(&format!("{primary} is the primary")).saying("has no replica");
     }
     assert_eq!(busy.primary(), primary);
     busy.cluster.restart(&dead);
@@ -218,6 +221,7 @@ fn a_promotion_that_could_lose_something_is_refused_with_every_reason() {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_number_of_replicas_goes_up_and_down_while_clients_write() {
     let busy = Busy::begin(Cluster::builder().alone().start(), 2);
     for replicas in [4, 1, 0, 3] {
@@ -266,6 +270,7 @@ fn copies_move_between_nodes_while_clients_write() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_primary_whose_node_gives_the_role_up_hands_over_first() {
     let busy = Busy::begin(Cluster::builder().alone().start(), 2);
     let primary = busy.primary();
@@ -287,6 +292,7 @@ fn a_primary_whose_node_gives_the_role_up_hands_over_first() {
 }
 
 #[test]
+#[ignore = "long"]
 fn doctor_and_metrics_tell_how_a_database_is() {
     let mut cluster = Cluster::builder().nodes(3).start();
     let port = TcpListener::bind((cluster.ip("n2"), 5432)).expect("n2's port for SQL");
@@ -325,7 +331,7 @@ fn doctor_and_metrics_tell_how_a_database_is() {
 
     let dead = ["n2", "n3"].into_iter().find(|node| *node != primary).expect("a replica");
     cluster.kill(dead);
-    let missing = format!("the copy of {DATABASE}/0 on {dead} is down");
+    let missing = format!("the replica of {DATABASE}/0 on {dead} is down");
     eventually("doctor misses the copy", SOON, || cluster.ctl(&["doctor"]).says(&missing));
     let other = if dead == "n2" { "n3" } else { "n2" };
     cluster.kill(other);
@@ -335,6 +341,7 @@ fn doctor_and_metrics_tell_how_a_database_is() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_deleted_database_is_gone_everywhere_and_its_last_backup_has_all() {
     let mut cluster = Cluster::builder().nodes(3).start();
     cluster.create_database(DATABASE, 2);
@@ -345,7 +352,7 @@ fn a_deleted_database_is_gone_everywhere_and_its_last_backup_has_all() {
     cluster.kill("n3");
     cluster.wait_state("n3", NodeState::Down);
     let removed = cluster.ctl(&["db", "rm", DATABASE]).expect(0);
-    let (_, backup) = removed.stderr.split_once("the last backup is ").expect("where it is");
+    let (_, backup) = removed.stderr.split_once("the final backup is ").expect("where it is");
     let backup = backup.split_whitespace().next().expect("a path").to_owned();
     cluster.ctl(&["db", "rm", DATABASE]).expect(5).saying("no database");
 

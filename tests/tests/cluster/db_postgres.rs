@@ -40,11 +40,12 @@ fn cancel_a_statement(url: &str) {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_database_on_postgresql_has_what_apps_need_and_outlives_its_primary() {
     let mut cluster = Cluster::builder().nodes(3).start();
     cluster.ctl(&["db", "create", "postgres", "--engine", "postgres"]).expect(2);
     cluster.ctl(&["db", "create", DATABASE, "--engine", "postgres"]).expect(0);
-    cluster.ctl(&["db", "create", DATABASE, "--engine", "embedded"]).expect(5).saying("keeps");
+    cluster.ctl(&["db", "create", DATABASE, "--engine", "embedded"]).expect(5).saying("migration");
     cluster.ctl(&["db", "create", DATABASE]).expect(0);
     cluster.ctl(&["db", "ls"]).expect(0).saying("postgres");
     let home = cluster.primary(DATABASE, &[]);
@@ -130,6 +131,7 @@ fn a_database_on_postgresql_has_what_apps_need_and_outlives_its_primary() {
 }
 
 #[test]
+#[ignore = "long"]
 fn sessions_go_on_with_the_next_primary_unless_something_ties_them() {
     let mut cluster = Cluster::builder().nodes(3).start();
     let (home, near) = cluster.database_on_with_others("postgres", DATABASE);
@@ -212,6 +214,7 @@ fn a_commit_that_no_majority_confirms_ends_with_an_unknown_outcome_and_cannot_be
 }
 
 #[test]
+#[ignore = "long"]
 fn a_primary_that_is_cut_off_is_soon_read_no_more() {
     if skipped(namespaces::missing()) {
         return;
@@ -282,6 +285,7 @@ fn who_reads_from_a_copy_finds_what_he_has_written() {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_last_copy_on_postgresql_goes_on_when_it_is_told_to() {
     let mut cluster = Cluster::builder().nodes(3).start();
     cluster.ctl(&["db", "create", DATABASE, "--engine", "postgres"]).expect(0);
@@ -392,6 +396,7 @@ fn a_database_moves_to_postgresql_while_clients_write() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_move_that_was_cut_off_and_cleaned_up_after_loses_no_row() {
     let cluster = Cluster::builder().nodes(3).start();
     cluster.create_database(DATABASE, 2);
@@ -412,6 +417,7 @@ fn a_move_that_was_cut_off_and_cleaned_up_after_loses_no_row() {
 }
 
 #[test]
+#[ignore = "long"]
 fn any_moment_of_an_archive_comes_back_also_from_before_another_primary() {
     let cluster = Cluster::builder().nodes(3).start();
     cluster.ctl(&["db", "create", DATABASE, "--engine", "postgres"]).expect(0);
@@ -455,8 +461,8 @@ fn any_moment_of_an_archive_comes_back_also_from_before_another_primary() {
         let words = ["db", "restore", DATABASE, "--archive", &archive, "--at", at, "--replace"];
         cluster.ctl_of(&second, &words)
     };
-    restore("2020-01-01T00:00:00Z").expect(1).saying("no base that is old enough");
-    restore("2999-01-01T00:00:00Z").expect(1).saying("nothing from that moment");
+    restore("2020-01-01T00:00:00Z").expect(1).saying("no base backup that is old enough");
+    restore("2999-01-01T00:00:00Z").expect(1).saying("does not cover that time");
     for (at, rows) in [(&one, "1\n"), (&three, "1\n2\n3\n")] {
         restore(at).expect(0);
         assert_eq!(psql(&url, "SELECT n FROM item ORDER BY n").expect(0).stdout, rows, "{at}");
@@ -466,6 +472,7 @@ fn any_moment_of_an_archive_comes_back_also_from_before_another_primary() {
 }
 
 #[test]
+#[ignore = "long"]
 fn settings_are_rolled_out_while_clients_write_and_a_locale_is_retained() {
     let cluster = Cluster::builder().nodes(3).start();
     let create = ["db", "create", DATABASE, "--engine", "postgres", "--locale"];
@@ -507,6 +514,7 @@ fn settings_are_rolled_out_while_clients_write_and_a_locale_is_retained() {
 }
 
 #[test]
+#[ignore = "long"]
 fn commits_have_a_deadline_when_the_nodes_are_up_and_their_servers_confirm_nothing() {
     let cluster = Cluster::builder().nodes(3).start();
     let (primary, other) = cluster.database_on_with_others("postgres", DATABASE);
@@ -540,6 +548,7 @@ fn whoever_led_before_all_nodes_were_killed_follows_the_new_primary() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_primary_without_room_gives_the_lead_away_and_follows_when_there_is_some() {
     let mut cluster = Cluster::empty(Cluster::builder().nodes(3));
     let Some(disk) = SmallDisk::mount(&cluster.data("n3"), 400) else { return };

@@ -197,6 +197,7 @@ fn lose_all_but_one() -> Lost {
 }
 
 #[test]
+#[ignore = "long"]
 fn all_but_one_node_are_lost_and_the_last_one_goes_on_when_it_is_told_to() {
     let Lost { mut cluster, survivor, lost, .. } = lose_all_but_one();
     let ctl = |cluster: &Cluster, arguments: &[&str]| cluster.ctl_of(&survivor, arguments);
@@ -243,6 +244,7 @@ fn all_but_one_node_are_lost_and_the_last_one_goes_on_when_it_is_told_to() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_recovery_that_died_half_way_is_begun_again() {
     let mut cluster = Cluster::builder().nodes(1).start();
     let id = cluster.node("n1").id;

@@ -72,6 +72,7 @@ fn assert_sound(cluster: &Cluster, replicas: usize) {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_replica_with_a_changed_byte_that_nobody_reads_is_made_anew() {
     let cluster = begin(2);
     let shard = cluster.shard(DATABASE, &[]).expect("the database");
@@ -91,6 +92,7 @@ fn a_replica_with_a_changed_byte_that_nobody_reads_is_made_anew() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_primary_with_a_changed_byte_gives_the_lead_to_another_copy() {
     let cluster = begin(2);
     let primary = cluster.primary(DATABASE, &[]);
@@ -105,6 +107,7 @@ fn a_primary_with_a_changed_byte_gives_the_lead_to_another_copy() {
 }
 
 #[test]
+#[ignore = "long"]
 fn copies_are_compared_again_and_again_without_being_asked() {
     let builder = Cluster::builder().nodes(3).alone();
     let cluster = builder.argument("--scrub-every").argument("1s").start();

@@ -45,6 +45,7 @@ fn psql(cluster: &mut Cluster, node: &str, url: &str, sql: &str) -> Run {
 }
 
 #[test]
+#[ignore = "long"]
 fn other_machines_get_in_encrypted_and_no_other_way() {
     let Some(mut cluster) = open() else { return };
     cluster.ctl(&["db", "create", "books"]).expect(0);
@@ -82,6 +83,7 @@ fn other_machines_get_in_encrypted_and_no_other_way() {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_operators_certificate_is_shown_without_a_restart_and_taken_back_with_its_file() {
     let cluster = Cluster::builder().nodes(1).start();
     cluster.ctl(&["db", "create", "books"]).expect(0);
@@ -103,13 +105,14 @@ fn the_operators_certificate_is_shown_without_a_restart_and_taken_back_with_its_
     fs::write(tls.join("postgres.crt"), "not a certificate").unwrap();
     fs::write(tls.join("postgres.key"), "neither").unwrap();
     eventually("the damage is noticed", SOON, || {
-        cluster.ctl(&["logs", "-n", "50", "db"]).says("does not show tls/postgres.crt")
+        cluster.ctl(&["logs", "-n", "50", "db"]).says("cannot use tls/postgres.crt")
     });
     fs::remove_file(tls.join("postgres.crt")).unwrap();
     eventually("the cluster's certificate is shown again", SOON, || ask(&url).code == 0);
 }
 
 #[test]
+#[ignore = "long"]
 fn drivers_work_over_tls_from_another_machine() {
     if skipped(clients::missing()) {
         return;

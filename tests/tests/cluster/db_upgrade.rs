@@ -135,7 +135,7 @@ fn a_database_is_upgraded_with_its_backups_and_rolled_back() {
     shop.sql("DROP EXTENSION bloom; CREATE VIEW v AS SELECT buffers_backend FROM pg_stat_bgwriter");
     shop.expect_failure(&[], "buffers_backend does not exist");
     shop.sql("DROP VIEW v");
-    shop.expect_failure(&["--max-pause", "1ms"], "took too long");
+    shop.expect_failure(&["--max-pause", "1ms"], "timed out");
 
     cluster.ctl(&["backup", "now"]).expect(0);
     let before = shop.sql(NOW);

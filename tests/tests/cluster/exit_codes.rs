@@ -13,7 +13,7 @@ fn exit_codes_tell_what_came_of_a_change() {
     let index = cluster.status().cluster.index.to_string();
 
     let plan = cluster.ctl(&["scale", "web", "3", "--dry-run"]).expect(3);
-    plan.saying(&format!("made at index {index}"));
+    plan.saying(&format!("planned at index {index}"));
     let plan = cluster.ctl(&["scale", "web", "3", "--dry-run", "-o", "json"]).expect(3).json();
     assert_eq!((&plan["outcome"], &plan["index"].to_string()), (&"plan".into(), &index));
     assert_eq!(cluster.app("hello").web.want, 2, "a dry run changes nothing");
@@ -56,6 +56,7 @@ fn exit_codes_tell_what_came_of_a_change() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_change_that_takes_longer_than_one_waits_goes_on() {
     let mut cluster = Cluster::builder().nodes(1).start();
     // The timeout must cover the submission, and the sleep the next two commands as well.
@@ -76,6 +77,7 @@ fn a_change_that_takes_longer_than_one_waits_goes_on() {
 }
 
 #[test]
+#[ignore = "long"]
 fn without_a_quorum_changes_are_refused_and_questions_answered() {
     let mut cluster = Cluster::builder().nodes(3).start();
     cluster.deploy_hello(&Hello::default());

@@ -30,6 +30,7 @@ fn contents(number: usize) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_move_and_a_drain_finish_only_when_the_blobs_have_arrived() {
     let mut cluster = Cluster::builder().nodes(1).start();
     let web = "\n[files]\nreplicas = 0";

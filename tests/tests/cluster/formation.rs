@@ -12,6 +12,7 @@ use serde_json::Value;
 use crate::voters::start_with_final_voters;
 
 #[test]
+#[ignore = "long"]
 fn five_nodes_form_a_cluster_spread_their_roles_and_serve_a_site() {
     let mut cluster = start_with_final_voters(Cluster::builder());
     cluster.deploy_hello(&Hello::default());

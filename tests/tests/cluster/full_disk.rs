@@ -14,6 +14,7 @@ const MEBIBYTES: u32 = 192;
 const PATIENCE: Duration = Duration::from_secs(120);
 
 #[test]
+#[ignore = "long"]
 fn a_node_with_a_full_disk_harms_nobody_and_works_again_once_there_is_space() {
     let mut cluster = Cluster::empty(Cluster::builder());
     let Some(disk) = SmallDisk::mount(&cluster.data("n3"), MEBIBYTES) else { return };
@@ -77,6 +78,7 @@ fn a_node_with_a_full_disk_harms_nobody_and_works_again_once_there_is_space() {
 }
 
 #[test]
+#[ignore = "long"]
 fn an_app_that_fills_the_disk_is_ended_and_its_node_goes_on() {
     let mut cluster = Cluster::empty(Cluster::builder());
     let Some(_disk) = SmallDisk::mount(&cluster.data("n1"), 1024) else { return };
@@ -89,7 +91,7 @@ fn an_app_that_fills_the_disk_is_ended_and_its_node_goes_on() {
     // It may be ended before it is healthy.
     let _ = cluster.deploy(&folder);
     eventually("it is ended", SOON, || {
-        cluster.ctl(&["logs", "hello"]).says("ending it: it has written")
+        cluster.ctl(&["logs", "hello"]).says("stopping the instance: it has written")
     });
     cluster.deploy_hello(&Hello { instances: 1, ..Hello::default() });
     cluster.ctl(&["token", "create"]).expect(0);

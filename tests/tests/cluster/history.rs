@@ -35,6 +35,7 @@ fn wait_for_incident(cluster: &Cluster, node: &str) -> History {
 }
 
 #[test]
+#[ignore = "long"]
 fn history_survives_the_loss_of_its_balancer_a_restart_and_the_loss_of_its_files() {
     let mut cluster = Cluster::builder().nodes(3).start();
     let hello = Hello { instances: 1, ..Hello::default() };

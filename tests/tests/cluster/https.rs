@@ -28,6 +28,7 @@ fn certificates(cluster: &Cluster) -> Certificates {
 }
 
 #[test]
+#[ignore = "long"]
 fn domains_get_certificates_by_themselves_and_every_balancer_shows_them() {
     let mut cluster = Cluster::builder().nodes(3).start();
     let folder = cluster.hello(&Hello::default());
@@ -96,7 +97,7 @@ fn domains_get_certificates_by_themselves_and_every_balancer_shows_them() {
 
     drop(authority);
     cluster.ctl(&["cert", "renew", "hello.test"]).expect(1).saying("cannot reach the CA");
-    cluster.ctl(&["doctor"]).saying("no new certificate for hello.test");
+    cluster.ctl(&["doctor"]).saying("cannot obtain a certificate for hello.test");
     assert_eq!(shown(&cluster, "n1", &root), renewed);
     cluster.ctl(&["cert", "renew", "other.test"]).expect(5);
     cluster.ctl(&["cert", "rm", "hello.test"]).expect(0);
@@ -104,6 +105,7 @@ fn domains_get_certificates_by_themselves_and_every_balancer_shows_them() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_certificate_of_ones_own_is_shown_for_all_its_names() {
     let mut cluster = Cluster::builder().nodes(1).start();
     cluster.deploy_hello(&Hello { instances: 1, ..Hello::default() });

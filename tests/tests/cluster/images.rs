@@ -67,6 +67,7 @@ fn visit(cluster: &Cluster, expected: &str) -> String {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_debian_image_serves_requests_and_reaches_its_database() {
     let Some(postgres) = postgres_bin() else {
         return skip("psql is not installed; it is Debian's postgresql-client");
@@ -114,6 +115,7 @@ fn a_debian_image_serves_requests_and_reaches_its_database() {
 }
 
 #[test]
+#[ignore = "long"]
 fn an_image_without_a_shell_runs_plain_commands() {
     let cluster = Cluster::builder().nodes(1).start();
     let folder = cluster.dir().join("bare");

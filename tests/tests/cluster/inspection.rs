@@ -20,6 +20,7 @@ fn admin(cluster: &Cluster, node: &str) -> SocketAddr {
 }
 
 #[test]
+#[ignore = "long"]
 fn logs_of_an_app_come_from_all_nodes_and_are_followed() {
     let mut cluster = Cluster::builder().nodes(3).start();
     let chatty = Hello { instances: 3, command: CHATTY, ..Hello::default() };
@@ -76,7 +77,7 @@ fn logs_of_an_app_come_from_all_nodes_and_are_followed() {
     cluster.wait_state(&gone, NodeState::Down);
     let lines = |what: &str| cluster.ctl(&["logs", what, "--node", &gone]).expect(0);
     lines("hello").saying(&format!("started on {gone}"));
-    lines("lb").saying("load balancer listens");
+    lines("lb").saying("load balancer is listening");
 }
 
 #[test]

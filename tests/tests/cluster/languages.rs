@@ -122,6 +122,7 @@ fn expect_greeting(cluster: &Cluster, name: &str) {
 }
 
 #[test]
+#[ignore = "long"]
 fn ruby_php_and_go_apps_are_built_and_served() {
     if !has_tools(&["bundle", "composer", "go"]) {
         return;
@@ -135,6 +136,7 @@ fn ruby_php_and_go_apps_are_built_and_served() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_node_app_is_built_and_keeps_serving_after_deploys_with_bad_input() {
     if !has_tools(&["node", "npm"]) {
         return;

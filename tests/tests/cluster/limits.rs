@@ -42,6 +42,7 @@ fn wait_for_offender(cluster: &Cluster, what: &str, condition: impl Fn(&Instance
 }
 
 #[test]
+#[ignore = "long"]
 fn an_app_that_spins_leaks_or_forks_is_contained() {
     let Some(mut cluster) = one_node_as_root() else { return };
     cluster.deploy_hello(&Hello { instances: 1, ..Hello::default() });
@@ -80,6 +81,7 @@ fn an_app_that_spins_leaks_or_forks_is_contained() {
 }
 
 #[test]
+#[ignore = "long"]
 fn two_instances_with_a_fixed_port_on_all_addresses_share_a_node() {
     let Some(mut cluster) = one_node_as_root() else { return };
     let command = "HOST=0.0.0.0 PORT=3963 exec ./hello";

@@ -61,6 +61,7 @@ fn ctl_through_proxy(
 }
 
 #[test]
+#[ignore = "long"]
 fn a_change_is_made_once_whatever_is_lost() {
     let mut cluster = Cluster::builder().nodes(3).start();
     cluster.wait_settled();

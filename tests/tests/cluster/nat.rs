@@ -155,6 +155,7 @@ fn resolve(cluster: &Cluster, server: &str, name: &str) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "long"]
 fn https_is_served_through_nat_over_ipv4_and_ipv6_behind_nginx() {
     if skipped(missing()) {
         return;

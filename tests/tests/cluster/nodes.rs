@@ -12,6 +12,7 @@ fn on_node(cluster: &Cluster, node: &str) -> usize {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_drained_node_has_nothing_and_fails_no_request() {
     let mut cluster = Cluster::builder().alone().start();
     cluster.deploy_hello(&Hello { instances: 4, ..Hello::default() });
@@ -48,6 +49,7 @@ fn a_drained_node_has_nothing_and_fails_no_request() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_cordoned_node_keeps_what_it_has_and_gets_nothing_new() {
     let mut cluster = Cluster::builder().start();
     let free = cluster
@@ -68,6 +70,7 @@ fn a_cordoned_node_keeps_what_it_has_and_gets_nothing_new() {
 }
 
 #[test]
+#[ignore = "long"]
 fn roles_are_pinned_by_hand_and_pins_are_kept() {
     let mut cluster = Cluster::builder().start();
     cluster.deploy_hello(&Hello::default());

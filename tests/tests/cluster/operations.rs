@@ -95,6 +95,7 @@ fn with_leaders_killed(cluster: &mut Cluster, end: OperationState, change: &[&st
 }
 
 #[test]
+#[ignore = "long"]
 fn a_deploy_and_a_rollback_go_on_while_leaders_die_at_every_step() {
     let mut cluster = started();
     cluster.deploy_hello(&Hello { command: SLOW, ..Hello::default() });
@@ -112,6 +113,7 @@ fn a_deploy_and_a_rollback_go_on_while_leaders_die_at_every_step() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_deploy_that_fails_is_undone_while_leaders_die_at_every_step() {
     let mut cluster = started();
     cluster.deploy_hello(&Hello::default());
@@ -124,6 +126,7 @@ fn a_deploy_that_fails_is_undone_while_leaders_die_at_every_step() {
 }
 
 #[test]
+#[ignore = "long"]
 fn an_app_is_scaled_changed_and_removed_while_leaders_die_at_every_step() {
     let mut cluster = started();
     cluster.deploy_hello(&Hello { command: SLOW, ..Hello::default() });
@@ -150,6 +153,7 @@ fn without_role(cluster: &Cluster, role: Role) -> String {
 }
 
 #[test]
+#[ignore = "long"]
 fn instances_are_moved_while_leaders_die_at_every_step() {
     let mut cluster = started();
     cluster.deploy_hello(&Hello { command: SLOW, ..Hello::default() });
@@ -164,6 +168,7 @@ fn instances_are_moved_while_leaders_die_at_every_step() {
 }
 
 #[test]
+#[ignore = "long"]
 fn roles_are_added_moved_and_taken_while_leaders_die_at_every_step() {
     let mut cluster = started();
     let done = OperationState::Done;
@@ -179,6 +184,7 @@ fn roles_are_added_moved_and_taken_while_leaders_die_at_every_step() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_node_is_drained_and_removed_while_leaders_die_at_every_step() {
     let mut cluster = started();
     cluster.deploy_hello(&Hello { command: SLOW, instances: 5, ..Hello::default() });

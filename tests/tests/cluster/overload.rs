@@ -69,6 +69,7 @@ fn number(actor: &Value, field: &str) -> u64 {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_storm_of_requests_is_refused_by_the_leader_beyond_its_inbox_and_harms_no_node() {
     let cluster = start_with_final_voters(Cluster::builder());
     let (leader, voters) = (cluster.leader(), cluster.voters());

@@ -49,16 +49,19 @@ fn cut_off_the_leader(cut: Cut) {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_leader_that_nobody_hears_and_that_hears_nobody_leads_no_more() {
     cut_off_the_leader(Cut::Both);
 }
 
 #[test]
+#[ignore = "long"]
 fn a_leader_that_nobody_hears_leads_no_more() {
     cut_off_the_leader(Cut::Out);
 }
 
 #[test]
+#[ignore = "long"]
 fn a_leader_that_hears_nobody_leads_no_more() {
     cut_off_the_leader(Cut::In);
 }

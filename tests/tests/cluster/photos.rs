@@ -91,6 +91,7 @@ impl Surfer {
 }
 
 #[test]
+#[ignore = "long"]
 fn nobody_is_logged_out_when_web_processes_and_the_primary_die() {
     let mut cluster = Cluster::builder().nodes(4).alone().start();
     cluster.deploy_photos();
@@ -159,6 +160,7 @@ fn nobody_is_logged_out_when_web_processes_and_the_primary_die() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_document_put_through_one_node_is_read_through_another() {
     let cluster = Cluster::builder().nodes(3).start();
     cluster.deploy_photos();
@@ -189,6 +191,7 @@ fn a_document_put_through_one_node_is_read_through_another() {
 }
 
 #[test]
+#[ignore = "long"]
 fn photos_in_the_database_stay_readable_when_the_app_gets_a_bucket() {
     let cluster = Cluster::builder().nodes(1).start();
     cluster.deploy_photos_with(|manifest| manifest.replace("[files]\n", ""));

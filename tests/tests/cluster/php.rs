@@ -22,6 +22,7 @@ echo getenv('GREETING'), " $_SERVER[SERVER_NAME]$_SERVER[REQUEST_URI] ", posix_g
 "#;
 
 #[test]
+#[ignore = "long"]
 fn a_document_root_is_served_and_a_dead_php_fpm_is_replaced() {
     let mut cluster = Cluster::builder().nodes(1).start();
     let folder = cluster.new_folder();

@@ -29,9 +29,14 @@ fn remote_instance() -> (Cluster, String) {
 }
 
 #[test]
-fn what_is_on_another_node_is_proxied_whole() {
+fn a_remote_instance_is_served_over_every_protocol() {
     let (cluster, lb) = remote_instance();
-    let address = cluster.http(&lb);
+    what_is_on_another_node_is_proxied_whole(&cluster, &lb);
+    https_and_http_2_are_served_to_clients(&cluster, &lb);
+}
+
+fn what_is_on_another_node_is_proxied_whole(cluster: &Cluster, lb: &str) {
+    let address = cluster.http(lb);
     let url = |path: &str| format!("http://{address}{path}");
 
     http::websocket_echo(address, "hello.test", b"over the mesh").unwrap();
@@ -64,10 +69,8 @@ fn what_is_on_another_node_is_proxied_whole() {
     assert!(forwarded.contains("127.0.0.1"), "{said}");
 }
 
-#[test]
-fn https_and_http_2_are_served_to_clients() {
-    let (cluster, lb) = remote_instance();
-    let resolve = format!("hello.test:8443:{}", cluster.ip(&lb));
+fn https_and_http_2_are_served_to_clients(cluster: &Cluster, lb: &str) {
+    let resolve = format!("hello.test:8443:{}", cluster.ip(lb));
     let words =
         ["-k", "--resolve", &resolve, "-o", "/dev/null", "-w", "%{http_code} %{http_version}"];
     let url = "https://hello.test:8443/";
@@ -91,6 +94,7 @@ fn https_and_http_2_are_served_to_clients() {
 }
 
 #[test]
+#[ignore = "long"]
 fn requests_that_are_ambiguous_are_refused_and_unknown_hosts_told_so() {
     let mut cluster = Cluster::builder().nodes(1).start();
     let address = cluster.http("n1");
@@ -118,6 +122,7 @@ fn requests_that_are_ambiguous_are_refused_and_unknown_hosts_told_so() {
 }
 
 #[test]
+#[ignore = "long"]
 fn apps_listen_on_loopback_only_or_do_not_pass_their_gate() {
     let mut cluster = Cluster::builder().nodes(1).start();
     cluster.deploy_hello(&Hello::default());

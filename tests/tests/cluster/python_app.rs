@@ -26,6 +26,7 @@ fn deploy(cluster: &Cluster) {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_python_example_deploys_and_keeps_its_notes() {
     let cluster = Cluster::builder().nodes(1).start();
     deploy(&cluster);
@@ -38,6 +39,7 @@ fn the_python_example_deploys_and_keeps_its_notes() {
 }
 
 #[test]
+#[ignore = "long"]
 fn all_processes_of_the_python_example_have_the_same_notes() {
     let mut python = Command::new("/usr/bin/python3");
     if run(python.args(["-c", "import psycopg"]), SOON).code != 0 {

@@ -35,6 +35,7 @@ fn no_confirmed_job_is_lost_or_doubled_when_leaders_are_killed() {
 }
 
 #[test]
+#[ignore = "long"]
 fn confirmed_jobs_survive_the_end_of_all_nodes() {
     let (mut cluster, load) = start();
     let nodes = cluster.running();

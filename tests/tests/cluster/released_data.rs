@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use rung_test_support::{skip, skipped};
+use rung_test_support::skipped;
 use rung_tests::cluster::SOON;
 use rung_tests::{Cluster, eventually, http, postgres, run, until};
 
@@ -67,15 +67,47 @@ fn data_of_84f727e_opens() {
     check_embedded_database(&cluster);
 }
 
+fn cannot_open_postgres() -> bool {
+    let needs_root = "unpacking the files of the user postgres needs root";
+    skipped(postgres::missing())
+        || skipped((!rustix::process::geteuid().is_root()).then_some(needs_root))
+}
+
 #[test]
 fn data_of_a995d0c_opens() {
-    if skipped(postgres::missing()) {
+    if !cannot_open_postgres() {
+        open_with_all_tiers("a995d0c");
+    }
+}
+
+#[test]
+fn data_of_d8a6cfd_opens() {
+    if cannot_open_postgres() {
         return;
     }
-    if !rustix::process::geteuid().is_root() {
-        return skip("unpacking the files of the user postgres needs root");
+    let cluster = open_with_all_tiers("d8a6cfd");
+    let url = cluster.ctl(&["redis", "url", "shop"]).expect(0).stdout;
+    for (command, reply) in [
+        ("GET greeting", "hello\n"),
+        ("EXPIRETIME greeting", "4102444800\n"),
+        ("XRANGE stream - +", "1-0\nn\n1\n"),
+        ("RPUSH list d", "4\n"),
+        ("LRANGE list 0 -1", "a\nb\nc\nd\n"),
+    ] {
+        let mut redis = Command::new("redis-cli");
+        redis.args(["-u", url.trim()]).args(command.split(' '));
+        assert_eq!(run(&mut redis, SOON).expect(0).stdout, reply, "{command}");
     }
-    let cluster = open("a995d0c");
+    let object = |key| cluster.ctl(&["files", "cp", key, "-"]).expect(0).stdout;
+    assert_eq!(object("shop:small"), "small\n");
+    assert!(object("shop:large") == "large\n".repeat(200_000));
+    cluster.ctl(&["cron", "ls"]).expect(0).saying("30 2 29 2 *");
+    cluster.ctl(&["operator", "ls"]).expect(0).saying("guest");
+}
+
+/// Also checks shards, PostgreSQL, jobs, DNS records and the certificate.
+fn open_with_all_tiers(release: &str) -> Cluster {
+    let cluster = open(release);
     check_app(&cluster);
     check_embedded_database(&cluster);
 
@@ -105,4 +137,5 @@ fn data_of_a995d0c_opens() {
     curl.args(["-fsS", "--resolve", &format!("shop.test:8443:{address}"), "--cacert"]);
     curl.arg(cluster.dir().join("shop.crt")).arg("https://shop.test:8443/");
     assert_eq!(run(&mut curl, SOON).expect(0).stdout, "first\n");
+    cluster
 }

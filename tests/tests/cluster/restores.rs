@@ -111,6 +111,7 @@ fn tamper(path: &Path) {
 }
 
 #[test]
+#[ignore = "long"]
 fn an_app_is_restored_as_a_copy_in_place_and_after_its_removal() {
     let site = Site::start();
     let before = utc_now();
@@ -155,6 +156,7 @@ fn an_app_is_restored_as_a_copy_in_place_and_after_its_removal() {
 }
 
 #[test]
+#[ignore = "long"]
 fn bad_input_leaves_the_data_directory_alone() {
     let mut site = Site::start();
     let (other, other_key) = (format!("{}2", site.target), format!("{}2", site.key));
@@ -186,6 +188,7 @@ fn bad_input_leaves_the_data_directory_alone() {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_same_command_resumes_a_restore_and_never_repeats_it() {
     let mut site = Site::start();
     site.cluster.create_database("notes", 0);

@@ -8,6 +8,7 @@ use rung_tests::cluster::SOON;
 use rung_tests::{Cluster, eventually, http, run};
 
 #[test]
+#[ignore = "long"]
 fn apps_share_a_domain_by_paths_and_limit_their_clients() {
     let mut cluster = Cluster::builder().alone().start();
     cluster.deploy_hello(&Hello { instances: 1, ..Hello::default() });

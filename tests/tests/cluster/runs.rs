@@ -90,6 +90,7 @@ fn the_release_command_runs_once_with_the_new_variables_before_any_process() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_failed_build_or_release_command_keeps_the_old_release_and_its_variables() {
     let mut cluster = Cluster::builder().nodes(1).start();
     let good = shop(&mut cluster, SERVE, "[build]\ncommand = 'echo built > result'");
@@ -109,6 +110,7 @@ fn a_failed_build_or_release_command_keeps_the_old_release_and_its_variables() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_stalled_deploy_is_canceled_or_superseded_but_not_during_its_release_command() {
     let mut cluster = Cluster::builder().nodes(1).start();
     let first = shop(&mut cluster, SERVE, "");
@@ -141,6 +143,7 @@ command = 'echo "report of $RUNG_APP"; test -n "$FIXED"'
 "#;
 
 #[test]
+#[ignore = "long"]
 fn an_app_may_have_only_a_cron_job_whose_failure_is_reported() {
     let mut cluster = Cluster::builder().nodes(1).start();
     let folder = app(&mut cluster, "jobs", ONLY_CRON);
@@ -177,6 +180,7 @@ time.sleep(2)
 "#;
 
 #[test]
+#[ignore = "long"]
 fn a_replaced_process_has_exited_before_its_successor_starts() {
     let mut cluster = Cluster::builder().nodes(1).start();
     let manifest = format!(

@@ -39,6 +39,7 @@ fn wait_until_balanced(cluster: &Cluster) {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_backup_and_an_archive_replace_the_contents_of_all_shards() {
     let cluster = Cluster::builder().nodes(3).start();
     let (primary, other) = cluster.database_with_others("shop");
@@ -86,7 +87,7 @@ fn a_backup_and_an_archive_replace_the_contents_of_all_shards() {
     let garbage = cluster.dir().join("garbage.db");
     std::fs::write(&garbage, [7; 5000]).expect("a file");
     let restore = ["db", "restore", "shop", garbage.to_str().expect("a path"), "--replace"];
-    cluster.ctl_of(&primary, &restore).expect(2).saying("no usable backup");
+    cluster.ctl_of(&primary, &restore).expect(2).saying("not a usable backup");
     assert_eq!(psql(&url, CONTENTS).expect(0).stdout, "600|600|90300\nde\n2\n");
     assert!(!cluster.ctl(&["doctor"]).stdout.contains("uneven"));
 }

@@ -147,6 +147,7 @@ fn shards(cluster: &Cluster) -> Shards {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_database_is_split_and_merged_under_load_and_every_row_is_there_once() {
     let cluster = Cluster::builder().nodes(3).start();
     cluster.create_database("shop", 2);
@@ -185,7 +186,7 @@ fn a_database_is_split_and_merged_under_load_and_every_row_is_there_once() {
     println!("{acknowledged} orders while shards came and went; the longest took {longest:?}");
     assert!(acknowledged > 100);
     let advised = cluster.ctl(&["shard", "advise", "shop"]).expect(0);
-    advised.saying("ctl shard key shop orders customer_id").saying("stay on one shard");
+    advised.saying("ctl shard key shop orders customer_id").saying("run on one shard");
     let hot = cluster.ctl(&["shard", "hot", "shop", "-o", "json"]).expect(0);
     let hot: HotShardKeys = serde_json::from_str(&hot.stdout).expect("hot keys");
     assert!(hot.keys.iter().all(|key| key.share > 0.0 && key.shard != 2), "{hot:?}");
@@ -242,6 +243,7 @@ fn a_database_is_split_and_merged_under_load_and_every_row_is_there_once() {
 }
 
 #[test]
+#[ignore = "long"]
 fn django_works_on_several_shards_and_writes_whole_rows_back() {
     if skipped(clients::missing()) {
         return;
@@ -266,7 +268,7 @@ fn comes_back(cluster: &Cluster, archive: &Path, orders: usize) {
         let restore = [&["db", "restore", "again"][..], from, &["--replace"]].concat();
         let restored = until("the archive is past the last move of rows", SOON, || {
             let run = cluster.ctl_of(&primary, &restore);
-            (!run.says("the shards do not fit together")).then_some(run)
+            (!run.says("the shards are inconsistent")).then_some(run)
         });
         println!("{}", restored.expect(0));
         on(&door, async |client| {

@@ -19,8 +19,24 @@ fn psql(url: &str, words: &[&str]) -> Run {
 }
 
 #[test]
-fn psql_describes_copies_and_reports_through_every_node() {
-    let cluster = Cluster::builder().nodes(3).start();
+fn tools_and_drivers_work() {
+    let cluster = Cluster::builder().nodes(3).alone().start();
+    psql_describes_copies_and_reports_through_every_node(&cluster);
+    pgbench_runs_in_all_its_modes(&cluster);
+    drivers_work_as_they_are(&cluster);
+    tokio_postgres_works_through_every_node(&cluster);
+}
+
+#[test]
+#[ignore = "long"]
+fn jdbc_and_orms_work() {
+    let cluster = Cluster::builder().nodes(3).alone().start();
+    pgjdbc_prepares_batches_copies_and_describes(&cluster);
+    mappers_create_reflect_and_store(&cluster);
+    rails_and_django_migrate_and_store(&cluster);
+}
+
+fn psql_describes_copies_and_reports_through_every_node(cluster: &Cluster) {
     let (primary, other) = cluster.database_with_others("towns");
     let url = cluster.url(&other, "towns");
     let file = cluster.dir().join("towns.csv");
@@ -75,9 +91,7 @@ fn psql_describes_copies_and_reports_through_every_node() {
     }
 }
 
-#[test]
-fn pgbench_runs_in_all_its_modes() {
-    let cluster = Cluster::builder().nodes(3).alone().start();
+fn pgbench_runs_in_all_its_modes(cluster: &Cluster) {
     let (primary, other) = cluster.database_with_others("bench");
     let bench = |node: &str, words: &[&str]| {
         let url = cluster.url(node, "bench");
@@ -107,39 +121,31 @@ fn pgbench_runs_in_all_its_modes() {
     assert_eq!(counted.stdout, "120|t\n");
 }
 
-#[test]
-fn drivers_work_as_they_are() {
+fn drivers_work_as_they_are(cluster: &Cluster) {
     if !skipped(missing()) {
-        let cluster = Cluster::builder().nodes(3).start();
         cluster.run_client("psycopg_client.py", "psycopg 3");
         cluster.run_client("asyncpg_client.py", "asyncpg 0");
         cluster.run_client("node_postgres.js", "node-postgres 8");
     }
 }
 
-#[test]
-fn pgjdbc_prepares_batches_copies_and_describes() {
+fn pgjdbc_prepares_batches_copies_and_describes(cluster: &Cluster) {
     if skipped(clients::missing_java()) {
         return;
     }
-    let cluster = Cluster::builder().nodes(3).start();
     cluster.run_client("JdbcClient.java", "pgjdbc 42");
 }
 
-#[test]
-fn mappers_create_reflect_and_store() {
+fn mappers_create_reflect_and_store(cluster: &Cluster) {
     if !skipped(missing()) {
-        let cluster = Cluster::builder().nodes(3).start();
         cluster.run_client("sqlalchemy_client.py", "SQLAlchemy 2");
         cluster.run_client("sequelize_client.js", "Sequelize 6");
         cluster.run_client("typeorm_client.js", "TypeORM 0");
     }
 }
 
-#[test]
-fn rails_and_django_migrate_and_store() {
+fn rails_and_django_migrate_and_store(cluster: &Cluster) {
     if !skipped(missing()) {
-        let cluster = Cluster::builder().nodes(3).start();
         cluster.run_client("active_record_client.rb", "ActiveRecord ");
         cluster.run_client("django_client.py", "Django 5");
     }
@@ -208,9 +214,7 @@ async fn everything(client: &mut Client) -> Result<(), Error> {
     client.batch_execute("DROP TABLE parcels").await
 }
 
-#[test]
-fn tokio_postgres_works_through_every_node() {
-    let cluster = Cluster::builder().nodes(3).start();
+fn tokio_postgres_works_through_every_node(cluster: &Cluster) {
     let (primary, other) = cluster.database_with_others("parcels");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     for node in [primary, other] {

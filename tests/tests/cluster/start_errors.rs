@@ -27,6 +27,7 @@ fn expect_code(run: Run, exit: i32, code: &str) {
 }
 
 #[test]
+#[ignore = "long"]
 fn tokens_that_are_not_good_are_refused_and_a_good_one_still_joins() {
     let mut cluster = Cluster::builder().nodes(1).start();
     cluster.make_token(1);
@@ -69,6 +70,7 @@ fn tokens_that_are_not_good_are_refused_and_a_good_one_still_joins() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_token_of_another_cluster_and_a_name_that_is_taken_are_refused() {
     let cluster = Cluster::builder().nodes(1).start();
     {
@@ -90,6 +92,7 @@ fn a_token_of_another_cluster_and_a_name_that_is_taken_are_refused() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_directory_in_use_a_taken_port_and_newer_data_are_refused_and_left_alone() {
     let mut cluster = Cluster::builder().nodes(1).start();
     let data = cluster.data("n1").display().to_string();
@@ -125,6 +128,7 @@ fn a_directory_in_use_a_taken_port_and_newer_data_are_refused_and_left_alone() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_full_disk_is_an_error_that_says_so() {
     let cluster = Cluster::empty(Cluster::builder());
     let place = cluster.dir().join("small");

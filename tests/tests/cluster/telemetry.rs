@@ -154,6 +154,7 @@ fn check_output(cluster: &Cluster) {
 }
 
 #[test]
+#[ignore = "long"]
 fn failed_requests_are_found_in_logs_traces_and_metrics() {
     let dir = tempfile::tempdir().unwrap();
     let Some(collector) = Collector::start(dir.path()) else { return };

@@ -34,13 +34,17 @@ fn roles(steps: &[TraceStep]) -> BTreeSet<&'static str> {
 }
 
 #[test]
+#[ignore = "long"]
 fn one_id_leads_from_the_name_to_the_database_and_the_worker() {
     let cluster = Cluster::builder().nodes(3).start();
     cluster.deploy_photos();
     let told = cluster.ctl(&["trace", "photos.test/people", "-o", "json"]).expect(0).json();
     assert_eq!(told["status"], 200);
     let first = &steps(&told)[0];
-    assert!(first.role == Role::Dns && first.what.starts_with("photos.test is 127."), "{told}");
+    assert!(
+        first.role == Role::Dns && first.what.starts_with("photos.test resolves to 127."),
+        "{told}"
+    );
     let id = told["trace"].as_str().expect("an id");
     let page = known(&cluster, id, |steps| roles(steps) == BTreeSet::from(["db", "lb", "web"]));
     let healthy = cluster.healthy("photos");
@@ -71,6 +75,7 @@ fn one_id_leads_from_the_name_to_the_database_and_the_worker() {
 }
 
 #[test]
+#[ignore = "long"]
 fn statements_on_postgresql_belong_to_their_trace_too() {
     let cluster = Cluster::builder().nodes(3).start();
     cluster.create_database_on("postgres", "books", 2);

@@ -86,6 +86,7 @@ fn release_that_answers(cluster: &Cluster) -> u64 {
 }
 
 #[test]
+#[ignore = "long"]
 fn no_request_fails_during_deploys_scaling_and_moves() {
     let mut cluster = serving_four();
     under_load(&mut cluster, "a deploy", |cluster| {

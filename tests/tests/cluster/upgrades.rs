@@ -25,6 +25,7 @@ const MIX: Mix = Mix { writers: 1, pause: Duration::from_millis(50), ..Mix::WRIT
 const AROUND: u64 = 200;
 const FIRST: &str = "84f727e";
 pub const SECOND: &str = "a995d0c";
+const LATEST: &str = "d8a6cfd";
 
 /// The folder of a release in `RUNG_RELEASED`: its binaries, a large data set, and a script
 /// that checks the data.
@@ -52,8 +53,8 @@ pub fn programs(released: &Path, to: &Path) {
 #[test]
 #[ignore = "needs released binaries: RUNG_RELEASED=DIR scripts/test.sh long"]
 fn data_of_the_released_versions_opens() {
-    // One after the other, since both use the same addresses.
-    [FIRST, SECOND].into_iter().for_each(open_data_of);
+    // One after the other, since they use the same addresses.
+    [FIRST, SECOND, LATEST].into_iter().for_each(open_data_of);
 }
 
 fn open_data_of(commit: &str) {
@@ -65,7 +66,7 @@ fn open_data_of(commit: &str) {
     let _turn = Turn::take(Company::Others);
     let mut open = Command::new("bash");
     open.arg(released.join("open.sh")).arg(binaries());
-    run(&mut open, 4 * SOON).expect(0).saying(&format!("all data of {commit} opens"));
+    run(&mut open, 8 * SOON).expect(0).saying(&format!("all data of {commit} opens"));
 }
 
 /// Three nodes of a release, and the folder of its programs.
@@ -246,4 +247,72 @@ fn jobs_of_a_released_version_are_delivered_in_order_with_newer_ones() {
             assert_eq!(client.body().await.unwrap(), job.to_be_bytes());
         }
     });
+}
+
+/// `scripts/ci/run_tests.py` selects this test by its name.
+#[test]
+#[ignore = "needs released binaries: RUNG_RELEASED=DIR scripts/test.sh"]
+fn the_latest_release_is_upgraded_node_by_node_with_every_store_in_use() {
+    let Some(released) = released(LATEST) else { return };
+    let (mut cluster, old) = start_released(&released);
+    let web = "[db]\nengine = \"postgres\"\n[cache]\n[queue]\n[redis]\n[files]";
+    cluster.deploy_hello(&Hello { instances: 3, web, ..Hello::default() });
+    cluster.ctl(&["scale", "lb", "3"]).expect(0);
+    cluster.ctl(&["db", "create", DATABASE]).expect(0);
+    let nodes = ["n3", "n2", "n1"];
+    let workloads = ["hello", DATABASE].map(|database| {
+        cluster.wait_serving(database, 2);
+        let doors = nodes.map(|node| cluster.doors(node, database));
+        make_tables(&doors[0].write, &MIX);
+        (Workload::start(&doors, MIX), doors)
+    });
+    let jobs = JobLoad::start(&nodes.map(|node| cluster.queue_url(node, "hello")));
+    let mut written = Vec::new();
+
+    for node in nodes {
+        eventually("the node can stop", SOON, || cluster.ctl(&["can-lose", node]).code == 0);
+        exchange_keys_and_objects(&cluster, &old, &mut written);
+        let through = if node == "n1" { "n2" } else { "n1" };
+        let plan = Plan { connections: 4, every: Some(Duration::from_millis(50)) };
+        let load = Load::start(cluster.http(through), "hello.test", plan);
+        upgrade(&mut cluster, node);
+        cluster.wait_serving("hello", 2);
+        workloads.iter().for_each(|(writers, _)| writers.go_on_for(20));
+        jobs.go_on_for(20);
+        load.go_on_for(20);
+        load.stop().expect_no_failure(&format!("the upgrade of {node}"));
+    }
+    exchange_keys_and_objects(&cluster, &old, &mut written);
+    jobs.end().expect_sound();
+    for (writers, doors) in workloads {
+        let records = writers.stop();
+        let stored = read_latest_rows(&doors[0].write).expect("the rows");
+        assert_eq!(rows::check(&records.rows, &stored).faults, []);
+    }
+}
+
+/// Through each node, reads what the previous one wrote to Redis and the bucket, and adds to it.
+/// Uses the `ctl` in `programs`.
+fn exchange_keys_and_objects(cluster: &Cluster, programs: &Path, written: &mut Vec<String>) {
+    // Too large to be stored with its metadata.
+    let content = |written: &[String]| written.concat().repeat(100_000);
+    let file = cluster.dir().join("object").display().to_string();
+    for node in cluster.running() {
+        let ctl = |arguments: &[&str]| {
+            let mut ctl = Command::new(programs.join("ctl"));
+            run(ctl.arg("--data").arg(cluster.data(&node)).args(arguments), SOON).expect(0).stdout
+        };
+        assert!(written.is_empty() || ctl(&["files", "cp", "hello:log", "-"]) == content(written));
+        written.push(node.clone());
+        fs::write(&file, content(written)).unwrap();
+        ctl(&["files", "cp", &file, "hello:log"]);
+
+        let url = ctl(&["redis", "url", "hello"]);
+        let redis = |command: &[&str]| {
+            run(Command::new("redis-cli").args(["-e", "-u", url.trim()]).args(command), SOON)
+                .expect(0)
+        };
+        redis(&["APPEND", "log", &node]);
+        assert_eq!(redis(&["GET", "log"]).stdout.trim(), written.concat());
+    }
 }

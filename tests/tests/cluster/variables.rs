@@ -26,6 +26,7 @@ fn variable_of(pid: u32, name: &str) -> Option<String> {
 }
 
 #[test]
+#[ignore = "long"]
 fn variables_reach_every_process_one_by_one_and_secrets_stay_secret() {
     let mut cluster = Cluster::builder().alone().start();
     cluster.deploy_hello(&Hello { instances: 3, ..Hello::default() });
@@ -94,6 +95,7 @@ MODE = "good"
 "#;
 
 #[test]
+#[ignore = "long"]
 fn variables_that_crash_the_app_are_rolled_back() {
     let mut cluster = Cluster::builder().nodes(1).start();
     let folder = cluster.new_folder();

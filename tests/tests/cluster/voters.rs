@@ -29,6 +29,7 @@ pub fn start_with_final_voters(builder: Builder) -> Cluster {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_site_goes_on_without_any_voter_and_changes_work_once_they_are_back() {
     let mut cluster = start_with_final_voters(Cluster::builder().alone());
     cluster.deploy_hello(&Hello { instances: 4, ..Hello::default() });
@@ -64,6 +65,7 @@ fn the_site_goes_on_without_any_voter_and_changes_work_once_they_are_back() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_voter_that_is_lost_for_good_is_replaced_within_seconds() {
     let mut cluster = start_with_final_voters(Cluster::builder());
     let leader = cluster.leader();
@@ -86,6 +88,7 @@ fn a_voter_that_is_lost_for_good_is_replaced_within_seconds() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_leader_that_was_paused_takes_no_decision_when_it_wakes() {
     let mut cluster = start_with_final_voters(Cluster::builder());
     cluster.deploy_hello(&Hello::default());
@@ -161,6 +164,7 @@ fn a_leader_that_was_paused_takes_no_decision_when_it_wakes() {
 /// It is sent the whole log again, in which it once was alone, and must not
 /// believe that it still is.
 #[test]
+#[ignore = "long"]
 fn the_first_node_leaves_the_control_group_and_votes_again() {
     let mut cluster = start_with_final_voters(Cluster::builder());
     cluster.deploy_hello(&Hello::default());
@@ -193,6 +197,7 @@ fn the_first_node_leaves_the_control_group_and_votes_again() {
 }
 
 #[test]
+#[ignore = "long"]
 fn voters_notice_that_the_process_of_their_leader_has_ended() {
     let mut cluster = Cluster::builder().nodes(3).alone().start();
     let leader = cluster.leader();
@@ -202,6 +207,6 @@ fn voters_notice_that_the_process_of_their_leader_has_ended() {
     cluster.kill_all(&[leader, other]);
     eventually("the last voter has asked the leader's machine", SOON, || {
         let log = std::fs::read_to_string(cluster.log(&last)).unwrap_or_default();
-        log.contains("the process of the leader is gone")
+        log.contains("the leader's process has exited")
     });
 }
