@@ -40,7 +40,7 @@ pub(super) fn plan(
     let shard = find_shard(database, 0)?;
     let planner = Planner { name, shard, state, view };
     // During an upgrade, the checks below would give misleading reasons.
-    super::refuse_if_busy(&planner.operation(String::new(), 0), state)?;
+    super::refuse_if_busy(&planner.operation(String::new(), String::new(), 0), state)?;
     let current = || {
         let major = database.postgres.major.or_else(|| postgres::major(shard.group, view));
         major.ok_or_else(|| planner.no_primary())
