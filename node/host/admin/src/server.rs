@@ -4,7 +4,7 @@ use std::future::Future;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -219,7 +219,15 @@ impl AdminServer {
     ///
     /// # Errors
     /// When one of the two addresses cannot be listened on.
-    pub async fn start(config: AdminConfig, backend: Arc<dyn Backend>) -> Result<Self, StartError> {
+    pub fn start(
+        config: AdminConfig,
+        backend: Arc<dyn Backend>,
+    ) -> Pin<Box<dyn Future<Output = Result<Self, StartError>> + Send>> {
+        // Boxed, so that the caller's crate does not compile the server.
+        Box::pin(Self::listen(config, backend))
+    }
+
+    async fn listen(config: AdminConfig, backend: Arc<dyn Backend>) -> Result<Self, StartError> {
         upload::prepare(&config.upload_dir)
             .map_err(|source| StartError::Uploads { path: config.upload_dir.clone(), source })?;
         let port = |source| StartError::Port { address: config.tcp, source };

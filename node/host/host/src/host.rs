@@ -209,7 +209,16 @@ impl Host {
     ///
     /// # Errors
     /// Everything that keeps a node from starting, each with what to do.
-    pub async fn start(
+    pub fn start(
+        start: &Start,
+        data: Arc<DataDir>,
+        role_log: Arc<RoleLog>,
+    ) -> BoxFuture<'_, Result<(Arc<Self>, Opening), Failure>> {
+        // Boxed, so that the caller's crate does not compile the bootstrap.
+        Box::pin(Self::assemble(start, data, role_log))
+    }
+
+    async fn assemble(
         start: &Start,
         data: Arc<DataDir>,
         role_log: Arc<RoleLog>,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use rung_control_plane::View;
 use rung_proto::api::Status;
 use rung_proto::{Failure, Role};
@@ -34,19 +34,22 @@ impl Node {
     ///
     /// # Errors
     /// When two parts want to serve the same calls, or the disk fails.
-    pub async fn open(
+    pub fn open(
         host: Arc<Host>,
         opening: Opening,
         roles: Vec<Arc<dyn NodeRole>>,
-    ) -> Result<Self, Failure> {
-        let node = Self { host, roles: roles.into() };
-        node.host.supervise(soft_state::actor::spec(&node.host)).keep();
-        services::register(&node)?;
-        opening::open(&node.host, &opening.beginning, &opening.recovery).await?;
-        // Only now may a leader open or close this node's replica.
-        services::register_control_group(&node.host)?;
-        bootstrap::finish(&node.host.data, &opening.beginning)?;
-        Ok(node)
+    ) -> BoxFuture<'static, Result<Self, Failure>> {
+        // Boxed, so that the caller's crate does not compile the control state's decoders.
+        Box::pin(async move {
+            let node = Self { host, roles: roles.into() };
+            node.host.supervise(soft_state::actor::spec(&node.host)).keep();
+            services::register(&node)?;
+            opening::open(&node.host, &opening.beginning, &opening.recovery).await?;
+            // Only now may a leader open or close this node's replica.
+            services::register_control_group(&node.host)?;
+            bootstrap::finish(&node.host.data, &opening.beginning)?;
+            Ok(node)
+        })
     }
 
     /// Starts the supervision tree: the node's own actors, `others`, and an actor for each role.
