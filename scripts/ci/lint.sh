@@ -29,6 +29,7 @@ if [ "${1:-}" != scripts ]; then
     cargo clippy --workspace --all-targets --features rung-fuzz/targets --quiet -- -D warnings ||
         status=1
     # `--all-targets` leaves this one out.
-    cargo clippy --workspace --test cluster --quiet -- -D warnings || status=1
+    cargo clippy --workspace --test cluster --features rung-fuzz/targets --quiet -- -D warnings ||
+        status=1
 fi
 exit "$status"

@@ -42,8 +42,9 @@ EXCLUSIVE = re.compile(
 # A job that missed a deadline, or whose primary did and refused a write, may only have lacked CPU
 # time, so it runs once more, alone. No other failure is retried.
 MISSED_DEADLINE = re.compile(
-    r"panicked at .*\n.*(gave up after|cannot connect within|no response within).*"
-    r"|^standard error: .*(nothing was changed|the transaction was rolled back|does not respond)",
+    r"panicked at .*\n.*(gave up after|cannot connect within|no (answer|response) within).*"
+    r"|^standard error: .*(nothing was changed|the transaction was rolled back"
+    r"|the server does not respond)",
     re.MULTILINE,
 )
 MAX_RETRIES = 8
