@@ -12,15 +12,16 @@
 //! | 5 | 0.2 | certificates that the cluster keeps, shards |
 //! | 6 | 0.2 | answers of queries that nodes keep, keys of caches that move, databases that move to PostgreSQL |
 //! | 7 | 0.2 | caches that all data centers share, limits of caches, clients that are near to a data center, metrics of apps |
-//! | 8 | 0.2 | locales and settings of PostgreSQL databases, queue lists of workers, composite shard keys, cache and queue handover messages |
-//! | 9 | 0.2 | builds, release commands, consoles, cron jobs, images, resource limits, canceled operations |
-//! | 10 | 0.2 | buckets, off-site backups, paused apps |
-//! | 11 | 0.2 | trusted proxies, maintenance, gRPC, static sites, compression, GeoIP, zone transfers, operators |
-//! | 12 | 0.2 | metric history, alerts, log search, rolling upgrades, PostgreSQL upgrades, durable Redis, streams |
-//! | 13 | 0.2 | queue segments |
+//! | 8 | 0.3 | locales and settings of PostgreSQL databases, queue lists of workers, composite shard keys, cache and queue handover messages |
+//! | 9 | 0.3 | builds, release commands, consoles, cron jobs, images, resource limits, canceled operations |
+//! | 10 | 0.3 | buckets, off-site backups, paused apps |
+//! | 11 | 0.3 | trusted proxies, maintenance, gRPC, static sites, compression, GeoIP, zone transfers, operators |
+//! | 12 | 0.3 | metric history, alerts, log search, rolling upgrades, PostgreSQL upgrades, durable Redis, streams |
+//! | 13 | 0.3 | queue segments |
+//! | 14 | 0.4 | physical restores, file locks and appends, password rotation |
 
 /// The newest format that this program understands.
-pub const FORMAT: u32 = 13;
+pub const FORMAT: u32 = 14;
 
 /// The HTTP header in which `ctl` announces the newest format that it understands.
 pub const FORMAT_HEADER: &str = "rung-format";
