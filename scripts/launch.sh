@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Starts a Rung cluster on this machine, or on remote hosts over SSH.
 #
-#   scripts/launch.sh           start five nodes in two data centers and deploy an example
+#   scripts/launch.sh demo      start five nodes in two data centers and deploy an example
+#   scripts/launch.sh           the same with the optimized build, which all other forms use too
 #   scripts/launch.sh local --nodes N --dcs east,west --dir DIR [--app PATH]
 #   scripts/launch.sh restart --dir DIR --node nK
 #   scripts/launch.sh stop --dir DIR
@@ -13,7 +14,10 @@
 set -euo pipefail
 
 root=$(cd "$(dirname "$0")/.." && pwd)
-bin=${RUNG_BIN:-${CARGO_TARGET_DIR:-$root/target}/release}
+profile=release
+[ "${1:-}" != demo ] || profile=demo
+bin=${RUNG_BIN:-${CARGO_TARGET_DIR:-$root/target}/$profile}
+[[ $bin == /* ]] || bin=$PWD/$bin
 
 say() { printf '%s\n' "$*" >&2; }
 die() { say "launch: $*"; exit 1; }
@@ -24,7 +28,7 @@ wait_for() {
     shift 2
     end=$(($(date +%s) + seconds))
     until "$@" >/dev/null 2>&1; do
-        [ "$(date +%s)" -lt "$end" ] || die "gave up after ${seconds} s waiting for $what"
+        [ "$(date +%s)" -lt "$end" ] || die "timed out after ${seconds} s waiting for $what"
         sleep 0.1
     done
 }
@@ -32,9 +36,11 @@ wait_for() {
 build() {
     [ -n "${RUNG_BIN:-}" ] && return
     command -v cargo >/dev/null || die "cargo is not installed; install Rust from your distribution or rustup"
-    say "building (the first build compiles about 350 crates: 10 to 20 minutes on two cores) ..."
+    local minutes='10 to 20'
+    [ "$profile" != demo ] || minutes='3 to 8'
+    say "building (the first build compiles about 350 crates: $minutes minutes on two cores) ..."
     # Cargo reports each crate on standard error, with a progress bar on a terminal.
-    (cd "$root" && cargo build --release -p rung-node -p rung-control -p photos -p hello)
+    (cd "$root" && cargo build --profile "$profile" -p rung-node -p rung-control -p photos -p hello)
 }
 
 alive() { # DIR NODE
@@ -51,9 +57,9 @@ wait_for_node() { # SECONDS DIR NODE
     until "$bin/ctl" --data "$2/$3" status >/dev/null 2>&1; do
         if ! alive "$2" "$3"; then
             tail -n 4 "$2/$3/rungd.log" >&2
-            die "$3 has ended (see $2/$3/rungd.log)"
+            die "$3 has exited (see $2/$3/rungd.log)"
         fi
-        [ "$(date +%s)" -lt "$end" ] || die "gave up after $1 s waiting for $3 (see $2/$3/rungd.log)"
+        [ "$(date +%s)" -lt "$end" ] || die "timed out after $1 s waiting for $3 (see $2/$3/rungd.log)"
         sleep 0.1
     done
 }
@@ -70,6 +76,14 @@ start_node() { # DIR NODE ARGUMENTS...
         >>"$dir/$node/rungd.log" 2>&1 </dev/null &
     echo $! >"$dir/$node/rungd.pid"
     disown
+    echo "$bin" >"$dir/build-path"
+}
+
+# Selects the build that last started a node in DIR, unless RUNG_BIN names one.
+use_build_of() { # DIR
+    local last
+    last=$(cat "$1/build-path" 2>/dev/null) || return 0
+    if [ -z "${RUNG_BIN:-}" ] && [ -x "$last/rungd" ]; then bin=$last; fi
 }
 
 ctl() { # DIR ARGUMENTS...
@@ -143,7 +157,7 @@ local_cluster() {
     build
     mkdir -p "$dir"
     dir=$(cd "$dir" && pwd)
-    if [ "$nodes" -lt 1 ] || [ "$nodes" -gt 200 ]; then die "--nodes is 1 to 200"; fi
+    if [ "$nodes" -lt 1 ] || [ "$nodes" -gt 200 ]; then die "--nodes must be 1 to 200"; fi
     IFS=, read -ra dc <<<"$dcs"
     local fresh=0 k
     [ -e "$dir/n1/node.json" ] || fresh=1
@@ -170,7 +184,7 @@ local_cluster() {
     wait_for 60 "roles and voters to be placed (see ctl --data $dir/n1 events)" settled "$dir"
     if [ -n "$app" ]; then
         deploy "$dir" "$app"
-        wait_for 30 "the site to answer" site_answers
+        wait_for 30 "the site to respond" site_answers
     fi
 }
 
@@ -179,16 +193,23 @@ default_launch() {
     local up=1 k
     for k in 1 2 3 4 5; do alive "$root/.rung" "n$k" || up=0; done
     if [ "$up" = 1 ] && site_answers; then
-        say "the cluster is up already"
+        local built=$bin
+        use_build_of "$root/.rung"
+        [ "$bin" -ef "$built" ] ||
+            say "the nodes run the build in $bin; to switch, first run: scripts/launch.sh stop --dir .rung"
+        say "the cluster is already running"
     else
         local_cluster --nodes 5 --dcs east,west --dir "$root/.rung" --app "$root/examples/photos"
+    fi
+    if [ "${bin##*/}" = demo ]; then
+        echo "This build is not optimized. For measurements, stop the cluster and run scripts/launch.sh."
     fi
     cat <<TXT
 The site:   http://127.0.0.11:8080/
 The admin:  http://127.0.0.11:7401/   (read-only, with \`ctl ui\`; \`ctl dashboard\` has more)
 
 Try next, from $root:
-  export RUNG_DATA=.rung/n1 PATH=target/release:\$PATH
+  export RUNG_DATA=\$PWD/.rung/n1 PATH=$(printf %q "$bin"):\$PATH
   ctl status
   psql "\$(ctl db url photos)" -c '\d'
   ctl files du photos
@@ -206,7 +227,8 @@ restart_node() {
     [ -n "$dir" ] && [ -n "$node" ] || die "restart needs --dir DIR --node nK"
     dir=$(cd "$dir" && pwd)
     [ -e "$dir/$node/node.json" ] || die "there is no node in $dir/$node"
-    alive "$dir" "$node" && die "$node runs already"
+    alive "$dir" "$node" && die "$node is already running"
+    use_build_of "$dir"
     start_node "$dir" "$node"
     wait_for_node 30 "$dir" "$node"
 }
@@ -487,7 +509,7 @@ ssh_cluster() {
         case $1 in --dir) dir=$2 ;; --app) app=$2 ;; --format) format=$2 ;; *) die "unknown option $1" ;; esac
         shift 2
     done
-    [ "$format" = auto ] || [ "$format" = archive ] || die "--format is auto or archive"
+    [ "$format" = auto ] || [ "$format" = archive ] || die "--format must be auto or archive"
     [ "${dir%/}" = /var/lib/rung ] || format=archive
     require_python
     local list
@@ -529,11 +551,11 @@ ssh_cluster() {
 }
 
 case ${1:-} in
-'') default_launch ;;
+'' | demo) [ $# -le 1 ] || die "demo takes no options; see --help"; default_launch ;;
 local) shift; local_cluster "$@" ;;
 restart) shift; restart_node "$@" ;;
 stop) shift; stop_cluster "$@" ;;
 ssh) shift; ssh_cluster "$@" ;;
--h | --help) sed -n '2,13s/^# \{0,1\}//p' "$0" ;;
+-h | --help) sed -n '2,14s/^# \{0,1\}//p' "$0" ;;
 *) die "unknown command $1; see --help" ;;
 esac

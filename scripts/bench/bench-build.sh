@@ -2,24 +2,24 @@
 # Measures the CPU seconds (user + system) of the build in scripts/launch.sh, from an empty
 # target directory. Downloads are not counted.
 #
-#   scripts/bench/bench-build.sh [COMMIT...]      default: HEAD
+#   scripts/bench/bench-build.sh [demo] [COMMIT...]      default: the release build of HEAD
 #
 # Only figures from the same machine are comparable. Uncommitted changes are not measured.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
+profile=release
+if [ "${1:-}" = demo ]; then profile=demo; shift; fi
+command=(cargo build --profile "$profile" -p rung-node -p rung-control -p photos -p hello)
+
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT
 
 measure() { # COMMIT
-    local commit command
+    local commit
     commit=$(git rev-parse --short --verify "$1^{commit}")
     mkdir "$dir/source"
     git archive "$commit" | tar -x -C "$dir/source"
-    if ! read -ra command < <(grep -o 'cargo build --release[^)]*' "$dir/source/scripts/launch.sh"); then
-        echo "bench-build: scripts/launch.sh of $commit has no 'cargo build --release'" >&2
-        exit 1
-    fi
     (
         cd "$dir/source"
         cargo fetch --quiet
