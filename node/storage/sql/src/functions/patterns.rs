@@ -2,21 +2,27 @@
 //!
 //! Regular expressions are translated into those of the library, which never takes
 //! exponential time. It has neither back references nor looking around; those are
-//! refused. Of alternatives it takes the first that matches, PostgreSQL the longest.
+//! refused.
+
+mod automaton;
+mod compile;
+mod search;
+mod tree;
 
 use std::cell::RefCell;
 use std::num::NonZeroUsize;
 use std::rc::Rc;
 
 use lru::LruCache;
-use regex::{Regex, RegexBuilder};
 use rusqlite::types::Value;
 
 use super::call::{Call, Function, Manner::Pure, Manner::Strict, Outcome, boolean, int, text};
-use super::text::{bounded, characters, offset};
+use super::text::{bounded, text_or_null};
 use crate::signature::Lines;
 use crate::values::array::ArrayValue;
 use crate::{SqlError, SqlState};
+use compile::{Alphabet, alphabet_of, compile};
+use search::{Captures, Pattern};
 
 pub(crate) const OPERATORS: Lines = &[
     ("~~(text, text) -> bool", "rung_like({0}, {1})"),
@@ -86,21 +92,16 @@ pub(crate) const CALLS: &[Function] = &[
     ("rung_like_escape", 2, Strict, |c| text(like_escape(c.text(0)?, c.text(1)?)?)),
     ("rung_similar", 2, Strict, |c| text(similar(c.text(0)?, c.text(1)?)?)),
     ("rung_regexp", 3, Strict, |c| {
-        boolean(compiled(c.text(1)?, c.text(2)?, "regexp_like")?.regex.is_match(c.text(0)?))
+        let whole = c.text(0)?;
+        boolean(compiled(whole, c.text(1)?, c.text(2)?, "regexp_like")?.regex.is_match(whole))
     }),
     ("rung_regexp_match", 3, Strict, |c| {
-        let found = compiled(c.text(1)?, c.text(2)?, "regexp_match")?;
-        Ok(match found.regex.captures(c.text(0)?) {
-            Some(captures) => Value::Text(groups(&captures).to_stored()),
-            None => Value::Null,
-        })
+        let found = first_match(c.text(0)?, c.text(1)?, c.text(2)?, "regexp_match")?;
+        text_or_null(found.map(|captures| group_array(&captures).to_stored()))
     }),
     ("rung_regexp_part", 2, Strict, |c| {
-        let found = compiled(c.text(1)?, "", "substring")?;
-        let captures = found.regex.captures(c.text(0)?);
-        let group = usize::from(found.regex.captures_len() > 1);
-        let part = captures.as_ref().and_then(|captures| captures.get(group));
-        super::text::text_or_null(part.map(|part| part.as_str().to_owned()))
+        let found = first_match(c.text(0)?, c.text(1)?, "", "substring")?;
+        text_or_null(found.and_then(|captures| groups(&captures)[0].map(str::to_owned)))
     }),
     ("rung_regexp_replace", 6, Pure, replace),
     ("rung_regexp_split", 3, Strict, |c| {
@@ -108,12 +109,7 @@ pub(crate) const CALLS: &[Function] = &[
         let items = parts.into_iter().map(Value::Text).collect();
         text(ArrayValue::of(items).to_stored())
     }),
-    ("rung_regexp_count", 4, Strict, |c| {
-        let found = compiled(c.text(1)?, c.text(3)?, "regexp_count")?;
-        let whole = c.text(0)?;
-        let start = offset(whole, positive(c.int(2)?, "start")? - 1);
-        int(found.regex.find_iter(&whole[start..]).count() as i64)
-    }),
+    ("rung_regexp_count", 4, Strict, count),
     ("rung_regexp_substr", 6, Strict, substr),
 ];
 
@@ -211,29 +207,30 @@ fn similar(pattern: &str, escape: &str) -> Result<String, SqlError> {
     let escape = escape_character(escape)?;
     let mut out = String::from("^(?:");
     let mut after_escape = false;
-    let mut in_brackets = false;
+    // Classes such as `[:alpha:]` nest inside a bracket expression.
+    let (mut depth, mut first_member) = (0, 0);
     for letter in pattern.chars() {
         if after_escape {
-            if letter.is_ascii_alphanumeric() || letter == '_' {
-                out.push(letter);
-            } else {
-                out.push('\\');
-                out.push(letter);
-            }
+            out.push('\\');
+            out.push(letter);
             after_escape = false;
         } else if Some(letter) == escape {
             after_escape = true;
-        } else if in_brackets {
+        } else if depth > 0 {
             if letter == '\\' {
                 out.push('\\');
             }
+            match letter {
+                ':' if out.ends_with('[') && out.len() > first_member => depth += 1,
+                ']' if !matches!(&out[first_member..], "" | "^") => depth -= 1,
+                _ => {}
+            }
             out.push(letter);
-            in_brackets = letter != ']';
         } else {
             match letter {
                 '[' => {
                     out.push('[');
-                    in_brackets = true;
+                    (depth, first_member) = (1, out.len());
                 }
                 '%' => out.push_str(".*"),
                 '_' => out.push('.'),
@@ -250,29 +247,32 @@ fn similar(pattern: &str, escape: &str) -> Result<String, SqlError> {
     Ok(out)
 }
 
-/// A compiled expression and whether `g` was among its flags.
-struct Compiled {
-    regex: Regex,
-    global: bool,
-}
-
 /// Expressions kept compiled, of one thread.
 const KEPT: NonZeroUsize = NonZeroUsize::new(64).unwrap();
-/// Most bytes of one compiled expression.
-const MOST_BYTES: usize = 2 << 20;
+/// The size limit of one automaton.
+const MAX_COMPILED_BYTES: usize = 2 << 20;
+
+/// A pattern, its flags, and the characters that its named classes cover.
+type CacheKey = (String, String, Alphabet);
 
 thread_local! {
-    static COMPILED: RefCell<LruCache<(String, String), Rc<Compiled>>> =
+    static COMPILED: RefCell<LruCache<CacheKey, Rc<Pattern>>> =
         RefCell::new(LruCache::new(KEPT));
 }
 
-fn compiled(pattern: &str, flags: &str, function: &str) -> Result<Rc<Compiled>, SqlError> {
-    let key = (pattern.to_owned(), flags.to_owned());
+fn compiled(
+    input: &str,
+    pattern: &str,
+    flags: &str,
+    function: &str,
+) -> Result<Rc<Pattern>, SqlError> {
+    let alphabet = if pattern.contains("[:") { alphabet_of(input) } else { Alphabet::new() };
+    let key = (pattern.to_owned(), flags.to_owned(), alphabet);
     let known = COMPILED.with_borrow_mut(|cache| cache.get(&key).cloned());
     let compiled = match known {
         Some(known) => known,
         None => {
-            let compiled = Rc::new(compile(pattern, flags)?);
+            let compiled = Rc::new(compile(pattern, flags, &key.2)?);
             COMPILED.with_borrow_mut(|cache| cache.put(key, compiled.clone()));
             compiled
         }
@@ -294,174 +294,24 @@ fn invalid(message: impl std::fmt::Display) -> SqlError {
     )
 }
 
-fn compile(pattern: &str, flags: &str) -> Result<Compiled, SqlError> {
-    let (mut global, mut insensitive, mut extended, mut literal) = (false, false, false, false);
-    let (mut dot_all, mut lines) = (true, false);
-    for flag in flags.chars() {
-        match flag {
-            'g' => global = true,
-            'i' => insensitive = true,
-            'c' => insensitive = false,
-            'x' => extended = true,
-            't' => extended = false,
-            'n' | 'm' => (dot_all, lines) = (false, true),
-            'p' => (dot_all, lines) = (false, false),
-            'w' => (dot_all, lines) = (true, true),
-            's' => (dot_all, lines) = (true, false),
-            'q' => literal = true,
-            'e' | 'b' => {}
-            _ => {
-                return Err(SqlError::new(
-                    SqlState::INVALID_PARAMETER_VALUE,
-                    format!("invalid regular expression option: \"{flag}\""),
-                ));
-            }
-        }
-    }
-    let translated = if literal { regex::escape(pattern) } else { translate(pattern)? };
-    let regex = RegexBuilder::new(&translated)
-        .case_insensitive(insensitive)
-        .ignore_whitespace(extended)
-        .dot_matches_new_line(dot_all)
-        .multi_line(lines)
-        .size_limit(MOST_BYTES)
-        .build();
-    regex.map(|regex| Compiled { regex, global }).map_err(|error| {
-        let text = error.to_string();
-        invalid(text.lines().last().unwrap_or_default().trim_start_matches("error: "))
-    })
+fn first_match<'t>(
+    whole: &'t str,
+    pattern: &str,
+    flags: &str,
+    function: &str,
+) -> Result<Option<Captures<'t>>, SqlError> {
+    let found = compiled(whole, pattern, flags, function)?;
+    let mut search = found.search(whole, 0)?;
+    search.next_match()?.map(|range| search.captures(range)).transpose()
 }
 
-/// PostgreSQL's syntax as the library's.
-fn translate(pattern: &str) -> Result<String, SqlError> {
-    let mut out = String::with_capacity(pattern.len() + 8);
-    let mut rest = match pattern.strip_prefix("***=") {
-        Some(literal) => return Ok(regex::escape(literal)),
-        None => pattern.strip_prefix("***:").unwrap_or(pattern),
-    };
-    while let Some(letter) = rest.chars().next() {
-        let after = &rest[letter.len_utf8()..];
-        rest = match letter {
-            '\\' => escape_sequence(&mut out, after)?,
-            '[' => bracket(&mut out, after)?,
-            '(' if after.starts_with("?=")
-                || after.starts_with("?!")
-                || after.starts_with("?<") =>
-            {
-                return Err(SqlError::not_supported(
-                    "lookahead or lookbehind in a regular expression",
-                    "Match the surrounding text too, and use a capture group.",
-                ));
-            }
-            '{' if !after.starts_with(|c: char| c.is_ascii_digit()) => {
-                out.push_str("\\{");
-                after
-            }
-            letter => {
-                out.push(letter);
-                after
-            }
-        };
-    }
-    Ok(out)
+/// The groups, or the whole match if the pattern has none.
+fn groups<'c, 't>(captures: &'c [Option<&'t str>]) -> &'c [Option<&'t str>] {
+    &captures[usize::from(captures.len() > 1)..]
 }
 
-/// After a backslash; gives what follows.
-fn escape_sequence<'t>(out: &mut String, rest: &'t str) -> Result<&'t str, SqlError> {
-    let Some(letter) = rest.chars().next() else {
-        return Err(invalid("invalid escape \\ sequence"));
-    };
-    match letter {
-        'y' => out.push_str("\\b"),
-        'Y' => out.push_str("\\B"),
-        'm' => out.push_str("\\b{start}"),
-        'M' => out.push_str("\\b{end}"),
-        'A' => out.push_str("\\A"),
-        'Z' => out.push_str("\\z"),
-        '1'..='9' => {
-            return Err(SqlError::not_supported(
-                "a back reference in a regular expression",
-                "Match the parts one by one and compare them.",
-            ));
-        }
-        'b' => out.push_str("\\x08"),
-        'B' => out.push_str("\\\\"),
-        'e' => out.push_str("\\x1b"),
-        '0' => out.push_str("\\x00"),
-        'd' | 'D' | 'w' | 'W' | 's' | 'S' | 'a' | 'f' | 'n' | 'r' | 't' | 'v' | 'x' | 'u' | 'U' => {
-            out.push('\\');
-            out.push(letter);
-        }
-        letter if letter.is_ascii_alphanumeric() => {
-            return Err(invalid("invalid escape \\ sequence"));
-        }
-        letter => out.push_str(&regex::escape(letter.encode_utf8(&mut [0; 4]))),
-    }
-    Ok(&rest[letter.len_utf8()..])
-}
-
-/// After an opening bracket; gives what follows the closing one.
-fn bracket<'t>(out: &mut String, rest: &'t str) -> Result<&'t str, SqlError> {
-    if let Some(after) = rest.strip_prefix("[:<:]]") {
-        out.push_str("\\b{start}");
-        return Ok(after);
-    }
-    if let Some(after) = rest.strip_prefix("[:>:]]") {
-        out.push_str("\\b{end}");
-        return Ok(after);
-    }
-    let mut rest = rest;
-    out.push('[');
-    if let Some(after) = rest.strip_prefix('^') {
-        out.push('^');
-        rest = after;
-    }
-    let mut first = true;
-    loop {
-        let Some(letter) = rest.chars().next() else {
-            return Err(invalid("brackets [] not balanced"));
-        };
-        let after = &rest[letter.len_utf8()..];
-        rest = match letter {
-            ']' if !first => {
-                out.push(']');
-                return Ok(after);
-            }
-            '[' if after.starts_with(':') => {
-                let end = after.find(":]").ok_or_else(|| invalid("brackets [] not balanced"))?;
-                out.push('[');
-                out.push_str(&after[..end + 2]);
-                &after[end + 2..]
-            }
-            '[' if after.starts_with('.') || after.starts_with('=') => {
-                return Err(SqlError::not_supported(
-                    "a collating element in a regular expression",
-                    "Write the character itself.",
-                ));
-            }
-            '[' | ']' | '&' | '~' => {
-                out.push('\\');
-                out.push(letter);
-                after
-            }
-            '\\' => escape_sequence(out, after)?,
-            letter => {
-                out.push(letter);
-                after
-            }
-        };
-        first = false;
-    }
-}
-
-/// The parts in parentheses, or the whole if there are none.
-pub(super) fn groups(captures: &regex::Captures<'_>) -> ArrayValue {
-    let item = |group: Option<regex::Match<'_>>| match group {
-        Some(part) => Value::Text(part.as_str().to_owned()),
-        None => Value::Null,
-    };
-    let first = usize::from(captures.len() > 1);
-    ArrayValue::of(captures.iter().skip(first).map(item).collect())
+fn group_array(captures: &[Option<&str>]) -> ArrayValue {
+    ArrayValue::of(groups(captures).iter().map(|it| it.map(str::to_owned).into()).collect())
 }
 
 /// The rows of `regexp_matches`.
@@ -470,9 +320,14 @@ pub(super) fn matches(
     pattern: &str,
     flags: &str,
 ) -> Result<Vec<ArrayValue>, SqlError> {
-    let found = compiled(pattern, flags, "regexp_matches")?;
-    let most = if found.global { usize::MAX } else { 1 };
-    Ok(found.regex.captures_iter(whole).take(most).map(|captures| groups(&captures)).collect())
+    let found = compiled(whole, pattern, flags, "regexp_matches")?;
+    let (mut search, mut rows) = (found.search(whole, 0)?, Vec::new());
+    while (found.global || rows.is_empty())
+        && let Some(range) = search.next_match()?
+    {
+        rows.push(group_array(&search.captures(range)?));
+    }
+    Ok(rows)
 }
 
 /// Between the matches; an empty match at the end or right after another does not split.
@@ -482,16 +337,17 @@ pub(super) fn split(
     flags: &str,
     function: &str,
 ) -> Result<Vec<String>, SqlError> {
-    let found = compiled(pattern, flags, function)?;
+    let found = compiled(whole, pattern, flags, function)?;
+    let mut search = found.search(whole, 0)?;
     let mut parts = Vec::new();
     let mut start = 0;
-    for part in found.regex.find_iter(whole) {
+    while let Some(part) = search.next_match()? {
         let empty = part.is_empty();
-        if empty && (part.start() >= whole.len() || part.start() == start) {
+        if empty && (part.start >= whole.len() || part.start == start) {
             continue;
         }
-        parts.push(whole[start..part.start()].to_owned());
-        start = part.end();
+        parts.push(whole[start..part.start].to_owned());
+        start = part.end;
     }
     parts.push(whole[start..].to_owned());
     Ok(parts)
@@ -514,8 +370,8 @@ fn replace(call: &Call<'_>) -> Outcome {
         return Ok(Value::Null);
     }
     let (whole, new) = (call.text(0)?, call.text(2)?);
-    let found = compiled(call.text(1)?, call.text(3)?, "regexp_replace")?;
-    let start = offset(whole, positive(call.int(4)?, "start")? - 1);
+    let found = compiled(whole, call.text(1)?, call.text(3)?, "regexp_replace")?;
+    let mut search = found.search(whole, positive(call.int(4)?, "start")? as usize - 1)?;
     let which = match call.is_null(5) {
         true if found.global => 0,
         true => 1,
@@ -524,17 +380,15 @@ fn replace(call: &Call<'_>) -> Outcome {
     if which < 0 {
         positive(which, "n")?;
     }
-    let mut out = whole[..start].to_owned();
-    let mut copied = start;
-    for (index, captures) in found.regex.captures_iter(&whole[start..]).enumerate() {
-        let Some(all) = captures.get(0) else { continue };
-        if which != 0 && index as i64 + 1 != which {
-            continue;
+    let (mut out, mut copied) = (String::new(), 0);
+    while let Some(range) = search.nth_match((which as usize).saturating_sub(1))? {
+        out.push_str(&whole[copied..range.start]);
+        copied = range.end;
+        match new.contains('\\') {
+            true => insert(&mut out, new, &search.captures(range)?),
+            false => out.push_str(new),
         }
-        out.push_str(&whole[copied..start + all.start()]);
-        insert(&mut out, new, &captures);
         bounded(out.len())?;
-        copied = start + all.end();
         if which != 0 {
             break;
         }
@@ -544,7 +398,7 @@ fn replace(call: &Call<'_>) -> Outcome {
 }
 
 /// The replacement, in which `\1` is a part and `\&` the whole.
-fn insert(out: &mut String, new: &str, captures: &regex::Captures<'_>) {
+fn insert(out: &mut String, new: &str, captures: &[Option<&str>]) {
     let mut letters = new.chars();
     while let Some(letter) = letters.next() {
         if letter != '\\' {
@@ -554,9 +408,9 @@ fn insert(out: &mut String, new: &str, captures: &regex::Captures<'_>) {
         match letters.next() {
             Some(digit @ '1'..='9') => {
                 let index = digit as usize - '0' as usize;
-                out.push_str(captures.get(index).map_or("", |part| part.as_str()));
+                out.push_str(captures.get(index).copied().flatten().unwrap_or_default());
             }
-            Some('&') => out.push_str(captures.get(0).map_or("", |part| part.as_str())),
+            Some('&') => out.push_str(captures[0].unwrap_or_default()),
             Some('\\') => out.push('\\'),
             Some(other) => {
                 out.push('\\');
@@ -569,19 +423,29 @@ fn insert(out: &mut String, new: &str, captures: &regex::Captures<'_>) {
 
 fn substr(call: &Call<'_>) -> Outcome {
     let whole = call.text(0)?;
-    let found = compiled(call.text(1)?, call.text(4)?, "regexp_substr")?;
+    let found = compiled(whole, call.text(1)?, call.text(4)?, "regexp_substr")?;
     let start = positive(call.int(2)?, "start")?;
     let which = positive(call.int(3)?, "n")?;
     let group = call.int(5)?;
     if group < 0 {
         positive(group, "subexpr")?;
     }
-    if start > characters(whole) + 1 {
-        return Ok(Value::Null);
+    let mut search = found.search(whole, start as usize - 1)?;
+    let Some(range) = search.nth_match(which as usize - 1)? else { return Ok(Value::Null) };
+    let part = match group as usize {
+        0 => Some(&whole[range]),
+        group => groups(&search.captures(range)?).get(group - 1).copied().flatten(),
+    };
+    text_or_null(part.map(str::to_owned))
+}
+
+fn count(call: &Call<'_>) -> Outcome {
+    let whole = call.text(0)?;
+    let found = compiled(whole, call.text(1)?, call.text(3)?, "regexp_count")?;
+    let mut search = found.search(whole, positive(call.int(2)?, "start")? as usize - 1)?;
+    let mut count = 0i64;
+    while search.next_match()?.is_some() {
+        count += 1;
     }
-    let rest = &whole[offset(whole, start - 1)..];
-    let captures = found.regex.captures_iter(rest).nth(which as usize - 1);
-    let part = captures
-        .and_then(|captures| captures.get(group as usize).map(|part| part.as_str().to_owned()));
-    super::text::text_or_null(part)
+    int(count)
 }
