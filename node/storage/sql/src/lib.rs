@@ -23,6 +23,7 @@ mod executor;
 mod functions;
 mod parse;
 mod pg_type;
+mod print;
 mod result;
 mod schema;
 mod script;

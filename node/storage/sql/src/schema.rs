@@ -27,6 +27,7 @@ pub(crate) mod sqlite_text;
 mod tests;
 mod translate;
 mod truncate;
+mod view_columns;
 mod views;
 
 use rusqlite::Connection;
@@ -144,10 +145,12 @@ fn dispatch(
         }
         Statement::CreateView(view) => {
             views::create(change, view)?;
+            view_columns::hide_added_columns(change)?;
             "CREATE VIEW"
         }
         Statement::AlterTable(table) => {
             alter_table::alter(change, table)?;
+            view_columns::hide_added_columns(change)?;
             "ALTER TABLE"
         }
         Statement::AlterIndex { name, operation } => {

@@ -6,7 +6,10 @@
 
 use std::ops::ControlFlow;
 
-use sqlparser::ast::{Expr, ObjectName, Query, Select, Visit, Visitor};
+use sqlparser::ast::{
+    Expr, Ident, ObjectName, Query, Select, TableFactor, Value, ValueWithSpan, Visit, VisitMut,
+    Visitor, VisitorMut,
+};
 
 /// What a walk comes by.
 pub(crate) enum Met<'a> {
@@ -69,4 +72,43 @@ pub(crate) fn has_expression(tree: &impl Visit, is_wanted: impl Fn(&Expr) -> boo
         _ => ControlFlow::Continue(()),
     });
     found.is_break()
+}
+
+/// A node that [`walk_mut`] can modify.
+pub(crate) enum NodeMut<'a> {
+    FromItem(&'a mut TableFactor),
+    Expression(&'a mut Expr),
+    Identifier(&'a mut Ident),
+    Value(&'a mut Value),
+}
+
+struct WalkMut<'f>(&'f mut dyn FnMut(NodeMut<'_>));
+
+impl VisitorMut for WalkMut<'_> {
+    type Break = ();
+
+    fn post_visit_table_factor(&mut self, item: &mut TableFactor) -> ControlFlow<()> {
+        (self.0)(NodeMut::FromItem(item));
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_expr(&mut self, expression: &mut Expr) -> ControlFlow<()> {
+        (self.0)(NodeMut::Expression(expression));
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_ident(&mut self, name: &mut Ident) -> ControlFlow<()> {
+        (self.0)(NodeMut::Identifier(name));
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_value(&mut self, value: &mut ValueWithSpan) -> ControlFlow<()> {
+        (self.0)(NodeMut::Value(&mut value.value));
+        ControlFlow::Continue(())
+    }
+}
+
+/// Visits every node after its children, so a replacement is not visited again.
+pub(crate) fn walk_mut(tree: &mut impl VisitMut, mut modify: impl FnMut(NodeMut<'_>)) {
+    let _ = tree.visit(&mut WalkMut(&mut modify));
 }

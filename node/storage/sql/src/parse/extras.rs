@@ -5,6 +5,7 @@ use sqlparser::tokenizer::{Token, TokenWithSpan};
 
 use super::schema::sequence_options;
 use super::tokens::{Positions, Tokens, is_keyword};
+use crate::print::to_sql;
 use crate::schema::SequenceOptions;
 use crate::statement::AdvisoryUse;
 use crate::{SqlError, SqlState, collations};
@@ -233,7 +234,7 @@ fn whole(tokens: &[TokenWithSpan], positions: &Positions<'_>) -> Result<String, 
     let mut parser = super::parser(tokens.to_vec());
     let parsed = parser.parse_expr().map_err(|e| super::syntax_error(e, positions, end))?;
     match parser.peek_token().token {
-        Token::EOF => Ok(parsed.to_string()),
+        Token::EOF => Ok(to_sql(&parsed)),
         _ => Err(positions.syntax_error_at(&parser.peek_token())),
     }
 }

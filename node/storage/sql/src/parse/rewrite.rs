@@ -13,6 +13,17 @@ pub(super) fn prepare(tokens: &mut Vec<TokenWithSpan>) {
     drop_concurrently(tokens);
     from_only(tokens);
     qualified_equals_any(tokens);
+    dollar_quoted_comment(tokens);
+}
+
+/// sqlparser accepts no dollar quotes in `COMMENT ON ... IS`.
+fn dollar_quoted_comment(tokens: &mut [TokenWithSpan]) {
+    if let [first, .., last] = tokens
+        && is_keyword(&first.token, "comment")
+        && let Token::DollarQuotedString(text) = &last.token
+    {
+        last.token = Token::SingleQuotedString(text.value.clone());
+    }
 }
 
 /// No table inherits from another, so `FROM ONLY t` is `FROM t`.

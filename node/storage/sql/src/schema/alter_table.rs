@@ -207,7 +207,10 @@ fn views_of_column(
     for view in change.after.relations.values().filter(|r| r.kind == RelationKind::View) {
         let mentions = translate::mentions_of_view(view)?;
         let may_mean = mentions.columns.contains(column) || mentions.has_wildcard;
-        if mentions.relations.contains(&table.name) && may_mean {
+        if mentions.relations.contains(&table.name)
+            && may_mean
+            && !super::view_columns::ignores_column(view, table, column, &change.after)
+        {
             views.push(view.name.clone());
         }
     }

@@ -8,6 +8,7 @@ use sqlparser::ast::{
 use super::change::Change;
 use super::names;
 use super::sequences::{self, Options};
+use crate::print::to_sql;
 use crate::{Column, Identity, PgType, Relation, SqlError, SqlState, TypeUse, analyze, collations};
 
 /// Adds a column, and its sequence if it needs one; gives the constraints that were
@@ -193,12 +194,12 @@ fn is_null(expression: &Expr) -> bool {
 pub(super) fn default_text(default: &Expr, data_type: &TypeUse) -> String {
     match default {
         Expr::Value(value) if matches!(value.value, Value::SingleQuotedString(_)) => {
-            format!("{default}::{}", crate::system::type_text(&data_type.base, -1))
+            format!("{}::{}", to_sql(default), crate::system::type_text(&data_type.base, -1))
         }
         Expr::Value(value) if matches!(value.value, Value::Boolean(_)) => {
             default.to_string().to_ascii_lowercase()
         }
-        _ => default.to_string(),
+        _ => to_sql(default),
     }
 }
 
@@ -211,7 +212,7 @@ fn set_generated(
         return Err(SqlError::new(SqlState::SYNTAX_ERROR, "a generated column must be STORED"));
     }
     column.generated = true;
-    column.default = Some(expression.to_string());
+    column.default = Some(to_sql(expression));
     Ok(())
 }
 

@@ -9,6 +9,7 @@ use sqlparser::ast::{
 use super::change::{Change, missing_column, missing_relation};
 use super::sqlite_text::storage;
 use super::{indexes, names, translate};
+use crate::print::to_sql;
 use crate::{Constraint, ConstraintKind, Relation, RelationKind, SqlError, SqlState};
 
 const DUPLICATE_COLUMN_IN_KEY: SqlState = SqlState::DUPLICATE_COLUMN;
@@ -209,7 +210,7 @@ fn add_check(
         .collect();
     let second = if let [only] = columns.as_slice() { only } else { "" };
     let name = constraint_name(table, check.name.as_ref(), second, "check")?;
-    let expression = crate::analyze::unnested(&check.expr).to_string();
+    let expression = to_sql(crate::analyze::unnested(&check.expr));
     let kind = ConstraintKind::Check { expression };
     table.constraints.push(Constraint {
         oid: change.oid()?,

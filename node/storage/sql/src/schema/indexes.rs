@@ -5,6 +5,7 @@ use sqlparser::ast::{CreateIndex, Expr, IndexColumn, IndexType, ObjectName, Orde
 use super::change::{Change, missing_relation};
 use super::constraints::nulls_not_distinct;
 use super::{names, translate};
+use crate::print::to_sql;
 use crate::{Index, Relation, SqlError, SqlState, collations};
 
 pub(super) fn create(change: &mut Change<'_>, statement: &CreateIndex) -> Result<(), SqlError> {
@@ -41,7 +42,7 @@ pub(super) fn create(change: &mut Change<'_>, statement: &CreateIndex) -> Result
         name,
         unique: statement.unique,
         keys,
-        predicate: predicate.map(|it| crate::analyze::unnested(it).to_string()),
+        predicate: predicate.map(|it| to_sql(crate::analyze::unnested(it))),
     });
     change.put(table);
     Ok(())
@@ -105,8 +106,8 @@ fn key(column: &IndexColumn, table: &Relation, is_ordered: bool) -> Result<Strin
     check_mentioned(expression, table)?;
     let mut text = match expression {
         Expr::Identifier(ident) => names::quote_if_needed(&names::ident(ident)),
-        Expr::Function(_) | Expr::Nested(_) => expression.to_string(),
-        other => format!("({other})"),
+        Expr::Function(_) | Expr::Nested(_) => to_sql(expression),
+        other => format!("({})", to_sql(other)),
     };
     let options = &column.column.options;
     let descends = matches!(options.sort, Some(OrderBySort::Desc));

@@ -1,15 +1,16 @@
 //! New names for tables, views, sequences and columns, and for those who use them.
 
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use sqlparser::ast::{Expr, Ident, ObjectName, ObjectNamePart, VisitMut, VisitorMut};
+use sqlparser::ast::{Expr, Ident, ObjectName, Query, TableFactor};
 
 use super::change::{Change, missing_relation};
 use super::sequences::nextval_text;
-use super::{alter_table, names, translate};
+use super::{alter_table, names, translate, view_columns};
 use crate::parse::{parse_expression, parse_query};
-use crate::{Constraint, ConstraintKind, Relation, RelationKind, SqlError, SqlState};
+use crate::print::to_sql;
+use crate::walk::{NodeMut, walk_mut};
+use crate::{Catalog, Constraint, ConstraintKind, Relation, RelationKind, SqlError, SqlState};
 
 /// `ALTER TABLE ... RENAME TO`, also of a view.
 pub(super) fn relation(change: &mut Change<'_>, old: &str, new: &str) -> Result<(), SqlError> {
@@ -40,8 +41,8 @@ pub(super) fn relation(change: &mut Change<'_>, old: &str, new: &str) -> Result<
             && translate::mentions_of_view(&other)?.relations.contains(old)
         {
             let mut query = parse_query(other.definition.as_deref().unwrap_or_default())?;
-            let _ = query.visit(&mut Rename { is_column: false, old, new });
-            renamed.definition = Some(query.to_string());
+            rename_in_view(&mut query, old, new, change.before);
+            renamed.definition = Some(to_sql(&query));
         }
         if renamed != *other {
             change.put(renamed);
@@ -57,43 +58,15 @@ fn new_ident(name: &str) -> Ident {
     }
 }
 
-/// Gives a relation or a column another name wherever it is mentioned. The walk is compiled for
-/// each type that goes along, so there is one for both.
-struct Rename<'a> {
-    is_column: bool,
-    old: &'a str,
-    new: &'a str,
-}
-
-impl Rename<'_> {
-    fn rename(&self, name: Option<&mut Ident>) {
-        if let Some(name) = name.filter(|name| names::ident(name) == self.old) {
-            *name = new_ident(self.new);
+/// The old name remains as an alias, so that no column reference changes its meaning.
+fn rename_in_view(query: &mut Query, old: &str, new: &str, catalog: &Catalog) {
+    view_columns::replace_references(query, old, catalog, |item, own_alias| {
+        if let TableFactor::Table { name, alias, .. } = item {
+            // The schema distinguishes it from a common table expression.
+            *name = ObjectName::from(vec![Ident::new("public"), new_ident(new)]);
+            *alias = Some(own_alias);
         }
-    }
-}
-
-impl VisitorMut for Rename<'_> {
-    type Break = ();
-
-    fn pre_visit_relation(&mut self, relation: &mut ObjectName) -> ControlFlow<()> {
-        if let (false, Some(ObjectNamePart::Identifier(last))) =
-            (self.is_column, relation.0.last_mut())
-        {
-            self.rename(Some(last));
-        }
-        ControlFlow::Continue(())
-    }
-
-    fn pre_visit_expr(&mut self, expression: &mut Expr) -> ControlFlow<()> {
-        self.rename(match (expression, self.is_column) {
-            (Expr::Identifier(name), true) => Some(name),
-            (Expr::CompoundIdentifier(parts), true) => parts.last_mut(),
-            (Expr::CompoundIdentifier(parts), false) if parts.len() == 2 => parts.first_mut(),
-            _ => None,
-        });
-        ControlFlow::Continue(())
-    }
+    });
 }
 
 /// `ALTER SEQUENCE ... RENAME TO`
@@ -218,6 +191,15 @@ fn rename_in_text(text: &str, old: &str, new: &str) -> Result<String, SqlError> 
     if !translate::columns_of(&expression).contains(old) {
         return Ok(text.to_owned());
     }
-    let _ = expression.visit(&mut Rename { is_column: true, old, new });
-    Ok(expression.to_string())
+    walk_mut(&mut expression, |node| {
+        let name = match node {
+            NodeMut::Expression(Expr::Identifier(name)) => Some(name),
+            NodeMut::Expression(Expr::CompoundIdentifier(parts)) => parts.last_mut(),
+            _ => None,
+        };
+        if let Some(name) = name.filter(|name| names::ident(name) == old) {
+            *name = new_ident(new);
+        }
+    });
+    Ok(to_sql(&expression))
 }

@@ -4,6 +4,7 @@ use sqlparser::ast::CreateView;
 
 use super::change::Change;
 use super::names;
+use crate::print::to_sql;
 use crate::{Column, Relation, RelationKind, SqlError, SqlState, analyze};
 
 pub(super) fn create(change: &mut Change<'_>, statement: &CreateView) -> Result<(), SqlError> {
@@ -55,7 +56,7 @@ pub(super) fn create(change: &mut Change<'_>, statement: &CreateView) -> Result<
         columns,
         constraints: Vec::new(),
         indexes: Vec::new(),
-        definition: Some(statement.query.to_string()),
+        definition: Some(to_sql(&*statement.query)),
         comment: replaced.and_then(|old| old.comment.clone()),
     });
     Ok(())

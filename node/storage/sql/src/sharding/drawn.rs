@@ -4,9 +4,10 @@
 use sqlparser::ast::{self, Ident, ObjectName, SetExpr, TableObject};
 
 use super::key_of;
-use super::rewrite::{printable, reparsed, tree_of};
+use super::rewrite::{reparsed, tree_of};
 use super::route::{folded, relation_of};
 use crate::parse::parse_expression;
+use crate::print::to_sql;
 use crate::statement::Statement;
 use crate::{Catalog, Column, Identity};
 
@@ -49,8 +50,8 @@ impl Drawn {
         if !is_plain {
             return None;
         }
-        let printable = printable(statement)?;
-        let ast::Statement::Insert(insert) = tree_of(&printable)? else { return None };
+        let whole = statement.with_literals().ok()?;
+        let ast::Statement::Insert(insert) = tree_of(&whole)? else { return None };
         let (overrides, column) = (is_always(column), column.name.clone());
         Some(Self { sequence, column, overrides, insert: insert.clone() })
     }
@@ -60,10 +61,10 @@ impl Drawn {
         let source = self.insert.source.as_mut()?;
         let SetExpr::Values(values) = &mut *source.body else { return None };
         values.rows.first_mut()?.content.push(parse_expression(&key.to_string()).ok()?);
-        let source = source.to_string();
+        let source = to_sql(&**source);
         self.insert.columns.push(ObjectName::from(vec![Ident::with_quote('"', self.column)]));
         let tree = ast::Statement::Insert(self.insert);
-        let mut text = tree.to_string();
+        let mut text = to_sql(&tree);
         if self.overrides {
             text.insert_str(text.find(&source)?, "OVERRIDING SYSTEM VALUE ");
         }

@@ -10,10 +10,11 @@ use super::constants::Constants;
 use super::key_of;
 use super::mentions::relations_used;
 use super::pushed::{Scan, filters};
-use super::rewrite::{printable, reparsed, tree_of};
+use super::rewrite::{reparsed, tree_of};
 use super::route::Given;
 use crate::analyze::{plan, quoted, translate_query};
 use crate::parse::parse_query;
+use crate::print::to_sql;
 use crate::statement::{CopySource, Kind, Statement};
 use crate::{Catalog, Column, ConstraintKind, PgType, Relation, RelationKind, SqlError};
 
@@ -76,11 +77,7 @@ pub fn gathering(
     let constants = Constants::new(&whole, &given, catalog);
 
     // Clauses of a scan are sent as text, so its text must survive printing.
-    let printed = printable(&whole).filter(|it| tree_of(it).is_some_and(survives_printing));
-    let scan = match printed.as_ref().and_then(tree_of) {
-        Some(ast::Statement::Query(query)) => Scan::of(query, catalog),
-        _ => None,
-    };
+    let scan = Scan::of(query, catalog).filter(|_| survives_printing(tree));
     if let Some(scan) = scan.as_ref().filter(|_| matches!(statement.kind(), Kind::Read))
         && let Some(grouped) = super::partial::grouped(scan, &plan.columns, &types)
     {
@@ -109,7 +106,7 @@ pub fn gathering(
 }
 
 fn survives_printing(tree: &ast::Statement) -> bool {
-    reparsed(tree, &tree.to_string()).is_some()
+    reparsed(tree, &to_sql(tree)).is_some()
 }
 
 fn copied_table(statement: &Statement, used: &[&Relation]) -> Gathering {

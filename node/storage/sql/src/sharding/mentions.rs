@@ -36,7 +36,7 @@ pub fn relations_used<'c>(statement: &Statement, catalog: &'c Catalog) -> Vec<&'
 
 /// Each relation that a tree names, directly or through views, once. It includes one whose name
 /// is hidden by a common table expression.
-pub(super) fn reached<'c>(tree: &impl ast::Visit, catalog: &'c Catalog) -> Vec<&'c Relation> {
+pub(crate) fn reached<'c>(tree: &impl ast::Visit, catalog: &'c Catalog) -> Vec<&'c Relation> {
     fn add<'c>(tree: &impl ast::Visit, catalog: &'c Catalog, found: &mut Vec<&'c Relation>) {
         walk::relations(tree, |name| {
             let relation = relation_of(name, catalog);

@@ -6,11 +6,12 @@ use sqlparser::ast::{
 };
 
 use super::constants::Constants;
-use super::rewrite::{printable, reparsed, tree_of};
+use super::rewrite::{reparsed, tree_of};
 use super::route::{folded, relation_of};
 use super::{Given, key_of};
 use crate::analyze::{quoted, quoted_string};
 use crate::parse::parse_expression;
+use crate::print::to_sql;
 use crate::statement::Statement;
 use crate::{Catalog, Column, PgType};
 
@@ -64,7 +65,7 @@ impl OneRow {
             written_back.push(value.and_then(|it| constants.text(&it, &column.data_type.base)));
         }
         Some(Self {
-            ast: tree_of(&printable(statement)?)?.clone(),
+            ast: tree_of(&statement.with_literals().ok()?)?.clone(),
             table: format!("public.{}", quoted(&relation.name)),
             key: key.into_iter().cloned().collect(),
             row: row.join(" AND "),
@@ -98,7 +99,7 @@ impl OneRow {
             op: BinaryOperator::And,
             right: Box::new(Expr::Nested(Box::new(parse_expression(&condition).ok()?))),
         });
-        reparsed(&self.ast, &self.ast.to_string())
+        reparsed(&self.ast, &to_sql(&self.ast))
     }
 
     fn has_key(&self, key: &[String]) -> String {

@@ -17,6 +17,7 @@ use super::rewrite::reparsed;
 use super::route::folded;
 use crate::analyze::quoted;
 use crate::parse::parse_expression;
+use crate::print::to_sql;
 use crate::{Column, PgType, Relation, ResultColumn, TypeUse};
 
 /// Begins the names of the columns that hold partial results.
@@ -63,7 +64,7 @@ pub(super) fn grouped(
         return None;
     }
     let tree = ast::Statement::Query(query);
-    let statement = reparsed(&tree, &tree.to_string())?;
+    let statement = reparsed(&tree, &to_sql(&tree))?;
     let (gather, table) = parts.gather();
     let catalog = Arc::new(catalog_of([table]));
     Some(Gathering { tables: vec![gather], catalog, statement, types: types.to_vec() })

@@ -14,6 +14,7 @@ use super::constants::Constants;
 use super::key_of;
 use super::route::{Reference, folded, relation_of, visit_references};
 use crate::analyze::{quoted, quoted_string};
+use crate::print::to_sql;
 use crate::walk::{self, Met};
 use crate::{Catalog, Column, PgType, Relation};
 
@@ -70,8 +71,8 @@ impl<'q, 'c> Scan<'q, 'c> {
 
     /// The FROM and WHERE clauses, without the word FROM.
     pub fn source(&self) -> String {
-        let condition = self.select.selection.as_ref().map(|it| format!(" WHERE {it}"));
-        format!("{}{}", self.select.from[0], condition.unwrap_or_default())
+        let condition = self.select.selection.as_ref().map(|it| format!(" WHERE {}", to_sql(it)));
+        format!("{}{}", to_sql(&self.select.from[0]), condition.unwrap_or_default())
     }
 
     /// ORDER BY and LIMIT for each shard: the first rows of all are among the first rows of each.
