@@ -19,6 +19,7 @@ mod resolve;
 mod returning;
 mod scope;
 mod select;
+mod snapshot;
 mod subquery;
 mod table_functions;
 mod translate;
@@ -73,6 +74,7 @@ pub(crate) struct Analyzer<'a> {
     assigned_values: Vec<(String, String)>,
     /// Collected only for [`query_references`].
     references: Option<QueryReferences>,
+    snapshots: snapshot::Snapshots,
 }
 
 /// The user relations that a query reads, and the columns that it returns.
@@ -197,6 +199,7 @@ impl<'a> Analyzer<'a> {
             tells_updates: false,
             assigned_values: Vec::new(),
             references: None,
+            snapshots: snapshot::Snapshots::default(),
         }
     }
 

@@ -39,6 +39,7 @@ pub use gather::{Gather, Gathering, SCHEMA_NOTICE, gathering};
 pub use join::{JoinError, join_shards};
 pub(crate) use keys::declare;
 pub use keys::{Spread, comment_with, declares_composite_key, key_of, slot_of_key, spread_of};
+pub(crate) use mentions::reached;
 pub use mentions::relations_used;
 pub use one_row::OneRow;
 pub use parcel::PARCEL_HEAD;

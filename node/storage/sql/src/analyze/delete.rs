@@ -25,6 +25,7 @@ impl Analyzer<'_> {
             return Err(syntax());
         };
         let relation = self.target(table)?;
+        self.record_delete(&relation);
         let name = match alias {
             Some(alias) => folded(&alias.name),
             None => relation.name.clone(),
@@ -50,15 +51,15 @@ impl Analyzer<'_> {
         };
         // SQLite has no USING: a row goes if there is any that it joins with.
         let condition = match (using, condition) {
-            (None, None) => String::new(),
-            (None, Some(condition)) => format!(" WHERE {condition}"),
-            (Some(using), None) => format!(" WHERE EXISTS (SELECT 1 FROM {})", using.sql),
+            (None, condition) => condition,
+            (Some(using), None) => Some(format!("EXISTS (SELECT 1 FROM {})", using.sql)),
             (Some(using), Some(condition)) => {
-                format!(" WHERE EXISTS (SELECT 1 FROM {} WHERE {condition})", using.sql)
+                Some(format!("EXISTS (SELECT 1 FROM {} WHERE {condition})", using.sql))
             }
         };
         let (returning, columns) =
             self.returning(delete.returning.as_deref(), &relation, &name, others)?;
+        let condition = self.snapshots.where_clause(condition);
         Ok(Change {
             sql: format!("DELETE FROM {} AS r0{condition}{returning}", quoted(&relation.name)),
             returning: columns,

@@ -239,7 +239,7 @@ impl Analyzer<'_> {
             let columns = positional(&own, &columns);
             let relation = named(table, columns, alias, Vec::new())?;
             return Ok(FromText {
-                sql: format!("{sql_name} AS {own}"),
+                sql: format!("{} AS {own}", self.cte_source(sql_name, &own)),
                 relations: Relations::one(relation),
             });
         }
@@ -263,7 +263,7 @@ impl Analyzer<'_> {
             });
         }
         Ok(FromText {
-            sql: format!("{} AS {own}", quoted(&found.name)),
+            sql: format!("{} AS {own}", self.relation_source(&found, &own)?),
             relations: Relations::one(relation),
         })
     }

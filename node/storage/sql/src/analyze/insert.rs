@@ -43,6 +43,8 @@ impl Analyzer<'_> {
             Some(rows) => rows.is_some_and(|rows| rows.len() == 1),
         };
         let notes_rows = !is_single && updates_on_conflict(insert);
+        self.record_insert(&relation);
+        self.snapshots.inserts_one_row = is_single && !updates_on_conflict(insert);
         self.tells_updates = relation.column("xmax").is_none()
             && insert.returning.iter().flatten().any(|item| mentions(item, "xmax"));
         let conflict = match &insert.on {
@@ -64,16 +66,20 @@ impl Analyzer<'_> {
             let key = row_key(&relation, &quoted(&relation.name));
             returning.push_str(&format!("{and} rung_note_row({key})"));
         }
+        let Source { names, mut rows, keys } = source;
+        if self.snapshots.need_filling() {
+            rows = format!("SELECT * FROM ({rows}){}", self.snapshots.where_clause(None));
+        }
         Ok(Change {
             sql: format!(
-                "INSERT INTO {} AS r0 {}{conflict}{returning}",
+                "INSERT INTO {} AS r0 ({}) {rows}{conflict}{returning}",
                 quoted(&relation.name),
-                source.sql
+                names.join(", ")
             ),
             returning: columns,
             tag: Tag::Insert,
             target: relation,
-            keys: source.keys,
+            keys,
             notes_rows,
         })
     }
@@ -101,14 +107,15 @@ impl Analyzer<'_> {
     }
 
     fn default_values(&mut self, relation: &Relation) -> Result<Source, SqlError> {
-        let defaults = self.defaults(relation, &[])?;
+        let mut defaults = self.defaults(relation, &[])?;
         if defaults.is_empty() {
-            return Ok(Source { sql: "DEFAULT VALUES".to_owned(), keys: KeyValues::default() });
+            // Unlike DEFAULT VALUES, this can be used as a subquery.
+            defaults.push((assignable_column(relation).to_owned(), "NULL".to_owned()));
         }
         let (names, values): (Vec<String>, Vec<String>) =
             defaults.into_iter().map(|(name, sql)| (quoted(&name), sql)).unzip();
-        let sql = format!("({}) VALUES ({})", names.join(", "), values.join(", "));
-        Ok(Source { sql, keys: KeyValues::default() })
+        let rows = format!("VALUES ({})", values.join(", "));
+        Ok(Source { names, rows, keys: KeyValues::default() })
     }
 
     fn insert_values(
@@ -151,7 +158,7 @@ impl Analyzer<'_> {
             texts.push(format!("({})", values.join(", ")));
         }
         let names: Vec<String> = keys.columns.iter().map(|name| quoted(name)).collect();
-        Ok(Source { sql: format!("({}) VALUES {}", names.join(", "), texts.join(", ")), keys })
+        Ok(Source { names, rows: format!("VALUES {}", texts.join(", ")), keys })
     }
 
     fn insert_query(
@@ -181,13 +188,8 @@ impl Analyzer<'_> {
             items.push(sql);
         }
         // The condition keeps SQLite from reading ON CONFLICT as a join's.
-        let sql = format!(
-            "({}) SELECT {} FROM ({}) WHERE 1",
-            names.join(", "),
-            items.join(", "),
-            text.sql
-        );
-        Ok(Source { sql, keys: KeyValues::default() })
+        let rows = format!("SELECT {} FROM ({}) WHERE 1", items.join(", "), text.sql);
+        Ok(Source { names, rows, keys: KeyValues::default() })
     }
 
     fn on_conflict(
@@ -203,11 +205,7 @@ impl Analyzer<'_> {
                 None => String::new(),
             },
             Some(ConflictTarget::Columns(columns)) => {
-                let mut names = Vec::with_capacity(columns.len());
-                for column in columns {
-                    names.push(quoted(&column_named(relation, &folded(column))?.name));
-                }
-                format!("({})", names.join(", "))
+                conflict_target(&columns.iter().map(folded).collect::<Vec<_>>(), relation)?
             }
             Some(ConflictTarget::OnConstraint(constraint)) => {
                 constraint_columns(constraint, relation)?
@@ -221,7 +219,11 @@ impl Analyzer<'_> {
             )
             .hint("For example, ON CONFLICT (column_name).")),
             OnConflictAction::DoUpdate(update) => {
-                let update = self.do_update(update, relation, name, notes_rows)?;
+                self.record_update(relation, &update.assignments);
+                let translate = |it: &mut Self| it.do_update(update, relation, name, notes_rows);
+                // A single row's update is computed before any change.
+                let update =
+                    if notes_rows { self.after_changes(translate) } else { translate(self) }?;
                 Ok(format!(" ON CONFLICT {target} DO UPDATE SET {update}"))
             }
         }
@@ -337,6 +339,11 @@ impl Analyzer<'_> {
             let is_tuple = matches!(assignment.target, AssignmentTarget::Tuple(_));
             self.assignment(&columns, &assignment.value, is_tuple, relation, scope, &mut texts)?;
         }
+        if texts.is_empty() {
+            // Only generated columns were set to DEFAULT, but SQLite needs an assignment.
+            let name = quoted(assignable_column(relation));
+            texts.push(format!("{name} = r0.{name}"));
+        }
         Ok(texts)
     }
 
@@ -375,7 +382,13 @@ impl Analyzer<'_> {
                 }
                 let names: Vec<String> =
                     columns.iter().map(|column| quoted(&column.name)).collect();
-                texts.push(format!("({}) = ({})", names.join(", "), inner.sql));
+                // SQLite would take the first of several rows.
+                let items: Vec<String> = (1..=names.len())
+                    .map(|n| format!("rung_single(count(*), max(c{n}))"))
+                    .collect();
+                let (names, items) = (names.join(", "), items.join(", "));
+                let rows = format!("SELECT * FROM ({}) LIMIT 2", inner.sql);
+                texts.push(format!("({names}) = (SELECT {items} FROM ({rows}))"));
                 Ok(())
             }
             value => match columns {
@@ -409,8 +422,26 @@ impl Analyzer<'_> {
 
 /// What follows the table's name in SQLite's INSERT.
 struct Source {
-    sql: String,
+    names: Vec<String>,
+    rows: String,
     keys: KeyValues,
+}
+
+fn assignable_column(relation: &Relation) -> &str {
+    relation.columns.iter().find(|it| !it.generated).map_or("_rowid_", |it| &it.name)
+}
+
+/// SQLite cannot match a conflict target that has the row number among several columns.
+fn conflict_target(names: &[String], relation: &Relation) -> Result<String, SqlError> {
+    for name in names {
+        if is_row_number(relation, column_named(relation, name)?) && names.len() > 1 {
+            return Err(SqlError::absent(
+                "conflict targets that combine an integer primary key with other columns",
+                format!("Use ON CONFLICT ({}).", quoted(name)),
+            ));
+        }
+    }
+    Ok(format!("({})", names.iter().map(|name| quoted(name)).collect::<Vec<_>>().join(", ")))
 }
 
 fn assigned_column<'r>(name: &ObjectName, relation: &'r Relation) -> Result<&'r Column, SqlError> {
@@ -483,8 +514,7 @@ fn constraint_columns(name: &ObjectName, relation: &Relation) -> Result<String, 
             format!("constraint \"{wanted}\" for table \"{}\" does not exist", relation.name),
         ));
     };
-    let names: Vec<String> = constraint.columns.iter().map(|name| quoted(name)).collect();
-    Ok(format!("({})", names.join(", ")))
+    conflict_target(&constraint.columns, relation)
 }
 
 /// ON CONFLICT DO UPDATE.

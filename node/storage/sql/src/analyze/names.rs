@@ -22,7 +22,7 @@ pub(super) fn column_name(expr: &Expr) -> Option<String> {
         Expr::Case { else_result, .. } => {
             else_result.as_deref().and_then(strong_name).unwrap_or_else(|| "case".to_owned())
         }
-        Expr::Exists { .. } => "exists".to_owned(),
+        Expr::Exists { negated: false, .. } => "exists".to_owned(),
         Expr::Array(_) => "array".to_owned(),
         Expr::Subquery(query) => return subquery_name(&query.body),
         Expr::CompoundFieldAccess { root, access_chain } => {

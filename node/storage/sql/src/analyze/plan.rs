@@ -78,12 +78,12 @@ pub(crate) fn plan(
 ) -> Result<Plan, SqlError> {
     let mut analyzer = Analyzer::new(catalog, context, parameter_types);
     (analyzer.overriding, analyzer.arbiter) = (extras.overriding, extras.arbiter.as_ref());
-    let change = match statement {
+    let (with, change) = match statement {
         ast::Statement::Query(query) => match dml_of(query) {
             Some(inner) => {
                 let with = analyzer.with_clause(query, None)?;
-                let change = analyzer.change(inner)?;
-                Change { sql: format!("{with}{}", change.sql), ..change }
+                analyzer.record_with(&query.with);
+                (with, analyzer.change(inner)?)
             }
             None => {
                 let text = analyzer.query(query, None)?;
@@ -102,13 +102,13 @@ pub(crate) fn plan(
                 });
             }
         },
-        other => analyzer.change(other)?,
+        other => (String::new(), analyzer.change(other)?),
     };
     Ok(Plan {
         parameters: analyzer.check_parameters()?,
         lifted: analyzer.lifted_values,
         columns: result_columns(&change.returning),
-        sql: change.sql,
+        sql: analyzer.snapshots.with_clause(with) + &change.sql,
         tag: change.tag,
         target: Some(change.target),
         keys: change.keys,

@@ -90,6 +90,9 @@ impl Analyzer<'_> {
         parent: Option<&Scope<'_>>,
         targets: Option<&[TypeUse]>,
     ) -> Result<QueryText, SqlError> {
+        if let Some(text) = self.subquery_after_changes(query, parent, targets) {
+            return text;
+        }
         let known = self.named_queries.len();
         let text = self.nested(|analyzer| analyzer.query_with(query, parent, targets));
         self.named_queries.truncate(known);

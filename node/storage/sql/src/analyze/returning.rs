@@ -98,15 +98,17 @@ impl Analyzer<'_> {
                             "syntax error in RETURNING",
                         ));
                     };
-                    let expression = self.expression(expr, scope)?;
-                    let expression = self.settle(expression)?;
-                    columns.push(QueryColumn {
-                        name: label,
-                        data_type: expression.data_type.clone(),
-                        origin: expression.origin,
-                        not_null: expression.not_null,
-                    });
-                    texts.push(self.sql_of(expression)?);
+                    texts.push(self.after_changes(|analyzer| {
+                        let expression = analyzer.expression(expr, scope)?;
+                        let expression = analyzer.settle(expression)?;
+                        columns.push(QueryColumn {
+                            name: label,
+                            data_type: expression.data_type.clone(),
+                            origin: expression.origin,
+                            not_null: expression.not_null,
+                        });
+                        analyzer.sql_of(expression)
+                    })?);
                 }
             }
         }

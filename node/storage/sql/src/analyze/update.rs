@@ -25,6 +25,7 @@ impl Analyzer<'_> {
             return Err(SqlError::new(SqlState::SYNTAX_ERROR, "UPDATE needs the name of a table"));
         };
         let relation = self.target(table)?;
+        self.record_update(&relation, &update.assignments);
         let name = match alias {
             Some(alias) => folded(&alias.name),
             None => relation.name.clone(),
@@ -53,15 +54,19 @@ impl Analyzer<'_> {
             std::mem::take(&mut self.assigned_values).into_iter().unzip();
         keys.columns = names;
         remember(&mut keys, &values);
-        let from = from.map(|from| format!(" FROM {}", from.sql)).unwrap_or_default();
-        let condition = match &update.selection {
+        let from = match from.filter(|from| !from.sql.is_empty()) {
+            Some(from) => format!(" FROM {}", from.sql),
+            // With FROM, SQLite computes all new values before it changes a row.
+            None if self.snapshots.changed_reads > 0 => " FROM (SELECT 1)".to_owned(),
             None => String::new(),
-            Some(condition) => {
-                format!(" WHERE {}", self.condition(condition, "WHERE", scope.at(Place::Where))?)
-            }
+        };
+        let condition = match &update.selection {
+            None => None,
+            Some(condition) => Some(self.condition(condition, "WHERE", scope.at(Place::Where))?),
         };
         let (returning, columns) =
             self.returning(update.returning.as_deref(), &relation, &name, others)?;
+        let condition = self.snapshots.where_clause(condition);
         Ok(Change {
             sql: format!(
                 "UPDATE {} AS r0 SET {set}{from}{condition}{returning}",
