@@ -288,6 +288,7 @@ fn prepare(executor: &mut Executor, path: &Path, dir: &Path) -> Result<Prepared,
     let backup = Connection::open_with_flags(&copied, flags).map_err(|error| unusable(&error))?;
     // Indexes may need functions that only Rung has.
     let backup = Executor::new(backup).map_err(|error| unusable(&error))?;
+    backup.rebuild_regex_indexes().map_err(|error| unusable(&error))?;
     let check: String = backup
         .connection()
         .pragma_query_value(None, "integrity_check", |row| row.get(0))

@@ -450,7 +450,7 @@ impl Shard {
         let replacements = self.0.core.replacements.clone();
         let announced = move |executor: &mut Executor| {
             replacements.send_modify(|count| *count += 1);
-            work(executor)
+            executor.replacing(work)
         };
         self.alone(deadline, cancel, announced).await
     }

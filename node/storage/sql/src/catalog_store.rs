@@ -133,6 +133,21 @@ pub(crate) fn note_moved(connection: &Connection, has_moved: bool) -> Result<(),
         .map_err(store_error)
 }
 
+/// Begins a [generation](crate::SequenceValues) of a sequence, at a new catalog version.
+pub(crate) fn begin_generation(
+    connection: &Connection,
+    oid: u32,
+    restarts: bool,
+) -> Result<(), SqlError> {
+    connection
+        .prepare_cached(
+            "UPDATE _rung_meta SET value = value + 1 WHERE key = 'version'
+             RETURNING rung_begin_generation(?1, value, ?2)",
+        )
+        .and_then(|mut statement| statement.query_row(params![oid, restarts], |_| Ok(())))
+        .map_err(store_error)
+}
+
 /// Takes an oid that no object of the database has or had.
 pub(crate) fn next_oid(connection: &Connection) -> Result<u32, SqlError> {
     connection
@@ -247,6 +262,12 @@ fn damaged(name: &str, error: &serde_json::Error) -> SqlError {
 /// What SQLite said about a statement of this module or of the schema.
 pub(crate) fn store_error(error: rusqlite::Error) -> SqlError {
     use rusqlite::ErrorCode;
+    if error.to_string().starts_with("non-deterministic functions prohibited") {
+        return SqlError::absent(
+            "indexes or generated columns with this function or cast",
+            "Store the value in an ordinary column.",
+        );
+    }
     let state = match error.sqlite_error_code() {
         Some(ErrorCode::ReadOnly) => SqlState::READ_ONLY_TRANSACTION,
         Some(ErrorCode::DiskFull) => SqlState::DISK_FULL,

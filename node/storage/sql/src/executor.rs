@@ -25,7 +25,7 @@ pub use copy_in::CopyIn;
 pub use copy_split::{CopyRow, CopySplit};
 pub use touched::Written;
 
-use crate::analyze::{Plan, Tag};
+use crate::analyze::{Plan, Tag, quoted};
 use crate::context::{Context, SharedContext};
 use crate::result::{Complete, Description, Formats, Parameters, ResultColumn, RowSink};
 use crate::sharding::coordination::WriteState;
@@ -52,6 +52,8 @@ pub struct Executor {
     context: SharedContext,
     catalog: Arc<Catalog>,
     catalog_state: CatalogState,
+    /// `catalog` was loaded in a transaction that had changed it.
+    is_catalog_provisional: bool,
     system: System,
     plans: Plans,
     noted: Noted,
@@ -91,6 +93,7 @@ impl Executor {
             context,
             catalog: Arc::default(),
             catalog_state,
+            is_catalog_provisional: false,
             plans: Plans::new(),
             noted,
             known_share: None,
@@ -127,9 +130,45 @@ impl Executor {
 
     /// For what replaces the whole database.
     pub fn connection_mut(&mut self) -> &mut Connection {
-        self.writes_anything();
-        self.catalog_state.changes();
+        self.schema_changed();
         &mut self.connection
+    }
+
+    /// Runs `work`, which either replaces all contents with those of another catalog version or
+    /// changes nothing. After a replacement, sequences continue from their stored values.
+    pub fn replacing<R>(&mut self, work: impl FnOnce(&mut Executor) -> R) -> R {
+        let before = self.catalog().map(|catalog| catalog.version);
+        let result = work(self);
+        match (before, self.catalog()) {
+            (Ok(before), Ok(after)) if after.version == before => {}
+            // Transactions on older snapshots may still be taking values.
+            (Ok(before), Ok(after)) if after.version > before => {
+                self.system.given.discard_after(before);
+                for sequence in after.sequences.values() {
+                    self.system.given.begin_generation(sequence.oid.into(), after.version, true);
+                }
+            }
+            _ => self.system.given.forget(),
+        }
+        result
+    }
+
+    /// Rebuilds the indexes that use regular expressions. Releases up to 0.3.0 matched some patterns
+    /// differently, so such an index in one of their backups can fail an integrity check.
+    ///
+    /// # Errors
+    /// When the file cannot be written, or a unique index now has duplicates.
+    pub fn rebuild_regex_indexes(&self) -> rusqlite::Result<()> {
+        let query =
+            "SELECT name FROM sqlite_schema WHERE type = 'index' AND instr(sql, 'rung_regexp')";
+        let names: Vec<String> = self
+            .connection
+            .prepare(query)?
+            .query_map([], |row| row.get(0))?
+            .collect::<Result<_, _>>()?;
+        names.iter().try_for_each(|name| {
+            self.connection.execute_batch(&format!("REINDEX main.{}", quoted(name)))
+        })
     }
 
     /// The schema as the connection sees it now.
@@ -138,8 +177,11 @@ impl Executor {
             return Ok(self.catalog.clone());
         }
         let version = catalog_store::load_version(&self.connection)?;
-        if version != self.catalog.version {
+        // After a rollback, another connection may have committed the same version number.
+        let is_changed = self.catalog_state.is_changed();
+        if version != self.catalog.version || (self.is_catalog_provisional && !is_changed) {
             self.catalog = Arc::new(catalog_store::load_catalog(&self.connection)?);
+            self.is_catalog_provisional = is_changed && !self.connection.is_autocommit();
             self.system.set_catalog(self.catalog.clone());
         }
         self.catalog_state.looked_at(&self.connection);
@@ -366,6 +408,7 @@ impl Executor {
     ) -> Result<Complete, SqlError> {
         let catalog = self.catalog()?;
         self.catalog_state.changes();
+        self.system.given.discard_after(catalog.version);
         self.context.set(context);
         let complete = match statement.body() {
             Body::Statement(ast) => {

@@ -11,6 +11,7 @@ mod privileges;
 mod qualified;
 mod relations;
 mod rows;
+mod sequence_values;
 mod sequences;
 mod server;
 mod sizes;
@@ -27,7 +28,7 @@ use rusqlite::types::Value;
 pub(crate) use definitions::{constraint_text, index_texts};
 pub(crate) use functions::{FUNCTIONS, TABLE_FUNCTIONS, name_shown, relation_oid, type_text};
 pub(crate) use relations::find;
-pub use sequences::SequenceValues;
+pub use sequence_values::SequenceValues;
 
 use crate::{Catalog, Context, SharedContext};
 use contents::Table;
@@ -65,7 +66,7 @@ fn schema_name(oid: i64) -> Value {
 #[derive(Clone, Debug)]
 pub(crate) struct System {
     state: Arc<Mutex<State>>,
-    given: SequenceValues,
+    pub given: SequenceValues,
     session: SharedContext,
 }
 

@@ -48,6 +48,11 @@ impl CatalogState {
         }
     }
 
+    /// Whether the open transaction has changed the catalog.
+    pub fn is_changed(&self) -> bool {
+        self.0.load(Ordering::Relaxed) == CHANGED
+    }
+
     /// It is being changed.
     pub fn changes(&self) {
         self.set(CHANGED);

@@ -78,6 +78,9 @@ fn general(message: &str) -> SqlError {
             "there is no unique or exclusion constraint matching the ON CONFLICT specification",
         );
     }
+    if message.ends_with("is circularly defined") {
+        return SqlError::new(SqlState::INVALID_OBJECT_DEFINITION, message.to_owned());
+    }
     if is("integer overflow") {
         return SqlError::new(SqlState::OUT_OF_RANGE, "bigint out of range");
     }

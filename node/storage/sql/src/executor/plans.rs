@@ -2,7 +2,7 @@
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::num::NonZeroUsize;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use lru::LruCache;
 
@@ -23,7 +23,8 @@ pub(super) struct Plans {
 struct Known {
     of: Of,
     search_path: Arc<str>,
-    catalog_version: u64,
+    /// Compared by identity, because a version number is used again after a rollback.
+    catalog: Weak<Catalog>,
     plan: Arc<Plan>,
 }
 
@@ -134,7 +135,7 @@ impl Plans {
         is_same: impl FnOnce(&Of) -> bool,
     ) -> Option<Arc<Plan>> {
         let known = self.plans.get(&hash)?;
-        let fits = known.catalog_version == catalog.version
+        let fits = std::ptr::eq(known.catalog.as_ptr(), Arc::as_ptr(catalog))
             && known.search_path == context.search_path
             && is_same(&known.of);
         fits.then(|| known.plan.clone())
@@ -151,7 +152,7 @@ impl Plans {
         let known = Known {
             of,
             search_path: context.search_path.clone(),
-            catalog_version: catalog.version,
+            catalog: Arc::downgrade(catalog),
             plan: plan.clone(),
         };
         self.plans.put(hash, known);

@@ -4,6 +4,7 @@ use rusqlite::params;
 
 use super::change::{Change, missing_column, missing_relation};
 use super::names;
+use crate::catalog_store::begin_generation;
 use crate::{PgType, Sequence, SqlError, SqlState};
 
 /// What a statement said of a sequence. Inner None means the default.
@@ -149,6 +150,8 @@ pub(super) fn alter(
         let value = restart.unwrap_or(sequence.start);
         check_within("RESTART", value, &sequence)?;
         set_value(change, sequence.oid, value)?;
+    } else if options.increment.is_some() {
+        begin_generation(change.connection, sequence.oid, false)?;
     }
     change.put_sequence(sequence);
     Ok(())
@@ -156,12 +159,10 @@ pub(super) fn alter(
 
 /// The next value will be `value`.
 pub(super) fn set_value(change: &Change<'_>, oid: u32, value: i64) -> Result<(), SqlError> {
+    begin_generation(change.connection, oid, true)?;
     change
         .connection
-        .prepare_cached(
-            "UPDATE _rung_sequences SET last_value = ?2, is_called = rung_restarted(oid) \
-             WHERE oid = ?1",
-        )
+        .prepare_cached("UPDATE _rung_sequences SET last_value = ?2, is_called = 0 WHERE oid = ?1")
         .and_then(|mut statement| statement.execute(params![oid, value]))
         .map(|_| ())
         .map_err(crate::catalog_store::store_error)

@@ -9,9 +9,6 @@
 //! the connection from a function is the one reason for `unsafe` here.
 #![allow(unsafe_code)]
 
-use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-
 use rusqlite::functions::{Context as Call, FunctionFlags};
 use rusqlite::types::{Value, ValueRef};
 use rusqlite::{Connection, OptionalExtension, params};
@@ -20,23 +17,6 @@ use super::System;
 use crate::catalog_store::store_error;
 use crate::functions::raise;
 use crate::{SqlError, SqlState};
-
-/// The last value that each sequence has given, by oid, also where the transaction that
-/// took it was undone or has not ended. Shared by the connections that write one database.
-/// Clones are the same.
-#[derive(Clone, Debug, Default)]
-pub struct SequenceValues(Arc<Mutex<HashMap<i64, i64>>>);
-
-impl SequenceValues {
-    /// What was given is in the database, or shall not count.
-    pub fn forget(&self) {
-        self.lock().clear();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<i64, i64>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
 
 pub(super) fn register(connection: &Connection, system: &System) -> rusqlite::Result<()> {
     let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_INNOCUOUS;
@@ -56,7 +36,12 @@ pub(super) fn register(connection: &Connection, system: &System) -> rusqlite::Re
     })?;
     let own = system.clone();
     connection.create_scalar_function("rung_restarted", 1, flags, move |call| {
-        own.given.lock().remove(&call.get(0)?);
+        own.given.forget_one(call.get(0)?);
+        Ok(false)
+    })?;
+    let own = system.clone();
+    connection.create_scalar_function("rung_begin_generation", 3, flags, move |call| {
+        own.given.begin_generation(call.get(0)?, call.get::<i64>(1)?.unsigned_abs(), call.get(2)?);
         Ok(false)
     })?;
     let own = system.clone();
@@ -146,13 +131,11 @@ fn given_anew(connection: &Connection, system: &System, sequence: &State) -> Res
         // It goes by the database alone, which another transaction cannot see yet.
         system.session.recorder.once()?;
     }
-    let mut given = system.given.lock();
-    let value = match sequence.last_given(given.get(&sequence.oid).copied()) {
-        None => sequence.last_value,
-        Some(last) => following(sequence, last)?,
-    };
-    given.insert(sequence.oid, value);
-    drop(given);
+    let value = system.given.update(sequence.oid, system.catalog().version, |given| {
+        let last = sequence.last_given(*given);
+        let value = last.map_or(Ok(sequence.last_value), |last| following(sequence, last));
+        value.inspect(|value| *given = Some(*value))
+    })?;
     write(connection, sequence, value, true)?;
     Ok(value)
 }
@@ -165,7 +148,7 @@ fn given_before(
     value: i64,
 ) -> Result<(), SqlError> {
     let last = sequence.last_given(Some(value)).unwrap_or(value);
-    system.given.lock().entry(sequence.oid).or_insert(last);
+    system.given.update(sequence.oid, system.catalog().version, |it| *it = it.or(Some(last)));
     write(connection, sequence, last, true)
 }
 
@@ -226,10 +209,8 @@ fn set(
     }
     system.session.recorder.once()?;
     write(connection, sequence, value, is_called)?;
-    match is_called {
-        true => system.given.lock().insert(sequence.oid, value),
-        false => system.given.lock().remove(&sequence.oid),
-    };
+    let last = is_called.then_some(value);
+    system.given.update(sequence.oid, system.catalog().version, |given| *given = last);
     if is_called {
         remember(system, &sequence.name, value);
     }
