@@ -1,38 +1,15 @@
 //! `pg_dump` of embedded databases, loaded into PostgreSQL and into the embedded engine.
 
-use std::io::Write;
-use std::os::unix::fs::MetadataExt;
-use std::os::unix::process::CommandExt;
-use std::path::PathBuf;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use crate::cluster::{Cluster, PASSWORD};
+use crate::postgres::{Postgres, program, run};
 use crate::sharded::Sharded;
 
 /// Valid on both engines.
 const SCRIPT: &str = include_str!("pg_dump.sql");
 
 const RELATIONS: &str = "FROM pg_class c WHERE relnamespace = 'public'::regnamespace";
-
-/// Runs one of PostgreSQL's programs, which must succeed without a warning.
-#[track_caller]
-fn run(command: &mut Command, input: &[u8]) -> Vec<u8> {
-    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.spawn().unwrap();
-    let mut stdin = child.stdin.take().unwrap();
-    let output = std::thread::scope(|scope| {
-        // A program that stops reading reports why.
-        scope.spawn(move || stdin.write_all(input));
-        child.wait_with_output().unwrap()
-    });
-    let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success() && errors.is_empty(), "{command:?}: {errors}");
-    output.stdout
-}
-
-fn program(name: &str) -> PathBuf {
-    rung_postgres::installed().first().expect("PostgreSQL is installed").program(name)
-}
 
 /// A connection string.
 struct Database(String);
@@ -101,46 +78,14 @@ impl Database {
     }
 }
 
-/// A PostgreSQL server that listens on a socket in a temporary directory.
-struct Postgres {
-    dir: tempfile::TempDir,
-}
-
 impl Postgres {
-    fn start() -> Self {
-        let server = Self { dir: tempfile::tempdir().unwrap() };
-        if server.dir.path().metadata().unwrap().uid() == 0 {
-            // PostgreSQL does not run as root.
-            run(Command::new("chown").arg("postgres:").arg(server.dir.path()), b"");
-        }
-        let options = ["-D", "data", "-U", "app", "-A", "trust", "-N", "-E", "UTF8", "--no-locale"];
-        run(server.command("initdb").args(options), b"");
-        let settings = format!("-h '' -k {} -F", server.dir.path().display());
-        run(
-            server.command("pg_ctl").args(["start", "-D", "data", "-l", "log", "-o", &settings]),
-            b"",
-        );
-        server
-    }
-
-    fn command(&self, name: &str) -> Command {
-        let owner = self.dir.path().metadata().unwrap();
-        let mut command = Command::new(program(name));
-        command.current_dir(self.dir.path()).uid(owner.uid()).gid(owner.gid());
-        command
-    }
-
     fn create(&self, name: &str) -> Database {
-        let host = self.dir.path().display();
-        let database = |name| Database(format!("host={host} user=app dbname={name}"));
-        database("postgres").psql(&format!("CREATE DATABASE {name}"));
-        database(name)
-    }
-}
-
-impl Drop for Postgres {
-    fn drop(&mut self) {
-        let _ = self.command("pg_ctl").args(["stop", "-D", "data", "-m", "immediate"]).output();
+        self.client("postgres").run(&format!("CREATE DATABASE {name}"));
+        Database(format!(
+            "postgresql://app:{}@{}/{name}",
+            PASSWORD.replace(' ', "%20"),
+            self.address
+        ))
     }
 }
 

@@ -59,24 +59,24 @@ const TABLES: [&str; 7] =
     ["countries", "settings", "customers", "orders", "items", "accounts", "events"];
 
 /// A generated statement.
-struct Case {
+pub struct Case {
     kind: &'static str,
-    text: String,
+    pub text: String,
     parameters: Vec<Parameter>,
     /// Whether it defines the order of its rows.
     is_ordered: bool,
 }
 
 impl Case {
-    fn plain(kind: &'static str, text: impl Into<String>) -> Self {
+    pub fn plain(kind: &'static str, text: impl Into<String>) -> Self {
         Self { kind, text: text.into(), parameters: Vec::new(), is_ordered: false }
     }
 }
 
 /// What a client sees of a statement.
 #[derive(PartialEq, Eq, Debug, Default)]
-struct Outcome {
-    error: Option<String>,
+pub struct Outcome {
+    pub error: Option<String>,
     /// Names and type OIDs.
     columns: Vec<(String, u32)>,
     rows: Vec<Vec<Option<String>>>,
@@ -84,10 +84,10 @@ struct Outcome {
 }
 
 #[derive(Default, Debug)]
-struct Counts {
-    same_result: usize,
-    same_error: usize,
-    refused: usize,
+pub struct Counts {
+    pub same_result: usize,
+    pub same_error: usize,
+    pub refused: usize,
 }
 
 struct Oracle {
@@ -186,7 +186,7 @@ impl Oracle {
 }
 
 /// The outcome, and the message of its error.
-fn execute(client: &mut Client, case: &Case) -> (Outcome, String) {
+pub fn execute(client: &mut Client, case: &Case) -> (Outcome, String) {
     let replies = match case.parameters.is_empty() {
         true => client.ask(&case.text),
         false => execute_prepared(client, case),
@@ -263,14 +263,18 @@ fn run(seed: u64) -> BTreeMap<&'static str, Counts> {
     oracle.counts
 }
 
-#[test]
-fn three_shards_answer_as_one_does_or_refuse() {
+pub fn seeds() -> Vec<u64> {
     let scale: u64 = std::env::var("RUNG_ORACLE_SCALE").map_or(1, |it| it.parse().unwrap());
-    let (mut totals, mut failed) = (BTreeMap::<&str, Counts>::new(), Vec::new());
-    let seeds: Vec<u64> = match std::env::var("RUNG_ORACLE_SEED") {
+    match std::env::var("RUNG_ORACLE_SEED") {
         Ok(seed) => vec![seed.parse().unwrap()],
         Err(_) => (0..SEEDS * scale).collect(),
-    };
+    }
+}
+
+#[test]
+fn three_shards_answer_as_one_does_or_refuse() {
+    let (mut totals, mut failed) = (BTreeMap::<&str, Counts>::new(), Vec::new());
+    let seeds = seeds();
     let results = seeds.chunks(THREADS).flat_map(|seeds| {
         let threads: Vec<_> =
             seeds.iter().map(|&it| (it, std::thread::spawn(move || run(it)))).collect();

@@ -24,10 +24,16 @@ pub struct Sharded {
 impl Sharded {
     /// Runs `setup` on one shard, then splits the database into three.
     pub fn with_three_shards(setup: &str) -> Self {
+        Self::new(setup, 3)
+    }
+
+    pub fn new(setup: &str, shards: usize) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let mut sharded = Self { cluster: Cluster::unhurried(), added: Vec::new(), dir };
         sharded.client().run(setup);
-        sharded.split(3);
+        if shards > 1 {
+            sharded.split(shards);
+        }
         sharded
     }
 

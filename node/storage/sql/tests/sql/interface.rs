@@ -37,6 +37,44 @@ fn with_table() -> Session {
 }
 
 #[test]
+fn an_index_with_outdated_matches_is_rebuilt() {
+    let mut old = Session::new();
+    let flags = rusqlite::functions::FunctionFlags::SQLITE_DETERMINISTIC;
+    old.executor
+        .connection()
+        .create_scalar_function("rung_regexp_part", 2, flags, |_| Ok("a"))
+        .unwrap();
+    old.answer("CREATE TABLE t AS SELECT 'ab' AS s; CREATE INDEX ON t ((substring(s, 'a|ab')))");
+    let mut copy = rusqlite::Connection::open_in_memory().unwrap();
+    rusqlite::backup::Backup::new(old.executor.connection(), &mut copy).unwrap().step(-1).unwrap();
+    let new = rung_sql::Executor::new(copy).unwrap();
+    let check = || -> String {
+        new.connection().pragma_query_value(None, "integrity_check", |row| row.get(0)).unwrap()
+    };
+    assert_ne!(check(), "ok");
+    new.rebuild_regex_indexes().unwrap();
+    assert_eq!(check(), "ok");
+}
+
+#[test]
+fn a_rolled_back_schema_is_not_taken_for_another_with_the_same_version() {
+    let dir = tempfile::tempdir().unwrap();
+    let [mut first, mut second] = [(); 2].map(|()| {
+        let mut session = Session::new();
+        let connection = rusqlite::Connection::open(dir.path().join("db")).unwrap();
+        session.executor = rung_sql::Executor::new(connection).unwrap();
+        session.executor.install().unwrap();
+        session
+    });
+    let insert = "INSERT INTO t DEFAULT VALUES RETURNING n";
+    first.answer("BEGIN; CREATE TABLE t (n int DEFAULT 1)");
+    assert_eq!(first.answer(insert), ["n", "1", "INSERT 0 1"]);
+    first.answer("ROLLBACK");
+    second.answer("CREATE TABLE t (n int DEFAULT 2)");
+    assert_eq!(first.answer(insert), ["n", "2", "INSERT 0 1"]);
+}
+
+#[test]
 fn parameters_get_their_types_from_where_they_stand() {
     use PgType as T;
     let mut session = with_table();

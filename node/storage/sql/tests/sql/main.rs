@@ -63,4 +63,7 @@ cases! {
     rows_as_values_answer_as_postgresql_does "records.txt";
     oids_are_shown_as_names_as_postgresql_does "oids.txt";
     migrations_and_upserts_answer_as_postgresql_does "migrations.txt";
+    subqueries_of_a_write_see_the_previous_rows "snapshots.txt";
+    stored_definitions_keep_their_meaning "definitions.txt";
+    regular_expressions_choose_the_match_of_postgresql "patterns.txt";
 }

@@ -3,6 +3,7 @@
 //! for other columns on purpose.
 
 use super::Case;
+use crate::random::Random;
 
 #[derive(Clone, Debug)]
 pub struct Parameter {
@@ -64,8 +65,7 @@ const RELATIONS: &[(&str, Columns)] = &[
 const DERIVED: Columns = ITEMS;
 
 pub struct Generator {
-    /// SplitMix64, so that a seed means the same statements with every version of `rand`.
-    state: u64,
+    random: Random,
     pub key: u64,
     aliases: usize,
     uses_parameters: bool,
@@ -76,14 +76,11 @@ pub struct Generator {
 impl Generator {
     pub fn new(seed: u64) -> Self {
         let (parameters, ctes) = Default::default();
-        Self { state: seed, key: 1, aliases: 0, uses_parameters: false, parameters, ctes }
+        Self { random: Random(seed), key: 1, aliases: 0, uses_parameters: false, parameters, ctes }
     }
 
     pub fn between(&mut self, min: u64, max: u64) -> u64 {
-        self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.state ^ (self.state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        min + (mixed ^ (mixed >> 31)) % (max - min + 1)
+        self.random.between(min, max)
     }
 
     pub fn chance(&mut self, percent: u64) -> bool {

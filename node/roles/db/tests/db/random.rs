@@ -1,0 +1,12 @@
+//! SplitMix64, so that a seed means the same statements with every version of `rand`.
+
+pub struct Random(pub u64);
+
+impl Random {
+    pub fn between(&mut self, min: u64, max: u64) -> u64 {
+        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        min + (mixed ^ (mixed >> 31)) % (max - min + 1)
+    }
+}
