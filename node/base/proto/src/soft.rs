@@ -13,7 +13,7 @@ use crate::{Digest, GroupId, Incarnation, InstanceId, NodeId, Role};
 mod files;
 mod redis;
 
-pub use files::{BucketStatus, RestoreStatus, UnsavedFiles};
+pub use files::{BucketStatus, FailedWrite, RestoreStatus, UnsavedFiles};
 pub use redis::RedisStatus;
 
 /// How far an instance is.
@@ -492,6 +492,8 @@ pub struct NodeSoftState {
     pub redis: Vec<RedisStatus>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unsaved: Vec<UnsavedFiles>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub failed_writes: Vec<FailedWrite>,
     /// The backups that this node uploads.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub backups: Vec<BackupProgress>,
@@ -534,6 +536,7 @@ impl NodeSoftState {
             buckets: Vec::new(),
             redis: Vec::new(),
             unsaved: Vec::new(),
+            failed_writes: Vec::new(),
             backups: Vec::new(),
             restores: Vec::new(),
             database_upgrades: Vec::new(),

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 use rung_proto::{Code, Failure, InstanceId};
 
@@ -18,7 +18,6 @@ type ServeDirectory =
     Box<dyn Fn(SharedDirectory) -> Result<Box<dyn Send + Sync>, Failure> + Send + Sync>;
 
 /// A FUSE mount of one of an app's `[files] dirs`, which needs a server.
-#[derive(Debug)]
 pub struct SharedDirectory {
     pub app: String,
     /// The key prefix of its files, such as `media/`.
@@ -30,6 +29,8 @@ pub struct SharedDirectory {
     pub gid: u32,
     /// An existing directory on the node's disk for files that are being written.
     pub scratch: PathBuf,
+    /// Writes a line into the app's log. It may block.
+    pub log: Arc<dyn Fn(String) + Send + Sync>,
 }
 
 /// The meeting place of roles on one node.

@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::join_all;
+use md5::{Digest, Md5};
 use rung_bucket::{
-    Attributes, Body, Bucket, BucketError, Condition, Content, ListQuery, Listing,
-    MAX_ATTRIBUTE_BYTES, MAX_KEY_BYTES, MAX_PAGE, MAX_PARTS, NewObject, Object, Outcome, Part,
-    Staged, Upload,
+    Attributes, Body, Bucket, BucketError, Condition, Content, FileId, FileStore, FileWrite,
+    ListQuery, Listing, LockChange, MAX_ATTRIBUTE_BYTES, MAX_KEY_BYTES, MAX_PAGE, MAX_PARTS,
+    NewObject, Object, Opened, Outcome, Part, Staged, Upload,
 };
 use rung_proto::encoding;
 use tracing::Instrument;
@@ -35,7 +36,7 @@ fn check_key(key: &str) -> Result<(), BucketError> {
     if (1..=MAX_KEY_BYTES).contains(&key.len()) { Ok(()) } else { Err(BucketError::InvalidKey) }
 }
 
-fn check_object(
+pub(crate) fn check_object(
     key: &str,
     attributes: &Attributes,
     etag: Option<&String>,
@@ -76,7 +77,7 @@ pub(crate) fn staged_content(staged: &Staged) -> Result<NewContent, BucketError>
         .map_err(|_| BucketError::InvalidArgument("the content is from another bucket".to_owned()))
 }
 
-fn hex(md5: [u8; 16]) -> String {
+pub(crate) fn hex(md5: [u8; 16]) -> String {
     format!("{:032x}", u128::from_be_bytes(md5))
 }
 
@@ -152,7 +153,16 @@ macro_rules! extract {
     };
 }
 
+fn opened(state: Arc<BucketState>, response: Response) -> Result<Option<Opened>, BucketError> {
+    let found = expect_response!(response, Response::Opened(found) => found)?;
+    Ok(found.map(|(object, extents)| (object, Arc::new(ObjectContent { state, extents }) as _)))
+}
+
 impl Bucket for ReplicatedBucket {
+    fn file_store(&self) -> Option<&dyn FileStore> {
+        self.files.known(&self.app)?.settings().has_file_store.then_some(self)
+    }
+
     fn head<'a>(&'a self, key: &'a str) -> Outcome<'a, Option<Object>> {
         extract!(self.query("head", Query::Head(key.to_owned())), Head)
     }
@@ -160,10 +170,7 @@ impl Bucket for ReplicatedBucket {
     fn open<'a>(&'a self, key: &'a str) -> Outcome<'a, Option<(Object, Arc<dyn Content>)>> {
         self.run("open", move |state| async move {
             let response = state.query(Query::Open(key.to_owned())).await?;
-            let found = expect_response!(response, Response::Opened(found) => found)?;
-            Ok(found.map(|(object, extents)| {
-                (object, Arc::new(ObjectContent { state, extents }) as Arc<dyn Content>)
-            }))
+            opened(state, response)
         })
     }
 
@@ -266,5 +273,48 @@ impl Bucket for ReplicatedBucket {
     ) -> Outcome<'a, Vec<Upload>> {
         let query = Query::Uploads { prefix: prefix.to_owned(), after: after.into(), max };
         extract!(self.query("list_uploads", query), Uploads)
+    }
+}
+
+impl FileStore for ReplicatedBucket {
+    fn free_bytes(&self) -> Outcome<'_, Option<u64>> {
+        self.run("free_bytes", |state| async move {
+            let Some(quota) = state.settings().quota else { return Ok(None) };
+            let response = state.query(Query::UsedBytes).await?;
+            expect_response!(response, Response::UsedBytes(it) => Some(quota.saturating_sub(it)))
+        })
+    }
+
+    fn open_file(&self, file: FileId) -> Outcome<'_, Option<Opened>> {
+        self.run("open_file", |state| async move {
+            let response = state.query(Query::OpenFile(file)).await?;
+            opened(state, response)
+        })
+    }
+
+    fn stage_write<'a>(&'a self, size: u64, body: Body<'a>) -> Outcome<'a, Staged> {
+        self.run("stage_write", move |state| async move {
+            state.stage_with(size, body, Mutation::ReserveWrite).await
+        })
+    }
+
+    fn write_file(&self, write: FileWrite, staged: Option<Staged>) -> Outcome<'_, Opened> {
+        self.run("write_file", |state| async move {
+            let (md5, content) = match &staged {
+                Some(staged) => (staged.md5, staged_content(staged)?),
+                None => (Md5::digest([]).into(), NewContent::default()),
+            };
+            let mutation = |content| Mutation::WriteFile { write: write.clone(), md5, content };
+            let response = state.commit(content, mutation).await?;
+            opened(state, response)?.ok_or(BucketError::NoSuchKey)
+        })
+    }
+
+    fn create_lease(&self) -> Outcome<'_, u64> {
+        extract!(self.mutate("create_lease", Mutation::CreateLease), Lease)
+    }
+
+    fn change_locks(&self, lease: u64, change: LockChange) -> Outcome<'_, ()> {
+        extract!(self.mutate("change_locks", Mutation::ChangeLocks(lease, change)))
     }
 }

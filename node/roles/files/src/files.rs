@@ -75,7 +75,7 @@ impl Files {
         Some(replica::supervised(state, shard))
     }
 
-    fn known(&self, app: &str) -> Option<Arc<BucketState>> {
+    pub(crate) fn known(&self, app: &str) -> Option<Arc<BucketState>> {
         self.buckets.borrow().get(app).cloned()
     }
 

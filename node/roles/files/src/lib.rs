@@ -11,7 +11,7 @@
 //! files.serve_stream(header, stream);
 //!
 //! // Whenever the control state changes, with every bucket of the cluster:
-//! files.set_buckets([(app, BucketSettings { identity, group, quota, hold, offsite })].into());
+//! files.set_buckets([(app, BucketSettings { identity, group, quota, .. })].into());
 //!
 //! // For each open replica, also of a witness or learner; again when its `Shard` is replaced:
 //! let (status, actor) = files.replica(app, shard)?;
@@ -28,6 +28,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "a data plane, whose tasks move bytes")]
 
+mod append;
 mod backup;
 mod blob;
 mod bucket;

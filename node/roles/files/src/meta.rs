@@ -1,7 +1,9 @@
 //! A bucket's metadata in SQLite. Every function runs inside the caller's transaction.
 
 pub(crate) mod blobs;
+pub(crate) mod files;
 mod list;
+mod locks;
 pub(crate) mod objects;
 mod requests;
 #[cfg(test)]
@@ -30,6 +32,8 @@ pub const MAX_INLINE_BYTES: u64 = 4096;
 /// A quota allows one object, upload or part per so many bytes, because their rows take space too.
 const QUOTA_BYTES_PER_ROW: u64 = 4096;
 const MIN_QUOTA_ROWS: u64 = 1000;
+/// A mount has checked the quota in `write`, and a rewrite counts twice while it is staged.
+const FILE_QUOTA_FACTOR: u64 = 2;
 
 /// Keys are BLOBs, so that they sort by bytes and any prefix has an upper bound. Contents have
 /// their own table, so that a listing does not read them.
@@ -110,6 +114,7 @@ struct Writer<'a> {
     db: &'a Connection,
     cx: &'a Context<'a>,
     counters: Counters,
+    has_file_tables: bool,
 }
 
 /// The first mutation creates the tables.
@@ -148,6 +153,8 @@ pub(crate) fn query(db: &Connection, query: &Query, members: impl Fn() -> Member
         Query::Uploads { prefix, after, max } => {
             Response::Uploads(uploads::list(db, prefix, after, *max)?)
         }
+        Query::OpenFile(file) => Response::Opened(files::open(db, file)?),
+        Query::UsedBytes => Response::UsedBytes(counters(db)?.bytes),
         Query::Rows(ids) => {
             let rows = ids.iter().map(|id| blobs::state(db, *id));
             Response::Rows(rows.collect::<Result<_, _>>()?, members())
@@ -158,7 +165,8 @@ pub(crate) fn query(db: &Connection, query: &Query, members: impl Fn() -> Member
 fn query_empty(query: &Query, members: impl Fn() -> Members) -> Reply {
     Ok(match query {
         Query::Head(_) => Response::Head(None),
-        Query::Open(_) => Response::Opened(None),
+        Query::Open(_) | Query::OpenFile(_) => Response::Opened(None),
+        Query::UsedBytes => Response::UsedBytes(0),
         Query::List(_) => Response::Listing(Listing::default()),
         Query::Parts { .. } => return Err(BucketError::NoSuchUpload.into()),
         Query::Uploads { .. } => Response::Uploads(Vec::new()),
@@ -170,10 +178,16 @@ fn query_empty(query: &Query, members: impl Fn() -> Members) -> Reply {
 /// After an error the caller must roll back.
 fn apply(db: &Connection, cx: &Context<'_>, mutation: &Mutation) -> Reply {
     let before = counters(db)?;
-    let mut writer = Writer { db, cx, counters: before };
+    let mut has_file_tables = files::has_tables(db)?;
+    // The sender may have learned of the new cluster format before this node.
+    if !has_file_tables && (cx.settings.has_file_store || mutation.is_file_operation()) {
+        db.execute_batch(files::SCHEMA)?;
+        has_file_tables = true;
+    }
+    let mut writer = Writer { db, cx, counters: before, has_file_tables };
     let response = writer.dispatch(mutation)?;
     let after = writer.counters;
-    check_growth(cx, &before, &after)?;
+    check_growth(cx, mutation, &before, &after)?;
     if after != before {
         let Counters { objects, bytes, last, newest, offsite, unfinished } = after;
         let sql = "UPDATE counters
@@ -184,12 +198,19 @@ fn apply(db: &Connection, cx: &Context<'_>, mutation: &Mutation) -> Reply {
 }
 
 /// A mutation that adds neither bytes nor rows is always allowed.
-fn check_growth(cx: &Context<'_>, before: &Counters, after: &Counters) -> Result<(), BucketError> {
+fn check_growth(
+    cx: &Context<'_>,
+    mutation: &Mutation,
+    before: &Counters,
+    after: &Counters,
+) -> Result<(), BucketError> {
     let exceeds = |bytes: u64, rows: u64| {
         after.bytes > bytes.max(before.bytes) || after.rows() > rows.max(before.rows())
     };
+    let factor = if mutation.is_file_operation() { FILE_QUOTA_FACTOR } else { 1 };
+    let max_rows = |quota: u64| (quota / QUOTA_BYTES_PER_ROW).max(MIN_QUOTA_ROWS);
     match cx.settings.quota {
-        Some(quota) if exceeds(quota, (quota / QUOTA_BYTES_PER_ROW).max(MIN_QUOTA_ROWS)) => {
+        Some(quota) if exceeds(quota.saturating_mul(factor), max_rows(quota)) => {
             Err(BucketError::QuotaExceeded(quota))
         }
         _ if cx.disk_is_full && exceeds(0, 0) => Err(BucketError::DiskFull),
@@ -200,7 +221,7 @@ fn check_growth(cx: &Context<'_>, before: &Counters, after: &Counters) -> Result
 impl Writer<'_> {
     fn dispatch(&mut self, mutation: &Mutation) -> Reply {
         match mutation {
-            Mutation::Reserve(blob) => {
+            Mutation::Reserve(blob) | Mutation::ReserveWrite(blob) => {
                 self.reserve(*blob)?;
                 return Ok(Response::Reserved(self.cx.members.clone()));
             }
@@ -222,6 +243,12 @@ impl Writer<'_> {
             Mutation::Expire(space) => {
                 return self.expire(*space).map(|more| Response::Expired { more });
             }
+            Mutation::WriteFile { write, md5, content } => {
+                return Ok(Response::Opened(Some(self.write_file(write, *md5, content)?)));
+            }
+            Mutation::CreateLease => return Ok(Response::Lease(self.create_lease()?)),
+            Mutation::ChangeLocks(lease, change) => self.change_locks(*lease, change)?,
+            Mutation::Compact { file, suffix, content } => self.compact(file, suffix, content)?,
             Mutation::Release(id) => self.release(*id)?,
             Mutation::Delete(keys, condition) => self.delete(keys, condition)?,
             Mutation::Rename { from, to, condition } => self.rename(from, to, condition)?,
@@ -239,7 +266,8 @@ impl Writer<'_> {
             return Ok(false);
         }
         requests::expire(self.db, self.ago(requests::SESSION_LIFETIME))?;
-        Ok(self.expire_uploads()? | self.expire_blobs(space)?)
+        let more_leases = self.has_file_tables && self.expire_leases()?;
+        Ok(more_leases | self.expire_uploads()? | self.expire_blobs(space)?)
     }
 
     fn ago(&self, period: Duration) -> i64 {

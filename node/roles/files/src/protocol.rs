@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use rung_bucket::{
-    Attributes, BucketError, Condition, ListQuery, Listing, NewObject, Object, Part, Upload,
+    Attributes, BucketError, Condition, FileId, FileWrite, ListQuery, Listing, LockChange,
+    NewObject, Object, Part, Upload,
 };
 use rung_proto::{NodeId, encoding};
 use serde::{Deserialize, Serialize};
@@ -57,6 +58,9 @@ pub(crate) enum Query {
     Parts { upload: UploadName, after: u32, max: usize },
     Uploads { prefix: String, after: UploadName, max: usize },
     Rows(Vec<BlobId>),
+    // The rest needs cluster format 14.
+    OpenFile(FileId),
+    UsedBytes,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -99,6 +103,34 @@ pub(crate) enum Mutation {
     /// Deletes a batch of expired rows.
     Expire(DiskSpace),
     SetOffsiteThrough(u64),
+    /// Like `Reserve`, with the quota of [`rung_bucket::FileStore`].
+    ReserveWrite(Blob),
+    WriteFile {
+        write: FileWrite,
+        md5: [u8; 16],
+        content: NewContent,
+    },
+    Compact {
+        file: FileId,
+        suffix: Extents,
+        content: NewContent,
+    },
+    CreateLease,
+    ChangeLocks(u64, LockChange),
+}
+
+impl Mutation {
+    /// Whether it belongs to [`rung_bucket::FileStore`], and so needs cluster format 14.
+    pub fn is_file_operation(&self) -> bool {
+        matches!(
+            self,
+            Self::ReserveWrite(_)
+                | Self::WriteFile { .. }
+                | Self::Compact { .. }
+                | Self::CreateLease
+                | Self::ChangeLocks(..)
+        )
+    }
 }
 
 /// A replica's free space, which decides how long unreferenced blobs are retained.
@@ -168,6 +200,8 @@ pub(crate) enum Response {
     Rows(Vec<RowState>, Members),
     Holds(Vec<bool>),
     Expired { more: bool },
+    UsedBytes(u64),
+    Lease(u64),
 }
 
 /// Extracts the expected variant of a [`Response`].

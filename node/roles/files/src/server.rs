@@ -1,7 +1,7 @@
 //! Executes requests on this node's replica.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rung_bucket::BucketError;
 use rung_shard::{Cancel, Length, ReadLevel, Shard, ShardError, Verdict};
@@ -28,7 +28,18 @@ impl BucketState {
     pub async fn execute(self: &Arc<Self>, request: Request, timeout: Duration) -> Reply {
         match request {
             Request::Query(query) => read(&self.local_shard()?, query, timeout).await,
-            Request::Write(id, mutation) => self.write(id, mutation, timeout).await,
+            Request::Write(id, mutation) => {
+                let started = Instant::now();
+                let _guard = match &mutation {
+                    Mutation::WriteFile { write, content, .. } if write.appends => {
+                        let prepare = self.prepare_append(&write.file, content);
+                        let prepared = tokio::time::timeout(timeout, prepare).await;
+                        Some(prepared.map_err(|_| Refusal::retry("an append has timed out"))??)
+                    }
+                    _ => None,
+                };
+                self.write(id, mutation, timeout.saturating_sub(started.elapsed())).await
+            }
             Request::Holds(ids) => {
                 let holds = self.with_store(move |store| {
                     Ok(ids.iter().map(|file| store.holds(*file)).collect())
@@ -80,6 +91,9 @@ fn length(mutation: &Mutation) -> Length {
     match mutation {
         Mutation::Delete(keys, _) if keys.len() == 1 => Length::Short,
         Mutation::Reserve(_)
+        | Mutation::ReserveWrite(_)
+        | Mutation::WriteFile { .. }
+        | Mutation::ChangeLocks(..)
         | Mutation::Release(_)
         | Mutation::Put(..)
         | Mutation::PutPart { .. }

@@ -54,6 +54,8 @@ pub(crate) struct BucketState {
     pub staged: Mutex<BTreeSet<BlobId>>,
     /// Held by the replica's actor or by a release of the blobs, which exclude each other.
     pub maintenance: Arc<tokio::sync::Mutex<()>>,
+    /// Serializes the appends to a file on the primary. Files share these by their versions.
+    pub appends: [tokio::sync::Mutex<()>; 31],
 }
 
 impl BucketState {
@@ -69,6 +71,7 @@ impl BucketState {
             session: Session::new(),
             staged: Mutex::default(),
             maintenance: Arc::default(),
+            appends: Default::default(),
         }
     }
 

@@ -27,6 +27,7 @@ use tokio::net::{UnixListener, UnixStream};
 pub(crate) use helper::mount;
 
 use crate::instance::InstanceSpec;
+use crate::logs::{self, AppLog, LogLine, Source};
 use crate::procfs;
 
 /// How long a helper may take to mount all directories.
@@ -38,7 +39,6 @@ pub type ServeDirectory = Arc<dyn Fn(MountedDirectory) -> Result<Server, Failure
 type Server = Box<dyn Send + Sync>;
 
 /// A FUSE mount that needs a server.
-#[derive(Debug)]
 pub struct MountedDirectory {
     pub app: String,
     /// The key prefix of its files.
@@ -48,6 +48,8 @@ pub struct MountedDirectory {
     pub owner: (u32, u32),
     /// A directory that only the node can access.
     pub scratch: PathBuf,
+    /// Writes a line into the app's log. It may block.
+    pub log: Arc<dyn Fn(String) + Send + Sync>,
 }
 
 /// What the helper mounts.
@@ -109,15 +111,21 @@ impl Receiver {
         helper: u32,
         serve: ServeDirectory,
         scratch: PathBuf,
+        log: Arc<AppLog>,
     ) -> io::Result<Vec<Server>> {
         let (mut stream, mut servers) = (self.accept(helper).await?, Vec::new());
         for dir in self.spec.shared_directories() {
+            let (log, instance) = (Arc::clone(&log), self.spec.id);
             let directory = MountedDirectory {
                 app: self.spec.app.clone(),
                 prefix: Bucket::prefix_of(dir),
                 device: stream.async_io(Interest::READABLE, || receive_device(&stream)).await?,
                 owner: self.owner,
                 scratch: scratch.clone(),
+                log: Arc::new(move |text| {
+                    let at_ms = logs::now_ms();
+                    log.append(vec![LogLine { at_ms, instance, source: Source::Rung, text }]);
+                }),
             };
             let serve = Arc::clone(&serve);
             let served = tokio::task::spawn_blocking(move || serve(directory)).await?;
@@ -148,9 +156,9 @@ impl Directories {
 
     /// Serves what the process `helper` mounts, until [`Directories::stop`] or the instance's next
     /// process. The helper reports any failure in the app's log, and exits.
-    pub fn start(&self, receiver: Receiver, helper: u32) {
+    pub fn start(&self, receiver: Receiver, helper: u32, log: Arc<AppLog>) {
         let (id, tasks) = (receiver.spec.id, TaskSet::new());
-        let servers = receiver.run(helper, Arc::clone(&self.serve), self.scratch.clone());
+        let servers = receiver.run(helper, Arc::clone(&self.serve), self.scratch.clone(), log);
         tasks.spawn(async move {
             if let Ok(Ok(_servers)) = tokio::time::timeout(MOUNT_TIMEOUT, servers).await {
                 std::future::pending::<()>().await;

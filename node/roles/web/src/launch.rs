@@ -180,7 +180,7 @@ impl Launch {
         })?;
         let pid = child.id().ok_or("its process exited immediately")?;
         if let Some(receiver) = receiver {
-            shared.directories.start(receiver, pid);
+            shared.directories.start(receiver, pid, Arc::clone(&self.log));
         }
         let family = Arc::new(Family::new(pid, exec.groups, &exec.env));
         let record = {

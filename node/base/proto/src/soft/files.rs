@@ -30,6 +30,15 @@ pub struct BucketStatus {
     pub problem: Option<String>,
 }
 
+/// The latest failed write or upload in an app's shared directories on one node.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct FailedWrite {
+    pub app: String,
+    pub at_ms: u64,
+    pub message: String,
+}
+
 /// Files that an app's processes wrote into their own folder, which a restart discards.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]

@@ -3,6 +3,7 @@
 
 mod buckets;
 mod cleanup;
+mod failed_writes;
 mod findings;
 mod metrics;
 mod offsite;
@@ -38,6 +39,8 @@ const S3_PORT: PortSpec = PortSpec::loopback(rung_bucket::PORT);
 const DIRECTORY: &str = "files";
 /// Replaces the day for which unreferenced blobs are retained.
 const GRACE_VARIABLE: &str = "RUNG_FILES_GRACE";
+/// The cluster format that has locks, appends, ACLs and reports of failed writes.
+const FILE_STORE_SINCE: u32 = 14;
 const MAX_THREADS: usize = 4;
 const MAX_BLOCKING_THREADS: usize = 64;
 
@@ -121,10 +124,17 @@ fn bind(host: &Arc<Host>, files: &Files, runtime: Handle) {
         let public = |domain: &str| variables::public_endpoint(domain, &state.borrow(), &settings);
         variables::of(process, address, public)
     });
-    let files = files.clone();
+    let (files, node) = (files.clone(), Arc::downgrade(host));
     host.offers.on_serve_directory(move |directory| {
-        let SharedDirectory { app, prefix, device, uid, gid, scratch } = directory;
-        let options = rung_fuse::Options { prefix, device, uid, gid, scratch };
+        let SharedDirectory { app, prefix, device, uid, gid, scratch, log } = directory;
+        let (node, name) = (node.clone(), app.clone());
+        let report = Arc::new(move |message: String| {
+            if let Some(host) = node.upgrade() {
+                failed_writes::record(&host, &name, &message);
+            }
+            log(message);
+        });
+        let options = rung_fuse::Options { prefix, device, uid, gid, scratch, report };
         match rung_fuse::Mount::start(files.bucket(&app), options, runtime.clone()) {
             Ok(mount) => Ok(Box::new(mount)),
             Err(error) => {
@@ -151,6 +161,7 @@ impl NodeRole for FilesRole {
     fn findings(&self, state: &State, view: &View) -> Vec<Finding> {
         let mut all = rung_storage::findings::stores(StoreKind::Files, state, view);
         all.extend(findings::buckets(state, view));
+        all.extend(failed_writes::findings(state, view));
         let next = "stop the program that listens there; the node retries every two seconds";
         all.extend(
             self.port.problem().map(|why| finding(Severity::Problem, findings::CHECK, why, next)),

@@ -40,4 +40,8 @@ pub enum BucketError {
     Unavailable(String),
     #[error("the write was not confirmed in time and may have been applied")]
     OutcomeUnknown,
+    #[error("another instance has locked the file")]
+    Locked,
+    #[error("a file lock was not renewed in time, and another instance has taken it")]
+    LeaseRevoked,
 }

@@ -4,6 +4,7 @@
 //! a majority, and [`Bucket::put`] makes them visible. In between, the caller verifies checksums.
 
 mod error;
+mod file_store;
 #[cfg(feature = "memory")]
 pub mod memory;
 mod types;
@@ -16,6 +17,9 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 
 pub use error::BucketError;
+pub use file_store::{
+    FileId, FileStore, FileWrite, LEASE_DURATION, LockChange, Opened, remove_checksums,
+};
 pub use types::{
     Attributes, Condition, ListQuery, Listing, NewObject, Object, Part, Staged, Upload,
 };
@@ -45,6 +49,9 @@ pub trait Content: Send + Sync {
 
 /// One app's objects. Implementations retry across a failover and enforce their own deadlines.
 pub trait Bucket: Send + Sync {
+    /// `None` until every node of the cluster supports these operations.
+    fn file_store(&self) -> Option<&dyn FileStore>;
+
     fn head<'a>(&'a self, key: &'a str) -> Outcome<'a, Option<Object>>;
 
     fn open<'a>(&'a self, key: &'a str) -> Outcome<'a, Option<(Object, Arc<dyn Content>)>>;
@@ -58,7 +65,8 @@ pub trait Bucket: Send + Sync {
     fn put(&self, object: NewObject, content: Staged) -> Outcome<'_, Object>;
 
     /// Copies an object without copying its bytes. `to.key` may equal `from`, which replaces the
-    /// attributes. Fails with `PreconditionFailed` unless the source still has `version`.
+    /// attributes. Fails with `PreconditionFailed` unless the source still has `version`, and
+    /// `to.etag` if that is set.
     fn copy<'a>(&'a self, from: &'a str, version: u64, to: NewObject) -> Outcome<'a, Object>;
 
     /// Deletes the keys in one transaction. Keys that do not exist are ignored, unless the

@@ -1,5 +1,7 @@
 //! A bucket in memory, for the tests of the front ends.
 
+mod file_store;
+
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -10,7 +12,7 @@ use futures_util::{StreamExt, stream};
 use md5::{Digest, Md5};
 
 use crate::{
-    Attributes, Body, Bucket, BucketError, Condition, Content, ListQuery, Listing,
+    Attributes, Body, Bucket, BucketError, Condition, Content, FileStore, ListQuery, Listing,
     MAX_ATTRIBUTE_BYTES, MAX_KEY_BYTES, MAX_PAGE, MAX_PART_BYTES, MAX_PARTS, MIN_PART_BYTES,
     NewObject, Object, Outcome, Part, Staged, Upload,
 };
@@ -27,6 +29,8 @@ struct State {
     uploads: BTreeMap<(String, String), PendingUpload>,
     last_id: u64,
     failure: Option<BucketError>,
+    quota: Option<u64>,
+    leases: BTreeMap<u64, Vec<file_store::Lock>>,
 }
 
 struct PendingUpload {
@@ -161,6 +165,10 @@ impl Content for Stored {
 }
 
 impl Bucket for MemoryBucket {
+    fn file_store(&self) -> Option<&dyn FileStore> {
+        Some(self)
+    }
+
     fn head<'a>(&'a self, key: &'a str) -> Outcome<'a, Option<Object>> {
         self.run(move |state| Ok(state.objects.get(key).map(|(object, _)| object.clone())))
     }
@@ -198,6 +206,7 @@ impl Bucket for MemoryBucket {
     fn copy<'a>(&'a self, from: &'a str, version: u64, to: NewObject) -> Outcome<'a, Object> {
         self.run(move |state| {
             let source = state.objects.get(from).filter(|(object, _)| object.version == version);
+            let source = source.filter(|it| to.etag.as_ref().is_none_or(|etag| *etag == it.0.etag));
             let (source, data) = source.cloned().ok_or(BucketError::PreconditionFailed)?;
             state.insert(to, source.etag, data)
         })

@@ -13,10 +13,11 @@ pub type Attributes = BTreeMap<String, String>;
 pub struct Object {
     pub key: String,
     pub size: u64,
-    /// Without quotes: the MD5 in hexadecimal, or S3's `HASH-COUNT` after a multipart upload.
+    /// Without quotes: the MD5 in hexadecimal, or S3's `HASH-COUNT` after a multipart upload or
+    /// an append.
     pub etag: String,
     pub modified_ms: u64,
-    /// Differs for every put, copy and completed upload. A rename keeps it.
+    /// Differs for every put, copy and completed upload. Renames and writes in place keep it.
     pub version: u64,
     pub attributes: Attributes,
 }

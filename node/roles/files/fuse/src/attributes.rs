@@ -4,8 +4,10 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use fuser::{Errno, FileType};
-use rung_bucket::{BucketError, NewObject};
+use rung_bucket::{BucketError, FileId, FileWrite, NewObject};
 
+use crate::changes::Operation;
+use crate::handle::Handle;
 use crate::inodes::ROOT;
 use crate::metadata::Metadata;
 use crate::volume::{Result, Volume, errno};
@@ -19,8 +21,8 @@ pub(crate) struct Change {
     pub gid: Option<u32>,
     pub size: Option<u64>,
     pub modified: Option<SystemTime>,
-    /// Whether the request names a handle that is open for writing.
-    pub has_writer: bool,
+    /// The request's handle, if it is open for writing.
+    pub writer: Option<Handle>,
 }
 
 impl Change {
@@ -39,10 +41,12 @@ impl Volume {
         if change.uid.is_some_and(|new| new != uid) || change.gid.is_some_and(|new| new != gid) {
             return Err(Errno::EPERM);
         }
-        match change.size {
-            Some(size) if change.has_writer => self.truncate(ino, size).await?,
-            Some(size) => self.truncate_closed(ino, size).await?,
-            None => {}
+        match (change.size, change.writer) {
+            (Some(size), Some(handle)) => {
+                self.change(ino, handle, Operation::Truncate(size)).await?
+            }
+            (Some(size), None) => self.truncate_closed(ino, size).await?,
+            (None, _) => {}
         }
         if change.mode.is_none() && change.modified.is_none() {
             return Ok(());
@@ -53,7 +57,10 @@ impl Volume {
             let mut inodes = self.inodes();
             let inode = inodes.get(ino)?;
             // The attributes of a changed file are uploaded with it.
-            let key = inode.key().ok().filter(|_| !inode.is_dirty && ino != ROOT);
+            if let Some(changes) = inode.changes_mut() {
+                changes.has_mode |= change.mode.is_some();
+            }
+            let key = inode.key().ok().filter(|_| inode.changes().is_none() && ino != ROOT);
             (key.map(str::to_owned), inode.metadata.clone())
         };
         if let Some(key) = key {
@@ -69,6 +76,17 @@ impl Volume {
     /// Does nothing if another client has replaced or deleted the file in the meantime.
     async fn store_attributes(&self, key: &str, known: &Metadata, change: &Change) -> Result<()> {
         let is_directory = known.kind == FileType::Directory;
+        if let Some((store, version)) = self.bucket.file_store().zip(known.version)
+            && !is_directory
+        {
+            let (has_mode, has_time) = (change.mode.is_some(), change.modified.is_some());
+            let attributes = change.apply(known.clone()).changed_attributes(has_mode, has_time);
+            let write = FileWrite::append(FileId { version, key: key.to_owned() }, attributes);
+            return match store.write_file(write, None).await {
+                Ok(_) | Err(BucketError::NoSuchKey) => Ok(()),
+                Err(error) => Err(errno(error)),
+            };
+        }
         for _ in 0..ATTEMPTS {
             let object = match self.bucket.head(key).await.map_err(errno)? {
                 Some(object) if is_directory || known.etag.as_ref() == Some(&object.etag) => object,

@@ -21,7 +21,8 @@ const MAX_BLOCKS: usize = 32;
 type Fetch = Shared<BoxFuture<'static, Result<Bytes>>>;
 
 struct Block {
-    ino: u64,
+    /// Identifies one version of an open file.
+    key: u64,
     index: u64,
     bytes: Fetch,
 }
@@ -40,20 +41,20 @@ impl BlockCache {
     /// Reads a range that is not empty and lies within the file's `size`.
     pub async fn read(
         &self,
-        ino: u64,
+        key: u64,
         content: &Arc<dyn Content>,
         size: u64,
         range: Range<u64>,
     ) -> Result<Bytes> {
         let (first, last) = (range.start / BLOCK_BYTES, (range.end - 1) / BLOCK_BYTES);
-        let is_sequential = first > 0 && self.advance(ino, first);
+        let is_sequential = first > 0 && self.advance(key, first);
         if is_sequential && (last + 1) * BLOCK_BYTES < size {
-            drop(self.block(ino, content, size, last + 1));
+            drop(self.block(key, content, size, last + 1));
         }
         let mut bytes = BytesMut::with_capacity((range.end - range.start) as usize);
         for index in first..=last {
-            let block = self.block(ino, content, size, index).await;
-            let block = block.inspect_err(|_| self.remove(ino))?;
+            let block = self.block(key, content, size, index).await;
+            let block = block.inspect_err(|_| self.remove(key))?;
             let start = index * BLOCK_BYTES;
             let end = (range.end - start).min(BLOCK_BYTES) as usize;
             bytes.extend_from_slice(&block[range.start.saturating_sub(start) as usize..end]);
@@ -63,21 +64,21 @@ impl BlockCache {
 
     /// Drops the block that a sequential reader has left behind. Returns whether the block before
     /// `index` was read.
-    fn advance(&self, ino: u64, index: u64) -> bool {
+    fn advance(&self, key: u64, index: u64) -> bool {
         let mut blocks = lock(&self.blocks);
-        blocks.retain(|block| block.ino != ino || block.index + 2 != index);
-        blocks.iter().any(|block| block.ino == ino && block.index + 1 == index)
+        blocks.retain(|block| block.key != key || block.index + 2 != index);
+        blocks.iter().any(|block| block.key == key && block.index + 1 == index)
     }
 
-    fn block(&self, ino: u64, content: &Arc<dyn Content>, size: u64, index: u64) -> Fetch {
+    fn block(&self, key: u64, content: &Arc<dyn Content>, size: u64, index: u64) -> Fetch {
         let mut blocks = lock(&self.blocks);
-        let cached = blocks.iter().position(|block| (block.ino, block.index) == (ino, index));
+        let cached = blocks.iter().position(|block| (block.key, block.index) == (key, index));
         let block = cached.and_then(|position| blocks.remove(position)).unwrap_or_else(|| {
             let range = index * BLOCK_BYTES..((index + 1) * BLOCK_BYTES).min(size);
             #[allow(clippy::disallowed_methods, reason = "a data plane; the bucket has deadlines")]
             let task = self.runtime.spawn(fetch(Arc::clone(content), range).in_current_span());
             let bytes = task.map(|fetched| fetched.unwrap_or(Err(Errno::EIO))).boxed().shared();
-            Block { ino, index, bytes }
+            Block { key, index, bytes }
         });
         let bytes = block.bytes.clone();
         blocks.push_back(block);
@@ -87,8 +88,8 @@ impl BlockCache {
         bytes
     }
 
-    pub fn remove(&self, ino: u64) {
-        lock(&self.blocks).retain(|block| block.ino != ino);
+    pub fn remove(&self, key: u64) {
+        lock(&self.blocks).retain(|block| block.key != key);
     }
 }
 

@@ -3,10 +3,13 @@
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::ops::Bound;
 use std::sync::{Arc, Weak};
+use std::time::{Duration, SystemTime};
 
 use fuser::{Errno, FileType, INodeNo};
-use rung_bucket::{Attributes, Content};
+use rung_bucket::Content;
 
+use crate::changes::Changes;
+use crate::handle::Handle;
 use crate::metadata::Metadata;
 use crate::scratch::Scratch;
 use crate::volume::Result;
@@ -18,11 +21,11 @@ const MAX_INODES: usize = 8192;
 const MAX_HANDLES: usize = 4096;
 /// How many lookups retain their result for the `open` that usually follows.
 const RECENT_VERSIONS: usize = 128;
+const MAX_INCOMPLETE_FILES: usize = 1024;
 
 /// One version of a file in the bucket.
 #[derive(Default)]
 pub(crate) struct Version {
-    pub attributes: Attributes,
     /// `None` for a file that was just created.
     pub content: Option<Arc<dyn Content>>,
 }
@@ -37,26 +40,40 @@ pub(crate) enum Place {
 }
 
 /// The state that all handles of a file share.
+#[derive(Default)]
 pub(crate) struct Open {
     pub version: Arc<Version>,
-    /// The whole content, from the first change on.
+    /// The size of `version`.
+    pub stored_size: u64,
+    /// Identifies `version` in the block cache.
+    pub cache_key: u64,
+    /// The size up to which the quota was checked.
+    pub allowed_size: u64,
+    pub changes: Option<Changes>,
+    /// The content from some offset to the end, including all changes.
     pub scratch: Option<Arc<Scratch>>,
     pub handles: usize,
     pub writers: usize,
-    /// Whether the current changes could not be uploaded, and the app was told so.
-    pub has_failed: bool,
+    /// Whether the file was empty when it was opened, and no content was synced since.
+    pub is_new: bool,
+    /// The handle that has created the file with `O_TRUNC`. Its first changes are a rewrite.
+    pub truncator: Option<Handle>,
+    /// Whether a background upload waits for the inode's lock.
+    pub is_queued: bool,
+    /// The error for discarded changes, which the next `fsync` or `close` returns.
+    pub unreported: Option<Errno>,
 }
 
 pub(crate) struct Inode {
     pub place: Place,
+    /// Its key, also after it was deleted or lost.
+    pub last_key: String,
     pub metadata: Metadata,
     pub version: Weak<Version>,
     pub open: Option<Open>,
-    /// Whether it has changes that are not uploaded.
-    pub is_dirty: bool,
     pub lock: Arc<tokio::sync::Mutex<()>>,
     /// When this mount last changed its object, by [`Inodes::now`].
-    changed: u64,
+    pub changed: u64,
     used: u64,
     /// The kernel's references.
     lookups: u64,
@@ -74,6 +91,29 @@ impl Inode {
         self.open.as_mut().ok_or(Errno::EBADF)
     }
 
+    pub fn changes(&self) -> Option<&Changes> {
+        self.open.as_ref()?.changes.as_ref()
+    }
+
+    pub fn changes_mut(&mut self) -> Option<&mut Changes> {
+        self.open.as_mut()?.changes.as_mut()
+    }
+
+    /// Ensures that the changes are never uploaded.
+    pub fn reject(&mut self, error: Errno) {
+        if let Some(changes) = self.changes_mut() {
+            (changes.has_failed, changes.rejected) = (true, Some(error));
+        }
+    }
+
+    /// Discards the changes. The new time makes the kernel drop its cached pages.
+    pub fn revert(&mut self) {
+        let Some(open) = &mut self.open else { return };
+        (open.changes, open.scratch, open.truncator) = (None, None, None);
+        open.allowed_size = open.stored_size;
+        (self.metadata.size, self.metadata.modified) = (open.stored_size, SystemTime::now());
+    }
+
     /// Records that the bucket has just stored the inode's current state.
     pub fn mark_stored(&mut self) {
         self.changed = self.used;
@@ -86,6 +126,8 @@ pub(crate) struct Inodes {
     /// The last inode of a key is the current one. The others are older versions.
     keys: BTreeMap<String, Vec<u64>>,
     recent: VecDeque<Arc<Version>>,
+    /// The versions of files that are empty because a write or an upload has failed.
+    incomplete: VecDeque<u64>,
     /// A logical clock, which also numbers the inodes. No number is used twice.
     clock: u64,
     handles: usize,
@@ -118,8 +160,7 @@ impl Inodes {
     pub fn look_up_local(&mut self, key: &str, since: u64) -> Option<u64> {
         let ino = self.current(key)?;
         let inode = self.get(ino).ok()?;
-        let has_failed = inode.open.as_ref().is_some_and(|open| open.has_failed);
-        if has_failed || !(inode.is_dirty || inode.changed > since) {
+        if inode.changes().map_or(inode.changed <= since, |changes| changes.has_failed) {
             return None;
         }
         inode.lookups += 1;
@@ -130,18 +171,17 @@ impl Inodes {
     /// lookup.
     pub fn look_up(&mut self, key: &str, found: Metadata, version: Option<Version>) -> u64 {
         let is_same = |ino: &u64| {
-            self.inodes.get(ino).is_some_and(|Inode { metadata: known, is_dirty, .. }| {
-                let has_same_content = !is_dirty && known.etag == found.etag;
+            self.inodes.get(ino).is_some_and(|inode| {
+                let known = &inode.metadata;
+                let has_same_content = inode.changes().is_none()
+                    && known.etag == found.etag
+                    && known.is_same_file(&found);
                 known.kind == found.kind && (found.kind == FileType::Directory || has_same_content)
             })
         };
         let known = self.current(key).filter(is_same);
         let ino = known.unwrap_or_else(|| self.insert(key, found.clone()));
-        let version = version.map(Arc::new);
-        self.recent.extend(version.clone());
-        if self.recent.len() > RECENT_VERSIONS {
-            self.recent.pop_front();
-        }
+        let version = version.map(|version| self.retain_version(version));
         if let Ok(inode) = self.get(ino) {
             inode.lookups += 1;
             inode.metadata = found;
@@ -153,6 +193,79 @@ impl Inodes {
         ino
     }
 
+    fn retain_version(&mut self, version: Version) -> Arc<Version> {
+        let version = Arc::new(version);
+        self.recent.push_back(Arc::clone(&version));
+        if self.recent.len() > RECENT_VERSIONS {
+            self.recent.pop_front();
+        }
+        version
+    }
+
+    /// Replaces the content of an open inode, and makes it the current one of its key.
+    pub fn update(&mut self, ino: u64, key: String, mut new: Metadata, content: Arc<dyn Content>) {
+        if self.inodes.get(&ino).and_then(Inode::changes).is_some() {
+            self.incomplete.retain(|version| Some(*version) != new.version);
+        }
+        let version = self.retain_version(Version { content: Some(content) });
+        self.lose(ino);
+        let Ok(inode) = self.get(ino) else { return };
+        // The kernel detects new content by its time.
+        let old = &inode.metadata;
+        if inode.changes().is_none() && old.etag != new.etag && old.modified == new.modified {
+            new.modified =
+                new.modified.checked_add(Duration::from_nanos(1)).unwrap_or(old.modified);
+        }
+        inode.version = Arc::downgrade(&version);
+        if let Some(open) = &mut inode.open {
+            open.truncator.take_if(|_| new.size > 0 || open.changes.is_some());
+            open.is_new &= new.size == inode.metadata.size;
+            (open.version, open.changes, open.cache_key) = (version, None, inode.used);
+            (open.stored_size, open.allowed_size) = (new.size, new.size);
+        }
+        inode.metadata = new;
+        inode.mark_stored();
+        self.place(&[ino], &Place::Key(key.clone()));
+        // Lookups must continue to find the pending changes of another inode.
+        let current = self.current(&key).and_then(|other| self.inodes.get(&other));
+        let is_changed = current.and_then(Inode::changes).is_some_and(|it| !it.has_failed);
+        let versions = self.keys.entry(key).or_default();
+        versions.insert(versions.len() - usize::from(is_changed), ino);
+    }
+
+    pub fn open_files(&mut self) -> impl Iterator<Item = (u64, &mut Open)> {
+        self.inodes.iter_mut().filter_map(|(ino, inode)| Some((*ino, inode.open.as_mut()?)))
+    }
+
+    /// The bytes that the pending changes of all other files will add to the bucket.
+    pub fn growth_except(&self, ino: u64) -> u64 {
+        let others = self.inodes.iter().filter(|(other, inode)| {
+            let is_pending = inode.changes().is_some_and(|it| !it.has_failed);
+            is_pending && **other != ino && !matches!(inode.place, Place::Unlinked)
+        });
+        others
+            .filter_map(|(_, it)| it.metadata.size.checked_sub(it.open.as_ref()?.stored_size))
+            .sum()
+    }
+
+    /// Whether the file at `key` is empty only because its content could not be stored.
+    pub fn is_incomplete(&self, key: &str) -> bool {
+        let current = self.current(key).and_then(|ino| self.inodes.get(&ino));
+        let current = current.map(|it| &it.metadata).filter(|it| it.size == 0);
+        current.and_then(|it| it.version).is_some_and(|it| self.incomplete.contains(&it))
+    }
+
+    /// Records a failed write or upload, if the file has no stored content.
+    pub fn mark_incomplete(&mut self, ino: u64) {
+        let inode = self.inodes.get(&ino);
+        let empty = inode.filter(|it| it.open.as_ref().is_some_and(|open| open.stored_size == 0));
+        let version = empty.and_then(|it| it.metadata.version);
+        if let Some(version) = version.filter(|it| !self.incomplete.contains(it)) {
+            self.incomplete.push_front(version);
+            self.incomplete.truncate(MAX_INCOMPLETE_FILES);
+        }
+    }
+
     fn insert(&mut self, key: &str, metadata: Metadata) -> u64 {
         if self.inodes.len() >= MAX_INODES {
             self.evict();
@@ -160,10 +273,10 @@ impl Inodes {
         self.clock += 1;
         let inode = Inode {
             place: Place::Key(key.to_owned()),
+            last_key: key.to_owned(),
             metadata,
             version: Weak::new(),
             open: None,
-            is_dirty: false,
             lock: Arc::default(),
             changed: 0,
             used: self.clock,
@@ -198,8 +311,28 @@ impl Inodes {
     }
 
     fn remove(&mut self, ino: u64) {
-        let removed = if ino == ROOT { None } else { self.inodes.remove(&ino) };
-        let Some(Place::Key(key)) = removed.map(|inode| inode.place) else { return };
+        if ino != ROOT {
+            self.lose(ino);
+            self.inodes.remove(&ino);
+        }
+    }
+
+    /// Takes `key` from the inodes of other files than the one that a read has found, except for
+    /// those that may be newer than that read.
+    pub fn lose_replaced(&mut self, key: &str, found: Option<&Metadata>, since: u64) {
+        for ino in self.keys.get(key).cloned().unwrap_or_default() {
+            let old = self.inodes.get(&ino).filter(|it| it.changed.max(ino) <= since);
+            if old.is_some_and(|old| !found.is_some_and(|it| it.is_same_file(&old.metadata))) {
+                self.lose(ino);
+            }
+        }
+    }
+
+    /// Takes the key from one inode.
+    pub fn lose(&mut self, ino: u64) {
+        let linked = self.inodes.get_mut(&ino).filter(|inode| inode.key().is_ok());
+        let place = linked.map(|inode| std::mem::replace(&mut inode.place, Place::Lost));
+        let Some(Place::Key(key)) = place else { return };
         let Some(versions) = self.keys.get_mut(&key) else { return };
         versions.retain(|other| *other != ino);
         if versions.is_empty() {
@@ -228,7 +361,11 @@ impl Inodes {
 
     fn place(&mut self, versions: &[u64], place: &Place) {
         for ino in versions {
-            self.inodes.entry(*ino).and_modify(|inode| inode.place = place.clone());
+            let Some(inode) = self.inodes.get_mut(ino) else { continue };
+            inode.place = place.clone();
+            if let Place::Key(key) = place {
+                inode.last_key.clone_from(key);
+            }
         }
     }
 
@@ -242,8 +379,15 @@ impl Inodes {
         let inode = self.get(ino)?;
         if inode.open.is_none() {
             let Some(version) = inode.version.upgrade() else { return Ok(false) };
-            inode.open =
-                Some(Open { version, scratch: None, handles: 0, writers: 0, has_failed: false });
+            let size = inode.metadata.size;
+            inode.open = Some(Open {
+                version,
+                stored_size: size,
+                allowed_size: size,
+                cache_key: inode.used,
+                is_new: size == 0,
+                ..Open::default()
+            });
         }
         let open = inode.open()?;
         open.handles += 1;
@@ -252,16 +396,30 @@ impl Inodes {
         Ok(true)
     }
 
-    /// Removes a handle, and returns the shared state with the last one. Changes that the last
-    /// writer leaves behind are discarded.
-    pub fn remove_handle(&mut self, ino: u64, is_writer: bool) -> Option<Open> {
+    /// Removes a handle, and returns the shared state with the last one. Failed changes are
+    /// discarded with the handle that began them, or with the last one if they can be retried.
+    pub fn remove_handle(&mut self, ino: u64, handle: Handle) -> Option<Open> {
         let inode = self.inodes.get_mut(&ino)?;
         let open = inode.open.as_mut()?;
         self.handles -= 1;
         open.handles -= 1;
-        open.writers = open.writers.saturating_sub(usize::from(is_writer));
-        if open.writers == 0 && inode.is_dirty {
-            (inode.is_dirty, inode.metadata.etag) = (false, None);
+        open.writers = open.writers.saturating_sub(usize::from(handle.is_writer()));
+        open.truncator.take_if(|truncator| *truncator == handle);
+        if let Some(changes) = &mut open.changes {
+            let is_abandoned =
+                changes.rejected.is_some() && changes.authors.first() == Some(&handle);
+            changes.authors.retain(|author| *author != handle);
+            if is_abandoned || changes.has_failed && changes.authors.is_empty() {
+                if !changes.authors.is_empty() {
+                    open.unreported = changes.rejected;
+                }
+                if open.writers == 0 {
+                    (inode.metadata.etag, inode.version) = (None, Weak::new());
+                }
+                inode.revert();
+            } else if open.handles == 0 {
+                inode.revert();
+            }
         }
         let closed = inode.open.take_if(|open| open.handles == 0);
         self.forget(ino, 0);

@@ -4,21 +4,22 @@ use std::ffi::OsStr;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use fuser::{
-    BsdFileFlags, Errno, FileHandle, Filesystem, FopenFlags, Generation, INodeNo, InitFlags,
-    IoctlFlags, KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate,
-    ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyOpen,
-    ReplyStatfs, ReplyWrite, Request, TimeOrNow, WriteFlags,
+    BsdFileFlags, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation,
+    INodeNo, InitFlags, IoctlFlags, KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags,
+    ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyIoctl,
+    ReplyLock, ReplyOpen, ReplyStatfs, ReplyWrite, Request, RequestId, TimeOrNow, WriteFlags,
 };
 use rung_bucket::Condition;
-use tracing::{Instrument, Span};
 
 use crate::attributes::Change;
-use crate::files::is_writer;
+use crate::changes::Operation;
+use crate::handle::Handle;
+use crate::locks::LockRequest;
 use crate::metadata::IO_BYTES;
 use crate::names::MAX_NAME_BYTES;
 use crate::scratch::available_blocks;
@@ -26,16 +27,14 @@ use crate::volume::{Result, Volume};
 
 /// Every path is looked up again, and every lookup refreshes the attributes.
 const NO_CACHE: Duration = Duration::ZERO;
-const ATTRIBUTE_TTL: Duration = Duration::from_secs(1);
-/// The handles of a file share their state, so a handle only records whether it may write.
-const WRITER: FileHandle = FileHandle(1);
-/// The content of an inode changes only through the kernel that caches it.
-const OPEN_FLAGS: FopenFlags = FopenFlags::FOPEN_KEEP_CACHE;
+const DIRECTORY_TTL: Duration = Duration::from_secs(1);
 
 pub(crate) struct Dispatcher {
-    pub volume: Arc<Volume>,
-    pub is_stopped: Arc<AtomicBool>,
-    pub span: Span,
+    volume: Arc<Volume>,
+    is_stopped: Arc<AtomicBool>,
+    next_handle: AtomicU64,
+    /// Whether a file that bypasses the page cache can be mapped, as in Linux 6.6 and later.
+    can_map_direct: bool,
 }
 
 /// Runs `$work` as a task and replies with its result, unless the mount was stopped.
@@ -54,16 +53,33 @@ macro_rules! serve {
 }
 
 impl Dispatcher {
-    /// A reply that is dropped, by a panic or with the runtime, reports `EIO`.
-    fn spawn<F: Future<Output = ()> + Send + 'static>(&self, task: impl FnOnce(Arc<Volume>) -> F) {
-        let task = task(Arc::clone(&self.volume)).instrument(self.span.clone());
-        #[allow(clippy::disallowed_methods, reason = "a data plane; the caller awaits the reply")]
-        self.volume.runtime.spawn(task);
+    pub fn new(volume: Arc<Volume>, is_stopped: Arc<AtomicBool>) -> Self {
+        Self { volume, is_stopped, next_handle: AtomicU64::new(1), can_map_direct: false }
     }
 
-    fn upload(&self, ino: INodeNo, reply: ReplyEmpty) {
-        self.spawn(|volume| async move { reply_empty(reply, volume.flush(ino.0).await) });
+    /// A reply that is dropped, by a panic or with the runtime, reports `EIO`.
+    fn spawn<F: Future<Output = ()> + Send + 'static>(&self, task: impl FnOnce(Arc<Volume>) -> F) {
+        self.volume.spawn(task(Arc::clone(&self.volume)));
     }
+
+    fn new_handle(&self, request: &Request, flags: i32) -> Handle {
+        Handle::new(self.next_handle.fetch_add(1, Ordering::Relaxed), request.pid(), flags)
+    }
+
+    /// Writers and small files bypass the page cache where possible. The kernel then passes each
+    /// append in one piece, and no read under a lock depends on an invalidation.
+    fn caching(&self, flags: i32, size: u64) -> FopenFlags {
+        let is_direct = match flags & libc::O_ACCMODE {
+            libc::O_WRONLY => true,
+            libc::O_RDONLY => self.can_map_direct && size <= IO_BYTES.into(),
+            _ => self.can_map_direct,
+        };
+        if is_direct { FopenFlags::FOPEN_DIRECT_IO } else { FopenFlags::FOPEN_KEEP_CACHE }
+    }
+}
+
+fn attribute_ttl(stat: &FileAttr) -> &'static Duration {
+    if stat.kind == FileType::Directory { &DIRECTORY_TTL } else { &NO_CACHE }
 }
 
 fn reply_empty(reply: ReplyEmpty, result: Result<()>) {
@@ -75,31 +91,31 @@ fn reply_empty(reply: ReplyEmpty, result: Result<()>) {
 
 fn reply_entry(reply: ReplyEntry, volume: &Volume, ino: u64) {
     match volume.stat(ino) {
-        Ok(stat) => reply.entry_with_ttls(&ATTRIBUTE_TTL, &NO_CACHE, &stat, Generation(0)),
+        Ok(stat) => reply.entry_with_ttls(attribute_ttl(&stat), &NO_CACHE, &stat, Generation(0)),
         Err(error) => reply.error(error),
     }
 }
 
-fn reply_attributes(reply: ReplyAttr, volume: &Volume, ino: INodeNo) {
-    match volume.stat(ino.0) {
-        Ok(stat) => reply.attr(&ATTRIBUTE_TTL, &stat),
-        Err(error) => reply.error(error),
+/// The kernel drops cached pages when it sees a new time, except in the reply to `setattr`. A time
+/// that is off there, which no process sees, makes it drop them with the next `getattr`.
+fn reply_changed(reply: ReplyAttr, mut stat: FileAttr) {
+    if stat.kind == FileType::RegularFile {
+        stat.mtime -= Duration::from_nanos(1);
     }
-}
-
-fn handle(flags: i32) -> FileHandle {
-    if is_writer(flags) { WRITER } else { FileHandle(0) }
+    reply.attr(attribute_ttl(&stat), &stat);
 }
 
 // One line for each parameter would make this three times as long.
 #[rustfmt::skip]
 impl Filesystem for Dispatcher {
-    /// Without `FUSE_FLOCK_LOCKS`, the kernel implements `flock` within this mount.
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
         let _ = config.set_max_write(IO_BYTES);
         let _ = config.add_capabilities(InitFlags::FUSE_PARALLEL_DIROPS);
+        self.can_map_direct = config.add_capabilities(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP).is_ok();
+        let required = InitFlags::FUSE_POSIX_LOCKS | InitFlags::FUSE_FLOCK_LOCKS
+            | InitFlags::FUSE_ATOMIC_O_TRUNC | InitFlags::FUSE_AUTO_INVAL_DATA;
         config
-            .add_capabilities(InitFlags::FUSE_POSIX_LOCKS | InitFlags::FUSE_ATOMIC_O_TRUNC)
+            .add_capabilities(required)
             .map_err(|missing| io::Error::other(format!("the kernel lacks {missing:?}")))
     }
 
@@ -114,7 +130,10 @@ impl Filesystem for Dispatcher {
     }
 
     fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
-        reply_attributes(reply, &self.volume, ino);
+        match self.volume.stat(ino.0) {
+            Ok(stat) => reply.attr(attribute_ttl(&stat), &stat),
+            Err(error) => reply.error(error),
+        }
     }
 
     fn setattr(
@@ -128,9 +147,11 @@ impl Filesystem for Dispatcher {
             TimeOrNow::SpecificTime(time) => time,
             TimeOrNow::Now => SystemTime::now(),
         });
-        let change = Change { mode, uid, gid, size, modified, has_writer: handle == Some(WRITER) };
-        serve!(self, reply, |volume| volume.set_attributes(ino.0, change).await,
-            |()| reply_attributes(reply, &volume, ino));
+        let writer = handle.map(|it| Handle(it.0)).filter(|it| it.is_writer());
+        let change = Change { mode, uid, gid, size, modified, writer };
+        serve!(self, reply,
+            |volume| volume.set_attributes(ino.0, change).await.and_then(|()| volume.stat(ino.0)),
+            |stat| reply_changed(reply, stat));
     }
 
     fn readlink(&self, _: &Request, ino: INodeNo, reply: ReplyData) {
@@ -192,18 +213,22 @@ impl Filesystem for Dispatcher {
     }
 
     fn create(
-        &self, _: &Request, parent: INodeNo, name: &OsStr, mode: u32, _: u32, flags: i32, _: bool,
-        _: Owner, reply: ReplyCreate,
+        &self, request: &Request, parent: INodeNo, name: &OsStr, mode: u32, _: u32, flags: i32,
+        _: bool, _: Owner, reply: ReplyCreate,
     ) {
         let name = name.to_owned();
+        let (handle, caching) = (self.new_handle(request, flags), self.caching(flags, 0));
         serve!(self, reply,
-            |volume| volume.create(parent.0, &name, mode, flags).await.and_then(|it| volume.stat(it)),
-            |stat| reply.created(&NO_CACHE, &stat, Generation(0), handle(flags), OPEN_FLAGS));
+            |volume| volume.create(parent.0, &name, mode, flags, handle).await
+                .and_then(|it| volume.stat(it)),
+            |stat| reply.created(&NO_CACHE, &stat, Generation(0), FileHandle(handle.0), caching));
     }
 
-    fn open(&self, _: &Request, ino: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
-        serve!(self, reply, |volume| volume.open(ino.0, flags.0).await,
-            |()| reply.opened(handle(flags.0), OPEN_FLAGS));
+    fn open(&self, request: &Request, ino: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
+        let size = self.volume.stat(ino.0).map_or(0, |stat| stat.size);
+        let (handle, caching) = (self.new_handle(request, flags.0), self.caching(flags.0, size));
+        serve!(self, reply, |volume| volume.open(ino.0, handle, flags.0 & libc::O_TRUNC != 0).await,
+            |()| reply.opened(FileHandle(handle.0), caching));
     }
 
     fn read(
@@ -215,28 +240,70 @@ impl Filesystem for Dispatcher {
     }
 
     fn write(
-        &self, _: &Request, ino: INodeNo, _: FileHandle, offset: u64, data: &[u8], _: WriteFlags,
-        _: OpenFlags, _: Option<LockOwner>, reply: ReplyWrite,
+        &self, _: &Request, ino: INodeNo, handle: FileHandle, offset: u64, data: &[u8],
+        origin: WriteFlags, flags: OpenFlags, _: Option<LockOwner>, reply: ReplyWrite,
     ) {
         let (length, data) = (data.len() as u32, Bytes::copy_from_slice(data));
-        serve!(self, reply, |volume| volume.write(ino.0, offset, data).await,
+        let is_mapped = origin.contains(WriteFlags::FUSE_WRITE_CACHE);
+        let operation = match flags.0 & libc::O_APPEND != 0 && !is_mapped {
+            true => Operation::Append(data),
+            false => Operation::Write(offset, data),
+        };
+        serve!(self, reply, |volume| volume.change(ino.0, Handle(handle.0), operation).await,
             |()| reply.written(length));
     }
 
-    fn flush(&self, _: &Request, ino: INodeNo, handle: FileHandle, _: LockOwner, reply: ReplyEmpty) {
-        if handle == WRITER { self.upload(ino, reply) } else { reply.ok() }
+    fn flush(
+        &self, request: &Request, ino: INodeNo, handle: FileHandle, _: LockOwner, reply: ReplyEmpty,
+    ) {
+        let (handle, closer) = (Handle(handle.0), request.pid());
+        if !handle.is_writer() {
+            return reply.ok();
+        }
+        self.spawn(|volume| async move {
+            reply_empty(reply, volume.flush(ino.0, handle, closer).await);
+        });
     }
 
     fn fsync(&self, _: &Request, ino: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        self.upload(ino, reply);
+        self.spawn(|volume| async move { reply_empty(reply, volume.sync(ino.0).await) });
     }
 
     fn release(
         &self, _: &Request, ino: INodeNo, handle: FileHandle, _: OpenFlags, _: Option<LockOwner>,
         _: bool, reply: ReplyEmpty,
     ) {
+        let lock = self.volume.locks.begin_unlock(Handle(handle.0));
         reply.ok();
-        self.spawn(|volume| async move { volume.release(ino.0, handle == WRITER).await });
+        self.spawn(|volume| async move {
+            // A failed upload reports itself.
+            let _ = volume.unlock(lock).await;
+            volume.release(ino.0, Handle(handle.0)).await;
+        });
+    }
+
+    fn flock(
+        &self, request: &Request, ino: INodeNo, handle: FileHandle, _: LockOwner, kind: i32, _: u32,
+        may_wait: bool, reply: ReplyEmpty,
+    ) {
+        let (id, ino, handle) = (request.request_id().0, ino.0, Handle(handle.0));
+        if kind == libc::F_UNLCK {
+            let lock = self.volume.locks.begin_unlock(handle);
+            self.spawn(|volume| async move { reply_empty(reply, volume.unlock(lock).await) });
+        } else if self.is_stopped.load(Ordering::Relaxed) {
+            reply.error(Errno::ENOTCONN);
+        } else {
+            let is_exclusive = kind == libc::F_WRLCK;
+            let request = LockRequest { id, ino, handle, is_exclusive, may_wait };
+            self.volume.locks.register(id);
+            self.spawn(|volume| async move { reply_empty(reply, volume.lock_file(request).await) });
+        }
+    }
+
+    /// Only `flock` can wait without a deadline.
+    fn interrupt(&self, _: &Request, request: RequestId) -> Result<()> {
+        self.volume.locks.interrupt(request.0);
+        Ok(())
     }
 
     fn opendir(&self, _: &Request, _: INodeNo, _: OpenFlags, reply: ReplyOpen) {

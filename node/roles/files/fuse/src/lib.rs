@@ -2,21 +2,26 @@
 //!
 //! Consistency is close-to-open. The kernel caches no names, so every path is looked up in the
 //! bucket. An inode stands for one version of a file's content: when another mount has changed
-//! the file, the lookup returns a new inode. Open files therefore keep their version, and the
-//! kernel's page cache never needs to be invalidated.
+//! the file, the lookup returns a new inode. Open files therefore keep their version, until `flock`
+//! or the upload of an append refreshes it. The kernel caches no attributes of files, and drops
+//! its cached pages when they change.
 //!
 //! The server sends the kernel no notifications. They wait for locks that pending requests hold,
 //! so a node that is killed at that moment could never exit.
 
 mod attributes;
 mod blocks;
+mod changes;
 mod files;
+mod handle;
 mod inodes;
 mod kernel;
 mod listing;
+mod locks;
 mod metadata;
 mod names;
 mod scratch;
+mod upload;
 mod volume;
 
 use std::io;
@@ -33,8 +38,10 @@ use crate::kernel::Dispatcher;
 pub use crate::metadata::parse_any;
 use crate::volume::Volume;
 
+/// Receives a message for each failed write or upload, at a limited rate. It may block.
+pub type Report = Arc<dyn Fn(String) + Send + Sync>;
+
 /// What to serve, and where.
-#[derive(Debug)]
 pub struct Options {
     /// The keys to serve, such as `media/`.
     pub prefix: String,
@@ -46,6 +53,7 @@ pub struct Options {
     pub gid: u32,
     /// A directory for the anonymous files that hold writes until they are uploaded.
     pub scratch: PathBuf,
+    pub report: Report,
 }
 
 /// A directory that is being served.
@@ -63,18 +71,15 @@ impl Mount {
     /// # Errors
     /// When the prefix does not end in a slash, or the thread cannot be started.
     pub fn start(bucket: Arc<dyn Bucket>, options: Options, runtime: Handle) -> io::Result<Mount> {
-        let Options { prefix, device, uid, gid, scratch } = options;
+        let Options { prefix, device, uid, gid, scratch, report } = options;
         if !prefix.ends_with('/') {
             let message = format!("the prefix {prefix:?} does not end in a slash");
             return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
         }
-        let span = tracing::info_span!("shared_directory", prefix);
-        let is_stopped = Arc::new(AtomicBool::new(false));
-        let dispatcher = Dispatcher {
-            volume: Arc::new(Volume::new(bucket, prefix, (uid, gid), scratch, runtime)),
-            is_stopped: Arc::clone(&is_stopped),
-            span: span.clone(),
-        };
+        let volume = Arc::new(Volume::new(bucket, prefix, (uid, gid), scratch, runtime, report));
+        volume.spawn(Volume::tick(Arc::downgrade(&volume)));
+        let (span, is_stopped) = (volume.span.clone(), Arc::new(AtomicBool::new(false)));
+        let dispatcher = Dispatcher::new(volume, Arc::clone(&is_stopped));
         std::thread::Builder::new().name("fuse".to_owned()).spawn(move || {
             // The mount namespace decides which processes reach the directory.
             let session = Session::from_fd(dispatcher, device, SessionACL::All, Config::default());

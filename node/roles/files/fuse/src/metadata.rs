@@ -20,12 +20,14 @@ pub(crate) struct Metadata {
     /// Of the stored object. `None` for a directory without a marker, and for a file whose
     /// changes were discarded.
     pub etag: Option<String>,
+    /// Identifies the file across writes and renames. `None` before cluster format 14.
+    pub version: Option<u64>,
 }
 
 impl Metadata {
     pub fn new(kind: FileType, mode: u32) -> Self {
         let permissions = mode & PERMISSION_BITS;
-        Self { kind, permissions, size: 0, modified: SystemTime::now(), etag: None }
+        Self { kind, permissions, size: 0, modified: SystemTime::now(), etag: None, version: None }
     }
 
     /// A directory that exists only because keys begin with its name.
@@ -49,6 +51,7 @@ impl Metadata {
             size: if is_directory { 0 } else { object.size },
             modified: modified.unwrap_or(UNIX_EPOCH + Duration::from_millis(object.modified_ms)),
             etag: Some(object.etag.clone()),
+            version: Some(object.version),
         }
     }
 
@@ -64,6 +67,17 @@ impl Metadata {
         attributes.insert(MODE.to_owned(), (kind | self.permissions).to_string());
         attributes.insert(MTIME.to_owned(), time);
         attributes
+    }
+
+    /// The selected attributes only, so that a write does not undo another mount's `chmod`.
+    pub fn changed_attributes(&self, has_mode: bool, has_time: bool) -> Attributes {
+        let mut attributes = self.to_attributes(Attributes::new());
+        attributes.retain(|name, _| if name == MODE { has_mode } else { has_time });
+        attributes
+    }
+
+    pub fn is_same_file(&self, other: &Self) -> bool {
+        self.version.zip(other.version).is_none_or(|(own, other)| own == other)
     }
 
     pub fn set_mode(&mut self, mode: u32) {

@@ -10,14 +10,26 @@ use futures_util::future::try_join;
 use futures_util::{StreamExt, stream};
 use rung_bucket::{Attributes, Condition, ListQuery, MAX_KEY_BYTES, NewObject, Object};
 
+use crate::changes::Kind;
+use crate::handle::Handle;
 use crate::inodes::{Place, ROOT, Version};
 use crate::metadata::Metadata;
+use crate::upload::Trigger;
 use crate::volume::{Result, Volume, errno};
 
 pub(crate) const MAX_NAME_BYTES: usize = 255;
 const MAX_LINK_BYTES: u64 = 4095;
 /// How often `create` tries while other clients create and delete the same name.
 const CREATE_ATTEMPTS: usize = 8;
+const LOOKUP_RETRIES: usize = 2;
+
+enum Lookup {
+    Found(u64),
+    /// It is unknown whether the bucket's response or the local inode is newer.
+    Raced,
+    /// Another client has changed the file since this inode's changes began, at this ETag.
+    Diverged(u64, Option<String>),
+}
 
 impl Volume {
     fn child_key(&self, parent: u64, name: &OsStr) -> Result<String> {
@@ -32,13 +44,27 @@ impl Volume {
     /// A file hides a directory of the same name, which only S3 clients can create.
     pub async fn look_up(&self, parent: u64, name: &OsStr) -> Result<u64> {
         name.to_str().ok_or(Errno::ENOENT)?;
+        let mut attempts = 0;
+        loop {
+            match self.try_look_up(parent, name, attempts < LOOKUP_RETRIES).await? {
+                Lookup::Found(ino) => return Ok(ino),
+                Lookup::Raced => {}
+                Lookup::Diverged(ino, etag) => {
+                    // This merges appends and rejects edits. Their writer receives any error.
+                    let _lock = self.lock_inode(ino).await;
+                    if self.inodes().get(ino).is_ok_and(|inode| inode.metadata.etag == etag) {
+                        let _ = self.upload(ino, Trigger::Background).await;
+                    }
+                }
+            }
+            attempts += 1;
+        }
+    }
+
+    async fn try_look_up(&self, parent: u64, name: &OsStr, may_retry: bool) -> Result<Lookup> {
         let _names = self.names.read().await;
         let key = self.child_key(parent, name)?;
         let (directory_key, since) = (format!("{key}/"), self.inodes().now());
-        let dirty = self.inodes().look_up_local(&key, u64::MAX);
-        if let Some(ino) = dirty {
-            return Ok(ino);
-        }
         let was_file = self.inodes().current(&key).is_some();
         let file = async { self.bucket.open(&key).await.map_err(errno) };
         let (file, directory) = match was_file {
@@ -48,21 +74,37 @@ impl Volume {
                 file => (file, None),
             },
         };
+        let found = file.as_ref().map(|(object, _)| self.metadata(object));
         let mut inodes = self.inodes();
+        inodes.lose_replaced(&key, found.as_ref(), since);
+        if let Some(ino) = inodes.current(&key).filter(|_| may_retry) {
+            let inode = inodes.get(ino)?;
+            let Some(found) = found.as_ref().filter(|it| it.is_same_file(&inode.metadata)) else {
+                return Ok(Lookup::Raced);
+            };
+            let has_base =
+                inode.changes().is_some_and(|it| it.kind < Kind::Rewrite && !it.has_failed);
+            if found.etag != inode.metadata.etag {
+                if inode.changed.max(ino) > since {
+                    return Ok(Lookup::Raced);
+                } else if has_base {
+                    return Ok(Lookup::Diverged(ino, inode.metadata.etag.clone()));
+                }
+            }
+        }
         let local = inodes.look_up_local(&key, since);
         if let Some(ino) = local.or_else(|| inodes.look_up_local(&directory_key, since)) {
-            return Ok(ino);
+            return Ok(Lookup::Found(ino));
         }
-        if let Some((object, content)) = file {
-            let metadata = Metadata::of(&object);
-            let version = Version { attributes: object.attributes, content: Some(content) };
-            return Ok(inodes.look_up(&key, metadata, Some(version)));
+        if let Some(((_, content), metadata)) = file.zip(found) {
+            let version = Version { content: Some(content) };
+            return Ok(Lookup::Found(inodes.look_up(&key, metadata, Some(version))));
         }
         inodes.detach(&key, &Place::Lost);
         if directory.is_none() {
             inodes.detach(&directory_key, &Place::Lost);
         }
-        Ok(inodes.look_up(&directory_key, directory.ok_or(Errno::ENOENT)?, None))
+        Ok(Lookup::Found(inodes.look_up(&directory_key, directory.ok_or(Errno::ENOENT)?, None)))
     }
 
     async fn find_directory(&self, key: &str) -> Result<Option<Metadata>> {
@@ -90,17 +132,29 @@ impl Volume {
     }
 
     async fn add(&self, key: &str, metadata: Metadata, body: Bytes) -> Result<u64> {
-        let object = self.put_new(key, &metadata, body).await?;
+        let object = self.put_new(key, &metadata, body).await.inspect_err(|error| {
+            if *error != Errno::EEXIST {
+                let cause = std::io::Error::from_raw_os_error(error.code());
+                self.report(key, format_args!("could not be created: {cause}"));
+            }
+        })?;
         let version = (metadata.kind == FileType::RegularFile).then(Version::default);
         let mut inodes = self.inodes();
-        let ino = inodes.look_up(key, Metadata::of(&object), version);
+        let ino = inodes.look_up(key, self.metadata(&object), version);
         inodes.get(ino)?.mark_stored();
         Ok(ino)
     }
 
     /// Creates and opens a file. The empty object is stored at once, which makes `O_EXCL` atomic
     /// across mounts, and lets an upload detect that the file was deleted.
-    pub async fn create(&self, parent: u64, name: &OsStr, mode: u32, flags: i32) -> Result<u64> {
+    pub async fn create(
+        &self,
+        parent: u64,
+        name: &OsStr,
+        mode: u32,
+        flags: i32,
+        handle: Handle,
+    ) -> Result<u64> {
         self.inodes().check_handle_limit()?;
         for _ in 0..CREATE_ATTEMPTS {
             let created = {
@@ -108,16 +162,22 @@ impl Volume {
                 let metadata = Metadata::new(FileType::RegularFile, mode);
                 self.add(&self.child_key(parent, name)?, metadata, Bytes::new()).await
             };
-            let (ino, flags) = match created {
+            let (ino, is_new) = match created {
                 Err(Errno::EEXIST) if flags & libc::O_EXCL == 0 => {
                     match self.look_up(parent, name).await {
                         Err(Errno::ENOENT) => continue,
-                        found => (found?, flags),
+                        found => (found?, false),
                     }
                 }
-                created => (created?, flags & !libc::O_TRUNC),
+                created => (created?, true),
             };
-            let opened = self.open(ino, flags).await;
+            let truncates = flags & libc::O_TRUNC != 0;
+            let opened = self.open(ino, handle, truncates && !is_new).await;
+            if opened.is_ok() && truncates && is_new {
+                let mut inodes = self.inodes();
+                let open = inodes.get(ino)?.open()?;
+                open.truncator = (open.stored_size == 0).then_some(handle);
+            }
             return opened.map(|()| ino).inspect_err(|_| self.inodes().forget(ino, 1));
         }
         Err(Errno::ESTALE)
@@ -204,7 +264,11 @@ impl Volume {
             self.preserve_directory(parent).await?;
         }
         let is_file = self.inodes().current(&from).is_some();
-        if is_file {
+        if self.inodes().is_incomplete(&from) && condition == Condition::Any {
+            // An app that ignores errors must not replace good content with an empty file.
+            let renamed = self.bucket.rename(&from, &to, Condition::Absent).await.map_err(errno);
+            renamed.map_err(|error| if error == Errno::EEXIST { Errno::EIO } else { error })?;
+        } else if is_file {
             self.bucket.rename(&from, &to, condition).await.map_err(errno)?;
         } else {
             from.push('/');

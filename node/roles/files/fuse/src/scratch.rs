@@ -34,6 +34,8 @@ pub(crate) struct ScratchSpace {
 /// Only one task changes it at a time.
 pub(crate) struct Scratch {
     file: File,
+    /// The offset of its first byte in the shared file. All methods take such offsets.
+    pub start: u64,
     /// Its share of [`ScratchSpace::bytes`].
     size: AtomicU64,
     space: Arc<ScratchSpace>,
@@ -51,14 +53,15 @@ impl ScratchSpace {
         Self { directory, files: Arc::new(Semaphore::new(MAX_FILES)), bytes: AtomicU64::new(0) }
     }
 
-    /// A file of `size` zeros.
-    pub async fn create(self: &Arc<Self>, size: u64) -> Result<Arc<Scratch>> {
+    /// A file with zeros in `range`.
+    pub async fn create(self: &Arc<Self>, range: Range<u64>) -> Result<Arc<Scratch>> {
         let permit = Arc::clone(&self.files).try_acquire_owned().map_err(|_| Errno::ENFILE)?;
         let space = Arc::clone(self);
         blocking(move || {
             let file = tempfile::tempfile_in(&space.directory)?;
-            let scratch = Scratch { file, size: AtomicU64::new(0), space, _permit: permit };
-            scratch.set_size(size)?;
+            let (start, size) = (range.start, AtomicU64::new(0));
+            let scratch = Scratch { file, start, size, space, _permit: permit };
+            scratch.set_size(range.end - start)?;
             Ok(Arc::new(scratch))
         })
         .await
@@ -77,7 +80,7 @@ pub(crate) fn available_blocks(disk: &StatVfs) -> u64 {
 
 impl Scratch {
     fn set_size(&self, size: u64) -> io::Result<()> {
-        if size > MAX_PART_BYTES {
+        if self.start.saturating_add(size) > MAX_PART_BYTES {
             return Err(io::Error::from_raw_os_error(libc::EFBIG));
         }
         let old = self.size.load(Ordering::Relaxed);
@@ -95,7 +98,7 @@ impl Scratch {
 
     pub async fn resize(self: &Arc<Self>, size: u64) -> Result<()> {
         let scratch = Arc::clone(self);
-        blocking(move || scratch.set_size(size)).await
+        blocking(move || scratch.set_size(size - scratch.start)).await
     }
 
     pub async fn write(self: &Arc<Self>, offset: u64, data: Bytes) -> Result<()> {
@@ -104,6 +107,7 @@ impl Scratch {
             if available_blocks(&rustix::fs::fstatvfs(&scratch.file)?) == 0 {
                 return Err(io::Error::from_raw_os_error(libc::ENOSPC));
             }
+            let offset = offset - scratch.start;
             let end = offset.saturating_add(data.len() as u64);
             let size = scratch.size.load(Ordering::Relaxed);
             if end > size {
@@ -119,8 +123,9 @@ impl Scratch {
     pub async fn read(self: Arc<Self>, range: Range<u64>) -> Result<Bytes> {
         blocking(move || {
             let (mut bytes, mut filled) = (vec![0; (range.end - range.start) as usize], 0);
+            let offset = range.start - self.start;
             while filled < bytes.len() {
-                match self.file.read_at(&mut bytes[filled..], range.start + filled as u64)? {
+                match self.file.read_at(&mut bytes[filled..], offset + filled as u64)? {
                     0 => bytes.truncate(filled),
                     count => filled += count,
                 }
@@ -130,12 +135,13 @@ impl Scratch {
         .await
     }
 
-    pub fn stream(self: Arc<Self>, size: u64) -> Body<'static> {
-        let read = move |start: u64| Arc::clone(&self).read(start..(start + CHUNK_BYTES).min(size));
+    pub fn stream(self: Arc<Self>, range: Range<u64>) -> Body<'static> {
+        let end = range.end;
+        let read = move |start: u64| Arc::clone(&self).read(start..(start + CHUNK_BYTES).min(end));
         let failed = |error: Errno| {
             BucketError::Body(io::Error::from_raw_os_error(error.code()).to_string())
         };
-        let chunks = stream::iter((0..size).step_by(CHUNK_BYTES as usize)).then(read);
+        let chunks = stream::iter(range.step_by(CHUNK_BYTES as usize)).then(read);
         chunks.map(move |chunk| chunk.map_err(failed)).boxed()
     }
 }

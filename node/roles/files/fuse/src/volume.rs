@@ -1,17 +1,27 @@
 //! The state of one mount, which all of its requests share.
 
+use std::fmt;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
 
 use fuser::{Errno, FileAttr};
-use rung_bucket::{Bucket, BucketError};
+use rung_bucket::{Bucket, BucketError, LEASE_DURATION, Object};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedMutexGuard, RwLock};
+use tracing::{Instrument, Span};
 
+use crate::Report;
 use crate::blocks::BlockCache;
 use crate::inodes::Inodes;
 use crate::listing::Listings;
+use crate::locks::Locks;
+use crate::metadata::Metadata;
 use crate::scratch::ScratchSpace;
+
+const TICK: Duration = Duration::from_secs(LEASE_DURATION.as_secs() / 5);
+const MAX_REPORTS_PER_TICK: usize = 10;
 
 pub(crate) type Result<T> = std::result::Result<T, Errno>;
 
@@ -26,7 +36,11 @@ pub(crate) struct Volume {
     pub scratch: Arc<ScratchSpace>,
     pub blocks: BlockCache,
     pub listings: Listings,
+    pub locks: Locks,
+    pub span: Span,
     inodes: Mutex<Inodes>,
+    report: Report,
+    reports_in_tick: AtomicUsize,
 }
 
 impl Volume {
@@ -36,6 +50,7 @@ impl Volume {
         owner: (u32, u32),
         scratch: PathBuf,
         runtime: Handle,
+        report: Report,
     ) -> Self {
         Self {
             inodes: Mutex::new(Inodes::new(&prefix)),
@@ -43,11 +58,51 @@ impl Volume {
             scratch: Arc::new(ScratchSpace::new(scratch)),
             blocks: BlockCache::new(runtime.clone()),
             listings: Listings::default(),
+            locks: Locks::default(),
+            span: tracing::info_span!("shared_directory", prefix),
+            reports_in_tick: AtomicUsize::new(0),
+            report,
             bucket,
             prefix,
             owner,
             runtime,
         }
+    }
+
+    pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        #[allow(clippy::disallowed_methods, reason = "a data plane, whose state is in the volume")]
+        self.runtime.spawn(task.instrument(self.span.clone()));
+    }
+
+    /// Drives background uploads and lease renewals until the directory is unmounted.
+    pub async fn tick(volume: Weak<Self>) {
+        loop {
+            tokio::time::sleep(TICK).await;
+            let Some(volume) = volume.upgrade() else { return };
+            volume.reports_in_tick.store(0, Ordering::Relaxed);
+            volume.upload_overdue();
+            // A renewal that is stuck must not delay the next one.
+            Arc::clone(&volume).spawn(async move { volume.renew_lease().await });
+        }
+    }
+
+    /// Reports a failure to the operator.
+    pub fn report(&self, key: &str, problem: fmt::Arguments<'_>) {
+        if self.reports_in_tick.fetch_add(1, Ordering::Relaxed) < MAX_REPORTS_PER_TICK {
+            let (report, message) = (Arc::clone(&self.report), format!("{key:?} {problem}"));
+            tracing::warn!("{message}");
+            self.runtime.spawn_blocking(move || report(message));
+        }
+    }
+
+    pub fn report_file(&self, ino: u64, problem: fmt::Arguments<'_>) {
+        let key = self.inodes().get(ino).map(|inode| inode.last_key.clone());
+        self.report(&key.unwrap_or_default(), problem);
+    }
+
+    pub fn metadata(&self, object: &Object) -> Metadata {
+        let version = self.bucket.file_store().map(|_| object.version);
+        Metadata { version, ..Metadata::of(object) }
     }
 
     pub fn inodes(&self) -> MutexGuard<'_, Inodes> {

@@ -81,7 +81,9 @@ impl From<BucketError> for S3Error {
             BucketError::NoSuchKey => Code::NoSuchKey,
             BucketError::NoSuchUpload => Code::NoSuchUpload,
             BucketError::PreconditionFailed => Code::PreconditionFailed,
-            BucketError::NotEmpty => Code::OperationAborted,
+            BucketError::NotEmpty | BucketError::Locked | BucketError::LeaseRevoked => {
+                Code::OperationAborted
+            }
             BucketError::InvalidPart(_) => Code::InvalidPart,
             BucketError::PartTooSmall(_) => Code::EntityTooSmall,
             BucketError::TooLarge => Code::EntityTooLarge,

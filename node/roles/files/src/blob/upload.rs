@@ -115,13 +115,23 @@ impl Drop for Reservation {
 
 impl BucketState {
     pub async fn stage(self: &Arc<Self>, size: u64, body: Body<'_>) -> Result<Staged, BucketError> {
+        self.stage_with(size, body, Mutation::Reserve).await
+    }
+
+    /// `reserve` selects the quota that applies.
+    pub async fn stage_with(
+        self: &Arc<Self>,
+        size: u64,
+        body: Body<'_>,
+        reserve: fn(Blob) -> Mutation,
+    ) -> Result<Staged, BucketError> {
         if size > MAX_PART_BYTES {
             return Err(BucketError::TooLarge);
         }
-        let mut input = Input { body, rest: Bytes::new() };
         if size > MAX_INLINE_BYTES {
-            return Box::pin(self.stage_blob(Blob { id: BlobId::random(), size }, input)).await;
+            return Box::pin(self.stage_blob(size, body, reserve)).await;
         }
+        let mut input = Input { body, rest: Bytes::new() };
         // The body is below `MIN_PIECE_BYTES`, so it is one piece.
         let inline = input.take(size as usize).await?.pop().unwrap_or_default();
         input.finish().await?;
@@ -130,15 +140,18 @@ impl BucketState {
         Ok(Staged { size, md5, handle })
     }
 
-    async fn stage_blob(
+    pub async fn stage_blob(
         self: &Arc<Self>,
-        blob: Blob,
-        input: Input<'_>,
+        size: u64,
+        body: Body<'_>,
+        reserve: fn(Blob) -> Mutation,
     ) -> Result<Staged, BucketError> {
+        let blob = Blob { id: BlobId::random(), size };
+        let input = Input { body, rest: Bytes::new() };
         lock(&self.staged).insert(blob.id);
         let mut reservation =
             Reservation { state: Arc::clone(self), id: blob.id, content: Vec::new() };
-        let reserved = self.mutate(Mutation::Reserve(blob)).await.map_err(|refusal| {
+        let reserved = self.mutate(reserve(blob)).await.map_err(|refusal| {
             match BucketError::from(refusal) {
                 // A row is not visible to clients.
                 BucketError::OutcomeUnknown => {

@@ -65,6 +65,7 @@ impl Writer<'_> {
         to: &NewObject,
     ) -> Result<Object, Refusal> {
         let source = get(self.db, from)?.filter(|source| source.version == version);
+        let source = source.filter(|it| to.etag.as_ref().is_none_or(|etag| *etag == it.etag));
         let source = source.ok_or(BucketError::PreconditionFailed)?;
         let (source, extents) = with_extents(self.db, source)?;
         self.insert(to, source.etag, &extents)
@@ -110,6 +111,9 @@ impl Writer<'_> {
         self.remove_reference(&extents)?;
         execute(self.db, "DELETE FROM objects WHERE key = ?1", [key.as_bytes()])?;
         execute(self.db, "DELETE FROM contents WHERE version = ?1", [int(object.version)])?;
+        if self.has_file_tables {
+            execute(self.db, "DELETE FROM renamed WHERE version = ?1", [int(object.version)])?;
+        }
         self.counters.objects -= 1;
         Ok(())
     }
@@ -138,6 +142,10 @@ impl Writer<'_> {
         }
         let sql = "UPDATE objects SET key = ?2 WHERE key = ?1";
         execute(self.db, sql, [from.as_bytes(), to.as_bytes()])?;
+        if self.has_file_tables {
+            let sql = "REPLACE INTO renamed SELECT version, key FROM objects WHERE key = ?1";
+            execute(self.db, sql, [to.as_bytes()])?;
+        }
         Ok(())
     }
 

@@ -1,6 +1,6 @@
 use std::collections::BTreeSet;
 
-use rung_bucket::{Condition, ListQuery, NewObject};
+use rung_bucket::{Condition, FileId, FileWrite, ListQuery, LockChange, NewObject};
 use rung_proto::{GroupId, NodeId};
 
 use super::*;
@@ -50,6 +50,7 @@ impl Primary {
                 quota: None,
                 hold: false,
                 offsite: false,
+                has_file_store: true,
             },
             disk_is_full: false,
             number: 0,
@@ -243,4 +244,49 @@ fn the_cost_of_a_page_does_not_depend_on_the_size_of_the_bucket() {
         assert!(small > 100);
         assert_eq!(listing_cost(100_000, delimiter), small);
     }
+}
+
+#[test]
+fn an_expired_lease_is_fenced_when_its_lock_is_taken() {
+    let mut primary = Primary::new();
+    primary.run(put("f", "")).unwrap();
+    let version = objects::get(&primary.db, "f").unwrap().unwrap().version;
+    let [old, new] = [(); 2].map(|()| match primary.run(Mutation::CreateLease) {
+        Ok(Response::Lease(lease)) => lease,
+        other => panic!("{other:?}"),
+    });
+    let lock = |lease| {
+        Mutation::ChangeLocks(lease, LockChange::Acquire { token: 1, version, is_exclusive: true })
+    };
+    let retain =
+        |lease, held, through| Mutation::ChangeLocks(lease, LockChange::Retain { held, through });
+    let append = |lease| {
+        let write = FileWrite::append(FileId { version, key: "f".to_owned() }, [].into());
+        let content = NewContent { blobs: Vec::new(), inline: "x".into() };
+        Mutation::WriteFile {
+            write: FileWrite { lease: Some(lease), ..write },
+            md5: [0; 16],
+            content,
+        }
+    };
+    for (pause_ms, mutation, expected) in [
+        (0, lock(new), None),
+        (0, retain(new, vec![], 0), None),
+        (0, lock(old), Some(BucketError::Locked)),
+        (0, retain(new, vec![], 1), None),
+        (0, lock(old), None),
+        (60_000, append(old), None),
+        (9000, retain(old, vec![1], 1), None),
+        (9000, lock(new), Some(BucketError::Locked)),
+        (1000, lock(new), None),
+        (0, append(old), Some(BucketError::LeaseRevoked)),
+        (0, append(new), None),
+        (8 * DAY_MS, Mutation::Expire(Enough), None),
+        (0, append(new), Some(BucketError::LeaseRevoked)),
+    ] {
+        primary.now_ms += pause_ms;
+        let error = primary.run(mutation.clone()).err().map(BucketError::from);
+        assert_eq!(error, expected, "{mutation:?}");
+    }
+    assert_eq!(primary.size("f"), Some(2));
 }

@@ -30,8 +30,14 @@ const RAFT_SERVICE: u16 = 3;
 const SERVICE: u16 = 18;
 const STREAM: StreamKind = StreamKind(11);
 const GROUP: GroupId = GroupId(9);
-pub const SETTINGS: BucketSettings =
-    BucketSettings { identity: 1, group: GROUP, quota: None, hold: false, offsite: false };
+pub const SETTINGS: BucketSettings = BucketSettings {
+    identity: 1,
+    group: GROUP,
+    quota: None,
+    hold: false,
+    offsite: false,
+    has_file_store: true,
+};
 
 pub struct Cluster {
     pub nodes: Vec<Node>,

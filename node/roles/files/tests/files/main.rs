@@ -2,6 +2,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "tests own their runtime")]
 
+mod appends;
 mod cluster;
 mod garbage;
 mod model;

@@ -256,9 +256,9 @@ impl WebRole {
 
 /// Passes shared directories on to the role `files`.
 fn directory_server(host: Weak<Host>) -> rung_web::ServeDirectory {
-    Arc::new(move |MountedDirectory { app, prefix, device, owner: (uid, gid), scratch }| {
+    Arc::new(move |MountedDirectory { app, prefix, device, owner: (uid, gid), scratch, log }| {
         let stopping = || Failure::new(Code::Precondition, "the node is stopping");
-        let directory = SharedDirectory { app, prefix, device, uid, gid, scratch };
+        let directory = SharedDirectory { app, prefix, device, uid, gid, scratch, log };
         host.upgrade().ok_or_else(stopping)?.offers.serve_directory(directory)
     })
 }

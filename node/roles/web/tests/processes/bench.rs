@@ -211,11 +211,11 @@ async fn open_role(
 /// Serves every shared directory but `refused`.
 fn serve(bucket: &Arc<MemoryBucket>) -> ServeDirectory {
     let (bucket, runtime) = (Arc::clone(bucket), tokio::runtime::Handle::current());
-    Arc::new(move |MountedDirectory { prefix, device, owner: (uid, gid), scratch, .. }| {
+    Arc::new(move |MountedDirectory { prefix, device, owner: (uid, gid), scratch, log, .. }| {
         if prefix == "refused/" {
             return Err(Failure::new(Code::NotFound, "no such bucket"));
         }
-        let options = rung_fuse::Options { prefix, device, uid, gid, scratch };
+        let options = rung_fuse::Options { prefix, device, uid, gid, scratch, report: log };
         Ok(Box::new(rung_fuse::Mount::start(bucket.clone(), options, runtime.clone()).unwrap()))
     })
 }

@@ -36,8 +36,8 @@ fn an_open_sees_what_the_other_mount_has_closed() {
     fs::write(&b, "other").unwrap();
     assert_eq!(text(&a), "other");
     file.write_all(b" 2").unwrap();
-    close(file).unwrap();
-    assert_eq!([text(&a), text(&b)], ["draft 2"; 2], "the last writer wins");
+    assert_eq!(errno(close(file)), libc::ESTALE);
+    assert_eq!([text(&a), text(&b)], ["other"; 2]);
 }
 
 #[test]

@@ -1,11 +1,12 @@
 //! A bucket in memory whose large uploads can be held up.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 use rung_bucket::memory::MemoryBucket;
 use rung_bucket::{
-    Attributes, Body, Bucket, Condition, Content, ListQuery, Listing, NewObject, Object, Outcome,
-    Part, Staged, Upload,
+    Attributes, Body, Bucket, Condition, Content, FileId, FileStore, FileWrite, ListQuery, Listing,
+    LockChange, NewObject, Object, Opened, Outcome, Part, Staged, Upload,
 };
 use tokio::sync::{Mutex, Notify};
 
@@ -17,6 +18,9 @@ pub struct GatedBucket {
     /// A large upload waits while this is locked.
     pub gate: Mutex<()>,
     pub reached_gate: Notify,
+    pub staged_bytes: AtomicU64,
+    /// Simulates a cluster that is being upgraded.
+    pub lacks_file_store: AtomicBool,
 }
 
 macro_rules! delegate {
@@ -29,9 +33,28 @@ macro_rules! delegate {
 
 type UploadId<'a> = (&'a str, &'a str);
 
+impl FileStore for GatedBucket {
+    fn stage_write<'a>(&'a self, size: u64, body: Body<'a>) -> Outcome<'a, Staged> {
+        self.stage(size, body)
+    }
+
+    delegate! {
+        free_bytes() -> Outcome<'_, Option<u64>>;
+        open_file(file: FileId) -> Outcome<'_, Option<Opened>>;
+        write_file(write: FileWrite, content: Option<Staged>) -> Outcome<'_, Opened>;
+        create_lease() -> Outcome<'_, u64>;
+        change_locks(lease: u64, change: LockChange) -> Outcome<'_, ()>;
+    }
+}
+
 impl Bucket for GatedBucket {
+    fn file_store(&self) -> Option<&dyn FileStore> {
+        (!self.lacks_file_store.load(Relaxed)).then_some(self)
+    }
+
     fn stage<'a>(&'a self, size: u64, body: Body<'a>) -> Outcome<'a, Staged> {
         Box::pin(async move {
+            self.staged_bytes.fetch_add(size, Relaxed);
             if size >= LARGE_BYTES as u64 {
                 self.reached_gate.notify_one();
                 drop(self.gate.lock().await);

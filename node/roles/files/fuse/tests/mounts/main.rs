@@ -2,6 +2,8 @@
 
 mod consistency;
 mod gated;
+mod locks;
 mod names;
 mod programs;
 mod scene;
+mod writes;

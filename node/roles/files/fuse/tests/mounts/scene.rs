@@ -8,7 +8,8 @@ use std::os::fd::{AsRawFd, IntoRawFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
@@ -24,6 +25,7 @@ pub struct Scene {
     pub bucket: Arc<GatedBucket>,
     pub mounts: Vec<Mount>,
     pub runtime: Runtime,
+    reports: Arc<Mutex<String>>,
     dir: tempfile::TempDir,
 }
 
@@ -50,20 +52,24 @@ impl Scene {
         assert_eq!(unsafe { libc::unshare(libc::CLONE_NEWNS | libc::CLONE_FILES) }, 0);
         mount(Path::new("/"), libc::MS_REC | libc::MS_PRIVATE, "");
         // Without I/O, whose driver shares a descriptor with other threads.
-        let runtime = Builder::new_multi_thread().build().unwrap();
+        let runtime = Builder::new_multi_thread().enable_time().build().unwrap();
         let dir = tempfile::tempdir().unwrap();
         let bucket = Arc::<GatedBucket>::default();
         let [a, b] = ["a", "b"].map(|name| dir.path().join(name));
+        let reports = Arc::<Mutex<String>>::default();
         let mounts = [&a, &b].map(|path| {
             fs::create_dir(path).unwrap();
             let device = File::options().read(true).write(true).open("/dev/fuse").unwrap();
             let options = "rootmode=40000,user_id=0,group_id=0,default_permissions";
             mount(path, 0, &format!("fd={},{options}", device.as_raw_fd()));
             let (prefix, scratch) = ("media/".to_owned(), dir.path().to_owned());
-            let options = Options { prefix, device: device.into(), uid: 0, gid: 0, scratch };
+            let reports = Arc::clone(&reports);
+            let report = Arc::new(move |line: String| reports.lock().unwrap().push_str(&line));
+            let options =
+                Options { prefix, device: device.into(), uid: 0, gid: 0, scratch, report };
             Mount::start(bucket.clone(), options, runtime.handle().clone()).unwrap()
         });
-        Some(Scene { a, b, bucket, mounts: mounts.into(), runtime, dir })
+        Some(Scene { a, b, bucket, mounts: mounts.into(), runtime, reports, dir })
     }
 
     /// Uploads as an S3 client does.
@@ -73,6 +79,11 @@ impl Scene {
         let staged = self.runtime.block_on(self.bucket.stage(body.len() as u64, chunks)).unwrap();
         let object = NewObject { attributes, ..NewObject::new(key) };
         self.runtime.block_on(self.bucket.put(object, staged)).unwrap();
+    }
+
+    #[track_caller]
+    pub fn assert_reported(&self, text: &str) {
+        until(text, || self.reports.lock().unwrap().contains(text));
     }
 
     pub fn head(&self, key: &str) -> Object {
@@ -128,4 +139,21 @@ pub fn names(directory: impl AsRef<Path>) -> Vec<String> {
         entries.map(|it| it.unwrap().file_name().into_string().unwrap()).collect();
     names.sort();
     names
+}
+
+#[track_caller]
+pub fn until(what: &str, mut holds: impl FnMut() -> bool) {
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while !holds() {
+        assert!(Instant::now() < deadline, "timed out: {what}");
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
+pub fn open_to_append(path: impl AsRef<Path>) -> File {
+    File::options().read(true).append(true).create(true).open(path).unwrap()
+}
+
+pub fn open_to_edit(path: impl AsRef<Path>) -> File {
+    File::options().read(true).write(true).create(true).truncate(false).open(path).unwrap()
 }
