@@ -192,8 +192,31 @@ def presigned_and_public():
         acl = s3.get_object_acl(**at(key))
         assert any(grant["Grantee"]["Type"] == "Group" for grant in acl["Grants"]) == is_public
         s3.put_object_acl(**at(key), AccessControlPolicy={"Owner": acl["Owner"], "Grants": acl["Grants"]})
-        with refused("AccessControlListNotSupported"):
-            s3.put_object_acl(**at(key), ACL="private" if is_public else "public-read")
+    with refused("AccessControlListNotSupported"):
+        s3.put_object_acl(**at("py/p"), ACL="public-read")
+    private_objects()
+
+
+def private_objects():
+    s3.put_object_acl(**at("public/p"), ACL="private")
+    s3.put_object(**at("public/put"), Body=b"p", ACL="private")
+    s3.copy_object(**at("public/copy"), CopySource=at("py/p"), ACL="private")
+    form = s3.generate_presigned_post(BUCKET, "public/form", {"acl": "private"}, [{"acl": "private"}])
+    assert browser.request("POST", form["url"], fields={**form["fields"], "file": ("p", b"p")}).status == 204
+    upload = at("public/parts")
+    upload["UploadId"] = s3.create_multipart_upload(**upload, ACL="private")["UploadId"]
+    part = {"PartNumber": 1, "ETag": s3.upload_part(**upload, PartNumber=1, Body=b"p")["ETag"]}
+    first, repeated = (s3.complete_multipart_upload(**upload, MultipartUpload={"Parts": [part]}) for _ in range(2))
+    assert first["ETag"] == repeated["ETag"]
+    with refused("NoSuchUpload"):
+        s3.complete_multipart_upload(**upload, MultipartUpload={"Parts": [{**part, "ETag": "0" * 32}]})
+    for key in ["public/p", "public/put", "public/copy", "public/form", "public/parts"]:
+        assert_error(browser.request("GET", f"{ENDPOINT}/{BUCKET}/{key}"), 403, "AccessDenied")
+        assert browser.request("GET", s3.generate_presigned_url("get_object", at(key))).data == b"p"
+        assert len(s3.get_object_acl(**at(key))["Grants"]) == 1
+        assert s3.get_object_tagging(**at(key))["TagSet"] == []
+        s3.put_object_acl(**at(key), ACL="public-read")
+        assert browser.request("GET", f"{ENDPOINT}/{BUCKET}/{key}").data == b"p"
 
 
 def forms():

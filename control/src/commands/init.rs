@@ -85,6 +85,13 @@ fn init(arguments: &InitArguments) -> Result<Report, Failure> {
     Ok(Report { detected: config.detected, notes: config.notes, ..report })
 }
 
+/// Dependency files, and the libraries in them that store uploads in a bucket.
+const S3_LIBRARIES: [(&str, &str); 3] = [
+    ("Gemfile.lock", "aws-sdk-s3"),
+    ("composer.json", "flysystem-aws-s3"),
+    ("package.json", "@aws-sdk/client-s3"),
+];
+
 fn detect(source: &dyn Source, domain: &str) -> Result<Config, PlanError> {
     let mut config = Config::default();
     // The first to find a web process wins. Node.js comes last, since other apps use it for assets.
@@ -95,6 +102,9 @@ fn detect(source: &dyn Source, domain: &str) -> Result<Config, PlanError> {
     frameworks::rust(source, &mut config)?;
     frameworks::node(source, &mut config)?;
     procfile::apply(source, &mut config)?;
+    config.bucket |= S3_LIBRARIES.iter().any(|(file, library)| {
+        source.text(file).ok().flatten().is_some_and(|text| text.contains(library))
+    });
     for example in [".env.example", ".env.sample"] {
         config.map_variables(&source.text(example).ok().flatten().unwrap_or_default());
     }

@@ -8,5 +8,5 @@ cp "$(dirname "$0")/local.py" mysite/settings/
 echo "SECRET_KEY=only-for-tests-$RANDOM" >.env
 "$1" init --name site --domain site.test
 sed -i 's|^\[web\]$|&\ninstances = 2\nhealth = "/admin/login/"|' rung.toml
-files='[files]\ndomain = "files.site.test"\npublic = ["images/", "original_images/", "avatar_images/"]'
-sed -i "s|^\[env\]\$|$files\n\n&|" rung.toml
+files='domain = "files.site.test"\npublic = ["images/", "original_images/", "avatar_images/"]'
+sed -i "s|^\[files\]\$|&\n$files|" rung.toml

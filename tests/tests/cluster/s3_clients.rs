@@ -17,7 +17,8 @@ fn boto3_django_storages_the_javascript_sdk_and_rclone_work() {
     for name in ["shop", "other"] {
         let folder = cluster.hello(&Hello { name, instances: 1, ..Hello::default() });
         let manifest = folder.path().join("rung.toml");
-        let text = fs::read_to_string(&manifest).unwrap() + "[files]\npublic = ['public/']\n";
+        let text = fs::read_to_string(&manifest).unwrap()
+            + "[files]\npublic = ['public/']\nhonor_private_acl = true\n";
         fs::write(&manifest, text).unwrap();
         cluster.deploy(&folder).expect(0);
     }

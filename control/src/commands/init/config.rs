@@ -25,6 +25,7 @@ pub struct Config {
     /// Commands by worker name.
     pub workers: BTreeMap<String, String>,
     pub postgres: bool,
+    pub bucket: bool,
     /// The directory and URL path of `[static]`.
     pub static_files: Option<(String, String)>,
     /// Values in TOML syntax.
@@ -104,6 +105,10 @@ impl Config {
         sections.extend(self.workers.iter().map(|(name, command)| worker(name, command)));
         if self.postgres {
             sections.push("# Provides DATABASE_URL.\n[db]\nengine = \"postgres\"".into());
+        }
+        if self.bucket {
+            let comment = "# Provides an S3 bucket. Uploads with a private ACL are never public.";
+            sections.push(format!("{comment}\n[files]\nhonor_private_acl = true"));
         }
         sections.extend(self.static_files.iter().map(|(dir, path)| {
             let comment = "# Served by the load balancers.";

@@ -43,6 +43,7 @@ impl Packages {
 
 pub fn detect(source: &dyn Source, domain: &str, config: &mut Config) -> Result<(), PlanError> {
     let packages = Packages::read(source)?;
+    config.bucket |= packages.has("storages");
     config.postgres |= packages.has_postgres_driver();
     if let Some(root) =
         ["", "src/"].into_iter().find(|root| source.has(&format!("{root}manage.py")))
@@ -181,6 +182,8 @@ fn django_configuration(
     }
     if setting("MEDIA_ROOT").is_some() {
         config.ignore.push("/media".into());
+    }
+    if setting("MEDIA_ROOT").is_some() && !config.bucket {
         config.note(
             "Uploads in MEDIA_ROOT are neither shared nor retained. Add [files] to rung.toml, and\n\
              either list that directory in its `dirs`, or use django-storages with the bucket.",

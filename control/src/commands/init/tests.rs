@@ -56,6 +56,18 @@ fn a_new_wagtail_site_gets_a_manifest_and_a_list_of_what_to_change() {
 }
 
 #[test]
+fn an_app_with_an_s3_library_gets_a_bucket_that_honors_private_acls() {
+    for (file, expected) in [
+        (("requirements.txt", "django-storages[s3]"), Some(true)),
+        (("package.json", r#"{"dependencies": {"@aws-sdk/client-s3": "3"}}"#), Some(true)),
+        (("requirements.txt", "flask"), None),
+    ] {
+        let (manifest, ..) = initialized(&[file, ("Procfile", "web: serve")]);
+        assert_eq!(manifest.bucket.and_then(|it| it.honor_private_acl), expected, "{file:?}");
+    }
+}
+
+#[test]
 fn a_procfile_overrides_detection_and_its_commands_stay_as_written() {
     let procfile = "\u{feff}web: node \"a b.js\" '\\n' $PORT\r\nrelease:./migrate\r\n# old\r\n\
         Mail_Queue: celery -A a worker\r\ntimer: celery -A a beat\r\nnonsense\r\n";

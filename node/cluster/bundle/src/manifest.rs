@@ -197,6 +197,7 @@ impl Manifest {
             self.cache.is_some() || on_postgres || self.cdn.is_some() || self.files.is_some();
         let is_new_cache = |cache: Cache| cache.scope == CacheScope::Cluster || cache.headroom > 0;
         match (is_newest, is_new) {
+            _ if self.bucket.as_ref().is_some_and(|it| it.honor_private_acl.is_some()) => 14,
             _ if self.cache.is_some_and(Cache::needs_format_12) => 12,
             _ if self.redis.is_some() => 12,
             _ if web.proxy.is_some() => 11,

@@ -18,6 +18,9 @@ pub struct Bucket {
     pub domain: Option<String>,
     /// Key prefixes that can be read without a signature.
     pub public: Vec<String>,
+    /// Whether an object with a private ACL needs a signature even below such a prefix.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub honor_private_acl: Option<bool>,
     /// Shared directories, without a final slash: relative to the app's folder, or absolute in an
     /// image.
     pub dirs: Vec<String>,
@@ -57,6 +60,7 @@ pub(super) struct RawBucket {
     replicas: Option<Spanned<u32>>,
     domain: Option<Spanned<String>>,
     public: Option<Spanned<Vec<String>>>,
+    honor_private_acl: Option<bool>,
     dirs: Option<Spanned<Vec<String>>>,
     quota: Option<Spanned<String>>,
     endpoint: Option<Spanned<String>>,
@@ -89,6 +93,7 @@ pub(super) fn bucket(
         replicas: replicas.unwrap_or(DEFAULT_REPLICAS),
         domain: reader.optional(&raw.domain, |name| domain(name, hosts))?,
         public: reader.optional(&raw.public, |it| prefixes(it))?.unwrap_or_default(),
+        honor_private_acl: raw.honor_private_acl,
         dirs: reader.optional(&raw.dirs, |it| dirs(it, has_image))?.unwrap_or_default(),
         quota: reader.optional(&raw.quota, |size| quota(size))?,
         external,
@@ -100,6 +105,7 @@ fn check_keys(raw: &RawBucket) -> Result<(), String> {
         ("replicas", raw.replicas.is_some()),
         ("domain", raw.domain.is_some()),
         ("public", raw.public.is_some()),
+        ("honor_private_acl", raw.honor_private_acl.is_some()),
         ("dirs", raw.dirs.is_some()),
         ("quota", raw.quota.is_some()),
     ];
@@ -205,6 +211,7 @@ mod tests {
         assert_eq!(bucket.dirs, ["media", "a/b"]);
         assert_eq!((bucket.domain.as_deref(), bucket.quota), (Some("files.a.test"), Some(1 << 30)));
         assert!(bucket.shares("media/x") && !bucket.shares("media2") && !bucket.shares("a"));
+        assert_eq!(parse("honor_private_acl=false").unwrap().format(), 14);
         assert!(!parse("endpoint='https://s3.test'").unwrap().uses(Role::Files));
     }
 

@@ -15,7 +15,20 @@ pub fn buckets(state: &State, view: &View) -> Vec<Finding> {
         let node = state.node_name(*node);
         findings.extend(soft.buckets.iter().filter_map(|bucket| replica(&node, bucket)));
     }
+    findings.extend(state.apps.keys().filter_map(|app| ignored_acls(app, state)));
     findings
+}
+
+fn ignored_acls(app: &str, state: &State) -> Option<Finding> {
+    let bucket = state.apps.get(app)?.bucket()?;
+    let is_undecided = !bucket.public.is_empty() && bucket.honor_private_acl.is_none();
+    (is_undecided && state.format >= crate::FILE_STORE_SINCE).then(|| {
+        let prefixes = bucket.public.join(", ");
+        let message =
+            format!("objects of {app} below {prefixes} are public even with a private ACL");
+        let next = "set `[files] honor_private_acl = true` and deploy; `false` keeps them public";
+        finding(Severity::Warning, CHECK, message, next)
+    })
 }
 
 fn quota(bucket: &BucketInfo) -> Option<Finding> {

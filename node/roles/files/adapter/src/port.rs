@@ -124,6 +124,7 @@ impl S3Port {
             secret: self.secrets.get(name).cloned(),
             bucket: self.role.files.bucket(name),
             public: section.map(|it| it.public.clone()).unwrap_or_default(),
+            honor_private_acl: section.is_some_and(|it| it.honor_private_acl == Some(true)),
             domains: app.map(AppRecord::bucket_domains).unwrap_or_default(),
             origins: app.map(AppRecord::site_hosts).unwrap_or_default(),
             site: app

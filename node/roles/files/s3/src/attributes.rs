@@ -23,8 +23,8 @@ pub const DEFAULT_CONTENT_TYPE: &str = "binary/octet-stream";
 pub const CHECKSUM: &str = "rung-checksum";
 const METADATA_PREFIX: &str = "x-amz-meta-";
 const MAX_METADATA_BYTES: usize = 2048;
-/// The rest is reserved for the checksum.
-const MAX_HEADER_BYTES: usize = MAX_ATTRIBUTE_BYTES - 128;
+/// The rest is reserved for the checksum and the ACL.
+const MAX_HEADER_BYTES: usize = MAX_ATTRIBUTE_BYTES - 160;
 
 pub fn is_stored(name: &str) -> bool {
     name.starts_with(METADATA_PREFIX) || STANDARD.contains(&name)

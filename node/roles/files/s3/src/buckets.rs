@@ -18,6 +18,8 @@ pub struct BucketConfig {
     pub bucket: Arc<dyn Bucket>,
     /// Key prefixes that can be read without a signature.
     pub public: Vec<String>,
+    /// Whether an object with a private ACL needs a signature even below such a prefix.
+    pub honor_private_acl: bool,
     /// The public host names, in lower case. `NAME.DOMAIN` addresses the bucket as a virtual host.
     pub domains: Vec<String>,
     /// The host names whose pages may send cross-origin requests. `*.` matches any subdomain.

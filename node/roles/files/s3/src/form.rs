@@ -25,6 +25,7 @@ use crate::buckets::{Buckets, Target};
 use crate::checksum::{ContentMd5, Verifier};
 use crate::connection::RequestBody;
 use crate::error::{Code, Result, S3Error};
+use crate::operations::acl;
 use crate::operations::multipart::url;
 use crate::request::{Request, to_header};
 use crate::response::{Response, SetHeader, empty, quoted};
@@ -67,6 +68,8 @@ pub async fn upload(
     check_key(key)?;
     let headers = to_headers(&fields)?;
     let mut attributes = attributes::from_headers(&headers)?;
+    let canned = fields.get("acl").or_else(|| fields.get(acl::HEADER));
+    acl::record(config, canned.map(String::as_str), &mut attributes);
     let (md5, mut verifier) =
         (ContentMd5::from_headers(&headers)?, Verifier::from_headers(&headers)?);
     barrier.is_open.store(true, Relaxed);

@@ -52,6 +52,7 @@ pub fn request(text: &str, bucket: Arc<dyn Bucket>) {
         secret: Some("secret".to_owned()),
         bucket,
         public: Vec::new(),
+        honor_private_acl: false,
         domains: vec!["files.test".to_owned()],
         origins: Vec::new(),
         site: None,

@@ -19,8 +19,8 @@ use crate::{cors, form, site, unsupported};
 /// For a public object that has no `Cache-Control` of its own.
 const PUBLIC_CACHE_CONTROL: &str = "public, max-age=60";
 /// The query parameters that select an operation.
-const SUBRESOURCES: [&str; 7] =
-    ["acl", "delete", "location", "uploadId", "uploads", "versioning", "partNumber"];
+const SUBRESOURCES: [&str; 8] =
+    ["acl", "delete", "location", "tagging", "uploadId", "uploads", "versioning", "partNumber"];
 
 pub async fn respond(shared: &Shared, head: Parts, body: &mut RequestBody) -> Response {
     let is_site = head.headers.contains_key(site::HEADER);
@@ -115,7 +115,7 @@ async fn anonymous(request: &Request, target: &Target<'_>) -> Result<Response> {
     }
     unsupported::check(request)?;
     check_key(key)?;
-    read::get(request, &*config.bucket, key).await
+    read::get(request, &*config.bucket, key, config.honor_private_acl).await
 }
 
 async fn signed(
@@ -136,7 +136,9 @@ async fn signed(
     }
     check_key(call.key)?;
     match (&request.method, subresource) {
-        (&Method::GET | &Method::HEAD, "") => read::get(request, call.bucket(), call.key).await,
+        (&Method::GET | &Method::HEAD, "") => {
+            read::get(request, call.bucket(), call.key, false).await
+        }
         (&Method::PUT, "") if !copy::is_copy(request) => write::put(call, body).await,
         // Boxed, so that the two frequent operations have a small future.
         _ => Box::pin(on_object(call, subresource, body)).await,
@@ -177,6 +179,7 @@ async fn on_object(call: Call<'_>, subresource: &str, body: &mut RequestBody) ->
         (&Method::PUT, "") => copy::object(call).await,
         (&Method::DELETE, "") => write::delete(call).await,
         (&Method::GET, "acl") => acl::get(call).await,
+        (&Method::GET, "tagging") => read::tags(call).await,
         (&Method::PUT, "acl") => acl::put(call, body).await,
         (&Method::POST, "uploads") => multipart::create(call).await,
         (&Method::PUT, "uploadId") if copy::is_copy(call.request) => copy::part(call).await,

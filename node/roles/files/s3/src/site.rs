@@ -46,7 +46,8 @@ async fn serve(request: &Request, config: Option<&BucketConfig>) -> Result<Respo
     }
     let key = config.and_then(|config| key_of(config.site.as_ref()?, &request.path));
     let (config, key) = config.zip(key).ok_or(Code::NoSuchKey.because("not a static file"))?;
-    let (object, mut response) = read::fetch(request, &*config.bucket, &key).await?;
+    let (object, mut response) =
+        read::fetch(request, &*config.bucket, &key, config.honor_private_acl).await?;
     if response.status().is_success() {
         match object.attributes.get("content-type") {
             Some(stored) if stored != DEFAULT_CONTENT_TYPE => response.set(CONTENT_TYPE, stored),

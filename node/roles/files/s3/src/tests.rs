@@ -18,6 +18,7 @@ fn config(name: &str, bucket: Arc<MemoryBucket>) -> BucketConfig {
         secret: Some(SECRET.to_owned()),
         bucket,
         public: vec!["public/".to_owned()],
+        honor_private_acl: true,
         domains: vec![format!("files.{name}.test"), format!("next.{name}.test")],
         origins: vec![format!("{name}.test"), format!("*.{name}.example")],
         site: Some(Site { path: "/uploads".to_owned(), prefix: "media/".to_owned() }),

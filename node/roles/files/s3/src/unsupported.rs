@@ -5,7 +5,7 @@ use http::HeaderMap;
 use crate::error::{Result, S3Error};
 use crate::request::Request;
 
-const SUBRESOURCES: [&str; 34] = [
+const SUBRESOURCES: [&str; 33] = [
     "abac",
     "accelerate",
     "analytics",
@@ -35,7 +35,6 @@ const SUBRESOURCES: [&str; 34] = [
     "retention",
     "select",
     "session",
-    "tagging",
     "torrent",
     "versionId",
     "versions",

@@ -1,16 +1,34 @@
-//! ACLs. They are not stored: `[files] public` alone decides which objects are public.
+//! ACLs. `[files] public` decides which objects are public, and a private ACL can exempt one.
 
 use http::StatusCode;
-use rung_bucket::BucketError;
+use rung_bucket::{Attributes, BucketError, FileId, FileWrite, Object};
 
 use super::Call;
+use crate::buckets::BucketConfig;
 use crate::connection::RequestBody;
 use crate::error::{Code, Result, S3Error};
 use crate::response::{Response, empty};
 use crate::xml::{Document, Element};
 
+pub const HEADER: &str = "x-amz-acl";
+pub const ATTRIBUTE: &str = "rung-acl";
+const PRIVATE: &str = "private";
 const ALL_USERS: &str = "http://acs.amazonaws.com/groups/global/AllUsers";
 const GRANT: &str = "<Grant><Grantee xmlns:xsi=\"http://www.w3.org/2001/XMLSchema-instance\" ";
+
+/// Records the canned ACL of an upload even if it is not honored now, so that enabling
+/// `honor_private_acl` also protects existing objects.
+pub fn record(config: &BucketConfig, canned: Option<&str>, attributes: &mut Attributes) {
+    match canned.filter(|_| config.honor_private_acl || config.bucket.file_store().is_some()) {
+        None | Some("") => {}
+        Some("public-read" | "public-read-write") => drop(attributes.remove(ATTRIBUTE)),
+        Some(_) => drop(attributes.insert(ATTRIBUTE.to_owned(), PRIVATE.to_owned())),
+    }
+}
+
+pub fn is_private(object: &Object) -> bool {
+    object.attributes.get(ATTRIBUTE).is_some_and(|acl| acl == PRIVATE)
+}
 
 pub async fn get(call: Call<'_>) -> Result<Response> {
     let is_public = !call.key.is_empty() && is_public(call).await?;
@@ -27,28 +45,39 @@ pub async fn get(call: Call<'_>) -> Result<Response> {
     Ok(document.response())
 }
 
-/// Succeeds if the object already has the requested visibility, so that no app believes that it
+/// Succeeds only if the object then has the requested visibility, so that no app believes that it
 /// has hidden a public object.
 pub async fn put(call: Call<'_>, body: &mut RequestBody) -> Result<Response> {
     let body = call.payload(body)?.collect().await?;
-    let wants_public = match call.request.header("x-amz-acl") {
+    let wants_public = match call.request.header(HEADER) {
         Some("public-read") => true,
         Some("private" | "bucket-owner-read" | "bucket-owner-full-control") => false,
         Some(other) => return Err(S3Error::not_implemented(&format!("the ACL `{other}`"))),
         None => parse_policy(&body, &call.config.name)?,
     };
-    if wants_public != is_public(call).await? {
-        return Err(Code::AccessControlListNotSupported.because(
-            "only `[files] public` in rung.toml decides which objects are public; change it, or \
-             copy the object to another prefix",
-        ));
+    let object = call.bucket().head(call.key).await?.ok_or(BucketError::NoSuchKey)?;
+    let store = call.bucket().file_store();
+    let can_hide = call.config.honor_private_acl && store.is_some();
+    let refuse = |why| Err(Code::AccessControlListNotSupported.because(why));
+    match (wants_public, call.config.is_public(call.key)) {
+        (true, false) => return refuse("only keys below a prefix in `[files] public` are public"),
+        (false, true) if !can_hide => {
+            return refuse("the key has a public prefix; set `[files] honor_private_acl = true`");
+        }
+        _ => {}
+    }
+    if let Some(store) = store.filter(|_| wants_public == is_private(&object)) {
+        let acl = if wants_public { "public-read" } else { PRIVATE };
+        let attributes = [(ATTRIBUTE.to_owned(), acl.to_owned())].into();
+        let file = FileId { version: object.version, key: object.key };
+        store.write_file(FileWrite::append(file, attributes), None).await?;
     }
     Ok(empty(StatusCode::OK))
 }
 
 async fn is_public(call: Call<'_>) -> Result<bool> {
-    call.bucket().head(call.key).await?.ok_or(BucketError::NoSuchKey)?;
-    Ok(call.config.is_public(call.key))
+    let object = call.bucket().head(call.key).await?.ok_or(BucketError::NoSuchKey)?;
+    Ok(call.config.is_public(call.key) && !(call.config.honor_private_acl && is_private(&object)))
 }
 
 /// Returns whether the policy lets everyone read.

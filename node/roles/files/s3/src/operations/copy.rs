@@ -2,7 +2,7 @@
 
 use rung_bucket::{BucketError, Condition, MAX_PART_BYTES, NewObject, Object};
 
-use super::{Call, multipart};
+use super::{Call, acl, multipart};
 use crate::attributes::{self, CHECKSUM};
 use crate::conditions::{self, OF_COPY_SOURCE, Verdict};
 use crate::error::{Code, Result, S3Error};
@@ -37,17 +37,20 @@ pub async fn object(call: Call<'_>) -> Result<Response> {
     for _ in 0..MAX_ATTEMPTS {
         let mut source = call.bucket().head(&from).await?.ok_or(BucketError::NoSuchKey)?;
         check_source(call, &source)?;
+        let version = Some((source.version, source.etag.clone()));
         // The source is unchanged, so the condition on the destination has failed.
-        if refused_version == Some(source.version) && condition != Condition::Any {
+        if refused_version == version && condition != Condition::Any {
             return Err(BucketError::PreconditionFailed.into());
         }
-        let checksum = source.attributes.remove_entry(CHECKSUM);
+        let inherited = [CHECKSUM, acl::ATTRIBUTE].map(|it| source.attributes.remove_entry(it));
         let mut attributes = replacement.clone().unwrap_or(source.attributes);
-        attributes.extend(checksum);
-        let to = NewObject { attributes, condition: condition.clone(), ..NewObject::new(call.key) };
+        attributes.extend(inherited.into_iter().flatten());
+        acl::record(call.config, call.request.header(acl::HEADER), &mut attributes);
+        let (condition, etag) = (condition.clone(), Some(source.etag));
+        let to = NewObject { attributes, condition, etag, ..NewObject::new(call.key) };
         match call.bucket().copy(&from, source.version, to).await {
             Ok(copy) => return Ok(result("CopyObjectResult", &copy.etag, copy.modified_ms)),
-            Err(BucketError::PreconditionFailed) => refused_version = Some(source.version),
+            Err(BucketError::PreconditionFailed) => refused_version = version,
             Err(error) => return Err(error.into()),
         }
     }

@@ -1,10 +1,11 @@
 //! Creating, filling, completing and aborting multipart uploads.
 
 use http::StatusCode;
-use rung_bucket::MAX_PARTS;
-use rung_sigv4::encode_path;
+use md5::{Digest, Md5};
+use rung_bucket::{BucketError, MAX_PARTS};
+use rung_sigv4::{encode_path, hex};
 
-use super::{Call, write};
+use super::{Call, acl, write};
 use crate::connection::RequestBody;
 use crate::error::{Code, Result, S3Error};
 use crate::request::Request;
@@ -13,7 +14,8 @@ use crate::xml::{self, Document, Element};
 use crate::{attributes, checksum, conditions};
 
 pub async fn create(call: Call<'_>) -> Result<Response> {
-    let attributes = attributes::from_headers(&call.request.headers)?;
+    let mut attributes = attributes::from_headers(&call.request.headers)?;
+    acl::record(call.config, call.request.header(acl::HEADER), &mut attributes);
     let upload = call.bucket().create_upload(call.key, attributes).await?;
     let mut document = Document::new("InitiateMultipartUploadResult");
     document.text("Bucket", &call.config.name).text("Key", call.key).text("UploadId", &upload.id);
@@ -42,11 +44,28 @@ pub async fn complete(call: Call<'_>, body: &mut RequestBody) -> Result<Response
     }
     let condition = conditions::of_write(call.request)?;
     let parts = parse_parts(&call.payload(body)?.collect().await?)?;
-    let object = call.bucket().complete_upload(call.upload(), parts, condition).await?;
+    let etag = etag_of(&parts);
+    let object = match call.bucket().complete_upload(call.upload(), parts, condition).await {
+        // A client repeats the request if the response was lost. The object then has these parts.
+        Err(BucketError::NoSuchUpload) => {
+            let object = call.bucket().head(call.key).await?;
+            object.filter(|it| Some(&it.etag) == etag.as_ref()).ok_or(BucketError::NoSuchUpload)?
+        }
+        completed => completed?,
+    };
     let mut document = Document::new("CompleteMultipartUploadResult");
     document.text("Location", &url(call.request, &call.request.path));
     document.text("Bucket", &call.config.name).text("Key", call.key).etag(&object.etag);
     Ok(document.response())
+}
+
+/// The ETag of an object that consists of these parts.
+fn etag_of(parts: &[(u32, String)]) -> Option<String> {
+    let mut digests = Md5::new();
+    for (_, etag) in parts {
+        digests.update(u128::from_str_radix(etag, 16).ok()?.to_be_bytes());
+    }
+    Some(format!("{}-{}", hex(&digests.finalize()), parts.len()))
 }
 
 pub async fn abort(call: Call<'_>) -> Result<Response> {

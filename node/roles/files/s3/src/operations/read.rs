@@ -1,4 +1,4 @@
-//! GetObject and HeadObject.
+//! GetObject, HeadObject and GetObjectTagging.
 
 use http::header::{
     ACCEPT_RANGES, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, ETAG, LAST_MODIFIED,
@@ -6,14 +6,21 @@ use http::header::{
 use http::{Method, StatusCode};
 use rung_bucket::{Bucket, BucketError, Object};
 
+use super::{Call, acl};
 use crate::attributes::{self, set_named};
 use crate::conditions::{self, OF_READ, Selection, Verdict};
 use crate::error::{Code, Result};
 use crate::request::{Request, to_header};
 use crate::response::{Response, ResponseBody, SetHeader, empty, http_time, quoted};
+use crate::xml::Document;
 
-pub async fn get(request: &Request, bucket: &dyn Bucket, key: &str) -> Result<Response> {
-    let (object, mut response) = fetch(request, bucket, key).await?;
+pub async fn get(
+    request: &Request,
+    bucket: &dyn Bucket,
+    key: &str,
+    denies_private: bool,
+) -> Result<Response> {
+    let (object, mut response) = fetch(request, bucket, key, denies_private).await?;
     let status = response.status();
     if status.is_client_error() {
         return Ok(response);
@@ -51,12 +58,16 @@ pub async fn fetch(
     request: &Request,
     bucket: &dyn Bucket,
     key: &str,
+    denies_private: bool,
 ) -> Result<(Object, Response)> {
     let found = match request.method {
         Method::HEAD => bucket.head(key).await?.map(|object| (object, None)),
         _ => bucket.open(key).await?.map(|(object, content)| (object, Some(content))),
     };
     let (object, content) = found.ok_or(BucketError::NoSuchKey)?;
+    if denies_private && acl::is_private(&object) {
+        return Err(Code::AccessDenied.because("the object has a private ACL; sign the request"));
+    }
     let mut response = empty(StatusCode::OK);
     response.headers_mut().reserve(12);
     response.set(ETAG, &quoted(&object.etag));
@@ -91,4 +102,12 @@ pub async fn fetch(
         *response.body_mut() = ResponseBody::stream(content.read(range), length).await?;
     }
     Ok((object, response))
+}
+
+/// Tags cannot be stored, so every object has none. The AWS CLI queries them before a large copy.
+pub async fn tags(call: Call<'_>) -> Result<Response> {
+    call.bucket().head(call.key).await?.ok_or(BucketError::NoSuchKey)?;
+    let mut document = Document::new("Tagging");
+    document.markup("<TagSet></TagSet>");
+    Ok(document.response())
 }

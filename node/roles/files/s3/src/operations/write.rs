@@ -4,7 +4,7 @@ use http::StatusCode;
 use http::header::ETAG;
 use rung_bucket::{Condition, MAX_PAGE, NewObject};
 
-use super::Call;
+use super::{Call, acl};
 use crate::checksum::Checksum;
 use crate::connection::RequestBody;
 use crate::error::{Result, S3Error};
@@ -15,6 +15,7 @@ use crate::{attributes, conditions};
 
 pub async fn put(call: Call<'_>, body: &mut RequestBody) -> Result<Response> {
     let mut attributes = attributes::from_headers(&call.request.headers)?;
+    acl::record(call.config, call.request.header(acl::HEADER), &mut attributes);
     let condition = conditions::of_write(call.request)?;
     let (content, checksum) = call.payload(body)?.stage(call.bucket()).await?;
     attributes::add_checksum(&mut attributes, &content, checksum.as_ref());

@@ -300,3 +300,24 @@ fn every_domain_of_a_bucket_serves_only_that_bucket() {
     it.expect(&plain("GET /public/a", "app.next.app.test", &[]), 200, &["data"]);
     it.expect(&plain("GET /other/public/a", "next.app.test", &[]), 404, &["NoSuchBucket"]);
 }
+
+#[test]
+fn a_private_acl_hides_an_object_only_with_the_setting() {
+    let it = Fixture::start(Limits::default());
+    let put = |path: &str, header: &str, status| {
+        let line = format!("PUT /app/{path}");
+        it.expect(&signed(&line, UNSIGNED_PAYLOAD, &["content-length: 0", header]), status, &[]);
+    };
+    let get = |path: &str, headers: &[&str], status| {
+        it.expect(&plain(&format!("GET {path}"), HOST, headers), status, &[]);
+    };
+    let honoring = config("app", it.bucket.clone());
+    it.server.set_buckets(vec![BucketConfig { honor_private_acl: false, ..honoring.clone() }]);
+    put("public/a", "x-amz-acl: private", 200);
+    put("public/a?acl", "x-amz-acl: private", 400);
+    get("/app/public/a", &[], 200);
+    it.server.set_buckets(vec![honoring]);
+    get("/app/public/a", &["if-none-match: *"], 403);
+    put("media/b", "x-amz-copy-source: app/public/a", 200);
+    get("/uploads/b", &["rung-site: app"], 403);
+}
