@@ -29,6 +29,7 @@ mod db_upgrade;
 mod disaster;
 mod durable_redis;
 mod exit_codes;
+mod file_oracle;
 mod files;
 mod files_attack;
 mod files_moves;
