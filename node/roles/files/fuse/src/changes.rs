@@ -53,6 +53,13 @@ impl Volume {
     pub async fn change(&self, ino: u64, handle: Handle, operation: Operation) -> Result<()> {
         let _lock = self.lock_inode(ino).await?;
         let pending = self.inodes().get(ino)?.changes().map(|it| (it.kind, it.rejected));
+        let unreported = self.inodes().get(ino)?.open()?.unreported.get(&handle).copied();
+        match (unreported, &operation) {
+            (None, _) | (_, Operation::Append(_)) => {}
+            // Starting over makes the lost changes irrelevant.
+            (_, Operation::Truncate(0)) => _ = self.take_error(ino, handle),
+            (Some(error), _) => return Err(error),
+        }
         match (pending, &operation) {
             (Some((_, Some(_))), Operation::Truncate(0)) => self.inodes().get(ino)?.revert(),
             (Some((_, Some(error))), _) => return Err(error),

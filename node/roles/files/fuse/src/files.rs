@@ -86,7 +86,7 @@ impl Volume {
         self.add_handle(ino, true).await?;
         let result = async {
             self.change(ino, Handle::INTERNAL, Operation::Truncate(size)).await?;
-            self.sync(ino).await
+            self.sync(ino, Handle::INTERNAL).await
         };
         let result = result.await;
         self.release(ino, Handle::INTERNAL).await;
@@ -94,12 +94,12 @@ impl Volume {
     }
 
     /// Uploads the file if it has changed.
-    pub async fn sync(&self, ino: u64) -> Result<()> {
+    pub async fn sync(&self, ino: u64, handle: Handle) -> Result<()> {
         let _lock = self.lock_inode(ino).await?;
-        self.sync_locked(ino).await
+        self.sync_locked(ino, handle).await
     }
 
-    async fn sync_locked(&self, ino: u64) -> Result<()> {
+    async fn sync_locked(&self, ino: u64, handle: Handle) -> Result<()> {
         let result = self.upload(ino, Trigger::Sync).await;
         let mut inodes = self.inodes();
         let open = inodes.get(ino)?.open()?;
@@ -107,7 +107,12 @@ impl Volume {
         if let Some(changes) = &mut open.changes {
             changes.has_failed = result.is_err();
         }
-        open.unreported.take().map_or(result, Err)
+        open.unreported.remove(&handle).map_or(result, Err)
+    }
+
+    /// Fails once if changes of this handle were rejected.
+    pub fn take_error(&self, ino: u64, handle: Handle) -> Result<()> {
+        self.inodes().get(ino)?.open()?.unreported.remove(&handle).map_or(Ok(()), Err)
     }
 
     /// Handles a `close` by the thread `closer`, which must not upload an unfinished rewrite.
@@ -125,7 +130,11 @@ impl Volume {
             Some((Kind::Rewrite, true)) => handle.outlives_close(closer, name, is_empty).await,
             _ => false,
         };
-        if is_unfinished { Ok(()) } else { self.sync_locked(ino).await }
+        if is_unfinished {
+            self.take_error(ino, handle)
+        } else {
+            self.sync_locked(ino, handle).await
+        }
     }
 
     /// Uploads an open file's changes, so that its new name never has an earlier or empty version.
@@ -139,11 +148,11 @@ impl Volume {
     pub async fn release(&self, ino: u64, handle: Handle) {
         let _lock = if handle.is_writer() { self.lock_inode(ino).await.ok() } else { None };
         let is_pending = self.inodes().get(ino).is_ok_and(|inode| {
-            inode.changes().is_some_and(|it| !it.has_failed && it.authors == [handle])
+            inode.changes().is_some_and(|it| !it.has_failed && it.authors.first() == Some(&handle))
         });
         if is_pending {
             // The app cannot receive an error any more. The upload reports it.
-            let _ = self.sync_locked(ino).await;
+            let _ = self.sync_locked(ino, handle).await;
         }
         let closed = self.inodes().remove_handle(ino, handle);
         let Some(closed) = closed else { return };

@@ -10,7 +10,7 @@ const PROC_TIMEOUT: Duration = Duration::from_secs(2);
 const THREAD_BITS: u32 = 23;
 
 /// One `open` of a file: a serial number, the calling thread, and whether it may write.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Handle(pub u64);
 
 impl Handle {

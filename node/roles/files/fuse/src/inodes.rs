@@ -60,8 +60,8 @@ pub(crate) struct Open {
     pub truncator: Option<Handle>,
     /// Whether a background upload waits for the inode's lock.
     pub is_queued: bool,
-    /// The error for discarded changes, which the next `fsync` or `close` returns.
-    pub unreported: Option<Errno>,
+    /// The authors of rejected changes, with the error for their next `fsync`, unlock or `close`.
+    pub unreported: HashMap<Handle, Errno>,
 }
 
 pub(crate) struct Inode {
@@ -101,7 +101,8 @@ impl Inode {
 
     /// Ensures that the changes are never uploaded.
     pub fn reject(&mut self, error: Errno) {
-        if let Some(changes) = self.changes_mut() {
+        if let Some(Open { changes: Some(changes), unreported, .. }) = &mut self.open {
+            unreported.extend(changes.authors.iter().map(|author| (*author, error)));
             (changes.has_failed, changes.rejected) = (true, Some(error));
         }
     }
@@ -404,15 +405,13 @@ impl Inodes {
         self.handles -= 1;
         open.handles -= 1;
         open.writers = open.writers.saturating_sub(usize::from(handle.is_writer()));
+        open.unreported.remove(&handle);
         open.truncator.take_if(|truncator| *truncator == handle);
         if let Some(changes) = &mut open.changes {
             let is_abandoned =
                 changes.rejected.is_some() && changes.authors.first() == Some(&handle);
             changes.authors.retain(|author| *author != handle);
             if is_abandoned || changes.has_failed && changes.authors.is_empty() {
-                if !changes.authors.is_empty() {
-                    open.unreported = changes.rejected;
-                }
                 if open.writers == 0 {
                     (inode.metadata.etag, inode.version) = (None, Weak::new());
                 }

@@ -265,8 +265,9 @@ impl Filesystem for Dispatcher {
         });
     }
 
-    fn fsync(&self, _: &Request, ino: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        self.spawn(|volume| async move { reply_empty(reply, volume.sync(ino.0).await) });
+    fn fsync(&self, _: &Request, ino: INodeNo, handle: FileHandle, _: bool, reply: ReplyEmpty) {
+        let handle = Handle(handle.0);
+        self.spawn(|volume| async move { reply_empty(reply, volume.sync(ino.0, handle).await) });
     }
 
     fn release(

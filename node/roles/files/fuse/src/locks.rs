@@ -273,7 +273,7 @@ impl Volume {
             }
             result
         };
-        let uploaded = uploaded.await;
+        let uploaded = uploaded.await.and(self.take_error(ino, handle));
         let released = match lease {
             Some(lease) => self.change_locks(lease, LockChange::Release { token }).await,
             None => Ok(()),

@@ -106,8 +106,8 @@ impl Volume {
         match (kind, error) {
             // A second attempt could append the bytes twice. Later appends are independent.
             (Kind::Append, BucketError::OutcomeUnknown | BucketError::NoSuchKey) => {
+                inode.reject(code);
                 inode.revert();
-                inode.open()?.unreported = Some(code);
             }
             (Kind::Append, BucketError::PreconditionFailed) => {}
             (

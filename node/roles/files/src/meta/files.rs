@@ -80,7 +80,8 @@ impl Writer<'_> {
         (object.size, object.modified_ms) = (extents.size(), self.cx.now_ms);
         object.attributes.extend(write.attributes.clone());
         check_object(&object.key, &object.attributes, None)?;
-        let sql = "UPDATE objects SET size = ?2, etag = ?3, modified = ?4, attributes = ?5 WHERE key = ?1";
+        let sql = "UPDATE objects SET size = ?2, etag = ?3, modified = ?4, attributes = ?5
+            WHERE key = ?1";
         let row = params![
             object.key.as_bytes(),
             int(object.size),

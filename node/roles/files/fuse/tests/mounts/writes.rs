@@ -47,6 +47,18 @@ fn an_edit_never_replaces_other_data_and_a_rewrite_does() {
 }
 
 #[test]
+fn a_discarded_edit_is_reported_to_its_own_handle() {
+    let Some(scene) = Scene::new() else { return };
+    fs::write(scene.a.join("f"), "old").unwrap();
+    let [author, bystander] = [(); 2].map(|()| open_to_edit(scene.a.join("f")));
+    author.write_all_at(b"x", 0).unwrap();
+    fs::write(scene.b.join("f"), "other").unwrap();
+    assert_eq!(text(scene.a.join("f")), "other");
+    bystander.lock().and_then(|()| bystander.sync_all()).unwrap();
+    assert_eq!([author.write_all_at(b"y", 1), author.sync_all()].map(errno), [libc::ESTALE; 2]);
+}
+
+#[test]
 fn open_logs_and_new_files_are_uploaded_and_unfinished_rewrites_are_not() {
     let Some(scene) = Scene::new() else { return };
     let [rewritten, raced, log, new] =
