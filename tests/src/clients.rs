@@ -149,7 +149,7 @@ pub fn run_on_bucket(variables: &str, script: &str) -> Run {
 }
 
 /// One of the programs of `tests/clients`.
-fn client(script: &str) -> Command {
+pub fn client(script: &str) -> Command {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("clients").join(script);
     let mut command = match path.extension().and_then(|extension| extension.to_str()) {
         Some("js") => Command::new("node"),

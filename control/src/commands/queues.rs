@@ -63,8 +63,7 @@ pub async fn run(screen: &Screen, client: &Client, command: QueueCommand) -> Res
         }
         QueueCommand::Replay { queue, jobs } => {
             let queue = find(client, &queue).await?;
-            // Those that die again meanwhile are not taken a second time.
-            let wanted = ReplayRequest { most: jobs.unwrap_or(queue.ready) };
+            let wanted = ReplayRequest { most: jobs.unwrap_or(queue.ready), all: jobs.is_none() };
             let done: JobsReplayed = client.long_change(&path(&queue, "/replay"), &wanted).await?;
             told(screen, &done, format!("replayed {}", counted(done.replayed, "job")));
             if done.kept > 0 {

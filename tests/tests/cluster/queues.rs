@@ -2,10 +2,10 @@
 
 use std::time::Instant;
 
-use rung_test_support::size;
-use rung_tests::Cluster;
+use rung_test_support::{size, skipped};
 use rung_tests::app::Hello;
 use rung_tests::jobs::JobLoad;
+use rung_tests::{Cluster, clients};
 
 const APP: &str = "hello";
 
@@ -45,4 +45,17 @@ fn confirmed_jobs_survive_the_end_of_all_nodes() {
     }
     load.go_on_for(50);
     load.end().expect_sound();
+}
+
+#[test]
+fn a_replay_finds_every_dead_letter_that_was_just_listed() {
+    if skipped(clients::missing()) {
+        return;
+    }
+    let mut cluster = Cluster::builder().nodes(1).start();
+    cluster.deploy_hello(&Hello { web: "\n[queue]", instances: 1, ..Hello::default() });
+    let mut client = clients::client("dead_letters.py");
+    client.env("CTL", cluster.program("ctl")).env("RUNG_DATA", cluster.data("n1"));
+    client.env("QUEUE_URL", cluster.queue_url("n1", APP));
+    rung_tests::run(&mut client, rung_tests::cluster::SOON).expect(0);
 }

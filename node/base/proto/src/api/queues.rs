@@ -93,6 +93,9 @@ pub struct QueueDeletion {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ReplayRequest {
     pub most: u64,
+    /// Replays every job that is ready. `most` is then only an estimate for older nodes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub all: bool,
 }
 
 /// Dead letters that went back, and jobs that stay since they are none.

@@ -105,7 +105,7 @@ impl Session {
     ///
     /// # Errors
     /// When the leader changes: what went back by then is there, and no job is lost.
-    pub async fn replay(mut self, queue: &str, most: u64) -> Result<JobsReplayed, Failure> {
+    pub async fn replay(&mut self, queue: &str, most: u64) -> Result<JobsReplayed, Failure> {
         let mut done = JobsReplayed::default();
         while done.replayed + done.kept < most {
             let wanted = TOGETHER.min(most - done.replayed - done.kept);
@@ -128,8 +128,15 @@ impl Session {
             self.wait_for_confirms(sent.keys().copied().collect()).await?;
             self.finish(sent.into_values().collect()).await?;
         }
-        self.say(ToBroker::Goodbye).await?;
         Ok(done)
+    }
+
+    /// Requeues the jobs that the session still holds, so that the next command sees them. If the
+    /// link is broken, the broker does so after a timeout.
+    pub async fn close(mut self) {
+        if self.say(ToBroker::Goodbye).await.is_ok() {
+            while !matches!(self.hear().await, Ok(Some(FromBroker::Closed) | None) | Err(_)) {}
+        }
     }
 
     /// Takes so many jobs, if they are there.

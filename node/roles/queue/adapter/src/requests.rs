@@ -9,8 +9,8 @@ use rung_control_plane::state::StoreKind;
 use rung_control_plane::{State, View};
 use rung_host::role::{json, unknown_request};
 use rung_proto::api::{
-    Death, JobsRemoved, Queue, QueueDeletion, QueueDetail, QueueList, QueueUrl, ReplayRequest,
-    WaitingJob, WaitingJobs,
+    Death, JobsRemoved, JobsReplayed, Queue, QueueDeletion, QueueDetail, QueueList, QueueUrl,
+    ReplayRequest, WaitingJob, WaitingJobs,
 };
 use rung_proto::soft::QueueStatus;
 use rung_proto::{Code, Failure, Role};
@@ -46,10 +46,7 @@ pub async fn answer(role: &QueueRole, request: RoleRequest) -> Result<Bytes, Fai
                 json(&remove(role, app, question).await?)
             }
             ["queues", app, queue, "replay"] => {
-                let ReplayRequest { most } = request.json()?;
-                let peek = Question::Peek { queue: queue.to_owned(), most: 1 };
-                let (session, _) = Session::open(&*server(role)?, app, peek).await?;
-                json(&session.replay(queue, most).await?)
+                json(&replay(role, app, queue, request.json()?).await?)
             }
             _ => Err(unknown_request(Role::Queue, &request)),
         },
@@ -155,6 +152,30 @@ fn job(job: &Waiting) -> WaitingJob {
             count: death.count,
         }),
     }
+}
+
+/// The broker counts the jobs, because the counts in the soft state lag behind. The count keeps
+/// jobs that fail again from being replayed twice.
+async fn replay(
+    role: &QueueRole,
+    app: &str,
+    queue: &str,
+    request: ReplayRequest,
+) -> Result<JobsReplayed, Failure> {
+    let count = Question::DeclareQueue {
+        name: queue.to_owned(),
+        passive: true,
+        durable: false,
+        exclusive: false,
+        auto_delete: false,
+        arguments: Default::default(),
+    };
+    let (mut session, answer) = Session::open(&*server(role)?, app, count).await?;
+    let Answer::Queue { messages, .. } = answer else { return Err(surprise()) };
+    let limit = if request.all { u64::MAX } else { request.most };
+    let replayed = session.replay(queue, limit.min(messages.into())).await;
+    session.close().await;
+    replayed
 }
 
 async fn remove(role: &QueueRole, app: &str, question: Question) -> Result<JobsRemoved, Failure> {
