@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::Subcommand;
 use rung_proto::Role;
 
-use super::{ChangeOptions, role_parser};
+use super::{ChangeOptions, ConsentOptions, role_parser};
 use crate::render::time::parse_duration;
 
 #[derive(Subcommand, Debug)]
@@ -40,12 +40,17 @@ pub enum NodeCommand {
         options: ChangeOptions,
     },
     /// Remove a node permanently; its identity is never accepted again
-    #[command(after_help = "If the node is still running, drain it first.\n\n\
+    #[command(
+        after_help = "If the node is still running, drain it first. A removal that leaves a store without\n\
+        a majority of its replicas needs --accept-data-loss --confirm-fenced.\n\n\
         Example:\n  \
-        ctl node remove n2")]
+        ctl node remove n2"
+    )]
     Remove {
         /// Node name
         node: String,
+        #[command(flatten)]
+        consent: ConsentOptions,
         #[command(flatten)]
         options: ChangeOptions,
     },

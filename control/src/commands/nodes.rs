@@ -17,7 +17,9 @@ pub async fn node(screen: &Screen, client: &Client, command: NodeCommand) -> Res
         NodeCommand::Drain { node, options } => (Change::Drain { node }, options),
         NodeCommand::Cordon { node, options } => (Change::Cordon { node, on: true }, options),
         NodeCommand::Uncordon { node, options } => (Change::Cordon { node, on: false }, options),
-        NodeCommand::Remove { node, options } => (Change::RemoveNode { node }, options),
+        NodeCommand::Remove { node, consent, options } => {
+            (Change::RemoveNode { node, consent: consent.consent() }, options)
+        }
     };
     mutation::run(screen, client, change, &options).await
 }

@@ -189,7 +189,10 @@ async fn each_command_asks_for_its_change() {
     let cases: Vec<(Vec<&str>, Change)> = vec![
         (vec!["node", "uncordon", "n2"], Change::Cordon { node: n2(), on: false }),
         (vec!["node", "cordon", "n2"], Change::Cordon { node: n2(), on: true }),
-        (vec!["node", "remove", "n2"], Change::RemoveNode { node: n2() }),
+        (
+            vec!["node", "remove", "n2"],
+            Change::RemoveNode { node: n2(), consent: Default::default() },
+        ),
         (vec!["role", "add", "n2", "dns"], Change::AddRole { node: n2(), role: Role::Dns }),
         (vec!["role", "rm", "n2", "dns"], Change::RemoveRole { node: n2(), role: Role::Dns }),
         (

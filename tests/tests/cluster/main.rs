@@ -46,6 +46,7 @@ mod lost_responses;
 mod mediawiki;
 mod name_server;
 mod nat;
+mod node_removal;
 mod nodes;
 mod operations;
 mod overload;

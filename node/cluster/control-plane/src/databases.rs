@@ -9,6 +9,7 @@
 
 mod blobs;
 mod membership;
+pub(crate) mod node_removal;
 pub mod postgres;
 pub mod recovery;
 mod spread;

@@ -264,6 +264,16 @@ pub fn advance(operation: &OperationRecord, state: &State, view: &View) -> Optio
         {
             return (step.note != why).then(|| update(StepState::Running, why));
         }
+        match databases::node_removal::check_step(operation, step, state, view) {
+            Progress::Reached => {}
+            Progress::Waiting(why) => {
+                return (step.note != why).then(|| update(StepState::Running, why));
+            }
+            Progress::Failed(failure) => {
+                let failed = update(StepState::Failed, failure.what.clone());
+                return Some(StepUpdate { failure: Some(failure), ..failed });
+            }
+        }
         let commands = commands.clone();
         return Some(StepUpdate { commands, ..update(StepState::Done, String::new()) });
     }

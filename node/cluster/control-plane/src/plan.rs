@@ -103,7 +103,7 @@ pub fn plan(
         Change::ConfirmNameServers => Ok(registrar::confirm(state)),
         Change::Drain { node } => nodes::drain(node, state, view),
         Change::Cordon { node, on } => nodes::cordon(node, *on, state),
-        Change::RemoveNode { node } => nodes::remove_node(node, state, view),
+        Change::RemoveNode { node, consent } => nodes::remove_node(node, *consent, state, view),
         Change::Upgrade { upgrade: request } => upgrade::plan(request, state, view),
         Change::DrainDc { dc } => data_centers::drain(dc, state, view),
         Change::FailOver { dc, consent } => data_centers::fail_over(dc, *consent, state, view),

@@ -16,6 +16,9 @@ use crate::link::{CloseCode, Link, LinkFacts, close};
 use crate::mesh::Inner;
 use crate::tls::explain;
 
+/// The reason with which a removed node is refused. All releases send this exact string.
+pub const REMOVED: &str = "it was removed from the cluster";
+
 /// A connection that both sides agreed to, with the streams of its lanes.
 pub(crate) struct Greeted {
     pub link: Arc<Link>,
@@ -60,6 +63,10 @@ async fn greet(
         .map_err(|error| explain_write(connection, &error))?;
     let answer = read_hello(connection, &mut recv).await?;
     if let Some(why) = answer.refused {
+        // A forced recovery may have discarded a removal of an earlier generation.
+        if why == REMOVED && answer.generation >= mesh.generation() {
+            mesh.removal_seen.send_replace(true);
+        }
         return Err(format!(
             "the peer refused this node: {}",
             why.chars().take(300).collect::<String>()

@@ -37,6 +37,7 @@ pub use error::{CallError, CallRefusal, IdentityError, JoinError, MeshError};
 pub use frame::{
     Frame, FrameError, MAX_STREAM_HEADER, parse_frame, parse_frames, put_frame, take_frame,
 };
+pub use handshake::REMOVED;
 pub use identity::{
     KeyPair, NodeIdentity, PeerIdentity, certificate_hash, check_dc, csr_public_key,
 };

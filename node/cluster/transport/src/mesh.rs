@@ -91,6 +91,7 @@ pub(crate) struct Inner {
     dc_hints: Mutex<HashMap<NodeId, String>>,
     generation: AtomicU64,
     generation_seen: watch::Sender<Generation>,
+    pub removal_seen: watch::Sender<bool>,
     pub connections: AtomicUsize,
     pub counters: Counters,
     pub joins: join::JoinGate,
@@ -133,6 +134,7 @@ impl Mesh {
             dc_hints: Mutex::default(),
             generation: AtomicU64::new(config.generation.0),
             generation_seen: watch::Sender::new(config.generation),
+            removal_seen: watch::Sender::new(false),
             connections: AtomicUsize::new(0),
             counters: Counters::default(),
         });
@@ -229,6 +231,11 @@ impl Mesh {
     /// finds it above its own must not act on its own logs any more.
     pub fn generation_seen(&self) -> watch::Receiver<Generation> {
         self.inner.generation_seen.subscribe()
+    }
+
+    /// Becomes true once an authenticated peer has refused this node with [`crate::REMOVED`].
+    pub fn removal_seen(&self) -> watch::Receiver<bool> {
+        self.inner.removal_seen.subscribe()
     }
 
     /// Asks a node and waits for the answer. It is done at most once; where

@@ -178,7 +178,7 @@ fn start_mesh(
         generation,
         authorise: Arc::new(move |peer| {
             if state.borrow().removed.contains_key(&peer.node) {
-                return Err("it was removed from the cluster".to_owned());
+                return Err(rung_transport::REMOVED.to_owned());
             }
             Ok(())
         }),
@@ -223,6 +223,7 @@ impl Host {
         data: Arc<DataDir>,
         role_log: Arc<RoleLog>,
     ) -> Result<(Arc<Self>, Opening), Failure> {
+        crate::removal::refuse_start(&data)?;
         let beginning = bootstrap::begin(start, &data).await?;
         if beginning.creation.is_none() {
             bootstrap::finish(&data, &beginning)?;

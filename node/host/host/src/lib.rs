@@ -39,6 +39,7 @@ mod opening;
 mod port;
 pub mod protocol;
 mod remote_access;
+mod removal;
 mod request_actors;
 pub mod role;
 mod role_actor;

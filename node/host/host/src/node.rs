@@ -48,6 +48,7 @@ impl Node {
             // Only now may a leader open or close this node's replica.
             services::register_control_group(&node.host)?;
             bootstrap::finish(&node.host.data, &opening.beginning)?;
+            crate::removal::check_before_serving(&node.host).await;
             Ok(node)
         })
     }

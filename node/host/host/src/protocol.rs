@@ -21,6 +21,8 @@ use serde::{Deserialize, Serialize};
 
 /// Numbered services of the mesh. A number is never used for something else.
 pub mod service {
+    /// Has no handler: a call only makes the mesh connect.
+    pub const PROBE: u16 = 0;
     pub const RAFT: u16 = 1;
     pub const MEMBERSHIP: u16 = 2;
     pub const SOFT_STATE: u16 = 3;

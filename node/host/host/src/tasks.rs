@@ -40,6 +40,7 @@ pub(crate) fn specs(node: &Arc<Host>) -> Vec<ChildSpec> {
         state_cache::spec(node),
         sampler::spec(node),
         kept_logs::spec(node),
+        task(node, "removal", crate::removal::run),
         task(node, "announce", announce),
         task(node, "certificate", certificates::run),
         task(node, "releases", |node| async move {

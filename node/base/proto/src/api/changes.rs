@@ -108,6 +108,9 @@ pub enum Change {
     },
     RemoveNode {
         node: String,
+        /// Needed if the removal leaves a store without a majority.
+        #[serde(default)]
+        consent: Consent,
     },
     /// Restarts nodes one at a time with another `rungd` binary.
     Upgrade {

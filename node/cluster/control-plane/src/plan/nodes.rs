@@ -1,10 +1,11 @@
 //! Plans for nodes: drain, cordon, remove.
 
+use rung_proto::api::Consent;
 use rung_proto::{Code, Failure, Role};
 
 use super::{Planned, STEP_MS, drain_step_ms, find_node, no_candidate, node_subject};
 use crate::command::Command;
-use crate::databases::postgres;
+use crate::databases::{node_removal, postgres};
 use crate::operation::{self, NewOperation, StepRecord, Work};
 use crate::placement;
 use crate::rules::has_role;
@@ -110,13 +111,19 @@ pub(super) fn limit_caches(
     }))
 }
 
-pub(super) fn remove_node(name: &str, state: &State, view: &View) -> Result<Planned, Failure> {
+pub(super) fn remove_node(
+    name: &str,
+    consent: Consent,
+    state: &State,
+    view: &View,
+) -> Result<Planned, Failure> {
     let node = find_node(name, state)?;
     refuse_last(node, state, view)?;
     postgres::refuse_to_leave(node, state, view)?;
+    let suffix = node_removal::check_plan(node.id, consent, state, view)?;
     Ok(Some(NewOperation {
         kind: "node-remove".to_owned(),
-        summary: format!("remove {name} from the cluster"),
+        summary: format!("remove {name} from the cluster{suffix}"),
         result: format!("{name} was removed from the cluster"),
         subjects: vec![node_subject(name)],
         initial: vec![Command::SetDraining { node: node.id, on: true }],

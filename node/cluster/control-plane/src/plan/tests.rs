@@ -371,7 +371,7 @@ fn the_old_instances_get_their_own_time_to_end() {
     for change in [
         Change::RemoveApp { app: "notes".to_owned() },
         Change::Drain { node: node("n2") },
-        Change::RemoveNode { node: node("n2") },
+        Change::RemoveNode { node: node("n2"), consent: Default::default() },
         Change::ScaleWeb { app: None, count: 1 },
     ] {
         assert!(longest(change.clone()) > 600_000, "{change:?}");

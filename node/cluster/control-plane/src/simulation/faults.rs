@@ -36,7 +36,7 @@ fn something(random: &mut Random, world: &World) -> Asked {
         11 => plain(Change::Move { role, node, from: None }),
         12 => plain(Change::Drain { node }),
         13 | 14 => plain(Change::Cordon { node, on: random.chance(30) }),
-        _ if random.chance(20) => plain(Change::RemoveNode { node }),
+        _ if random.chance(20) => plain(Change::RemoveNode { node, consent: Default::default() }),
         _ => plain(Change::Cordon { node, on: false }),
     }
 }

@@ -85,7 +85,10 @@ fn every_plan_that_changes_the_name_servers_states_the_change() {
         let node = numbers(&world).remove(0).1;
         assert_eq!(run(&mut world, &Change::RemoveRole { node, role }).len(), 1);
         let node = numbers(&world).remove(1).1;
-        assert_eq!(run(&mut world, &Change::RemoveNode { node }).len(), 1);
+        assert_eq!(
+            run(&mut world, &Change::RemoveNode { node, consent: Default::default() }).len(),
+            1
+        );
         let node = without_role(&world);
         assert_eq!(run(&mut world, &Change::Drain { node }), []);
     }

@@ -153,7 +153,11 @@ fn cases() -> Vec<Case> {
         case("drain of a voter", one(), plain(Change::Drain { node: on("n3") })),
         case("cordon", one(), cordon("n2", true)),
         case("uncordon", vec![plain(Change::Drain { node: on("n2") })], cordon("n2", false)),
-        case("node remove", one(), plain(Change::RemoveNode { node: on("n2") })),
+        case(
+            "node remove",
+            one(),
+            plain(Change::RemoveNode { node: on("n2"), consent: Default::default() }),
+        ),
     ]
 }
 

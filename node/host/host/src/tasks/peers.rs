@@ -67,8 +67,7 @@ impl Peers {
     async fn forget_removed_peers(&mut self) {
         let state = self.host.control.state();
         if state.removed.contains_key(&self.host.id) {
-            tracing::error!("this node was removed from the cluster; the process exits");
-            std::process::exit(1);
+            crate::removal::exit(&self.host);
         }
         for &node in state.removed.keys() {
             if self.removed.insert(node) {

@@ -120,7 +120,7 @@ fn what_cannot_be_done_is_refused_in_its_words() {
     let node = "n2".to_owned();
     let changes = [
         Change::Drain { node: node.clone() },
-        Change::RemoveNode { node: node.clone() },
+        Change::RemoveNode { node: node.clone(), consent: Default::default() },
         Change::RemoveRole { node: node.clone(), role: Role::Db },
         create("shop", Engine::Embedded),
     ];

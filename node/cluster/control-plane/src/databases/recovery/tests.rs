@@ -8,6 +8,8 @@ use crate::plan::{Prepared, plan};
 use crate::samples::{Applies, cluster, ids, kill, view};
 use crate::state::StoreKind;
 
+mod node_removal;
+
 const ACCEPTED: Consent = Consent { data_loss: true, fenced: true };
 
 /// Three copies of a database on n1 to n3; the control group is elsewhere.
