@@ -86,6 +86,7 @@ Inspection:
 Apps:
   init         Write rung.toml and .rungignore for an existing project
   deploy       Deploy an app from a directory
+  releases     List an app's releases
   rollback     Roll back an app to an earlier release
   run          Run a command in an app's release and environment
   cron         List and run cron jobs
@@ -283,6 +284,14 @@ pub enum Command {
     Init(InitArguments),
     /// Deploy an app from a directory as a new release
     Deploy(DeployArguments),
+    /// List an app's releases
+    #[command(after_help = "`ctl rollback --to` accepts the releases that are retained.\n\n\
+        Example:\n  \
+        ctl releases photos")]
+    Releases {
+        /// App name
+        app: String,
+    },
     /// Roll back an app to an earlier release
     #[command(
         after_help = "A running deploy, rollback or change of variables is canceled first. Without\n\
@@ -294,7 +303,7 @@ pub enum Command {
     Rollback {
         /// App name
         app: String,
-        /// Release to roll back to [default: the previous release]
+        /// Release to roll back to [default: the one that the current release replaced]
         #[arg(long, value_name = "RELEASE")]
         to: Option<u32>,
         #[command(flatten)]

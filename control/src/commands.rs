@@ -30,6 +30,7 @@ mod operators;
 mod queues;
 mod recover;
 mod redis;
+mod releases;
 mod restore;
 mod scrub;
 mod secondaries;
@@ -94,8 +95,9 @@ pub async fn run_with(
         Command::Deploy(arguments) => deploy::run(screen, &client()?, arguments).await,
         Command::Rollback { app, to, options } => {
             let change = Change::Rollback { app: app.clone(), release: to };
-            supersede::run(screen, &client()?, &app, change, &options).await
+            supersede::run(screen, &client()?, &app, change, None, &options).await
         }
+        Command::Releases { app } => releases::list(screen, &client()?, &app).await,
         Command::Run(arguments) => console::run(screen, &client()?, arguments).await,
         Command::Cron(command) => cron::run(screen, &client()?, command).await,
         Command::Env(command) => apps::env(screen, &client()?, command).await,

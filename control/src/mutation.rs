@@ -62,6 +62,7 @@ pub fn request(change: Change) -> ChangeRequest {
         if_index: None,
         requested_by: requested_by(),
         token_hash: None,
+        source: None,
     }
 }
 

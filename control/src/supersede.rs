@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use rung_proto::api::{Change, ChangeAnswer, Operation, OperationState, Status, StepState};
+use rung_proto::api::{
+    Change, ChangeAnswer, ChangeRequest, Operation, OperationState, ReleaseSource, Status,
+    StepState,
+};
 use rung_proto::{Code, Failure, OperationId};
 
 use crate::args::ChangeOptions;
@@ -29,14 +32,17 @@ pub async fn run(
     client: &Client,
     app: &str,
     change: Change,
+    source: Option<ReleaseSource>,
     options: &ChangeOptions,
 ) -> Result<Exit, Trouble> {
-    if options.dry_run || options.if_index.is_some() {
-        return mutation::run(screen, client, change, options).await;
-    }
     let undoes_last_deploy = matches!(change, Change::Rollback { release: None, .. });
-    let (request, deadline) = (mutation::request(change), Deadline::start(options.patience));
+    let (dry_run, if_index, source) = (options.dry_run, options.if_index, source.map(Box::new));
+    let request = ChangeRequest { dry_run, if_index, source, ..mutation::request(change) };
+    let deadline = Deadline::start(options.patience);
     let mut answer = mutation::send(screen, client, &request, deadline).await;
+    if dry_run || if_index.is_some() {
+        return mutation::conclude(screen, client, answer?, deadline).await;
+    }
     for _ in 0..MAX_SUPERSEDED {
         let earlier = match &answer {
             Err(refusal) if refusal.code == Code::OperationRunning => named_operation(refusal),

@@ -6,7 +6,7 @@ use std::io::{self, Seek};
 use std::path::{Path, PathBuf};
 
 use rung_bundle::{Build, Limits, Packed};
-use rung_proto::api::Change;
+use rung_proto::api::{Change, ReleaseSource};
 use rung_proto::{Code, Digest, Failure};
 use tokio::sync::watch;
 
@@ -29,6 +29,8 @@ pub async fn run(
     // Standard input may be redirected from a file in the folder.
     let excluded =
         env_file.map(|path| if path == Path::new("-") { "/dev/stdin".into() } else { path });
+    let source =
+        ReleaseSource { commit: super::releases::commit(&folder).await, image: image.clone() };
     let (packed, file) = match image {
         Some(image) => super::image::pack(screen, client, &folder, &image).await?,
         None => pack(screen, folder.clone(), excluded.into_iter().collect()).await?,
@@ -42,7 +44,7 @@ pub async fn run(
         Some(set) => Change::DeployWithEnv { bundle, set },
         None => Change::Deploy { bundle },
     };
-    supersede::run(screen, client, &packed.manifest.name, change, &options).await
+    supersede::run(screen, client, &packed.manifest.name, change, Some(source), &options).await
 }
 
 fn read_variables(screen: &Screen, path: &Path) -> Result<BTreeMap<String, String>, Failure> {

@@ -59,6 +59,7 @@ mod python_app;
 mod queues;
 mod redis_jobs;
 mod released_data;
+mod releases;
 mod remote;
 mod restarts;
 mod restores;

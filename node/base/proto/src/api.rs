@@ -44,6 +44,7 @@
 //! | `POST /api/v1/roles/dns/read` with a [`DnsText`] | a [`DnsRead`] |
 //! | `GET /api/v1/roles/web/cron` | a list of [`CronJob`] |
 //! | `GET /api/v1/roles/web/releases/APP` | a list of [`AppRelease`], newest first |
+//! | `GET /api/v1/roles/web/releases/APP/history` | a list of [`ReleaseSummary`], newest first |
 //! | `GET /api/v1/roles/web/runs/APP` | a list of [`AppRun`], newest first |
 //! | `GET /api/v1/roles/files` | a list of [`BucketInfo`] |
 //! | `GET /api/v1/roles/files/APP/access` | a [`BucketAccess`] |
@@ -158,7 +159,7 @@ pub use queues::{
     ReplayRequest, WaitingJob, WaitingJobs,
 };
 pub use redis::{RedisInfo, RedisUrl};
-pub use releases::{AppRelease, AppRun};
+pub use releases::{AppRelease, AppRun, ReleaseOutcome, ReleaseSource, ReleaseSummary};
 pub use scaling::Scaling;
 pub use secondaries::{Secondary, SecondaryChange, TsigAlgorithm, TsigSecret};
 pub use shards::{

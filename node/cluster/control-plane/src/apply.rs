@@ -213,6 +213,7 @@ impl Attempt<'_> {
             Command::PutRelease { .. }
             | Command::SetTarget { .. }
             | Command::SetCurrent { .. }
+            | Command::SetReleaseSource { .. }
             | Command::DropRelease { .. }
             | Command::SetWebWant { .. }
             | Command::SetScale { .. }

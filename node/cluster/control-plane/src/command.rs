@@ -172,6 +172,11 @@ pub enum Command {
         app: String,
         release: u32,
     },
+    SetReleaseSource {
+        app: String,
+        release: u32,
+        source: rung_proto::api::ReleaseSource,
+    },
     /// Forgets a release that never became current.
     DropRelease {
         app: String,

@@ -140,6 +140,7 @@ impl Command {
                 change: DatabaseCommand::SetLocale { .. } | DatabaseCommand::Configure { .. },
                 ..
             } => 8,
+            Command::SetReleaseSource { .. } => crate::release_history::FORMAT,
             Command::SetMaintenance { .. } => 11,
             Command::SetScale { .. } | Command::SetWant { .. } => 2,
             Command::SaveEnv { .. }

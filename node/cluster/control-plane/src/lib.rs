@@ -30,6 +30,7 @@ pub mod operators;
 pub mod placement;
 pub mod plan;
 pub mod reconcile;
+pub mod release_history;
 pub mod restore;
 pub mod rules;
 mod runs;

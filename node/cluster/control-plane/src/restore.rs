@@ -60,6 +60,9 @@ pub struct RestoredApp {
     pub name: String,
     /// They are added to the releases that the app has.
     pub releases: BTreeMap<u32, ReleaseRecord>,
+    /// Applies only to an app without releases.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub history: crate::release_history::ReleaseHistory,
     pub last_release: u32,
     pub current: Option<u32>,
     pub web: u32,

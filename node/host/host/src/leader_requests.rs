@@ -21,7 +21,7 @@ use rung_control_plane::secrets::{
     ACME_PURPOSE, CA_PURPOSE, Hash, Secrets, certificate_purpose, token_id,
 };
 use rung_control_plane::state::{NodeRecord, PublicAddress};
-use rung_control_plane::{Answer, Command, State, formats, plan as plan_change};
+use rung_control_plane::{Answer, Command, State, formats, plan as plan_change, release_history};
 use rung_membership::Membership;
 use rung_proto::api::{
     AlertChange, BackupChange, CertificateChange, Change, ChangeAnswer, ChangeRequest, Token,
@@ -226,9 +226,14 @@ impl LeaderRequests {
         let leadership = self.control.leadership();
         let view = observe::view(&state, &self.membership.view(), &self.soft, &leadership);
         let planned = plan_change(&request.change, prepared, &state, &view).map_err(refused)?;
-        let Some(new) = planned else {
+        let Some(mut new) = planned else {
             return Ok(LeaderAnswer::Change(ChangeAnswer::Nothing { index: state.index }));
         };
+        if let Some(source) = &request.source
+            && state.format >= release_history::FORMAT
+        {
+            release_history::record_source(&mut new, source);
+        }
         if request.dry_run {
             let steps = new.steps.iter().map(|step| step.name.clone()).collect();
             let plan = ChangeAnswer::Plan { index: state.index, summary: new.summary, steps };

@@ -40,7 +40,7 @@ pub enum Change {
     CancelOperation {
         id: OperationId,
     },
-    /// Goes back to the given release, or to the one before the current.
+    /// Goes back to the given release, or to the one that the current one replaced.
     Rollback {
         app: String,
         release: Option<u32>,
@@ -288,6 +288,9 @@ pub struct ChangeRequest {
     /// receives the request always overwrites it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token_hash: Option<Digest>,
+    /// For the release history, if the change is a deploy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source: Option<Box<super::ReleaseSource>>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -5,6 +5,42 @@ use serde::{Deserialize, Serialize};
 use crate::run::{RunKind, RunResult};
 use crate::{Digest, InstanceId};
 
+/// What a release was made from, as the client reports it.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ReleaseSource {
+    /// The Git commit, followed by `-dirty` if the directory had uncommitted changes.
+    pub commit: Option<String>,
+    /// The argument of `--image`.
+    pub image: Option<String>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ReleaseOutcome {
+    Deploying,
+    Current,
+    /// A newer release replaced it.
+    Superseded,
+    /// An older release replaced it.
+    RolledBack,
+    /// Its deploy failed or was canceled.
+    Failed,
+}
+
+/// A line of `ctl releases`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ReleaseSummary {
+    pub number: u32,
+    pub created_ms: u64,
+    pub outcome: ReleaseOutcome,
+    pub operator: Option<String>,
+    #[serde(flatten)]
+    pub source: ReleaseSource,
+    /// Whether the app can be rolled back to it.
+    pub is_retained: bool,
+}
+
 /// A release that the cluster retains, and to which the app can be rolled back.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct AppRelease {

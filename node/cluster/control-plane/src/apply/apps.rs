@@ -43,6 +43,12 @@ impl Attempt<'_> {
                 Ok(())
             }
             Command::SetCurrent { app, release } => self.set_current(app, *release),
+            Command::SetReleaseSource { app, release, source } => {
+                let mut app = self.app(app)?;
+                app.history.entry(*release).and_modify(|entry| entry.source = source.clone());
+                self.put_app(app);
+                Ok(())
+            }
             Command::DropRelease { app, release } => {
                 let mut app = self.app(app)?;
                 if self.is_used(&app, *release) {
@@ -190,6 +196,9 @@ impl Attempt<'_> {
         }
         app.releases.insert(number, release);
         app.last_release = number;
+        if state.format >= crate::release_history::FORMAT {
+            app.record_deploy(number, &self.proposal.by);
+        }
         while app.releases.len() > MAX_RELEASES {
             let unused = |other: &&u32| **other != number && !self.is_used(&app, **other);
             let Some(oldest) = app.releases.keys().find(unused).copied() else { break };
@@ -216,6 +225,7 @@ impl Attempt<'_> {
         processes::follow(&mut app, &manifest, self.machine.state.format);
         runs::follow_cron_jobs(&mut app, &manifest, self.proposal.at_ms);
         app.current = Some(release);
+        app.record_outcomes();
         app.targets.clear();
         self.put_app_and_settle_env(app);
         let message = format!("{name} is at release {release}");

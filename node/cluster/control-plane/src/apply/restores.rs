@@ -33,6 +33,9 @@ impl Attempt<'_> {
             state.refuse_bucket_host_conflicts(name, manifest)?;
         }
         let mut app = self.app_or_new(name)?;
+        if app.releases.is_empty() && self.machine.state.format >= crate::release_history::FORMAT {
+            app.history.clone_from(&restored.history);
+        }
         app.releases.extend(restored.releases.clone());
         app.last_release = app.last_release.max(restored.last_release).max(app.next_release() - 1);
         (app.paused, app.restoring) = (restored.paused, false);

@@ -140,9 +140,9 @@ pub(super) fn rollback(
     })?;
     let release = match release {
         Some(release) => release,
-        None => app.releases.range(..current).next_back().map(|(number, _)| *number).ok_or_else(
-            || Failure::new(Code::Precondition, format!("{name} has no release before {current}")),
-        )?,
+        None => app.rollback_target().ok_or_else(|| {
+            Failure::new(Code::Precondition, format!("{name} has no release before {current}"))
+        })?,
     };
     let Some(record) = app.releases.get(&release) else {
         let kept: Vec<String> = app.releases.keys().map(u32::to_string).collect();

@@ -296,6 +296,7 @@ impl Planner<'_> {
         let mut restored = RestoredApp {
             name: self.request.name.clone(),
             releases: saved.releases.clone(),
+            history: saved.history.clone(),
             last_release: saved.last_release,
             current: saved.current,
             web: saved.web,

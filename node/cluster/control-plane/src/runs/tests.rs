@@ -273,7 +273,9 @@ fn canceling_a_deploy_stops_its_run_and_discards_its_staged_variables() {
     assert_eq!(world.finish(cancel), OperationState::Done);
     assert_eq!(world.machine.state.operations[&deploy].state, OperationState::RolledBack);
     assert!(world.active().is_none());
-    assert_eq!(*world.app(), AppRecord { last_release: 2, ..before });
+    let history = world.app().history.clone();
+    assert_eq!(history[&2].outcome, rung_proto::api::ReleaseOutcome::Failed);
+    assert_eq!(*world.app(), AppRecord { last_release: 2, history, ..before });
     assert_eq!(world.machine.secrets, secrets);
 }
 

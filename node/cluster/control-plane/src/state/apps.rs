@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::CronRecord;
 use crate::bindings::{ByRole, verifier_fields};
+use crate::release_history::ReleaseHistory;
 
 /// Bounds between which the cluster chooses how many processes of a kind there are.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -134,6 +135,8 @@ pub struct AppRecord {
     /// Set while a restore replaces its data, and after one that failed midway: nothing of it runs.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub restoring: bool,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub history: ReleaseHistory,
 }
 
 /// The variables of a running deploy. Only its release has them, until that becomes current.

@@ -134,6 +134,7 @@ pub const ROUTES: &[Route] = &[
     // The roles web and worker.
     get("roles/web/cron", Status),
     get("roles/web/releases/{}", Inspect),
+    get("roles/web/releases/{}/history", Inspect),
     get("roles/web/runs/{}", Inspect),
     get("roles/worker/scaling", Status),
     // The roles lb and cdn.

@@ -20,6 +20,7 @@ fn drain_request() -> String {
         if_index: None,
         requested_by: "ada".to_owned(),
         token_hash: None,
+        source: None,
     };
     serde_json::to_string(&request).unwrap()
 }

@@ -123,6 +123,9 @@ impl NodeRole for WebRole {
             (Verb::Get, ["releases", app]) => {
                 releases::releases(&state, app).and_then(|releases| json(&releases))
             }
+            (Verb::Get, ["releases", app, "history"]) => {
+                releases::history(&state, app).and_then(|history| json(&history))
+            }
             (Verb::Get, ["runs", app]) => releases::runs(&state, app).and_then(|runs| json(&runs)),
             _ => Err(unknown_request(self.role(), &request)),
         };

@@ -1,7 +1,7 @@
-//! The releases and runs of an app, for the dashboard.
+//! The releases and runs of an app, for the dashboard and `ctl releases`.
 
 use rung_control_plane::State;
-use rung_proto::api::{AppRelease, AppRun};
+use rung_proto::api::{AppRelease, AppRun, ReleaseSummary};
 use rung_proto::{Code, Failure};
 
 /// The retained releases, newest first.
@@ -15,6 +15,11 @@ pub fn releases(state: &State, app: &str) -> Result<Vec<AppRelease>, Failure> {
         is_current: record.current == Some(number),
     });
     Ok(releases.collect())
+}
+
+/// The recent releases, including failed ones, newest first.
+pub fn history(state: &State, app: &str) -> Result<Vec<ReleaseSummary>, Failure> {
+    Ok(state.apps.get(app).ok_or_else(|| unknown_app(app))?.release_summaries())
 }
 
 /// The active and retained runs, newest first.
