@@ -87,6 +87,19 @@ pub enum AppCommand {
         #[command(flatten)]
         options: ChangeOptions,
     },
+    /// Replace the passwords of an app's database, queues, cache, Redis and bucket
+    #[command(
+        after_help = "The app's processes restart one at a time. The old passwords stay valid until the\n\
+        last process that has them has exited.\n\n\
+        Example:\n  \
+        ctl app rotate photos"
+    )]
+    Rotate {
+        /// App name
+        app: String,
+        #[command(flatten)]
+        options: ChangeOptions,
+    },
     /// Stop an app and remove it with its releases and environment variables
     #[command(
         after_help = "By default, the app's database, jobs and bucket are retained for a future app of\n\

@@ -117,6 +117,9 @@ pub async fn app(screen: &Screen, client: &Client, command: AppCommand) -> Resul
             );
         }
         AppCommand::Metrics { app } => return show_metrics(screen, client, &app).await,
+        AppCommand::Rotate { app, options } => {
+            return mutation::run(screen, client, Change::RotatePasswords { app }, &options).await;
+        }
         AppCommand::Maintenance { app, mode, options } => {
             let change = Change::SetMaintenance { app, on: mode == "on" };
             return mutation::run_single_write(screen, client, change, &options, Vec::new()).await;

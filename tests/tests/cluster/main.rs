@@ -64,6 +64,7 @@ mod remote;
 mod restarts;
 mod restores;
 mod rolling_upgrade;
+mod rotation;
 mod routes;
 mod runs;
 mod s3_clients;

@@ -29,12 +29,22 @@ const NONCE: usize = 18;
 const SALT: usize = 16;
 
 /// What is kept of a password: `SCRAM-SHA-256$iterations:salt$stored:server`.
+///
+/// During a rotation it accepts several passwords, and is written as their verifiers with spaces
+/// between them. They share the salt, which the server sends before it knows the client's password.
+/// Each may end with `#ID`, which is ignored here.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ScramVerifier {
     iterations: u32,
     salt: Vec<u8>,
-    stored_key: [u8; KEY],
-    server_key: [u8; KEY],
+    keys: Vec<Keys>,
+}
+
+/// The keys of one password.
+#[derive(Clone, PartialEq, Eq)]
+struct Keys {
+    stored: [u8; KEY],
+    server: [u8; KEY],
 }
 
 /// The text is not a verifier.
@@ -49,32 +59,27 @@ impl ScramVerifier {
     /// passwords of apps are random ASCII.
     pub fn new(password: &str) -> Self {
         let salt: [u8; SALT] = rand::random();
-        let iterations = NonZeroU32::new(ITERATIONS).expect("the constant is not zero");
+        Self { iterations: ITERATIONS, salt: salt.to_vec(), keys: Vec::new() }.successor(password)
+    }
+
+    /// A verifier of another password with the same salt, so that both can be accepted together.
+    pub fn successor(&self, password: &str) -> Self {
+        Self { keys: vec![self.derive(password.as_bytes())], ..self.clone() }
+    }
+
+    fn derive(&self, password: &[u8]) -> Keys {
+        let iterations = NonZeroU32::new(self.iterations).unwrap_or(NonZeroU32::MIN);
         let mut salted = [0; KEY];
-        pbkdf2::derive(
-            pbkdf2::PBKDF2_HMAC_SHA256,
-            iterations,
-            &salt,
-            password.as_bytes(),
-            &mut salted,
-        );
-        Self {
-            iterations: ITERATIONS,
-            salt: salt.to_vec(),
-            stored_key: sha256(&mac(&salted, b"Client Key")),
-            server_key: mac(&salted, b"Server Key"),
-        }
+        pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, iterations, &self.salt, password, &mut salted);
+        Keys { stored: sha256(&mac(&salted, b"Client Key")), server: mac(&salted, b"Server Key") }
     }
 
     /// Whether this is the password, for protocols that send it. It takes some
     /// milliseconds.
     pub fn fits(&self, password: &[u8]) -> bool {
-        let Some(iterations) = NonZeroU32::new(self.iterations) else { return false };
-        let mut salted = [0; KEY];
-        let algorithm = pbkdf2::PBKDF2_HMAC_SHA256;
-        pbkdf2::derive(algorithm, iterations, &self.salt, password, &mut salted);
+        let stored = self.derive(password).stored;
         // Both are hashes, of which the time that comparing them takes tells nothing.
-        sha256(&mac(&salted, b"Client Key")) == self.stored_key
+        self.keys.iter().any(|keys| keys.stored == stored)
     }
 
     /// One that no password fits. The salt is the same whenever the same user is
@@ -84,8 +89,7 @@ impl ScramVerifier {
         Self {
             iterations: ITERATIONS,
             salt: salt[..SALT].to_vec(),
-            stored_key: rand::random(),
-            server_key: rand::random(),
+            keys: vec![Keys { stored: rand::random(), server: rand::random() }],
         }
     }
 }
@@ -93,8 +97,11 @@ impl ScramVerifier {
 impl fmt::Display for ScramVerifier {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let salt = BASE64.encode(&self.salt);
-        let (stored, server) = (BASE64.encode(self.stored_key), BASE64.encode(self.server_key));
-        write!(f, "{MECHANISM}${}:{salt}${stored}:{server}", self.iterations)
+        let each = self.keys.iter().map(|keys| {
+            let (stored, server) = (BASE64.encode(keys.stored), BASE64.encode(keys.server));
+            format!("{MECHANISM}${}:{salt}${stored}:{server}", self.iterations)
+        });
+        f.write_str(&Vec::from_iter(each).join(" "))
     }
 }
 
@@ -110,7 +117,22 @@ impl FromStr for ScramVerifier {
     type Err = ParseVerifierError;
 
     fn from_str(text: &str) -> Result<Self, ParseVerifierError> {
-        let mut parts = text.split('$');
+        let mut each = text.split(' ').map(Self::parse_one);
+        let mut all = each.next().ok_or(ParseVerifierError)??;
+        for other in each {
+            let other = other?;
+            if (other.iterations, &other.salt) != (all.iterations, &all.salt) {
+                return Err(ParseVerifierError);
+            }
+            all.keys.extend(other.keys);
+        }
+        Ok(all)
+    }
+}
+
+impl ScramVerifier {
+    fn parse_one(text: &str) -> Result<Self, ParseVerifierError> {
+        let mut parts = text.split_once('#').map_or(text, |(verifier, _)| verifier).split('$');
         let (Some(MECHANISM), Some(salting), Some(keys), None) =
             (parts.next(), parts.next(), parts.next(), parts.next())
         else {
@@ -122,8 +144,10 @@ impl FromStr for ScramVerifier {
         Ok(Self {
             iterations,
             salt: BASE64.decode(salt).map_err(|_| ParseVerifierError)?,
-            stored_key: key(stored).ok_or(ParseVerifierError)?,
-            server_key: key(server).ok_or(ParseVerifierError)?,
+            keys: vec![Keys {
+                stored: key(stored).ok_or(ParseVerifierError)?,
+                server: key(server).ok_or(ParseVerifierError)?,
+            }],
         })
     }
 }
@@ -233,14 +257,15 @@ impl Exchange {
         }
         let proof = key(proof).ok_or(ScramError::Malformed)?;
         let message = format!("{},{unproven}", self.signed);
-        let mut client_key = mac(&self.verifier.stored_key, message.as_bytes());
-        client_key.iter_mut().zip(proof).for_each(|(ours, theirs)| *ours ^= theirs);
-        // Both are hashes of what the client chose: comparing them in varying time
-        // tells nothing of use about the stored one.
-        if sha256(&client_key) != self.verifier.stored_key {
-            return Err(ScramError::WrongPassword);
-        }
-        let signature = mac(&self.verifier.server_key, message.as_bytes());
+        let is_proven = |keys: &&Keys| {
+            let mut client_key = mac(&keys.stored, message.as_bytes());
+            client_key.iter_mut().zip(proof).for_each(|(ours, theirs)| *ours ^= theirs);
+            // Both are hashes of what the client chose: comparing them in varying time
+            // tells nothing of use about the stored one.
+            sha256(&client_key) == keys.stored
+        };
+        let keys = self.verifier.keys.iter().find(is_proven).ok_or(ScramError::WrongPassword)?;
+        let signature = mac(&keys.server, message.as_bytes());
         Ok(format!("v={}", BASE64.encode(signature)))
     }
 }
@@ -305,6 +330,20 @@ mod tests {
     }
 
     #[test]
+    fn both_passwords_of_a_rotation_are_accepted() {
+        let old = ScramVerifier::new("old");
+        let new = old.successor("new");
+        let both: ScramVerifier = format!("{new}#7f {old}").parse().unwrap();
+        for (password, is_valid) in [("old", true), ("new", true), ("other", false)] {
+            assert_eq!(talk(&both, password).is_ok(), is_valid);
+            assert_eq!(both.fits(password.as_bytes()), is_valid);
+        }
+        assert!(!new.fits(b"old"));
+        assert_eq!(both.to_string().parse(), Ok(both));
+        assert!(format!("{old} {}", ScramVerifier::new("new")).parse::<ScramVerifier>().is_err());
+    }
+
+    #[test]
     fn the_client_of_another_project_gets_in_with_the_right_password_only() {
         let verifier = ScramVerifier::new("secret words");
         assert_eq!(talk(&verifier, "secret words"), Ok(()));
@@ -356,8 +395,10 @@ mod tests {
         let verifier = ScramVerifier {
             iterations: 4096,
             salt,
-            stored_key: sha256(&mac(&salted, b"Client Key")),
-            server_key: mac(&salted, b"Server Key"),
+            keys: vec![Keys {
+                stored: sha256(&mac(&salted, b"Client Key")),
+                server: mac(&salted, b"Server Key"),
+            }],
         };
         let (exchange, first) = Exchange::begin_with_nonce(
             verifier,

@@ -28,6 +28,7 @@ mod name_servers;
 mod nodes;
 mod operations;
 mod operators;
+mod passwords;
 mod processes;
 mod recovery;
 mod restores;
@@ -234,6 +235,10 @@ impl Attempt<'_> {
             Command::PlaceInstance { app, release, env_version, node, process } => {
                 self.place(app, process.as_ref(), (*release, *env_version), *node)?;
             }
+            Command::ReplaceVerifiers { app, verifiers } => {
+                self.replace_verifiers(app, verifiers)?
+            }
+            Command::OrphanStores { app } => self.orphan_stores(app),
             Command::DrainInstance { id } => self.drain_instance(*id, false),
             Command::RetireInstance { id } => self.drain_instance(*id, true),
             Command::RemoveInstance { id } => {

@@ -20,7 +20,7 @@ use crate::state::State;
 pub type ByRole = BTreeMap<Role, String>;
 
 /// The name from which the password of `owner` for a role is derived. The owner is an app, or a
-/// database that belongs to no app. Changing a name changes the password.
+/// database that belongs to no app. The ID of the password follows it; see [`crate::passwords`].
 pub fn credential_name(role: Role, owner: &str) -> String {
     match rules(role).credential {
         Some(Credential::Store(kind)) => kind.name_for(owner),
@@ -52,13 +52,7 @@ pub fn created_by(change: &Change) -> Result<Option<(Role, &str)>, Failure> {
 /// The roles for which an app has credentials. A credential outlives the release that requested
 /// it, so that a rollback finds it.
 pub fn bound_roles(state: &State, app: &str) -> Vec<Role> {
-    let is_bound = |role: &Role| match rules(*role).credential {
-        Some(Credential::Store(kind)) => state.databases.contains_key(&kind.name_for(app)),
-        Some(Credential::App) => {
-            state.apps.get(app).is_some_and(|app| app.verifiers.contains_key(role))
-        }
-        None => false,
-    };
+    let is_bound = |role: &Role| crate::passwords::verifier(state, *role, app).is_some();
     Role::ALL.into_iter().filter(is_bound).collect()
 }
 

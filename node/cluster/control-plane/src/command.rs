@@ -252,6 +252,15 @@ pub enum Command {
         role: Role,
         verifier: String,
     },
+    /// Replaces verifiers of an app and its stores; see [`crate::passwords`].
+    ReplaceVerifiers {
+        app: String,
+        verifiers: crate::bindings::ByRole,
+    },
+    /// Marks the stores of an app that is being removed.
+    OrphanStores {
+        app: String,
+    },
     SetMaintenance {
         app: String,
         on: bool,

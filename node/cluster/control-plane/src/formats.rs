@@ -141,6 +141,9 @@ impl Command {
                 ..
             } => 8,
             Command::SetReleaseSource { .. } => crate::release_history::FORMAT,
+            Command::ReplaceVerifiers { .. } | Command::OrphanStores { .. } => {
+                crate::passwords::FORMAT
+            }
             Command::SetMaintenance { .. } => 11,
             Command::SetScale { .. } | Command::SetWant { .. } => 2,
             Command::SaveEnv { .. }
@@ -209,6 +212,9 @@ impl StepRecord {
             Work::InstanceCount { process, .. } => role_of(process.as_deref()).format(),
             Work::DatabaseGone { .. } => 3,
             Work::Upgrade(_) => crate::upgrade::FORMAT,
+            Work::PasswordsApplied { .. } | Work::OldPasswordsUnused { .. } => {
+                crate::passwords::FORMAT
+            }
             Work::Purged => 4,
             Work::DatabaseConfigured { .. } => 8,
             Work::DatabaseUpgrade(_) => upgrade::FORMAT,

@@ -27,6 +27,7 @@ pub mod losses;
 pub mod name_servers;
 pub mod operation;
 pub mod operators;
+pub mod passwords;
 pub mod placement;
 pub mod plan;
 pub mod reconcile;

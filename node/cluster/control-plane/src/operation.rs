@@ -82,6 +82,10 @@ pub enum Work {
     Run { app: String, release: u32, kind: RunKind },
     /// No run of the release is active.
     RunsEnded { app: String, release: u32 },
+    /// Every node that is up has the app's current verifiers.
+    PasswordsApplied { app: String },
+    /// No run from before the last change of the app's verifiers is active.
+    OldPasswordsUnused { app: String },
     /// Another operation and its runs have ended.
     Ended { id: OperationId },
     /// A node has done a part of a restore.

@@ -28,6 +28,7 @@ mod recovery;
 mod registrar;
 mod restore;
 mod roles;
+mod rotation;
 mod runs;
 mod scale;
 mod secondaries;
@@ -81,6 +82,7 @@ pub fn plan(
         Change::CancelOperation { id } => runs::cancel(*id, state),
         Change::Rollback { app, release } => apps::rollback(app, *release, state, view),
         Change::SetEnv { app, .. } => apps::set_env(app, prepared, state, view),
+        Change::RotatePasswords { app } => rotation::rotate(app, prepared, state, view),
         Change::RemoveApp { app } => apps::remove_app(app, state),
         Change::SetMaintenance { app, on } => maintenance::set(app, *on, state),
         Change::ScaleWeb { app, count } => scale::web(app.as_deref(), *count, state, view),

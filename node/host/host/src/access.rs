@@ -20,11 +20,6 @@ pub fn password(key: &ClusterKey, credential: &str) -> String {
     BASE64_URL_SAFE_NO_PAD.encode(tag)
 }
 
-/// What servers check a password against.
-pub fn verifier(password: &str) -> String {
-    rung_scram::ScramVerifier::new(password).to_string()
-}
-
 /// The names by which clients find a node: on it, and from elsewhere.
 pub fn server_names(node: &NodeRecord) -> ServerNames {
     let dns = ["localhost".to_owned(), node.name.clone()].into();

@@ -6,10 +6,12 @@ use bytes::Bytes;
 use rung_admin::{Answer, Backend, ChangeOutcome, Duplex, LogQuery, RoleRequest};
 use rung_control_plane::idempotency::IdempotencyKey;
 use rung_control_plane::losses::{Loss, costs, think_through};
+use rung_control_plane::{formats, passwords};
 use rung_proto::api::{
-    AuditEntry, BundleStored, CanLose, ChangeAnswer, ChangeRequest, ChaosDone, ClusterRecovered,
-    EnvName, Event, FaultRequest, Finding, LogLine, LogRecord, LogSearch, NodeTop, Operation,
-    Operators, RecoverRequest, Status, Token, TokenCreated, TokenRequest, Top, TraceStep,
+    AuditEntry, BundleStored, CanLose, Change, ChangeAnswer, ChangeRequest, ChaosDone,
+    ClusterRecovered, EnvName, Event, FaultRequest, Finding, LogLine, LogRecord, LogSearch,
+    NodeTop, Operation, Operators, RecoverRequest, Status, Token, TokenCreated, TokenRequest, Top,
+    TraceStep,
 };
 use rung_proto::api::{History, HistoryQuery};
 use rung_proto::trace::TraceId;
@@ -64,6 +66,15 @@ impl NodeBackend {
     }
 
     async fn submit(&self, change: LeaderRequest) -> Result<ChangeOutcome, Failure> {
+        let (host, state) = (&self.node.host, self.node.host.control.state());
+        // An older leader cannot decode this change, which would be reported as a lost quorum.
+        if let LeaderRequest::Change(request) | LeaderRequest::KeyedChange { request, .. } = &change
+            && matches!(request.change, Change::RotatePasswords { .. })
+            && state.format < passwords::FORMAT
+        {
+            let outdated = formats::waited_for(&state, &host.view());
+            return Err(formats::not_yet("rotating passwords", &outdated));
+        }
         let answer = match self.ask(change).await? {
             LeaderAnswer::Change(answer) => answer,
             LeaderAnswer::ChangeFailed(failure) => return Ok(Err(failure)),

@@ -13,8 +13,9 @@ use std::time::Duration;
 use rand::seq::SliceRandom;
 use rung_bundle::Manifest;
 use rung_control_plane::State;
-use rung_control_plane::bindings::{bound_roles, credential_name};
+use rung_control_plane::bindings::bound_roles;
 use rung_control_plane::command::Environment;
+use rung_control_plane::passwords::{current_ids, current_name};
 use rung_proto::{Code, Failure, InstanceId, Role};
 
 use self::secret_cache::SecretCache;
@@ -116,6 +117,7 @@ impl Host {
         let is_staged = version != record.env_version;
         let is_current = |secrets: &EnvAnswer| {
             secrets.version == version
+                && secrets.password_ids == current_ids(state, app)
                 && roles.iter().all(|role| secrets.passwords.contains_key(role))
         };
         // An app without variables and credentials needs no voter.
@@ -163,7 +165,14 @@ impl Host {
     /// # Errors
     /// See [`Host::ask_leader`].
     pub async fn password(&self, role: Role, owner: &str) -> Result<String, Failure> {
-        let credential = credential_name(role, owner);
+        self.named_password(current_name(&self.control.state(), role, owner)).await
+    }
+
+    /// The password for a credential name that includes its ID.
+    ///
+    /// # Errors
+    /// See [`Host::ask_leader`].
+    pub async fn named_password(&self, credential: String) -> Result<String, Failure> {
         if let Some(key) = self.control.cluster_key() {
             return Ok(access::password(&key, &credential));
         }

@@ -5,6 +5,7 @@ mod apps;
 mod backups;
 mod dns;
 mod operators;
+mod passwords;
 mod restores;
 mod retry;
 
@@ -13,9 +14,9 @@ pub use backups::OpenedSecrets;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use rung_control_plane::bindings::{self, credential_name};
+use rung_control_plane::bindings;
 use rung_control_plane::idempotency::{Decision, IdempotencyKey};
-use rung_control_plane::plan::{Prepared, Verifiers};
+use rung_control_plane::plan::Prepared;
 use rung_control_plane::sealed::Sealed;
 use rung_control_plane::secrets::{
     ACME_PURPOSE, CA_PURPOSE, Hash, Secrets, certificate_purpose, token_id,
@@ -263,6 +264,7 @@ impl LeaderRequests {
             Change::SetEnv { app, set, unset } => {
                 Ok(Prepared { env: self.seal_env(app, set, unset)?, ..Prepared::default() })
             }
+            Change::RotatePasswords { app } => self.prepare_rotation(app),
             Change::SetGeoDatabase { database: Some(database) } => self.prepare_geo(database).await,
             Change::Secondary { change } => self.prepare_secondary(change),
             Change::Alert { change: AlertChange::AddReceiver { name, endpoint, .. } } => {
@@ -292,18 +294,6 @@ impl LeaderRequests {
                 Ok(Prepared { verifiers, ..Prepared::default() })
             }
         }
-    }
-
-    fn password(&self, role: Role, owner: &str) -> Result<String, Failure> {
-        Ok(access::password(&self.key()?, &credential_name(role, owner)))
-    }
-
-    fn verifiers<'a>(
-        &self,
-        credentials: impl IntoIterator<Item = (Role, &'a str)>,
-    ) -> Result<Verifiers, Failure> {
-        let verifier = |(role, owner)| Ok((role, access::verifier(&self.password(role, owner)?)));
-        credentials.into_iter().map(verifier).collect()
     }
 
     fn key(&self) -> Result<rung_control_plane::sealed::ClusterKey, Failure> {

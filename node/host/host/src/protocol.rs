@@ -406,6 +406,9 @@ pub struct EnvAnswer {
     /// The app's password for each role that it is bound to.
     #[serde(flatten, with = "password_fields")]
     pub passwords: ByRole,
+    /// Identifies the passwords, so that a node does not use cached ones that were replaced.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub password_ids: ByRole,
 }
 
 /// What the cluster knows of its account with a certificate authority. It is kept sealed.

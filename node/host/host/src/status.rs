@@ -127,6 +127,7 @@ fn warnings(state: &State, view: &View) -> Vec<String> {
         _ => {}
     }
     warnings.extend(rung_control_plane::restore::warnings(state));
+    warnings.extend(rung_control_plane::passwords::warnings(state));
     let waited_for = formats::waited_for(state, view);
     if !waited_for.is_empty() {
         warnings.push(format!(

@@ -54,6 +54,10 @@ pub enum Change {
     RemoveApp {
         app: String,
     },
+    /// Replaces the passwords of all stores of an app, with a rolling restart.
+    RotatePasswords {
+        app: String,
+    },
     /// Turns maintenance mode on or off. While it is on, load balancers respond with 503.
     SetMaintenance {
         app: String,

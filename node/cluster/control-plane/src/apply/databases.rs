@@ -149,6 +149,7 @@ impl Attempt<'_> {
             kind,
             created_ms: self.proposal.at_ms,
             verifier: verifier.to_owned(),
+            password: Default::default(),
             shards: [(0, shard)].into(),
             archive: None,
             next_shard: 0,

@@ -94,6 +94,11 @@ pub(super) fn progress(work: &Work, undoing: bool, state: &State, view: &View) -
         Work::RunsEnded { app, release } => {
             runs_ended(state.active_runs_of(app).filter(|run| run.release == *release))
         }
+        Work::PasswordsApplied { app } => crate::passwords::applied(app, state, view),
+        Work::OldPasswordsUnused { app } => {
+            let first_new = crate::passwords::last_change(app, state).map_or(0, |it| it.next_id);
+            runs_ended(state.active_runs_of(app).filter(|run| run.id.0 < first_new))
+        }
         Work::Ended { id } => match state.operations.get(id).and_then(|it| it.current_step()) {
             Some((_, step)) => Progress::Waiting(step.name.clone()),
             None => runs_ended(state.active_runs().filter(|run| run.operation == Some(*id))),

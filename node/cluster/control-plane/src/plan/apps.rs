@@ -250,12 +250,13 @@ pub(super) fn remove_app(name: &str, state: &State) -> Result<Planned, Failure> 
         Some(app) => app,
         None => find_app(name, state)?,
     };
+    let orphan = Command::OrphanStores { app: name.to_owned() };
     Ok(Some(NewOperation {
         kind: "app-remove".to_owned(),
         summary: format!("remove {name}"),
         result: format!("{name} was removed"),
         subjects: vec![app_subject(name)],
-        initial: Vec::new(),
+        initial: Vec::from_iter((state.format >= orphan.format()).then_some(orphan)),
         steps: removal_steps(name, drain_ms(app)),
         compensation: Vec::new(),
     }))

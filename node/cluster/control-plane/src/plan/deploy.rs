@@ -49,7 +49,13 @@ pub(super) fn deploy(prepared: Prepared, state: &State, view: &View) -> Result<P
     let mut compensation = compensation(existing, &app, number, drain, state);
     let has_runs = manifest.build.is_some() || manifest.release.is_some();
 
+    let (orphaned, mut renewed) =
+        (crate::passwords::orphaned_roles(state, &app), verifiers.clone());
+    renewed.retain(|role, _| orphaned.contains(role));
     initial.extend(put_release(release, number, existing, verifiers));
+    if !renewed.is_empty() {
+        initial.push(Command::ReplaceVerifiers { app: app.clone(), verifiers: renewed });
+    }
     if let Some((sealed, names)) = env {
         initial.push(Command::StageEnv { app: app.clone(), release: number, sealed, names });
     }

@@ -11,8 +11,8 @@ use crate::state::State;
 use crate::view::View;
 
 /// The kinds of operations that have a rollback, or need none.
-const CANCELABLE: [&str; 8] =
-    ["deploy", "rollback", "env", "run", "cron-run", "restore", "upgrade", "db-upgrade"];
+const CANCELABLE: [&str; 9] =
+    ["deploy", "rollback", "env", "rotate", "run", "cron-run", "restore", "upgrade", "db-upgrade"];
 const MAX_PROGRAM_CHARS: usize = 80;
 
 /// A step that creates a run and waits for it. The run's own timeout bounds it.
@@ -94,7 +94,8 @@ pub(super) fn cancel(id: OperationId, state: &State) -> Result<Planned, Failure>
     if !CANCELABLE.contains(&record.kind.as_str()) {
         return Err(Failure::new(Code::Precondition, format!("operation {id} cannot be canceled"))
             .because(
-                "only deploys, rollbacks, changes of variables, runs, restores and upgrades can",
+                "only deploys, rollbacks, changes of variables or passwords, runs, restores and \
+                 upgrades can",
             )
             .next(format!("wait for it with `ctl op watch {id}`")));
     }

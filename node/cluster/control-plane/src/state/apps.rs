@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::CronRecord;
 use crate::bindings::{ByRole, verifier_fields};
+use crate::passwords::PasswordChange;
 use crate::release_history::ReleaseHistory;
 
 /// Bounds between which the cluster chooses how many processes of a kind there are.
@@ -137,6 +138,8 @@ pub struct AppRecord {
     pub restoring: bool,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub history: ReleaseHistory,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub password_change: Option<PasswordChange>,
 }
 
 /// The variables of a running deploy. Only its release has them, until that becomes current.

@@ -8,6 +8,7 @@ use rung_proto::{GroupId, NodeId, Role};
 use serde::{Deserialize, Serialize};
 
 use super::State;
+use crate::passwords::PasswordHistory;
 
 /// Former generations of a shard that are remembered.
 pub const MAX_RETIRED: usize = 16;
@@ -119,8 +120,10 @@ pub struct DatabaseRecord {
     pub kind: StoreKind,
     pub created_ms: u64,
     /// What the password of its user is checked against, which does not tell it:
-    /// `SCRAM-SHA-256$iterations:salt$stored:server`.
+    /// `SCRAM-SHA-256$iterations:salt$stored:server`; see also [`crate::passwords`].
     pub verifier: String,
+    #[serde(default, skip_serializing_if = "PasswordHistory::is_empty")]
+    pub password: PasswordHistory,
     pub shards: BTreeMap<u32, ShardRecord>,
     /// Where it is archived.
     #[serde(default)]

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use rung_control_plane::bindings;
 use rung_control_plane::command::Environment;
+use rung_control_plane::passwords::{current_ids, current_name, orphaned_roles};
 use rung_control_plane::plan::{Prepared, merge_env};
 use rung_control_plane::sealed::Sealed;
 use rung_control_plane::secrets::env_purpose;
@@ -11,6 +12,7 @@ use rung_control_plane::state::ReleaseRecord;
 use rung_proto::{Code, Digest, Failure, encoding};
 
 use super::LeaderRequests;
+use crate::access;
 use crate::clock::now_ms;
 use crate::protocol::{EnvAnswer, EnvRequest};
 
@@ -32,7 +34,8 @@ impl LeaderRequests {
             }
         }
         let roles = bindings::requested_by(&manifest);
-        let verifiers = self.verifiers(roles.map(|role| (role, manifest.name.as_str())))?;
+        let mut verifiers = self.verifiers(roles.map(|role| (role, manifest.name.as_str())))?;
+        verifiers.extend(self.new_verifiers(&manifest.name, orphaned_roles)?);
         let env = self.seal_env(&manifest.name, set, &[])?;
         let release = Some(ReleaseRecord::new(bundle, size, manifest, now_ms()));
         Ok(Prepared { release, env, verifiers, secret: None })
@@ -59,7 +62,7 @@ impl LeaderRequests {
     }
 
     /// The current or staged variables of an app, and their version. Any voter can open them.
-    fn variables(&self, app: &str, staged: bool) -> Result<(u64, Environment), Failure> {
+    pub(super) fn variables(&self, app: &str, staged: bool) -> Result<(u64, Environment), Failure> {
         let mut secrets = self.secrets();
         let record = match staged {
             true => secrets.staged_env.remove(app).and_then(|env| env.record),
@@ -98,8 +101,9 @@ impl LeaderRequests {
         }
         let mut passwords = BTreeMap::new();
         for role in bindings::bound_roles(&state, app) {
-            passwords.insert(role, self.password(role, app)?);
+            passwords
+                .insert(role, access::password(&self.key()?, &current_name(&state, role, app)));
         }
-        Ok(EnvAnswer { version, variables, passwords })
+        Ok(EnvAnswer { version, variables, passwords, password_ids: current_ids(&state, app) })
     }
 }

@@ -64,7 +64,7 @@ impl Actor for S3Port {
         let state = self.role.host.control.state();
         let apps = || state.stores(StoreKind::Files).map(DatabaseRecord::owner);
         if !self.retry.is_set() {
-            self.fetch_secrets(apps().collect(), cx);
+            self.fetch_secrets(apps().flat_map(|app| secrets::names(&state, app)).collect(), cx);
             if self.role.port.server().is_none() && apps().next().is_some() {
                 self.listen()?;
             }
@@ -83,13 +83,13 @@ impl Actor for S3Port {
 }
 
 impl S3Port {
-    fn fetch_secrets(&mut self, apps: Vec<&str>, cx: &Context<Message>) {
-        let missing = apps.iter().filter(|app| !self.secrets.contains_key(**app));
-        let missing: Vec<String> = missing.map(|app| (*app).to_owned()).collect();
+    fn fetch_secrets(&mut self, names: Vec<String>, cx: &Context<Message>) {
+        let missing = names.iter().filter(|name| !self.secrets.contains_key(*name));
+        let missing: Vec<String> = missing.cloned().collect();
         if !missing.is_empty() && !self.is_fetching {
             self.is_fetching = true;
             let mut known = self.secrets.clone();
-            known.retain(|app, _| apps.contains(&app.as_str()));
+            known.retain(|name, _| names.contains(name));
             cx.pipe(
                 secrets::fetch(Arc::clone(&self.role.host), known, missing).map(Message::Fetched),
             );
@@ -119,9 +119,12 @@ impl S3Port {
     fn config(&self, name: &str, state: &State) -> BucketConfig {
         let app = state.apps.get(name);
         let section = app.and_then(AppRecord::bucket);
+        let mut keys =
+            secrets::names(state, name).into_iter().map(|it| self.secrets.get(&it).cloned());
         BucketConfig {
             name: name.to_owned(),
-            secret: self.secrets.get(name).cloned(),
+            secret: keys.next().flatten(),
+            other_secrets: keys.collect(),
             bucket: self.role.files.bucket(name),
             public: section.map(|it| it.public.clone()).unwrap_or_default(),
             honor_private_acl: section.is_some_and(|it| it.honor_private_acl == Some(true)),

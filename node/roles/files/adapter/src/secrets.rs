@@ -4,14 +4,22 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use rung_control_plane::bindings::credential_name;
+use rung_control_plane::{State, passwords};
 use rung_host::Host;
 use rung_proto::{Failure, Role, encoding};
 use tokio::task::spawn_blocking;
 
 const FILE: &str = "secrets/buckets";
 
-/// By app.
+/// By the names that [`names`] returns.
 pub type Secrets = BTreeMap<String, String>;
+
+/// The app's name and the ID of each key that its bucket accepts, beginning with the current one.
+pub fn names(state: &State, app: &str) -> Vec<String> {
+    let verifier = passwords::verifier(state, Role::Files, app).unwrap_or_default();
+    passwords::ids(verifier).map(|id| format!("{app}{id}")).collect()
+}
 
 /// A missing or damaged file is fetched again.
 pub async fn load(host: &Host) -> Secrets {
@@ -19,18 +27,18 @@ pub async fn load(host: &Host) -> Secrets {
     encoding::decode(&bytes).unwrap_or_default()
 }
 
-/// Adds the keys of `apps` to `known`, and stores the result.
+/// Adds the keys with these names to `known`, and stores the result.
 ///
 /// # Errors
 /// When no voter responds.
 pub async fn fetch(
     host: Arc<Host>,
     mut known: Secrets,
-    apps: Vec<String>,
+    names: Vec<String>,
 ) -> Result<Secrets, Failure> {
-    for app in apps {
-        let secret = host.password(Role::Files, &app).await?;
-        known.insert(app, secret);
+    for name in names {
+        let secret = host.named_password(credential_name(Role::Files, &name)).await?;
+        known.insert(name, secret);
     }
     let bytes = encoding::encode(&known);
     if let Ok(Err(failure)) = spawn_blocking(move || host.data.write_private(FILE, &bytes)).await {

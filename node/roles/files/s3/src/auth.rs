@@ -20,14 +20,14 @@ const MAX_EXPIRES_SECONDS: u64 = 7 * 24 * 3600;
 const MAX_CACHED_KEYS: usize = 16;
 pub const CONTENT_SHA256: &str = "x-amz-content-sha256";
 
-/// The signing keys of one secret that have verified a signature, oldest first.
+/// The signing keys of one bucket that have verified a signature, oldest first.
 #[derive(Default)]
 pub struct KeyCache(RwLock<Vec<Arc<SigningKey>>>);
 
 impl KeyCache {
-    fn get(&self, scope: &str) -> Option<Arc<SigningKey>> {
+    fn find(&self, scope: &str, matches: impl Fn(&SigningKey) -> bool) -> Option<Arc<SigningKey>> {
         let keys = self.0.read().unwrap_or_else(PoisonError::into_inner);
-        keys.iter().rfind(|key| key.scope() == scope).cloned()
+        keys.iter().rfind(|key| key.scope() == scope && matches(key)).cloned()
     }
 
     fn insert(&self, key: Arc<SigningKey>) {
@@ -58,28 +58,28 @@ impl<'a> Credential<'a> {
     pub fn verify<'b>(
         &self,
         buckets: &'b Buckets,
-        matches: impl FnOnce(&SigningKey) -> bool,
+        matches: impl Fn(&SigningKey) -> bool,
     ) -> Result<(&'b BucketConfig, Arc<SigningKey>)> {
         let entry = buckets.get(self.access_key).ok_or_else(|| {
             let message = "no app with `[files]` has this access key id; see `ctl files env APP`";
             Code::InvalidAccessKeyId.because(message)
         })?;
-        let secret = entry.config.secret.as_deref().ok_or_else(|| {
-            Code::ServiceUnavailable.because("this node does not have the app's key yet; retry")
-        })?;
-        let cached = entry.keys.get(self.scope);
-        let is_new = cached.is_none();
-        let key =
-            cached.unwrap_or_else(|| Arc::new(SigningKey::new(secret, self.date, self.region)));
-        if !matches(&key) {
+        if let Some(key) = entry.keys.find(self.scope, &matches) {
+            return Ok((&entry.config, key));
+        }
+        let secrets = || std::iter::once(&entry.config.secret).chain(&entry.config.other_secrets);
+        let mut keys = secrets().flatten().map(|it| SigningKey::new(it, self.date, self.region));
+        let Some(key) = keys.find(matches).map(Arc::new) else {
+            if secrets().any(Option::is_none) {
+                let message = "this node does not have the app's key yet; retry";
+                return Err(Code::ServiceUnavailable.because(message));
+            }
             return Err(Code::SignatureDoesNotMatch.because(
                 "the signature does not match; check the secret key, and that the host, path and \
                  signed headers were not changed after signing",
             ));
-        }
-        if is_new {
-            entry.keys.insert(Arc::clone(&key));
-        }
+        };
+        entry.keys.insert(Arc::clone(&key));
         Ok((&entry.config, key))
     }
 }

@@ -15,6 +15,8 @@ pub struct BucketConfig {
     pub name: String,
     /// `None` while it is not known yet. Signed requests then get 503.
     pub secret: Option<String>,
+    /// The keys that are also accepted during a rotation.
+    pub other_secrets: Vec<Option<String>>,
     pub bucket: Arc<dyn Bucket>,
     /// Key prefixes that can be read without a signature.
     pub public: Vec<String>,

@@ -50,6 +50,7 @@ pub fn request(text: &str, bucket: Arc<dyn Bucket>) {
     let buckets = Buckets::new(vec![BucketConfig {
         name: "app".to_owned(),
         secret: Some("secret".to_owned()),
+        other_secrets: Vec::new(),
         bucket,
         public: Vec::new(),
         honor_private_acl: false,

@@ -16,6 +16,7 @@ fn config(name: &str, bucket: Arc<MemoryBucket>) -> BucketConfig {
     BucketConfig {
         name: name.to_owned(),
         secret: Some(SECRET.to_owned()),
+        other_secrets: Vec::new(),
         bucket,
         public: vec!["public/".to_owned()],
         honor_private_acl: true,

@@ -175,7 +175,8 @@ fn start(
     cx: &Context<Message>,
 ) -> (Replica, Child) {
     // The verifier is the same on every node, and unknown to the users of the app.
-    let hash = blake3::derive_key("rung redis key index", store.verifier.as_bytes());
+    let verifier = store.password.first_verifier.as_ref().unwrap_or(&store.verifier);
+    let hash = blake3::derive_key("rung redis key index", verifier.as_bytes());
     let seed = hash.first_chunk().copied().map_or(0, u64::from_le_bytes);
     let (app, journal) = (store.owner().to_owned(), Default::default());
     let replica = Replica::new(shard.clone(), ReplicaConfig { app, limit, seed, journal });

@@ -50,6 +50,7 @@ fn state(edit: impl FnOnce(&mut ShardRecord)) -> State {
         kind: Default::default(),
         created_ms: 0,
         verifier: String::new(),
+        password: Default::default(),
         shards: [(0, shard)].into(),
     };
     State { databases: [("photos".to_owned(), record)].into(), ..State::default() }

@@ -1,0 +1,46 @@
+//! Commands about the passwords of an app.
+
+use rung_proto::{Code, Failure};
+
+use super::{Attempt, refuse};
+use crate::bindings::ByRole;
+use crate::passwords::PasswordChange;
+use crate::rules::{Credential, rules};
+use crate::state::{StoreKind, Update};
+
+impl Attempt<'_> {
+    pub(super) fn replace_verifiers(
+        &mut self,
+        name: &str,
+        verifiers: &ByRole,
+    ) -> Result<(), Failure> {
+        let mut app = self.app(name)?;
+        for (role, verifier) in verifiers.clone() {
+            let Some(Credential::Store(kind)) = rules(role).credential else {
+                app.verifiers.insert(role, verifier);
+                continue;
+            };
+            let name = kind.name_for(name);
+            let Some(mut store) = self.machine.state.databases.get(&name).cloned() else {
+                return refuse(Code::NotFound, format!("{name} was removed during the operation"));
+            };
+            let previous = std::mem::replace(&mut store.verifier, verifier);
+            store.password.first_verifier.get_or_insert(previous);
+            store.password.is_orphaned = false;
+            self.put(Update::Database(name, Some(Box::new(store))));
+        }
+        app.password_change =
+            Some(PasswordChange { index: self.index, next_id: self.machine.state.next_id });
+        self.put_app(app);
+        Ok(())
+    }
+
+    pub(super) fn orphan_stores(&mut self, app: &str) {
+        for name in StoreKind::EMBEDDED.map(|kind| kind.name_for(app)) {
+            if let Some(mut store) = self.machine.state.databases.get(&name).cloned() {
+                store.password.is_orphaned = true;
+                self.put(Update::Database(name, Some(Box::new(store))));
+            }
+        }
+    }
+}

@@ -1,0 +1,62 @@
+//! Creates the verifiers of new passwords, which needs the cluster key.
+
+use rung_control_plane::bindings::{bound_roles, credential_name};
+use rung_control_plane::plan::{Prepared, Verifiers};
+use rung_control_plane::secrets::env_purpose;
+use rung_control_plane::{State, passwords};
+use rung_proto::{Failure, Role, encoding};
+use rung_scram::ScramVerifier;
+
+use super::LeaderRequests;
+use crate::access;
+
+impl LeaderRequests {
+    /// The verifiers of these roles and owners. A credential that exists keeps its password.
+    pub(super) fn verifiers<'a>(
+        &self,
+        credentials: impl IntoIterator<Item = (Role, &'a str)>,
+    ) -> Result<Verifiers, Failure> {
+        let state = self.control.state();
+        let verifier = |(role, owner)| match passwords::verifier(&state, role, owner) {
+            Some(existing) => Ok((role, existing.to_owned())),
+            None => Ok((role, self.new_verifier(&state, role, owner)?)),
+        };
+        credentials.into_iter().map(verifier).collect()
+    }
+
+    /// Verifiers of new passwords for the roles that `select` returns.
+    pub(super) fn new_verifiers(
+        &self,
+        app: &str,
+        select: fn(&State, &str) -> Vec<Role>,
+    ) -> Result<Verifiers, Failure> {
+        let state = self.control.state();
+        let verifier = |role| Ok((role, self.new_verifier(&state, role, app)?));
+        select(&state, app).into_iter().map(verifier).collect()
+    }
+
+    fn new_verifier(&self, state: &State, role: Role, owner: &str) -> Result<String, Failure> {
+        let id = match state.format >= passwords::FORMAT {
+            true => format!("#{:016x}", rand::random::<u64>()),
+            false => String::new(),
+        };
+        let password = access::password(&self.key()?, &(credential_name(role, owner) + &id));
+        let verifier =
+            match passwords::verifier(state, role, owner).map(str::parse::<ScramVerifier>) {
+                Some(Ok(old)) => old.successor(&password),
+                _ => ScramVerifier::new(&password),
+            };
+        Ok(format!("{verifier}{id}"))
+    }
+
+    pub(super) fn prepare_rotation(&self, app: &str) -> Result<Prepared, Failure> {
+        let (_, variables) = self.variables(app, false)?;
+        let sealed = self.key()?.seal(&env_purpose(app), &encoding::encode(&variables));
+        let env = Some((sealed, variables.into_keys().collect()));
+        Ok(Prepared {
+            env,
+            verifiers: self.new_verifiers(app, bound_roles)?,
+            ..Prepared::default()
+        })
+    }
+}
