@@ -57,6 +57,7 @@ mod pretix;
 mod proxying;
 mod python_app;
 mod queues;
+mod redaction;
 mod redis_jobs;
 mod released_data;
 mod releases;

@@ -63,7 +63,12 @@ impl Machine {
         let mut attempt = Attempt { machine: self, index, proposal, updates: Vec::new() };
         let outcome = attempt.run();
         let updates = match outcome {
-            Ok(_) => attempt.updates,
+            Ok(_) => {
+                if before.state.format >= crate::secrets::MASKING_FORMAT {
+                    attempt.machine.secrets.retain_former_env(&before.secrets);
+                }
+                attempt.updates
+            }
             Err(_) => {
                 *self = before;
                 Vec::new()

@@ -17,6 +17,12 @@ pub struct ClusterKey(LessSafeKey, [u8; 32]);
 #[serde(transparent)]
 pub struct Sealed(#[serde(with = "serde_bytes")] Vec<u8>);
 
+impl Sealed {
+    pub(crate) fn size(&self) -> usize {
+        self.0.len()
+    }
+}
+
 /// A ciphertext that this key does not open for this purpose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("cannot decrypt a secret in the control state with this node's cluster key")]

@@ -1,6 +1,6 @@
 //! The part of the control state that only voters hold.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use rung_proto::NodeId;
 use serde::{Deserialize, Serialize};
@@ -14,6 +14,10 @@ pub type Hash = [u8; 32];
 pub const MAX_TOKENS: usize = 256;
 /// Bytes that one app's variables may take, sealed.
 pub const MAX_ENV_BYTES: usize = 256 << 10;
+/// The first cluster format that retains former variables, and masks secrets in log searches.
+pub const MASKING_FORMAT: u32 = 14;
+const MAX_FORMER_ENVS: usize = 256;
+const MAX_FORMER_ENV_BYTES: usize = 512 << 10;
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct TokenRecord {
@@ -54,6 +58,10 @@ pub struct Secrets {
     /// The variables of running deploys.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub staged_env: BTreeMap<String, SavedEnv>,
+    /// Variables that were replaced or discarded, with their apps, oldest first. Logs and failed
+    /// operations may still quote them, so they are retained to be masked.
+    #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
+    pub former_env: VecDeque<(String, Sealed)>,
     /// The public key that each node was admitted with: only who holds it may
     /// renew that node's certificate.
     pub node_keys: BTreeMap<NodeId, Hash>,
@@ -72,6 +80,38 @@ pub struct Secrets {
     /// The recovery key and the credentials of the backup target.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<Sealed>,
+}
+
+impl Secrets {
+    /// The current and staged variables, with their apps.
+    fn active_env(&self) -> impl Iterator<Item = (&String, &EnvRecord)> {
+        let staged =
+            self.staged_env.iter().filter_map(|(app, it)| Some((app, it.record.as_ref()?)));
+        self.env.iter().chain(staged)
+    }
+
+    /// Every known version of an app's variables.
+    pub fn known_env(&self, app: &str) -> impl Iterator<Item = &Sealed> {
+        let active = self.active_env().map(|(app, record)| (app, &record.sealed));
+        let all = active.chain(self.former_env.iter().map(|(app, sealed)| (app, sealed)));
+        all.filter(move |(owner, _)| *owner == app).map(|(_, sealed)| sealed)
+    }
+
+    /// Retains the variables that were active `before` a log entry, and no longer are.
+    pub(crate) fn retain_former_env(&mut self, before: &Self) {
+        for (app, record) in before.active_env() {
+            let staged = self.staged_env.get(app).and_then(|it| it.record.as_ref());
+            if ![self.env.get(app), staged].contains(&Some(record)) {
+                self.former_env.push_back((app.clone(), record.sealed.clone()));
+            }
+        }
+        let former = &mut self.former_env;
+        while former.len() > MAX_FORMER_ENVS
+            || former.iter().map(|(_, it)| it.size()).sum::<usize>() > MAX_FORMER_ENV_BYTES
+        {
+            former.pop_front();
+        }
+    }
 }
 
 /// What a token is called in lists: the first hexadecimal digits of its hash.

@@ -41,6 +41,9 @@ pub async fn handle(shared: &Arc<Shared>, caller: &Caller, query: &str) -> Resul
         // Query strings can hold secrets, which viewers must not read.
         caller.require(search.app.as_deref().map_or(Right::Admin, Right::Operate))?;
     }
+    let is_viewer =
+        search.app.as_deref().is_some_and(|app| caller.require(Right::Operate(app)).is_err());
+    search.grep_masked = is_viewer && search.grep.is_some() && !search.requests;
     let (writer, reply) = shared.streams.open()?;
     let records = within(shared.config.limits.read, shared.backend.search_logs(search)).await?;
     shared.tasks.spawn(follow::logs(records, writer));
@@ -63,6 +66,7 @@ fn parse(query: &str, now_ms: u64) -> Result<LogSearch, Failure> {
         requests: query.flag("requests")?,
         status: query.text("status"),
         show_query: query.flag("show_query")?,
+        grep_masked: false,
     };
     if search.app.is_none() && search.role.is_none() {
         return Err(Failure::new(Code::Usage, "the search specifies neither an app nor a role"));

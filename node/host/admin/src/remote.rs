@@ -3,6 +3,7 @@
 
 mod limiter;
 mod listener;
+mod redaction;
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock};
@@ -12,12 +13,13 @@ use http::header::{AUTHORIZATION, CONNECTION, HeaderValue, RETRY_AFTER, WWW_AUTH
 use http::{Method, Request, StatusCode};
 use hyper::body::Incoming;
 use rung_proto::api::{Login, Operator, OperatorRole, OperatorToken};
-use rung_proto::{Code, Digest, Failure, InstanceId, Role};
+use rung_proto::{Code, Digest, Failure, InstanceId, OperationId, Role};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::sync::watch;
 
 use self::limiter::{Limiter, MAX_CONNECTIONS_PER_TOKEN, TokenSlot};
 pub(crate) use self::listener::listen;
+use self::redaction::Redactor;
 use crate::access::{Need, Right, Route, find_route};
 use crate::backend::Answer;
 use crate::caller::Caller;
@@ -45,6 +47,12 @@ pub trait RemoteBackend: Send + Sync + 'static {
     fn cluster_name(&self) -> String;
 
     fn app_of_run(&self, run: InstanceId) -> Option<String>;
+
+    /// The app whose output the failure of an operation may quote.
+    fn app_of_operation(&self, id: OperationId) -> Option<String>;
+
+    /// Replaces the known secrets of an app in its output.
+    fn mask_secrets<'a>(&'a self, app: &'a str, output: &'a str) -> Answer<'a, String>;
 
     /// The address at which this node serves the clients of a role, for tunnels.
     fn client_address(&self, role: Role) -> Option<SocketAddr>;
@@ -159,7 +167,12 @@ impl Remote {
             }
             _ => {
                 let format = ClientFormat::of(request.headers(), None);
-                Ok(local::handle(shared, &Caller::Remote(operator), format, request).await)
+                let redactor = Redactor::new(&self.backend, &operator, route, subject, uri.query());
+                let reply = local::handle(shared, &Caller::Remote(operator), format, request).await;
+                match redactor {
+                    Some(redactor) => redactor.redact(shared, reply).await,
+                    None => Ok(reply),
+                }
             }
         }
     }

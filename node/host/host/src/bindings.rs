@@ -4,6 +4,7 @@
 //! A role registers its variables with [`Bindings::provide`]. Whatever starts a process, of any
 //! kind, gets all of them from [`Host::app_environment`].
 
+mod masks;
 mod secret_cache;
 
 use std::collections::BTreeMap;
@@ -52,11 +53,16 @@ type Provider = Box<dyn Fn(Process<'_>) -> Vec<(&'static str, String)> + Send + 
 pub struct Bindings {
     providers: RwLock<BTreeMap<Role, Provider>>,
     secrets: SecretCache,
+    masks: masks::MaskCache,
 }
 
 impl Bindings {
     pub(crate) fn load(data: &Arc<DataDir>) -> Self {
-        Self { providers: RwLock::default(), secrets: SecretCache::load(data) }
+        Self {
+            providers: RwLock::default(),
+            secrets: SecretCache::load(data),
+            masks: Default::default(),
+        }
     }
 
     /// Registers the variables of a role. They override the app's variables of the same names.
@@ -126,7 +132,7 @@ impl Host {
             secrets = self.bindings.secrets.get(app).await.filter(is_current);
         }
         if secrets.is_none()
-            && let Some(fetched) = self.fetch_secrets(app, is_staged).await
+            && let Some(fetched) = self.fetch_secrets(app, is_staged, None).await
         {
             // The cache holds one version, for restarts without a voter.
             if !is_staged || record.runs(release) {
@@ -143,8 +149,13 @@ impl Host {
         Ok(AppEnvironment { bindings: &self.bindings, app, manifest, secrets })
     }
 
-    async fn fetch_secrets(&self, app: &str, staged: bool) -> Option<EnvAnswer> {
-        let request = EnvRequest { app: app.to_owned(), staged };
+    async fn fetch_secrets(
+        &self,
+        app: &str,
+        staged: bool,
+        all_as_of: Option<u64>,
+    ) -> Option<EnvAnswer> {
+        let request = EnvRequest { app: app.to_owned(), staged, all_as_of };
         if let Ok(secrets) = self.leader_requests.env_answer(&request) {
             return Some(secrets);
         }

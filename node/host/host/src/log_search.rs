@@ -13,6 +13,7 @@ use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rung_control_plane::secrets::MASKING_FORMAT;
 use rung_logs::Filter;
 use rung_proto::api::{GapReason, LogGap, LogMatch, LogRecord, LogSearch};
 use rung_proto::{Code, Failure, NodeId, Role};
@@ -42,8 +43,14 @@ struct Search {
 }
 
 impl Search {
-    async fn compile(mut wanted: LogSearch) -> Result<Self, Failure> {
+    async fn compile(node: &Node, mut wanted: LogSearch) -> Result<Self, Failure> {
         wanted.lines = wanted.lines.min(MAX_LINES);
+        let mask = match wanted.app.as_deref().filter(|_| wanted.grep_masked) {
+            Some(app) => Some(node.host.secret_mask(app).await?),
+            None => None,
+        };
+        // Older nodes would reject the search.
+        wanted.grep_masked &= node.host.control.state().format >= MASKING_FORMAT;
         let compiled = tokio::task::spawn_blocking(move || {
             let filter = Filter::new(&wanted).map_err(|error| {
                 let failure = Failure::new(Code::Usage, error.to_string());
@@ -52,7 +59,7 @@ impl Search {
                     None => failure,
                 }
             })?;
-            Ok(Self { wanted: Arc::new(wanted), filter: Arc::new(filter) })
+            Ok(Self { wanted: Arc::new(wanted), filter: Arc::new(filter.with_mask(mask)) })
         });
         compiled.await.unwrap_or_else(|error| {
             Err(Failure::new(Code::Internal, "the search did not start").because(error))
@@ -134,7 +141,7 @@ pub(crate) async fn start(
         return Err(Failure::new(Code::Usage, "this role has no access log")
             .next("specify an app, or lb or cdn for the requests to all apps"));
     }
-    let search = Search::compile(wanted).await?;
+    let search = Search::compile(node, wanted).await?;
     let (mut tasks, mut sources) = (JoinSet::new(), Vec::new());
     for (id, name, origin) in origins(node, &search.wanted) {
         let (items, source) = mpsc::channel(CHANNEL);

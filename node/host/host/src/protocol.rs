@@ -397,6 +397,10 @@ pub struct EnvRequest {
     /// Requests the variables that a deploy has staged.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub staged: bool,
+    /// Requests every secret that the app's output may quote, from a voter that has applied this
+    /// index. They are returned as variables. Older voters return the current secrets.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub all_as_of: Option<u64>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

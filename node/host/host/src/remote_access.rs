@@ -7,7 +7,7 @@ use std::time::Duration;
 use rung_admin::{Answer, RemoteBackend};
 use rung_control_plane::operators::require_app_users;
 use rung_proto::api::{Operator, OperatorRole};
-use rung_proto::{Code, Digest, Failure, InstanceId, Role};
+use rung_proto::{Code, Digest, Failure, InstanceId, OperationId, Role};
 use rung_runtime::TaskResult;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::sync::watch;
@@ -104,6 +104,17 @@ impl RemoteBackend for RemoteAccess {
 
     fn app_of_run(&self, run: InstanceId) -> Option<String> {
         self.host.control.state().runs.get(&run).map(|run| run.app.clone())
+    }
+
+    fn app_of_operation(&self, id: OperationId) -> Option<String> {
+        let state = self.host.control.state();
+        let mut subjects = state.operations.get(&id)?.subjects.iter();
+        let subject = subjects.find_map(|subject| subject.strip_prefix("app/"));
+        state.app_of_operation(id).or(subject).map(str::to_owned)
+    }
+
+    fn mask_secrets<'a>(&'a self, app: &'a str, output: &'a str) -> Answer<'a, String> {
+        Box::pin(async move { Ok(self.host.secret_mask(app).await?.apply(output)) })
     }
 
     fn client_address(&self, role: Role) -> Option<SocketAddr> {

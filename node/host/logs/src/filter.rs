@@ -1,9 +1,12 @@
 //! The conditions that a log line must meet.
 
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 use regex::{Regex, RegexBuilder};
 use rung_proto::api::{LogMatch, LogSearch};
+
+use crate::SecretMask;
 
 const MAX_PATTERN_BYTES: usize = 500;
 const MAX_PROGRAM_BYTES: usize = 4 << 20;
@@ -31,6 +34,7 @@ pub struct Filter {
     pub(crate) since_ms: u64,
     until_ms: u64,
     pattern: Option<Regex>,
+    mask: Option<Arc<SecretMask>>,
     statuses: Vec<RangeInclusive<u16>>,
     /// The app, and the field by which its lines in an access log are found without parsing.
     pub(crate) app: Option<(String, memchr::memmem::Finder<'static>)>,
@@ -62,10 +66,16 @@ impl Filter {
             since_ms,
             until_ms,
             pattern: pattern.transpose()?,
+            mask: None,
             statuses: statuses.collect::<Result<_, _>>()?,
             app: search.app.as_ref().map(|app| (app.clone(), finder(app))),
             show_query: search.show_query,
         })
+    }
+
+    /// Matches the pattern against masked lines, so that matches reveal nothing about secrets.
+    pub fn with_mask(self, mask: Option<Arc<SecretMask>>) -> Self {
+        Self { mask, ..self }
     }
 
     /// Whether a line is in the time range and matches the pattern.
@@ -78,7 +88,10 @@ impl Filter {
     }
 
     pub(crate) fn accepts_text(&self, text: &str) -> bool {
-        self.pattern.as_ref().is_none_or(|pattern| pattern.is_match(text))
+        self.pattern.as_ref().is_none_or(|pattern| match &self.mask {
+            Some(mask) => pattern.is_match(&mask.apply(text)),
+            None => pattern.is_match(text),
+        })
     }
 
     pub(crate) fn accepts_status(&self, status: u16) -> bool {

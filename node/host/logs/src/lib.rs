@@ -10,6 +10,7 @@ mod filter;
 mod follow;
 mod newest;
 mod search;
+mod secret_mask;
 #[cfg(test)]
 mod tests;
 
@@ -19,3 +20,4 @@ pub use filter::{Filter, FilterError};
 pub use follow::{Followed, Follower};
 pub use newest::Newest;
 pub use search::{Coverage, search};
+pub use secret_mask::SecretMask;

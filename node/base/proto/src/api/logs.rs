@@ -31,6 +31,9 @@ pub struct LogSearch {
     pub status: Option<String>,
     /// Do not mask the values in query strings.
     pub show_query: bool,
+    /// Apply `grep` to lines in which the app's secrets are masked. The node sets it for viewers.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub grep_masked: bool,
 }
 
 /// One line of the response to a [`LogSearch`].

@@ -276,6 +276,7 @@ fn canceling_a_deploy_stops_its_run_and_discards_its_staged_variables() {
     let history = world.app().history.clone();
     assert_eq!(history[&2].outcome, rung_proto::api::ReleaseOutcome::Failed);
     assert_eq!(*world.app(), AppRecord { last_release: 2, history, ..before });
+    assert!(world.machine.secrets.former_env.pop_back().is_some(), "retained for masking");
     assert_eq!(world.machine.secrets, secrets);
 }
 
@@ -290,6 +291,7 @@ fn variables_from_before_the_first_deploy_survive_its_failure() {
     let deploy = world.deploy("[build]", Some("OTHER"));
     assert_eq!(world.finish(deploy), OperationState::RolledBack);
     assert_eq!(*world.app(), AppRecord { last_release: 1, ..before });
+    assert!(world.machine.secrets.former_env.pop_back().is_some(), "retained for masking");
     assert_eq!(world.machine.secrets, secrets);
 }
 

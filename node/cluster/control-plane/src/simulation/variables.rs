@@ -29,7 +29,10 @@ fn bad_variables_are_rolled_back_and_the_old_processes_keep_running() {
         let id = run(&mut world, set_env("notes"), true);
         let operation = world.operation(id);
         assert_eq!(operation.state, OperationState::RolledBack, "{operation:#?}");
-        assert_eq!(world.machine.secrets, before.secrets);
+        // The bad variables are retained only to be masked.
+        let mut secrets = world.machine.secrets.clone();
+        assert!(!std::mem::take(&mut secrets.former_env).is_empty());
+        assert_eq!(secrets, before.secrets);
         assert_eq!(world.state().apps, before.state.apps);
         assert_eq!(world.state().instances, before.state.instances);
     }

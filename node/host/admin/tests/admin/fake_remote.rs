@@ -8,7 +8,7 @@ use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use rung_admin::{AdminServer, Answer, Limits, RemoteBackend, RemoteConfig};
 use rung_proto::api::{Grant, Operator, OperatorRole, OperatorToken};
-use rung_proto::{Code, Digest, Failure, InstanceId, Role};
+use rung_proto::{Code, Digest, Failure, InstanceId, OperationId, Role};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::fake::{Fake, serve};
@@ -93,6 +93,14 @@ impl RemoteBackend for FakeOperators {
 
     fn app_of_run(&self, _: InstanceId) -> Option<String> {
         Some("photos".to_owned())
+    }
+
+    fn app_of_operation(&self, _: OperationId) -> Option<String> {
+        None
+    }
+
+    fn mask_secrets<'a>(&'a self, _: &'a str, output: &'a str) -> Answer<'a, String> {
+        Box::pin(async move { Ok(output.to_owned()) })
     }
 
     fn client_address(&self, _: Role) -> Option<SocketAddr> {

@@ -87,6 +87,9 @@ impl LeaderRequests {
             return Err(Failure::new(Code::Precondition, "this node is not a control voter"));
         }
         let (app, state) = (&request.app, self.control.state());
+        if let Some(index) = request.all_as_of {
+            return self.known_secrets(app, index);
+        }
         let record = state.apps.get(app);
         let record =
             record.ok_or_else(|| Failure::new(Code::NotFound, format!("there is no app {app}")))?;

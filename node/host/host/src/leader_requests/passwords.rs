@@ -1,14 +1,18 @@
-//! Creates the verifiers of new passwords, which needs the cluster key.
+//! Creates the verifiers of new passwords and lists known secrets. Both need the cluster key.
+
+use std::collections::BTreeSet;
 
 use rung_control_plane::bindings::{bound_roles, credential_name};
+use rung_control_plane::command::Environment;
 use rung_control_plane::plan::{Prepared, Verifiers};
 use rung_control_plane::secrets::env_purpose;
 use rung_control_plane::{State, passwords};
-use rung_proto::{Failure, Role, encoding};
+use rung_proto::{Code, Failure, Role, encoding};
 use rung_scram::ScramVerifier;
 
 use super::LeaderRequests;
 use crate::access;
+use crate::protocol::EnvAnswer;
 
 impl LeaderRequests {
     /// The verifiers of these roles and owners. A credential that exists keeps its password.
@@ -47,6 +51,29 @@ impl LeaderRequests {
                 _ => ScramVerifier::new(&password),
             };
         Ok(format!("{verifier}{id}"))
+    }
+
+    /// The valid passwords of an app, and all known values of its variables. The app may have been
+    /// removed, as after a failed first deploy.
+    pub(super) fn known_secrets(&self, app: &str, index: u64) -> Result<EnvAnswer, Failure> {
+        let (state, secrets) = self.control.published().with_secrets();
+        // A new voter has followed the state before its log has the secrets.
+        let version = secrets.env.get(app).map_or(0, |record| record.version);
+        if state.index < index || state.apps.get(app).is_some_and(|it| it.env_version != version) {
+            return Err(Failure::new(Code::Precondition, "this voter has not caught up yet"));
+        }
+        let (key, mut values) = (self.key()?, BTreeSet::new());
+        for sealed in secrets.known_env(app) {
+            values
+                .extend(self.open_encoded::<Environment>(&env_purpose(app), sealed)?.into_values());
+        }
+        for role in Role::ALL {
+            for id in passwords::verifier(&state, role, app).into_iter().flat_map(passwords::ids) {
+                values.insert(access::password(&key, &(credential_name(role, app) + id)));
+            }
+        }
+        let variables = values.into_iter().enumerate().map(|(at, it)| (at.to_string(), it));
+        Ok(EnvAnswer { variables: variables.collect(), ..EnvAnswer::default() })
     }
 
     pub(super) fn prepare_rotation(&self, app: &str) -> Result<Prepared, Failure> {

@@ -51,7 +51,7 @@ async fn read_item(stream: &mut MeshStream) -> Option<Item> {
 pub(crate) async fn serve(node: Node, header: Bytes, mut stream: MeshStream) {
     // A condition from a newer version fails to decode, so it is never ignored.
     let Ok(wanted) = encoding::decode(&header) else { return stream.abort(CODE_FAILED) };
-    let Ok(search) = Search::compile(wanted).await else { return stream.abort(CODE_FAILED) };
+    let Ok(search) = Search::compile(&node, wanted).await else { return stream.abort(CODE_FAILED) };
     let (items, mut source) = mpsc::channel(CHANNEL);
     let sink = Sink { node: node.host.name().to_owned(), items };
     let _reader = rung_runtime::spawn(async move { local::read(&node, &search, &sink).await });
