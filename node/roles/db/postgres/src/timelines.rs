@@ -105,11 +105,16 @@ impl Home {
 /// the fork. So the segment with the fork becomes partial, and later ones get a name that it ignores.
 fn set_aside_diverged(archive: &Path, forks: &[(u32, u64)]) -> io::Result<()> {
     let files: Vec<_> = fs::read_dir(archive)?.collect::<io::Result<_>>()?;
-    for file in files.iter().filter_map(|entry| entry.file_name().into_string().ok()) {
+    let files: Vec<_> = files.iter().filter_map(|it| it.file_name().into_string().ok()).collect();
+    let newest = files.iter().filter_map(|file| segment(file)).max();
+    for file in files {
         let name = file.strip_suffix(".partial").unwrap_or(&file);
         let left = forks.iter().find(|(timeline, _)| segment(name) == Some(*timeline));
         let Some(&(timeline, fork)) = left else { continue };
-        let suffix = match name.cmp(&segment_name(timeline, fork)) {
+        // It cannot resume exactly at the end of a timeline either, so a fork between two segments
+        // makes the first one partial.
+        let last = if newest == Some(timeline) { fork.saturating_sub(1) } else { fork };
+        let suffix = match name.cmp(&segment_name(timeline, last)) {
             Ordering::Less => continue,
             Ordering::Equal => "partial",
             Ordering::Greater => "diverged",
@@ -201,6 +206,20 @@ mod tests {
                 [name(1, 3, ""), name(1, 4, ".partial"), name(1, 5, ".diverged"), name(2, 4, "")];
             assert_eq!(files, expected);
         }
+    }
+
+    #[test]
+    fn an_archive_resumes_before_a_fork_between_two_segments() {
+        let archive = tempfile::tempdir().unwrap();
+        let path = |timeline, number| archive.path().join(segment_name(timeline, number * SEGMENT));
+        let stays_complete = || {
+            fs::write(path(1, 3), "").unwrap();
+            set_aside_diverged(archive.path(), &[(1, 4 * SEGMENT)]).unwrap();
+            path(1, 3).exists()
+        };
+        assert!(!stays_complete() && path(1, 3).with_extension("partial").exists());
+        fs::write(path(2, 4), "").unwrap();
+        assert!(stays_complete(), "the archive is past the fork");
     }
 
     #[test]
