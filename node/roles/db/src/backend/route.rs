@@ -218,14 +218,8 @@ impl Backend {
                     return Ok(answer);
                 }
                 Err(Failure::TooFarBehind | Failure::NotDone { .. } | Failure::Unknown(_)) => {}
-                Err(Failure::WrongGeneration(error)) => {
-                    if matches!(level, Level::Session(token) if token != self.mark.get()) {
-                        return Err(Failure::WrongGeneration(error));
-                    }
-                    // What was seen in another life of the database says nothing of
-                    // this one.
-                    self.mark.forget();
-                }
+                // The primary decides which generation is current.
+                Err(Failure::WrongGeneration(_)) => {}
                 Err(failure) => return Err(failure),
             }
         }
@@ -235,7 +229,17 @@ impl Backend {
             _ => Level::Primary,
         };
         operation.set_level(at_primary);
-        let answer = self.at_primary(operation, bounds).await?;
+        let answer = match self.at_primary(operation.clone(), bounds).await {
+            // The user's position predates a restore or a recovery. A client's own token is refused.
+            Err(Failure::WrongGeneration(_)) if at_primary != level => {
+                if at_primary == Level::Session(self.mark.get()) {
+                    self.mark.forget();
+                }
+                operation.set_level(self.with_mark(level));
+                self.at_primary(operation, bounds).await?
+            }
+            result => result?,
+        };
         self.shared.statistics.served(Served::ReadPrimary);
         Ok(answer)
     }
@@ -383,7 +387,7 @@ impl Backend {
     }
 
     async fn here(&mut self, operation: Operation, bounds: &Bounds) -> Result<Answer, Failure> {
-        if self.local.is_none() {
+        if self.local.as_ref().is_none_or(LocalSession::is_void) {
             let Some(shard) = self.shard(|place| place.local.clone())? else {
                 return Err(Failure::not_done("this node has no replica of the database", None));
             };
