@@ -53,6 +53,7 @@ mod overload;
 mod partitions;
 mod photos;
 mod php;
+mod physical_restore;
 mod pretix;
 mod proxying;
 mod python_app;

@@ -33,6 +33,7 @@ mod processes;
 mod recovery;
 mod restores;
 mod runs;
+mod staging;
 
 /// Commands within commands that are followed.
 const MAX_DEPTH: usize = 4;

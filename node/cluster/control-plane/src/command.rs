@@ -421,6 +421,8 @@ pub enum DatabaseCommand {
     Configure { settings: BTreeMap<String, String> },
     /// A step of a major version upgrade of PostgreSQL.
     Upgrade(UpgradeCommand),
+    /// A step of a physical restore.
+    Staging(crate::databases::staging::StagingCommand),
     /// Brings a shard into being, without rows.
     AddShard { shard: u32 },
     /// Deletes a shard, whose rows are elsewhere.

@@ -13,6 +13,7 @@ pub(crate) mod node_removal;
 pub mod postgres;
 pub mod recovery;
 mod spread;
+pub mod staging;
 
 use std::collections::BTreeSet;
 
@@ -42,6 +43,7 @@ pub(crate) fn changes(state: &State, view: &View) -> Vec<Command> {
         }
     }
     commands.extend(postgres::upgrade::expirations(state, view));
+    commands.extend(staging::abandoned(state, view));
     commands.extend(forgotten(state, view));
     commands
 }
@@ -78,6 +80,8 @@ fn shard_change(
 ) -> Option<Command> {
     let change = if shard.recovery.is_some() {
         recovery::recovered(number, shard, view)
+    } else if database.staging.is_some() && !shard.founded {
+        staging::founding(number, shard, view)
     } else if database.kind == StoreKind::Postgres {
         let major = database.postgres.major;
         (!shard.founded).then(|| postgres::founding(number, shard, major, state, view)).flatten()

@@ -12,6 +12,7 @@ use rung_proto::{Code, Failure, Role};
 
 use crate::command::{BackupCommand, Command, DatabaseCommand};
 use crate::databases::postgres::upgrade;
+use crate::databases::staging;
 use crate::idempotency::{self, Decision};
 use crate::operation::{NewOperation, StepRecord, Work};
 use crate::rules::rules;
@@ -135,6 +136,7 @@ impl Command {
                 ..
             } => 5,
             Command::Database { change: DatabaseCommand::Upgrade(_), .. } => upgrade::FORMAT,
+            Command::Database { change: DatabaseCommand::Staging(_), .. } => staging::FORMAT,
             Command::Database { change: DatabaseCommand::Replace { .. }, .. } => 6,
             Command::Database {
                 change: DatabaseCommand::SetLocale { .. } | DatabaseCommand::Configure { .. },

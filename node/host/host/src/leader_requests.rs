@@ -146,6 +146,9 @@ impl LeaderRequests {
             }
             LeaderRequest::RecordAlert(command) => self.record_alert(command).await,
             LeaderRequest::Restore(request) => self.restore(&request).await,
+            LeaderRequest::StageRestore { database, command } => {
+                self.stage_restore(database, command).await
+            }
             LeaderRequest::RestoreSource { operation, key } => {
                 self.restore_source(operation, &key).await
             }

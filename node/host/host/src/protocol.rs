@@ -225,6 +225,11 @@ pub enum LeaderRequest {
     AlertEndpoints,
     /// Commits the outcome of a delivery, or an alert that was raised without a quorum. Format 12.
     RecordAlert(AlertCommand),
+    /// Commits a step of a physical restore. Format 14.
+    StageRestore {
+        database: String,
+        command: rung_control_plane::databases::staging::StagingCommand,
+    },
     /// Starts a restore. Format 10.
     Restore(Box<RestoreRequest>),
     /// Permission to start a job of a restore, by its key. Format 10.
@@ -287,6 +292,7 @@ impl LeaderRequest {
             | LeaderRequest::AlertEndpoints
             | LeaderRequest::RecordAlert(_)
             | LeaderRequest::BackupSecrets
+            | LeaderRequest::StageRestore { .. }
             | LeaderRequest::RestoreSource { .. }
             | LeaderRequest::CertificateKey { .. } => true,
         }

@@ -105,6 +105,14 @@ impl Backups {
         self.flushes.subscribe()
     }
 
+    /// Has all nodes begin to upload what is pending. Returns the time that the uploads will cover.
+    ///
+    /// # Errors
+    /// When backups are not set up.
+    pub async fn begin_flush(&self) -> Result<u64, Failure> {
+        Ok(requests::flush(self).await?.now_ms)
+    }
+
     /// The directory for data that awaits its upload, and for the scratch files of restores. It
     /// is emptied when the node starts.
     pub fn spool(&self) -> PathBuf {

@@ -45,6 +45,7 @@ pub mod simulation;
 mod snapshot;
 mod snapshot_handle;
 mod spool;
+mod standalone;
 mod store;
 mod stream;
 mod undo;

@@ -60,6 +60,16 @@ impl SnapshotHeader {
         out
     }
 
+    /// Reads the header at the start of a snapshot.
+    ///
+    /// # Errors
+    /// When it is truncated or damaged.
+    pub fn read(source: &mut dyn Read) -> Result<SnapshotHeader, PagesError> {
+        let mut bytes = [0; HEADER_BYTES];
+        read_exact(source, &mut bytes)?;
+        Self::decode(&bytes)
+    }
+
     fn decode(bytes: &[u8; HEADER_BYTES]) -> Result<SnapshotHeader, PagesError> {
         let (body, sum) = bytes.split_at(HEADER_BYTES - 4);
         if body[..8] != *MAGIC || sum != crc32fast::hash(body).to_le_bytes() {

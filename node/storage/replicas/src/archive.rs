@@ -17,11 +17,11 @@ use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 use rung_shard::Shard;
 
 use self::archiver::{Archiver, StepError};
+use crate::reconcile::shard_of;
 use crate::replicas::{ReplicaRecord, Storage};
 use crate::work::Uninterrupted;
 
 pub use restore::{content, restore};
-pub(crate) use restore::{extract, is_split};
 
 /// How often new entries are archived. It bounds what a disaster can lose.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -83,14 +83,21 @@ impl Actor for ArchiveActor {
         _: &Context<ArchiveMessage>,
     ) -> TaskResult {
         let (host, ReplicaRecord { group, shard: number, .. }) = (&self.storage.host, &self.record);
-        let id = ArchiveId::of(&format!("{:?} {group} {number}", host.control.state().cluster.id));
+        let state = host.control.state();
+        let origin = shard_of(&self.record, &state).and_then(|it| it.origin).unwrap_or(*group);
+        let id = ArchiveId::of(&format!("{:?} {origin} {number}", state.cluster.id));
         let writer = format!("{}x{}", host.name(), host.incarnation.0);
         let (archiver, shard) = (self.archiver.take(), self.shard.clone());
         let (setting, group, number) = (self.setting.clone(), *group, *number);
         let step = self.work.run(async move {
             let archiver = match archiver {
                 Some(archiver) => archiver,
-                None => Archiver::open(setting, number, id, writer).await?,
+                None => {
+                    Archiver::open(setting, number, id, writer)
+                        .await?
+                        .enter_generation(&shard)
+                        .await?
+                }
             };
             archiver.step(&shard).await
         });

@@ -1,10 +1,9 @@
 //! Backups of databases: a file of SQLite with everything that was acknowledged
 //! before, and the way back.
 //!
-//! A restore is one large transaction of the primary, so that it reaches every copy
-//! like any other write, whole or not at all.
+//! Databases are restored by `crate::restore`. Other stores are replaced here, in one transaction.
 
-mod sharded;
+pub(crate) mod sharded;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -15,10 +14,12 @@ use rung_proto::{Code, Failure, GroupId};
 use rung_shard::{Cancel, ReadLevel, Shard, ShardError, Token};
 use rung_sql::Executor;
 use rung_sql::sharding::{JoinError, join_shards};
+use rusqlite::Connection;
 use rusqlite::backup::{Backup, StepResult};
-use rusqlite::{Connection, OpenFlags};
 
+use crate::offsite::disk_failure;
 use crate::replicas::Storage;
+use crate::restore::image;
 use crate::work::{ScratchDir, blocking};
 
 pub const BACKUPS: &str = "backups";
@@ -68,7 +69,7 @@ fn local_copy(storage: &Storage, database: &str, number: u32) -> Result<Shard, F
     .next("run the command on one of these nodes, with its data directory"))
 }
 
-fn failed(what: &str, why: impl std::fmt::Display) -> Failure {
+pub(crate) fn failed(what: &str, why: impl std::fmt::Display) -> Failure {
     Failure::new(Code::Precondition, what).because(why).next("see `ctl db show`, then try again")
 }
 
@@ -179,7 +180,7 @@ async fn write_shards(
 }
 
 /// Copies what a connection sees into a file that stands by itself.
-pub fn write_backup(from: &Connection, path: &Path) -> rusqlite::Result<()> {
+fn write_backup(from: &Connection, path: &Path) -> rusqlite::Result<()> {
     let _ = std::fs::remove_file(path);
     let mut target = Connection::open(path)?;
     copy(from, &mut target)?;
@@ -202,33 +203,20 @@ fn copy(from: &Connection, to: &mut Connection) -> rusqlite::Result<()> {
     }
 }
 
-/// Puts the content of a backup in the place of what a database holds.
-///
-/// # Errors
-/// When the file is no backup, is damaged, or this node does not have the primary.
-pub async fn restore(
-    storage: &Storage,
-    database: &str,
-    path: PathBuf,
-) -> Result<RestoreDone, Failure> {
-    local_shard(storage, database)?;
-    restore_store(storage, database, path).await
-}
-
-/// Like [`restore`], but also for the store of an app's queues.
-pub(crate) async fn restore_store(
+/// Replaces a store with a checked scratch file in one transaction of its primary, which must be
+/// on this node. Databases need it only until all nodes know staged stores.
+pub(crate) async fn restore_in_transaction(
     storage: &Storage,
     database: &str,
     path: PathBuf,
 ) -> Result<RestoreDone, Failure> {
     let shard = local_copy(storage, database, SHARD)?;
-    let dir = storage.private_dir(BACKUPS).await?;
     let last_shard = sharded::last_shard(storage, database)?;
     let cancel = Cancel::new();
     let attempt = || {
-        let (path, dir) = (path.clone(), dir.clone());
+        let path = path.clone();
         shard.replace(PATIENCE, &cancel, move |executor| {
-            let mut prepared = prepare(executor, &path, &dir)?;
+            let mut prepared = prepare(executor, &path)?;
             if last_shard > 0 {
                 sharded::prepare(&mut prepared.0, executor, last_shard)?;
             }
@@ -272,38 +260,20 @@ pub(crate) async fn restore_store(
     }
 }
 
-/// A checked copy of the backup; removed when it is closed.
+/// A copy of the backup for one attempt, which is removed when it is closed.
 struct Prepared(Executor, #[allow(dead_code, reason = "keeps the file")] tempfile::TempPath);
 
-/// Checks a backup, and gives its copy a version of the schema that nobody has
-/// cached.
-fn prepare(executor: &mut Executor, path: &Path, dir: &Path) -> Result<Prepared, Failure> {
-    let unusable = |why: &dyn std::fmt::Display| {
-        Failure::new(Code::Usage, format!("{} is not a usable backup", path.display())).because(why)
-    };
-    let copied = tempfile::NamedTempFile::new_in(dir).map_err(|error| unusable(&error))?;
-    let copied = copied.into_temp_path();
-    std::fs::copy(path, &copied).map_err(|error| unusable(&error))?;
-    let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
-    let backup = Connection::open_with_flags(&copied, flags).map_err(|error| unusable(&error))?;
-    // Indexes may need functions that only Rung has.
-    let backup = Executor::new(backup).map_err(|error| unusable(&error))?;
-    backup.rebuild_regex_indexes().map_err(|error| unusable(&error))?;
-    let check: String = backup
-        .connection()
-        .pragma_query_value(None, "integrity_check", |row| row.get(0))
-        .map_err(|error| unusable(&error))?;
-    if check != "ok" {
-        return Err(unusable(&check));
-    }
+/// Copies a backup, and gives the copy a schema version that no session has cached.
+fn prepare(executor: &mut Executor, path: &Path) -> Result<Prepared, Failure> {
+    let copied = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(path));
+    let copied = copied.map_err(disk_failure)?.into_temp_path();
+    std::fs::copy(path, &copied).map_err(disk_failure)?;
+    let backup = image::open(&copied)?;
     let next = executor.catalog().map_or(0, |catalog| catalog.version) + 1;
     let raised = backup.connection().execute(
         "UPDATE _rung_meta SET value = max(value, ?1) + 1 WHERE key = 'version'",
         [i64::try_from(next).unwrap_or(i64::MAX - 1)],
     );
-    match raised {
-        Ok(1) => Ok(Prepared(backup, copied)),
-        Ok(_) => Err(unusable(&"it has no schema version")),
-        Err(error) => Err(unusable(&error)),
-    }
+    raised.map_err(|error| failed("the database was not restored", error))?;
+    Ok(Prepared(backup, copied))
 }

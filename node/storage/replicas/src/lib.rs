@@ -26,6 +26,7 @@ mod reconcile;
 mod recover;
 mod replica;
 mod replicas;
+mod restore;
 mod room;
 mod scrub;
 pub mod status;
@@ -45,8 +46,9 @@ use rung_runtime::{ChildSpec, service as handler};
 use rung_transport::{CallRefusal, IncomingCall};
 
 pub use archive::{content as archive_content, restore as restore_archive};
-pub use backup::{back_up, local_shard, restore};
+pub use backup::{back_up, local_shard};
 pub use replicas::{LocalReplica, ReplicaRecord, Storage};
+pub use restore::{Replacement, restore};
 pub use rung_shard::Directory;
 pub use scrub::start as start_scrub;
 pub use suspicion::is_gone;

@@ -126,6 +126,17 @@ impl Storage {
         }
     }
 
+    /// Gives a staged replica the name of its database. It stays open.
+    pub(crate) async fn rename(&self, record: ReplicaRecord) -> Result<(), Failure> {
+        // A join may have failed before it created the directory.
+        self.private_dir(&format!("db/{}", record.group.0)).await?;
+        self.store_record(&record).await?;
+        if let Some(replica) = self.replica(record.group) {
+            self.put(LocalReplica { record, ..replica });
+        }
+        Ok(())
+    }
+
     fn put_failed(&self, record: ReplicaRecord, state: CopyState, why: String) {
         let (database, group) = (&record.database, record.group);
         let problem = Some((state, why.clone()));
@@ -202,7 +213,7 @@ impl Storage {
 
     async fn open_shard(&self, record: &ReplicaRecord, first: First) -> Result<Shard, OpenError> {
         let timing = self.host.settings.timing();
-        let name = format!("db/{}/{}", record.database, record.shard);
+        let name = format!("db/{}/{}", record.final_name(), record.shard);
         let mut group = GroupConfig::new(record.group, name);
         (group.heartbeat, group.election) = (timing.heartbeat(), timing.election());
         group.max_payload = rung_consensus::MAX_PAYLOAD;

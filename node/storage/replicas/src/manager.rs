@@ -159,7 +159,7 @@ impl Manager {
         state: &State,
         cx: &Context<ManagerMessage>,
     ) {
-        let (group, database) = (record.group, record.database.replace('/', "."));
+        let (group, database) = (record.group, record.final_name().replace('/', "."));
         let mut name = match record.shard {
             0 => format!("replica:{database}"),
             shard => format!("replica:{database}.{shard}"),

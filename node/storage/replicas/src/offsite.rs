@@ -38,6 +38,7 @@ use crate::work::{ScratchDir, blocking};
 
 pub use restore::{Rebuilt, ranges, rebuild};
 pub use space::require_space;
+pub(crate) use space::stored_bytes;
 
 /// Backs up data that a kind of store keeps outside its shard, such as the blobs of a bucket.
 pub trait ExternalData: Send + Sync {
@@ -73,11 +74,11 @@ impl Storage {
 
     pub(crate) fn register_restores(&self) {
         for kind in [StoreKind::Database, StoreKind::Queue, StoreKind::Redis] {
-            self.backups.register(kind, Arc::new(restore::ShardRestore(self.clone())));
+            self.backups.register(kind, Arc::new(restore::ShardRestore(self.clone(), kind)));
         }
     }
 
-    async fn spool_dir(&self) -> Result<ScratchDir, Failure> {
+    pub(crate) async fn spool_dir(&self) -> Result<ScratchDir, Failure> {
         let spool = self.backups.spool();
         let created = move || std::fs::create_dir_all(&spool).map(|()| spool).map_err(disk_failure);
         ScratchDir::new_in(blocking(created).await?).await.map_err(disk_failure)
@@ -103,7 +104,7 @@ impl ReplicaBackup {
     ) -> Option<u64> {
         let is_current = |store: &&DatabaseRecord| {
             let wanted = store.shards.get(&record.shard);
-            wanted.is_some_and(|it| it.founded && it.group == record.group)
+            !store.is_inactive() && wanted.is_some_and(|it| it.founded && it.group == record.group)
         };
         let store = now.state.databases.get(&record.database).filter(is_current);
         let Some((store, setup)) = store.zip(now.state.backup.as_ref()) else {
@@ -160,7 +161,7 @@ async fn free_bytes(path: PathBuf) -> Result<u64, Failure> {
 }
 
 #[allow(clippy::needless_pass_by_value, reason = "for map_err")]
-fn disk_failure(error: std::io::Error) -> Failure {
+pub(crate) fn disk_failure(error: std::io::Error) -> Failure {
     let is_full = error.kind() == std::io::ErrorKind::StorageFull;
     let code = if is_full { Code::DiskFull } else { Code::DiskFailed };
     Failure::new(code, "a temporary file of a backup cannot be used")

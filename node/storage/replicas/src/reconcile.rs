@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use rung_control_plane::databases::staging::replaced_by;
 use rung_control_plane::databases::{Blobs, copies};
 use rung_control_plane::state::ShardRecord;
 use rung_control_plane::{State, View};
@@ -38,6 +39,17 @@ pub fn shard_of<'a>(record: &ReplicaRecord, state: &'a State) -> Option<&'a Shar
     state.databases.get(&record.database)?.shards.get(&record.shard)
 }
 
+/// The new record of a staged replica, once the database has switched to its group. The database
+/// may have moved on since, if this node was down.
+pub fn switched(record: &ReplicaRecord, state: &State) -> Option<ReplicaRecord> {
+    let (database, group) = (replaced_by(&record.database)?, record.group);
+    let renamed = ReplicaRecord { database: database.to_owned(), ..record.clone() };
+    let has_group =
+        |it: &ShardRecord| it.group == group || it.retired.iter().any(|it| it.group == group);
+    (state.is_dropped(group, database) || shard_of(&renamed, state).is_some_and(has_group))
+        .then_some(renamed)
+}
+
 /// The change that is due for a replica, which may not exist yet.
 pub fn placement(storage: &Storage, record: &ReplicaRecord, now: &Observed) -> Option<Placement> {
     let (me, exists) = (storage.host.id, storage.has_replica(record.group));
@@ -50,7 +62,8 @@ pub fn placement(storage: &Storage, record: &ReplicaRecord, now: &Observed) -> O
         return None;
     }
     match (shard.founded, shard.founder == Some(me), exists) {
-        (false, true, false) => Some(Placement::Found),
+        // A restore creates the first replica of a staged store.
+        (false, true, false) if replaced_by(&record.database).is_none() => Some(Placement::Found),
         // Another node is to create the group, so this attempt does not count.
         (false, false, true) => Some(Placement::Leave),
         (true, _, false) if is_wanted(me, shard, &now.state) => Some(Placement::Join),

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use rung_consensus::{Consensus, Position as LogPosition};
 use rung_control_plane::State;
+use rung_control_plane::databases::staging::replaced_by;
 use rung_control_plane::state::{RecoveryRecord, RetiredGroup, ShardRecord};
 use rung_pages::Position;
 use rung_proto::soft::{CopyPosition, CopyState, LogPlace, NodeSoftState, SealedCopy};
@@ -45,6 +46,9 @@ pub(crate) enum Task {
 
 /// The step of a recovery that is due for a replica.
 pub(crate) fn due(storage: &Storage, replica: &LocalReplica, now: &Observed) -> Option<Task> {
+    if now.state.is_dropped(replica.record.group, &replica.record.database) {
+        return None;
+    }
     let task = task(storage.host.id, replica, &now.state, &now.reports)?;
     let is_done = matches!(&task, Task::Found(recovery) if storage.has_replica(recovery.group));
     (!is_done).then_some(task)
@@ -97,12 +101,17 @@ fn newest_generation(
     shard: &ShardRecord,
     others: &[NodeSoftState],
 ) -> Option<u64> {
+    // Successive restores use the same name for unrelated staged stores.
+    if replaced_by(&record.database).is_some() {
+        return None;
+    }
     let begun = shard.recovery.as_ref().filter(|recovery| recovery.group != record.group);
     let begun = begun.map(|recovery| recovery.generation);
     let current = (shard.group != record.group).then_some(shard.generation);
     let told = others.iter().flat_map(|other| &other.databases).filter_map(|copy| {
         let is_same = copy.database == record.database && copy.shard == record.shard;
-        (is_same && copy.group != record.group).then_some(copy.generation)
+        // An older group belongs to a removed database of the same name.
+        (is_same && copy.group > record.group).then_some(copy.generation)
     });
     let accepted = record.accepted.map(|accepted| accepted.generation);
     let all = told.chain(begun).chain(current).chain(accepted);
@@ -274,7 +283,7 @@ impl Storage {
         Ok(())
     }
 
-    fn files(&self, group: GroupId) -> PathBuf {
+    pub(crate) fn files(&self, group: GroupId) -> PathBuf {
         self.dir(group).join("files")
     }
 }

@@ -17,7 +17,7 @@ use tracing::Instrument;
 
 use crate::lifecycle::RETRY_DELAY;
 use crate::offsite::ReplicaBackup;
-use crate::reconcile::{Observed, Placement, placement, shard_of};
+use crate::reconcile::{Observed, Placement, placement, shard_of, switched};
 use crate::replicas::{LocalReplica, ReplicaRecord, Storage};
 use crate::work::Uninterrupted;
 use crate::{archive, group, recover, scrub};
@@ -75,6 +75,7 @@ struct OpenShard {
 enum Operation {
     Close,
     Reopen(ReplicaRecord),
+    Rename(ReplicaRecord),
     Place(Placement),
     Recover(Box<LocalReplica>, recover::Task),
 }
@@ -97,6 +98,9 @@ impl Actor for ReplicaActor {
         let replica = self.storage.replica(self.record.group);
         if replica.is_none() && !self.awaits_retry() {
             cx.finish();
+        }
+        if let Some(replica) = &replica {
+            self.record.database.clone_from(&replica.record.database);
         }
         let shard = replica.and_then(|replica| replica.shard);
         if self.open.as_ref().map(|open| &open.shard) != shard.as_ref() {
@@ -132,6 +136,9 @@ impl ReplicaActor {
             return None;
         }
         if let Some(replica) = self.storage.replica(self.record.group) {
+            if let Some(renamed) = switched(&replica.record, &now.state) {
+                return Some(Operation::Rename(renamed));
+            }
             if let Some(task) = recover::due(&self.storage, &replica, now) {
                 return Some(Operation::Recover(Box::new(replica), task));
             }
@@ -168,6 +175,7 @@ impl Operation {
         match self {
             Self::Close => storage.close_replica(group).await,
             Self::Reopen(stored) => storage.reopen(stored).await?,
+            Self::Rename(renamed) => storage.rename(renamed).await?,
             Self::Place(Placement::Found) => storage.found(record).await?,
             Self::Place(Placement::Join) => storage.join(record).await,
             Self::Place(Placement::Leave) => {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use rung_backup::Backups;
+use rung_control_plane::databases::staging::replaced_by;
 use rung_control_plane::state::StoreKind;
 use rung_host::Host;
 use rung_proto::GroupId;
@@ -36,6 +37,13 @@ pub struct ReplicaRecord {
     /// Set once a later generation has begun. The replica never joins its group again.
     #[serde(default)]
     pub accepted: Option<Acceptance>,
+}
+
+impl ReplicaRecord {
+    /// The name of its store, or of the database that its staged store is going to replace.
+    pub(crate) fn final_name(&self) -> &str {
+        replaced_by(&self.database).unwrap_or(&self.database)
+    }
 }
 
 /// A replica on this node.

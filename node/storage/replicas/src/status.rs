@@ -9,7 +9,7 @@ use rung_proto::soft::{CopyKind, CopyState, ScrubStatus};
 /// Every shard of every store of a kind.
 pub fn shards(kind: StoreKind, state: &State, view: &View) -> Vec<DatabaseShard> {
     let mut shards = Vec::new();
-    for database in state.stores(kind) {
+    for database in state.stores(kind).filter(|store| store.staging.is_none()) {
         for (number, record) in &database.shards {
             let shard = shard(&database.name, *number, record, state, view);
             shards.push(DatabaseShard { engine: kind.engine(), ..shard });
@@ -98,7 +98,7 @@ fn archive(
 /// Those that have lost a majority of their copies for good.
 pub fn warnings(state: &State, view: &View) -> Vec<String> {
     let mut warnings = Vec::new();
-    for database in state.databases.values() {
+    for database in state.databases.values().filter(|store| store.staging.is_none()) {
         for (number, shard) in &database.shards {
             if recovery::needs_operator(shard, state, view) {
                 warnings.push(format!(

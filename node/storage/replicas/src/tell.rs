@@ -100,7 +100,8 @@ fn serves(me: NodeId, kind: StoreKind, state: &State, mine: &[CopyStatus], view:
     if !state.owns(me, kind.role()) {
         return false;
     }
-    let mut shards = state.stores(kind).flat_map(|store| store.shards.values());
+    let active = state.stores(kind).filter(|store| !store.is_inactive());
+    let mut shards = active.flat_map(|store| store.shards.values());
     shards.all(|shard| {
         let copy = mine.iter().find(|copy| copy.group == shard.group);
         // Where it is to vote, a primary that dies before it does is not replaced.

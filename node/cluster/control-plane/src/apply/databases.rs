@@ -95,6 +95,7 @@ impl Attempt<'_> {
                 record.postgres.revision += 1;
             }
             DatabaseCommand::Upgrade(command) => self.upgrade_database(&mut record, *command)?,
+            DatabaseCommand::Staging(command) => self.stage_restore(&mut record, command)?,
             DatabaseCommand::Prefer { shard, node } => find(&mut record, *shard)?.preferred = *node,
             DatabaseCommand::BeginRecovery { .. }
             | DatabaseCommand::ChooseSurvivor { .. }
@@ -104,11 +105,17 @@ impl Attempt<'_> {
         Ok(())
     }
 
+    /// Has the nodes delete all replicas of a store.
+    pub(super) fn drop_groups(&mut self, record: &DatabaseRecord) {
+        for group in record.shards.values().flat_map(groups) {
+            self.put(Update::Dropped(group, Some(Box::new(record.name.clone()))));
+        }
+    }
+
     pub(super) fn remove_database(&mut self, record: &DatabaseRecord) {
         let name = &record.name;
-        for group in record.shards.values().flat_map(groups) {
-            self.put(Update::Dropped(group, Some(Box::new(name.clone()))));
-        }
+        self.discard_staged(name);
+        self.drop_groups(record);
         self.put(Update::Database(name.clone(), None));
         self.event("database-removed", format!("the database {name} was removed"), None, None);
     }
@@ -154,6 +161,7 @@ impl Attempt<'_> {
             archive: None,
             next_shard: 0,
             postgres: PostgresRecord::default(),
+            staging: None,
         };
         self.put(Update::Database(name.to_owned(), Some(Box::new(record))));
         self.event("database-created", format!("the database {name} was created"), None, None);

@@ -133,6 +133,9 @@ pub struct DatabaseRecord {
     pub next_shard: u32,
     #[serde(default, skip_serializing_if = "PostgresRecord::is_default")]
     pub postgres: PostgresRecord,
+    /// Present if this is the staged store of a restore.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub staging: Option<crate::databases::staging::Staging>,
 }
 
 /// The configuration of a database on PostgreSQL.
@@ -234,6 +237,9 @@ pub struct ShardRecord {
     /// The slots that it should have, if the database has several shards.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub slots: SlotRanges,
+    /// Its group before the first restore, which still identifies its archive.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<GroupId>,
 }
 
 impl ShardRecord {
@@ -249,6 +255,7 @@ impl ShardRecord {
             recovery: None,
             retired: Vec::new(),
             slots: Vec::new(),
+            origin: None,
         }
     }
 }

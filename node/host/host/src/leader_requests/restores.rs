@@ -1,5 +1,7 @@
 //! Starts restores, and authorizes the nodes that carry out their steps.
 
+use rung_control_plane::command::DatabaseCommand;
+use rung_control_plane::databases::staging::StagingCommand;
 use rung_control_plane::plan::{self, Prepared, no_backups};
 use rung_control_plane::restore::ForeignTarget;
 use rung_control_plane::secrets::{BACKUP_PURPOSE, env_purpose};
@@ -69,6 +71,17 @@ impl LeaderRequests {
         let env = Some((sealed, variables.keys().cloned().collect()));
         let prepared = Prepared { env, verifiers, ..Prepared::default() };
         Ok((source.as_ref().map(seal).transpose()?, prepared))
+    }
+
+    /// Commits a step of a physical restore, and returns an index that includes it.
+    pub(super) async fn stage_restore(
+        &self,
+        database: String,
+        command: StagingCommand,
+    ) -> Result<LeaderAnswer, ProposeFailure> {
+        let change = DatabaseCommand::Staging(command);
+        self.control.propose(Command::Database { database, change }, "", None).await?;
+        Ok(LeaderAnswer::Index(self.control.state().index))
     }
 
     /// The target for a job, if a quorum confirms that the job is still wanted. A node's own

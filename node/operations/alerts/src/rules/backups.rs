@@ -13,7 +13,7 @@ pub(super) fn evaluate(state: &State, view: &View, threshold_ms: u64) -> Verdict
     let up = view.soft.iter().filter(|(node, _)| view.is_up(**node));
     let reports = up.flat_map(|(_, soft)| &soft.backups);
     let reports: Vec<_> = reports.filter(|report| report.revision == setup.revision).collect();
-    let stores = state.databases.values();
+    let stores = state.databases.values().filter(|store| !store.is_inactive());
     let shards = stores.flat_map(|it| it.shards.keys().map(|shard| (it.name.as_str(), *shard)));
     // The configuration is reported as a store without a name.
     let progress = shards.chain([("", 0)]).map(|(store, shard)| {

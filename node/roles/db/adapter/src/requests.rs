@@ -104,7 +104,7 @@ fn refuse_servers(role: &DbRole, request: &RoleRequest) -> Result<(), Failure> {
     let state = role.host.control.state();
     if let Some(store) = state.database(name).filter(|it| it.is_inactive() && what != "backup") {
         return Err(Failure::new(Code::Precondition, format!("{name} is not in use"))
-            .because(format!("it belongs to an upgrade of {}", store.owner()))
+            .because(format!("it belongs to an upgrade or a restore of {}", store.owner()))
             .next(format!("`ctl db backup {name}` exports its data")));
     }
     let is_there =

@@ -26,7 +26,9 @@ struct ShardSize {
 /// The warnings for all sharded databases.
 pub fn findings(state: &State, view: &View) -> Vec<Finding> {
     let mut findings = Vec::new();
-    for database in state.stores(StoreKind::Database).filter(|it| it.shards.len() > 1) {
+    for database in
+        state.stores(StoreKind::Database).filter(|it| it.shards.len() > 1 && !it.is_inactive())
+    {
         let (mut sizes, mut is_settled) = (Vec::new(), true);
         for (number, record) in &database.shards {
             let status = shards_told(&database.name, view).find(|it| it.shard == *number);

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use rung_control_plane::databases::shards_told;
+use rung_control_plane::databases::staging::has_previous_replicas;
 use rung_control_plane::state::{DatabaseRecord, StoreKind};
 use rung_db::{Kept, Operator, Server, ShardKeeper};
 use rung_proto::api::{
@@ -90,6 +91,9 @@ async fn step(role: &DbRole, server: &Weak<Server>, keepers: &mut Keepers) -> Ve
     let mut led = Vec::new();
     let spread = state.stores(StoreKind::Database).filter(|database| database.shards.len() > 1);
     for database in spread {
+        if database.is_inactive() || has_previous_replicas(database, &state, &view) {
+            continue;
+        }
         for (number, shard) in &database.shards {
             let is_here = view.primary(shard.group).is_some_and(|(node, _)| node == role.host.id);
             if is_here && shard.founded {

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! DIR/system                    the number of the database, so that no other one writes here
-//! DIR/log-MS/system             the number of the server, if an upgrade has made it differ
+//! DIR/log-MS/system             identifies the server, after an upgrade or a restore
 //! DIR/log-MS/wal/               segments, without a gap since MS
 //! DIR/log-MS/complete           a time and a WAL position: no commit before it is missing
 //! DIR/log-MS/base-MS/           base.tar.gz, whole at MS; `start` names its first segment
@@ -130,7 +130,7 @@ pub async fn archive(
     keeper.keep_log().await?;
     let (system, timeline) = (keeper.system().await?, keeper.timeline().await?);
     let lineage = keeper.lineage().await?;
-    let successor = (system != lineage).then_some(system);
+    let successor = keeper.restore_id().await?.or((system != lineage).then_some(system));
     at(options, move |options| claim(&options.dir.join("system"), &lineage)).await?;
     let (own, next) = (successor.clone(), successor.clone());
     let mut log = match at(options, move |options| newest_log(options, own.as_deref())).await? {

@@ -54,6 +54,12 @@ pub struct Ledger {
 }
 
 impl Ledger {
+    /// The ledger of a restored database, whose history begins on `timeline`.
+    pub(crate) fn starting_on(node: NodeId, timeline: u32) -> Self {
+        let first = Term { number: 1, node, timeline, from: Place::default(), fork: Some(0) };
+        Self { terms: vec![first] }
+    }
+
     /// The newest term.
     pub fn current(&self) -> Option<&Term> {
         self.terms.last()

@@ -34,6 +34,7 @@ mod process;
 mod protocol;
 mod rejoin;
 mod relay;
+mod replayed;
 mod running;
 mod sealed;
 mod server;
@@ -61,7 +62,7 @@ pub use lease::Lease;
 pub use ledger::{Entry, Ledger, Place, Term};
 #[cfg(feature = "simulation")]
 pub use mistakes::{Mistake, mistake};
-pub use moment::{Moments, moments, restore_moment};
+pub use moment::{Moments, moments, replay_archive};
 pub use offsite::{
     DownloadedBackup, OffsiteError, UploadOptions, UploadStatus, download, fuzz_backup_listing,
     restorable_ranges, upload,
@@ -69,6 +70,7 @@ pub use offsite::{
 pub use probe::Probe;
 pub use protocol::{Answer, Doing, Question, Report, RequestError, Sealed};
 pub use relay::{End, Relay, Turn};
+pub use replayed::{DataDirectory, Replayed};
 pub use sealed::Acceptance;
 pub use server::{NewDatabase, ServerConfig, ServerHandle};
 pub use session::{Begun, cancel, go_on, log_in, may_cancel};

@@ -1,21 +1,19 @@
-//! A database as it was at a moment: a server of its own replays the archive up to there, and
-//! what it has then is put in the place of what the database holds.
+//! Point-in-time recovery: a scratch server replays a base backup and its WAL.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rustix::process::Signal;
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::Problem;
 use crate::account::account;
 use crate::archive::{Dated, Watermark, dated, now_ms, place};
-use crate::dump::{program, restore};
 use crate::home::Home;
 use crate::process::{command, run};
+use crate::replayed::Replayed;
 use crate::running::{Mode, Running};
 use crate::settings::tuning::StartupSettings;
 use crate::sql::Admin;
@@ -114,19 +112,17 @@ fn settings(log: &Path, target: Option<(&str, &str)>) -> String {
     text
 }
 
-/// Puts a database as it was at a moment, or as the archive has it last, in the place of what it
-/// holds. The copy must be the primary. `scratch` is made for it and removed; `files` are two
-/// empty ones to work with. Returns what was skipped.
+/// Replays an archive in `scratch`, up to a time or to its end. `home` is a running replica. The
+/// caller removes `scratch` afterwards.
 ///
 /// # Errors
 /// When the archive does not have that moment, or a program fails.
-pub async fn restore_moment(
+pub async fn replay_archive(
     home: &Home,
     scratch: &Home,
     database: &str,
     (dir, at_ms): (&Path, Option<u64>),
-    files: [File; 2],
-) -> Result<Vec<String>, Problem> {
+) -> Result<Replayed, Problem> {
     let unreadable = |error| Problem::because(dir.display(), error);
     let (base, log) = base_for(dir, at_ms).map_err(unreadable)?.ok_or_else(|| {
         Problem::new(format!("{} has no base backup that is old enough", dir.display()))
@@ -141,16 +137,16 @@ pub async fn restore_moment(
     };
     let min_position = watermark.map(|watermark| watermark.position);
     let recovery = Recovery { log: log.path.clone(), timeline: None, until, min_position };
-    let replayed = replay_archive(scratch, database, &base.path, &recovery, &files[0]).await;
-    let directory = scratch.clone();
-    let removed = spawn_blocking(move || directory.remove()).await;
+    scratch.prepare()?;
+    let account = account()?;
+    let mut extract = command(Path::new("tar"), account, scratch.path());
+    extract.arg("-xzf").arg(base.path.join("base.tar.gz")).arg("-C").arg(scratch.begin(account)?);
+    run(extract).await?;
+    let replayed = Replayed::start(scratch, database, &recovery).await;
     replayed.map_err(|problem| match at_ms.is_some_and(|at_ms| ends_before(&log, at_ms)) {
         true => Problem::because("the archive does not cover that time", problem),
         false => problem,
-    })?;
-    removed.map_err(|error| Problem::new(error.to_string()))?.map_err(unreadable)?;
-    let [backup, script] = files;
-    restore(home, database, backup, &script).await
+    })
 }
 
 /// The watermark of a log, if it is later than a time. Waits for it if the time has just passed.
@@ -227,40 +223,6 @@ pub(crate) async fn replay(
         return Err(Problem::new(format!("the archived WAL is missing or damaged after {end}")));
     }
     Ok(server)
-}
-
-/// Dumps a database of a scratch server. Without a file, the dump is discarded.
-pub(crate) async fn dump_replayed(
-    home: &Home,
-    database: &str,
-    backup: Option<&File>,
-) -> Result<(), Problem> {
-    let mut dump = program(home, "pg_dump", &home.run())?;
-    dump.args(["-Fc", "--no-publications", "--no-subscriptions", "-d", database]);
-    match backup.map(File::try_clone) {
-        Some(file) => dump.stdout(file.map_err(|error| Problem::because("a file", error))?),
-        None => dump.arg("-Z0"),
-    };
-    run(dump).await
-}
-
-async fn replay_archive(
-    home: &Home,
-    database: &str,
-    base: &Path,
-    recovery: &Recovery,
-    backup: &File,
-) -> Result<(), Problem> {
-    home.prepare()?;
-    let account = account()?;
-    let data = home.begin(account)?;
-    let mut extract = command(Path::new("tar"), account, home.path());
-    extract.arg("-xzf").arg(base.join("base.tar.gz")).arg("-C").arg(&data);
-    run(extract).await?;
-    let server = replay(home, database, recovery).await?;
-    let dumped = dump_replayed(home, database, Some(backup)).await;
-    server.end(Signal::INT).await;
-    dumped
 }
 
 #[cfg(test)]

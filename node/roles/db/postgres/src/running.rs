@@ -300,6 +300,13 @@ impl Running {
         self.stop(&[signal, Signal::QUIT]).await;
     }
 
+    /// Stops it with a shutdown checkpoint, or immediately after a timeout.
+    pub async fn shut_down(mut self, limit: Duration) -> Result<(), Problem> {
+        self.child.signal(Signal::INT);
+        let exited = timeout(limit, self.ended()).await;
+        exited.map(drop).map_err(|_| Problem::new("PostgreSQL did not shut down in time"))
+    }
+
     /// Tries each signal in turn, and then kills all processes of the server.
     async fn stop(&mut self, signals: &[Signal]) {
         for signal in signals {

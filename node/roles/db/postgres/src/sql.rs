@@ -81,7 +81,7 @@ impl Admin {
     }
 
     /// The same, for as long as it takes.
-    async fn ask_long(&self, query: &str) -> Result<Option<String>, Problem> {
+    pub(crate) async fn ask_long(&self, query: &str) -> Result<Option<String>, Problem> {
         self.open.fetch_add(1, Ordering::Relaxed);
         let answer = self.client.simple_query(query).await;
         self.open.fetch_sub(1, Ordering::Relaxed);

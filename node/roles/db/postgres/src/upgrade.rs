@@ -31,6 +31,7 @@ const RESERVED_BYTES: u64 = 512 << 20;
 const CHECKSUM: &str = "checksum";
 /// The note with the system identifier of the database's first version.
 const LINEAGE: &str = "lineage";
+const RESTORE: &str = "restore";
 
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum UpgradeError {
@@ -195,6 +196,21 @@ impl Admin {
             Some(lineage) => Ok(lineage),
             None => self.system().await,
         }
+    }
+
+    /// Identifies the restore that began this server's WAL history, if one did.
+    pub(crate) async fn restore_id(&self) -> Result<Option<String>, Problem> {
+        self.note(RESTORE).await
+    }
+
+    /// Makes a restored server the successor of `live`. It continues the same archive in a new log.
+    pub(crate) async fn succeed(&self, live: &Admin) -> Result<(), Problem> {
+        let (lineage, checksum) = (live.lineage().await?, live.note(CHECKSUM).await?);
+        let id: String = self.value("SELECT gen_random_uuid()").await?;
+        let mut notes = vec![(LINEAGE, lineage.as_str()), (RESTORE, id.as_str())];
+        notes.extend(checksum.as_deref().map(|checksum| (CHECKSUM, checksum)));
+        self.ask("DROP TABLE IF EXISTS rung_upgrade").await?;
+        self.put_notes(&notes).await
     }
 
     /// Notes are in the node's own database, which is replicated and which apps cannot open.

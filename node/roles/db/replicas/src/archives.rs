@@ -2,14 +2,14 @@
 
 use std::path::{Path, PathBuf};
 
-use rung_postgres::{Moments, moments, restore_moment};
+use rung_postgres::{Moments, moments, replay_archive};
 use rung_proto::api::{ArchiveContent, ArchiveMoment, ArchiveRange, RestoreReport};
 use rung_proto::{Code, Failure};
 use tokio::task::spawn_blocking;
 
 use crate::Replicas;
-use crate::backup::{NOT_RESTORED, local_primary, restored, scratch_file};
-use crate::thread::on_own_thread;
+use crate::backup::{local_replica, restored};
+use crate::restore::{Destination, unusable};
 
 /// The time ranges that can be restored from a directory, if it is an archive of PostgreSQL.
 pub async fn content(dir: &Path) -> Option<Result<ArchiveContent, Failure>> {
@@ -47,7 +47,7 @@ pub async fn restore(
     dir: PathBuf,
     at: ArchiveMoment,
 ) -> Result<RestoreReport, Failure> {
-    let member = local_primary(replicas, database)?;
+    let destination = Destination::new(replicas, database)?;
     let at_ms = match at {
         ArchiveMoment::Latest => None,
         ArchiveMoment::Time(ms) => Some(ms),
@@ -56,19 +56,14 @@ pub async fn restore(
             return Err(Failure::new(Code::Usage, what).next("`--at 2026-11-29T12:00:00Z`"));
         }
     };
-    let (host, database) = (replicas.host.clone(), database.to_owned());
     let scratch = replicas.scratch.allocate().await;
-    on_own_thread(async move {
-        let files = [scratch_file(&host, NOT_RESTORED)?, scratch_file(&host, NOT_RESTORED)?];
-        let from = (dir.as_path(), at_ms);
-        let result = restore_moment(&member.home, &scratch.home, &database, from, files).await;
-        let skipped = result.map_err(|error| {
-            Failure::new(Code::ArchiveUnusable, NOT_RESTORED)
-                .because(error)
-                .next(format!("`ctl db archive ls {}` shows what can be restored", dir.display()))
-        })?;
-        tracing::warn!(role = "db", database, "restored a database from an archive");
-        Ok(restored(&member, skipped))
-    })
-    .await
+    let (live, home, name) = (destination.live.clone(), scratch.home.clone(), database.to_owned());
+    let replay = async move {
+        let next = format!("`ctl db archive ls {}` shows what can be restored", dir.display());
+        let replayed = replay_archive(&live, &home, &name, (&dir, at_ms)).await;
+        replayed.map_err(|problem| unusable(problem).next(next))
+    };
+    let skipped = destination.restore(replay).await?;
+    tracing::warn!(role = "db", database, "restored a database from an archive");
+    Ok(restored(&local_replica(replicas, database)?, skipped))
 }

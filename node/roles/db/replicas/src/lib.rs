@@ -19,6 +19,7 @@ mod peers;
 mod placement;
 mod recover;
 mod replica;
+mod restore;
 mod scratch;
 pub mod settings;
 mod state_machine;

@@ -9,7 +9,8 @@ use rung_proto::{Code, Failure};
 use rung_repository::Repository;
 
 use crate::Replicas;
-use crate::backup::{NOT_RESTORED, local_primary, scratch_file};
+use crate::backup::NOT_RESTORED;
+use crate::restore::{Destination, unusable};
 use crate::thread::on_own_thread;
 
 const NOT_VERIFIED: &str = "the backup of a PostgreSQL database cannot be restored";
@@ -32,7 +33,8 @@ impl StoreRestore for Restorer {
             let point_ms = backup.point_ms;
             on_own_thread(async move {
                 let _scratch = scratch;
-                backup.verify().await.map_err(failure(NOT_VERIFIED))
+                let finished = async { Ok(backup.replay().await?.finish().await?) };
+                finished.await.map_err(failure(NOT_VERIFIED))
             })
             .await?;
             Ok(point_ms)
@@ -56,16 +58,11 @@ async fn restore(
     at: Option<u64>,
     database: &str,
 ) -> Result<u64, Failure> {
-    let home = local_primary(replicas, database)?.home;
+    let destination = Destination::new(replicas, database)?;
     let scratch = replicas.scratch.allocate().await;
     let backup = download(&folder, at, &scratch.home).await.map_err(failure(NOT_RESTORED))?;
-    let (host, name, point_ms) = (replicas.host.clone(), database.to_owned(), backup.point_ms);
-    let skipped = on_own_thread(async move {
-        let _scratch = scratch;
-        let files = [scratch_file(&host, NOT_RESTORED)?, scratch_file(&host, NOT_RESTORED)?];
-        backup.restore(&home, &name, files).await.map_err(failure(NOT_RESTORED))
-    })
-    .await?;
+    let point_ms = backup.point_ms;
+    let skipped = destination.restore(async { backup.replay().await.map_err(unusable) }).await?;
     tracing::warn!(role = "db", point_ms, ?skipped, "restored a database from an off-site backup");
     Ok(point_ms)
 }

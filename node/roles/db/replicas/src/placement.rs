@@ -91,6 +91,7 @@ mod tests {
             recovery: None,
             retired: Vec::new(),
             slots: Vec::new(),
+            origin: None,
         }
     }
 

@@ -144,6 +144,13 @@ impl ReplicaActor {
     ) -> Result<(), ReplicaError> {
         let host = &self.replicas.host;
         match (action(host, shard, self.member(shard.group), now), &mut self.open) {
+            (Action::Open { founds: true }, _) if database.staging.is_some() => {
+                let (home, me) = (self.replicas.home(shard.group), host.id);
+                let Some(ledger) = blocking(move || Ok(home.restored_ledger(me)?)).await? else {
+                    return Ok(());
+                };
+                self.open(database, shard.group, Some(Begin::Resume(ledger)), cx).await
+            }
             (Action::Open { founds }, _) => {
                 let best = || plan::best_major(host.id, &now.state, &now.view).map(|(_, it)| it);
                 let major = database.postgres.major.or_else(best);

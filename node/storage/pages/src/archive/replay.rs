@@ -325,6 +325,7 @@ impl Replay {
             }
             Err(error) => return Err(error.into()),
         }
+        self.store.checkpoint_if_due()?;
         self.at_ms = self.at_ms.max(last);
         batch.clear();
         Ok(())

@@ -45,6 +45,8 @@ pub struct Archiver {
     writer: Box<ArchiveWriter>,
     base: Option<JoinHandle<Base>>,
     base_again_ms: u64,
+    /// The earliest time of the next base. Before it, the previous generation may have served.
+    min_base_ms: u64,
     /// What the copy showed and the archive did not have, and since when.
     lacks: Option<(Token, u64)>,
     status: ArchiveStatus,
@@ -89,11 +91,22 @@ impl Archiver {
             writer: Box::new(writer.await?),
             base: None,
             base_again_ms: 0,
+            min_base_ms: 0,
             lacks: None,
             status,
         };
         opened.note();
         Ok(opened)
+    }
+
+    /// Ends the chain of an earlier generation, whose log indexes mean nothing in this group.
+    pub async fn enter_generation(mut self, shard: &Shard) -> Result<Self, StepError> {
+        let generation = shard.position().generation.0;
+        if self.writer.last().is_none_or(|(last, _)| last.generation >= generation) {
+            return Ok(self);
+        }
+        (self.min_base_ms, self.status.log_index) = (now_ms(), 0);
+        self.end_chain().await
     }
 
     pub fn status(&self) -> ArchiveStatus {
@@ -197,7 +210,7 @@ impl Archiver {
         }
         let newest_ms = match shard.newest_entry_ms() {
             0 => now_ms(),
-            newest => newest,
+            newest => newest.max(self.min_base_ms),
         };
         let begun = blocking(move || Ok((self.writer.begin_base(&header, newest_ms)?, self)));
         let job;

@@ -1,19 +1,22 @@
 //! From an archive back into a database.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use rung_control_plane::state::MAX_SHARDS;
-use rung_pages::archive::{ArchiveError, Catalog, Moment, Restored, Target, replay};
+use rung_pages::archive::{ArchiveError, Catalog, Moment, Target, replay};
 use rung_pages::{PagesError, Position};
 use rung_proto::api::{ArchiveContent, ArchiveMoment, ArchiveRange, RestoreDone};
 use rung_proto::{Code, Failure};
-use rung_sql::sharding::join_shards;
+use rung_sql::sharding::JoinError;
 use tokio::task::spawn_blocking;
 
 use super::shard_dir;
-use crate::backup::{self, BACKUPS, write_backup};
+use crate::backup::local_shard;
 use crate::replicas::Storage;
-use crate::work::ScratchDir;
+use crate::restore::Destination;
+use crate::restore::image::{Check, Image};
+use crate::work::blocking;
 
 /// The first shard, which holds a whole database for as long as there are no more.
 const SHARD: u32 = 0;
@@ -80,17 +83,15 @@ pub async fn restore(
     dir: PathBuf,
     at: ArchiveMoment,
 ) -> Result<RestoreDone, Failure> {
-    let backups = storage.private_dir(BACKUPS).await?;
+    local_shard(storage, database)?;
     let target = match at {
         ArchiveMoment::Latest => Target::Latest,
         ArchiveMoment::Time(at_ms) => Target::At(at_ms),
         ArchiveMoment::Position(sequence) => Target::Sequence(sequence),
     };
-    let scratch = ScratchDir::new_in(backups).await.map_err(|error| unwritable(&error))?;
-    let work = scratch.path().to_path_buf();
-    let made = spawn_blocking(move || make(&dir, &work, target));
-    let (path, position, at_ms) =
-        made.await.map_err(|error| Failure::new(Code::Internal, error.to_string()))??;
+    let (destination, scratch) = (Destination::new(storage, database), storage.spool_dir().await?);
+    let (work, shards) = (scratch.path().to_owned(), destination.shards());
+    let (image, position, at_ms) = blocking(move || rebuild(&dir, &work, target, &shards)).await?;
     let moment = Moment(at_ms).to_string();
     tracing::info!(
         database,
@@ -98,87 +99,55 @@ pub async fn restore(
         moment,
         "rebuilt a database from an archive"
     );
-    let done = backup::restore(storage, database, path).await?;
+    let done = destination.install(image).await?;
     Ok(RestoreDone { from_archive: Some((position.sequence, at_ms)), ..done })
 }
 
-fn unwritable(error: &dyn std::fmt::Display) -> Failure {
-    Failure::new(Code::DiskFailed, "the restored database cannot be written on this node")
-        .because(error)
-}
-
-/// Makes the database of a moment, from the archives of all shards that there were. Gives its
-/// file, and the place of the first shard.
-fn make(dir: &Path, work: &Path, target: Target) -> Result<(PathBuf, Position, u64), Failure> {
-    let (first, position, at_ms) = make_shard(&files(dir.to_owned()), work, target)
-        .map_err(|error| error.unwrap_or_else(|error| failure(dir, error)))?;
-    let mut read = vec![first.clone()];
-    let others: Vec<PathBuf> =
-        (1..MAX_SHARDS).map(|shard| shard_dir(dir, shard)).filter(|dir| dir.is_dir()).collect();
-    if others.is_empty() {
-        return Ok((first, position, at_ms));
-    }
-    if matches!(target, Target::Sequence(_)) {
-        let what = "an archive of several shards cannot be restored by position";
-        return Err(Failure::new(Code::Usage, what).next("specify a time"));
-    }
-    let mut missing = None;
-    for (number, other) in others.iter().enumerate() {
-        let work = work.join(format!("other-{number}"));
-        std::fs::create_dir(&work).map_err(|error| unwritable(&error))?;
-        match make_shard(other, &work, target) {
-            Ok((path, ..)) => {
-                // One that was given up before it had begun has nothing.
-                if is_split(&path).map_err(|error| unwritable(&error))? {
-                    read.push(path);
-                }
-            }
-            // There was no such shard then, or no more. If there was, its rows will lack.
-            Err(Err(error @ ArchiveError::NotThere(_))) => missing = Some(failure(other, error)),
-            Err(error) => return Err(error.unwrap_or_else(|error| failure(other, error))),
-        }
-    }
-    // Before the first split it was one file.
-    if is_split(&first).map_err(|error| unwritable(&error))? {
-        join_shards(&first, &read).map_err(|error| match missing {
-            Some(missing) => missing,
-            None => Failure::new(Code::Precondition, "the shards are inconsistent at that time")
-                .because(error)
-                .next("specify a time a few seconds earlier or later"),
-        })?;
-    }
-    Ok((first, position, at_ms))
-}
-
-pub fn is_split(path: &Path) -> rusqlite::Result<bool> {
-    let text = "SELECT count(*) FROM sqlite_schema WHERE name = '_rung_slots'";
-    rusqlite::Connection::open(path)?.query_row(text, [], |row| row.get(0))
-}
-
-type Made = (PathBuf, Position, u64);
-
-/// An error is one of the archive, or of what is made here.
-fn make_shard(
+/// Replays all shards that existed at a point. Also returns the position and time of shard 0.
+fn rebuild(
     dir: &Path,
     work: &Path,
     target: Target,
-) -> Result<Made, Result<Failure, ArchiveError>> {
-    let made = replay(dir, work, target).map_err(Err)?;
-    let path = work.join("moment.db");
-    let position = extract(&made, &path).map_err(|error| Ok(unwritable(&error)))?;
-    for base in &made.passed_over {
-        tracing::warn!(base = %base.display(), "a base backup in an archive is damaged");
+    wanted: &BTreeSet<u32>,
+) -> Result<(Image, Position, u64), Failure> {
+    let others: Vec<u32> = (1..MAX_SHARDS).filter(|it| shard_dir(dir, *it).is_dir()).collect();
+    if !others.is_empty() && matches!(target, Target::Sequence(_)) {
+        let what = "an archive of several shards cannot be restored by position";
+        return Err(Failure::new(Code::Usage, what).next("specify a time"));
     }
-    Ok((path, position, made.at_ms))
+    let file_of = |shard: u32| work.join(format!("{shard}.db"));
+    let (position, at_ms) = replay_shard(&files(dir.to_owned()), target, &file_of(SHARD))
+        .map_err(|error| failure(dir, error))?;
+    let (mut replayed, mut missing) = (vec![(SHARD, file_of(SHARD))], None);
+    for shard in others {
+        let dir = shard_dir(dir, shard);
+        match replay_shard(&dir, target, &file_of(shard)) {
+            Ok(_) => replayed.push((shard, file_of(shard))),
+            // This is an error only if the shard had rows at that time.
+            Err(error @ ArchiveError::NotThere(_)) => missing = Some(failure(&dir, error)),
+            Err(error) => return Err(failure(&dir, error)),
+        }
+    }
+    let Some(image) = Image::assemble(replayed, wanted)? else {
+        return Err(missing.unwrap_or_else(|| {
+            Failure::new(Code::Precondition, "the shards are inconsistent at that time")
+                .because(JoinError::Moved)
+                .next("specify a time a few seconds earlier or later")
+        }));
+    };
+    image.check(Check::Structure).map(|()| (image, position, at_ms))
 }
 
-/// Writes what a store has as a file that stands by itself.
-pub fn extract(made: &Restored, path: &Path) -> Result<Position, String> {
-    let gate = made.store.gate();
-    let reader = gate.connect().map_err(|error| error.to_string())?;
-    let reading =
-        gate.begin(&reader.connection, reader.ticket).map_err(|error| error.to_string())?;
-    let written = write_backup(&reader.connection, path).map_err(|error| error.to_string());
-    reading.end(&reader.connection).map_err(|error| error.to_string())?;
-    written.map(|()| made.store.position())
+fn replay_shard(
+    dir: &Path,
+    target: Target,
+    output: &Path,
+) -> Result<(Position, u64), ArchiveError> {
+    let replayed = replay(dir, &output.with_extension("work"), target)?;
+    for base in &replayed.passed_over {
+        tracing::warn!(base = %base.display(), "a base backup in an archive is damaged");
+    }
+    let position = replayed.store.position();
+    replayed.store.into_file(output)?;
+    Ok((position, replayed.at_ms))
 }

@@ -19,7 +19,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 ///
 /// # Errors
 /// When it has several shards and could not finish a restore now.
-pub(super) fn last_shard(storage: &Storage, database: &str) -> Result<u16, Failure> {
+pub(crate) fn last_shard(storage: &Storage, database: &str) -> Result<u16, Failure> {
     let (state, view) = (storage.host.control.state(), storage.host.view());
     let Some(record) = state.database(database).filter(|it| it.shards.len() > 1) else {
         return Ok(0);
@@ -53,7 +53,7 @@ pub(super) fn last_shard(storage: &Storage, database: &str) -> Result<u16, Failu
     Ok(u16::try_from(last).unwrap_or(u16::MAX))
 }
 
-pub(super) fn prepare(
+pub(crate) fn prepare(
     backup: &mut Executor,
     current: &Executor,
     last_shard: u16,
@@ -66,7 +66,7 @@ pub(super) fn prepare(
 }
 
 /// Waits until the database serves the restored rows.
-pub(super) async fn wait_until_finished(first: &Shard, database: &str) -> Result<(), Failure> {
+pub(crate) async fn wait_until_finished(first: &Shard, database: &str) -> Result<(), Failure> {
     let (deadline, cancel) = (Instant::now() + FINISH_TIMEOUT, Cancel::new());
     while let Some(left) = deadline.checked_duration_since(Instant::now()) {
         let read = first.read(ReadLevel::Linearizable, left, &cancel, |executor, _| {

@@ -1,5 +1,6 @@
 //! Rebuilds a store from the target as one SQLite file, and restores databases and queues.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
@@ -7,20 +8,18 @@ use std::path::{Path, PathBuf};
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt, stream};
 use rung_backup::StoreRestore;
+use rung_control_plane::state::StoreKind;
 use rung_pages::archive::{Moment, Replay, Target};
 use rung_proto::{Code, Failure};
 use rung_repository::Repository;
-use rung_sql::Executor;
-use rung_sql::sharding::{JoinError, join_shards};
-use rusqlite::Connection;
 
 use super::index::{self, Chain, StoreIndex, Unrestorable};
 use super::points::Plan;
-use super::space::{decompressed_bytes, require_space, stored_bytes};
+use super::space::{database_bytes, decompressed_bytes, require_space};
 use super::{archive_failure, disk_failure, list_store};
-use crate::archive::{extract, is_split};
-use crate::backup;
 use crate::replicas::Storage;
+use crate::restore::image::{Check, Image};
+use crate::restore::{Destination, rehearse};
 use crate::work::{ScratchDir, blocking};
 
 const PARALLEL_DOWNLOADS: usize = 8;
@@ -31,6 +30,7 @@ const BASE_HEADER_BYTES: u64 = 104;
 pub struct Rebuilt {
     pub path: PathBuf,
     pub point_ms: u64,
+    image: Image,
     dir: ScratchDir,
 }
 
@@ -58,6 +58,17 @@ pub async fn rebuild(
     folder: &Repository,
     at: Option<u64>,
 ) -> Result<Rebuilt, Failure> {
+    rebuild_shards(storage, folder, at, &BTreeSet::new(), Check::Full).await
+}
+
+/// Like [`rebuild`], but does not join the shards if they can be installed as `shards`.
+async fn rebuild_shards(
+    storage: &Storage,
+    folder: &Repository,
+    at: Option<u64>,
+    shards: &BTreeSet<u32>,
+    depth: Check,
+) -> Result<Rebuilt, Failure> {
     let mut store = list_store(folder).await?;
     // A listing is not atomic, and the uploader may have added files during it.
     if matches!(store.plan(at), Err(Unrestorable::Missing)) {
@@ -69,8 +80,9 @@ pub async fn rebuild(
     plans.extend(store.fallbacks(point_ms).into_iter().filter_map(|at| store.plan(Some(at)).ok()));
     for plan in &plans {
         let dir = storage.spool_dir().await?;
-        if let Some(path) = build(folder, plan, dir.path()).await? {
-            return Ok(Rebuilt { path, point_ms: plan.point_ms, dir });
+        if let Some(image) = build(folder, plan, dir.path(), shards.clone()).await? {
+            let image = blocking(move || image.check(depth).map(|()| image)).await?;
+            return Ok(Rebuilt { path: image.first.clone(), point_ms: plan.point_ms, image, dir });
         }
     }
     Err(Failure::new(Code::NotFound, format!("the backup cannot restore {}", Moment(point_ms)))
@@ -98,31 +110,21 @@ fn unrestorable(store: &StoreIndex, at: Option<u64>, why: Unrestorable) -> Failu
         .next("choose one of these times with --at")
 }
 
-/// Returns the joined file, or `None` if the shards together lack some rows.
+/// Returns `None` if the shards together lack some rows.
 async fn build(
     store: &Repository,
     plan: &Plan<'_>,
     dir: &Path,
-) -> Result<Option<PathBuf>, Failure> {
+    shards: BTreeSet<u32>,
+) -> Result<Option<Image>, Failure> {
     let file_of = |shard: u32| dir.join(format!("{shard}.db"));
     let mut files = Vec::new();
     for (shard, chain) in &plan.shards {
         let folder = store.folder(&index::shard_folder(*shard));
         replay(&folder, chain, plan.point_ms, file_of(*shard)).await?;
-        files.push(file_of(*shard));
+        files.push((*shard, file_of(*shard)));
     }
-    let first = file_of(0);
-    blocking(move || {
-        let others = files.iter().filter(|it| **it != first).map(|it| stored_bytes(it));
-        // The rows of the other shards, and a journal.
-        require_space(&first, 2 * others.sum::<Result<u64, Failure>>()?)?;
-        if !join(&first, &files)? {
-            return Ok(None);
-        }
-        files.iter().filter(|it| **it != first).try_for_each(|it| remove(it))?;
-        check(&first).map(|()| Some(first))
-    })
-    .await
+    blocking(move || Image::assemble(files, &shards)).await
 }
 
 /// Writes one shard to `output`. Each downloaded file is deleted once it is applied.
@@ -138,7 +140,7 @@ async fn replay(
     let base = download(folder, chain.base.name.clone(), chain.base.bytes, &work).await?;
     let pages = work.join("pages");
     let mut replay = blocking(move || {
-        require_space(&base, decompressed_bytes(&base, BASE_HEADER_BYTES)?)?;
+        require_space(&base, database_bytes(&base, BASE_HEADER_BYTES)?)?;
         let replay = Replay::from_base(&base, &pages).map_err(archive_failure)?;
         remove(&base).map(|()| Box::new(replay))
     })
@@ -160,8 +162,7 @@ async fn replay(
     }
     drop(downloads);
     blocking(move || {
-        require_space(&work, stored_bytes(&work.join("pages"))?)?;
-        extract(&replay.finish(), &output).map_err(|it| disk_failure(std::io::Error::other(it)))?;
+        replay.finish().store.into_file(&output).map_err(|it| archive_failure(it.into()))?;
         std::fs::remove_dir_all(work.join("pages")).map_err(disk_failure)
     })
     .await
@@ -196,50 +197,8 @@ fn remove(path: &Path) -> Result<(), Failure> {
     std::fs::remove_file(path).map_err(disk_failure)
 }
 
-fn corrupt(why: impl std::fmt::Display) -> Failure {
-    Failure::new(Code::DataCorrupt, "the restored data is not a valid database")
-        .because(why)
-        .next("restore an earlier time with --at")
-}
-
-/// Moves the rows of all shards into `first`. Returns whether all rows were found.
-fn join(first: &Path, files: &[PathBuf]) -> Result<bool, Failure> {
-    if !is_split(first).map_err(corrupt)? {
-        return Ok(true);
-    }
-    let mut parts = Vec::new();
-    for file in files {
-        // A new shard is empty until it takes part.
-        if is_split(file).map_err(corrupt)? {
-            parts.push(file.clone());
-        }
-    }
-    match join_shards(first, &parts) {
-        Ok(()) => Ok(true),
-        Err(JoinError::Moved) => Ok(false),
-        Err(error) => Err(corrupt(error)),
-    }
-}
-
-fn check(path: &Path) -> Result<(), Failure> {
-    // Indexes may need functions that only the executor defines.
-    let mut executor = Executor::new(Connection::open(path).map_err(corrupt)?).map_err(corrupt)?;
-    let connection = executor.connection();
-    let result: String = connection
-        .pragma_query_value(None, "integrity_check", |row| row.get(0))
-        .map_err(corrupt)?;
-    if result != "ok" {
-        return Err(corrupt(result));
-    }
-    // A store that was never written has no catalog yet.
-    if !connection.table_exists(None, "_rung_meta").map_err(corrupt)? {
-        executor.install().map_err(corrupt)?;
-    }
-    Ok(())
-}
-
 /// Restores stores that consist of their shards alone.
-pub struct ShardRestore(pub Storage);
+pub struct ShardRestore(pub Storage, pub StoreKind);
 
 impl StoreRestore for ShardRestore {
     fn ranges(
@@ -250,7 +209,12 @@ impl StoreRestore for ShardRestore {
     }
 
     fn verify(&self, folder: Repository, at: Option<u64>) -> BoxFuture<'_, Result<u64, Failure>> {
-        async move { Ok(rebuild(&self.0, &folder, at).await?.point_ms) }.boxed()
+        async move {
+            let rebuilt = rebuild(&self.0, &folder, at).await?;
+            rehearse(&self.0, self.1, rebuilt.image.clone()).await?;
+            Ok(rebuilt.point_ms)
+        }
+        .boxed()
     }
 
     fn restore<'a>(
@@ -260,8 +224,10 @@ impl StoreRestore for ShardRestore {
         store: &'a str,
     ) -> BoxFuture<'a, Result<u64, Failure>> {
         async move {
-            let rebuilt = rebuild(&self.0, &folder, at).await?;
-            backup::restore_store(&self.0, store, rebuilt.path.clone()).await?;
+            let destination = Destination::new(&self.0, store);
+            let shards = destination.shards();
+            let rebuilt = rebuild_shards(&self.0, &folder, at, &shards, Check::Structure).await?;
+            destination.install(rebuilt.image.clone()).await?;
             Ok(rebuilt.point_ms)
         }
         .boxed()

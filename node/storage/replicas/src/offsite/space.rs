@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::{self, Seek, SeekFrom};
 use std::path::Path;
 
+use rung_pages::{PAGE_BYTES, SnapshotHeader};
 use rung_proto::{Code, Failure};
 
 use super::disk_failure;
@@ -34,14 +35,23 @@ fn check(free: u64, bytes: u64) -> Result<(), Failure> {
 
 /// The decompressed size of a file from an offset on. Damage is left for the replay to report.
 pub(super) fn decompressed_bytes(path: &Path, offset: u64) -> Result<u64, Failure> {
+    Ok(io::copy(&mut decoder(path, offset)?, &mut io::sink()).unwrap_or(0))
+}
+
+/// The size of the database in a compressed snapshot at an offset, from its header alone.
+pub(super) fn database_bytes(path: &Path, offset: u64) -> Result<u64, Failure> {
+    let pages = SnapshotHeader::read(&mut decoder(path, offset)?).map_or(0, |header| header.size);
+    Ok(u64::from(pages) * PAGE_BYTES as u64)
+}
+
+fn decoder(path: &Path, offset: u64) -> Result<impl io::Read, Failure> {
     let mut file = File::open(path).map_err(disk_failure)?;
     file.seek(SeekFrom::Start(offset)).map_err(disk_failure)?;
-    let mut decoder = zstd::Decoder::new(file).map_err(disk_failure)?.single_frame();
-    Ok(io::copy(&mut decoder, &mut io::sink()).unwrap_or(0))
+    Ok(zstd::Decoder::new(file).map_err(disk_failure)?.single_frame())
 }
 
 /// The size of a file, or of all files below a directory.
-pub(super) fn stored_bytes(path: &Path) -> Result<u64, Failure> {
+pub(crate) fn stored_bytes(path: &Path) -> Result<u64, Failure> {
     let metadata = path.metadata().map_err(disk_failure)?;
     if !metadata.is_dir() {
         return Ok(metadata.len());

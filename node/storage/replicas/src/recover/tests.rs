@@ -40,11 +40,13 @@ fn state(edit: impl FnOnce(&mut ShardRecord)) -> State {
         recovery: None,
         retired: Vec::new(),
         slots: Vec::new(),
+        origin: None,
     };
     edit(&mut shard);
     let record = DatabaseRecord {
         archive: None,
         next_shard: 0,
+        staging: None,
         postgres: Default::default(),
         name: "photos".to_owned(),
         kind: Default::default(),
@@ -99,6 +101,8 @@ fn peer(generation: u64, group: GroupId) -> NodeSoftState {
 #[test]
 fn a_copy_of_the_current_generation_has_nothing_to_do() {
     assert_eq!(task(ME, &copy(None), &state(|_| ()), &[peer(1, OLD)]), None);
+    let removed_namesake = peer(2, GroupId(3));
+    assert_eq!(task(ME, &copy(None), &state(|_| ()), &[removed_namesake]), None);
 }
 
 #[test]

@@ -88,6 +88,11 @@ pub fn join_shards(first: &Path, read: &[PathBuf]) -> Result<(), JoinError> {
     let mut whole = Executor::new(connection)?;
     // Rows may refer to a reference table that was read at another moment.
     set_foreign_keys(&whole, false)?;
+    // A check that reads the clock may no longer hold for a stored row.
+    whole
+        .connection()
+        .execute_batch("PRAGMA ignore_check_constraints = on")
+        .map_err(store_error)?;
     let catalog = whole.catalog()?;
     let (own, others): (Vec<&Part>, Vec<&Part>) = parts.iter().partition(|part| part.path == first);
     own.iter().try_for_each(|part| keep_only(&whole, &catalog, &part.slots))?;

@@ -135,16 +135,17 @@ pub fn inactive_name(database: &str, major: u32) -> String {
 }
 
 impl DatabaseRecord {
-    /// Whether an upgrade is filling or retaining it. It has no clients and no backups.
+    /// Whether an upgrade or a restore is filling or retaining it. It has no clients or backups.
     pub fn is_inactive(&self) -> bool {
-        self.kind == StoreKind::Postgres && self.name.contains('/')
+        self.staging.is_some() || self.kind == StoreKind::Postgres && self.name.contains('/')
     }
 }
 
 impl State {
     /// The other version of a database, during or after an upgrade.
     pub fn inactive_store(&self, database: &str) -> Option<&DatabaseRecord> {
-        self.databases.values().find(|store| store.is_inactive() && store.owner() == database)
+        let mut stores = self.databases.values().filter(|store| store.staging.is_none());
+        stores.find(|store| store.is_inactive() && store.owner() == database)
     }
 }
 

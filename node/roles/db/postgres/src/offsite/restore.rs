@@ -8,19 +8,17 @@ use std::path::Path;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use rung_repository::Repository;
-use rustix::process::Signal;
 
 use super::base::Manifest;
 use super::plan::{self, Piece, RestorePlan};
 use super::{CONCURRENCY, OffsiteError, blocking, list_chains, timestamp};
+use crate::Problem;
 use crate::account::{account, give};
-use crate::dump::restore_with;
 use crate::home::{Home, make_for};
 use crate::install::installed;
-use crate::moment::{Recovery, dump_replayed, replay};
+use crate::moment::Recovery;
 use crate::process::{command, run};
-use crate::running::Running;
-use crate::sql::{Admin, quoted};
+use crate::replayed::Replayed;
 use crate::timelines::{PAGE, SEGMENT, places, segment_in_history};
 
 const MAX_METADATA_BYTES: u64 = 1 << 20;
@@ -172,49 +170,14 @@ fn decode(Piece { chunk, range }: &Piece, compressed: &[u8]) -> Option<Vec<u8>> 
 }
 
 impl DownloadedBackup {
-    async fn replay(&self) -> Result<Running, OffsiteError> {
-        Ok(replay(&self.scratch, &self.database, &self.recovery).await?)
-    }
-
-    /// Replays the backup and reads every table, which verifies the checksums of their pages.
+    /// Starts a scratch server at the restore point.
     ///
     /// # Errors
-    /// When PostgreSQL cannot replay or read it.
-    pub async fn verify(self) -> Result<(), OffsiteError> {
-        let server = self.replay().await?;
-        let dumped = dump_replayed(&self.scratch, &self.database, None).await;
-        server.end(Signal::QUIT).await;
-        Ok(dumped?)
-    }
-
-    /// Replaces the contents of `database` on the primary in `home`, in one transaction. `files`
-    /// are two empty scratch files. Returns what was skipped.
-    ///
-    /// # Errors
-    /// When PostgreSQL cannot replay or load the backup. The database is then unchanged.
-    pub async fn restore(
-        self,
-        home: &Home,
-        database: &str,
-        [dump, script]: [File; 2],
-    ) -> Result<Vec<String>, OffsiteError> {
-        let server = self.replay().await?;
-        let exported = self.export(database, &dump).await;
-        server.end(Signal::QUIT).await;
-        let settings = exported?;
-        self.scratch.remove()?;
-        Ok(restore_with(home, database, dump, &script, &settings).await?)
-    }
-
-    /// Dumps the replayed database, and returns the script for what a dump omits.
-    async fn export(&self, owner: &str, dump: &File) -> Result<String, OffsiteError> {
-        let admin = Admin::connect(&self.scratch).await?;
-        if owner != self.database {
-            // Privileges and policies name the owner.
-            let (old, new) = (quoted(&self.database, '"'), quoted(owner, '"'));
-            admin.ask(&format!("ALTER ROLE {old} RENAME TO {new}")).await?;
-        }
-        dump_replayed(&self.scratch, &self.database, Some(dump)).await?;
-        Ok(admin.session_defaults(&self.database, owner).await?)
+    /// When PostgreSQL cannot replay the backup.
+    pub async fn replay(self) -> Result<Replayed, Problem> {
+        let replayed = Replayed::start(&self.scratch, &self.database, &self.recovery).await?;
+        let wal = self.scratch.path().join("wal");
+        fs::remove_dir_all(&wal).map_err(|error| Problem::because(wal.display(), error))?;
+        Ok(replayed)
     }
 }

@@ -70,7 +70,8 @@ impl Target {
         scratch.remove().unwrap();
         let backup = download(&self.folder, at, &scratch).await?;
         let (point_ms, files) = (backup.point_ms, [(), ()].map(|()| tempfile::tempfile().unwrap()));
-        assert_eq!(Box::pin(backup.restore(&lab.home(node), "copy", files)).await?, [""; 0]);
+        let replayed = backup.replay().await?;
+        assert_eq!(Box::pin(replayed.load_into(&lab.home(node), "copy", files)).await?, [""; 0]);
         Ok(point_ms)
     }
 }
@@ -226,7 +227,8 @@ async fn a_backup_survives_an_outage_of_its_target_and_restarts_when_its_wal_is_
     drop(uploader);
 
     let scratch = Home::new(lab.home(1).path().with_file_name("verify"));
-    download(&target.folder, None, &scratch).await.unwrap().verify().await.unwrap();
+    let backup = download(&target.folder, None, &scratch).await.unwrap();
+    backup.replay().await.unwrap().finish().await.unwrap();
     create_copy(&lab, 1);
     target.restore(&lab, 1, None).await.unwrap();
     assert_eq!(psql(&lab, 1, ("copy", "copy"), "TABLE t"), "2");

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use rung_postgres::{
-    ArchiveOptions, Archived, Home, Lease, Problem, ServerSettings, archive, installed, restore,
-    restore_moment,
+    ArchiveOptions, Archived, Home, Lease, Problem, ServerSettings, archive, installed,
+    replay_archive, restore,
 };
 use rung_proto::soft::Restart;
 use tokio::sync::watch;
@@ -99,7 +99,9 @@ async fn a_time_after_the_last_commit_is_restored_only_if_the_archive_is_complet
     let scratch = Home::new(dir.with_file_name("moment"));
     let restore_at = async |at_ms| {
         let files = [(), ()].map(|()| tempfile::tempfile().unwrap());
-        restore_moment(&home, &scratch, DATABASE, (&dir, Some(at_ms)), files).await
+        scratch.remove().unwrap();
+        let replayed = replay_archive(&home, &scratch, DATABASE, (&dir, Some(at_ms))).await?;
+        replayed.load_into(&home, DATABASE, files).await
     };
     restore_at(quiet + HOUR_MS).await.expect_err("the archive ended before");
     lab.ask("DELETE FROM t").await.unwrap();
