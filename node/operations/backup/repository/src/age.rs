@@ -1,24 +1,25 @@
-//! The `age` v1 file format (<https://age-encryption.org/v1>) with one X25519 recipient.
+//! Streams in the `age` format (<https://age-encryption.org/v1>) with one X25519 recipient.
 //!
 //! Anyone who knows the public key can write a valid `age` file. The header therefore has one more
 //! stanza, which other programs ignore: an HMAC of the object's name and its file key, under a key
 //! derived from the secret key. The file key in turn authenticates the header and the payload.
 
-mod header;
+use std::cell::Cell;
+use std::collections::{HashSet, VecDeque};
+use std::io::{self, BufReader, ErrorKind, Read, Write};
+use std::iter::once;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use std::io::{self, Cursor, Read};
+use age::secrecy::ExposeSecret;
+use age::stream::{StreamReader, StreamWriter};
+use age::{DecryptError, EncryptError, Identity, Recipient};
+use age_core::format::{FileKey, Stanza};
 
-use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
-use ring::hmac;
-
-use self::header::Header;
 use crate::RecoveryKey;
 
-const CHUNK_BYTES: usize = 64 << 10;
-const SEALED_CHUNK_BYTES: usize = CHUNK_BYTES + 16;
-const NONCE_BYTES: usize = 16;
-
-type FileKey = [u8; 16];
+const SENDER: &str = "rung-sender-v1";
+const CHUNK_BYTES: u64 = 64 << 10;
+const MAX_HEADER_BYTES: usize = 16 << 10;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum AgeError {
@@ -32,92 +33,121 @@ pub enum AgeError {
     Corrupt,
 }
 
-/// HKDF-SHA-256 with 32 bytes of output.
-pub(crate) fn derive_key(secret: &[u8], salt: &[u8], info: &[u8]) -> [u8; 32] {
-    let sign = |key: &[u8], data: &[u8]| hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), data);
-    let block = sign(sign(salt, secret).as_ref(), &[info, &[1]].concat());
-    std::array::from_fn(|index| block.as_ref()[index])
+/// A recipient that adds the sender stanza.
+struct Signer {
+    key: RecoveryKey,
+    name: String,
 }
 
-/// ChaCha20-Poly1305 with a counter as its nonce.
-struct Cipher {
-    key: LessSafeKey,
-    counter: u64,
+impl Recipient for Signer {
+    fn wrap_file_key(
+        &self,
+        file_key: &FileKey,
+    ) -> Result<(Vec<Stanza>, HashSet<String>), EncryptError> {
+        let (mut stanzas, labels) = self.key.identity.to_public().wrap_file_key(file_key)?;
+        let body = self.key.sign(&self.name, file_key.expose_secret()).as_ref().to_vec();
+        stanzas.push(Stanza { tag: SENDER.to_owned(), args: Vec::new(), body });
+        Ok((stanzas, labels))
+    }
 }
 
-impl Cipher {
-    fn new(secret: &[u8], salt: &[u8], info: &[u8]) -> Self {
-        let key = UnboundKey::new(&CHACHA20_POLY1305, &derive_key(secret, salt, info));
-        Self { key: LessSafeKey::new(key.expect("the cipher takes a key of 32 bytes")), counter: 0 }
+/// An identity that records whether the header has a valid sender stanza.
+struct Verifier<'a> {
+    key: &'a RecoveryKey,
+    name: &'a str,
+    is_authentic: Cell<bool>,
+}
+
+impl Identity for Verifier<'_> {
+    fn unwrap_stanza(&self, stanza: &Stanza) -> Option<Result<FileKey, DecryptError>> {
+        self.key.identity.unwrap_stanza(stanza)
     }
 
-    fn next_nonce(&mut self, last: bool) -> Nonce {
-        let mut nonce = [0; 12];
-        nonce[3..11].copy_from_slice(&self.counter.to_be_bytes());
-        nonce[11] = last.into();
-        self.counter += 1;
-        Nonce::assume_unique_for_key(nonce)
+    fn unwrap_stanzas(&self, stanzas: &[Stanza]) -> Option<Result<FileKey, DecryptError>> {
+        Some(self.key.identity.unwrap_stanzas(stanzas)?.inspect(|file_key| {
+            let is_valid = |it: &Stanza| {
+                it.tag == SENDER && self.key.verify(self.name, file_key.expose_secret(), &it.body)
+            };
+            self.is_authentic.set(stanzas.iter().any(is_valid));
+        }))
+    }
+}
+
+/// A non-blocking pipe. `age` pushes ciphertext and pulls it, while uploads pull and downloads
+/// push.
+#[derive(Clone, Default)]
+struct Pipe(Arc<Mutex<PipeState>>);
+
+#[derive(Default)]
+struct PipeState {
+    bytes: VecDeque<u8>,
+    is_closed: bool,
+}
+
+impl Pipe {
+    fn state(&self) -> MutexGuard<'_, PipeState> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Read for Pipe {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let mut state = self.state();
+        if state.bytes.is_empty() && !state.is_closed {
+            return Err(ErrorKind::WouldBlock.into());
+        }
+        state.bytes.read(buffer)
+    }
+}
+
+impl Write for Pipe {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.state().bytes.write(bytes)
     }
 
-    fn seal(&mut self, mut chunk: Vec<u8>, last: bool) -> Vec<u8> {
-        let nonce = self.next_nonce(last);
-        let sealed = self.key.seal_in_place_append_tag(nonce, Aad::empty(), &mut chunk);
-        sealed.expect("a chunk is within the cipher's length limit");
-        chunk
-    }
-
-    fn open<'a>(&mut self, chunk: &'a mut [u8], last: bool) -> Result<&'a [u8], AgeError> {
-        let nonce = self.next_nonce(last);
-        let plain = self.key.open_in_place(nonce, Aad::empty(), chunk);
-        plain.map(|plain| &*plain).map_err(|_| AgeError::Corrupt)
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }
 
 /// Reads as the encrypted form of another reader. Must not be read again after an error.
 pub struct Encryptor<R> {
     plain: R,
-    key: RecoveryKey,
-    name: String,
+    signer: Signer,
     /// Created at the first read, which runs on a blocking thread.
-    cipher: Option<Cipher>,
-    /// The byte that showed that the previous chunk was not the last.
-    lookahead: Option<u8>,
-    output: Cursor<Vec<u8>>,
-    done: bool,
+    writer: Option<StreamWriter<Pipe>>,
+    output: Pipe,
 }
 
 impl<R: Read> Encryptor<R> {
     pub fn new(key: &RecoveryKey, name: &str, plain: R) -> Self {
-        let (key, name, output) = (key.clone(), name.to_owned(), Cursor::default());
-        Self { plain, key, name, cipher: None, lookahead: None, output, done: false }
+        let signer = Signer { key: key.clone(), name: name.to_owned() };
+        Self { plain, signer, writer: None, output: Pipe::default() }
     }
 
-    fn next_block(&mut self) -> io::Result<Vec<u8>> {
-        let Some(cipher) = &mut self.cipher else {
-            let (file_key, nonce): (FileKey, [u8; NONCE_BYTES]) = (rand::random(), rand::random());
-            self.cipher = Some(Cipher::new(&file_key, &nonce, b"payload"));
-            return Ok(
-                [header::write(&self.key, &self.name, &file_key).as_bytes(), &nonce].concat()
-            );
+    fn encrypt_chunk(&mut self) -> io::Result<()> {
+        let mut writer = match self.writer.take() {
+            Some(writer) => writer,
+            None => age::Encryptor::with_recipients(once(&self.signer as &dyn Recipient))
+                .map_err(io::Error::other)?
+                .wrap_output(self.output.clone())?,
         };
-        let mut chunk = Vec::with_capacity(SEALED_CHUNK_BYTES);
-        chunk.extend(self.lookahead.take());
-        let wanted = CHUNK_BYTES + 1 - chunk.len();
-        self.plain.by_ref().take(wanted as u64).read_to_end(&mut chunk)?;
-        self.done = chunk.len() <= CHUNK_BYTES;
-        if !self.done {
-            self.lookahead = chunk.pop();
+        match io::copy(&mut self.plain.by_ref().take(CHUNK_BYTES), &mut writer)? {
+            CHUNK_BYTES => self.writer = Some(writer),
+            _ => writer.finish()?.state().is_closed = true,
         }
-        Ok(cipher.seal(chunk, self.done))
+        Ok(())
     }
 }
 
 impl<R: Read> Read for Encryptor<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if !self.done && self.output.position() == self.output.get_ref().len() as u64 {
-            self.output = Cursor::new(self.next_block()?);
+        loop {
+            match self.output.read(buffer) {
+                Err(error) if error.kind() == ErrorKind::WouldBlock => self.encrypt_chunk()?,
+                result => return result,
+            }
         }
-        self.output.read(buffer)
     }
 }
 
@@ -125,50 +155,67 @@ impl<R: Read> Read for Encryptor<R> {
 pub struct Decryptor {
     key: RecoveryKey,
     name: Option<String>,
+    input: Pipe,
     /// `None` until the header has arrived.
-    cipher: Option<Cipher>,
-    pending: Vec<u8>,
+    reader: Option<StreamReader<BufReader<Pipe>>>,
 }
 
 impl Decryptor {
     /// Without a name, the sender is not authenticated, and files of other programs are accepted.
     pub fn new(key: &RecoveryKey, name: Option<&str>) -> Self {
-        Self { key: key.clone(), name: name.map(str::to_owned), cipher: None, pending: Vec::new() }
+        Self {
+            key: key.clone(),
+            name: name.map(str::to_owned),
+            input: Pipe::default(),
+            reader: None,
+        }
     }
 
     /// Returns the plaintext that these bytes complete.
-    pub fn update(&mut self, bytes: &[u8]) -> Result<Vec<u8>, AgeError> {
-        self.pending.extend_from_slice(bytes);
-        let mut used = 0;
-        if self.cipher.is_none()
-            && let Some(header) = Header::parse(&self.pending)?
-            && let Some(nonce) = self.pending.get(header.length..header.length + NONCE_BYTES)
-        {
-            let file_key = header.open(&self.key, self.name.as_deref())?;
-            self.cipher = Some(Cipher::new(&file_key, nonce, b"payload"));
-            used = header.length + NONCE_BYTES;
+    pub fn update(&mut self, mut bytes: &[u8]) -> Result<Vec<u8>, AgeError> {
+        if self.reader.is_none() {
+            // The header's parser cannot resume, and has no size limit of its own.
+            let wanted = MAX_HEADER_BYTES - self.input.state().bytes.len();
+            let (head, rest) = bytes.split_at(wanted.min(bytes.len()));
+            self.input.state().bytes.extend(head);
+            if head.len() < wanted {
+                return Ok(Vec::new());
+            }
+            (self.reader, bytes) = (Some(self.read_header()?), rest);
         }
-        let mut plain = Vec::new();
-        // A chunk is the last one unless a byte follows it.
-        while let Some(cipher) = &mut self.cipher
-            && self.pending.len() - used > SEALED_CHUNK_BYTES
-        {
-            let chunk = &mut self.pending[used..used + SEALED_CHUNK_BYTES];
-            plain.extend_from_slice(cipher.open(chunk, false)?);
-            used += SEALED_CHUNK_BYTES;
-        }
-        self.pending.drain(..used);
-        Ok(plain)
+        self.input.state().bytes.extend(bytes);
+        self.read_available()
     }
 
     /// Returns the rest of the plaintext.
     pub fn finish(mut self) -> Result<Vec<u8>, AgeError> {
-        let mut cipher = self.cipher.ok_or(AgeError::Corrupt)?;
-        let plain = cipher.open(&mut self.pending, true)?;
-        // Only an empty file ends with an empty chunk.
-        if plain.is_empty() && cipher.counter > 1 {
-            return Err(AgeError::Format);
+        self.input.state().is_closed = true;
+        self.read_available()
+    }
+
+    fn read_available(&mut self) -> Result<Vec<u8>, AgeError> {
+        let reader = self.reader.take().map_or_else(|| self.read_header(), Ok)?;
+        let mut plain = Vec::new();
+        match self.reader.insert(reader).read_to_end(&mut plain) {
+            Err(error) if error.kind() != ErrorKind::WouldBlock => Err(AgeError::Corrupt),
+            _ => Ok(plain),
         }
-        Ok(plain.to_vec())
+    }
+
+    fn read_header(&self) -> Result<StreamReader<BufReader<Pipe>>, AgeError> {
+        let name = self.name.as_deref().unwrap_or_default();
+        let verifier = Verifier { key: &self.key, name, is_authentic: Cell::new(false) };
+        let reader = age::Decryptor::new_buffered(BufReader::new(self.input.clone()))
+            .and_then(|header| header.decrypt(once(&verifier as &dyn Identity)))
+            .map_err(|error| match error {
+                DecryptError::NoMatchingKeys => AgeError::WrongKey,
+                DecryptError::InvalidMac => AgeError::Corrupt,
+                DecryptError::Io(it) if it.kind() == ErrorKind::UnexpectedEof => AgeError::Corrupt,
+                _ => AgeError::Format,
+            })?;
+        if self.name.is_some() && !verifier.is_authentic.get() {
+            return Err(AgeError::Forged);
+        }
+        Ok(reader)
     }
 }

@@ -2,20 +2,19 @@
 
 use std::fmt;
 
+use age::secrecy::ExposeSecret;
+use age::x25519::Identity;
+use age_core::primitives::hkdf;
 use bech32::{Bech32, Hrp};
 use ring::hmac;
-use x25519_dalek::{PublicKey, StaticSecret};
 
-use crate::age::derive_key;
 use crate::{RepositoryError, Result};
 
 const IDENTITY: Hrp = Hrp::parse_unchecked("age-secret-key-");
-const RECIPIENT: Hrp = Hrp::parse_unchecked("age");
 
 #[derive(Clone)]
 pub struct RecoveryKey {
-    pub(crate) secret: StaticSecret,
-    pub(crate) public: PublicKey,
+    pub(crate) identity: Identity,
     authentication: hmac::Key,
 }
 
@@ -25,10 +24,11 @@ impl RecoveryKey {
     }
 
     fn from_bytes(bytes: [u8; 32]) -> Self {
-        let secret = StaticSecret::from(bytes);
-        let authentication = derive_key(&bytes, b"", b"rung/backup/v1/authentication");
+        let text = bech32::encode_upper::<Bech32>(IDENTITY, &bytes).ok();
+        let identity = text.and_then(|it| it.parse().ok()).expect("any 32 bytes are an identity");
+        let authentication = hkdf(b"", b"rung/backup/v1/authentication", &bytes);
         let authentication = hmac::Key::new(hmac::HMAC_SHA256, &authentication);
-        Self { public: PublicKey::from(&secret), secret, authentication }
+        Self { identity, authentication }
     }
 
     /// Reads a key file of Rung or `age-keygen`, or the key alone.
@@ -56,12 +56,12 @@ impl RecoveryKey {
 
     /// The secret key: `AGE-SECRET-KEY-1...`.
     pub fn expose(&self) -> String {
-        encode(IDENTITY, self.secret.as_bytes()).to_ascii_uppercase()
+        self.identity.to_string().expose_secret().to_owned()
     }
 
     /// The public key: `age1...`.
     pub fn recipient(&self) -> String {
-        encode(RECIPIENT, self.public.as_bytes())
+        self.identity.to_public().to_string()
     }
 
     /// The contents of a key file, which `age -d -i` also reads.
@@ -93,8 +93,4 @@ impl fmt::Debug for RecoveryKey {
 
 fn message(name: &str, data: &[u8]) -> Vec<u8> {
     [&(name.len() as u64).to_be_bytes(), name.as_bytes(), data].concat()
-}
-
-fn encode(prefix: Hrp, key: &[u8; 32]) -> String {
-    bech32::encode::<Bech32>(prefix, key).expect("32 bytes are within the length limit of Bech32")
 }
