@@ -39,7 +39,9 @@ fuzz_target!(|data: &[u8]| {
         let again = RecoveryKey::parse(key.to_file_text().as_bytes()).unwrap();
         assert_eq!(again.expose(), key.expose());
     }
-    if let Ok((id, secret)) = parse_credentials(data) {
-        assert!(id.bytes().chain(secret.bytes()).all(|byte| byte.is_ascii_graphic()));
+    if let Ok(keys) = parse_credentials(data) {
+        let token = keys.session_token.unwrap_or_default();
+        let all = [keys.access_key_id, keys.secret_access_key, token].concat();
+        assert!(all.bytes().all(|byte| byte.is_ascii_graphic()));
     }
 });

@@ -5,11 +5,9 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use rung_proto::api::{
-    BackupChange, BackupSecrets, BackupSetup, BackupStatus, BackupTarget, Change,
-};
+use rung_proto::api::{BackupChange, BackupClaim, BackupSetup, BackupStatus, BackupTarget, Change};
 use rung_proto::{Code, Failure};
-use rung_repository::{RecoveryKey, parse_credentials, parse_target};
+use rung_repository::{Credentials, RecoveryKey, parse_credentials, parse_target};
 
 use super::{PATH, millis};
 use crate::args::SetupArguments;
@@ -24,15 +22,14 @@ const DEFAULT_KEEP_MS: u64 = 7 * 86_400_000;
 pub async fn run(screen: &Screen, client: &Client, args: SetupArguments) -> Result<Exit, Trouble> {
     let target = parse_target(&args.target, args.endpoint.as_deref(), args.region.as_deref())
         .map_err(Failure::from)?;
-    let (access_key_id, secret_access_key) =
-        credentials(&target, args.credentials_file.as_deref())?;
+    let credentials = credentials(&target, args.credentials_file.as_deref())?;
     let existing = args.key.as_deref().or(args.key_out.as_deref().filter(|path| path.exists()));
     let key = existing.map_or_else(|| Ok(RecoveryKey::generate()), read_key)?;
     let current: BackupStatus = client.get(PATH).await?;
     let current_ms = current.target.map_or(DEFAULT_KEEP_MS, |_| current.keep_ms);
     let setup = BackupSetup {
         target,
-        secrets: BackupSecrets { key: key.expose(), access_key_id, secret_access_key },
+        secrets: credentials.with_key(&key),
         keep_ms: args.keep.map_or(current_ms, millis),
     };
     let change = Change::Backup { change: BackupChange::Setup(setup.clone()) };
@@ -55,13 +52,22 @@ pub async fn run(screen: &Screen, client: &Client, args: SetupArguments) -> Resu
     }
     // Without --keep, the node refuses a target whose earlier backups a default could delete.
     let claim = BackupSetup { keep_ms: args.keep.map_or(0, millis), ..setup };
-    let _: BackupTarget = client.long_change(&format!("{PATH}/claim"), &claim).await?;
+    let claimed: BackupClaim = client.long_change(&format!("{PATH}/claim"), &claim).await?;
+    if claimed.deletes_denied {
+        screen.note(
+            "warning: these credentials cannot delete, so expired backups stay in the target",
+        );
+    }
+    if claim.secrets.session_token.is_some() {
+        screen
+            .note("warning: these credentials are temporary; repeat the setup before they expire");
+    }
     let exit = mutation::run(screen, client, change, &args.options).await?;
     screen.note("the first upload has begun; `ctl backup now` waits for it");
     Ok(exit)
 }
 
-fn credentials(target: &BackupTarget, file: Option<&Path>) -> Result<(String, String), Failure> {
+fn credentials(target: &BackupTarget, file: Option<&Path>) -> Result<Credentials, Failure> {
     match (target.url.starts_with("s3://"), file) {
         (true, Some(file)) => Ok(parse_credentials(read_text(file)?.as_bytes())?),
         (true, None) => Err(Failure::new(Code::Usage, "an S3 target needs credentials")

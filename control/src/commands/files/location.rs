@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use rung_proto::api::BucketAccess;
 use rung_proto::{Code, Failure, Role};
-use rung_repository::{parse_credentials, s3_failure, split_s3_url};
+use rung_repository::{Credentials, parse_credentials, s3_failure, split_s3_url};
 use rung_s3_client::{Client as S3Client, Config, ErrorKind, ListRequest, Listing, S3Error};
 
 use crate::args::CopyArguments;
@@ -131,13 +131,15 @@ impl Remote {
             Failure::new(Code::Usage, "an s3:// location needs credentials")
                 .next("add --credentials-file FILE")
         })?;
-        let (access_key_id, secret_access_key) = parse_credentials(read_text(file)?.as_bytes())?;
+        let Credentials { access_key_id, secret_access_key, session_token } =
+            parse_credentials(read_text(file)?.as_bytes())?;
         let config = Config {
             bucket: bucket.to_owned(),
             endpoint: options.endpoint.clone(),
             region: options.region.clone(),
             access_key_id,
             secret_access_key,
+            session_token,
             ..Config::default()
         };
         Self::new(config, format!("s3://{bucket}/"), key)

@@ -123,8 +123,8 @@ pub use archives::{
     DatabaseArchive, ScrubRequested, ScrubStarted,
 };
 pub use backups::{
-    AppBackup, AppRestoreRequest, BackupChange, BackupProgress, BackupSecrets, BackupSetup,
-    BackupStatus, BackupTarget, TrialRestore,
+    AppBackup, AppRestoreRequest, BackupChange, BackupClaim, BackupProgress, BackupSecrets,
+    BackupSetup, BackupStatus, BackupTarget, TrialRestore,
 };
 pub use cache::{
     CacheEntry, CacheKey, CacheNode, CacheOverview, CacheTop, CacheTopKey, CacheUrl, CacheValue,

@@ -55,7 +55,9 @@ impl ErrorKind {
     /// What the user can do about it; may be empty.
     pub fn advice(self) -> &'static str {
         match self {
-            Self::WrongKeys => "check the access key id and the secret key in the credentials file",
+            Self::WrongKeys => {
+                "check the keys in the credentials file, and that they have not expired"
+            }
             Self::Denied => "allow these keys to get, put, list and delete objects in the bucket",
             Self::NoSuchBucket => "check the bucket's name and --endpoint, or create the bucket",
             Self::WrongRegion => "specify the bucket's region with --region",

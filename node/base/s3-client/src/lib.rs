@@ -39,6 +39,8 @@ pub struct Config {
     pub region: Option<String>,
     pub access_key_id: String,
     pub secret_access_key: String,
+    /// Only temporary credentials have one.
+    pub session_token: Option<String>,
     pub limits: Limits,
 }
 

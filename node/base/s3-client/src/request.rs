@@ -94,6 +94,8 @@ impl Request {
             ("x-amz-date", time.as_bytes()),
         ];
         headers.extend(self.headers.iter().map(|(name, value)| (name.as_str(), value.as_slice())));
+        headers
+            .extend(config.session_token.iter().map(|it| ("x-amz-security-token", it.as_bytes())));
         headers.sort_unstable();
         let canonical = CanonicalRequest {
             method: self.method.as_str(),

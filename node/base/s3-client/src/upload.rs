@@ -140,6 +140,7 @@ struct Multipart<'a> {
 struct StoredPart {
     etag: String,
     md5: [u8; 16],
+    bytes: usize,
 }
 
 impl Multipart<'_> {
@@ -160,11 +161,12 @@ impl Multipart<'_> {
     async fn send(&self, number: usize, body: Bytes) -> Result<StoredPart, S3Error> {
         let request = Request::object(Method::PUT, self.key)?
             .query(&[("partNumber", &number.to_string()), ("uploadId", self.id)]);
+        let bytes = body.len();
         let request = request.body(body).await?;
         let (headers, _) = self.client.call(&request).await?;
         let etag = headers.get("etag").and_then(|etag| etag.to_str().ok());
         let etag = etag.ok_or_else(|| S3Error::new(ErrorKind::Protocol, "a part has no ETag"))?;
-        Ok(StoredPart { etag: etag.to_owned(), md5: request.md5 })
+        Ok(StoredPart { etag: etag.to_owned(), md5: request.md5, bytes })
     }
 
     async fn complete(&self, parts: &[StoredPart]) -> Result<(), S3Error> {
@@ -181,14 +183,34 @@ impl Multipart<'_> {
             Ok((_, body)) => xml::completed(&body),
             // An earlier attempt may have succeeded and lost its response.
             Err(error) if error.kind == ErrorKind::NoSuchUpload => {
-                let digests: Vec<u8> = parts.iter().flat_map(|part| part.md5).collect();
-                let etag =
-                    format!("\"{}-{}\"", rung_sigv4::hex(&Md5::digest(digests)), parts.len());
-                let current = self.client.head(self.key).await.ok().and_then(|info| info.etag);
-                if current == Some(etag) { Ok(()) } else { Err(error) }
+                if self.is_stored(parts).await == Ok(true) { Ok(()) } else { Err(error) }
             }
             Err(error) => Err(error),
         }
+    }
+
+    /// Whether the object consists of these parts.
+    async fn is_stored(&self, parts: &[StoredPart]) -> Result<bool, S3Error> {
+        let digests: Vec<u8> = parts.iter().flat_map(|part| part.md5).collect();
+        let etag = format!("\"{}-{}\"", rung_sigv4::hex(&Md5::digest(digests)), parts.len());
+        if self.client.head(self.key).await?.etag == Some(etag) {
+            return Ok(true);
+        }
+        // Under SSE-KMS an ETag is not derived from MD5, so only the contents can decide.
+        let (mut download, mut pending) = (self.client.get(self.key).await?, Vec::new());
+        for part in parts {
+            while pending.len() < part.bytes {
+                let Some(chunk) = download.chunk().await? else { return Ok(false) };
+                pending.extend_from_slice(&chunk);
+            }
+            let rest = pending.split_off(part.bytes);
+            let body = std::mem::replace(&mut pending, rest);
+            let md5 = tokio::task::spawn_blocking(move || <[u8; 16]>::from(Md5::digest(body)));
+            if md5.await.ok() != Some(part.md5) {
+                return Ok(false);
+            }
+        }
+        Ok(pending.is_empty() && download.chunk().await?.is_none())
     }
 }
 
@@ -204,6 +226,7 @@ mod tests {
         assert!(part_size(MAX_PARTS, None) <= 5 << 30);
         for size in [0, 1 << 30, 80_001 << 20, 5 << 40] {
             assert!(capacity(Some(size)) >= size, "{size}");
+            assert_eq!(part_size(0, Some(size)), part_size(MAX_PARTS, Some(size)));
         }
     }
 }

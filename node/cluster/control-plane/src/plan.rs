@@ -164,7 +164,7 @@ pub fn plan(
         Change::Certificates { change } => certificates::change(change, prepared, state),
         Change::Alert { change } => alerts::change(change, prepared, state, view),
         Change::Operator { change } => operators::change(change, state, view),
-        Change::Backup { change } => backups::change(change, prepared, state),
+        Change::Backup { change } => backups::change(change, prepared, state, view),
     }?;
     let planned = planned.map(|operation| registrar::add_reminder(operation, state, view));
     if let Some(operation) = &planned {

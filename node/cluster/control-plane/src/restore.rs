@@ -22,6 +22,10 @@ use crate::view::View;
 /// The kind of the operations that restore an app.
 pub const OPERATION: &str = "restore";
 
+/// The cluster format that adds partial restores, repairs of the target, session tokens and
+/// delayed changes of the retention period.
+pub const PARTIAL_FORMAT: u32 = 14;
+
 /// A request to restore an app, or a database without one.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Restore {

@@ -9,7 +9,7 @@ use rung_control_plane::formats;
 use rung_control_plane::plan::no_backups;
 use rung_host::clock::now_ms;
 use rung_host::role::{json, unknown_request};
-use rung_proto::api::{BackupSetup, BackupStatus, BackupTarget};
+use rung_proto::api::{BackupClaim, BackupSetup, BackupStatus};
 use rung_proto::{Code, Failure, Role};
 use rung_repository::Repository;
 
@@ -38,7 +38,7 @@ pub(crate) fn current(backups: &Backups) -> BackupStatus {
 }
 
 /// A `keep_ms` of 0 means that the operator has not specified the retention.
-async fn claim(backups: &Backups, setup: BackupSetup) -> Result<BackupTarget, Failure> {
+async fn claim(backups: &Backups, setup: BackupSetup) -> Result<BackupClaim, Failure> {
     let state = backups.host.control.state();
     if state.format < BACKUPS_SINCE {
         let waited_for = formats::waited_for(&state, &backups.host.view());
@@ -54,7 +54,7 @@ async fn claim(backups: &Backups, setup: BackupSetup) -> Result<BackupTarget, Fa
             .because("a default retention period could delete some of them")
             .next("specify the retention period with --keep, such as --keep 30d"));
     }
-    Ok(setup.target)
+    Ok(BackupClaim { target: setup.target, deletes_denied: repository.deletes_denied() })
 }
 
 /// The status has the latest clock of any node. A node that reports a backup as complete through

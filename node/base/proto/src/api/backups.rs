@@ -16,6 +16,16 @@ pub struct BackupTarget {
     pub region: Option<String>,
 }
 
+/// A target that has been tested and belongs to the cluster.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct BackupClaim {
+    #[serde(flatten)]
+    pub target: BackupTarget,
+    /// Whether the credentials lack the permission to delete.
+    #[serde(default)]
+    pub deletes_denied: bool,
+}
+
 /// The secrets that open a backup target.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupSecrets {
@@ -26,6 +36,9 @@ pub struct BackupSecrets {
     pub access_key_id: String,
     #[serde(default)]
     pub secret_access_key: String,
+    /// Only temporary credentials have one. Since format 14.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub session_token: Option<String>,
 }
 
 impl fmt::Debug for BackupSecrets {

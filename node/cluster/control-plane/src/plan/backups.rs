@@ -5,9 +5,12 @@ use rung_proto::{Code, Failure};
 
 use super::{Planned, Prepared, find_app};
 use crate::command::{BackupCommand, Command};
+use crate::formats;
 use crate::operation::NewOperation;
 use crate::reconcile::app_subject;
+use crate::restore::PARTIAL_FORMAT;
 use crate::state::State;
+use crate::view::View;
 
 const MIN_KEEP_MS: u64 = 60_000;
 const MAX_KEEP_MS: u64 = 3650 * 86_400_000;
@@ -16,10 +19,14 @@ pub(super) fn change(
     change: &BackupChange,
     prepared: Prepared,
     state: &State,
+    view: &View,
 ) -> Result<Planned, Failure> {
     let (summary, result, command) = match (change, &state.backup) {
         (BackupChange::Resume { app }, _) => return resume(app.as_deref(), state),
         (BackupChange::Setup(setup), _) => {
+            if setup.secrets.session_token.is_some() && state.format < PARTIAL_FORMAT {
+                return Err(formats::not_yet("a session token", &formats::waited_for(state, view)));
+            }
             let secrets = prepared.secret;
             let secrets =
                 secrets.ok_or_else(|| Failure::new(Code::Internal, "the key was not prepared"))?;

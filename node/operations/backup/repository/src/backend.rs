@@ -42,6 +42,7 @@ impl Backend {
         let client = Client::new(Config {
             access_key_id: secrets.access_key_id.clone(),
             secret_access_key: secrets.secret_access_key.clone(),
+            session_token: secrets.session_token.clone(),
             ..target::client_config(target, bucket)
         })?;
         let root = match prefix.trim_end_matches('/') {

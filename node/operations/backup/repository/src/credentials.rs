@@ -2,7 +2,24 @@
 
 use std::collections::BTreeMap;
 
-use crate::{RepositoryError, Result};
+use rung_proto::api::BackupSecrets;
+
+use crate::{RecoveryKey, RepositoryError, Result};
+
+/// S3 access keys. Not `Debug`, because it holds secrets.
+#[derive(Default)]
+pub struct Credentials {
+    pub access_key_id: String,
+    pub secret_access_key: String,
+    pub session_token: Option<String>,
+}
+
+impl Credentials {
+    pub fn with_key(self, key: &RecoveryKey) -> BackupSecrets {
+        let Self { access_key_id, secret_access_key, session_token } = self;
+        BackupSecrets { key: key.expose(), access_key_id, secret_access_key, session_token }
+    }
+}
 
 #[derive(Default)]
 struct Profile<'a> {
@@ -30,9 +47,9 @@ impl<'a> Profile<'a> {
     }
 }
 
-/// Returns the access key id and the secret key from an AWS credentials file, `NAME=value` lines,
+/// Reads the keys and an optional session token from an AWS credentials file, `NAME=value` lines,
 /// or the CSV file of the AWS console. Of several profiles, `default` is used.
-pub fn parse_credentials(file: &[u8]) -> Result<(String, String)> {
+pub fn parse_credentials(file: &[u8]) -> Result<Credentials> {
     let text = rung_bundle::text::decode(file).map_err(|error| invalid(&error.to_string()))?;
     let mut profiles = read_profiles(&text)?;
     profiles.retain(|_, profile| profile.id.is_some() || profile.secret.is_some());
@@ -43,15 +60,16 @@ pub fn parse_credentials(file: &[u8]) -> Result<(String, String)> {
         }
         None => profiles.into_values().next().unwrap_or_default(),
     };
-    if profile.token.is_some() {
-        return Err(invalid("it has a session token, and temporary credentials are not supported"));
-    }
     let check = |value: Option<&str>, what: &str| match value {
         Some(value) if value.chars().all(|c| c.is_ascii_graphic()) => Ok(value.to_owned()),
         Some(_) => Err(invalid(&format!("the {what} contains spaces or non-ASCII characters"))),
         None => Err(invalid(&format!("it has no {what}"))),
     };
-    Ok((check(profile.id, "access key id")?, check(profile.secret, "secret access key")?))
+    Ok(Credentials {
+        access_key_id: check(profile.id, "access key id")?,
+        secret_access_key: check(profile.secret, "secret access key")?,
+        session_token: profile.token.map(|it| check(Some(it), "session token")).transpose()?,
+    })
 }
 
 fn read_profiles(text: &str) -> Result<BTreeMap<&str, Profile<'_>>> {

@@ -57,6 +57,14 @@ impl RepositoryError {
         matches!(self, Self::NotFound { .. })
     }
 
+    /// Turns the refusal of a deletion into success, since a key need not have that permission.
+    pub fn ignore_denied(self) -> Result<(), Self> {
+        match self {
+            Self::S3(error) if error.kind == ErrorKind::Denied => Ok(()),
+            other => Err(other),
+        }
+    }
+
     pub(crate) fn io(path: &Path) -> impl Fn(io::Error) -> Self {
         move |error| Self::Io { path: path.to_owned(), error }
     }

@@ -19,6 +19,7 @@ use std::fs::File;
 use std::io::{Cursor, Read};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -28,7 +29,7 @@ use tokio::sync::Mutex;
 
 use self::age::Encryptor;
 use self::backend::{Backend, blocking};
-pub use self::credentials::parse_credentials;
+pub use self::credentials::{Credentials, parse_credentials};
 pub use self::error::{RepositoryError, s3_failure};
 pub use self::key::RecoveryKey;
 pub use self::marker::Owner;
@@ -66,11 +67,12 @@ struct Shared {
     /// The cluster that writes; `None` if the repository is read-only.
     writer: Option<ClusterId>,
     owner_checked: Mutex<Option<Instant>>,
+    deletes_denied: AtomicBool,
 }
 
 impl Repository {
     /// Makes an empty target this cluster's, or checks that it already belongs to this cluster
-    /// and key. Proves that objects can be put, read, listed and deleted.
+    /// and key. Proves that objects can be put, read and listed.
     pub async fn claim(
         target: &BackupTarget,
         secrets: &BackupSecrets,
@@ -91,14 +93,23 @@ impl Repository {
         // The probe comes first, so that a failed setup does not bind the target to its key.
         let owner_checked = Mutex::new(Some(Instant::now()));
         let (url, key, writer) = (url.clone(), key.clone(), Some(cluster));
-        let unclaimed = Arc::new(Shared { url, backend, key, writer, owner_checked });
-        Box::pin(Self { shared: Arc::clone(&unclaimed), folder: String::new() }.probe()).await?;
+        let deletes_denied = AtomicBool::new(false);
+        let unclaimed =
+            Arc::new(Shared { url, backend, key, writer, owner_checked, deletes_denied });
+        let probed = Self { shared: Arc::clone(&unclaimed), folder: String::new() };
+        let may_delete = Box::pin(probed.probe()).await?;
+        repository.shared.deletes_denied.store(!may_delete, Ordering::Relaxed);
         if !claimed {
             let owner = Owner { cluster, name: name.to_owned() };
             marker::write(&unclaimed.backend, &unclaimed.key, owner).await?;
         }
         repository.check_owner().await?;
         Ok(repository)
+    }
+
+    /// Whether [`Repository::claim`] found that the credentials cannot delete objects.
+    pub fn deletes_denied(&self) -> bool {
+        self.shared.deletes_denied.load(Ordering::Relaxed)
     }
 
     /// Does no I/O. The target's owner is checked before the first write or delete, and again
@@ -129,6 +140,7 @@ impl Repository {
             key: RecoveryKey::parse(secrets.key.as_bytes())?,
             writer,
             owner_checked: Mutex::new(None),
+            deletes_denied: AtomicBool::new(false),
         };
         Ok(Self { shared: Arc::new(shared), folder: String::new() })
     }
@@ -162,6 +174,17 @@ impl Repository {
     /// Stores a stream of unknown length. A read error leaves no object.
     pub async fn put_reader(&self, name: &str, reader: Box<dyn Read + Send>) -> Result<()> {
         self.store(name, reader, None).await
+    }
+
+    /// Like [`Repository::put_reader`], for a stream that may have many gigabytes. An estimate of
+    /// its maximum length allows parts of equal size, which Cloudflare R2 requires.
+    pub async fn put_large(
+        &self,
+        name: &str,
+        reader: Box<dyn Read + Send>,
+        max_bytes: u64,
+    ) -> Result<()> {
+        self.store(name, reader, Some(max_bytes)).await
     }
 
     /// Fails if the contents exceed `max_bytes`.
@@ -205,15 +228,16 @@ impl Repository {
         Ok(())
     }
 
-    async fn probe(&self) -> Result<()> {
+    /// Returns whether objects can be deleted.
+    async fn probe(&self) -> Result<bool> {
         let name = format!("{PROBE}{:016x}", rand::random::<u64>());
         self.put(&name, name.clone().into()).await?;
         let (read, listed) = (self.get(&name, 1024).await, self.list(&name).await);
-        self.delete(&name).await?;
+        let deleted = self.delete(&name).await;
         if read? != name || listed?.len() != 1 {
             return Err(RepositoryError::Inconsistent { url: self.shared.url.clone() });
         }
-        Ok(())
+        deleted.map(|()| true).or_else(|error| error.ignore_denied().map(|()| false))
     }
 
     fn folder_path(&self, name: &str) -> String {

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use rung_host::data_dir::{DataDir, NodeFile, disk_failure};
 use rung_host::protocol::BackupSource;
-use rung_proto::api::{BackupSecrets, BackupTarget, Engine};
+use rung_proto::api::{BackupTarget, Engine};
 use rung_proto::{Code, Digest, Failure};
 use rung_repository::{RecoveryKey, Repository, parse_credentials, parse_target};
 use rung_runtime::ChildSpec;
@@ -117,17 +117,16 @@ impl Recovery {
         options: &RecoveryOptions,
         journal: Journal,
     ) -> Result<Self, Failure> {
-        let key = RecoveryKey::parse(&read(&options.key_file)?)?.expose();
-        let (access_key_id, secret_access_key) =
-            match (target.url.starts_with("s3://"), &options.credentials_file) {
-                (true, Some(file)) => parse_credentials(&read(file)?)?,
-                (true, None) => {
-                    return Err(Failure::new(Code::Usage, "an S3 target needs credentials")
-                        .next("add --credentials-file FILE"));
-                }
-                (false, _) => Default::default(),
-            };
-        let secrets = BackupSecrets { key, access_key_id, secret_access_key };
+        let key = RecoveryKey::parse(&read(&options.key_file)?)?;
+        let credentials = match (target.url.starts_with("s3://"), &options.credentials_file) {
+            (true, Some(file)) => parse_credentials(&read(file)?)?,
+            (true, None) => {
+                return Err(Failure::new(Code::Usage, "an S3 target needs credentials")
+                    .next("add --credentials-file FILE"));
+            }
+            (false, _) => Default::default(),
+        };
+        let secrets = credentials.with_key(&key);
         let repository = Repository::open(&target, &secrets).await?;
         let catalog = selection::catalog_at(&repository, options.at_ms).await?;
         check_time(&repository, &catalog, options).await?;

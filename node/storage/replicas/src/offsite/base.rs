@@ -4,8 +4,8 @@ use std::io::{self, Read};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use rung_pages::Snapshot;
 use rung_pages::archive::BaseJob;
+use rung_pages::{PAGE_BYTES, Snapshot};
 use rung_proto::{Code, Failure};
 use rung_repository::Repository;
 use rung_runtime::Task;
@@ -43,9 +43,10 @@ impl BaseUpload {
     ) -> Self {
         let task = rung_runtime::spawn(async move {
             let count = Arc::new(AtomicU64::new(0));
+            let max_bytes = u64::from(snapshot.header().size) * PAGE_BYTES as u64;
             let source = job.stream(snapshot).map_err(disk_failure)?;
             let counted = Counted { source, count: Arc::clone(&count) };
-            folder.put_reader(&job.name(), Box::new(counted)).await?;
+            folder.put_large(&job.name(), Box::new(counted), max_bytes).await?;
             Ok(Base { bytes: count.load(Ordering::Relaxed), taken_ms: job.taken_ms() })
         });
         Self { task, complete_ms, is_continued: true, weight: 0, free_at_start }

@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use rung_host::clock::now_ms;
 use rung_proto::{Code, Failure};
-use rung_repository::Repository;
+use rung_repository::{Repository, RepositoryError};
 use rung_runtime::Task;
 
 use super::index::{self, Generation, REMOVED, ShardIndex};
@@ -114,7 +114,7 @@ impl Pass {
             let Some(number) = number else { continue };
             let (folder, shard) = (store.folder(&name), list_shard(store, number).await?);
             if shard.files().next().is_none() {
-                folder.delete(REMOVED).await?;
+                folder.delete(REMOVED).await.or_else(RepositoryError::ignore_denied)?;
             } else if shard.is_removed {
                 self.expire(&folder, &shard).await?;
             } else {
@@ -128,6 +128,7 @@ impl Pass {
         let names: Vec<String> =
             shard.expired(self.cutoff_ms).iter().map(|file| file.name.clone()).collect();
         let deletes = stream::iter(names).map(|name| async move { folder.delete(&name).await });
-        Ok(deletes.buffered(PARALLEL_DELETES).try_collect::<()>().await?)
+        let deleted = deletes.buffered(PARALLEL_DELETES).try_collect::<()>().await;
+        Ok(deleted.or_else(RepositoryError::ignore_denied)?)
     }
 }

@@ -24,6 +24,7 @@ fn connect(adjust: impl FnOnce(&mut Config)) -> Option<(Client, Proxy)> {
         region: None,
         access_key_id: moto.access_key_id.clone(),
         secret_access_key: moto.secret_access_key.clone(),
+        session_token: None,
         limits: Limits { backoff: Duration::from_millis(1), ..Limits::default() },
     };
     adjust(&mut config);
@@ -158,4 +159,18 @@ async fn a_stall_times_out_and_a_slow_transfer_does_not() {
     proxy.expect_all_faults_hit();
     proxy.inject("PUT", vec![Fault::Stall(0); 3]);
     assert_eq!(upload(&client, "slow", b"x").await.unwrap_err().kind, ErrorKind::Timeout);
+}
+
+#[tokio::test]
+async fn a_completed_upload_is_recognized_without_an_md5_etag() {
+    let Some((client, proxy)) = connect(|_| {}) else { return };
+    let (mut bytes, gone) = (random_bytes(TWO_PARTS), Fault::error(404, "NoSuchUpload"));
+    proxy.inject("?uploadId", [Fault::Cut(0), gone.clone()]);
+    proxy.inject("HEAD", [Fault::Respond(200, String::new())]);
+    upload(&client, "kms", &bytes).await.unwrap();
+    proxy.expect_all_faults_hit();
+
+    bytes[TWO_PARTS - 1] ^= 1;
+    proxy.inject("?uploadId", [gone]);
+    assert_eq!(upload(&client, "kms", &bytes).await.unwrap_err().kind, ErrorKind::NoSuchUpload);
 }

@@ -52,22 +52,19 @@ fn credentials_files_are_read_and_errors_do_not_quote_them() {
         "{\"AccessKey\": {\n  \"AccessKeyId\": \"id\",\n  \"SecretAccessKey\": \"se/cr+et=\"\n}}\n",
     ] {
         for file in saved(text) {
-            assert_eq!(
-                parse_credentials(&file).unwrap(),
-                ("id".into(), "se/cr+et=".into()),
-                "{text}"
-            );
+            let keys = parse_credentials(&file).unwrap();
+            assert_eq!([keys.access_key_id, keys.secret_access_key], ["id", "se/cr+et="], "{text}");
         }
     }
     for (text, why) in [
         ("hunter2", "no access key id"),
         ("AWS_ACCESS_KEY_ID=hunter2\nAWS_SECRET_ACCESS_KEY=", "no secret access key"),
         ("AWS_ACCESS_KEY_ID=id\nAWS_SECRET_ACCESS_KEY=“hunter2”", "non-ASCII"),
-        ("AWS_ACCESS_KEY_ID=id\nAWS_SECRET_ACCESS_KEY=s\nAWS_SESSION_TOKEN=hunter2", "temporary"),
+        ("AWS_ACCESS_KEY_ID=id\nAWS_SECRET_ACCESS_KEY=s\nAWS_SESSION_TOKEN=hunter2 x", "spaces"),
         ("[a]\naws_access_key_id=hunter2\n[b]\naws_access_key_id=b", "several profiles"),
         ("Access key ID,Secret access key\na,hunter2\nb,c", "more than one"),
     ] {
-        let error = parse_credentials(text.as_bytes()).unwrap_err().to_string();
+        let error = parse_credentials(text.as_bytes()).map(drop).unwrap_err().to_string();
         assert!(error.contains(why) && !error.contains("hunter2"), "{error}");
     }
 }

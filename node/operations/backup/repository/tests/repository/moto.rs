@@ -10,6 +10,8 @@ pub struct Moto {
     pub address: SocketAddr,
     pub access_key_id: String,
     pub secret_access_key: String,
+    /// A credentials file for an assumed role.
+    pub temporary_credentials: String,
     /// Exits when this process does, because its standard input closes.
     _server: Child,
 }
@@ -30,13 +32,14 @@ pub fn moto() -> Option<&'static Moto> {
         let mut server = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         let mut line = String::new();
         BufReader::new(server.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
-        let [port, id, secret] = line.split_whitespace().collect::<Vec<_>>()[..] else {
+        let [port, id, secret, temporary] = line.split_whitespace().collect::<Vec<_>>()[..] else {
             panic!("moto did not start: {line:?}");
         };
         Moto {
             address: SocketAddr::from(([127, 0, 0, 1], port.parse().unwrap())),
             access_key_id: id.to_owned(),
             secret_access_key: secret.to_owned(),
+            temporary_credentials: temporary.replace(',', "\n"),
             _server: server,
         }
     }))

@@ -6,7 +6,9 @@ use std::path::Path;
 
 use rung_proto::api::{BackupSecrets, BackupTarget};
 use rung_proto::{ClusterId, Failure};
-use rung_repository::{Entry, RecoveryKey, Repository, RepositoryError, parse_target};
+use rung_repository::{
+    Entry, RecoveryKey, Repository, RepositoryError, parse_credentials, parse_target,
+};
 
 use crate::moto::moto;
 use crate::proxy::{Fault, Proxy};
@@ -25,6 +27,7 @@ impl Setup {
             key: RecoveryKey::generate().expose(),
             access_key_id: id.to_owned(),
             secret_access_key: secret.to_owned(),
+            session_token: None,
         };
         let target = parse_target(url, endpoint, None).unwrap();
         Self { target, secrets, cluster: ClusterId::random() }
@@ -150,7 +153,7 @@ async fn a_directory_is_a_target() {
 async fn a_bucket_is_a_target() {
     let Some((setup, proxy)) = Setup::bucket("s3://bucket/rung") else { return };
     // A setup that fails does not bind the target to its key.
-    proxy.inject("DELETE", [Fault::error(403, "AccessDenied")]);
+    proxy.inject("PUT", [Fault::error(403, "AccessDenied")]);
     fails(setup.with_other_key().claim().await, "denied access");
     proxy.inject("list-type", [Fault::error(503, "SlowDown"), Fault::Reset]);
     stores_objects(&setup).await;
@@ -205,4 +208,22 @@ async fn tampering_names_the_object_and_changes_no_file() {
         fs::write(root.path().join("repository.json"), changed).unwrap();
         fails(thief.claim().await, text);
     }
+}
+
+#[tokio::test]
+async fn a_key_that_cannot_delete_is_accepted() {
+    let Some((setup, proxy)) = Setup::bucket("s3://bucket/locked") else { return };
+    proxy.inject("DELETE", [Fault::error(403, "AccessDenied")]);
+    assert!(setup.claim().await.unwrap().deletes_denied());
+    assert!(!setup.claim().await.unwrap().deletes_denied());
+}
+
+#[tokio::test]
+async fn temporary_credentials_need_their_session_token() {
+    let Some((mut setup, _proxy)) = Setup::bucket("s3://bucket/temporary") else { return };
+    let credentials = parse_credentials(moto().unwrap().temporary_credentials.as_bytes()).unwrap();
+    setup.secrets = credentials.with_key(&RecoveryKey::generate());
+    setup.claim().await.unwrap();
+    setup.secrets.session_token = None;
+    fails(setup.open().await, "rejected the access keys");
 }

@@ -11,6 +11,7 @@ use super::{COMPRESSION, OffsiteError, blocking};
 use crate::dump::program;
 use crate::home::Home;
 use crate::process::run;
+use crate::sql::Admin;
 
 /// What a restore must know before it downloads a base backup.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -34,6 +35,8 @@ pub async fn upload(
     folder: Repository,
     name: String,
 ) -> Result<Archive, OffsiteError> {
+    let size = "SELECT sum(pg_database_size(oid))::bigint FROM pg_database";
+    let max_bytes: u64 = Admin::connect(&home).await?.value(size).await?;
     let (major, mut command) =
         blocking(move || Ok((home.major()?, program(&home, "pg_basebackup", &home.run())?)))
             .await?;
@@ -41,7 +44,7 @@ pub async fn upload(
     command.args(["-Ft", "-X", "none", "-c", "fast", "--no-manifest", "-D", "-"]).stdout(writer);
     let (plain, compressed) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
     let encoder = zstd::stream::read::Encoder::new(Counted(reader, plain.clone()), COMPRESSION)?;
-    let put = folder.put_reader(&name, Box::new(Counted(encoder, compressed.clone())));
+    let put = folder.put_large(&name, Box::new(Counted(encoder, compressed.clone())), max_bytes);
     // A failed program looks like the end of the stream, and a failed upload breaks its pipe.
     let (dumped, stored) = tokio::join!(run(command), put);
     stored?;

@@ -49,6 +49,7 @@ impl Target {
             key: RecoveryKey::generate().expose(),
             access_key_id: String::new(),
             secret_access_key: String::new(),
+            session_token: None,
         };
         let cluster = ClusterId::random();
         let repository = Repository::claim(&target, &secrets, cluster, "lab").await.unwrap();

@@ -11,7 +11,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use rung_files::BlobId;
 use rung_host::clock::now_ms;
 use rung_proto::Failure;
-use rung_repository::Repository;
+use rung_repository::{Repository, RepositoryError};
 use serde::{Deserialize, Serialize};
 
 use super::upload::{BucketBackup, PARALLEL_UPLOADS};
@@ -62,9 +62,10 @@ pub(super) async fn run_if_due(bucket: Arc<BucketBackup>, cutoff_ms: u64) -> Res
         }
         let blobs = &blobs;
         let deletes = stream::iter(expired).map(|id| async move { blobs.delete(&id).await });
-        deletes.buffer_unordered(PARALLEL_DELETES).try_collect::<()>().await?;
+        let deleted = deletes.buffer_unordered(PARALLEL_DELETES).try_collect::<()>().await;
+        deleted.or_else(RepositoryError::ignore_denied)?;
         if garbage.is_empty() && !known.is_empty() {
-            bucket.folder.delete(&name).await?;
+            bucket.folder.delete(&name).await.or_else(RepositoryError::ignore_denied)?;
         } else if garbage != known {
             write_record(&bucket.folder, &name, &garbage).await?;
         }
