@@ -122,6 +122,19 @@ impl Screen {
         self.error_terminal
     }
 
+    pub fn can_prompt(&self) -> bool {
+        let is_terminal = io::stdin().is_terminal() && io::stdout().is_terminal();
+        is_terminal && self.error_is_terminal() && !self.is_json()
+    }
+
+    /// Prompts for yes or no. The default is no.
+    pub fn confirm(&self, question: &str) -> bool {
+        self.print(&format!("{question} [y/N] "));
+        let mut reply = String::new();
+        io::stdin().read_line(&mut reply).is_ok()
+            && ["y", "yes"].contains(&reply.trim().to_ascii_lowercase().as_str())
+    }
+
     pub fn error_color(&self) -> bool {
         self.error_color
     }

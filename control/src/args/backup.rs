@@ -52,13 +52,17 @@ pub enum BackupCommand {
         options: ChangeOptions,
     },
     /// Change the retention period
-    #[command(after_help = "A shorter period deletes older backups.\n\n\
+    #[command(after_help = "A shorter period deletes older backups. On a terminal it needs a\n\
+        confirmation; otherwise it takes effect after a day.\n\n\
         Example:\n  \
         ctl backup keep 30d")]
     Keep {
         /// Retention period for point-in-time recovery
         #[arg(value_name = "TIME", value_parser = parse_duration)]
         period: Duration,
+        /// Apply a shorter period immediately, without a confirmation
+        #[arg(long)]
+        accept_data_loss: bool,
         #[command(flatten)]
         options: ChangeOptions,
     },

@@ -4,7 +4,7 @@ mod setup;
 
 use std::time::Duration;
 
-use rung_proto::api::{BackupChange, BackupProgress, BackupStatus, Change};
+use rung_proto::api::{BackupChange, BackupProgress, BackupStatus, Change, ChangeAnswer};
 use rung_proto::{Code, Failure};
 use tokio::time::{Instant, sleep};
 
@@ -14,6 +14,7 @@ use crate::mutation;
 use crate::output::{Exit, Screen, Trouble};
 use crate::render::text::{clean, counted};
 use crate::render::{backups, time};
+use crate::submit::submit;
 
 const PATH: &str = "/api/v1/roles/control/backup";
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -36,12 +37,39 @@ pub async fn run(
             return verify(screen, client, Instant::now() + timeout).await;
         }
         BackupCommand::Resume { app, options } => (BackupChange::Resume { app }, options),
-        BackupCommand::Keep { period, options } => {
-            (BackupChange::Retain { keep_ms: millis(period) }, options)
+        BackupCommand::Keep { period, mut accept_data_loss, options } => {
+            let keep_ms = millis(period);
+            if !accept_data_loss && !options.dry_run && screen.can_prompt() {
+                accept_data_loss = confirm_shortening(screen, client, keep_ms).await?;
+            }
+            let change =
+                Change::Backup { change: BackupChange::Retain { keep_ms, accept_data_loss } };
+            return mutation::run_single_write(screen, client, change, &options, Vec::new()).await;
         }
         BackupCommand::Stop { options } => (BackupChange::Stop, options),
     };
     mutation::run(screen, client, Change::Backup { change }, &options).await
+}
+
+/// Returns whether the period is shorter. Fails if it is, and the user declines.
+async fn confirm_shortening(
+    screen: &Screen,
+    client: &Client,
+    keep_ms: u64,
+) -> Result<bool, Failure> {
+    if client.get::<BackupStatus>(PATH).await?.keep_ms <= keep_ms {
+        return Ok(false);
+    }
+    let change = BackupChange::Retain { keep_ms, accept_data_loss: true };
+    let mut request = mutation::request(Change::Backup { change });
+    request.dry_run = true;
+    let ChangeAnswer::Plan { summary, .. } = submit(screen, client, &request).await? else {
+        return Ok(false);
+    };
+    if screen.confirm(&format!("This will {}. Continue?", clean(&summary))) {
+        return Ok(true);
+    }
+    Err(Failure::new(Code::Precondition, "the change was canceled").next("nothing was changed"))
 }
 
 fn millis(duration: Duration) -> u64 {

@@ -22,7 +22,11 @@ pub fn status(screen: &Screen, status: &BackupStatus) -> String {
     let mut text = match &status.target {
         None => "off-site backups are not set up; see `ctl backup setup --help`\n".to_owned(),
         Some(target) => {
-            let keep = rung_duration::format(Duration::from_millis(status.keep_ms));
+            let period = |ms| rung_duration::format(Duration::from_millis(ms));
+            let mut keep = period(status.keep_ms);
+            keep.extend(status.pending_keep.map(|it| {
+                format!(" ({} from {})", period(it.keep_ms), time::long(it.effective_ms))
+            }));
             let table = screen.table(&table(status, screen.is_wide()));
             format!(
                 "target  {}\nkeep    {keep}\ntrial   {}\n\n{table}",

@@ -1,7 +1,5 @@
 //! `ctl dns import`: shows what a zone file changes, and guards against losing records.
 
-use std::io::{self, IsTerminal};
-
 use rung_proto::api::{Change, DnsChange, DnsDiff, DnsRead, DnsRecord, DnsText, DnsZone};
 use rung_proto::{Code, Failure};
 
@@ -32,7 +30,7 @@ pub async fn run(screen: &Screen, client: &Client, args: DnsImport) -> Result<Ex
         return Err(wipe_refused(&read.domain, diff.removed.len()).into());
     }
     let is_confirmed = yes || accept_data_loss || options.dry_run || options.if_index.is_some();
-    if !is_confirmed && removes_much(&diff) && can_prompt(screen) {
+    if !is_confirmed && removes_much(&diff) && screen.can_prompt() {
         confirm(screen, &read.domain, diff.removed.len())?;
         if compare(client, &text).await?.1 != diff {
             let failure = Failure::new(Code::IndexChanged, "the records were changed concurrently");
@@ -78,18 +76,9 @@ fn removes_much(diff: &DnsDiff) -> bool {
         || diff.removed.len() > diff.unchanged + diff.changed.len()
 }
 
-fn can_prompt(screen: &Screen) -> bool {
-    let is_terminal = io::stdin().is_terminal() && io::stdout().is_terminal();
-    is_terminal && screen.error_is_terminal() && !screen.is_json()
-}
-
 fn confirm(screen: &Screen, domain: &str, removed: usize) -> Result<(), Failure> {
-    screen
-        .print(&format!("Import the file and remove {removed} of the records of {domain}? [y/N] "));
-    let mut reply = String::new();
-    let is_yes = io::stdin().read_line(&mut reply).is_ok()
-        && ["y", "yes"].contains(&reply.trim().to_ascii_lowercase().as_str());
-    if is_yes {
+    if screen.confirm(&format!("Import the file and remove {removed} of the records of {domain}?"))
+    {
         return Ok(());
     }
     Err(Failure::new(Code::Precondition, "the import was cancelled").next("nothing was changed"))

@@ -124,7 +124,7 @@ pub use archives::{
 };
 pub use backups::{
     AppBackup, AppRestoreRequest, BackupChange, BackupClaim, BackupProgress, BackupSecrets,
-    BackupSetup, BackupStatus, BackupTarget, TrialRestore,
+    BackupSetup, BackupStatus, BackupTarget, PendingRetention, TrialRestore,
 };
 pub use cache::{
     CacheEntry, CacheKey, CacheNode, CacheOverview, CacheTop, CacheTopKey, CacheUrl, CacheValue,

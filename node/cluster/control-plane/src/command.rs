@@ -344,6 +344,10 @@ pub enum BackupCommand {
     Retain {
         keep_ms: u64,
     },
+    /// Schedules a shorter retention period for a day later.
+    RetainLater {
+        keep_ms: u64,
+    },
     Stop,
     /// Ignored unless the setup still has this revision.
     RecordTrial {

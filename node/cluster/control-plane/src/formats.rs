@@ -171,6 +171,7 @@ impl Command {
                 let releases = app.releases.values().map(|release| release.manifest.format());
                 newest(releases).max(if app.maintenance { 11 } else { 10 })
             }
+            Command::Backup(BackupCommand::RetainLater { .. }) => crate::restore::PARTIAL_FORMAT,
             Command::Backup(_) => 10,
             // Those two bring the format that they name.
             Command::CreateCluster { .. } | Command::SetFormat { .. } => 1,

@@ -4,6 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use rung_control_plane::Command;
+use rung_control_plane::command::BackupCommand;
 use rung_control_plane::state::DatabaseRecord;
 use rung_host::clock::now_ms;
 use rung_proto::Failure;
@@ -36,6 +38,7 @@ impl Pruner {
         target: &Target,
         backlog: &watch::Sender<Backlog>,
     ) -> Result<(), Failure> {
+        apply_pending_period(backups).await;
         if self.next_pass.is_some_and(|at| Instant::now() < at) {
             return Ok(());
         }
@@ -87,6 +90,16 @@ impl Pruner {
             }
         }
         Ok(())
+    }
+}
+
+async fn apply_pending_period(backups: &Backups) {
+    let state = backups.host.control.state();
+    let pending = state.backup.as_ref().and_then(|record| record.pending_keep);
+    if let Some(pending) = pending.filter(|pending| pending.effective_ms <= now_ms()) {
+        let command = Command::Backup(BackupCommand::Retain { keep_ms: pending.keep_ms });
+        // The index lets a concurrent cancellation win. The next step retries after a failure.
+        let _ = backups.host.control.propose(command, "", Some(state.index)).await;
     }
 }
 

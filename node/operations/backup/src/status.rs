@@ -45,6 +45,7 @@ pub(crate) fn status(state: &State, view: &View, now_ms: u64) -> BackupStatus {
     BackupStatus {
         target: Some(record.target.clone()),
         keep_ms: record.keep_ms,
+        pending_keep: record.pending_keep,
         now_ms,
         apps: apps.into_iter().map(app).collect(),
         configuration: Some(configuration),
@@ -66,6 +67,17 @@ pub(crate) fn findings(state: &State, view: &View, now_ms: u64) -> Vec<Finding> 
         status.configuration.iter().chain(stores).map(|it| (it, behind(it))).collect();
     let mut findings = Vec::from_iter(delay(&record.target.url, &all));
     findings.extend(record.trial.as_ref().map(|trial| trial_finding(trial, now_ms)));
+    findings.extend(record.pending_keep.map(|pending| {
+        let (keep, delay) =
+            (span(pending.keep_ms), span(pending.effective_ms.saturating_sub(now_ms)));
+        let message = format!("backups older than {keep} will be deleted in {delay}");
+        finding(
+            Severity::Warning,
+            CHECK,
+            message,
+            "`ctl backup keep` with the current period cancels it",
+        )
+    }));
     findings
 }
 

@@ -61,6 +61,9 @@ pub enum BackupChange {
     Setup(BackupSetup),
     Retain {
         keep_ms: u64,
+        /// Whether a shorter period applies immediately instead of after a day.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        accept_data_loss: bool,
     },
     /// Stops backups. The target keeps its contents.
     Stop,
@@ -70,12 +73,20 @@ pub enum BackupChange {
     },
 }
 
+/// A shorter retention period that is not in effect yet.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct PendingRetention {
+    pub keep_ms: u64,
+    pub effective_ms: u64,
+}
+
 /// The response to `ctl backup status`. Times are milliseconds since 1970.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct BackupStatus {
     pub target: Option<BackupTarget>,
     pub keep_ms: u64,
+    pub pending_keep: Option<PendingRetention>,
     /// The clock of the node that responds.
     pub now_ms: u64,
     /// Releases, variables, certificates and DNS records.

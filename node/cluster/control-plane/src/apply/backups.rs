@@ -1,11 +1,14 @@
 //! Commands about off-site backups and restored apps.
 
 use rung_proto::Failure;
+use rung_proto::api::PendingRetention;
 
 use super::Attempt;
 use crate::autoscale::words;
 use crate::command::BackupCommand;
 use crate::state::{BackupRecord, Update};
+
+const RETENTION_DELAY_MS: u64 = 86_400_000;
 
 impl Attempt<'_> {
     pub(super) fn backup(&mut self, command: &BackupCommand) -> Result<(), Failure> {
@@ -18,14 +21,27 @@ impl Attempt<'_> {
                 Some(BackupRecord {
                     target: target.clone(),
                     keep_ms: *keep_ms,
+                    pending_keep: same
+                        .as_ref()
+                        .filter(|it| it.keep_ms == *keep_ms)
+                        .and_then(|it| it.pending_keep),
                     revision: self.index,
                     since_ms: same.as_ref().map_or(self.proposal.at_ms, |same| same.since_ms),
                     trial: same.and_then(|same| same.trial),
                 })
             }
-            BackupCommand::Retain { keep_ms } => {
-                current.map(|current| BackupRecord { keep_ms: *keep_ms, ..current })
-            }
+            BackupCommand::Retain { keep_ms } => current.map(|current| BackupRecord {
+                keep_ms: *keep_ms,
+                pending_keep: None,
+                ..current
+            }),
+            BackupCommand::RetainLater { keep_ms } => current.map(|current| {
+                let effective_ms = self.proposal.at_ms + RETENTION_DELAY_MS;
+                // Repeating the request does not postpone it.
+                let same = current.pending_keep.filter(|it| it.keep_ms == *keep_ms);
+                let pending = same.unwrap_or(PendingRetention { keep_ms: *keep_ms, effective_ms });
+                BackupRecord { pending_keep: Some(pending), ..current }
+            }),
             BackupCommand::Stop => {
                 self.machine.secrets.backup = None;
                 None

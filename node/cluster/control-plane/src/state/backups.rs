@@ -1,6 +1,6 @@
 //! The setup of off-site backups.
 
-use rung_proto::api::{BackupTarget, TrialRestore};
+use rung_proto::api::{BackupTarget, PendingRetention, TrialRestore};
 use serde::{Deserialize, Serialize};
 
 use super::DatabaseRecord;
@@ -11,6 +11,8 @@ pub struct BackupRecord {
     pub target: BackupTarget,
     /// Every point in time of this period stays restorable.
     pub keep_ms: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pending_keep: Option<PendingRetention>,
     /// The index of the entry that last set the target and its secrets.
     pub revision: u64,
     /// When the target was set up.

@@ -102,8 +102,14 @@ fn only_a_served_certificate_whose_renewal_is_overdue_is_expiring() {
 fn a_backup_is_behind_by_its_age_or_by_failing_for_as_long() {
     let mut world = World::new();
     let target = serde_json::from_value(serde_json::json!({ "url": "s3://b" })).unwrap();
-    world.machine.state.backup =
-        Some(BackupRecord { target, keep_ms: 1, revision: 0, since_ms: 0, trial: None });
+    world.machine.state.backup = Some(BackupRecord {
+        target,
+        keep_ms: 1,
+        pending_keep: None,
+        revision: 0,
+        since_ms: 0,
+        trial: None,
+    });
     let mut report = |age_ms: Option<u64>, problem: Option<&str>, seconds: u64| {
         let complete_ms = age_ms.map(|age_ms| world.view.now_ms - age_ms);
         let problem = problem.map(str::to_owned);
