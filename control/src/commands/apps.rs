@@ -7,6 +7,7 @@ use rung_proto::{Code, Failure};
 
 use crate::args::{AppCommand, ChangeOptions, EnvCommand};
 use crate::client::Client;
+use crate::commands::backup::flush_before_removal;
 use crate::commands::databases;
 use crate::output::{Exit, Screen, Trouble};
 use crate::render::table::Table;
@@ -77,6 +78,8 @@ async fn remove_with_data(
 ) -> Result<Exit, Trouble> {
     let status: Status = client.get("/api/v1/status").await?;
     let runs = status.apps.iter().any(|it| it.name == app);
+    // The configuration can be backed up only while the app exists.
+    let is_flushed = flush_before_removal(screen, client, &app).await;
     if runs {
         let change = Change::RemoveApp { app: app.clone() };
         let removed = mutation::run(screen, client, change, &options).await?;
@@ -84,6 +87,10 @@ async fn remove_with_data(
             return Ok(removed);
         }
         options.if_index = None;
+        if is_flushed {
+            // Its processes may have written more before they stopped.
+            flush_before_removal(screen, client, &app).await;
+        }
     }
     let backup = match status.db.iter().any(|shard| shard.database == app) {
         true => Some(databases::last_backup(client, &app).await?),

@@ -20,6 +20,7 @@ const PATH: &str = "/api/v1/roles/control/backup";
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A flush is repeated for nodes that took an upload over, or whose clocks are behind.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(3);
+const REMOVAL_FLUSH_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub async fn run(
     screen: &Screen,
@@ -31,7 +32,7 @@ pub async fn run(
         BackupCommand::Restore(args) => return super::restore::run(screen, client, args).await,
         BackupCommand::Status => return Ok(show(screen, &client.get(PATH).await?)),
         BackupCommand::Now { timeout } => {
-            return Ok(show(screen, &flush(screen, client, Instant::now() + timeout).await?));
+            return Ok(show(screen, &flush(screen, client, None, Instant::now() + timeout).await?));
         }
         BackupCommand::Verify { timeout } => {
             return verify(screen, client, Instant::now() + timeout).await;
@@ -85,16 +86,36 @@ fn show(screen: &Screen, status: &BackupStatus) -> Exit {
     Exit::Done
 }
 
-/// Waits until the target has everything that was acknowledged before the call.
+/// Uploads the last changes of an app or a database, if backups are set up. A failure is only a
+/// warning, so that a broken target or store cannot prevent a removal. Returns false after one.
+pub async fn flush_before_removal(screen: &Screen, client: &Client, name: &str) -> bool {
+    let flushed = async {
+        if client.get::<BackupStatus>(PATH).await?.apps.iter().any(|app| app.name == name) {
+            flush(screen, client, Some(name), Instant::now() + REMOVAL_FLUSH_TIMEOUT).await?;
+        }
+        Ok(())
+    };
+    let Err(Failure { what, .. }) = flushed.await else { return true };
+    screen.note(&format!(
+        "warning: the off-site backup may lack the last changes of {name}: {}",
+        clean(&what)
+    ));
+    false
+}
+
+/// Waits until the target has everything that was acknowledged before the call, for one
+/// app or for all.
 async fn flush(
     screen: &Screen,
     client: &Client,
+    app: Option<&str>,
     deadline: Instant,
 ) -> Result<BackupStatus, Failure> {
     let path = format!("{PATH}/flush");
     let mut status: BackupStatus = client.long_change(&path, &()).await?;
     let (wanted_ms, mut flushed, mut reported) = (status.now_ms, Instant::now(), None);
     loop {
+        status.apps.retain(|it| app.is_none_or(|app| it.name == app));
         let stores = status.apps.iter().flat_map(|app| &app.stores);
         let is_late = |it: &&BackupProgress| it.complete_ms.is_none_or(|ms| ms < wanted_ms);
         let late: Vec<_> = status.configuration.iter().chain(stores).filter(is_late).collect();
@@ -135,7 +156,7 @@ fn note_problems(screen: &Screen, status: &BackupStatus) {
 }
 
 async fn verify(screen: &Screen, client: &Client, deadline: Instant) -> Result<Exit, Trouble> {
-    flush(screen, client, deadline).await?;
+    flush(screen, client, None, deadline).await?;
     let started: BackupStatus = client.long_change(&format!("{PATH}/trial"), &()).await?;
     screen.note("restoring every store into a scratch directory");
     let trial = loop {

@@ -138,7 +138,10 @@ pub async fn run(screen: &Screen, client: &Client, command: DbCommand) -> Result
         DbCommand::Rm { name, without_backup, options } => {
             let backup = match without_backup || options.dry_run {
                 true => None,
-                false => Some(last_backup(client, &name).await?),
+                false => {
+                    super::backup::flush_before_removal(screen, client, &name).await;
+                    Some(last_backup(client, &name).await?)
+                }
             };
             let change = Change::RemoveDatabase { name, backup };
             return mutation::run(screen, client, change, &options).await;
