@@ -90,11 +90,10 @@ fn a_database_on_postgresql_has_what_apps_need_and_outlives_its_primary() {
     cluster.ctl_of(&home, &["db", "backup", DATABASE, "--to", &backup]).expect(5).saying("exists");
     psql(&far, "DROP TABLE item; CREATE TABLE other (n int)").expect(0);
     let restore = ["db", "restore", DATABASE, &backup, "--replace"];
-    cluster.ctl_of(&other, &restore).expect(5).saying("primary");
     let none = ["db", "restore", DATABASE, "/etc/passwd", "--replace"];
     cluster.ctl_of(&home, &none).expect(5).saying("valid archive");
     psql(&far, "SELECT * FROM other").expect(0);
-    cluster.ctl_of(&home, &restore).expect(0);
+    cluster.ctl_of(&other, &restore).expect(0);
     psql(&far, "SELECT * FROM other").expect(1);
     assert_eq!(psql(&far, "SELECT mood FROM item").expect(0).stdout, "ok\n");
     assert!(psql(&near, insert).expect(0).stdout.starts_with("t\n"));

@@ -80,6 +80,8 @@ pub const STREAM_SQL: StreamKind = StreamKind(6);
 pub const STREAM_QUEUE: StreamKind = StreamKind(7);
 /// Between a client and the server of a database on PostgreSQL.
 pub const STREAM_POSTGRES: StreamKind = StreamKind(8);
+/// A forwarded backup or restore of a database, since format 14.
+pub const STREAM_DUMP: StreamKind = StreamKind(20);
 /// Commands of a cache's client for the node that has its keys.
 pub const STREAM_CACHE: StreamKind = StreamKind(9);
 /// The connection of a Redis client, relayed to the primary.

@@ -53,7 +53,7 @@ pub use rung_shard::Directory;
 pub use scrub::start as start_scrub;
 pub use suspicion::is_gone;
 pub use tail::everywhere as tails;
-pub use work::{Panicked, Uninterrupted, blocking};
+pub use work::{Panicked, ScratchDir, Uninterrupted, blocking};
 
 impl Storage {
     /// The storage of a node. Nothing is opened before its [`Storage::tasks`] run.

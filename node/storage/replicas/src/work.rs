@@ -56,7 +56,7 @@ pub async fn blocking<T: Send + 'static>(
 }
 
 /// A temporary directory that is created and deleted on a blocking thread.
-pub(crate) struct ScratchDir(PathBuf);
+pub struct ScratchDir(PathBuf);
 
 impl ScratchDir {
     pub async fn new_in(parent: PathBuf) -> io::Result<Self> {

@@ -4,6 +4,7 @@
 
 mod app_metrics;
 mod certificate;
+mod dumps;
 mod metrics;
 mod port;
 mod requests;
@@ -95,6 +96,7 @@ impl DbRole {
                 async move { Ok(Bytes::from(encoding::encode(&top::here(&here, most)))) }
             }),
         )?;
+        dumps::serve(&role)?;
         let sql = url::local_address(host);
         host.bindings.provide(Role::Db, move |process| {
             let Some(password) = process.password else { return Vec::new() };

@@ -7,14 +7,14 @@ use rung_admin::{RoleRequest, Verb};
 use rung_control_plane::databases::postgres;
 use rung_control_plane::state::StoreKind;
 use rung_host::role::{json, unknown_request};
-use rung_postgres_replicas::{archives, backup, migrate, settings};
+use rung_postgres_replicas::{archives, migrate, settings};
 use rung_proto::api::{
     ArchiveRequest, ArchiveRestore, BackupRequest, MoveRequest, ScrubRequested, TailRequest,
 };
 use rung_proto::{Code, Failure, Role};
 use rung_storage::tails;
 
-use crate::{DbRole, app_metrics, shards, top, url};
+use crate::{DbRole, app_metrics, dumps, shards, top, url};
 
 /// Answers a request; see `rung_proto::api` for what each is about.
 ///
@@ -54,20 +54,13 @@ pub async fn answer(role: &DbRole, request: RoleRequest) -> Result<Bytes, Failur
             }
             [database, "backup"] => {
                 let path = request.json::<BackupRequest>()?.path.map(absolute).transpose()?;
-                json(&match is_server(role, database) {
-                    true => Box::pin(backup::back_up(replicas, database, path)).await?,
-                    false => rung_storage::back_up(storage, database, path).await?,
-                })
+                json(&Box::pin(dumps::back_up(role, database, path)).await?)
             }
             [database, "restore"] => {
                 let path = request.json::<BackupRequest>()?.path;
                 let path =
                     path.ok_or_else(|| Failure::new(Code::Usage, "the backup path is missing"))?;
-                let path = absolute(path)?;
-                match is_server(role, database) {
-                    true => json(&Box::pin(backup::restore(replicas, database, path)).await?),
-                    false => json(&rung_storage::restore(storage, database, path).await?),
-                }
+                json(&Box::pin(dumps::restore(role, database, absolute(path)?)).await?)
             }
             [database, "move"] => {
                 let to = request.json::<MoveRequest>()?.to;
@@ -115,7 +108,7 @@ fn refuse_servers(role: &DbRole, request: &RoleRequest) -> Result<(), Failure> {
 }
 
 /// Whether a database is on PostgreSQL.
-fn is_server(role: &DbRole, database: &str) -> bool {
+pub fn is_server(role: &DbRole, database: &str) -> bool {
     let state = role.host.control.state();
     state.database(database).is_some_and(|record| record.kind == StoreKind::Postgres)
 }
