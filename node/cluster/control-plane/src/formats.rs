@@ -223,6 +223,7 @@ impl StepRecord {
             Work::DatabaseUpgrade(_) => upgrade::FORMAT,
             Work::Run { .. } | Work::RunsEnded { .. } | Work::Ended { .. } => 9,
             Work::Restore(_) => 10,
+            Work::RestoreComplete { .. } => crate::restore::PARTIAL_FORMAT,
             Work::Certified { .. } | Work::SlotsPlaced { .. } => 5,
             Work::Converged { .. }
             | Work::NodeEmpty { .. }

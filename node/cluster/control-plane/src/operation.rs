@@ -90,6 +90,8 @@ pub enum Work {
     Ended { id: OperationId },
     /// A node has done a part of a restore.
     Restore(Box<RestoreJob>),
+    /// Fails if a restore is incomplete. `missing` lists what was known to be at its start.
+    RestoreComplete { missing: Vec<String> },
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -247,6 +249,10 @@ impl OperationRecord {
 
 /// The next update of a running operation, or nothing while it waits.
 pub fn advance(operation: &OperationRecord, state: &State, view: &View) -> Option<StepUpdate> {
+    next_update(operation, state, view).map(|update| restore::partial::adjust(operation, update))
+}
+
+fn next_update(operation: &OperationRecord, state: &State, view: &View) -> Option<StepUpdate> {
     if operation.state.is_finished() {
         return None;
     }
@@ -298,6 +304,7 @@ pub fn advance(operation: &OperationRecord, state: &State, view: &View) -> Optio
             Ok(note) => return Some(update(StepState::Done, note)),
             Err(progress) => progress,
         },
+        Work::RestoreComplete { missing } => restore::partial::result(operation, missing),
         Work::Upgrade(task) => upgrade::progress(operation, step, task, state, view),
         Work::DatabaseUpgrade(work) => {
             databases::postgres::upgrade::progress(operation, work, state, view)

@@ -3,6 +3,8 @@
 //! A node starts a [`RestoreJob`] when it is the job's executor and no other node reports it. It
 //! reports the outcome in its soft state, so a job runs again elsewhere if its node dies.
 
+pub(crate) mod partial;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use rung_proto::api::{BackupTarget, StepState};
@@ -41,6 +43,15 @@ pub struct Restore {
     /// The bundles and layers that are not in the cluster yet.
     pub bundles: BTreeSet<Digest>,
     pub accept_data_loss: bool,
+    /// Without `at_ms`: the times that make the stores consistent with each other, by folder.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub points: BTreeMap<String, u64>,
+    /// Remarks for the operation's result.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
+    /// What the request omits because the backup is damaged. It fails the operation at its end.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing: Vec<String>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -160,6 +171,7 @@ impl OperationRecord {
     pub fn has_restored_app(&self) -> bool {
         let done = self.steps.iter().filter(|it| it.state == StepState::Done);
         done.map(|step| &step.work).any(|work| restored_app(work).is_some())
+            || partial::has_ended(self)
     }
 }
 
@@ -236,6 +248,11 @@ pub(crate) fn outcome(
         (None, _) if task.executor(state, view).is_some() => Err(Progress::Waiting(String::new())),
         (None, _) => Err(Progress::Waiting("no node can run this step yet".to_owned())),
     }
+}
+
+/// Whether a failure means that objects of a backup are damaged or missing.
+pub fn is_damage(failure: &Failure) -> bool {
+    matches!(failure.code, Code::DataCorrupt | Code::ArchiveUnusable)
 }
 
 /// A time in the form that `--at` accepts.

@@ -13,7 +13,7 @@ use rung_proto::{Code, Digest, Failure, Prefix};
 use rung_repository::Repository;
 use serde::{Deserialize, Serialize};
 
-pub(crate) const FOLDER: &str = "catalog/";
+pub(crate) const FOLDER: &str = rung_repository::CATALOGS;
 pub(crate) const BUNDLES: &str = "bundles/";
 const MAX_BYTES: u64 = 256 << 20;
 

@@ -18,6 +18,7 @@ mod status;
 mod stores;
 mod trial;
 mod uploader;
+mod watermarks;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -6,6 +6,7 @@
 mod alerts;
 mod bundles;
 mod cluster;
+mod consistency;
 mod dns;
 mod freshness;
 mod recovery;
@@ -13,6 +14,7 @@ mod runner;
 mod selection;
 
 use rung_control_plane::plan::no_backups;
+use rung_control_plane::restore::PARTIAL_FORMAT;
 use rung_host::Host;
 use rung_host::protocol::{LeaderAnswer, LeaderRequest, RestoreRequest};
 use rung_proto::api::{AppRestoreRequest, ChangeAnswer};
@@ -20,7 +22,7 @@ use rung_proto::{Code, Failure};
 use rung_repository::Repository;
 use rung_runtime::ChildSpec;
 
-use crate::Backups;
+use crate::{Backups, watermarks};
 pub use recovery::{ListRanges, Recovery, RecoveryOptions};
 
 pub(crate) fn specs(backups: &Backups) -> Vec<ChildSpec> {
@@ -35,7 +37,8 @@ pub(crate) async fn request(
     let AppRestoreRequest { app, at_ms, name, accept_data_loss, dry_run, requested_by } = request;
     let (host, repository) = (&backups.host, own_target(backups)?);
     freshness::flush(backups, &app, at_ms).await?;
-    let catalog = selection::catalog_with(&repository, &app, at_ms).await?;
+    let mut catalogs = selection::Catalogs::list(&repository, at_ms).await?;
+    let catalog = selection::catalog_with(&mut catalogs, &app).await?;
     freshness::check(backups, &repository, &catalog, (&app, at_ms)).await?;
     let stored = selection::stored_bundles(&repository).await?;
     let mut request = RestoreRequest {
@@ -51,16 +54,32 @@ pub(crate) async fn request(
     } else if host.control.state().apps.get(&app).is_some_and(|app| !app.releases.is_empty()) {
         selection::keep_current_release(restore);
     }
-    for store in &restore.stores {
+    restore.notes.extend(catalogs.fallback.map(|note| format!("warning: {note}")));
+    let (watermarks, mut coverage) = (watermarks::load(&repository).await?, Vec::new());
+    for store in selection::stores_of(&catalog, &app) {
         let ranges = backups.restorer(store.kind)?.ranges(repository.folder(&store.folder)).await?;
-        selection::check_time(&store.kind.name_for(&app), &ranges, at_ms)?;
+        // A store that has lost its base backup must not block the others.
+        if !ranges.is_empty() || restore.stores.len() == 1 {
+            selection::check_time(&store.kind.name_for(&app), &ranges, at_ms)?;
+        }
+        coverage.push((store, ranges));
+    }
+    if at_ms.is_none() {
+        let choice = consistency::choose(&coverage, &watermarks);
+        restore.points = choice.points;
+        restore.notes.extend(choice.note);
     }
     // A refusal must come before a copy's bundles are downloaded.
     let plan = submit(host, request.clone()).await?;
     if dry_run {
         return Ok(plan);
     }
+    let state = host.control.state();
+    if state.format >= PARTIAL_FORMAT && !state.apps.contains_key(&request.restore.name) {
+        bundles::omit_damaged(&repository, &mut request.restore).await?;
+    }
     if copy.is_some() {
+        request.restore.bundles.clear();
         bundles::repack_all(backups, &repository, &mut request.restore).await?;
     }
     submit(host, RestoreRequest { dry_run: false, ..request }).await

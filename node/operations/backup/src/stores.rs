@@ -12,6 +12,9 @@ use rung_repository::Repository;
 /// `at: None` means the newest restorable point. So does a time after that point. A time before
 /// the oldest point, or in a gap, is an error that lists the restorable ranges. A damaged or
 /// missing file is an error too, and never yields an older point instead.
+///
+/// A store whose objects are independent, such as a bucket, verifies or restores all intact ones.
+/// It then lists the others in a failure with the code `DataLoss`, which has no other use here.
 pub trait StoreRestore: Send + Sync {
     /// The restorable periods, the oldest first, from listings alone.
     fn ranges(
@@ -23,8 +26,18 @@ pub trait StoreRestore: Send + Sync {
     /// the restored point.
     fn verify(&self, folder: Repository, at: Option<u64>) -> BoxFuture<'_, Result<u64, Failure>>;
 
-    /// Replaces the contents of `store`, whose first shard has its primary on this node. The
-    /// backup is verified before anything changes, and repeating a call is safe. Returns the
+    /// Verifies the newest point of `store`, which has a replica on this node. It may upload
+    /// damaged objects again, and still fails then.
+    fn trial<'a>(
+        &'a self,
+        folder: Repository,
+        _store: &'a str,
+    ) -> BoxFuture<'a, Result<u64, Failure>> {
+        self.verify(folder, None)
+    }
+
+    /// Replaces the contents of `store`, whose first shard has its primary on this node. No data
+    /// is written before it is verified, and repeating a call is safe. Returns the
     /// restored point.
     fn restore<'a>(
         &'a self,

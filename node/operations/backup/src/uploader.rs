@@ -11,6 +11,7 @@ use tokio::task::spawn_blocking;
 use crate::backlog::{Backlog, PendingCatalog};
 use crate::catalog::BUNDLES;
 use crate::retention::Pruner;
+use crate::watermarks::{self, Watermarks};
 use crate::{Backups, Catalog, Reporter, Target};
 
 pub(crate) fn spec(
@@ -30,6 +31,7 @@ pub(crate) fn spec(
             reporter: backups.reporter("", 0, &target),
             pruner: Pruner::default(),
             may_lack_bundles: true,
+            watermarks: Watermarks::new(),
         }
     })
 }
@@ -43,6 +45,7 @@ struct Uploader {
     reporter: Reporter,
     pruner: Pruner,
     may_lack_bundles: bool,
+    watermarks: Watermarks,
 }
 
 impl Actor for Uploader {
@@ -54,6 +57,12 @@ impl Actor for Uploader {
             Ok(None) => return Ok(()),
             Ok(Some(through_ms)) => self.reporter.complete(through_ms),
             Err(failure) => self.reporter.failed(&failure),
+        }
+        let repository = &self.target.repository;
+        if let Err(failure) =
+            watermarks::upload(&self.backups, repository, &mut self.watermarks).await
+        {
+            tracing::debug!(%failure, "the watermarks were not uploaded");
         }
         // Also after a failure, since a full target recovers only by deletions.
         if let Err(failure) = self.pruner.step(&self.backups, &self.target, &self.backlog).await {

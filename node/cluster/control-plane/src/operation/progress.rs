@@ -52,9 +52,11 @@ pub(super) fn reached(work: &Work, state: &State, view: &View) -> u64 {
 
 pub(super) fn progress(work: &Work, undoing: bool, state: &State, view: &View) -> Progress {
     match work {
-        Work::Apply(_) | Work::ChooseSurvivor { .. } | Work::Run { .. } | Work::Restore(_) => {
-            Progress::Reached
-        }
+        Work::Apply(_)
+        | Work::ChooseSurvivor { .. }
+        | Work::Run { .. }
+        | Work::Restore(_)
+        | Work::RestoreComplete { .. } => Progress::Reached,
         Work::Upgrade(_) => Progress::Reached,
         Work::Recovered { database, shard, generation } => {
             recovery::is_recovered(database, *shard, *generation, state)

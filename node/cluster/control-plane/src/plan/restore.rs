@@ -47,6 +47,11 @@ pub fn restore(
     if let Some(app) = &request.app {
         operation.steps.extend(planner.start(app));
     }
+    if state.format >= restore::PARTIAL_FORMAT {
+        let work = Work::RestoreComplete { missing: request.missing.clone() };
+        operation.steps.push(StepRecord::new("check that nothing is missing", work, STEP_MS));
+    }
+    operation.result.extend(request.notes.iter().map(|note| format!("; {note}")));
     if operation.format() > state.format {
         return Err(formats::not_yet("a restore", &formats::waited_for(state, view)));
     }
@@ -165,7 +170,7 @@ impl Planner<'_> {
             store: self.store_name(store),
             kind: store.kind,
             folder: store.folder.clone(),
-            at_ms: self.request.at_ms,
+            at_ms: self.request.at_ms.or(self.request.points.get(&store.folder).copied()),
         };
         self.step(name, task(point))
     }

@@ -17,6 +17,8 @@ struct World {
     view: View,
     /// The key of the job that fails.
     damaged: Option<&'static str>,
+    /// The code of its failure.
+    damage: Code,
     /// Whether nodes carry out jobs.
     is_working: bool,
     is_app_healthy: bool,
@@ -45,6 +47,9 @@ fn backup() -> Restore {
         stores: [StoreKind::Database, StoreKind::Queue].map(store).into(),
         bundles: [Digest([7; 32])].into(),
         accept_data_loss: false,
+        points: BTreeMap::new(),
+        notes: Vec::new(),
+        missing: Vec::new(),
     }
 }
 
@@ -57,7 +62,14 @@ impl World {
         let machine = cluster(&["a", "a", "a"]);
         let mut view = View { leader: Some(NodeId(1)), ..view(&machine.state) };
         view.soft.values_mut().for_each(|soft| soft.platform = "here".to_owned());
-        Self { machine, view, damaged: None, is_working: true, is_app_healthy: true }
+        Self {
+            machine,
+            view,
+            damaged: None,
+            damage: Code::DiskFull,
+            is_working: true,
+            is_app_healthy: true,
+        }
     }
 
     /// With the app of [`backup`], restored and resumed.
@@ -130,7 +142,7 @@ impl World {
                 assert_eq!(state.instances.len(), 0, "a process runs while its data is replaced");
             }
             let outcome = match self.damaged == Some(&task.key()) {
-                true => Err(Failure::new(Code::DataCorrupt, "damaged")),
+                true => Err(Failure::new(self.damage, "damaged")),
                 false => Ok(POINT_MS),
             };
             let report = RestoreStatus {
@@ -291,4 +303,26 @@ fn a_step_waits_for_every_live_run_and_ignores_dead_nodes() {
     assert_eq!(outcome(id, &task, &world.machine.state, &world.view), Err(waiting));
     kill(&mut world.view, 2);
     assert_eq!(outcome(id, &task, &world.machine.state, &world.view), Ok(String::new()));
+}
+
+#[test]
+fn missing_objects_fail_the_operation_and_leave_everything_else_restored() {
+    for (request, web) in [(backup(), 2), (Restore { app: None, ..backup() }, 0)] {
+        let mut world = World { damaged: Some("shop"), damage: Code::DataLoss, ..World::new() };
+        let operation = world.restore(&request).unwrap();
+        assert_eq!(operation.state, OperationState::Failed);
+        assert_eq!(operation.failure.unwrap().why, "restore the database shop: damaged");
+        assert_eq!((world.machine.state.databases.len(), world.processes()[0]), (2, web));
+    }
+}
+
+#[test]
+fn an_app_without_one_of_its_stores_keeps_the_others_and_stays_stopped() {
+    let mut world = World { damaged: Some("shop"), damage: Code::DataCorrupt, ..World::new() };
+    let failure = world.restore(&backup()).unwrap().failure.unwrap();
+    assert!(failure.next.contains("ctl backup resume shop"), "{failure}");
+    world.resume();
+    assert_eq!((world.machine.state.databases.len(), world.processes()), (2, [0, 0]));
+    world.resume_app(Some("shop"));
+    assert_eq!(world.processes(), [2, 3]);
 }

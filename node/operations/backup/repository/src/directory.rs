@@ -1,7 +1,7 @@
 //! A target that is a directory, usually on a network file system.
 //!
-//! Every operation requires `repository.json`. Otherwise an unmounted share would look like an
-//! empty target, and backups would fill the disk below the mount point.
+//! Every operation requires `repository.json` or the catalogs. Otherwise an unmounted share would
+//! look like an empty target, and backups would fill the disk below the mount point.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind, Read, Write};
@@ -16,7 +16,7 @@ use tokio::time::timeout;
 
 use crate::marker::MARKER;
 use crate::sink::Sink;
-use crate::{Entry, RepositoryError, Result};
+use crate::{CATALOGS, Entry, RepositoryError, Result};
 
 /// The folder of files that are being written.
 const INCOMING: &str = ".incoming";
@@ -175,8 +175,9 @@ impl Operation {
     }
 
     fn check_marker(&self) -> Result<()> {
-        let path = self.root.join(MARKER);
-        if self.needs_marker && !path.try_exists().map_err(RepositoryError::io(&path))? {
+        let exists =
+            |name| self.root.join(name).try_exists().map_err(RepositoryError::io(&self.root));
+        if self.needs_marker && !exists(MARKER)? && !exists(CATALOGS)? {
             return Err(RepositoryError::NoRepository { url: self.root.display().to_string() });
         }
         Ok(())

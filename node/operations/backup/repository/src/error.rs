@@ -57,6 +57,11 @@ impl RepositoryError {
         matches!(self, Self::NotFound { .. })
     }
 
+    /// Whether the target is reachable and the requested object is missing or unreadable.
+    pub fn is_damage(&self) -> bool {
+        matches!(self, Self::NotFound { .. } | Self::Damaged { .. } | Self::TooLarge { .. })
+    }
+
     /// Turns the refusal of a deletion into success, since a key need not have that permission.
     pub fn ignore_denied(self) -> Result<(), Self> {
         match self {

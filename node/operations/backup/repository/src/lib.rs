@@ -33,11 +33,15 @@ pub use self::credentials::{Credentials, parse_credentials};
 pub use self::error::{RepositoryError, s3_failure};
 pub use self::key::RecoveryKey;
 pub use self::marker::Owner;
-use self::sink::{Decrypting, FileSink, MemorySink};
+use self::sink::{Decrypting, Discard, FileSink, MemorySink};
 pub use self::target::{parse_target, refuse_url, split_s3_url};
 
 type Result<T, E = RepositoryError> = std::result::Result<T, E>;
 
+/// The folder of the catalogs, which every target in use has.
+pub const CATALOGS: &str = "catalog/";
+/// How many catalogs are tried to identify a target without its `repository.json`.
+const MAX_CATALOGS_TRIED: usize = 16;
 /// The suffix of objects in the target. Names in this API do not have it.
 const SUFFIX: &str = ".age";
 const OWNER_CHECK_INTERVAL: Duration = Duration::from_secs(60);
@@ -122,10 +126,13 @@ impl Repository {
         Self::new(target, secrets, Some(cluster))
     }
 
-    /// Opens the target of any cluster, read-only. Fails if the key is wrong.
+    /// Opens the target of any cluster, read-only. Fails if the key is wrong. It does not need
+    /// `repository.json` if the key authenticates a catalog.
     pub async fn open(target: &BackupTarget, secrets: &BackupSecrets) -> Result<Self> {
         let repository = Self::new(target, secrets, None)?;
-        repository.owner().await?;
+        if let Err(error) = repository.owner().await {
+            repository.accept_lost_marker(error).await?;
+        }
         Ok(repository)
     }
 
@@ -149,6 +156,30 @@ impl Repository {
     pub async fn owner(&self) -> Result<Owner> {
         let Shared { url, backend, key, writer, .. } = &*self.shared;
         marker::read(backend, url, key, *writer).await
+    }
+
+    /// Writes `repository.json` again if it is missing or damaged. Returns whether it was.
+    pub async fn repair_marker(&self, name: &str) -> Result<bool> {
+        let Shared { backend, key, writer, .. } = &*self.shared;
+        let cluster = writer.ok_or(RepositoryError::ReadOnly)?;
+        let Err(error) = self.owner().await else { return Ok(false) };
+        self.accept_lost_marker(error).await?;
+        marker::write(backend, key, Owner { cluster, name: name.to_owned() }).await.map(|()| true)
+    }
+
+    /// Returns the error of `repository.json`, unless a catalog proves that the target is this
+    /// key's.
+    async fn accept_lost_marker(&self, error: RepositoryError) -> Result<()> {
+        use RepositoryError::{NoRepository, WrongKey};
+        if !error.is_damage() && !matches!(error, NoRepository { .. } | WrongKey { .. }) {
+            return Err(error);
+        }
+        for entry in self.list(CATALOGS).await?.iter().rev().take(MAX_CATALOGS_TRIED) {
+            if self.is_intact(&entry.name).await? {
+                return Ok(());
+            }
+        }
+        Err(error)
     }
 
     #[must_use]
@@ -199,6 +230,16 @@ impl Repository {
         let name = self.full_name(name)?;
         let sink = Decrypting::new(&self.shared.key, &name, FileSink::new(path));
         self.shared.backend.get(&name, SUFFIX, sink).await
+    }
+
+    /// Reads and authenticates a whole object. Returns false if it is missing or damaged.
+    pub async fn is_intact(&self, name: &str) -> Result<bool> {
+        let name = self.full_name(name)?;
+        let sink = Decrypting::new(&self.shared.key, &name, Discard);
+        match self.shared.backend.get(&name, SUFFIX, sink).await {
+            Err(error) if error.is_damage() => Ok(false),
+            result => result.map(|()| true),
+        }
     }
 
     /// Succeeds also if there is no such object.

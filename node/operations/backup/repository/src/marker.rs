@@ -38,6 +38,11 @@ struct Versioned {
 }
 
 impl Marker {
+    fn is_signed_by(&self, key: &RecoveryKey) -> bool {
+        let mac = BASE64_STANDARD.decode(&self.mac).unwrap_or_default();
+        key.verify(MARKER, &self.signed_bytes(), &mac)
+    }
+
     fn signed_bytes(&self) -> Vec<u8> {
         format!("{}\n{}\n{}\n{}", self.version, self.cluster, self.recipient, self.name).into()
     }
@@ -72,13 +77,17 @@ pub(crate) async fn read(
     if let Ok(Versioned { version }) = serde_json::from_slice(&bytes)
         && version > VERSION
     {
+        let is_altered = serde_json::from_slice(&bytes)
+            .is_ok_and(|it| Marker { version: VERSION, ..it }.is_signed_by(key));
+        if is_altered {
+            return Err(damaged(AgeError::Forged));
+        }
         return Err(RepositoryError::NewerFormat { url, version });
     }
     let marker: Marker = serde_json::from_slice(&bytes).map_err(|_| damaged(AgeError::Format))?;
     let cluster = marker.cluster.parse().map_err(|_| damaged(AgeError::Format))?;
-    let mac = BASE64_STANDARD.decode(&marker.mac).unwrap_or_default();
     let same_key = marker.recipient == key.recipient();
-    if same_key && !key.verify(MARKER, &marker.signed_bytes(), &mac) {
+    if same_key && !marker.is_signed_by(key) {
         return Err(damaged(AgeError::Forged));
     }
     if expected.is_some_and(|expected| expected != cluster) {

@@ -18,6 +18,20 @@ pub(crate) trait Sink: Send + 'static {
     fn finish(self) -> Result<Self::Output>;
 }
 
+pub(crate) struct Discard;
+
+impl Sink for Discard {
+    type Output = ();
+
+    fn write(&mut self, _: &[u8]) -> Result<()> {
+        Ok(())
+    }
+
+    fn finish(self) -> Result<()> {
+        Ok(())
+    }
+}
+
 pub(crate) struct MemorySink {
     name: String,
     max_bytes: u64,

@@ -15,6 +15,7 @@ use rung_proto::{Code, Digest, Failure};
 use rung_repository::Repository;
 use tokio::task::spawn_blocking;
 
+use super::selection;
 use crate::{Backups, Catalog};
 
 pub(super) async fn fetch_all(
@@ -33,6 +34,33 @@ pub(super) async fn fetch_all(
             let what = format!("the backup of the bundle {digest} does not match its digest");
             return Err(Failure::new(Code::DataCorrupt, what));
         }
+    }
+    Ok(())
+}
+
+/// Omits the releases whose bundles are missing or damaged, so that the data is restored anyway.
+pub(super) async fn omit_damaged(
+    repository: &Repository,
+    restore: &mut Restore,
+) -> Result<(), Failure> {
+    let Some(app) = &restore.app else { return Ok(()) };
+    let digests: BTreeSet<Digest> = app.releases.values().flat_map(|it| it.digests()).collect();
+    let mut damaged = BTreeSet::new();
+    for digest in digests {
+        if !repository.is_intact(&Catalog::bundle_name(digest)).await? {
+            damaged.insert(digest);
+        }
+    }
+    let mut has_current = true;
+    for (number, release) in &app.releases {
+        if release.digests().any(|digest| damaged.contains(&digest)) {
+            has_current &= app.current != Some(*number);
+            restore.missing.push(format!("release {number} is missing or damaged in the backup"));
+        }
+    }
+    match has_current {
+        true => selection::keep_releases(restore, |digest| !damaged.contains(&digest)),
+        false => selection::drop_releases(restore),
     }
     Ok(())
 }

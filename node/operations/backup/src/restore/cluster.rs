@@ -68,14 +68,13 @@ async fn run(backups: &Backups, recovery: &Arc<Recovery>) -> Result<(), Failure>
     let restore = |name| restore_app(Arc::clone(host), Arc::clone(recovery), name);
     let restores: Vec<_> = names.into_iter().map(restore).collect();
     let mut outcomes = stream::iter(restores).buffer_unordered(CONCURRENT_APPS);
-    let mut incomplete = Vec::new();
     while let Some((app, outcome)) = outcomes.next().await {
         journal.failed.remove(&app);
         match &outcome {
             Outcome::Restored => tracing::info!(app, "restored"),
             Outcome::Incomplete(failure) => {
                 tracing::error!(app, %failure, next = failure.next, "restored only in part");
-                incomplete.push(app.clone());
+                journal.incomplete.insert(app.clone());
             }
             Outcome::Failed(failure) => {
                 tracing::error!(app, %failure, next = failure.next, "not restored");
@@ -89,20 +88,21 @@ async fn run(backups: &Backups, recovery: &Arc<Recovery>) -> Result<(), Failure>
     }
     journal.is_finished = true;
     host.data.write_json(JOURNAL_FILE, &journal)?;
-    conclude(host, &journal, &incomplete).await;
+    conclude(host, &journal, recovery.fallback.clone()).await;
     Ok(())
 }
 
-async fn conclude(host: &Host, journal: &Journal, incomplete: &[String]) {
-    let mut problems = Vec::new();
+async fn conclude(host: &Host, journal: &Journal, fallback: Option<String>) {
+    let mut problems = Vec::from_iter(fallback);
     if !journal.failed.is_empty() {
         let names = Vec::from_iter(journal.failed.iter().cloned()).join(", ");
         problems.push(format!(
             "{names} could not be restored (the same command tries again, also with another --at)"
         ));
     }
-    if !incomplete.is_empty() {
-        problems.push(format!("{} did not start", incomplete.join(", ")));
+    if !journal.incomplete.is_empty() {
+        let names = Vec::from_iter(journal.incomplete.iter().cloned()).join(", ");
+        problems.push(format!("{names} came back only in part or did not start (see `ctl op ls`)"));
     }
     let result = match problems.is_empty() {
         true => "the restore is complete".to_owned(),
@@ -197,12 +197,19 @@ async fn confirmed_state(host: &Host) -> Arc<State> {
 /// A damaged bundle must not cost the data: the app is then restored with only its current
 /// release, and failing that without any.
 async fn restore_app(host: Arc<Host>, recovery: Arc<Recovery>, name: String) -> (String, Outcome) {
-    let Recovery { source, catalog, bundles, journal } = &*recovery;
+    let Recovery { source, catalog, bundles, journal, points, .. } = &*recovery;
     let mut request = RestoreRequest {
         source: Some(source.clone()),
         requested_by: REQUESTED_BY.to_owned(),
         ..selection::request(catalog, &name, journal.at_ms, bundles)
     };
+    let choice = points.get(&name).cloned().unwrap_or_default();
+    match &choice.note {
+        Some(note) if choice.points.is_empty() => tracing::warn!(app = name, "{note}"),
+        Some(note) => tracing::info!(app = name, "{note}"),
+        None => {}
+    }
+    (request.restore.points, request.restore.notes) = (choice.points, Vec::from_iter(choice.note));
     let (started_ms, mut lost_release) = (now_ms(), None);
     let outcome = loop {
         let operation = match start(&host, &request).await {
@@ -227,6 +234,7 @@ async fn restore_app(host: Arc<Host>, recovery: Arc<Recovery>, name: String) -> 
         if !has_failed_to_fetch(&operation) || is_transient(&failure) || lost_release.is_some() {
             break Outcome::Failed(failure);
         }
+        request.restore.missing = vec![format!("its releases: {}", failure.what)];
         if request.restore.app.as_ref().is_some_and(|app| app.releases.len() > 1) {
             selection::keep_current_release(&mut request.restore);
         } else {

@@ -17,8 +17,9 @@ use rung_runtime::ChildSpec;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::consistency::{self, Choice};
 use super::{cluster, selection};
-use crate::{Backups, Catalog};
+use crate::{Backups, Catalog, watermarks};
 
 pub(super) const JOURNAL_FILE: &str = "restore.json";
 
@@ -51,6 +52,8 @@ pub(super) struct Journal {
     pub settled: BTreeSet<String>,
     /// Those of which nothing was restored. Each start with `--restore` tries them again.
     pub failed: BTreeSet<String>,
+    /// Those of `settled` that were restored only in part.
+    pub incomplete: BTreeSet<String>,
     /// Whether everything has been tried once.
     pub is_finished: bool,
 }
@@ -61,6 +64,10 @@ pub struct Recovery {
     pub(super) catalog: Catalog,
     pub(super) bundles: BTreeSet<Digest>,
     pub(super) journal: Journal,
+    /// By app. Empty for a restore to a given time.
+    pub(super) points: BTreeMap<String, Choice>,
+    /// Reports that `catalog` stands in for a damaged one.
+    pub(super) fallback: Option<String>,
 }
 
 impl Recovery {
@@ -128,10 +135,22 @@ impl Recovery {
         };
         let secrets = credentials.with_key(&key);
         let repository = Repository::open(&target, &secrets).await?;
-        let catalog = selection::catalog_at(&repository, options.at_ms).await?;
+        let mut catalogs = selection::Catalogs::list(&repository, options.at_ms).await?;
+        let catalog = catalogs.next().await?;
         check_time(&repository, &catalog, options).await?;
         let bundles = selection::stored_bundles(&repository).await?;
-        Ok(Self { source: BackupSource { target, secrets }, catalog, bundles, journal })
+        let points = match options.at_ms {
+            None => choose_points(&repository, &catalog, options.list_ranges).await?,
+            Some(_) => BTreeMap::new(),
+        };
+        Ok(Self {
+            source: BackupSource { target, secrets },
+            catalog,
+            bundles,
+            journal,
+            points,
+            fallback: catalogs.fallback,
+        })
     }
 
     /// The name of the cluster that wrote the backup.
@@ -151,6 +170,25 @@ impl Recovery {
     pub fn spec(self, backups: &Backups) -> ChildSpec {
         cluster::spec(backups, Arc::new(self))
     }
+}
+
+async fn choose_points(
+    repository: &Repository,
+    catalog: &Catalog,
+    list_ranges: ListRanges,
+) -> Result<BTreeMap<String, Choice>, Failure> {
+    let (watermarks, mut points) = (watermarks::load(repository).await?, BTreeMap::new());
+    for name in selection::names(catalog) {
+        let mut coverage = Vec::new();
+        for store in selection::stores_of(catalog, &name) {
+            coverage.push((
+                store,
+                list_ranges(store.kind.engine(), repository.folder(&store.folder)).await?,
+            ));
+        }
+        points.insert(name.clone(), consistency::choose(&coverage, &watermarks));
+    }
+    Ok(points)
 }
 
 /// Refuses a time at which no app has all its stores. A single app, such as one that had just

@@ -20,6 +20,8 @@ use crate::Backups;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const RETRY_DELAY: Duration = Duration::from_secs(3);
 const MAX_ATTEMPTS: u32 = 5;
+/// Enough for an outage of at least an hour.
+const MAX_OUTAGE_ATTEMPTS: u32 = 1200;
 
 pub(super) fn spec(backups: &Backups) -> ChildSpec {
     let backups = backups.clone();
@@ -126,7 +128,7 @@ async fn run(
     task: &RestoreTask,
 ) -> Option<Result<u64, Failure>> {
     let (host, key) = (&backups.host, task.key());
-    let mut attempts = 0;
+    let (mut attempts, mut outage_attempts) = (0, 0);
     loop {
         let request = LeaderRequest::RestoreSource { operation, key: key.clone() };
         let source = match host.ask_leader(&request).await {
@@ -143,17 +145,30 @@ async fn run(
             Err(failure) => failure,
         };
         tracing::warn!(job = key, %failure, "a step of a restore failed");
-        attempts += 1;
+        let is_outage = match failure.code {
+            Code::Unreachable | Code::Overloaded => true,
+            // A share that is not mounted looks like missing files or a failed disk.
+            Code::NotFound | Code::DiskFailed => {
+                Repository::open(&source.target, &source.secrets).await.is_err()
+            }
+            _ => false,
+        };
+        if is_outage {
+            outage_attempts += 1;
+        } else {
+            attempts += 1;
+        }
         // A store reports an election, or a change of its members, as a failed precondition.
-        let may_pass =
-            is_transient(&failure) || matches!(failure.code, Code::Internal | Code::Precondition);
+        let may_pass = is_outage
+            || is_transient(&failure)
+            || matches!(failure.code, Code::Internal | Code::Precondition);
         if may_pass {
             sleep(RETRY_DELAY).await;
         }
         if task.executor(&host.control.state(), &host.view()) != Some(host.id) {
             return None;
         }
-        if !may_pass || attempts == MAX_ATTEMPTS {
+        if !may_pass || attempts == MAX_ATTEMPTS || outage_attempts == MAX_OUTAGE_ATTEMPTS {
             return Some(Err(failure));
         }
     }

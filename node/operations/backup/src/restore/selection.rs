@@ -1,9 +1,9 @@
 //! Chooses the catalog for a point in time, and the part of it that a restore needs.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use rung_control_plane::restore::{BackedUpStore, Restore, utc};
+use rung_control_plane::restore::{BackedUpStore, Restore, is_damage, utc};
 use rung_host::clock::now_ms;
 use rung_host::protocol::{RestoreRequest, SecretVariables};
 use rung_proto::{Code, Digest, Failure};
@@ -17,12 +17,45 @@ const SLACK_MS: u64 = 60_000;
 /// How many catalogs are searched for an app that was removed.
 const MAX_SEARCHED: usize = 500;
 
-/// The newest catalog at or before a time.
-pub(super) async fn catalog_at(
-    repository: &Repository,
+/// The intact catalogs up to a time, the newest first.
+pub(super) struct Catalogs<'a> {
+    repository: &'a Repository,
     at_ms: Option<u64>,
-) -> Result<Catalog, Failure> {
-    Catalog::load(repository, choose(&Catalog::times(repository).await?, at_ms, now_ms())?).await
+    /// The times that have not been read, the oldest first.
+    remaining: Vec<u64>,
+    /// Reports the first damaged catalog that was passed over.
+    pub fallback: Option<String>,
+}
+
+impl<'a> Catalogs<'a> {
+    pub async fn list(repository: &'a Repository, at_ms: Option<u64>) -> Result<Self, Failure> {
+        let mut remaining = Catalog::times(repository).await?;
+        let chosen = choose(&remaining, at_ms, now_ms())?;
+        remaining.retain(|time| *time <= chosen);
+        remaining.drain(..remaining.len().saturating_sub(MAX_SEARCHED));
+        Ok(Self { repository, at_ms, remaining, fallback: None })
+    }
+
+    /// Fails if no intact catalog remains.
+    pub async fn next(&mut self) -> Result<Catalog, Failure> {
+        let mut damaged = None;
+        while let Some(time) = self.remaining.pop() {
+            match Catalog::load(self.repository, time).await {
+                Err(failure) if is_damage(&failure) => damaged = damaged.or(Some((time, failure))),
+                loaded => {
+                    if let Some((skipped, _)) = damaged {
+                        self.fallback.get_or_insert(format!(
+                            "the catalog of {} is damaged, so changes of the configuration after {} may be missing",
+                            utc(skipped), utc(time)
+                        ));
+                    }
+                    return loaded;
+                }
+            }
+        }
+        Err(damaged
+            .map_or_else(|| Failure::new(Code::NotFound, "there is no older catalog"), |it| it.1))
+    }
 }
 
 fn choose(times: &[u64], at_ms: Option<u64>, now_ms: u64) -> Result<u64, Failure> {
@@ -67,18 +100,15 @@ pub(super) fn check_time(
 /// The catalog from which an app or a database is restored. Without a time, it is the last one
 /// before the app was removed.
 pub(super) async fn catalog_with(
-    repository: &Repository,
+    catalogs: &mut Catalogs<'_>,
     name: &str,
-    at_ms: Option<u64>,
 ) -> Result<Catalog, Failure> {
-    let times = Catalog::times(repository).await?;
-    let chosen = choose(&times, at_ms, now_ms())?;
-    let candidates = times.iter().rev().skip_while(|time| **time > chosen);
+    let at_ms = catalogs.at_ms;
     // Stores outlive their app, so an earlier catalog may have the app that they belonged to.
     let mut only_stores: Option<Catalog> = None;
-    for time in candidates.take(if at_ms.is_some() { 1 } else { MAX_SEARCHED }) {
-        let catalog = match Catalog::load(repository, *time).await {
-            Err(_) if only_stores.is_some() => break,
+    while !catalogs.remaining.is_empty() {
+        let catalog = match catalogs.next().await {
+            Err(failure) if only_stores.is_some() && !super::is_transient(&failure) => break,
             loaded => loaded?,
         };
         let is_same =
@@ -92,6 +122,9 @@ pub(super) async fn catalog_with(
         if only_stores.is_none() && stores_of(&catalog, name).next().is_some() {
             only_stores = Some(catalog);
         }
+        if at_ms.is_some() {
+            break;
+        }
     }
     only_stores.ok_or_else(|| {
         let when = at_ms.map(|ms| format!(" at {}", utc(ms))).unwrap_or_default();
@@ -100,7 +133,10 @@ pub(super) async fn catalog_with(
     })
 }
 
-fn stores_of<'a>(catalog: &'a Catalog, name: &'a str) -> impl Iterator<Item = &'a CatalogStore> {
+pub(super) fn stores_of<'a>(
+    catalog: &'a Catalog,
+    name: &'a str,
+) -> impl Iterator<Item = &'a CatalogStore> {
     catalog.stores.values().filter(move |store| store.owner == name)
 }
 
@@ -135,6 +171,9 @@ pub(super) fn request(
         stores: stores_of(catalog, name).map(store).collect(),
         bundles: BTreeSet::new(),
         accept_data_loss: false,
+        points: BTreeMap::new(),
+        notes: Vec::new(),
+        missing: Vec::new(),
     };
     keep_releases(&mut restore, |digest| stored.contains(&digest));
     let variables = SecretVariables(catalog.secrets.env.get(name).cloned().unwrap_or_default());
@@ -142,7 +181,7 @@ pub(super) fn request(
 }
 
 /// Keeps the current release, and the others if all their digests are wanted.
-fn keep_releases(restore: &mut Restore, is_wanted: impl Fn(Digest) -> bool) {
+pub(super) fn keep_releases(restore: &mut Restore, is_wanted: impl Fn(Digest) -> bool) {
     let Some(app) = &mut restore.app else { return };
     let current = app.current;
     app.releases.retain(|number, it| Some(*number) == current || it.digests().all(&is_wanted));

@@ -6,6 +6,7 @@
 mod audit;
 mod diff;
 mod download;
+mod missing;
 mod restore;
 mod upload;
 

@@ -68,9 +68,9 @@ impl StoreIndex {
         times.filter(|time| *time < point_ms && (point_ms > first || point_ms == last)).collect()
     }
 
-    /// The restorable periods, the oldest first.
+    /// The restorable periods, the oldest first. They end with the shard that lags the most.
     pub fn ranges(&self) -> Vec<RangeInclusive<u64>> {
-        let Some(newest) = self.newest() else { return Vec::new() };
+        let Some((newest, _)) = self.ends() else { return Vec::new() };
         let first = self.shards.get(&0).map(ShardIndex::ranges).unwrap_or_default();
         let Some(oldest) = first.first() else { return Vec::new() };
         let mut gaps = Vec::new();
@@ -131,7 +131,7 @@ mod tests {
     fn a_gap_or_a_missing_file_of_one_shard_affects_the_store() {
         let first = || index([base(1, 1, 100), marker(1, 1, 900)]);
         let gap = store([first(), index([base(1, 1, 100), marker(1, 1, 300), base(1, 9, 600)])]);
-        assert_eq!(gap.ranges(), [100..=300, 600..=900]);
+        assert_eq!(gap.ranges(), [100..=300, 600..=600]);
         assert_eq!(gap.plan(Some(400)).unwrap_err(), Unrestorable::Gap);
         let files = [base(1, 1, 100), entries(1, (1, 4), (110, 200)), marker(1, 8, 9_000_000)];
         assert_eq!(store([first(), index(files)]).plan(None).unwrap_err(), Unrestorable::Missing);

@@ -203,7 +203,8 @@ async fn tampering_names_the_object_and_changes_no_file() {
     for (changed, text) in [
         (marker.replace(&setup.cluster.to_string(), &thief.cluster.to_string()), "tampered"),
         (marker[..50].to_owned(), "tampered"),
-        (marker.replace("\"version\": 1", "\"version\": 2"), "upgrade Rung"),
+        (marker.replace("\"version\": 1", "\"version\": 2"), "tampered"),
+        ("{\"version\": 2}".to_owned(), "upgrade Rung"),
     ] {
         fs::write(root.path().join("repository.json"), changed).unwrap();
         fails(thief.claim().await, text);
@@ -226,4 +227,22 @@ async fn temporary_credentials_need_their_session_token() {
     setup.claim().await.unwrap();
     setup.secrets.session_token = None;
     fails(setup.open().await, "rejected the access keys");
+}
+
+#[tokio::test]
+async fn a_catalog_identifies_a_target_whose_marker_is_lost() {
+    let root = tempfile::tempdir().unwrap();
+    let (setup, path) = (Setup::directory(root.path()), root.path().join("repository.json"));
+    setup.claim().await.unwrap().put("catalog/1.json", "{}".into()).await.unwrap();
+    let other = Setup { cluster: ClusterId::random(), ..setup.clone() };
+    fails(other.writer().repair_marker("other").await, "another cluster");
+    let marker = fs::read_to_string(&path).unwrap();
+    for damaged in [None, Some(marker[..50].to_owned()), Some(marker.replace("age1", "age2"))] {
+        damaged.map_or_else(|| fs::remove_file(&path), |it| fs::write(&path, it)).unwrap();
+        assert_eq!(setup.open().await.unwrap().get("catalog/1.json", 2).await.unwrap(), "{}");
+        assert!(setup.with_other_key().open().await.is_err() && other.claim().await.is_err());
+        assert!(setup.with_other_key().writer().repair_marker("shop").await.is_err());
+        assert!(setup.writer().repair_marker("shop").await.unwrap());
+        assert_eq!(fs::read_to_string(&path).unwrap(), marker);
+    }
 }

@@ -4,10 +4,10 @@ use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use futures_util::future::BoxFuture;
-use futures_util::{FutureExt, StreamExt, TryFutureExt, TryStreamExt, stream};
+use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use rung_backup::StoreRestore;
 use rung_bucket::{Bucket, BucketError, Condition, ListQuery, MAX_PAGE};
-use rung_files::{Files, Snapshot, StoredObject};
+use rung_files::{Blob, Files, Snapshot, StoredObject};
 use rung_proto::Failure;
 use rung_repository::Repository;
 use rung_storage::offsite::{self, Rebuilt};
@@ -15,7 +15,8 @@ use rung_storage::{Storage, blocking};
 
 use super::diff::{self, Changes, Page};
 use super::download::Downloads;
-use super::{app_of, audit, bucket_failure, upload};
+use super::missing::MissingObjects;
+use super::{app_of, audit, blob_name, bucket_failure};
 
 const PARALLEL_OBJECTS: usize = 16;
 
@@ -29,6 +30,7 @@ struct Point {
     snapshot: Arc<Mutex<Snapshot>>,
     downloads: Downloads,
     metadata: Rebuilt,
+    missing: MissingObjects,
 }
 
 impl Point {
@@ -36,9 +38,17 @@ impl Point {
         let metadata = offsite::rebuild(storage, &folder, at).await?;
         let path = metadata.path.clone();
         let snapshot = blocking(move || Snapshot::open(&path).map_err(bucket_failure)).await?;
-        let lost = upload::lost_blobs(&folder).await?;
-        let downloads = Downloads::new(folder, metadata.dir().to_owned(), lost);
-        Ok(Self { snapshot: Arc::new(Mutex::new(snapshot)), downloads, metadata })
+        let downloads = Downloads::new(folder, metadata.dir().to_owned());
+        Ok(Self {
+            snapshot: Arc::new(Mutex::new(snapshot)),
+            downloads,
+            metadata,
+            missing: MissingObjects::default(),
+        })
+    }
+
+    fn finish(self) -> Result<u64, Failure> {
+        self.missing.finish().map(|()| self.metadata.point_ms)
     }
 
     /// The next changes after a key. No bucket counts as an empty one.
@@ -63,12 +73,24 @@ impl Point {
         Ok(diff::compare(backup, &current, |stored| &stored.object))
     }
 
-    /// Verifies the blobs of the objects that the bucket lacks.
-    async fn verify(&self, bucket: Option<&dyn Bucket>) -> Result<(), Failure> {
+    /// Verifies the blobs of all objects, and passes each missing or damaged one to `repair`.
+    async fn verify<F: Future<Output = ()>>(
+        &self,
+        repair: &impl Fn(Blob) -> F,
+    ) -> Result<(), Failure> {
         let mut next = Some(String::new());
         while let Some(after) = next {
-            let changes = self.changes(bucket, after).await?;
-            let verify = |object| async move { self.downloads.verify(&object).await };
+            let changes = self.changes(None, after).await?;
+            let verify = |object: StoredObject| async move {
+                let damaged = self.downloads.verify(&object).await?;
+                if !damaged.is_empty() {
+                    self.missing.add(&object.object.key);
+                }
+                for blob in damaged {
+                    repair(blob).await;
+                }
+                Ok::<_, Failure>(())
+            };
             let checks = stream::iter(changes.write).map(verify);
             checks.buffer_unordered(PARALLEL_OBJECTS).try_collect::<()>().await?;
             next = changes.next;
@@ -100,21 +122,46 @@ impl Point {
     }
 
     async fn write(&self, files: &Files, app: &str, object: StoredObject) -> Result<(), Failure> {
-        if self.downloads.is_lost(&object).await? {
-            return Ok(());
-        }
         let _space = self.downloads.reserve(&object).await;
-        let open = |blob| self.downloads.open(&object, blob).map_err(ImportError);
-        files.import_from(app, &object, open).await.map(drop).map_err(|error| error.0)
+        let open = |blob| async move {
+            self.downloads
+                .open(blob)
+                .await
+                .map_err(ImportError::Failed)?
+                .ok_or(ImportError::Missing)
+        };
+        match files.import_from(app, &object, open).await {
+            Ok(_) => {}
+            Err(ImportError::Missing) => self.missing.add(&object.object.key),
+            Err(ImportError::Failed(failure)) => return Err(failure),
+        }
+        Ok(())
     }
 }
 
-/// An error of a download or of the bucket.
-struct ImportError(Failure);
+impl BucketRestore {
+    /// Replaces a blob in the target with the bucket's own.
+    async fn upload_again(&self, folder: &Repository, app: &str, blob: Blob) {
+        let upload = async {
+            let path = self.files.verified_blob(app, blob).await.map_err(bucket_failure)?;
+            folder.put_file(&blob_name(blob.id), &path).await.map_err(Failure::from)
+        };
+        match upload.await {
+            Ok(()) => tracing::warn!(app, blob = %blob.id, "uploaded a damaged blob again"),
+            Err(failure) => tracing::error!(app, %failure, "a damaged blob was not uploaded again"),
+        }
+    }
+}
+
+enum ImportError {
+    /// A blob is missing or damaged in the target.
+    Missing,
+    Failed(Failure),
+}
 
 impl From<BucketError> for ImportError {
     fn from(error: BucketError) -> Self {
-        Self(bucket_failure(error))
+        Self::Failed(bucket_failure(error))
     }
 }
 
@@ -135,8 +182,21 @@ impl StoreRestore for BucketRestore {
     fn verify(&self, folder: Repository, at: Option<u64>) -> BoxFuture<'_, Result<u64, Failure>> {
         async move {
             let point = Point::load(&self.storage, folder, at).await?;
-            point.verify(None).await?;
-            Ok(point.metadata.point_ms)
+            point.verify(&|_| std::future::ready(())).await?;
+            point.finish()
+        }
+        .boxed()
+    }
+
+    fn trial<'a>(
+        &'a self,
+        folder: Repository,
+        store: &'a str,
+    ) -> BoxFuture<'a, Result<u64, Failure>> {
+        async move {
+            let point = Point::load(&self.storage, folder.clone(), None).await?;
+            point.verify(&|blob| self.upload_again(&folder, app_of(store), blob).boxed()).await?;
+            point.finish()
         }
         .boxed()
     }
@@ -150,11 +210,10 @@ impl StoreRestore for BucketRestore {
         async move {
             let point = Point::load(&self.storage, folder, at).await?;
             let bucket = self.files.bucket(app_of(store));
-            point.verify(Some(&*bucket)).await?;
             // Deleting first frees the quota for the restored objects.
             point.delete_other_keys(&*bucket).await?;
             point.write_objects(&self.files, app_of(store)).await?;
-            Ok(point.metadata.point_ms)
+            point.finish()
         }
         .boxed()
     }

@@ -22,7 +22,6 @@ pub(super) const PARALLEL_UPLOADS: usize = 4;
 /// How often a long upload saves its progress for a successor.
 const SAVE_INTERVAL: Duration = Duration::from_secs(10);
 const MAX_LOST: usize = 1000;
-const MAX_EVER_LOST: usize = 10_000;
 
 pub(super) struct Blobs(pub Files);
 
@@ -46,15 +45,6 @@ pub(super) struct Progress {
     pub through: u64,
     /// Ids of blobs that no replica could provide.
     pub lost: BTreeSet<String>,
-    /// Also those that the bucket no longer has, since earlier points still refer to them.
-    pub ever_lost: BTreeSet<String>,
-}
-
-/// The ids of the blobs that the uploader has recorded as lost.
-pub(super) async fn lost_blobs(folder: &Repository) -> Result<BTreeSet<String>, Failure> {
-    let Progress { mut lost, ever_lost, .. } = read_record(folder, PROGRESS).await?;
-    lost.extend(ever_lost);
-    Ok(lost)
 }
 
 /// What the uploader shares with its audits.
@@ -76,9 +66,6 @@ impl BucketBackup {
                 self.progress.send_modify(|progress| {
                     if progress.lost.len() < MAX_LOST {
                         progress.lost.insert(blob.id.to_string());
-                    }
-                    if progress.ever_lost.len() < MAX_EVER_LOST {
-                        progress.ever_lost.insert(blob.id.to_string());
                     }
                 });
                 Ok(())
