@@ -32,7 +32,9 @@ pub async fn run(
         BackupCommand::Restore(args) => return super::restore::run(screen, client, args).await,
         BackupCommand::Status => return Ok(show(screen, &client.get(PATH).await?)),
         BackupCommand::Now { timeout } => {
-            return Ok(show(screen, &flush(screen, client, None, Instant::now() + timeout).await?));
+            let status = flush(screen, client, None, Instant::now() + timeout).await?;
+            note_problems(screen, &status);
+            return Ok(show(screen, &status));
         }
         BackupCommand::Verify { timeout } => {
             return verify(screen, client, Instant::now() + timeout).await;
@@ -120,7 +122,6 @@ async fn flush(
         let is_late = |it: &&BackupProgress| it.complete_ms.is_none_or(|ms| ms < wanted_ms);
         let late: Vec<_> = status.configuration.iter().chain(stores).filter(is_late).collect();
         if late.is_empty() && status.target.is_some() {
-            note_problems(screen, &status);
             return Ok(status);
         }
         let problem = late.iter().find_map(|it| it.problem.as_deref()).map(clean);
@@ -157,6 +158,9 @@ fn note_problems(screen: &Screen, status: &BackupStatus) {
 
 async fn verify(screen: &Screen, client: &Client, deadline: Instant) -> Result<Exit, Trouble> {
     flush(screen, client, None, deadline).await?;
+    // If that waited for a new base backup, the other stores must catch up with it. Otherwise
+    // their common point would depend on the previous base, which the trial does not read.
+    note_problems(screen, &flush(screen, client, None, deadline).await?);
     let started: BackupStatus = client.long_change(&format!("{PATH}/trial"), &()).await?;
     screen.note("restoring every store into a scratch directory");
     let trial = loop {

@@ -32,6 +32,8 @@ pub(crate) struct PendingCatalog {
 pub(crate) struct Backlog {
     /// The oldest first.
     pub catalogs: VecDeque<Arc<PendingCatalog>>,
+    /// The newest catalog in the target, with its name.
+    pub uploaded: Option<(String, Arc<PendingCatalog>)>,
     /// The bundles and layers of the current releases.
     pub current_digests: BTreeSet<Digest>,
     /// When the configuration was last read, or why that failed.

@@ -72,7 +72,7 @@ impl Actor for Connection {
                 let specs = [
                     backlog::spec(&self.backups, &self.backlog),
                     uploader::spec(&self.backups, &target, &self.backlog),
-                    trial::spec(&self.backups, &target),
+                    trial::spec(&self.backups, &target, &self.backlog),
                 ];
                 (target, specs.map(|spec| cx.child(spec.never_give_up())))
             });

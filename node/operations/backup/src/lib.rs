@@ -73,6 +73,8 @@ pub struct Backups {
     flushes: watch::Sender<u64>,
     /// Requests for a trial restore.
     trials: watch::Sender<()>,
+    /// Requests for new base backups, by store.
+    repairs: Arc<RwLock<BTreeMap<String, watch::Sender<()>>>>,
     restorers: Arc<RwLock<BTreeMap<StoreKind, Arc<dyn StoreRestore>>>>,
 }
 
@@ -88,6 +90,7 @@ impl Backups {
             target: watch::Sender::new(None),
             flushes: watch::Sender::new(0),
             trials: watch::Sender::new(()),
+            repairs: Arc::default(),
             restorers: Arc::default(),
         };
         let here = backups.clone();
@@ -112,6 +115,21 @@ impl Backups {
     /// When backups are not set up.
     pub async fn begin_flush(&self) -> Result<u64, Failure> {
         Ok(requests::flush(self).await?.now_ms)
+    }
+
+    /// Changes when a trial restore finds a store's backup damaged. Its uploaders then take new
+    /// base backups.
+    pub fn repairs(&self, store: &str) -> watch::Receiver<()> {
+        let mut repairs = self.repairs.write().unwrap_or_else(PoisonError::into_inner);
+        repairs.retain(|_, sender| !sender.is_closed());
+        repairs.entry(store.to_owned()).or_default().subscribe()
+    }
+
+    fn request_repair(&self, store: &str) {
+        let repairs = self.repairs.read().unwrap_or_else(PoisonError::into_inner);
+        if let Some(sender) = repairs.get(store) {
+            sender.send_replace(());
+        }
     }
 
     /// The directory for data that awaits its upload, and for the scratch files of restores. It

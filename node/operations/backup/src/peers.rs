@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use rung_control_plane::plan::no_backups;
 use rung_control_plane::state::StoreKind;
 use rung_host::Host;
@@ -14,6 +15,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::Backups;
 
+pub(crate) const PEER_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// The response to each is the node's clock.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -24,6 +27,8 @@ pub(crate) enum PeerRequest {
     Trial,
     /// Restore a store into a scratch directory.
     Verify { kind: StoreKind, folder: String },
+    /// Begin new base backups of a store. Since format 14.
+    Repair { store: String },
 }
 
 pub(crate) async fn call(
@@ -44,6 +49,14 @@ pub(crate) async fn call(
     }
 }
 
+/// Calls every node that is up, and returns the responses of those that succeed.
+pub(crate) async fn broadcast(host: &Host, request: &PeerRequest) -> Vec<u64> {
+    let (state, view) = (host.control.state(), host.view());
+    let nodes = state.nodes.keys().filter(|node| view.is_up(**node));
+    let calls = nodes.map(|node| call(host, *node, request, PEER_TIMEOUT));
+    join_all(calls).await.into_iter().flatten().collect()
+}
+
 pub(crate) async fn serve(backups: Backups, call: IncomingCall) -> Result<Bytes, CallRefusal> {
     let request = encoding::decode(&call.body).map_err(|error| {
         Failure::new(Code::Usage, "a request about backups cannot be read").because(error)
@@ -59,8 +72,13 @@ pub(crate) async fn serve(backups: Backups, call: IncomingCall) -> Result<Bytes,
         }
         PeerRequest::Verify { kind, folder } => {
             let target = backups.target.borrow().clone().ok_or_else(no_backups)?;
-            backups.restorer(kind)?.verify(target.repository.folder(&folder), None).await?;
+            let state = backups.host.control.state();
+            let store = state.databases.values().find(|store| store.backup_folder() == folder);
+            let store =
+                store.ok_or_else(|| Failure::new(Code::NotFound, "the store was removed"))?;
+            backups.restorer(kind)?.trial(target.repository.folder(&folder), &store.name).await?;
         }
+        PeerRequest::Repair { store } => backups.request_repair(&store),
     }
     Ok(Bytes::from(encoding::encode(&clock)))
 }

@@ -1,9 +1,6 @@
 //! The requests of `ctl backup`.
 
-use std::time::Duration;
-
 use bytes::Bytes;
-use futures_util::future::join_all;
 use rung_admin::{RoleRequest, Verb};
 use rung_control_plane::formats;
 use rung_control_plane::plan::no_backups;
@@ -13,10 +10,9 @@ use rung_proto::api::{BackupClaim, BackupSetup, BackupStatus};
 use rung_proto::{Code, Failure, Role};
 use rung_repository::Repository;
 
-use crate::peers::{self, PeerRequest};
+use crate::peers::{self, PEER_TIMEOUT, PeerRequest};
 use crate::{Backups, Catalog, restore, status};
 
-const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 const BACKUPS_SINCE: u32 = 10;
 
 pub(crate) async fn answer(backups: &Backups, request: RoleRequest) -> Result<Bytes, Failure> {
@@ -62,11 +58,9 @@ async fn claim(backups: &Backups, setup: BackupSetup) -> Result<BackupClaim, Fai
 pub(crate) async fn flush(backups: &Backups) -> Result<BackupStatus, Failure> {
     let (host, mut status) = (&backups.host, current(backups));
     status.target.as_ref().ok_or_else(no_backups)?;
-    let (state, view) = (host.control.state(), host.view());
-    let nodes = state.nodes.keys().filter(|node| view.is_up(**node));
-    let calls = nodes.map(|node| peers::call(host, *node, &PeerRequest::Flush, PEER_TIMEOUT));
     // A node that does not respond uploads at its next interval.
-    status.now_ms = join_all(calls).await.into_iter().flatten().fold(status.now_ms, u64::max);
+    let clocks = peers::broadcast(host, &PeerRequest::Flush).await;
+    status.now_ms = clocks.into_iter().fold(status.now_ms, u64::max);
     Ok(status)
 }
 

@@ -1,16 +1,21 @@
 //! The leader's actor for the weekly trial restore, which proves that the backups can be read.
+//! What it finds damaged is uploaded again, and the next trial checks the result.
 
 use std::time::Duration;
 
 use rung_control_plane::Command;
 use rung_control_plane::command::BackupCommand;
+use rung_control_plane::restore::{PARTIAL_FORMAT, is_damage};
 use rung_control_plane::state::{BackupRecord, DatabaseRecord};
 use rung_host::clock::now_ms;
 use rung_proto::api::TrialRestore;
 use rung_proto::{Code, Failure};
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult};
+use tokio::sync::watch;
 
+use crate::backlog::Backlog;
 use crate::peers::{self, PeerRequest};
+use crate::uploader::open_bundle;
 use crate::{Backups, Catalog, Target};
 
 const HOUR_MS: u64 = 3_600_000;
@@ -19,12 +24,16 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 const STORE_TIMEOUT: Duration = Duration::from_secs(3600);
 const MAX_PROBLEMS: usize = 16;
 
-pub(crate) fn spec(backups: &Backups, target: &Target) -> ChildSpec {
-    let (backups, target) = (backups.clone(), target.clone());
+pub(crate) fn spec(
+    backups: &Backups,
+    target: &Target,
+    backlog: &watch::Sender<Backlog>,
+) -> ChildSpec {
+    let (backups, target, backlog) = (backups.clone(), target.clone(), backlog.clone());
     ChildSpec::actor("trial-restore", move |cx| {
         cx.watch(backups.trials.subscribe(), || Message::Requested);
         cx.every(CHECK_INTERVAL, || Message::Check);
-        Trial { backups: backups.clone(), target: target.clone() }
+        Trial { backups: backups.clone(), target: target.clone(), backlog: backlog.clone() }
     })
 }
 
@@ -36,6 +45,7 @@ enum Message {
 struct Trial {
     backups: Backups,
     target: Target,
+    backlog: watch::Sender<Backlog>,
 }
 
 /// An hour after the setup, a day after a failure, and otherwise weekly.
@@ -69,7 +79,7 @@ impl Trial {
     #[tracing::instrument(name = "trial_restore", skip_all)]
     async fn run(&self) -> TrialRestore {
         let mut trial = TrialRestore { at_ms: now_ms(), ..TrialRestore::default() };
-        if let Err(failure) = self.verify_configuration().await {
+        if let Err(failure) = self.verify_configuration(&mut trial.problems).await {
             trial.problems.push(format!("the configuration: {failure}"));
         }
         let state = self.backups.host.control.state();
@@ -84,15 +94,40 @@ impl Trial {
         trial
     }
 
-    /// Reads the newest catalog and the bundles of its current releases.
-    async fn verify_configuration(&self) -> Result<(), Failure> {
+    /// Reads the newest catalog and the bundles of its releases, and repairs them.
+    async fn verify_configuration(&self, problems: &mut Vec<String>) -> Result<(), Failure> {
         let repository = &self.target.repository;
+        let mut repaired = |name: &str| {
+            problems.push(format!("{name} was missing or damaged, and was uploaded again"))
+        };
+        // A listing would not show that the newest catalog is gone.
+        let uploaded = self.backlog.borrow().uploaded.clone();
+        if let Some((name, catalog)) = uploaded
+            && !repository.is_intact(&name).await?
+        {
+            repository.put(&name, catalog.bytes.clone()).await?;
+            repaired(&name);
+        }
         let newest = Catalog::times(repository).await?.pop();
         let newest = newest.ok_or_else(|| Failure::new(Code::NotFound, "there is no catalog"))?;
-        let scratch = self.backups.spool().join("trial-bundle");
-        for digest in Catalog::load(repository, newest).await?.current_digests() {
-            repository.get_file(&Catalog::bundle_name(digest), &scratch).await?;
-            let _ = tokio::fs::remove_file(&scratch).await;
+        let catalog = Catalog::load(repository, newest).await?;
+        for digest in catalog.digests() {
+            let name = Catalog::bundle_name(digest);
+            if repository.is_intact(&name).await? {
+                continue;
+            }
+            match open_bundle(&self.backups, digest).await {
+                Ok(file) => repository.put_reader(&name, Box::new(file)).await?,
+                // A restore omits an earlier release that the cluster had lost before its upload.
+                Err(_)
+                    if !catalog.current_digests().contains(&digest)
+                        && repository.list(&name).await?.is_empty() =>
+                {
+                    continue;
+                }
+                Err(failure) => return Err(failure),
+            }
+            repaired(&name);
         }
         Ok(())
     }
@@ -103,6 +138,18 @@ impl Trial {
         let node = store.shards.values().next().and_then(|shard| view.archiver(shard.group));
         let node = node.ok_or_else(|| Failure::new(Code::Unreachable, "no replica is serving"))?;
         let request = PeerRequest::Verify { kind: store.kind, folder: store.backup_folder() };
-        peers::call(&self.backups.host, node, &request, STORE_TIMEOUT).await.map(drop)
+        let host = &self.backups.host;
+        let Err(failure) = peers::call(host, node, &request, STORE_TIMEOUT).await else {
+            return Ok(());
+        };
+        let repair = if failure.code == Code::DataLoss {
+            "the files that the bucket can read were uploaded again"
+        } else if is_damage(&failure) && host.control.state().format >= PARTIAL_FORMAT {
+            peers::broadcast(host, &PeerRequest::Repair { store: store.name.clone() }).await;
+            "a new base backup was requested"
+        } else {
+            return Err(failure);
+        };
+        Err(failure.next(format!("{repair}; run `ctl backup verify` again")))
     }
 }

@@ -76,6 +76,13 @@ impl Uploader {
     /// Returns the time through which the target has every change, or `None` before the first
     /// catalog is taken.
     async fn upload(&mut self) -> Result<Option<u64>, Failure> {
+        // No node can write without it, so this cannot wait for a trial restore.
+        let state = self.backups.host.control.state();
+        if self.target.repository.repair_marker(&state.cluster.name).await? {
+            tracing::warn!(
+                "wrote the missing or damaged repository.json again; check the target's lifecycle rules"
+            );
+        }
         let (checked_ms, current) = loop {
             let oldest = {
                 let backlog = self.backlog.borrow();
@@ -84,10 +91,11 @@ impl Uploader {
                     None => break (backlog.checked_ms.clone(), backlog.current_digests.clone()),
                 }
             };
-            self.upload_catalog(&oldest).await?;
+            let name = self.upload_catalog(&oldest).await?;
             // Without a notification, which would only wake this actor.
             self.backlog.send_if_modified(|backlog| {
                 backlog.catalogs.retain(|catalog| !Arc::ptr_eq(catalog, &oldest));
+                backlog.uploaded = Some((name, Arc::clone(&oldest)));
                 false
             });
         };
@@ -100,7 +108,8 @@ impl Uploader {
         checked_ms.transpose()
     }
 
-    async fn upload_catalog(&mut self, catalog: &PendingCatalog) -> Result<(), Failure> {
+    /// Returns its name in the target.
+    async fn upload_catalog(&mut self, catalog: &PendingCatalog) -> Result<String, Failure> {
         // The loss of a release must not keep everything else from being backed up.
         if let Some(failure) = self.upload_bundles(&catalog.digests).await? {
             tracing::warn!(%failure, "a release is not backed up");
@@ -110,7 +119,8 @@ impl Uploader {
         // The clock of the previous leader may have been ahead.
         let after = Catalog::times(repository).await?.last().map_or(0, |newest| newest + 1);
         let name = Catalog::name(catalog.taken_ms.max(after));
-        Ok(repository.put(&name, catalog.bytes.clone()).await?)
+        repository.put(&name, catalog.bytes.clone()).await?;
+        Ok(name)
     }
 
     /// Uploads the bundles that the target lacks. If no node provides one, it continues with the
@@ -124,24 +134,27 @@ impl Uploader {
             if stored.contains(&name) {
                 continue;
             }
-            match self.open_bundle(digest).await {
+            match open_bundle(&self.backups, digest).await {
                 Ok(file) => self.target.repository.put_reader(&name, Box::new(file)).await?,
                 Err(failure) => unavailable = Some(failure),
             }
         }
         Ok(unavailable)
     }
+}
 
-    async fn open_bundle(&self, digest: Digest) -> Result<std::fs::File, Failure> {
-        let unavailable = |why: &dyn std::fmt::Display| {
-            Failure::new(Code::Unreachable, format!("the bundle {digest} is not available"))
-                .because(why)
-                .next("start the nodes that are down, or deploy the app again")
-        };
-        let bundles = &self.backups.host.bundles;
-        bundles.fetch(digest).await.map_err(|why| unavailable(&why))?;
-        let store = bundles.store();
-        let opened = spawn_blocking(move || store.open_bundle(digest)).await;
-        opened.map_err(|error| unavailable(&error))?.map_err(|error| unavailable(&error))
-    }
+pub(crate) async fn open_bundle(
+    backups: &Backups,
+    digest: Digest,
+) -> Result<std::fs::File, Failure> {
+    let unavailable = |why: &dyn std::fmt::Display| {
+        Failure::new(Code::Unreachable, format!("the bundle {digest} is not available"))
+            .because(why)
+            .next("start the nodes that are down, or deploy the app again")
+    };
+    let bundles = &backups.host.bundles;
+    bundles.fetch(digest).await.map_err(|why| unavailable(&why))?;
+    let store = bundles.store();
+    let opened = spawn_blocking(move || store.open_bundle(digest)).await;
+    opened.map_err(|error| unavailable(&error))?.map_err(|error| unavailable(&error))
 }

@@ -24,11 +24,15 @@ pub fn spec(
         folder: target.repository.folder(&database.backup_folder()),
         keep_ms: target.keep_ms,
         interval: UPLOAD_INTERVAL,
+        repairs: backups.repairs(&database.name),
     };
     let (backups, target) = (backups.clone(), target.clone());
     let create = move |cx: &Context<StatusChanged>| {
         let (sender, status) = watch::channel(UploadStatus::default());
         cx.watch(status.clone(), || StatusChanged);
+        let mut options = options.clone();
+        // A restart must not repeat earlier repairs.
+        options.repairs.mark_unchanged();
         cx.spawn(upload(options.clone(), backups.flushes(), sender));
         let reporter = backups.reporter(&options.database, 0, &target);
         Uploader { status, reporter, reported: UploadStatus::default() }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use rung_backup::{Reporter, Target};
 use rung_proto::Failure;
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
+use tokio::sync::watch;
 use tracing::Instrument;
 
 use super::uploader::{Source, Uploader};
@@ -20,6 +21,7 @@ pub fn spec(source: Source, target: Target) -> ChildSpec {
         UploadActor {
             reporter: backups.reporter(&record.database, record.shard, &target),
             source: source.clone(),
+            repairs: backups.repairs(&record.database),
             uploader: None,
             next_step: cx.timer(|| UploadMessage::Step),
             retry_delay: MIN_RETRY_DELAY,
@@ -36,6 +38,7 @@ enum UploadMessage {
 struct UploadActor {
     source: Source,
     reporter: Reporter,
+    repairs: watch::Receiver<()>,
     /// `None` until the target has been listed.
     uploader: Option<Box<Uploader>>,
     next_step: Timer,
@@ -76,6 +79,9 @@ impl UploadActor {
             Some(uploader) => uploader,
             none => none.insert(Box::new(Uploader::open(self.source.clone()).await?)),
         };
+        if self.repairs.borrow_and_update().has_changed() {
+            uploader.abandon_chain();
+        }
         uploader.step(&mut self.reporter).await
     }
 }

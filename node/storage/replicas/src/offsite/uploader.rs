@@ -124,6 +124,12 @@ impl Uploader {
         self.is_flush_due = true;
     }
 
+    /// Starts a new base backup, and reports no progress until that is complete.
+    pub fn abandon_chain(&mut self) {
+        tracing::warn!("the backup is damaged; starting a new base backup");
+        (self.chain, self.base, self.is_flush_due) = (None, None, true);
+    }
+
     /// Whether it can continue after an error. If not, a new uploader starts from the target.
     pub fn can_retry(&self) -> bool {
         self.spool.state.next_index.is_some()

@@ -38,6 +38,8 @@ pub struct UploadOptions {
     /// Every point in time of this period stays restorable.
     pub keep_ms: u64,
     pub interval: Duration,
+    /// A change starts a new chain, because the current one is damaged.
+    pub repairs: watch::Receiver<()>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -129,6 +131,10 @@ impl Uploader {
             Some(head) => head,
             None => current.insert(Head::open(options, source, point).await?),
         };
+        if options.repairs.borrow_and_update().has_changed() {
+            tracing::warn!(role = "db", "the backup is damaged; starting a new one");
+            *head = Head::after(Some(head.id), options, point);
+        }
         if !head.upload_wal(options, source, point, is_flush, status).await? {
             *head = Head::after(Some(head.id), options, source.current().await?);
             return Err(OffsiteError::WalRemoved);

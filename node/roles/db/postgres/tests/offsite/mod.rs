@@ -95,6 +95,7 @@ impl Uploader {
             folder: target.folder.clone(),
             keep_ms,
             interval: Duration::from_millis(200),
+            repairs: watch::channel(()).1,
         };
         let ((sender, status), flushes) =
             (watch::channel(Default::default()), watch::Sender::new(0));
