@@ -165,14 +165,16 @@ impl Site {
         })
     }
 
-    /// Checks that a restore fails while the objects are missing from the target.
+    /// Checks that a restore fails without these objects, and still restores the database.
     #[track_caller]
-    fn expect_refusal_without(&self, objects: &[PathBuf], message: &str) {
+    fn expect_failure_without(&self, objects: &[PathBuf], message: &str) {
         assert!(!objects.is_empty());
         let hidden = |path: &PathBuf| path.with_extension("hidden");
         objects.iter().for_each(|path| fs::rename(path, hidden(path)).unwrap());
         let refused = self.ctl(&["backup", "restore", "shop", "--as", "broken"]).saying(message);
         assert_ne!(refused.code, 0);
+        assert_eq!(self.sql("broken", "SELECT count(*) FROM orders"), "400");
+        self.ctl(&["app", "rm", "broken", "--with-data"]).expect(0);
         objects.iter().for_each(|path| fs::rename(hidden(path), path).unwrap());
     }
 }
@@ -197,8 +199,8 @@ fn stores_are_restored_to_points_before_and_after_a_failover_of_their_uploader()
     site.expect_batches("copy", 3);
 
     let entries = site.objects("shop.queue.*/entries-");
-    site.expect_refusal_without(&entries[entries.len() - 1..], "files are missing");
-    site.expect_refusal_without(&site.objects("shop.files.*/blobs/"), "is not in the target");
+    site.expect_failure_without(&entries[entries.len() - 1..], "files are missing");
+    site.expect_failure_without(&site.objects("shop.files.*/blobs/"), "missing or damaged");
 
     // In place: the broker is running, and the database has another number of shards.
     site.ctl(&["backup", "restore", "shop", "--at", &before_split, "--accept-data-loss"]).expect(0);

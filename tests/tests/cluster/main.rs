@@ -4,6 +4,7 @@ mod actors;
 mod alerts;
 mod app_metrics;
 mod autoscaling;
+mod backup_damage;
 mod backup_postgres;
 mod backup_stores;
 mod bucket_routes;

@@ -147,7 +147,6 @@ fn an_app_is_restored_as_a_copy_in_place_and_after_its_removal() {
     assert!(!site.cluster.ctl(&["status"]).says("resume shop"));
 
     site.sql("n1", "shop", "INSERT INTO t VALUES (4)");
-    site.flush();
     site.cluster.ctl(&["app", "rm", "shop", "--with-data"]).expect(0);
     site.flush();
     site.restore(&["shop"]).expect(0);
@@ -176,11 +175,7 @@ fn bad_input_leaves_the_data_directory_alone() {
     site.refused("n2", &[&good[..], &["--at", "noon"][..]].concat(), "expected latest");
     site.refused("n2", &[&good[..], &["--join", &seed][..]].concat(), "--join");
     site.refused("n1", &good, "holds another cluster");
-    let catalog = site.objects("catalog/").into_iter().max().unwrap();
-    tamper(&catalog);
-    site.refused("n2", &good, "tampered");
-    let bytes = fs::read(&catalog).unwrap();
-    fs::write(&catalog, &bytes[..bytes.len() / 2]).unwrap();
+    site.objects("catalog/").iter().for_each(|catalog| tamper(catalog));
     site.refused("n2", &good, "damaged");
     assert!(
         !site.cluster.data("n2").exists() && !site.cluster.data("n1").join("restore.json").exists()
@@ -226,4 +221,51 @@ fn the_same_command_resumes_a_restore_and_never_repeats_it() {
     site.recover();
     site.expect_page("n2", "shop.test", "one old");
     assert_eq!(site.sum("n2", "shop"), "3");
+}
+
+#[test]
+fn a_shorter_retention_waits_for_a_day_unless_it_is_confirmed() {
+    let Site { cluster, target, key } = Site::start();
+    let minutes = || {
+        let status = cluster.ctl(&["backup", "status", "-o", "json"]).json();
+        [&status["keep_ms"], &status["pending_keep"]["keep_ms"]]
+            .map(|ms| Some(ms.as_u64()? / 60_000))
+    };
+    let week = Some(7 * 24 * 60);
+    cluster.ctl(&["backup", "keep", "1m"]).expect(0).saying("between 1 minute and 7 days old");
+    assert_eq!(minutes(), [week, Some(1)]);
+    cluster.ctl(&["doctor"]).saying("will be deleted in 23 h");
+    cluster.ctl(&["backup", "keep", "7d"]).expect(0);
+    assert_eq!(minutes(), [week, None]);
+    cluster.ctl(&["backup", "setup", &target, "--key", &key, "--keep", "2m"]).expect(0);
+    assert_eq!(minutes(), [week, Some(2)]);
+    cluster.ctl(&["backup", "keep", "3m", "--accept-data-loss"]).expect(0);
+    assert_eq!(minutes(), [Some(3), None]);
+}
+
+#[test]
+#[ignore = "long"]
+fn databases_are_backed_up_restored_and_removed_through_a_node_without_a_replica() {
+    let mut cluster = Cluster::builder().nodes(1).start();
+    cluster.make_token(1);
+    let mut flags = cluster.join_arguments(2);
+    flags.extend(["--roles".to_owned(), "web".to_owned()]);
+    cluster.spawn("n2", &flags.iter().map(String::as_str).collect::<Vec<_>>());
+    cluster.wait_joined("n2");
+    let site = Site { cluster, target: String::new(), key: String::new() };
+    let ctl = |arguments: &[&str]| site.cluster.ctl_of("n2", arguments);
+    for (engine, name) in [("embedded", "small"), ("postgres", "large")] {
+        site.cluster.create_database_on(engine, name, 0);
+        site.sql("n2", name, "CREATE TABLE t (n integer); INSERT INTO t VALUES (1)");
+        let path = ctl(&["db", "backup", name]).expect(0).stdout.trim().to_owned();
+        assert!(Path::new(&path).starts_with(site.cluster.data("n2")), "{path}");
+        ctl(&["db", "backup", name, "--to", &path]).expect(5).saying("already exists");
+        site.sql("n2", name, "INSERT INTO t VALUES (2)");
+        let garbage = file(&site.cluster, "garbage", "no backup");
+        assert_ne!(ctl(&["db", "restore", name, &garbage, "--replace"]).code, 0);
+        assert_eq!(site.sum("n2", name), "3");
+        ctl(&["db", "restore", name, &path, "--replace"]).expect(0);
+        assert_eq!(site.sum("n2", name), "1");
+        ctl(&["db", "rm", name]).expect(0);
+    }
 }

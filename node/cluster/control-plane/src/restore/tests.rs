@@ -199,12 +199,12 @@ fn a_restored_app_serves_without_a_release_command_and_is_paused_until_resumed()
 }
 
 #[test]
-fn a_damaged_backup_leaves_neither_the_app_nor_empty_stores() {
+fn a_failed_restore_leaves_neither_the_app_nor_empty_stores() {
     for damaged in ["fetch:bundles", "shop", "queue/shop"] {
         let mut world = World { damaged: Some(damaged), ..World::new() };
         let operation = world.restore(&backup()).unwrap();
         assert_eq!(operation.state, OperationState::RolledBack, "{damaged}");
-        assert_eq!(operation.failure.unwrap().code, Code::DataCorrupt);
+        assert_eq!(operation.failure.unwrap().code, Code::DiskFull);
         assert!(!world.machine.state.has_app_or_store("shop"));
     }
 }
@@ -222,7 +222,7 @@ fn replacing_data_needs_consent_and_a_verified_backup() {
     let mut world = World::running();
     assert_eq!(world.restore(&backup()).unwrap_err().code, Code::DataLoss);
     let before = world.machine.state.clone();
-    world.damaged = Some("verify:queue/shop");
+    (world.damaged, world.damage) = (Some("verify:queue/shop"), Code::DataCorrupt);
     assert_eq!(world.restore(&in_place()).unwrap().state, OperationState::Failed);
     let after = &world.machine.state;
     assert_eq!((&after.apps, &after.instances), (&before.apps, &before.instances));
