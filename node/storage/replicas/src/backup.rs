@@ -90,7 +90,8 @@ pub async fn back_up(
         None => {
             let dir = storage.private_dir(BACKUPS).await?;
             let position = shard.position();
-            dir.join(format!("{database}-{}-{}.db", position.epoch, position.sequence))
+            let now_ms = rung_host::clock::now_ms();
+            dir.join(format!("{database}-{}-{}-{now_ms}.db", position.epoch, position.sequence))
         }
     };
     if path.exists() {

@@ -67,7 +67,8 @@ pub async fn back_up(
     let path = match path {
         Some(path) => path,
         None => {
-            let stem = format!("{database}-{}", done.position).replace(['.', '/'], "-");
+            let now_ms = rung_host::clock::now_ms();
+            let stem = format!("{database}-{}-{now_ms}", done.position).replace(['.', '/'], "-");
             let extension = if is_server(role, database) { "dump" } else { "db" };
             let host = Arc::clone(&role.host);
             let dir = blocking(move || host.data.make_private_dir("backups")).await?;
