@@ -266,24 +266,38 @@ fn the_latest_release_is_upgraded_node_by_node_with_every_store_in_use() {
         make_tables(&doors[0].write, &MIX);
         (Workload::start(&doors, MIX), doors)
     });
-    let jobs = JobLoad::start(&nodes.map(|node| cluster.queue_url(node, "hello")));
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let queue_urls = nodes.map(|node| cluster.queue_url(node, "hello"));
     let mut written = Vec::new();
 
     for node in nodes {
         eventually("the node can stop", SOON, || cluster.ctl(&["can-lose", node]).code == 0);
         exchange_keys_and_objects(&cluster, &old, &mut written);
+        for url in &queue_urls {
+            runtime.block_on(async {
+                let mut client = Amqp::open(url, "backlog").await.unwrap();
+                client.publish(node.as_bytes());
+                while client.confirmed().await.unwrap() < 1 {}
+            });
+        }
         let through = if node == "n1" { "n2" } else { "n1" };
         let plan = Plan { connections: 4, every: Some(Duration::from_millis(50)) };
         let load = Load::start(cluster.http(through), "hello.test", plan);
         upgrade(&mut cluster, node);
         cluster.wait_serving("hello", 2);
         workloads.iter().for_each(|(writers, _)| writers.go_on_for(20));
-        jobs.go_on_for(20);
         load.go_on_for(20);
         load.stop().expect_no_failure(&format!("the upgrade of {node}"));
     }
     exchange_keys_and_objects(&cluster, &old, &mut written);
-    jobs.end().expect_sound();
+    runtime.block_on(async {
+        let mut client = Amqp::open(&queue_urls[0], "backlog").await.unwrap();
+        client.consume(100).await.unwrap();
+        for node in nodes.into_iter().flat_map(|node| [node; 3]) {
+            client.take().await.unwrap();
+            assert_eq!(client.body().await.unwrap(), node.as_bytes());
+        }
+    });
     for (writers, doors) in workloads {
         let records = writers.stop();
         let stored = read_latest_rows(&doors[0].write).expect("the rows");
