@@ -230,6 +230,10 @@ impl Writer {
         connected.executor.connection().execute_batch("BEGIN IMMEDIATE").map_err(failed)?;
         match connected.executor.install() {
             Ok(()) => {
+                // Writes must remain possible, or the duplicates could never be removed.
+                if let Err(error) = connected.executor.migrate_regex_indexes() {
+                    tracing::error!(%error, "cannot rebuild an index on a regular expression");
+                }
                 connected.is_installed = true;
                 self.commit(epoch, Vec::new());
                 // If it could not become an entry, it was taken back.

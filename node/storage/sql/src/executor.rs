@@ -13,6 +13,7 @@ mod guards;
 mod keys;
 mod lifted;
 mod plans;
+mod regex_indexes;
 mod run;
 mod touched;
 
@@ -25,7 +26,7 @@ pub use copy_in::CopyIn;
 pub use copy_split::{CopyRow, CopySplit};
 pub use touched::Written;
 
-use crate::analyze::{Plan, Tag, quoted};
+use crate::analyze::{Plan, Tag};
 use crate::context::{Context, SharedContext};
 use crate::result::{Complete, Description, Formats, Parameters, ResultColumn, RowSink};
 use crate::sharding::coordination::WriteState;
@@ -151,24 +152,6 @@ impl Executor {
             _ => self.system.given.forget(),
         }
         result
-    }
-
-    /// Rebuilds the indexes that use regular expressions. Releases up to 0.3.0 matched some patterns
-    /// differently, so such an index in one of their backups can fail an integrity check.
-    ///
-    /// # Errors
-    /// When the file cannot be written, or a unique index now has duplicates.
-    pub fn rebuild_regex_indexes(&self) -> rusqlite::Result<()> {
-        let query =
-            "SELECT name FROM sqlite_schema WHERE type = 'index' AND instr(sql, 'rung_regexp')";
-        let names: Vec<String> = self
-            .connection
-            .prepare(query)?
-            .query_map([], |row| row.get(0))?
-            .collect::<Result<_, _>>()?;
-        names.iter().try_for_each(|name| {
-            self.connection.execute_batch(&format!("REINDEX main.{}", quoted(name)))
-        })
     }
 
     /// The schema as the connection sees it now.

@@ -52,8 +52,10 @@ fn an_index_with_outdated_matches_is_rebuilt() {
         new.connection().pragma_query_value(None, "integrity_check", |row| row.get(0)).unwrap()
     };
     assert_ne!(check(), "ok");
-    new.rebuild_regex_indexes().unwrap();
+    new.migrate_regex_indexes().unwrap();
     assert_eq!(check(), "ok");
+    new.connection().pragma_update(None, "query_only", true).unwrap();
+    new.migrate_regex_indexes().expect("the second call writes nothing");
 }
 
 #[test]
