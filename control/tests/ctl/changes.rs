@@ -167,7 +167,7 @@ async fn a_deploy_packs_uploads_and_asks_for_what_was_stored() {
     let folder = world.app_folder();
     let ran = world.ctl(&["deploy", folder.to_str().unwrap()]).await;
     assert_eq!(ran.code, 0, "{ran:?}");
-    assert!(ran.err.starts_with("packed photos: 1 entries, "), "{}", ran.err);
+    assert!(ran.err.starts_with("packed photos: 1 entry, "), "{}", ran.err);
     let state = world.fake.state();
     assert_eq!(state.changes[0].change, Change::Deploy { bundle: Digest([7; 32]) });
     let limits = rung_bundle::Limits::default();

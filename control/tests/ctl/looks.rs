@@ -187,7 +187,7 @@ async fn help_and_completions_need_no_node() {
     let ran = finish(start(None, &["--help"])).await;
     assert_eq!(ran.code, 0);
     for part in
-        ["Inspection:", "Nodes and roles:", "Exit codes:", "--data <DIR>", "ctl deploy examples"]
+        ["Inspection:", "Nodes and roles:", "Exit codes:", "--data <DIR>", "ctl init && ctl deploy"]
     {
         assert!(ran.out.contains(part), "{part}\n{}", ran.out);
     }
