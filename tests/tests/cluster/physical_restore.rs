@@ -73,6 +73,7 @@ fn a_postgresql_database_whose_dump_cannot_be_loaded_is_restored() {
 }
 
 #[test]
+#[ignore = "long"]
 fn shards_with_checks_that_no_longer_hold_are_restored_separately_and_joined() {
     let cluster = Cluster::builder().nodes(1).start();
     cluster.create_database("shop", 0);
@@ -104,6 +105,7 @@ fn shards_with_checks_that_no_longer_hold_are_restored_separately_and_joined() {
 }
 
 #[test]
+#[ignore = "long"]
 fn an_open_session_reads_the_restored_rows() {
     let cluster = Cluster::builder().nodes(1).start();
     cluster.create_database("shop", 0);

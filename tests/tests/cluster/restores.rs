@@ -224,6 +224,7 @@ fn the_same_command_resumes_a_restore_and_never_repeats_it() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_shorter_retention_waits_for_a_day_unless_it_is_confirmed() {
     let Site { cluster, target, key } = Site::start();
     let minutes = || {

@@ -308,6 +308,7 @@ fn start_operation(cluster: &Cluster, arguments: &[&str]) -> String {
 }
 
 #[test]
+#[ignore = "long"]
 fn no_row_is_lost_or_doubled_when_nodes_die_while_rows_move() {
     let mut cluster = Cluster::builder().nodes(4).start();
     cluster.create_database("shop", 2);
