@@ -56,7 +56,8 @@ impl Destination {
                 .map(Prepared::Loaded)
                 .map_err(unusable)
         }));
-        let (data, mut replacement) = match prepared.await? {
+        let prepared = prepared.await?;
+        let (data, mut replacement) = match prepared {
             Prepared::Physical(data, replacement) => (data, replacement),
             Prepared::Loaded(skipped) => return Ok(skipped),
         };

@@ -41,6 +41,8 @@ fn state() -> State {
         builds: Default::default(),
     };
     let app = AppRecord {
+        history: Default::default(),
+        password_change: None,
         name: "photos".to_owned(),
         releases: BTreeMap::from([(1, release)]),
         current: Some(1),
