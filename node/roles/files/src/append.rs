@@ -4,6 +4,7 @@
 //! blobs are merged at the same time, which bounds their number.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -20,6 +21,8 @@ use crate::state::BucketState;
 /// Trailing blobs below one of these sizes are merged when they reach it together. A byte is
 /// therefore copied at most once for each size.
 const MERGED_BYTES: [u64; 2] = [8 << 20, 256 << 10];
+/// A merge is optional, so it must leave time for the append that waits for it.
+const MERGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The last extents, if they are due to be merged.
 fn mergeable(extents: &Extents) -> Option<Extents> {
@@ -54,9 +57,9 @@ impl BucketState {
                 return Ok(guard);
             }
             if let Some(suffix) = mergeable(&extents) {
-                match self.compact(file, suffix).await {
-                    Ok(()) => return Ok(guard),
-                    Err(error) => tracing::debug!(%error, "appended blobs were not merged"),
+                match tokio::time::timeout(MERGE_TIMEOUT, self.compact(file, suffix)).await {
+                    Ok(Ok(())) => return Ok(guard),
+                    result => tracing::debug!(?result, "appended blobs were not merged"),
                 }
             }
             if !extents.can_append(content) {

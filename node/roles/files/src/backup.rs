@@ -98,6 +98,10 @@ impl Files {
     ) -> Result<Object, E> {
         let state = self.state(app).await?;
         let mut content = NewContent { blobs: Vec::new(), inline: stored.extents.inline.clone() };
+        // Shared directories can exceed the quota, and their backup must still fit.
+        let has_file_store = state.settings().has_file_store;
+        let reserve = if has_file_store { Mutation::ReserveWrite } else { Mutation::Reserve };
+        let put = if has_file_store { Mutation::Import } else { Mutation::Put };
         // Dropping a handle before the commit would release its blob.
         let mut handles = Vec::new();
         for &blob in stored.blobs() {
@@ -109,14 +113,15 @@ impl Files {
                     frame.map(|frame| frame_data(&frame)).map_err(|error| read_error(blob, &error))
                 }
             });
-            let staged = state.stage(blob.size, body.boxed()).await?;
+            // Appends produce blobs that `stage` would return as inline bytes.
+            let staged = Box::pin(state.stage_blob(blob.size, body.boxed(), reserve)).await?;
             content.blobs.extend(staged_content(&staged)?.blobs);
             handles.push(staged);
         }
         let Object { key, etag, modified_ms, attributes, .. } = stored.object.clone();
         let (etag, modified_ms) = (Some(etag), Some(modified_ms));
         let new = NewObject { attributes, etag, modified_ms, ..NewObject::new(key) };
-        let response = state.commit(content, |content| Mutation::Put(new.clone(), content)).await?;
+        let response = state.commit(content, |content| put(new.clone(), content)).await?;
         Ok(expect_response!(response, Response::Object(object) => object)?)
     }
 }

@@ -49,7 +49,7 @@ pub(crate) fn check_object(
 
 fn check(mutation: &Mutation) -> Result<(), BucketError> {
     match mutation {
-        Mutation::Put(new, _) | Mutation::Copy { to: new, .. } => {
+        Mutation::Put(new, _) | Mutation::Import(new, _) | Mutation::Copy { to: new, .. } => {
             check_object(&new.key, &new.attributes, new.etag.as_ref())
         }
         Mutation::CreateUpload(key, attributes) => check_object(key, attributes, None),

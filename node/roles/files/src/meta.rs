@@ -154,7 +154,10 @@ pub(crate) fn query(db: &Connection, query: &Query, members: impl Fn() -> Member
             Response::Uploads(uploads::list(db, prefix, after, *max)?)
         }
         Query::OpenFile(file) => Response::Opened(files::open(db, file)?),
-        Query::UsedBytes => Response::UsedBytes(counters(db)?.bytes),
+        // A mount already counts the files that it is uploading.
+        Query::UsedBytes => {
+            Response::UsedBytes(counters(db)?.bytes.saturating_sub(blobs::staged_bytes(db)?))
+        }
         Query::Rows(ids) => {
             let rows = ids.iter().map(|id| blobs::state(db, *id));
             Response::Rows(rows.collect::<Result<_, _>>()?, members())
@@ -225,7 +228,7 @@ impl Writer<'_> {
                 self.reserve(*blob)?;
                 return Ok(Response::Reserved(self.cx.members.clone()));
             }
-            Mutation::Put(object, content) => {
+            Mutation::Put(object, content) | Mutation::Import(object, content) => {
                 return self.put(object, content).map(Response::Object);
             }
             Mutation::Copy { from, version, to } => {

@@ -117,6 +117,8 @@ pub(crate) enum Mutation {
     },
     CreateLease,
     ChangeLocks(u64, LockChange),
+    /// Like `Put`, with the quota of [`rung_bucket::FileStore`].
+    Import(NewObject, NewContent),
 }
 
 impl Mutation {
@@ -129,6 +131,7 @@ impl Mutation {
                 | Self::Compact { .. }
                 | Self::CreateLease
                 | Self::ChangeLocks(..)
+                | Self::Import(..)
         )
     }
 }

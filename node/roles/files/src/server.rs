@@ -96,6 +96,7 @@ fn length(mutation: &Mutation) -> Length {
         | Mutation::ChangeLocks(..)
         | Mutation::Release(_)
         | Mutation::Put(..)
+        | Mutation::Import(..)
         | Mutation::PutPart { .. }
         | Mutation::Rename { .. } => Length::Short,
         _ => Length::Long,

@@ -37,6 +37,11 @@ pub(super) fn state(db: &Connection, id: BlobId) -> rusqlite::Result<RowState> {
     })
 }
 
+pub(super) fn staged_bytes(db: &Connection) -> rusqlite::Result<u64> {
+    let sql = "SELECT coalesce(sum(size), 0) FROM blobs WHERE sequence IS NULL";
+    db.prepare_cached(sql)?.query_row([], |row| uint(row, 0))
+}
+
 pub(crate) fn stored(db: &Connection, after: u64, max: usize) -> rusqlite::Result<Vec<StoredBlob>> {
     let sql = "SELECT id, size, sequence FROM blobs WHERE sequence > ?1 ORDER BY sequence LIMIT ?2";
     select_all(db, sql, [int(after), int(max as u64)], |row| {

@@ -16,7 +16,8 @@ pub(super) const SCHEMA: &str = "
     CREATE TABLE locks(
         lease INTEGER, token INTEGER, version INTEGER, is_exclusive INTEGER,
         PRIMARY KEY (lease, token)) WITHOUT ROWID;
-    CREATE INDEX locks_version ON locks(version)";
+    CREATE INDEX locks_version ON locks(version);
+    CREATE INDEX blobs_staged ON blobs(size) WHERE sequence IS NULL";
 
 /// Twice the limit of one body, so that short appends produce blobs above that limit.
 const MAX_APPENDED_INLINE_BYTES: usize = 2 * MAX_INLINE_BYTES as usize;
