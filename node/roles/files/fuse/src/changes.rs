@@ -62,6 +62,10 @@ impl Volume {
         }
         match (pending, &operation) {
             (Some((_, Some(_))), Operation::Truncate(0)) => self.inodes().get(ino)?.revert(),
+            // A log stays usable. `unreported` has the loss for the next sync or close.
+            (Some((Kind::Append, Some(_))), Operation::Append(_)) => {
+                self.inodes().get(ino)?.revert()
+            }
             (Some((_, Some(error))), _) => return Err(error),
             // Appends must not be lost with an edit or a rewrite that fails.
             (Some((Kind::Append, _)), Operation::Write(..) | Operation::Truncate(_)) => {
@@ -73,7 +77,9 @@ impl Volume {
         {
             let mut inodes = self.inodes();
             let inode = inodes.get(ino)?;
-            if inode.changes().is_some_and(|it| it.kind >= Kind::Edit) {
+            // A new file may be a temporary one that is about to replace another.
+            let min = if inode.open()?.stored_size == 0 { Kind::Extend } else { Kind::Edit };
+            if inode.changes().is_some_and(|it| it.kind >= min) {
                 inode.reject(error);
             }
             inodes.mark_incomplete(ino);

@@ -103,6 +103,19 @@ fn the_quota_fails_the_write_and_the_old_content_remains() {
 }
 
 #[test]
+fn a_new_file_that_exceeded_the_quota_replaces_no_other() {
+    let Some(scene) = Scene::new() else { return };
+    scene.bucket.memory.set_quota(100_000);
+    fs::write(scene.a.join("f"), "good").unwrap();
+    let mut file = File::create_new(scene.a.join("tmp")).unwrap();
+    file.write_all(b"first half").unwrap();
+    assert_eq!(errno(file.write_all(&vec![0; 200_000])), libc::EDQUOT);
+    drop(file);
+    assert_eq!(errno(fs::rename(scene.a.join("tmp"), scene.a.join("f"))), libc::EIO);
+    assert_eq!(text(scene.b.join("f")), "good");
+}
+
+#[test]
 fn a_file_whose_upload_failed_replaces_no_other() {
     let Some(scene) = Scene::new() else { return };
     fs::write(scene.a.join("f"), "good").unwrap();
