@@ -246,3 +246,15 @@ fn a_database_is_rolled_back_to_the_bucket_whose_upload_lags() {
     site.expect_rows("n2", "shop", 1);
     site.expect_files("n2", "shop", 1);
 }
+
+#[test]
+#[ignore = "long"]
+fn a_store_without_any_backup_does_not_block_the_others() {
+    let mut site = Site::start(None);
+    site.write();
+    site.cluster.kill("n1");
+    site.objects("shop.files.").iter().for_each(|path| fs::remove_file(path).unwrap());
+    let result = site.recover();
+    assert!(result.contains("shop came back only"), "{result}");
+    site.expect_rows("n2", "shop", 1);
+}

@@ -104,4 +104,11 @@ fn an_app_that_is_created_again_gets_new_passwords() {
         cluster.ctl(&["deploy", &folder]).expect(0);
         assert_eq!([old, credentials(&cluster)].map(|it| accepting_stores(&it)), [0, STORES]);
     }
+    let (old, dir) = (credentials(&cluster), cluster.dir().display());
+    let (target, key) = (format!("{dir}/target"), format!("{dir}/key"));
+    cluster.ctl(&["backup", "setup", &target, "--key-out", &key]).expect(0);
+    cluster.ctl(&["backup", "now"]).expect(0);
+    cluster.ctl(&["app", "rm", "hello"]).expect(0);
+    cluster.ctl(&["backup", "restore", "hello", "--accept-data-loss"]).expect(0);
+    assert_eq!([old, credentials(&cluster)].map(|it| accepting_stores(&it)), [0, STORES]);
 }

@@ -144,10 +144,10 @@ fn shard_replication(
         return Replication::Blocked(problems.join("; "));
     }
     let serves = |node: &&NodeId| {
-        healthy.contains(node)
+        primary.voters.contains(node)
             && view.copy(**node, shard.group).is_some_and(|it| it.state == CopyState::Serving)
     };
-    match primary.voters.iter().filter(serves).count() >= needed {
+    match healthy.iter().filter(serves).count() >= needed {
         true => Replication::Complete,
         false => Replication::Copying,
     }

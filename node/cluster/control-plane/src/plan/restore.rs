@@ -277,6 +277,12 @@ impl Planner<'_> {
                 commands.push(Command::SetVerifier { app: name.clone(), role, verifier });
             }
         }
+        let orphaned = crate::passwords::orphaned_roles(self.state, name);
+        let mut verifiers = self.prepared.verifiers.clone();
+        verifiers.retain(|role, _| orphaned.contains(role));
+        if !verifiers.is_empty() {
+            commands.push(Command::ReplaceVerifiers { app: name.clone(), verifiers });
+        }
         if self.existing().is_some() {
             commands.push(Command::Purge(Purge::App(name.clone())));
         }

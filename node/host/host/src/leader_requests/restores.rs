@@ -2,6 +2,7 @@
 
 use rung_control_plane::command::DatabaseCommand;
 use rung_control_plane::databases::staging::StagingCommand;
+use rung_control_plane::passwords::orphaned_roles;
 use rung_control_plane::plan::{self, Prepared, no_backups};
 use rung_control_plane::restore::ForeignTarget;
 use rung_control_plane::secrets::{BACKUP_PURPOSE, env_purpose};
@@ -65,7 +66,10 @@ impl LeaderRequests {
         roles.extend(releases.flat_map(|release| bindings::requested_by(&release.manifest)));
         roles.sort_unstable();
         roles.dedup();
-        let verifiers = self.verifiers(roles.into_iter().map(|role| (role, &*restore.name)))?;
+        let mut verifiers = self.verifiers(roles.into_iter().map(|role| (role, &*restore.name)))?;
+        if restore.app.is_some() {
+            verifiers.extend(self.new_verifiers(&restore.name, orphaned_roles)?);
+        }
         let variables = &variables.0;
         let sealed = self.key()?.seal(&env_purpose(&restore.name), &encoding::encode(variables));
         let env = Some((sealed, variables.keys().cloned().collect()));

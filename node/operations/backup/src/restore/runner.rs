@@ -129,6 +129,8 @@ async fn run(
 ) -> Option<Result<u64, Failure>> {
     let (host, key) = (&backups.host, task.key());
     let (mut attempts, mut outage_attempts) = (0, 0);
+    let groups = || host.control.state().database(&key).map(|store| store.groups());
+    let replaced = groups();
     loop {
         let request = LeaderRequest::RestoreSource { operation, key: key.clone() };
         let source = match host.ask_leader(&request).await {
@@ -145,6 +147,10 @@ async fn run(
             Err(failure) => failure,
         };
         tracing::warn!(job = key, %failure, "a step of a restore failed");
+        // After the switch, another attempt would discard what clients have written since.
+        if failure.code == Code::OutcomeUnknown && groups() != replaced {
+            return Some(Err(failure));
+        }
         let is_outage = match failure.code {
             Code::Unreachable | Code::Overloaded => true,
             // A share that is not mounted looks like missing files or a failed disk.
@@ -190,6 +196,10 @@ async fn execute(
         RestoreTask::Store(point) => {
             let (restorer, folder) =
                 (backups.restorer(point.kind)?, repository.folder(&point.folder));
+            if restorer.ranges(folder.clone()).await?.is_empty() {
+                let what = format!("the backup of {} is missing", point.store);
+                return Err(Failure::new(Code::ArchiveUnusable, what));
+            }
             let at_ms = restorer.restore(folder, point.at_ms, &point.store).await?;
             tracing::info!(store = point.store, as_of = utc(at_ms), "restored a store");
             Ok(at_ms)

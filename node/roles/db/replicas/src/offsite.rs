@@ -83,7 +83,7 @@ fn failure(what: &'static str) -> impl Fn(OffsiteError) -> Failure {
             OffsiteError::NoSpace { .. } => {
                 (Code::DiskFull, "free disk space on this node, then try again".to_owned())
             }
-            _ => (Code::ArchiveUnusable, "see `ctl logs db`, then try again".to_owned()),
+            _ => (Code::Precondition, "see `ctl logs db`, then try again".to_owned()),
         };
         Failure::new(code, what).because(error).next(next)
     }

@@ -43,10 +43,10 @@ impl Destination {
         });
         let prepared = on_own_thread(Box::pin(async move {
             let mut replayed = replay.await?;
-            let is_compatible = replayed.is_compatible_with(&live).await.map_err(unusable)?;
+            let is_compatible = replayed.is_compatible_with(&live).await.map_err(local_failure)?;
             if let Some(replacement) = replacement.filter(|_| is_compatible || is_placeholder) {
-                replayed.succeed(&live, &database).await.map_err(unusable)?;
-                let data = replayed.finish().await.map_err(unusable)?;
+                replayed.succeed(&live, &database).await.map_err(local_failure)?;
+                let data = replayed.finish().await.map_err(local_failure)?;
                 return Ok(Prepared::Physical(data, Box::new(replacement)));
             }
             let files = [scratch_file(&host, NOT_RESTORED)?, scratch_file(&host, NOT_RESTORED)?];
@@ -64,10 +64,16 @@ impl Destination {
         let group = replacement.stage().await?.groups().pop();
         let home = replicas.home(group.ok_or_else(|| failed(NOT_RESTORED, "it has no shard"))?);
         let bytes = data.bytes;
-        on_own_thread(async move { data.install(&home).await.map_err(unusable) }).await?;
+        on_own_thread(async move { data.install(&home).await.map_err(local_failure) }).await?;
         replicas.mark_changed();
         replacement.switch(bytes).await.map(|()| Vec::new())
     }
+}
+
+/// A problem of this node, such as a missing package. It must not count as a damaged backup, which
+/// a restore skips for good.
+fn local_failure(problem: Problem) -> Failure {
+    failed(NOT_RESTORED, problem).next("see `ctl logs db`, then try again")
 }
 
 pub fn unusable(problem: Problem) -> Failure {
