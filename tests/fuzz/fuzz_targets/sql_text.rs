@@ -42,7 +42,23 @@ fn executor() -> (RefCell<Executor>, Context) {
 
 thread_local!(static EXECUTOR: (RefCell<Executor>, Context) = executor());
 
+/// Matches the first line, as a regular expression, against the rest.
+fn match_pattern(text: &str) {
+    let text = text.replace('\'', "''");
+    let Some((pattern, input)) = text.split_once('\n') else { return };
+    let query = format!("SELECT regexp_replace('{input}', '{pattern}', '\\1', 'g')");
+    let Ok(statements) = parse(&query) else { return };
+    EXECUTOR.with(|(executor, context)| {
+        let (parameters, formats) = (Parameters::default(), Formats::default());
+        let mut executor = executor.borrow_mut();
+        let result =
+            executor.execute(&statements[0], &[], &parameters, &formats, context, &mut Nobody);
+        assert!(!result.is_err_and(|error| error.state.0 == "XX000"), "{query}");
+    });
+}
+
 fuzz_target!(|text: &str| {
+    match_pattern(text);
     let Ok(statements) = parse(text) else { return };
     EXECUTOR.with(|(executor, context)| {
         let catalog = executor.borrow_mut().catalog().expect("the catalog");

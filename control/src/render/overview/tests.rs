@@ -111,7 +111,7 @@ fn an_operation_is_a_page_with_its_steps_and_its_failure() {
         "\
 operation 7 deploy: rolled-back
   photos release 5
-  asked for by ada at 2026-09-21T14:13:20.000Z
+  requested by ada at 2026-09-21T14:13:20.000Z
   finished at 2026-09-21T14:13:24.200Z, after 4.2 s
 steps
   1. failed   start an instance on n1: exit code 1
