@@ -119,7 +119,7 @@ class Pages(unittest.TestCase):
                 self.terminal.run("unset RUNG_BIN")
             if command.startswith("kill"):
                 self.terminal.run("curl -fsS -o /dev/null http://127.0.0.11:8080/")
-        self.terminal.run("ctl status 2>&1 | grep unreachable")
+        self.terminal.run("ctl top 2>&1 | grep unreachable")
 
     def init_django_project(self, command):
         """Runs `ctl init` in a new project, and makes the change that it asks for."""
