@@ -33,12 +33,14 @@ MAX_CPU_SHARE = 0.65
 SAMPLE_SECONDS = 0.5
 # Only the order depends on this: these jobs take longest, so they start first.
 SLOWEST = re.compile(
-    r"actors::|test copies|wagtail|autoscaling|was_paused|under_load|cluster shard|runs::failover"
+    r"actors::|test copies|test db|upgrades::|wagtail|autoscaling|was_paused|under_load|cluster shard|runs::failover"
 )
 # These jobs saturate the CPUs on purpose, so nothing runs beside them.
 EXCLUSIVE = re.compile(
     r"journey|shard test simulation|busy_processes|no_request_fails_when_a_process"
 )
+# These programs run whole replica groups, so their data goes where that of the clusters does.
+WRITE_HEAVY = re.compile(r" test (copies|db|files|amqp|queue|redis)$")
 # A job that missed a deadline, or whose primary did and refused a write, may only have lacked CPU
 # time, so it runs once more, alone. No other failure is retried.
 MISSED_DEADLINE = re.compile(
@@ -220,7 +222,8 @@ def find_jobs(artifacts: Path, environment: dict[str, str]) -> list[Job]:
             clusters += cluster_jobs(program, folder, environment)
         else:
             name = f"{folder.relative_to(ROOT)} {target['kind'][0]} {target['name']}"
-            units.append(Job(name, [program], folder))
+            variables = environment if WRITE_HEAVY.search(name) else {}
+            units.append(Job(name, [program], folder, variables))
     if not clusters or not units:
         sys.exit(f"{artifacts} lists no test programs; run scripts/test.sh")
     python = str(ROOT / "target/test-clients/python/bin/python")

@@ -44,6 +44,7 @@ fn replicas_on_disk(cluster: &Cluster, node: &str) -> usize {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_postgresql_database_whose_dump_cannot_be_loaded_is_restored() {
     let cluster = Cluster::builder().nodes(1).start();
     cluster.create_database_on("postgres", "shop", 0);

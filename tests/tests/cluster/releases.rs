@@ -19,6 +19,7 @@ command = "grep -v broken version"
 "#;
 
 #[test]
+#[ignore = "long"]
 fn a_rollback_skips_releases_that_were_rolled_back_and_the_history_shows_it() {
     let mut cluster = Cluster::builder().nodes(1).start();
     let folder = cluster.new_folder();

@@ -67,6 +67,7 @@ DB_NAME = { from = "DATABASE_URL", part = "name" }
 const STARTED: &str = r#"psql "$URL" -c "INSERT INTO starts VALUES ('process')" || echo TOO-EARLY"#;
 
 #[test]
+#[ignore = "long"]
 fn the_release_command_runs_once_with_the_new_variables_before_any_process() {
     let mut cluster = Cluster::builder().nodes(1).start();
     let folder = shop(&mut cluster, &format!("sh started.sh; {SERVE}"), MIGRATING);

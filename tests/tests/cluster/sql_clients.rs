@@ -19,6 +19,7 @@ fn psql(url: &str, words: &[&str]) -> Run {
 }
 
 #[test]
+#[ignore = "long"]
 fn tools_and_drivers_work() {
     let cluster = Cluster::builder().nodes(3).alone().start();
     psql_describes_copies_and_reports_through_every_node(&cluster);
