@@ -37,7 +37,7 @@ build() {
     [ -n "${RUNG_BIN:-}" ] && return
     command -v cargo >/dev/null || die "cargo is not installed; install Rust from your distribution or rustup"
     local minutes='10 to 20'
-    [ "$profile" != demo ] || minutes='3 to 8'
+    [ "$profile" != demo ] || minutes='5 to 10'
     say "building (the first build compiles about 350 crates: $minutes minutes on two cores) ..."
     # Cargo reports each crate on standard error, with a progress bar on a terminal.
     (cd "$root" && cargo build --profile "$profile" -p rung-node -p rung-control -p photos -p hello)
