@@ -92,7 +92,7 @@ impl Site {
         let mut psql = Command::new("psql");
         psql.args(["-XAtc", statement, &self.cluster.url(&self.node, database)]);
         // A change of the primary aborts a transaction without any effect.
-        let is_aborted = |it: &Run| it.says("nothing was changed") || it.says("nothing of it");
+        let is_aborted = |it: &Run| it.says("nothing was changed") || it.says("was rolled back");
         let ended = until("the statement is not aborted", SOON, || {
             Some(run(&mut psql, SOON)).filter(|it| !is_aborted(it))
         });

@@ -47,8 +47,8 @@ pub(crate) fn copies_follow(machine: &Machine, view: &mut View) {
         .flat_map(|store| store.shards.values().map(move |shard| (&store.name, shard)));
     for (name, shard) in shards {
         let Some(founder) = shard.founder else { continue };
-        let members: Vec<NodeId> = copies(shard, state).into_iter().chain([founder]).collect();
-        for node in members.iter().copied().collect::<BTreeSet<_>>() {
+        let members = Vec::from_iter(&copies(shard, state) | &BTreeSet::from([founder]));
+        for &node in &members {
             let kind = if node == founder { CopyKind::Primary } else { CopyKind::Replica };
             let told = CopyStatus { database: name.clone(), ..copy(shard.group, kind, &members) };
             view.soft.get_mut(&node).expect("a node of the sample").databases.push(told);
