@@ -39,8 +39,6 @@ SLOWEST = re.compile(
 EXCLUSIVE = re.compile(
     r"journey|shard test simulation|busy_processes|no_request_fails_when_a_process"
 )
-# These programs run whole replica groups, so their data goes where that of the clusters does.
-WRITE_HEAVY = re.compile(r" test (copies|db|files|amqp|queue|redis)$")
 # A job that missed a deadline, or whose primary did and refused a write, may only have lacked CPU
 # time, so it runs once more, alone. No other failure is retried.
 MISSED_DEADLINE = re.compile(
@@ -222,8 +220,7 @@ def find_jobs(artifacts: Path, environment: dict[str, str]) -> list[Job]:
             clusters += cluster_jobs(program, folder, environment)
         else:
             name = f"{folder.relative_to(ROOT)} {target['kind'][0]} {target['name']}"
-            variables = environment if WRITE_HEAVY.search(name) else {}
-            units.append(Job(name, [program], folder, variables))
+            units.append(Job(name, [program], folder))
     if not clusters or not units:
         sys.exit(f"{artifacts} lists no test programs; run scripts/test.sh")
     python = str(ROOT / "target/test-clients/python/bin/python")
