@@ -13,6 +13,7 @@
 #![allow(clippy::disallowed_methods, reason = "a data plane, whose tasks move bytes")]
 
 mod applied_log;
+mod clock;
 mod closed;
 mod config;
 mod consensus;

@@ -388,7 +388,12 @@ impl RaftLogReader<Types> for GroupLog {
         end: u64,
     ) -> io::Result<Vec<RaftEntry>> {
         let max_bytes = self.0.append_bytes;
-        self.read(start, end, max_bytes).await
+        let entries = self.read(start, end, max_bytes).await?;
+        if !entries.is_empty() {
+            // No earlier response can confirm a request with entries, so it keeps its real time.
+            crate::clock::end_backdating();
+        }
+        Ok(entries)
     }
 
     async fn entries_stream<RB>(

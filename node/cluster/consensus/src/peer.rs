@@ -26,8 +26,9 @@ use openraft::raft::{
 use rung_proto::encoding;
 use rung_proto::{Generation, GroupId, NodeId};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::time::{Sleep, sleep};
+use tokio::time::{Instant, Sleep, sleep};
 
+use crate::clock::backdated;
 use crate::message::{Answer, Ballot, Header, Request, SnapshotHeader, encode_request};
 use crate::network::{ByteStream, Network, NetworkError};
 use crate::raft_types::{RaftEntry, RaftLogId, RaftVote, Types, log_id, position};
@@ -360,6 +361,7 @@ struct UnderWay {
     previous: Option<RaftLogId>,
     last: Option<RaftLogId>,
     sent: Sent,
+    sent_at: Instant,
 }
 
 /// Messages with entries, several under way, answered in their order.
@@ -405,8 +407,7 @@ where
         };
         let UnderWay { previous, last, .. } =
             self.under_way.pop_front().expect("the first was just seen");
-        // There is room for one more now, and nothing else would wake us for it.
-        self.send_more(context);
+        // The next poll refills the window. This response could confirm a request taken now.
         let result = self.result(answer, previous, last);
         self.answered += 1;
         self.ended = !matches!(result, Ok(Ok(acknowledged)) if acknowledged == last);
@@ -417,8 +418,9 @@ where
     /// the messages are queued in their order.
     fn send_more(&mut self, context: &mut Context<'_>) {
         while self.under_way.len() < self.peer.peers.window {
+            let time = self.commit_only_timestamp();
             let Some(input) = &mut self.input else { break };
-            match input.poll_next_unpin(context) {
+            match backdated(time, || input.poll_next_unpin(context)) {
                 Poll::Pending => break,
                 Poll::Ready(None) => self.input = None,
                 // The next one says what it says.
@@ -443,16 +445,24 @@ where
         }
     }
 
+    /// The send time of the first pending request whose response would confirm a commit-only
+    /// request taken now. See [`crate::clock`].
+    fn commit_only_timestamp(&self) -> Option<Instant> {
+        let last = self.under_way.back()?.last;
+        self.under_way.iter().find(|request| request.last >= last).map(|request| request.sent_at)
+    }
+
     fn says_only_what_is_committed(&self, request: &AppendEntriesRequest<Types>) -> bool {
         request.entries.is_empty() && self.last.is_some() && request.prev_log_id == self.last
     }
 
     fn push(&mut self, request: &AppendEntriesRequest<Types>, context: &mut Context<'_>) {
+        let sent_at = Instant::now();
         let sent = self.send(request, context);
         let last = request.entries.last().map(|entry| entry.log_id);
         self.last = last.or(self.last);
         let (previous, last) = (request.prev_log_id, last.or(request.prev_log_id));
-        self.under_way.push_back(UnderWay { previous, last, sent });
+        self.under_way.push_back(UnderWay { previous, last, sent, sent_at });
     }
 
     fn send(&self, request: &AppendEntriesRequest<Types>, context: &mut Context<'_>) -> Sent {

@@ -6,10 +6,9 @@ use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::Fatal;
-use openraft::{Instant as _, Raft, RaftMetrics, ServerState};
+use openraft::{Raft, RaftMetrics, ServerState};
 use rung_proto::NodeId;
 use tokio::sync::{Notify, watch};
-use tokio::time::Instant;
 
 use crate::group::known_leader;
 use crate::raft_types::{Types, position};
@@ -53,10 +52,7 @@ pub(crate) fn status_of(metrics: &RaftMetrics<Types>) -> GroupStatus {
         snapshot: metrics.snapshot.as_ref().map(position),
         purged: metrics.purged.as_ref().map(position),
         matched,
-        quorum_acknowledged: metrics
-            .last_quorum_acked
-            .as_ref()
-            .map(|heard| Instant::now().checked_sub(heard.elapsed()).unwrap_or_else(Instant::now)),
+        quorum_acknowledged: metrics.last_quorum_acked.map(|time| time.into_inner().0),
     }
 }
 

@@ -17,6 +17,8 @@ mod distance;
 mod faulty_log;
 #[cfg(test)]
 mod founding;
+#[cfg(test)]
+mod late_responses;
 mod links;
 #[cfg(test)]
 mod machine;

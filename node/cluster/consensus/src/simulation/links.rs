@@ -46,6 +46,8 @@ struct State {
     cut: BTreeSet<(NodeId, NodeId)>,
     /// Nodes whose messages are held back until then.
     paused: BTreeMap<NodeId, Instant>,
+    /// Until when responses stay in the receive buffer, by responder and caller.
+    buffered: BTreeMap<(NodeId, NodeId), Instant>,
     /// The life that each running node is in.
     up: BTreeMap<NodeId, (u64, Consensus)>,
 }
@@ -75,6 +77,7 @@ impl Links {
             weather: Weather::FAIR,
             cut: BTreeSet::new(),
             paused: BTreeMap::new(),
+            buffered: BTreeMap::new(),
             up: BTreeMap::new(),
         };
         Arc::new(Self { state: Mutex::new(state), heard: Box::new(heard) })
@@ -119,6 +122,12 @@ impl Links {
     /// Holds back all messages to and from a node.
     pub fn pause(&self, node: NodeId, time: Duration) {
         self.state().paused.insert(node, Instant::now() + time);
+    }
+
+    /// Delays the responses that have reached `to`, as if its process were suspended. A later cut
+    /// does not drop them.
+    pub fn buffer_responses(&self, from: NodeId, to: NodeId, until: Instant) {
+        self.state().buffered.insert((from, to), until);
     }
 
     fn life(&self, node: NodeId) -> Option<(u64, Consensus)> {
@@ -186,6 +195,10 @@ impl Links {
         // What a node says after it crashed is not said.
         if !self.lives(to, life) || !self.travel(to, from).await {
             return None;
+        }
+        let buffered = self.state().buffered.get(&(to, from)).copied();
+        if let Some(until) = buffered {
+            sleep_until(until).await;
         }
         Some(answer.map_err(|refusal| NetworkError::Refused(to, refusal.to_string())))
     }
