@@ -14,6 +14,12 @@ use std::time::Instant;
 /// A tenant may hold this multiple of the free amount.
 const SHARE_FACTOR: u64 = 7;
 
+/// The amount that a tenant must leave free in order to hold `held`. Its first unit is exempt, so
+/// that the last unit is usable.
+pub fn min_free(held: u64) -> u64 {
+    held.saturating_sub(1).div_ceil(SHARE_FACTOR)
+}
+
 /// The party that a permit is charged to, usually an app.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Tenant(pub u32);
@@ -56,6 +62,13 @@ pub struct Usage {
     pub last_refusal: Option<Instant>,
 }
 
+impl Usage {
+    /// Describes a limit that is enforced without a [`Budget`].
+    pub fn new(name: &'static str, option: &'static str, used: u64, max: u64) -> Self {
+        Self { name, option, used, max, refused: 0, last_refusal: None }
+    }
+}
+
 /// An amount of one resource that tenants take from without waiting.
 #[derive(Debug)]
 pub struct Budget(Mutex<State>);
@@ -70,7 +83,7 @@ struct State {
 impl Budget {
     /// Creates a budget of `max` units. `option` is the flag of `rungd` that raises it.
     pub fn new(name: &'static str, option: &'static str, max: u64) -> Arc<Budget> {
-        let usage = Usage { name, option, used: 0, max, refused: 0, last_refusal: None };
+        let usage = Usage::new(name, option, 0, max);
         Arc::new(Budget(Mutex::new(State { usage, held: HashMap::new() })))
     }
 
@@ -85,6 +98,11 @@ impl Budget {
         self.state().usage
     }
 
+    /// Returns the total of a tenant's permits.
+    pub fn held_by(&self, tenant: Tenant) -> u64 {
+        self.state().held.get(&tenant).copied().unwrap_or(0)
+    }
+
     fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -97,10 +115,8 @@ impl State {
         }
         let usage = &mut self.usage;
         let held = self.held.get(&tenant).copied().unwrap_or(0).saturating_add(amount);
-        // A tenant's first unit is exempt, so that the last unit of the budget is usable.
-        let fair = |free: u64| held - 1 <= free.saturating_mul(SHARE_FACTOR);
         let free = (usage.max - usage.used).checked_sub(amount);
-        if !free.is_some_and(|free| tenant == Tenant::NODE || fair(free)) {
+        if !free.is_some_and(|free| tenant == Tenant::NODE || free >= min_free(held)) {
             usage.refused += 1;
             usage.last_refusal = Some(Instant::now());
             return Err(Exhausted { name: usage.name, option: usage.option });

@@ -11,9 +11,11 @@ use crate::run::{RunStatus, Usage};
 use crate::{Digest, GroupId, Incarnation, InstanceId, NodeId, Role};
 
 mod files;
+mod limits;
 mod redis;
 
 pub use files::{BucketStatus, FailedWrite, RestoreStatus, UnsavedFiles};
+pub use limits::LimitStatus;
 pub use redis::RedisStatus;
 
 /// How far an instance is.
@@ -502,6 +504,8 @@ pub struct NodeSoftState {
     /// The jobs of PostgreSQL upgrades here. `store` is the number of the operation's step.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub database_upgrades: Vec<RestoreStatus>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub limits: Vec<LimitStatus>,
 }
 
 impl NodeSoftState {
@@ -540,6 +544,7 @@ impl NodeSoftState {
             backups: Vec::new(),
             restores: Vec::new(),
             database_upgrades: Vec::new(),
+            limits: Vec::new(),
         }
     }
 
@@ -565,6 +570,9 @@ impl NodeSoftState {
         if format < 5 {
             (self.proves, self.proves_names) = (0, 0);
             self.shards.clear();
+        }
+        if format < 14 {
+            self.limits.clear();
         }
     }
 }

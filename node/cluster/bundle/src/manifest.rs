@@ -198,6 +198,7 @@ impl Manifest {
         let is_new_cache = |cache: Cache| cache.scope == CacheScope::Cluster || cache.headroom > 0;
         match (is_newest, is_new) {
             _ if self.bucket.as_ref().is_some_and(|it| it.honor_private_acl.is_some()) => 14,
+            _ if web.routing.as_ref().is_some_and(|it| it.connections_per_ip.is_some()) => 14,
             _ if self.cache.is_some_and(Cache::needs_format_12) => 12,
             _ if self.redis.is_some() => 12,
             _ if web.proxy.is_some() => 11,

@@ -161,7 +161,7 @@ impl Command {
             Command::SetShares { .. } => 3,
             Command::SetNear { .. } | Command::LimitCaches { .. } => 7,
             Command::Geo(_) | Command::Secondary(_) => 11,
-            Command::Alert(_) => crate::state::AlertSettings::FORMAT,
+            Command::Alert(command) => command.format(),
             Command::SetVerifier { role, .. } => role.format().max(4),
             Command::Purge(_) => 4,
             Command::Dns { change, .. } => change.format(),

@@ -3,10 +3,11 @@
 use std::fs::File;
 use std::io::{self, Read};
 
+use bytes::Bytes;
 use http::HeaderMap;
 use http::header::HOST;
 use rung_proto::Role;
-use rung_proto::api::{Status, Top};
+use rung_proto::api::{Alerts, Status, Top};
 use rung_proto::format::{FORMAT, FORMAT_HEADER, first_format};
 
 /// The format of the last `ctl` that sent no header.
@@ -55,6 +56,13 @@ impl ClientFormat {
         for actor in top.nodes.iter_mut().flat_map(|node| &mut node.actors) {
             actor.role = actor.role.filter(|role| role.format() <= format);
         }
+    }
+
+    /// Removes the alert rules that the client would fail to parse.
+    pub async fn restrict_alerts(self, json: Bytes) -> Bytes {
+        let Ok(mut alerts) = serde_json::from_slice::<Alerts>(&json) else { return json };
+        alerts.limit_to(self.resolve().await);
+        serde_json::to_vec(&alerts).map_or(json, Bytes::from)
     }
 
     /// The releases of `ctl` up to format 7 send identical requests. The first fails on the roles

@@ -45,7 +45,7 @@ pub async fn handle(
                 read::answer(shared, read::Asker::Operator(format), &method, &segments, query);
             let answered = match known.await {
                 Some(answered) => answered,
-                None => route(shared, caller, &segments, query, request).await,
+                None => route(shared, caller, format, &segments, query, request).await,
             };
             match answered {
                 Ok(reply) => reply,
@@ -62,6 +62,7 @@ pub async fn handle(
 async fn route(
     shared: &Arc<Shared>,
     caller: &Caller,
+    format: ClientFormat,
     path: &[&str],
     query: &str,
     request: Request<Incoming>,
@@ -116,6 +117,7 @@ async fn route(
             let body = read_body(shared, body).await?;
             look(shared, Role::Db, &["archives"], body).await
         }
+        ("GET", ["roles", "control", "alerts"]) => alerts(shared, format).await,
         ("GET", ["roles", role, about @ ..]) => {
             look(shared, role_named(role)?, about, Bytes::new()).await
         }
@@ -178,6 +180,12 @@ fn role_named(text: &str) -> Result<Role, Failure> {
 fn request(verb: Verb, about: &[&str], body: Bytes) -> Result<RoleRequest, Failure> {
     let path = about.iter().map(|text| segment(text)).collect::<Result<_, _>>()?;
     Ok(RoleRequest { verb, path, body })
+}
+
+async fn alerts(shared: &Shared, format: ClientFormat) -> Result<Reply, Failure> {
+    let request = request(Verb::Get, &["alerts"], Bytes::new())?;
+    let json = ask(shared, shared.backend.ask_role(Role::Control, request)).await?;
+    Ok(respond::written_json(format.restrict_alerts(json).await))
 }
 
 /// Asks a role something that changes nothing.

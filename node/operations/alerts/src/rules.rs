@@ -67,6 +67,7 @@ pub(crate) fn evaluate(
         AlertRule::CertificateExpiring => certificates::evaluate(state, view.now_ms, threshold),
         AlertRule::CronFailed => cron::evaluate(state),
         AlertRule::QueueGrowing => backlogs.evaluate(state, view, threshold),
+        AlertRule::LimitReached => nodes::limits(state, view),
     }
 }
 
@@ -74,7 +75,7 @@ pub(crate) fn evaluate(
 pub(crate) fn resolve_delay_ms(rule: AlertRule) -> u64 {
     match rule {
         AlertRule::QuorumLost | AlertRule::CertificateExpiring | AlertRule::CronFailed => 0,
-        AlertRule::NodeDown | AlertRule::ErrorRate => 10_000,
+        AlertRule::NodeDown | AlertRule::ErrorRate | AlertRule::LimitReached => 10_000,
         AlertRule::DiskFilling | AlertRule::BackupBehind | AlertRule::QueueGrowing => 60_000,
     }
 }
@@ -85,8 +86,9 @@ pub(crate) fn removal(alert: &Alert, state: &State) -> Option<&'static str> {
     let app = state.apps.get(name).filter(|app| !app.removing);
     let (exists, reason) = match alert.rule {
         AlertRule::QuorumLost => return None,
-        AlertRule::NodeDown | AlertRule::DiskFilling => {
-            (state.node_named(&alert.subject).is_some(), "the node was removed")
+        AlertRule::NodeDown | AlertRule::DiskFilling | AlertRule::LimitReached => {
+            let node = alert.node.as_ref().unwrap_or(&alert.subject);
+            (state.node_named(node).is_some(), "the node was removed")
         }
         AlertRule::ErrorRate => (app.is_some(), "the app was removed"),
         AlertRule::BackupBehind => (state.backup.is_some(), "backups were stopped"),

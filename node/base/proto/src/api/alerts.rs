@@ -18,10 +18,11 @@ pub enum AlertRule {
     CertificateExpiring,
     CronFailed,
     QueueGrowing,
+    LimitReached,
 }
 
 impl AlertRule {
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::NodeDown,
         Self::QuorumLost,
         Self::ErrorRate,
@@ -30,6 +31,7 @@ impl AlertRule {
         Self::CertificateExpiring,
         Self::CronFailed,
         Self::QueueGrowing,
+        Self::LimitReached,
     ];
 
     pub fn name(self) -> &'static str {
@@ -42,12 +44,18 @@ impl AlertRule {
             Self::CertificateExpiring => "certificate-expiring",
             Self::CronFailed => "cron-failed",
             Self::QueueGrowing => "queue-growing",
+            Self::LimitReached => "limit-reached",
         }
+    }
+
+    /// The cluster format that introduced the rule.
+    pub fn format(self) -> u32 {
+        if self == Self::LimitReached { 14 } else { 12 }
     }
 
     pub fn defaults(self) -> RuleSettings {
         let (threshold, for_ms) = match self {
-            Self::NodeDown | Self::QuorumLost => (None, 30_000),
+            Self::NodeDown | Self::QuorumLost | Self::LimitReached => (None, 30_000),
             Self::ErrorRate => (Some(Threshold::Percent(5)), 15_000),
             Self::DiskFilling => (Some(Threshold::Percent(90)), MINUTE_MS),
             Self::BackupBehind => (Some(Threshold::Ms(15 * MINUTE_MS)), MINUTE_MS),
@@ -85,7 +93,7 @@ pub struct RuleSettings {
 pub struct Alert {
     pub id: String,
     pub rule: AlertRule,
-    /// A node, an app, a domain, `APP/JOB`, `APP/QUEUE` or `cluster`.
+    /// A node, an app, a domain, `APP/JOB`, `APP/QUEUE`, `NODE/LIMIT` or `cluster`.
     pub subject: String,
     pub app: Option<String>,
     pub node: Option<String>,
@@ -265,6 +273,16 @@ pub struct Alerts {
     pub receivers: Vec<ListedReceiver>,
     pub rules: BTreeMap<AlertRule, RuleSettings>,
     pub silences: Vec<Silence>,
+}
+
+impl Alerts {
+    /// Removes the rules that are newer than `format`, with their alerts and silences.
+    pub fn limit_to(&mut self, format: u32) {
+        let is_known = |rule: AlertRule| rule.format() <= format;
+        self.alerts.retain(|listed| is_known(listed.alert.rule));
+        self.rules.retain(|rule, _| is_known(*rule));
+        self.silences.retain(|silence| silence.matcher.rule.is_none_or(is_known));
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -159,6 +159,13 @@ mod tests {
     }
 
     #[test]
+    fn a_connection_limit_needs_format_14() {
+        let manifest = parse("connections_per_ip = 20").unwrap();
+        assert_eq!(manifest.format(), 14);
+        assert_eq!(manifest.web.routing.unwrap().connections_per_ip, Some(20));
+    }
+
+    #[test]
     fn invalid_values_name_their_line() {
         for wrong in [
             "trusted_proxies = ['cloudflare']",

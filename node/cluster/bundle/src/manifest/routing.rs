@@ -30,6 +30,9 @@ pub struct Routing {
     /// Requests that are answered at once; more are turned away.
     #[serde(default)]
     pub in_flight: Option<u32>,
+    /// Maximum connections of one client IP to one load balancer. Since format 14.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub connections_per_ip: Option<u32>,
 }
 
 /// How a process is chosen, if not by its speed and load.
@@ -167,12 +170,16 @@ pub(super) fn routing(text: &str, web: &RawWeb) -> Result<Option<Routing>, Manif
     if let Some(raw) = &web.rate {
         routing.rate = Some(rate(raw.get_ref()).map_err(at(raw.span().start))?);
     }
-    if let Some(raw) = &web.in_flight {
+    for (raw, limit) in [
+        (&web.in_flight, &mut routing.in_flight),
+        (&web.connections_per_ip, &mut routing.connections_per_ip),
+    ] {
+        let Some(raw) = raw else { continue };
         if !(1..=MAX_IN_FLIGHT).contains(raw.get_ref()) {
             let message = format!("expected a number from 1 to {MAX_IN_FLIGHT}");
             return Err(at(raw.span().start)(message));
         }
-        routing.in_flight = Some(*raw.get_ref());
+        *limit = Some(*raw.get_ref());
     }
     Ok((routing != Routing::default()).then_some(routing))
 }
@@ -257,6 +264,7 @@ mod tests {
             "rate = \"+5/s\"",
             "rate = \"5\"",
             "in_flight = 0",
+            "connections_per_ip = 0",
         ] {
             assert_eq!(routing(wrong).unwrap_err().line, Some(5), "{wrong}");
         }

@@ -174,6 +174,7 @@ pub(super) struct RawWeb {
     pub sticky: bool,
     pub rate: Option<Spanned<String>>,
     pub in_flight: Option<Spanned<u32>>,
+    pub connections_per_ip: Option<Spanned<u32>>,
 }
 
 impl RawWeb {

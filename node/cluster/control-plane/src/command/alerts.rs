@@ -6,6 +6,7 @@ use rung_proto::api::{
 use serde::{Deserialize, Serialize};
 
 use crate::sealed::Sealed;
+use crate::state::AlertSettings;
 
 /// Each is idempotent, so the leader may repeat one whose outcome is unknown.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -48,4 +49,17 @@ pub enum AlertCommand {
         version: u64,
         error: Option<String>,
     },
+}
+
+impl AlertCommand {
+    /// The oldest cluster format in which every node can decode the command.
+    pub(crate) fn format(&self) -> u32 {
+        let rule = match self {
+            Self::SetRule { rule, .. } => Some(*rule),
+            Self::Silence(Silence { matcher, .. }) | Self::Unsilence(matcher) => matcher.rule,
+            Self::Fire(alert) => Some(alert.rule),
+            _ => None,
+        };
+        rule.map_or(AlertSettings::FORMAT, AlertRule::format)
+    }
 }

@@ -1,4 +1,4 @@
-//! The rules about nodes: `node-down`, `disk-filling`, and the end of `quorum-lost`.
+//! Rules about nodes: `node-down`, `disk-filling`, `limit-reached`, and the end of `quorum-lost`.
 
 use rung_control_plane::state::NodeRecord;
 use rung_control_plane::{State, View};
@@ -57,4 +57,23 @@ pub(super) fn disks(state: &State, view: &View, max_percent: u64) -> Verdicts {
         Some((name.clone(), verdict))
     };
     state.nodes.values().filter(|node| view.is_up(node.id)).filter_map(judge).collect()
+}
+
+/// A node publishes only the limits that need attention, so an absent one is clear.
+pub(super) fn limits(state: &State, view: &View) -> Verdicts {
+    let mut verdicts = Verdicts::new();
+    for node in state.nodes.values().filter(|node| view.is_up(node.id)) {
+        let Some(soft) = view.soft.get(&node.id) else { continue };
+        let firing = state.firing_alerts().filter(|alert| alert.rule == AlertRule::LimitReached);
+        for alert in firing.filter(|alert| alert.node.as_ref() == Some(&node.name)) {
+            let reason = format!("{} is below the limit again", node.name);
+            verdicts.insert(alert.subject.clone(), Verdict::Clear(reason));
+        }
+        for limit in &soft.limits {
+            let summary = format!("{}; raise {}", limit.describe(&node.name), limit.option);
+            let breach = Breach { summary, node: Some(node.name.clone()), ..Breach::default() };
+            verdicts.insert(format!("{}/{}", node.name, limit.name), Verdict::Breached(breach));
+        }
+    }
+    verdicts
 }

@@ -3,9 +3,9 @@
 use rung_control_plane::state::{
     BackupRecord, CertificateRecord, CronRecord, DatabaseRecord, ReleaseRecord, StoreKind,
 };
-use rung_proto::api::{BackupProgress, FinishedRun, IssuedCertificate};
+use rung_proto::api::{AlertRule, BackupProgress, FinishedRun, IssuedCertificate};
 use rung_proto::run::{RunOutcome, RunResult};
-use rung_proto::soft::QueueStatus;
+use rung_proto::soft::{LimitStatus, QueueStatus};
 use rung_proto::{Digest, InstanceId};
 
 use super::*;
@@ -150,4 +150,25 @@ fn a_queue_fires_when_an_old_backlog_grows() {
     assert_eq!(report(Some((510, 600_000))), growing);
     assert_eq!(report(None), growing, "no broker reports");
     assert_eq!(report(Some((0, 0))), "");
+}
+
+#[test]
+fn a_reached_limit_is_named_once_every_node_knows_the_rule() {
+    let mut world = World::new();
+    let (name, option) = ("lb-connections".to_owned(), "--max-connections".to_owned());
+    world.soft(2).limits.push(LimitStatus { name, option, max: 100, is_reached: true });
+    assert_eq!(world.after(60), "");
+    let (rule, enabled) = (AlertRule::LimitReached, Some(false));
+    let disable =
+        AlertChange::SetRule { rule, reset: false, enabled, threshold: None, for_ms: None };
+    assert!(world.change(disable).is_err());
+
+    world.machine.state.format = 14;
+    let summary = "n2 has reached its limit on lb-connections (100); raise --max-connections";
+    assert_eq!(world.after(40), summary);
+    let mut listed = crate::list(world.state(), 0);
+    listed.limit_to(13);
+    assert!(!serde_json::to_string(&listed).unwrap().contains(rule.name()));
+    world.soft(2).limits.clear();
+    assert_eq!(world.after(20), "");
 }

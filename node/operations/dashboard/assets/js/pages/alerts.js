@@ -14,6 +14,7 @@ function pageOf({ rule, subject, app }) {
     case "error-rate": return ["apps", app ?? subject];
     case "cron-failed": return ["apps", app ?? subject.split("/")[0], "runs"];
     case "node-down": case "disk-filling": return ["nodes", subject];
+    case "limit-reached": return ["nodes", subject.split("/")[0]];
     case "backup-behind": return ["backups"];
     case "certificate-expiring": return ["certificates"];
     case "queue-growing": return ["queues"];

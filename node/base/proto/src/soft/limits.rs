@@ -1,0 +1,21 @@
+//! The limits of a node that need an operator's attention.
+
+use serde::{Deserialize, Serialize};
+
+/// A limit that was reached in the last minute, or is nearly full.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct LimitStatus {
+    pub name: String,
+    /// The setting that raises it.
+    pub option: String,
+    pub max: u64,
+    pub is_reached: bool,
+}
+
+impl LimitStatus {
+    /// One line for `ctl doctor` and alerts.
+    pub fn describe(&self, node: &str) -> String {
+        let verb = if self.is_reached { "has reached" } else { "is close to" };
+        format!("{node} {verb} its limit on {} ({})", self.name, self.max)
+    }
+}
