@@ -3,6 +3,8 @@
 // The fuzzer includes this file by its path, which changes where submodules are looked for.
 #[path = "options/addresses.rs"]
 mod addresses;
+#[path = "options/limits.rs"]
+mod limits;
 #[path = "options/otlp.rs"]
 mod otlp;
 
@@ -20,6 +22,7 @@ use rung_proto::{Code, Failure};
 use serde::Deserialize;
 
 use addresses::{AddressOptions, OneOrMany};
+use limits::{LimitOptions, LimitsFile};
 
 pub const DEFAULT_CLUSTER: &str = "rung";
 
@@ -107,7 +110,8 @@ pub struct Options {
     /// TOML settings file; command-line options take precedence. Keys: name, dc, bind, advertise,
     /// public, public_bind, port_offset, roles, cluster, round_trip, admin, metrics, cdn_disk,
     /// otlp_endpoint; under [listen]: `http = 80`, https, dns, `postgres = true`; under [db]: slow_statement,
-    /// scrub_every, scrub_rate
+    /// scrub_every, scrub_rate; under [limits]: data_threads, max_connections, max_streams,
+    /// buffer_memory
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
     /// Mesh address of a node in the cluster to join; an existing member uses it to reconnect
@@ -134,6 +138,8 @@ pub struct Options {
     #[arg(long, value_name = "SECONDS", default_value_t = 300, hide = true)]
     pub scale_down_after: u64,
     #[command(flatten)]
+    pub limits: LimitOptions,
+    #[command(flatten)]
     pub restore: RestoreOptions,
 }
 
@@ -159,6 +165,8 @@ pub struct SettingsFile {
     listen: ListenFile,
     #[serde(default)]
     db: DbFile,
+    #[serde(default)]
+    limits: LimitsFile,
 }
 
 /// What is special to databases.
@@ -349,6 +357,7 @@ impl Options {
                 Some(given) => settings::parse_cdn_disk(given)?,
                 None => remembered.and_then(|known| known.cdn_disk_bytes),
             },
+            limits: self.limits.settings(file.limits, remembered.map(|known| known.limits))?,
             round_trip_ms: match self.round_trip.as_ref().or(file.round_trip.as_ref()) {
                 Some(given) => parse_round_trip(given)?,
                 None => remembered

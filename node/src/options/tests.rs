@@ -217,3 +217,16 @@ fn the_operator_port_is_closed_by_default_and_remembered() {
         assert!(admin(&["--admin", wrong], None).is_err(), "{wrong}");
     }
 }
+
+#[test]
+fn limits_are_validated_and_saved_until_they_are_reset() {
+    let file = parse_settings("[limits]\nmax_streams = 500\nbuffer_memory = '1GB'").unwrap();
+    let saved = options(&["--buffer-memory", "64MB"]).limits.settings(file.limits, None).unwrap();
+    assert_eq!((saved.max_streams, saved.buffer_bytes), (Some(500), Some(64 << 20)));
+    let next = |argument| options(&[argument]).limits.settings(LimitsFile::default(), Some(saved));
+    let reset = next("--max-streams=auto").unwrap();
+    assert_eq!((reset.max_streams, reset.buffer_bytes), (None, Some(64 << 20)));
+    for invalid in ["--data-threads=0", "--max-connections=many", "--buffer-memory=100"] {
+        assert_eq!(next(invalid).unwrap_err().code, Code::Config, "{invalid}");
+    }
+}

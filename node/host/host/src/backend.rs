@@ -309,6 +309,7 @@ impl Backend for NodeBackend {
 
     fn metrics(&self, out: &mut String) {
         metrics::render(&self.node.host, &self.node.host.view(), out);
+        crate::limits::report::metrics(&self.node, out);
         for role in self.node.roles.iter() {
             role.metrics(out);
         }

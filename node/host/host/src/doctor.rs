@@ -60,6 +60,10 @@ pub fn examine(running: &Node, view: &View) -> Vec<Finding> {
             findings.push(finding(Severity::Problem, "roles", message, next));
         }
         findings.extend(machine(name, &soft.host));
+        for limit in soft.limits.iter().filter(|_| view.is_up(record.id)) {
+            let next = format!("raise {} on {name}, or add nodes", limit.option);
+            findings.push(finding(Severity::Warning, "limits", limit.describe(name), &next));
+        }
     }
     findings.extend(control(&state, view));
     findings.extend(isolation_finding(&state, view));

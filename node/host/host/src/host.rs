@@ -33,6 +33,7 @@ use crate::control_machine::Published;
 use crate::data_dir::DataDir;
 use crate::kept_logs::KeptLogs;
 use crate::leader_requests::LeaderRequests;
+use crate::limits::NodeLimits;
 use crate::offers::Offers;
 use crate::protocol::{Contact, LeaderAnswer, LeaderRequest, service};
 use crate::request_actors::RequestActors;
@@ -56,6 +57,7 @@ pub const OUTDATED: &str = "the control log needs a newer version of Rung";
 pub struct Host {
     pub id: NodeId,
     pub settings: Settings,
+    pub limits: NodeLimits,
     pub incarnation: Incarnation,
     pub addresses: Addresses,
     /// The address given by `--join`.
@@ -238,6 +240,7 @@ impl Host {
         let generations = Generations::load(&data)?;
         let generation = Generation(generations.current);
         let (wal, recovery) = open_log(&data)?;
+        let limits = NodeLimits::new(beginning.settings.limits);
         let parts = start_mesh(
             &beginning,
             addresses.mesh_listener,
@@ -301,6 +304,7 @@ impl Host {
         let host = Arc::new(Self {
             id: beginning.node,
             settings: beginning.settings.clone(),
+            limits,
             incarnation,
             addresses,
             seed: start.join.clone(),

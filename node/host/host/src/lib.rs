@@ -27,6 +27,7 @@ mod issuing;
 mod kept_logs;
 mod leader;
 mod leader_requests;
+pub mod limits;
 pub mod listening;
 mod log_search;
 mod logs;

@@ -11,7 +11,7 @@ use rung_runtime::{Child, ChildSpec};
 
 use crate::host::{Host, Opening};
 use crate::role::{AppLog, NodeRole};
-use crate::{bootstrap, opening, role_actor, services, soft_state, status, tasks};
+use crate::{bootstrap, limits, opening, role_actor, services, soft_state, status, tasks};
 
 const ROLE_STOP_TIMEOUT: Duration = Duration::from_secs(6);
 /// For the actors that remain after the roles have stopped.
@@ -55,7 +55,10 @@ impl Node {
 
     /// Starts the supervision tree: the node's own actors, `others`, and an actor for each role.
     pub fn run(&self, others: Vec<ChildSpec>) -> RoleActors {
-        for spec in tasks::specs(&self.host).into_iter().chain(others) {
+        let mut specs = tasks::specs(&self.host);
+        specs.extend(others);
+        specs.push(limits::report::spec(self));
+        for spec in specs {
             self.host.supervise(spec).keep();
         }
         // The host has its own actor for `control`, so an addition to that role runs beside it.

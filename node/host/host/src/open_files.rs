@@ -1,5 +1,7 @@
 //! How many files and connections the process may have open.
 
+use std::os::fd::AsRawFd;
+
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// Kept for everything that is no client of a database: logs, pages, the mesh, apps.
@@ -20,6 +22,14 @@ pub fn raise_limit() {
 /// The files that may be open.
 pub fn limit() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(MOST)
+}
+
+/// The number of open files. Before Linux 6.2, which reports it as the size of this directory, the
+/// lowest free descriptor serves as a lower bound.
+pub fn count() -> u64 {
+    let Ok(directory) = std::fs::File::open("/proc/self/fd") else { return limit() };
+    let size = directory.metadata().map_or(0, |metadata| metadata.len());
+    size.max(directory.as_raw_fd().unsigned_abs().into())
 }
 
 /// How many clients of databases there may be, at most `wanted`, so that enough files

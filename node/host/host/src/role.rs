@@ -7,6 +7,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use rung_admin::{Answer, Duplex, RoleRequest};
+use rung_budget::Usage;
 use rung_control_plane::{State, View};
 pub use rung_logs::{Format as LogFormat, LogFiles, OutputLine};
 use rung_proto::api::{Finding, History, HistoryQuery, LogSearch, Status};
@@ -94,6 +95,11 @@ pub trait NodeRole: Send + Sync + 'static {
 
     /// Appends its metrics in the Prometheus text format, see `rung_admin::prometheus`.
     fn metrics(&self, _out: &mut String) {}
+
+    /// The use of its limits, for `/metrics`, `ctl doctor` and the alert `limit-reached`.
+    fn limits(&self) -> Vec<Usage> {
+        Vec::new()
+    }
 
     /// Why the node should not be sent requests yet, though it owns the role.
     fn not_ready(&self) -> Option<String> {

@@ -10,6 +10,7 @@ use rung_proto::format::first_format;
 use rung_proto::{Code, Failure, Prefix, Role};
 use serde::{Deserialize, Serialize};
 
+use crate::limits::LimitSettings;
 use crate::timing::{self, Timing};
 
 /// What a node remembers in `node.json`.
@@ -70,6 +71,8 @@ pub struct Settings {
     /// Milliseconds that a round trip between nodes may take.
     #[serde(default = "default_round_trip")]
     pub round_trip_ms: u64,
+    #[serde(default)]
+    pub limits: LimitSettings,
 }
 
 /// The ports of a real site, as its clients know them. `--port-offset` does not move them.
@@ -161,15 +164,19 @@ pub fn check_name(what: &str, name: &str) -> Result<(), Failure> {
         .next("use 1 to 63 characters (a-z, 0-9 and -), without a leading or trailing -"))
 }
 
+/// Parses a size in `MB`, `GB` or `TB`.
+pub fn parse_size(given: &str) -> Option<u64> {
+    [("MB", 20), ("GB", 30), ("TB", 40)].into_iter().find_map(|(unit, power)| {
+        given.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(1 << power)
+    })
+}
+
 /// Parses the size of the CDN's disk tier: `None` for `auto`, and zero for `off`.
 ///
 /// # Errors
 /// When `given` is none of these.
 pub fn parse_cdn_disk(given: &str) -> Result<Option<u64>, Failure> {
-    let size = [("MB", 20), ("GB", 30), ("TB", 40)].into_iter().find_map(|(unit, power)| {
-        given.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(1 << power)
-    });
-    match (given, size) {
+    match (given, parse_size(given)) {
         ("auto", _) => Ok(None),
         ("off", _) => Ok(Some(0)),
         (_, Some(size)) => Ok(Some(size)),

@@ -84,11 +84,12 @@ impl Forwarding<'_> {
             first_byte: app.idle_timeout.unwrap_or(shared.config.timeouts.first_byte),
             expects,
             compress: app.compress,
+            tenant: app.tenant,
             hides_not_found: self.site.is_some(),
             suspected: avoidable.then_some(&*at.instance.avoided),
             started: sent_at,
         };
-        let mut delivery = Delivery::new(body.buffers(), app.buffer);
+        let mut delivery = Delivery::new(body.buffers(), app.tenant, app.buffer);
         let mut exchange = Exchange::new(
             context,
             self.client,

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use rung_budget::Usage;
 use rung_proto::{Failure, InstanceId, NodeId};
 use rung_transport::Mesh;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -167,6 +168,18 @@ impl Balancer {
     /// Requests and tunnels that are at an instance now.
     pub fn in_flight(&self, id: InstanceId) -> usize {
         self.shared.in_flight(id)
+    }
+
+    /// The use of [`Limits::connections`](crate::Limits::connections), reported as `name`.
+    pub fn connection_usage(&self, name: &'static str) -> Usage {
+        let used = self.shared.connections.load(Relaxed) as u64;
+        let refused = self.shared.totals.refused.load(Relaxed);
+        Usage { name, used, refused, last_refusal: None, ..self.shared.app_connections.usage() }
+    }
+
+    /// The number of clients that were refused for lack of file descriptors.
+    pub fn refused_for_files(&self) -> u64 {
+        self.shared.totals.out_of_files.load(Relaxed)
     }
 
     /// Everything counted so far.

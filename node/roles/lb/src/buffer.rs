@@ -70,7 +70,9 @@ impl ReadBuffer {
     }
 
     fn make_room(&mut self) {
-        if self.data.len() < FIRST_SIZE {
+        if self.data.is_empty() {
+            self.data = vec![0; FIRST_SIZE];
+        } else if self.data.len() < FIRST_SIZE {
             self.data.resize(FIRST_SIZE, 0);
         }
         if self.data.len() - self.end >= self.data.len() / 2 {

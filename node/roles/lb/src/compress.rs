@@ -6,6 +6,7 @@
 mod etag;
 mod stream;
 
+use rung_budget::Tenant;
 use rung_compress::{AcceptEncoding, Coding, MIN_BYTES, is_compressible};
 
 use crate::buffer::ReadBuffer;
@@ -27,6 +28,7 @@ pub(crate) fn start(
     request: &RequestHead,
     response: &mut ResponseHead,
     input: &mut ReadBuffer,
+    tenant: Tenant,
 ) -> Option<Box<Compressor>> {
     if response.status == 304 {
         rewrite_not_modified(request, response);
@@ -43,7 +45,7 @@ pub(crate) fn start(
     // A response to HEAD gets the head of the response to GET.
     let mut compressor = None;
     if response.body() != BodyLength::Empty {
-        let started = Compressor::new(coding, response.body(), input)?;
+        let started = Compressor::new(coding, response.body(), input, tenant)?;
         response.body = Some(started.output_length());
         compressor = Some(started);
     }

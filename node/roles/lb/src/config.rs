@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rung_budget::Budget;
 use rung_proto::{Code, Failure, NodeId};
 
 use crate::cache::Cache;
@@ -67,8 +68,10 @@ impl LbConfig {
 #[derive(Clone, Debug)]
 pub struct Limits {
     pub head: HeadLimits,
-    /// Client connections; the next one is closed at once.
+    /// Client connections; further ones get 503.
     pub connections: usize,
+    /// The open file limit of the process. Clients get 503 before it is reached.
+    pub open_files: u64,
     /// Requests that wait for an instance to become healthy.
     pub waiting: usize,
     /// Idle connections kept to one instance, for each thread.
@@ -80,12 +83,19 @@ pub struct Limits {
     /// Bytes of a request that are read before an instance is chosen, and of a response
     /// that are read ahead of the client. An app may have its own.
     pub buffer: u64,
-    /// Bodies with more than 64 KiB, and up to 1 MiB, that are kept in memory at once.
-    pub large_buffers: usize,
+    /// Memory for the bodies of slow clients, in bytes. Balancers may share it.
+    pub buffer_memory: Arc<Budget>,
     /// Requests at once on one HTTP/2 connection.
     pub http2_streams: u32,
     /// For each client address; none by default.
     pub rate: Option<RateLimit>,
+}
+
+impl Limits {
+    /// Creates a budget for [`Limits::buffer_memory`].
+    pub fn buffer_budget(bytes: u64) -> Arc<Budget> {
+        Budget::new("http-buffer-bytes", "--buffer-memory", bytes)
+    }
 }
 
 impl Default for Limits {
@@ -93,12 +103,13 @@ impl Default for Limits {
         Limits {
             head: HeadLimits::default(),
             connections: 20_000,
-            waiting: 2_000,
+            open_files: u64::MAX,
+            waiting: 2_300,
             idle_per_instance: 128,
             attempts: 3,
             replay_bytes: 64 * 1024,
             buffer: 1024 * 1024,
-            large_buffers: 128,
+            buffer_memory: Limits::buffer_budget(256 << 20),
             http2_streams: 128,
             rate: None,
         }

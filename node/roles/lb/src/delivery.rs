@@ -4,6 +4,8 @@
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
+use rung_budget::Tenant;
+
 use crate::client::{Client, ClientError};
 use crate::spool::{Buffers, Spool};
 
@@ -25,8 +27,8 @@ pub(crate) struct Delivery<'a> {
 
 impl<'a> Delivery<'a> {
     /// Reads at most `most` bytes ahead.
-    pub fn new(buffers: &'a Buffers, most: u64) -> Delivery<'a> {
-        let ahead = Spool::new(buffers, most);
+    pub fn new(buffers: &'a Buffers, tenant: Tenant, most: u64) -> Delivery<'a> {
+        let ahead = Spool::new(buffers, tenant, 0, most);
         Delivery { ahead, blocked: None, begin_at: None, finished: false, passed: 0 }
     }
 
@@ -57,6 +59,7 @@ impl<'a> Delivery<'a> {
             // The client wakes the task when it goes on.
             return Poll::Pending;
         }
+        let data = &data[..data.len().min(self.ahead.free_bytes())];
         self.ahead.push(data);
         Poll::Ready(Ok(data.len()))
     }

@@ -6,6 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
+use rung_budget::Tenant;
+
 use crate::body::BodyDecoder;
 use crate::client::{Client, ClientError, ResponseContext};
 use crate::compress::{self, Compressor};
@@ -98,6 +100,7 @@ pub(crate) struct ExchangeContext<'a> {
     /// The client waits to be asked for its body, and the instance was told.
     pub expects: bool,
     pub compress: bool,
+    pub tenant: Tenant,
     /// A 404 ends the exchange without a response to the client.
     pub hides_not_found: bool,
     /// Set when the instance's node is suspected, and the request may go
@@ -123,6 +126,8 @@ pub(crate) struct Exchange<'a, 'b> {
     interims: u32,
     /// Data of the response at the start of the connection's input.
     pending: usize,
+    /// The size of the last read from the instance.
+    last_read: usize,
     polled: bool,
     progress: bool,
     last: Instant,
@@ -165,6 +170,7 @@ impl<'a, 'b> Exchange<'a, 'b> {
             compressor: None,
             interims: 0,
             pending: 0,
+            last_read: 0,
             polled: false,
             progress: false,
             last: started,
@@ -328,7 +334,10 @@ impl<'a, 'b> Exchange<'a, 'b> {
         };
         match filled {
             Poll::Ready(Ok(0)) => self.ended(None),
-            Poll::Ready(Ok(_)) => Ok(Step::On),
+            Poll::Ready(Ok(count)) => {
+                self.last_read = count;
+                Ok(Step::On)
+            }
             Poll::Ready(Err(error)) => self.ended(Some(&error)),
             Poll::Pending => {
                 // The client should not wait for what is here.
@@ -390,7 +399,8 @@ impl<'a, 'b> Exchange<'a, 'b> {
         }
         if self.context.compress {
             let input = &mut self.connection.input;
-            self.compressor = compress::start(self.context.request, self.response, input);
+            self.compressor =
+                compress::start(self.context.request, self.response, input, self.context.tenant);
         }
         let cache_status = self.show_to_cache()?;
         let context = ResponseContext {
@@ -509,8 +519,8 @@ impl<'a, 'b> Exchange<'a, 'b> {
             if step.skip > 0 {
                 return Ok(Step::On);
             }
-            // More than one buffer of body: larger reads pay.
-            if self.sent > 4096 {
+            // A stream of small events keeps its small buffer.
+            if self.last_read > 4096 {
                 self.connection.input.expect_much();
             }
             return self.fill(cx);

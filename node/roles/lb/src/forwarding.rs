@@ -133,6 +133,7 @@ impl Forwarding<'_> {
             Refusal::Page(page)
         })?;
         record.app = Some(app.clone());
+        self.admit_connection(&app)?;
         self.admit(app.rate_limiter.as_deref())?;
         if app.https_only
             && !self.session.forwarded.https
@@ -173,7 +174,7 @@ impl Forwarding<'_> {
         };
         lasting.budget.earn();
         let keep = shared.config.limits.replay_bytes;
-        let mut body = RequestBody::new(self.request.body(), keep, &shared.buffers);
+        let mut body = RequestBody::new(self.request.body(), keep, &shared.buffers, app.tenant);
         let result = match self.gather(&app, &mut body).await {
             Ok(()) => self.try_instances(&mut app, &mut body, record).await,
             Err(failure) => Err(self.refusal(failure)),
@@ -232,7 +233,7 @@ impl Forwarding<'_> {
         let bound = if app.sticky { sticky_instance(self.request) } else { None };
         loop {
             let Some(mut at) = self.choose(app, &tries, bound) else {
-                *app = self.wait_for_instance(&mut tries).await?;
+                *app = self.wait_for_instance(app, &mut tries).await?;
                 continue;
             };
             if record.attempts > 0 {
@@ -244,6 +245,7 @@ impl Forwarding<'_> {
                 Some(connection) => connection,
                 None => continue,
             };
+            self.admit_upstream(app, &connection)?;
             let cookie = (app.sticky && bound != Some(at.instance.id))
                 .then(|| sticky_cookie(at.instance.id));
             let attempt = Attempt { at, connection, cookie };
@@ -346,15 +348,18 @@ impl Forwarding<'_> {
 
     /// Waits for a change of the table, and at most a moment; then everything
     /// may be tried again.
-    async fn wait_for_instance(&mut self, tries: &mut Tries) -> Result<Arc<App>, Refusal> {
+    async fn wait_for_instance(
+        &mut self,
+        app: &App,
+        tries: &mut Tries,
+    ) -> Result<Arc<App>, Refusal> {
         let shared = &self.worker.shared;
-        let limits = &shared.config.limits;
         let now = Instant::now();
         let until = *tries.wait_until.get_or_insert(now + shared.config.timeouts.wait);
         if now >= until {
             return Err(Refusal::Page(NO_INSTANCE));
         }
-        let Some(_waiting) = Counted::up_to(&shared.waiting, limits.waiting) else {
+        let Ok(_waiting) = shared.waiting.try_take(app.tenant, 1) else {
             return Err(Refusal::Page(CROWDED));
         };
         let mut changed = shared.changed.subscribe();

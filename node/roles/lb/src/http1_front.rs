@@ -100,7 +100,8 @@ fn serve_http2(
     Box::pin(async move {
         let Client::Http1(Http1Client { stream, input, .. }) = client else { return };
         let stream = Rewound { buffered: input, stream };
-        http2_front::run(worker, session.client, session.forwarded, None, stream).await;
+        http2_front::run(worker, session.client, session.forwarded, None, session.slot, stream)
+            .await;
     })
 }
 

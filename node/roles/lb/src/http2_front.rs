@@ -14,6 +14,7 @@ use h2::{Reason, RecvStream};
 use http::Request;
 use http::request::Parts;
 
+use crate::admission::ConnectionSlot;
 use crate::client::Client;
 use crate::deadline::Deadline;
 use crate::error_page::{ErrorPage, PageStyle};
@@ -57,6 +58,7 @@ pub(crate) async fn run(
     client: std::net::IpAddr,
     forwarded: Arc<ForwardedBy>,
     server_name: Option<Arc<str>>,
+    slot: Option<Arc<ConnectionSlot>>,
     stream: Rewound,
 ) {
     let limits = &worker.shared.config.limits;
@@ -88,7 +90,8 @@ pub(crate) async fn run(
     let mut closing = false;
     loop {
         let accepted = poll_fn(|cx| {
-            if worker.is_stopping() && !closing {
+            let is_refused = slot.as_ref().is_some_and(|slot| slot.must_close());
+            if (worker.is_stopping() || is_refused) && !closing {
                 closing = true;
                 connection.graceful_shutdown();
             }
@@ -127,7 +130,7 @@ pub(crate) async fn run(
                 return;
             }
         }
-        let session = Session::new(client, forwarded.clone(), server_name.clone());
+        let session = Session::new(client, forwarded.clone(), server_name.clone(), slot.clone());
         let (worker, open) = (worker.clone(), open.clone());
         tokio::spawn(async move {
             if serve_stream(&worker, session, request, respond).await {

@@ -12,6 +12,7 @@
 #![allow(clippy::disallowed_methods, reason = "a data plane, whose tasks move bytes")]
 
 mod access_log;
+mod admission;
 mod attempt;
 mod balance;
 mod balancer;
@@ -23,6 +24,7 @@ mod cache;
 mod cached;
 mod cached_body;
 mod client;
+mod client_limit;
 mod compress;
 mod config;
 mod custom_pages;

@@ -162,6 +162,7 @@ pub struct LbMetrics {
 pub(crate) struct Totals {
     pub accepted: AtomicU64,
     pub refused: AtomicU64,
+    pub out_of_files: AtomicU64,
     pub bad_requests: AtomicU64,
     pub unrouted: AtomicU64,
     pub rate_limited: AtomicU64,

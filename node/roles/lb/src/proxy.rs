@@ -9,7 +9,9 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use rung_proto::trace::{self, TraceId};
 
 use crate::access_log::Entry;
+use crate::admission::ConnectionSlot;
 use crate::client::Client;
+use crate::client_limit::ClientPermit;
 use crate::custom_pages::{self, CustomPage};
 use crate::deadline::Deadline;
 use crate::error_page::{ErrorPage, PageStyle, prefers_json};
@@ -33,6 +35,10 @@ pub(crate) struct Session {
     pub peer: Option<(IpAddr, Arc<ForwardedBy>)>,
     /// The host name that the client asked for in TLS.
     pub server_name: Option<Arc<str>>,
+    /// Counts a trusted proxy's current request or tunnel as a connection of its client.
+    pub client_permit: Option<ClientPermit>,
+    /// Absent for a request that the cache makes.
+    pub slot: Option<Arc<ConnectionSlot>>,
     pub deadline: Deadline,
     pub random: Random,
     pub response: ResponseHead,
@@ -43,11 +49,14 @@ impl Session {
         client: IpAddr,
         forwarded: Arc<ForwardedBy>,
         server_name: Option<Arc<str>>,
+        slot: Option<Arc<ConnectionSlot>>,
     ) -> Session {
         Session {
             client,
             forwarded,
             peer: None,
+            slot,
+            client_permit: None,
             server_name,
             deadline: Deadline::new(Instant::now()),
             random: Random::new(),
@@ -111,6 +120,9 @@ pub(crate) async fn serve(
     finish(worker, session, client, request, &id, &record, (started, ended - started));
     if let Some((traced, tracer)) = traced.zip(tracer) {
         traced.finish(tracer, session, &id, &record, ended - started);
+    }
+    if tunnel.is_none() {
+        session.client_permit = None;
     }
     session.restore_peer();
     match tunnel {

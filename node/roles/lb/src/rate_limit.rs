@@ -110,7 +110,7 @@ impl Shard {
 }
 
 /// Who owns one IPv6 address owns its /64.
-fn client_key(client: IpAddr) -> IpAddr {
+pub(crate) fn client_key(client: IpAddr) -> IpAddr {
     match client.to_canonical() {
         IpAddr::V6(address) => {
             let network = u128::from(address) >> 64 << 64;

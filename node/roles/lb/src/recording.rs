@@ -22,10 +22,8 @@ use crate::request_id::RequestId;
 use crate::response_head::ResponseHead;
 use crate::rewrite::{request_field_goes_on, write_field};
 use crate::route::App;
-use crate::shared::{Counted, Worker};
+use crate::shared::Worker;
 
-/// Background revalidations at once.
-const MAX_REVALIDATIONS: usize = 1_000;
 /// A body up to this size is read completely before the client gets its first byte.
 const SMALL_BODY: u64 = 16 * 1024;
 /// Fields that a background revalidation omits, besides conditions.
@@ -149,7 +147,7 @@ impl Forwarding<'_> {
         let (forwarded, name) = (Arc::clone(&self.session.forwarded), &self.session.server_name);
         Fetch {
             worker: Arc::clone(self.worker),
-            session: Session::new(self.session.client, forwarded, name.clone()),
+            session: Session::new(self.session.client, forwarded, name.clone(), None),
             request,
             id: *self.id,
             started: Instant::now(),
@@ -221,7 +219,7 @@ impl Forwarding<'_> {
         fetch.id = RequestId::new(&mut self.session.random);
         tokio::spawn(Box::pin(async move {
             let worker = Arc::clone(&fetch.worker);
-            let Some(_counted) = Counted::up_to(&worker.shared.fetching, MAX_REVALIDATIONS) else {
+            let Ok(_permit) = worker.shared.revalidations.try_take(app.tenant, 1) else {
                 return;
             };
             let result = fetch.run(app, Recording::new(recorder, None)).await;

@@ -4,6 +4,8 @@
 use std::io;
 use std::task::{Context, Poll, ready};
 
+use rung_budget::Tenant;
+
 use crate::body::BodyFraming;
 use crate::head::BodyLength;
 use crate::rewrite::request_framing;
@@ -28,12 +30,17 @@ pub(crate) struct RequestBody<'a> {
 }
 
 impl<'a> RequestBody<'a> {
-    pub fn new(length: BodyLength, keep_at_most: usize, buffers: &'a Buffers) -> RequestBody<'a> {
+    pub fn new(
+        length: BodyLength,
+        keep_at_most: usize,
+        buffers: &'a Buffers,
+        tenant: Tenant,
+    ) -> RequestBody<'a> {
         RequestBody {
             length,
             framing: request_framing(length),
             ended: matches!(length, BodyLength::Empty | BodyLength::Known(0)),
-            kept: Spool::new(buffers, u64::MAX),
+            kept: Spool::new(buffers, tenant, keep_at_most, u64::MAX),
             kept_all: true,
             keep_at_most: keep_at_most as u64,
             gathering: false,
@@ -156,8 +163,8 @@ mod tests {
 
     #[test]
     fn a_small_body_can_be_sent_again_and_a_large_one_cannot() {
-        let buffers = Buffers::new(0, None);
-        let mut body = RequestBody::new(BodyLength::Chunked, 8, &buffers);
+        let buffers = Buffers::new(crate::Limits::buffer_budget(0), None);
+        let mut body = RequestBody::new(BodyLength::Chunked, 8, &buffers, Tenant::NODE);
         let mut out = Vec::new();
         body.take(b"abc", &mut out);
         body.take(b"def", &mut out);
@@ -168,7 +175,7 @@ mod tests {
         assert_eq!(replayed(&mut body), b"6\r\nabcdef\r\n0\r\n\r\n");
         assert_eq!(replayed(&mut body), b"6\r\nabcdef\r\n0\r\n\r\n");
 
-        let mut body = RequestBody::new(BodyLength::Known(12), 8, &buffers);
+        let mut body = RequestBody::new(BodyLength::Known(12), 8, &buffers, Tenant::NODE);
         body.take(b"abcdef", &mut out);
         assert!(body.can_replay());
         body.take(b"ghi", &mut out);
@@ -178,8 +185,8 @@ mod tests {
 
     #[test]
     fn a_body_that_was_gathered_goes_out_as_one_that_comes() {
-        let buffers = Buffers::new(0, None);
-        let mut body = RequestBody::new(BodyLength::Known(12), 8, &buffers);
+        let buffers = Buffers::new(crate::Limits::buffer_budget(0), None);
+        let mut body = RequestBody::new(BodyLength::Known(12), 8, &buffers, Tenant::NODE);
         let mut out = Vec::new();
         body.gather();
         body.take(b"abcdefghi", &mut out);

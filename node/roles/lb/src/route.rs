@@ -5,9 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
+use rung_budget::Tenant;
 use rung_proto::InstanceId;
 
 use crate::budget::RetryBudget;
+use crate::client_limit::ClientCounts;
 use crate::custom_pages::CustomPage;
 use crate::hash_ring::HashRing;
 use crate::instance::Instance;
@@ -43,6 +45,9 @@ pub(crate) struct App {
     pub policy: Policy,
     pub max_in_flight: Option<usize>,
     pub rate_limiter: Option<Arc<RateLimiter>>,
+    pub connections_per_ip: Option<u32>,
+    /// An app and its bucket share one.
+    pub tenant: Tenant,
     pub trusted_proxies: Networks,
     pub maintenance: bool,
     pub error_pages: Vec<CustomPage>,
@@ -73,6 +78,7 @@ pub(crate) struct App {
 pub(crate) struct LastingApp {
     pub in_flight: AtomicUsize,
     pub next: AtomicUsize,
+    pub clients: Arc<ClientCounts>,
     pub budget: RetryBudget,
     pub counters: Box<[Counters]>,
 }
@@ -236,6 +242,8 @@ mod tests {
                     policy: Policy::default(),
                     max_in_flight: None,
                     rate_limiter: None,
+                    connections_per_ip: None,
+                    tenant: Tenant::NODE,
                     trusted_proxies: Default::default(),
                     maintenance: false,
                     error_pages: Vec::new(),

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use arc_swap::ArcSwap;
+use rung_budget::{Budget, Tenant};
 use rung_proto::{InstanceId, NodeId};
 use rung_transport::Mesh;
 use tokio::sync::watch;
@@ -22,6 +23,9 @@ use crate::spool::Buffers;
 use crate::table::{Policy, RateLimit, RoutingTable, Target, TargetState};
 use crate::tls::Certificates;
 
+/// Background revalidations at once.
+const MAX_REVALIDATIONS: u64 = 1_150;
+
 pub(crate) struct Shared {
     pub config: LbConfig,
     pub threads: usize,
@@ -32,11 +36,13 @@ pub(crate) struct Shared {
     pub changed: watch::Sender<u64>,
     pub stopping: AtomicBool,
     pub connections: AtomicUsize,
+    /// The connections that have sent a request, by app.
+    pub app_connections: Arc<Budget>,
     /// Requests being served.
     pub active: AtomicUsize,
-    pub waiting: AtomicUsize,
+    pub waiting: Arc<Budget>,
     /// Requests that are made for the cache alone.
-    pub fetching: AtomicUsize,
+    pub revalidations: Arc<Budget>,
     pub totals: Totals,
     pub rate_limiter: Option<RateLimiter>,
     pub certificates: Arc<Certificates>,
@@ -112,7 +118,17 @@ impl Shared {
         log: Option<LogSender>,
     ) -> Shared {
         Shared {
-            buffers: Buffers::new(config.limits.large_buffers, config.buffer_directory.clone()),
+            app_connections: Budget::new(
+                "connections",
+                "--max-connections",
+                config.limits.connections as u64,
+            ),
+            waiting: Budget::new("waiting-requests", "", config.limits.waiting as u64),
+            revalidations: Budget::new("revalidations", "", MAX_REVALIDATIONS),
+            buffers: Buffers::new(
+                Arc::clone(&config.limits.buffer_memory),
+                config.buffer_directory.clone(),
+            ),
             rate_limiter: config.limits.rate.map(RateLimiter::new),
             config,
             threads,
@@ -123,8 +139,6 @@ impl Shared {
             stopping: AtomicBool::new(false),
             connections: AtomicUsize::new(0),
             active: AtomicUsize::new(0),
-            waiting: AtomicUsize::new(0),
-            fetching: AtomicUsize::new(0),
             totals: Totals::default(),
             certificates,
             proofs: ArcSwap::default(),
@@ -183,6 +197,8 @@ impl Shared {
                 policy: route.policy.clone(),
                 max_in_flight: route.max_in_flight,
                 rate_limiter,
+                connections_per_ip: route.connections_per_ip,
+                tenant: Tenant::of(route.bucket_of.as_ref().unwrap_or(&route.name)),
                 trusted_proxies: route.trusted_proxies.clone(),
                 maintenance: route.maintenance,
                 error_pages: route.error_pages.clone(),
@@ -299,7 +315,7 @@ impl Shared {
             bad_proxy_headers: totals.bad_proxy_headers.load(Relaxed),
             tls_failures: totals.tls_failures.load(Relaxed),
             log_lines_dropped: self.log.as_ref().map_or(0, LogSender::dropped),
-            waiting: self.waiting.load(Relaxed),
+            waiting: self.waiting.usage().used as usize,
             apps,
             releases: lasting.releases.metrics(),
             instances,

@@ -12,34 +12,39 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
 use std::task::{Context, Poll, ready};
 
+use rung_budget::{Budget, Permit, Tenant, min_free};
 use tokio::task::{JoinHandle, spawn_blocking};
 
-use crate::shared::Counted;
-
-/// Memory that each spool may take without asking.
-const SMALL: usize = 64 * 1024;
 /// Most memory of one spool.
 pub(crate) const MEMORY: usize = 1024 * 1024;
-/// What one call to the disk writes or reads.
-const PIECE: usize = 256 * 1024;
+/// The unit in which memory is charged, and in which a file is written and read.
+const PIECE: usize = 64 * 1024;
+/// The memory of a spool's file: one piece each for filling, writing and reading.
+const DISK_MEMORY: usize = 3 * PIECE;
 /// Spools leave so much of a disk to others.
 const RESERVE: u64 = 1 << 30;
 
 /// The room that all spools of a balancer share.
 #[derive(Debug)]
 pub(crate) struct Buffers {
-    /// Spools with more than [`SMALL`] bytes in memory.
-    large: AtomicUsize,
-    most_large: usize,
+    memory: Arc<Budget>,
+    /// Only counts each app's bytes. The limit is the free space at the time of a write.
+    disk: Arc<Budget>,
     directory: Option<Arc<Path>>,
 }
 
 impl Buffers {
-    pub fn new(most_large: usize, directory: Option<PathBuf>) -> Buffers {
-        Buffers { large: AtomicUsize::new(0), most_large, directory: directory.map(Arc::from) }
+    pub fn new(memory: Arc<Budget>, directory: Option<PathBuf>) -> Buffers {
+        let disk = Budget::new("spool-bytes", "", u64::MAX);
+        Buffers { memory, disk, directory: directory.map(Arc::from) }
+    }
+
+    /// Half of the memory is reserved for spools with a file, which need much less of it.
+    fn prefers_disk(&self) -> bool {
+        let usage = self.memory.usage();
+        self.directory.is_some() && usage.used > usage.max / 2
     }
 }
 
@@ -48,7 +53,10 @@ pub(crate) struct Spool<'a> {
     /// It takes nothing more once it holds so much.
     most: u64,
     memory: Vec<u8>,
-    large: Option<Counted<'a>>,
+    tenant: Tenant,
+    /// Memory that needs no permit, so that a small request takes no lock.
+    uncharged: usize,
+    permit: Option<Permit>,
     /// What did not fit into memory.
     disk: Option<Box<Disk>>,
     /// How much was read.
@@ -56,8 +64,17 @@ pub(crate) struct Spool<'a> {
 }
 
 impl<'a> Spool<'a> {
-    pub fn new(buffers: &'a Buffers, most: u64) -> Spool<'a> {
-        Spool { buffers, most, memory: Vec::new(), large: None, disk: None, position: 0 }
+    pub fn new(buffers: &'a Buffers, tenant: Tenant, uncharged: usize, most: u64) -> Spool<'a> {
+        Spool {
+            buffers,
+            most,
+            memory: Vec::new(),
+            tenant,
+            uncharged,
+            permit: None,
+            disk: None,
+            position: 0,
+        }
     }
 
     pub fn len(&self) -> u64 {
@@ -79,24 +96,47 @@ impl<'a> Spool<'a> {
         if self.len() >= self.most {
             return Poll::Ready(false);
         }
-        if self.disk.is_none() {
-            if self.memory.len() < SMALL || (self.memory.len() < MEMORY && self.may_be_large()) {
-                return Poll::Ready(true);
+        while self.disk.is_none() && self.free_bytes() == 0 {
+            if self.grow().is_none() {
+                return Poll::Ready(false);
             }
-            let Some(directory) = &self.buffers.directory else { return Poll::Ready(false) };
-            self.disk = Some(Box::new(Disk::new(directory.clone())));
         }
         match &mut self.disk {
-            Some(disk) => disk.poll_room(cx),
-            None => Poll::Ready(false),
+            Some(disk) => disk.poll_room(cx, || self.buffers.disk.held_by(self.tenant)),
+            None => Poll::Ready(true),
         }
     }
 
-    fn may_be_large(&mut self) -> bool {
-        if self.large.is_none() {
-            self.large = Counted::up_to(&self.buffers.large, self.buffers.most_large);
+    /// How much the next push can append within the memory that is charged.
+    pub fn free_bytes(&self) -> usize {
+        let charged = self.permit.as_ref().map_or(0, Permit::amount) as usize;
+        match &self.disk {
+            Some(disk) => PIECE.saturating_sub(disk.tail.len()),
+            None => (self.uncharged + charged).saturating_sub(self.memory.len()),
         }
-        self.large.is_some()
+    }
+
+    /// Adds a piece of memory or a file. Returns `None` if neither is available.
+    fn grow(&mut self) -> Option<()> {
+        let length = self.memory.len();
+        if length < PIECE || (length < MEMORY && !self.buffers.prefers_disk()) {
+            return self.charge(PIECE);
+        }
+        let directory = self.buffers.directory.clone()?;
+        let space = self.buffers.disk.try_take(self.tenant, 0).ok()?;
+        self.charge(DISK_MEMORY)?;
+        self.disk = Some(Box::new(Disk::new(directory, space)));
+        Some(())
+    }
+
+    fn charge(&mut self, bytes: usize) -> Option<()> {
+        match &mut self.permit {
+            Some(permit) => permit.try_grow(bytes as u64).ok()?,
+            None => {
+                self.permit = Some(self.buffers.memory.try_take(self.tenant, bytes as u64).ok()?)
+            }
+        }
+        Some(())
     }
 
     /// Appends `data`, for which there is room.
@@ -145,7 +185,7 @@ impl<'a> Spool<'a> {
 
     /// Forgets everything.
     pub fn clear(&mut self) {
-        *self = Spool::new(self.buffers, self.most);
+        *self = Spool::new(self.buffers, self.tenant, self.uncharged, self.most);
     }
 }
 
@@ -153,6 +193,7 @@ impl<'a> Spool<'a> {
 struct Disk {
     directory: Arc<Path>,
     file: Option<Arc<File>>,
+    space: Permit,
     /// Bytes in the file.
     written: u64,
     /// Bytes that are on their way there, and give themselves back if they do not arrive.
@@ -170,10 +211,11 @@ struct Disk {
 type Written = Result<Arc<File>, (io::Error, Vec<u8>)>;
 
 impl Disk {
-    fn new(directory: Arc<Path>) -> Disk {
+    fn new(directory: Arc<Path>, space: Permit) -> Disk {
         Disk {
             directory,
             file: None,
+            space,
             written: 0,
             writing: None,
             tail: Vec::new(),
@@ -189,15 +231,20 @@ impl Disk {
         self.written + (writing + self.tail.len()) as u64
     }
 
-    fn poll_room(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
+    /// `held` returns the size of all files of this app.
+    fn poll_room(&mut self, cx: &mut Context<'_>, held: impl Fn() -> u64) -> Poll<bool> {
         if self.tail.len() >= PIECE {
             // One piece is on its way while the next one fills.
-            if ready!(self.poll_written(cx)).is_err() || self.is_full {
+            if ready!(self.poll_written(cx)).is_err()
+                || self.is_full
+                || self.space.try_grow(self.tail.len() as u64).is_err()
+            {
                 return Poll::Ready(false);
             }
             let (piece, file) = (std::mem::take(&mut self.tail), self.file.clone());
             let (directory, at, length) = (self.directory.clone(), self.written, piece.len());
-            let job = spawn_blocking(move || write(&directory, file, at, piece));
+            let reserve = RESERVE + min_free(held());
+            let job = spawn_blocking(move || write(&directory, file, at, piece, reserve));
             self.writing = Some((length, job));
         }
         Poll::Ready(!self.is_full)
@@ -281,10 +328,16 @@ impl Drop for Disk {
     }
 }
 
-fn write(directory: &Path, file: Option<Arc<File>>, at: u64, piece: Vec<u8>) -> Written {
+fn write(
+    directory: &Path,
+    file: Option<Arc<File>>,
+    at: u64,
+    piece: Vec<u8>,
+    reserve: u64,
+) -> Written {
     let write = || {
         let room = rustix::fs::statvfs(directory)?;
-        if room.f_bavail.saturating_mul(room.f_frsize) < RESERVE + piece.len() as u64 {
+        if room.f_bavail.saturating_mul(room.f_frsize) < reserve + piece.len() as u64 {
             return Err(io::ErrorKind::StorageFull.into());
         }
         let file = match file {

@@ -37,6 +37,8 @@ pub struct AppRoute {
     pub max_in_flight: Option<usize>,
     /// For each client address; more are answered 429.
     pub rate: Option<RateLimit>,
+    /// Connections of one client IP; further ones get 429.
+    pub connections_per_ip: Option<u32>,
     /// Peers whose `X-Forwarded-For` and `X-Forwarded-Proto` are believed.
     pub trusted_proxies: Networks,
     /// Every request gets 503, except for ACME challenges and redirects to HTTPS.
@@ -83,6 +85,7 @@ impl AppRoute {
             policy: Policy::default(),
             max_in_flight: None,
             rate: None,
+            connections_per_ip: None,
             trusted_proxies: Networks::default(),
             maintenance: false,
             error_pages: Vec::new(),

@@ -106,6 +106,8 @@ fn pass(
                     }
                 }
                 Poll::Pending => {
+                    // An idle tunnel holds no buffer.
+                    *buffer = ReadBuffer::default();
                     ready!(Pin::new(&mut *to).poll_flush(cx))?;
                     return Poll::Pending;
                 }

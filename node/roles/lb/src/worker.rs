@@ -12,6 +12,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, oneshot};
 use tokio_rustls::TlsAcceptor;
 
+use crate::admission::{ConnectionSlot, REFUSAL_TIMEOUT};
 use crate::buffer::ReadBuffer;
 use crate::config::LbError;
 use crate::instance::Instance;
@@ -28,6 +29,9 @@ use crate::{http1_front, http2_front};
 const UPKEEP: Duration = Duration::from_millis(500);
 /// Connections that the kernel holds until they are accepted.
 const BACKLOG: i32 = 4096;
+/// Accepted sockets inherit this limit. Without it, each paused download pins megabytes of the
+/// kernel's TCP memory, which all sockets of the machine share.
+const MAX_UNSENT_BYTES: u32 = 256 * 1024;
 /// A pause after the process ran out of file descriptors or memory.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
@@ -98,6 +102,8 @@ fn bind(address: SocketAddr, shared: bool) -> std::io::Result<Socket> {
     socket.set_reuse_address(true)?;
     socket.set_reuse_port(shared)?;
     socket.set_nonblocking(true)?;
+    // Some sandboxed kernels lack this option.
+    let _ = socket.set_tcp_notsent_lowat(MAX_UNSENT_BYTES);
     socket.bind(&address.into())?;
     Ok(socket)
 }
@@ -181,14 +187,17 @@ async fn take(
     match accepted {
         Ok((stream, client)) => {
             count(&shared.totals.accepted);
-            let Some(slot) = ConnectionSlot::take(shared) else {
-                count(&shared.totals.refused);
-                return;
-            };
+            let Some(slot) = ConnectionSlot::take(shared, &stream) else { return };
             // Without it a small response would wait for an acknowledgement; a
             // client that is already gone does not mind.
             let _ = stream.set_nodelay(true);
-            tokio::spawn(serve_connection(worker.clone(), stream, client, tls, slot));
+            let is_refused = slot.refusal.is_some();
+            let serving = serve_connection(worker.clone(), stream, client, tls, slot);
+            if is_refused {
+                tokio::spawn(tokio::time::timeout(REFUSAL_TIMEOUT, serving));
+            } else {
+                tokio::spawn(serving);
+            }
         }
         Err(error) => {
             // Out of file descriptors or memory: accepting again at once would
@@ -204,7 +213,7 @@ async fn serve_connection(
     mut stream: TcpStream,
     peer: SocketAddr,
     tls: Option<TlsAcceptor>,
-    _slot: ConnectionSlot,
+    slot: Arc<ConnectionSlot>,
 ) {
     let (mut client, mut https) = (peer.ip(), tls.is_some());
     if worker.shared.config.proxy_protocol.contains(client) {
@@ -215,7 +224,7 @@ async fn serve_connection(
     }
     let forwarded = Arc::new(ForwardedBy::new(client, https));
     let Some(acceptor) = tls else {
-        let session = Session::new(client, forwarded, None);
+        let session = Session::new(client, forwarded, None, Some(slot));
         return http1_front::run(worker, session, Stream::Tcp(stream)).await;
     };
     let limit = worker.shared.config.timeouts.client_head;
@@ -229,9 +238,10 @@ async fn serve_connection(
     let stream = Stream::Tls(Box::new(stream));
     if http2 {
         let stream = Rewound { buffered: ReadBuffer::default(), stream };
-        Box::pin(http2_front::run(worker, client, forwarded, server_name, stream)).await;
+        Box::pin(http2_front::run(worker, client, forwarded, server_name, Some(slot), stream))
+            .await;
     } else {
-        let session = Session::new(client, forwarded, server_name);
+        let session = Session::new(client, forwarded, server_name, Some(slot));
         http1_front::run(worker, session, stream).await;
     }
 }
@@ -255,23 +265,5 @@ async fn read_proxy_header(
             }
             None
         }
-    }
-}
-
-/// One of the connections that are allowed at once.
-struct ConnectionSlot(Arc<Shared>);
-
-impl ConnectionSlot {
-    fn take(shared: &Arc<Shared>) -> Option<ConnectionSlot> {
-        let slot = ConnectionSlot(shared.clone());
-        let before = shared.connections.fetch_add(1, Relaxed);
-        // Too many: dropping the slot counts back.
-        (before < shared.config.limits.connections).then_some(slot)
-    }
-}
-
-impl Drop for ConnectionSlot {
-    fn drop(&mut self) {
-        self.0.connections.fetch_sub(1, Relaxed);
     }
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
+use rung_budget::{Budget, Permit, Tenant, Usage};
 use rung_net::{Listener, PoolConfig, Service, Stream, WorkerPool, run_on};
 use rung_proto::{NodeId, encoding};
 use rung_scram::{ScramVerifier, UserRecord, Users};
@@ -22,7 +23,6 @@ use crate::link::{ACCEPTED, Header, Purpose};
 use crate::relay;
 use crate::replica::Replica;
 
-const MAX_CONNECTIONS: usize = 10_000;
 /// How long a link waits for the local replica to become the primary.
 const TERM_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -33,6 +33,7 @@ pub struct ServerConfig {
     pub stream_kind: StreamKind,
     /// 0 means one per CPU. Each app uses one of them.
     pub threads: usize,
+    pub max_connections: usize,
 }
 
 /// An app with a durable key space.
@@ -57,6 +58,7 @@ pub struct Shared {
     pub config: ServerConfig,
     pub apps: watch::Sender<Apps>,
     runtimes: Vec<Handle>,
+    connections: Arc<Budget>,
 }
 
 /// Dropping it closes its connections. Replicas must be stopped first.
@@ -72,8 +74,16 @@ impl Server {
         let pool = PoolConfig { role: "redis", threads: config.threads, max_blocking_threads: 1 };
         let pool = WorkerPool::start(pool)?;
         let runtimes = pool.runtimes().cloned().collect();
-        let shared = Arc::new(Shared { config, apps: watch::Sender::default(), runtimes });
+        let connections =
+            Budget::new("redis-connections", "--max-connections", config.max_connections as u64);
+        let shared =
+            Arc::new(Shared { config, connections, apps: watch::Sender::default(), runtimes });
         Ok(Self { shared, pool })
+    }
+
+    /// The use of the connection limit.
+    pub fn connections(&self) -> Usage {
+        self.shared.connections.usage()
     }
 
     /// Accepts clients, and returns the bound address.
@@ -157,13 +167,13 @@ impl Shared {
 struct Port(Arc<Shared>);
 
 impl Service for Port {
-    type Permit = ();
+    type Permit = Permit;
 
-    async fn admit(&self, load: usize) -> Option<()> {
-        (load < MAX_CONNECTIONS).then_some(())
+    async fn admit(&self, _load: usize) -> Option<Permit> {
+        self.0.connections.try_take(Tenant::NODE, 1).ok()
     }
 
-    async fn serve(&self, client: TcpStream, (): ()) {
+    async fn serve(&self, client: TcpStream, _permit: Permit) {
         if let Err(error) = Box::pin(relay::serve(&self.0, client)).await {
             tracing::debug!(%error, "a connection was closed");
         }

@@ -19,6 +19,7 @@ use futures_util::future::BoxFuture;
 use rung_admin::{Answer, RoleRequest};
 use rung_control_plane::{State, View};
 use rung_host::doctor::finding;
+use rung_host::limits::{Usage, store_usage};
 use rung_host::protocol::{STREAM_CACHE, service};
 use rung_host::role_log::LogTargets;
 use rung_host::{Host, NodeRole, Port, PortSpec};
@@ -134,6 +135,13 @@ impl NodeRole for CacheRole {
 
     fn drain(&self) -> BoxFuture<'_, ()> {
         Box::pin(drain::run(self))
+    }
+
+    fn limits(&self) -> Vec<Usage> {
+        let Some(server) = self.port.server() else { return Vec::new() };
+        let refused = server.connections_refused();
+        let max = port::max_connections(&self.host.limits);
+        vec![store_usage("cache-connections", server.connections(), max, refused)]
     }
 
     fn metrics(&self, out: &mut String) {

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use rung_host::limits::NodeLimits;
 use rung_host::protocol::STREAM_CACHE;
 use rung_proto::Role;
 use rung_proto::soft::CacheStatus;
@@ -41,6 +42,10 @@ pub fn spec(role: Arc<CacheRole>) -> ChildSpec {
         let retry = cx.timer(|| CacheMessage::Listen);
         CachePort { role: Arc::clone(&role), retry, slots: None }
     })
+}
+
+pub fn max_connections(limits: &NodeLimits) -> usize {
+    limits.store_connections(Limits::default().connections)
 }
 
 impl Actor for CachePort {
@@ -102,8 +107,8 @@ fn config(role: &CacheRole) -> ServerConfig {
         tell: messages::teller(&role.host),
         // Clients run on the same machine. With a thread per CPU, a thread that one of them
         // preempts stalls its connections for a whole time slice.
-        threads: std::thread::available_parallelism().map_or(1, |cpus| cpus.get().div_ceil(2)),
-        limits: Limits::default(),
+        threads: role.host.limits.threads_or(|cpus| cpus.div_ceil(2)),
+        limits: Limits { connections: max_connections(&role.host.limits), ..Limits::default() },
     }
 }
 

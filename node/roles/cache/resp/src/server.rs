@@ -133,6 +133,7 @@ pub struct Shared {
     users: ArcSwap<Users>,
     apps: ArcSwap<HashMap<String, Arc<App>>>,
     pub connections: Arc<AtomicUsize>,
+    pub connections_refused: AtomicU64,
     /// Streams on which other nodes send commands.
     peer_sessions: Arc<AtomicUsize>,
     /// Streams on which other nodes pull keys. The last batch has arrived when one closes.
@@ -210,6 +211,7 @@ impl Server {
             users: ArcSwap::default(),
             apps: ArcSwap::default(),
             connections: Arc::default(),
+            connections_refused: AtomicU64::new(0),
             last_client: AtomicU64::new(0),
             hurries: AtomicBool::new(false),
         });
@@ -413,6 +415,11 @@ impl Server {
     /// Clients that are connected now.
     pub fn connections(&self) -> usize {
         self.shared.connections.load(Ordering::Relaxed)
+    }
+
+    /// The number of clients that were refused at the connection limit.
+    pub fn connections_refused(&self) -> u64 {
+        self.shared.connections_refused.load(Ordering::Relaxed)
     }
 }
 

@@ -31,7 +31,11 @@ impl Service for CacheService {
     async fn admit(&self, _load: usize) -> Option<Counted> {
         let Shared { connections, limits, .. } = &*self.shared;
         let client = Counted::new(connections);
-        (connections.load(Ordering::Relaxed) <= limits.connections).then_some(client)
+        if connections.load(Ordering::Relaxed) > limits.connections {
+            self.shared.connections_refused.fetch_add(1, Ordering::Relaxed);
+            return None;
+        }
+        Some(client)
     }
 
     async fn serve(&self, stream: TcpStream, _client: Counted) {

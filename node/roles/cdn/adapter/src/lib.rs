@@ -15,6 +15,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use rung_admin::{Answer, RoleRequest, Verb};
 use rung_cdn::{Cache, CacheConfig};
+use rung_host::limits::Usage;
 use rung_host::role::{json, unknown_request};
 use rung_host::role_log::LogTargets;
 use rung_host::{Host, NodeRole};
@@ -132,6 +133,10 @@ impl NodeRole for CdnRole {
     fn metrics(&self, out: &mut String) {
         metrics::render(&self.cache.counts(), out);
         self.port.metrics(out);
+    }
+
+    fn limits(&self) -> Vec<Usage> {
+        self.port.limits()
     }
 
     fn not_ready(&self) -> Option<String> {

@@ -21,6 +21,7 @@ use rung_control_plane::state::StoreKind;
 use rung_control_plane::{State, View};
 use rung_db::Server;
 use rung_host::doctor::finding;
+use rung_host::limits::{Usage, store_usage};
 use rung_host::protocol::{STREAM_POSTGRES, STREAM_SQL, service};
 use rung_host::role_log::LogTargets;
 use rung_host::{Host, NodeRole, Port, open_files};
@@ -147,6 +148,13 @@ impl NodeRole for DbRole {
         }
         findings.extend(few_files(self.host.name(), open_files::limit()));
         findings
+    }
+
+    fn limits(&self) -> Vec<Usage> {
+        let Some(server) = self.port.server() else { return Vec::new() };
+        let refused = server.statistics().counters().connections_refused;
+        let max = port::max_connections(&self.host.limits);
+        vec![store_usage("db-connections", server.connections(), max, refused)]
     }
 
     fn metrics(&self, out: &mut String) {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use rung_control_plane::State;
 use rung_control_plane::state::StoreKind;
 use rung_db::{Limits, ScramVerifier, Server, ServerConfig, ServerError, UserRecord};
+use rung_host::limits::NodeLimits;
 use rung_host::open_files;
 use rung_host::protocol::{STREAM_POSTGRES, STREAM_SQL};
 use rung_runtime::{Actor, Child, ChildSpec, Context, TaskResult, Timer};
@@ -42,6 +43,10 @@ struct SqlPort {
     certificate: Option<Child>,
     /// Set while another process has the port.
     retry: Timer,
+}
+
+pub fn max_connections(limits: &NodeLimits) -> usize {
+    open_files::clients(limits.store_connections(Limits::default().connections), limits.open_files)
 }
 
 impl Actor for SqlPort {
@@ -84,7 +89,7 @@ impl SqlPort {
         let config = ServerConfig {
             listen: crate::url::local_address(&role.host),
             listen_private: crate::url::private_address(&role.host),
-            threads: 0,
+            threads: role.host.limits.data_threads,
             node: role.host.id,
             node_name: role.host.name().to_owned(),
             dc: role.host.dc().to_owned(),
@@ -95,10 +100,7 @@ impl SqlPort {
             postgres_streams: STREAM_POSTGRES,
             spool: role.host.data.join(SPOOL),
             limits: Limits {
-                connections: open_files::clients(
-                    Limits::default().connections,
-                    open_files::limit(),
-                ),
+                connections: max_connections(&role.host.limits),
                 slow_statement: role.host.settings.slow_statement_ms.map(Duration::from_millis),
                 ..Limits::default()
             },

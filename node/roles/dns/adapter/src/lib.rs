@@ -102,6 +102,7 @@ impl DnsRole {
     fn config(&self) -> DnsConfig {
         let host = &self.host;
         let mut config = DnsConfig::new(DNS_PORT.address(&host.settings));
+        config.threads = host.limits.data_threads;
         config.others.extend(DNS_PORT.alias(host.settings.ports.dns, &host.settings));
         for first in [vec![config.listen], config.others.clone()].concat() {
             config.others.extend(host.settings.second_listener(first));

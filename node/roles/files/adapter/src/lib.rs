@@ -20,6 +20,7 @@ use rung_control_plane::state::StoreKind;
 use rung_control_plane::{State, View};
 use rung_files::{Files, FilesConfig, Limits};
 use rung_host::doctor::finding;
+use rung_host::limits::{Usage, store_usage};
 use rung_host::offers::SharedDirectory;
 use rung_host::protocol::{STREAM_FILES, service};
 use rung_host::role_log::LogTargets;
@@ -58,7 +59,7 @@ impl FilesRole {
     /// # Errors
     /// When the node has one already, or its threads cannot be started.
     pub fn new(host: &Arc<Host>, storage: &Storage) -> Result<Arc<Self>, Failure> {
-        let (limits, runtime) = (limits()?, runtime()?);
+        let (limits, runtime) = (limits()?, runtime(host)?);
         let files = Files::new(FilesConfig {
             node: host.id,
             dc: host.dc().to_owned(),
@@ -102,10 +103,9 @@ fn limits() -> Result<Limits, Failure> {
     Ok(limits)
 }
 
-fn runtime() -> Result<Runtime, Failure> {
-    let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+fn runtime(host: &Host) -> Result<Runtime, Failure> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(cpus.min(MAX_THREADS))
+        .worker_threads(host.limits.threads_or(|cpus| cpus.min(MAX_THREADS)))
         .max_blocking_threads(MAX_BLOCKING_THREADS)
         .thread_name("rung-buckets")
         .enable_all()
@@ -167,6 +167,13 @@ impl NodeRole for FilesRole {
             self.port.problem().map(|why| finding(Severity::Problem, findings::CHECK, why, next)),
         );
         all
+    }
+
+    fn limits(&self) -> Vec<Usage> {
+        let Some(server) = self.port.server() else { return Vec::new() };
+        let refused = server.counters().connections_refused;
+        let max = port::max_connections(&self.host.limits);
+        vec![store_usage("s3-connections", server.connections(), max, refused)]
     }
 
     fn metrics(&self, out: &mut String) {

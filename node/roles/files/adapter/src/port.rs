@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use rung_control_plane::State;
 use rung_control_plane::state::{AppRecord, DatabaseRecord, StoreKind};
+use rung_host::limits::NodeLimits;
 use rung_proto::Failure;
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 use rung_s3::{BucketConfig, Limits, Server, ServerConfig, ServerError, Site};
@@ -40,6 +41,10 @@ struct S3Port {
     secrets: Secrets,
     is_fetching: bool,
     retry: Timer,
+}
+
+pub fn max_connections(limits: &NodeLimits) -> usize {
+    limits.store_connections(Limits::default().connections)
 }
 
 impl Actor for S3Port {
@@ -100,9 +105,9 @@ impl S3Port {
         let host = &self.role.host;
         let config = ServerConfig {
             listen: S3_PORT.address(&host.settings),
-            threads: 0,
+            threads: host.limits.data_threads,
             spool: host.data.join("bodies-s3"),
-            limits: Limits::default(),
+            limits: Limits { connections: max_connections(&host.limits), ..Limits::default() },
         };
         match Server::start(config) {
             Ok(server) => drop(self.role.port.keep(Some(Arc::new(server)))),

@@ -24,12 +24,13 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use rung_admin::{Answer, RoleRequest};
+use rung_budget::{Budget, Usage};
 use rung_control_plane::{State, View};
 use rung_host::doctor::closed_ports;
 use rung_host::role::LogFiles;
 use rung_host::role_log::LogTargets;
-use rung_host::{Host, NodeRole, Port};
-use rung_lb::{Balancer, Cache, LbConfig, Tracer};
+use rung_host::{Host, NodeRole, Port, open_files};
+use rung_lb::{Balancer, Cache, LbConfig, Limits, Tracer};
 use rung_proto::api::{Finding, LogSearch};
 use rung_proto::{Incarnation, NodeId, Role};
 use rung_runtime::ChildSpec;
@@ -57,8 +58,8 @@ pub struct LbRole {
 }
 
 /// What the load balancer and the edge of a node have in common.
-#[derive(Default)]
 struct Shared {
+    buffer_memory: Arc<Budget>,
     tracer: Option<Arc<dyn Tracer>>,
     site_ports: site_ports::SitePorts,
     /// Signaled when the files of the cluster's certificates have changed.
@@ -133,6 +134,21 @@ impl NodeRole for LbRole {
         }
     }
 
+    fn limits(&self) -> Vec<Usage> {
+        // The role `lb` exists on every node, so it reports the budget that it shares with `cdn`.
+        let (mut limits, connections, files) = match self.role {
+            Role::Cdn => (Vec::new(), "cdn-connections", "cdn-open-files"),
+            _ => (vec![self.shared.buffer_memory.usage()], "lb-connections", "lb-open-files"),
+        };
+        if let Some(balancer) = self.port.server() {
+            let (used, max) = (open_files::count(), self.host.limits.open_files);
+            let files = Usage::new(files, "LimitNOFILE (ulimit -Hn)", used, max);
+            limits.push(Usage { refused: balancer.refused_for_files(), ..files });
+            limits.push(balancer.connection_usage(connections));
+        }
+        limits
+    }
+
     fn not_ready(&self) -> Option<String> {
         let runs = self.port.server().is_some();
         (!runs).then(|| "the load balancer is not running".to_owned())
@@ -146,7 +162,13 @@ impl LbRole {
         cache: &Arc<dyn Cache>,
         tracer: Option<Arc<dyn Tracer>>,
     ) -> Arc<Self> {
-        Self::of(Role::Lb, host, cache, Arc::new(Shared { tracer, ..Shared::default() }))
+        let shared = Shared {
+            buffer_memory: Limits::buffer_budget(host.limits.http_buffer_bytes),
+            tracer,
+            site_ports: Default::default(),
+            certificate_files: Default::default(),
+        };
+        Self::of(Role::Lb, host, cache, Arc::new(shared))
     }
 
     /// That of the role `cdn` on the same node, which asks the cache about every request.
@@ -174,6 +196,13 @@ impl LbRole {
             proxy_protocol: rung_lb::Networks::new(&settings.proxy_protocol),
             buffer_directory: Some(node.data.join(bodies)),
             cache: Some(Arc::clone(&self.cache)),
+            threads: node.limits.data_threads,
+            limits: Limits {
+                connections: node.limits.max_connections,
+                open_files: node.limits.open_files,
+                buffer_memory: Arc::clone(&self.shared.buffer_memory),
+                ..Limits::default()
+            },
             ..LbConfig::new(node.id, node.dc(), http.address(settings))
         }
     }

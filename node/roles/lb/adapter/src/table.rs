@@ -61,6 +61,7 @@ pub fn routing_table(
             paths: routing.paths,
             policy: policy(routing.balance),
             max_in_flight: routing.in_flight.map(|most| most as usize),
+            connections_per_ip: routing.connections_per_ip,
             trusted_proxies: trusted_proxies(app),
             maintenance: app.maintenance,
             h2c_instances: h2c_instances(app, soft),
@@ -89,6 +90,7 @@ pub fn bucket_routes(me: NodeId, state: &State, s3: Option<SocketAddr>) -> Vec<A
             cached: manifest.cdn.is_some(),
             https_only: manifest.web.https_only,
             trusted_proxies: trusted_proxies(app),
+            connections_per_ip: manifest.web.routing.as_ref().and_then(|it| it.connections_per_ip),
             ..AppRoute::bucket(&app.name, hosts, server)
         })
     };

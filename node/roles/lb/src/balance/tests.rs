@@ -38,6 +38,8 @@ fn app(policy: Policy, dcs: &[&str]) -> App {
         policy,
         max_in_flight: None,
         rate_limiter: None,
+        connections_per_ip: None,
+        tenant: rung_budget::Tenant::NODE,
         trusted_proxies: Default::default(),
         maintenance: false,
         error_pages: Vec::new(),

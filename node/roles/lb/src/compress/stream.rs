@@ -1,20 +1,21 @@
 //! Compresses a response body between the instance's connection and its read buffer.
 
 use std::io;
-use std::sync::atomic::AtomicUsize;
+use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll};
 
+use rung_budget::{Budget, Permit, Tenant};
 use rung_compress::{Coding, Encoder};
 use tokio::io::AsyncRead;
 
 use crate::body::{BodyDecoder, BodyFraming};
 use crate::buffer::ReadBuffer;
 use crate::head::BodyLength;
-use crate::shared::Counted;
 
 /// Responses that a process compresses at once. An encoder takes less than 1 MiB.
-const MAX_ENCODERS: usize = 256;
-static ENCODERS: AtomicUsize = AtomicUsize::new(0);
+const MAX_ENCODERS: u64 = 292;
+static ENCODERS: LazyLock<Arc<Budget>> =
+    LazyLock::new(|| Budget::new("encoders", "", MAX_ENCODERS));
 
 /// Reads the instance's body, and produces the body that a compressing instance would have sent.
 pub(crate) struct Compressor {
@@ -25,13 +26,18 @@ pub(crate) struct Compressor {
     framing: BodyFraming,
     has_unflushed_input: bool,
     is_finished: bool,
-    _counted: Counted<'static>,
+    _permit: Permit,
 }
 
 impl Compressor {
     /// Takes over the contents of `input`. `None` if too many responses are being compressed.
-    pub fn new(coding: Coding, length: BodyLength, input: &mut ReadBuffer) -> Option<Box<Self>> {
-        let counted = Counted::up_to(&ENCODERS, MAX_ENCODERS)?;
+    pub fn new(
+        coding: Coding,
+        length: BodyLength,
+        input: &mut ReadBuffer,
+        tenant: Tenant,
+    ) -> Option<Box<Self>> {
+        let permit = ENCODERS.try_take(tenant, 1).ok()?;
         let (known, framing) = match length {
             BodyLength::Known(bytes) => (Some(bytes), BodyFraming::Chunked),
             // The cache must still see that it cannot verify the end of such a body.
@@ -46,7 +52,7 @@ impl Compressor {
             framing,
             has_unflushed_input: false,
             is_finished: false,
-            _counted: counted,
+            _permit: permit,
         }))
     }
 

@@ -143,25 +143,6 @@ async fn a_client_address_is_held_to_its_rate() {
 }
 
 #[tokio::test]
-async fn connections_beyond_the_limit_are_closed() {
-    let instance = Instance::answering("x").await;
-    let mut config = config();
-    config.limits.connections = 2;
-    let balancer = balancer(config, &[instance.address]).await;
-    let mut first = Client::connect(&balancer).await;
-    first.get("/").await;
-    let mut second = Client::connect(&balancer).await;
-    second.get("/").await;
-    let mut third = Client::connect(&balancer).await;
-    assert!(third.is_closed().await);
-    drop(first);
-    eventually("there is room", || balancer.metrics().connections == 1).await;
-    let mut fourth = Client::connect(&balancer).await;
-    assert_eq!(fourth.get("/").await.status, 200);
-    assert_eq!(balancer.metrics().connections_refused, 1);
-}
-
-#[tokio::test]
 async fn a_sticky_client_stays_with_its_instance_while_that_is_there() {
     let (one, two) = (Instance::answering("1").await, Instance::answering("2").await);
     let balancer = balancer(config(), &[]).await;

@@ -19,6 +19,7 @@ use rung_amqp::Server;
 use rung_control_plane::state::StoreKind;
 use rung_control_plane::{State, View};
 use rung_host::doctor::finding;
+use rung_host::limits::{Usage, store_usage};
 use rung_host::protocol::STREAM_QUEUE;
 use rung_host::role_log::LogTargets;
 use rung_host::{Host, NodeRole, Port, PortSpec};
@@ -103,6 +104,13 @@ impl NodeRole for QueueRole {
             findings.push(finding(Severity::Problem, "queues", what, next));
         }
         findings
+    }
+
+    fn limits(&self) -> Vec<Usage> {
+        let Some(server) = self.port.server() else { return Vec::new() };
+        let refused = server.counters().connections_refused;
+        let max = port::max_connections(&self.host.limits);
+        vec![store_usage("queue-connections", server.connections(), max, refused)]
     }
 
     fn metrics(&self, out: &mut String) {

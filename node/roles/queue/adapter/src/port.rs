@@ -7,6 +7,7 @@ use std::time::Duration;
 use rung_amqp::{Limits, Server, ServerConfig, ServerError, UserRecord};
 use rung_control_plane::State;
 use rung_control_plane::state::StoreKind;
+use rung_host::limits::NodeLimits;
 use rung_host::protocol::STREAM_QUEUE;
 use rung_proto::soft::InstanceState;
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
@@ -37,6 +38,10 @@ pub fn spec(role: Arc<QueueRole>) -> ChildSpec {
         cx.notify(AmqpMessage::Reconcile);
         AmqpPort { role: Arc::clone(&role), retry: cx.timer(|| AmqpMessage::Reconcile) }
     })
+}
+
+pub fn max_connections(limits: &NodeLimits) -> usize {
+    limits.store_connections(Limits::default().connections)
 }
 
 impl Actor for AmqpPort {
@@ -85,13 +90,13 @@ fn hold_draining_workers(role: &QueueRole, server: &Server) {
 fn config(role: &QueueRole) -> ServerConfig {
     ServerConfig {
         listen: crate::AMQP_PORT.address(&role.host.settings),
-        threads: 0,
+        threads: role.host.limits.data_threads,
         broker_runtime: role.brokers.runtime().clone(),
         node: role.host.id,
         directory: role.brokers.directory(),
         mesh: Some(role.host.mesh.clone()),
         stream_kind: STREAM_QUEUE,
-        limits: Limits::default(),
+        limits: Limits { connections: max_connections(&role.host.limits), ..Limits::default() },
     }
 }
 

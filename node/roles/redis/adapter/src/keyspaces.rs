@@ -18,6 +18,7 @@ use crate::loading::Reports;
 use crate::requests::limit;
 use crate::{REDIS_PORT, RedisRole};
 
+const MIN_CONNECTION_LIMIT: usize = 10_000;
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// How soon a port that is in use is tried again.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
@@ -143,7 +144,13 @@ impl Keyspaces {
         let RedisRole { host, server, .. } = &*self.role;
         if server.server().is_none() && state.stores(StoreKind::Redis).next().is_some() {
             let (node, mesh) = (host.id, host.mesh.clone());
-            let config = ServerConfig { node, mesh, stream_kind: STREAM_REDIS, threads: 0 };
+            let config = ServerConfig {
+                node,
+                mesh,
+                stream_kind: STREAM_REDIS,
+                threads: host.limits.data_threads,
+                max_connections: host.limits.store_connections(MIN_CONNECTION_LIMIT),
+            };
             server.keep(Some(Arc::new(Server::start(config)?)));
         }
         Ok(server.server())

@@ -13,6 +13,7 @@ use rung_admin::{Answer, RoleRequest};
 use rung_control_plane::state::StoreKind;
 use rung_control_plane::{State, View};
 use rung_host::doctor::finding;
+use rung_host::limits::Usage;
 use rung_host::protocol::STREAM_REDIS;
 use rung_host::role_log::LogTargets;
 use rung_host::{Host, NodeRole, Port, PortSpec};
@@ -89,6 +90,10 @@ impl NodeRole for RedisRole {
             findings.push(finding(Severity::Problem, reports::CHECK, why, next));
         }
         findings
+    }
+
+    fn limits(&self) -> Vec<Usage> {
+        Vec::from_iter(self.server.server().map(|server| server.connections()))
     }
 
     fn metrics(&self, out: &mut String) {

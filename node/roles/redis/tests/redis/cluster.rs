@@ -162,7 +162,13 @@ impl Node {
         let first = First::Create { voters: (1..=3).map(NodeId).collect() };
         let config = ShardConfig::new(dir.join("store"), group, id);
         let shard = Shard::open(config, &consensus, first).await.unwrap();
-        let config = ServerConfig { node: id, mesh: mesh.clone(), stream_kind: STREAM, threads: 1 };
+        let config = ServerConfig {
+            node: id,
+            mesh: mesh.clone(),
+            stream_kind: STREAM,
+            threads: 1,
+            max_connections: 10_000,
+        };
         let server = Server::start(config).unwrap();
         let address = server.listen("127.0.0.1:0".parse().unwrap()).unwrap();
         assert!(services.set(Services { consensus, server, cuts: Arc::clone(cuts) }).is_ok());

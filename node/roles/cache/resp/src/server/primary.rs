@@ -49,6 +49,7 @@ impl Primary {
             users: ArcSwap::default(),
             apps: ArcSwap::from_pointee(HashMap::from([(name.to_owned(), Arc::clone(&app))])),
             connections: Arc::default(),
+            connections_refused: Default::default(),
             peer_sessions: Arc::default(),
             export_streams: Arc::default(),
             // A resumed client may still use an ID from an earlier primary.
