@@ -249,6 +249,32 @@ fn a_database_is_rolled_back_to_the_bucket_whose_upload_lags() {
 
 #[test]
 #[ignore = "long"]
+fn stores_that_lost_their_newest_objects_are_not_taken_for_idle() {
+    let mut site = Site::start(Some("notes"));
+    site.write();
+    site.cluster.kill("n1");
+    let objects = |site: &Site| [site.objects("shop.files."), site.objects("notes.")].concat();
+    let earlier = objects(&site);
+    let contents: Vec<_> = earlier.iter().map(|path| fs::read(path).unwrap()).collect();
+    site.cluster.restart("n1");
+    site.cluster.wait_healthy("shop", 1);
+    site.ctl(&["backup", "now"]).expect(0);
+    site.write();
+    // The leader uploads the watermarks after the first of these, and before the second ends.
+    for _ in 0..2 {
+        site.ctl(&["backup", "now"]).expect(0);
+    }
+    site.cluster.kill("n1");
+    objects(&site).iter().for_each(|path| fs::remove_file(path).unwrap());
+    earlier.iter().zip(contents).for_each(|(path, bytes)| fs::write(path, bytes).unwrap());
+    let result = site.recover();
+    assert!(result.contains("notes, shop came back only"), "{result}");
+    site.databases.iter().for_each(|it| site.expect_rows("n2", it, 1));
+    site.expect_files("n2", "shop", 1);
+}
+
+#[test]
+#[ignore = "long"]
 fn a_store_without_any_backup_does_not_block_the_others() {
     let mut site = Site::start(None);
     site.write();

@@ -3,6 +3,7 @@
 use std::fmt::Display;
 use std::sync::Arc;
 
+use rung_control_plane::restore::PARTIAL_FORMAT;
 use rung_host::Host;
 use rung_proto::api::BackupProgress;
 
@@ -21,8 +22,11 @@ impl Reporter {
         Self { host: Arc::clone(host), progress }
     }
 
-    /// The target has everything that was acknowledged before this time.
-    pub fn complete(&mut self, through_ms: u64) {
+    /// The uploaded restore point `point_ms` has everything acknowledged before `through_ms`.
+    pub fn complete(&mut self, through_ms: u64, point_ms: u64) {
+        if self.host.control.state().format >= PARTIAL_FORMAT {
+            self.progress.point_ms = self.progress.point_ms.max(Some(point_ms));
+        }
         self.progress.complete_ms = self.progress.complete_ms.max(Some(through_ms));
         self.progress.problem = None;
         self.publish();

@@ -57,18 +57,21 @@ pub(crate) async fn request(
     restore.notes.extend(catalogs.fallback.map(|note| format!("warning: {note}")));
     let (watermarks, mut coverage) = (watermarks::load(&repository).await?, Vec::new());
     for store in selection::stores_of(&catalog, &app) {
-        let ranges = backups.restorer(store.kind)?.ranges(repository.folder(&store.folder)).await?;
+        let restorer = backups.restorer(store.kind)?;
+        let list = || restorer.ranges(repository.folder(&store.folder));
+        let (_, ranges) = consistency::coverage(store, &watermarks, list).await?;
         // A store that has lost its base backup must not block the others.
         if !ranges.is_empty() || restore.stores.len() == 1 {
             selection::check_time(&store.kind.name_for(&app), &ranges, at_ms)?;
         }
         coverage.push((store, ranges));
     }
-    if at_ms.is_none() {
-        let choice = consistency::choose(&coverage, &watermarks);
-        restore.points = choice.points;
-        restore.notes.extend(choice.note);
-    }
+    let choice = consistency::choose(&coverage, &watermarks, at_ms);
+    restore.points = choice.points;
+    restore.notes.extend(choice.note);
+    // The plan shows only notes.
+    restore.notes.extend(choice.missing.iter().map(|loss| format!("warning: {loss}")));
+    restore.missing.extend(choice.missing);
     // A refusal must come before a copy's bundles are downloaded.
     let plan = submit(host, request.clone()).await?;
     if dry_run {

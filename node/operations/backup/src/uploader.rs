@@ -55,7 +55,7 @@ impl Actor for Uploader {
     async fn handle(&mut self, _: Upload, _: &Context<Upload>) -> TaskResult {
         match self.upload().await {
             Ok(None) => return Ok(()),
-            Ok(Some(through_ms)) => self.reporter.complete(through_ms),
+            Ok(Some(through_ms)) => self.reporter.complete(through_ms, through_ms),
             Err(failure) => self.reporter.failed(&failure),
         }
         let repository = &self.target.repository;

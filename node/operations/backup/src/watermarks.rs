@@ -8,14 +8,23 @@ use std::collections::BTreeMap;
 use rung_control_plane::restore::PARTIAL_FORMAT;
 use rung_proto::Failure;
 use rung_repository::Repository;
+use serde::{Deserialize, Serialize};
 
 use crate::{Backups, requests};
 
 const NAME: &str = "watermarks.json";
 const MAX_BYTES: u64 = 16 << 20;
 
-/// Times by the store's folder.
-pub(crate) type Watermarks = BTreeMap<String, u64>;
+/// By the store's folder.
+pub(crate) type Watermarks = BTreeMap<String, Watermark>;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Watermark {
+    /// The store's last uploaded restore point. A backup that ends earlier has lost objects.
+    pub point_ms: u64,
+    /// That point has everything that was acknowledged before this time.
+    pub complete_ms: u64,
+}
 
 /// A missing or damaged object counts as empty.
 pub(crate) async fn load(repository: &Repository) -> Result<Watermarks, Failure> {
@@ -26,20 +35,28 @@ pub(crate) async fn load(repository: &Repository) -> Result<Watermarks, Failure>
     }
 }
 
-/// Uploads the times of the apps with several stores, if they differ from `uploaded`.
+/// Uploads the watermarks of all stores, if they differ from `uploaded`.
 pub(crate) async fn upload(
     backups: &Backups,
     repository: &Repository,
     uploaded: &mut Watermarks,
 ) -> Result<(), Failure> {
     let (state, mut current) = (backups.host.control.state(), Watermarks::new());
-    for app in requests::current(backups).apps.iter().filter(|app| app.stores.len() > 1) {
+    for app in requests::current(backups).apps {
         for shards in app.stores.chunk_by(|a, b| a.store == b.store) {
             let Some(store) = state.databases.get(&shards[0].store) else { continue };
             let folder = store.backup_folder();
+            let point_ms = shards.iter().map(|it| it.point_ms).min().flatten();
+            let complete_ms = match app.stores.len() {
+                // No other store has to match it, so it causes no uploads while it is idle.
+                1 => point_ms,
+                _ => shards.iter().map(|it| it.complete_ms).min().flatten(),
+            };
+            let reported = point_ms
+                .zip(complete_ms)
+                .map(|(point_ms, complete_ms)| Watermark { point_ms, complete_ms });
             // The reports of a node disappear when it fails.
-            let reported = shards.iter().map(|it| it.complete_ms).min().flatten();
-            current.extend(reported.max(uploaded.get(&folder).copied()).map(|ms| (folder, ms)));
+            current.extend(reported.max(uploaded.get(&folder).copied()).map(|it| (folder, it)));
         }
     }
     if state.format >= PARTIAL_FORMAT && current != *uploaded {

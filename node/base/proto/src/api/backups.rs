@@ -118,6 +118,9 @@ pub struct BackupProgress {
     pub revision: u64,
     /// The target has everything that was acknowledged before this time.
     pub complete_ms: Option<u64>,
+    /// The last uploaded restore point, which is earlier if the shard is idle. Since format 14.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub point_ms: Option<u64>,
     /// Bytes on the node that wait for their upload.
     pub pending_bytes: u64,
     pub problem: Option<String>,

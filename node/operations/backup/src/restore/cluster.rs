@@ -210,6 +210,7 @@ async fn restore_app(host: Arc<Host>, recovery: Arc<Recovery>, name: String) -> 
         None => {}
     }
     (request.restore.points, request.restore.notes) = (choice.points, Vec::from_iter(choice.note));
+    request.restore.missing.clone_from(&choice.missing);
     let (started_ms, mut lost_release) = (now_ms(), None);
     let outcome = loop {
         let operation = match start(&host, &request).await {
@@ -234,7 +235,8 @@ async fn restore_app(host: Arc<Host>, recovery: Arc<Recovery>, name: String) -> 
         if !has_failed_to_fetch(&operation) || is_transient(&failure) || lost_release.is_some() {
             break Outcome::Failed(failure);
         }
-        request.restore.missing = vec![format!("its releases: {}", failure.what)];
+        request.restore.missing.truncate(choice.missing.len());
+        request.restore.missing.push(format!("its releases: {}", failure.what));
         if request.restore.app.as_ref().is_some_and(|app| app.releases.len() > 1) {
             selection::keep_current_release(&mut request.restore);
         } else {

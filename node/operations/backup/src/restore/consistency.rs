@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use rung_control_plane::restore::utc;
+use rung_proto::Failure;
 
 use crate::CatalogStore;
 use crate::watermarks::Watermarks;
@@ -20,14 +21,58 @@ pub(super) struct Choice {
     /// By folder. A store without an entry is restored to its newest point.
     pub points: BTreeMap<String, u64>,
     pub note: Option<String>,
+    /// Describes the stores whose newest objects the target has lost.
+    pub missing: Vec<String>,
+}
+
+/// Lists the restorable periods of a store. `watermarks` must have been loaded before.
+pub(super) async fn coverage<'a, F>(
+    store: &'a CatalogStore,
+    watermarks: &Watermarks,
+    list_ranges: impl Fn() -> F,
+) -> Result<Coverage<'a>, Failure>
+where
+    F: Future<Output = Result<Vec<RangeInclusive<u64>>, Failure>>,
+{
+    let coverage = (store, list_ranges().await?);
+    match loss(&coverage, watermarks, None) {
+        // A listing is not atomic, and the uploader may have replaced its marker during it.
+        Some(_) => Ok((store, list_ranges().await?)),
+        None => Ok(coverage),
+    }
+}
+
+/// Plans the restore of an app's stores to a time, by default their newest common point.
+pub(super) fn choose(
+    stores: &[Coverage<'_>],
+    watermarks: &Watermarks,
+    at_ms: Option<u64>,
+) -> Choice {
+    let choice = if at_ms.is_none() { common_point(stores, watermarks) } else { Choice::default() };
+    let missing = stores.iter().filter_map(|it| loss(it, watermarks, at_ms)).collect();
+    Choice { missing, ..choice }
+}
+
+/// Describes the uploads that a restore needs and the target no longer has.
+fn loss(
+    (store, ranges): &Coverage<'_>,
+    watermarks: &Watermarks,
+    at_ms: Option<u64>,
+) -> Option<String> {
+    let (end, uploaded) = (*ranges.last()?.end(), watermarks.get(&store.folder)?.point_ms);
+    (end < uploaded.min(at_ms.unwrap_or(u64::MAX))).then(|| {
+        let name = store.kind.name_for(&store.owner);
+        format!("the target has lost the backup of {name} from {} to {}", utc(end), utc(uploaded))
+    })
 }
 
 /// The newest point that all stores have reached. Stores without any backup take no part.
-pub(super) fn choose(stores: &[Coverage<'_>], watermarks: &Watermarks) -> Choice {
+fn common_point(stores: &[Coverage<'_>], watermarks: &Watermarks) -> Choice {
     let ends: Vec<(&CatalogStore, u64)> =
         stores.iter().filter_map(|(store, ranges)| Some((*store, *ranges.last()?.end()))).collect();
     let complete = |store: &CatalogStore, end: u64| {
-        watermarks.get(&store.folder).map_or(end, |ms| end.max(*ms))
+        let watermark = watermarks.get(&store.folder).filter(|it| it.point_ms <= end);
+        watermark.map_or(end, |it| end.max(it.complete_ms))
     };
     let is_distributed = ends.len() > 1 || ends.iter().any(|(store, _)| store.shards > 1);
     let point = ends.iter().map(|(store, end)| complete(store, *end)).min();
@@ -48,14 +93,14 @@ pub(super) fn choose(stores: &[Coverage<'_>], watermarks: &Watermarks) -> Choice
             "warning: the stores have no recent point in common and may not match, since each has its newest: {}",
             list(&|store, end| utc(complete(store, end)))
         );
-        return Choice { points: BTreeMap::new(), note: Some(note) };
+        return Choice { note: Some(note), ..Choice::default() };
     }
     let rollbacks = list(&|_, end| format!("{:.1} s", end.saturating_sub(point) as f64 / 1000.0));
     // Just past its end, a store reports a missing file instead of taking it for the end.
     let points =
         ends.iter().map(|(store, end)| (store.folder.clone(), point + u64::from(*end == point)));
     let note = format!("consistent as of {} (rolled back: {rollbacks})", utc(point));
-    Choice { points: points.collect(), note: Some(note) }
+    Choice { points: points.collect(), note: Some(note), missing: Vec::new() }
 }
 
 #[cfg(test)]
@@ -63,6 +108,12 @@ mod tests {
     use rung_control_plane::state::StoreKind;
 
     use super::*;
+    use crate::watermarks::Watermark;
+
+    fn store(kind: StoreKind, folder: &str) -> CatalogStore {
+        let (owner, folder) = ("shop".to_owned(), folder.to_owned());
+        CatalogStore { owner, kind, folder, shards: 1, postgres: Default::default() }
+    }
 
     /// The points of a database and a bucket, and the note.
     fn chosen(
@@ -70,18 +121,14 @@ mod tests {
         bucket: RangeInclusive<u64>,
         bucket_watermark: u64,
     ) -> (Vec<u64>, String) {
-        let store = |kind, folder: &str| CatalogStore {
-            owner: "shop".to_owned(),
-            kind,
-            folder: folder.to_owned(),
-            shards: 1,
-            postgres: Default::default(),
-        };
+        let watermark = Watermark { point_ms: *bucket.end(), complete_ms: bucket_watermark };
         let (a, b) = (store(StoreKind::Database, "a"), store(StoreKind::Files, "b"));
         let choice = choose(
             &[(&a, vec![database]), (&b, vec![bucket])],
-            &[("b".to_owned(), bucket_watermark)].into(),
+            &[("b".to_owned(), watermark)].into(),
+            None,
         );
+        assert!(choice.missing.is_empty());
         (choice.points.into_values().collect(), choice.note.unwrap())
     }
 
@@ -95,6 +142,17 @@ mod tests {
     #[test]
     fn an_idle_store_holds_the_others_back_only_to_its_watermark() {
         assert_eq!(chosen(0..=900_000, 0..=5000, 890_000).0, [890_000; 2]);
+    }
+
+    #[test]
+    fn a_store_that_lost_its_newest_objects_is_not_taken_for_idle() {
+        let (a, b) = (store(StoreKind::Database, "a"), store(StoreKind::Files, "b"));
+        let stores = [(&a, vec![0..=5000]), (&b, vec![0..=9000])];
+        let watermarks = [("a".to_owned(), Watermark { point_ms: 6000, complete_ms: 9000 })].into();
+        assert_eq!(choose(&stores, &watermarks, None).points["b"], 5000);
+        for (at_ms, losses) in [(None, 1), (Some(5001), 1), (Some(5000), 0)] {
+            assert_eq!(choose(&stores[..1], &watermarks, at_ms).missing.len(), losses);
+        }
     }
 
     #[test]

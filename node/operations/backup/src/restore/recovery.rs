@@ -64,7 +64,7 @@ pub struct Recovery {
     pub(super) catalog: Catalog,
     pub(super) bundles: BTreeSet<Digest>,
     pub(super) journal: Journal,
-    /// By app. Empty for a restore to a given time.
+    /// By app.
     pub(super) points: BTreeMap<String, Choice>,
     /// Reports that `catalog` stands in for a damaged one.
     pub(super) fallback: Option<String>,
@@ -139,10 +139,7 @@ impl Recovery {
         let catalog = catalogs.next().await?;
         check_time(&repository, &catalog, options).await?;
         let bundles = selection::stored_bundles(&repository).await?;
-        let points = match options.at_ms {
-            None => choose_points(&repository, &catalog, options.list_ranges).await?,
-            Some(_) => BTreeMap::new(),
-        };
+        let points = choose_points(&repository, &catalog, options).await?;
         Ok(Self {
             source: BackupSource { target, secrets },
             catalog,
@@ -175,18 +172,17 @@ impl Recovery {
 async fn choose_points(
     repository: &Repository,
     catalog: &Catalog,
-    list_ranges: ListRanges,
+    options: &RecoveryOptions,
 ) -> Result<BTreeMap<String, Choice>, Failure> {
     let (watermarks, mut points) = (watermarks::load(repository).await?, BTreeMap::new());
     for name in selection::names(catalog) {
         let mut coverage = Vec::new();
         for store in selection::stores_of(catalog, &name) {
-            coverage.push((
-                store,
-                list_ranges(store.kind.engine(), repository.folder(&store.folder)).await?,
-            ));
+            let list =
+                || (options.list_ranges)(store.kind.engine(), repository.folder(&store.folder));
+            coverage.push(consistency::coverage(store, &watermarks, list).await?);
         }
-        points.insert(name.clone(), consistency::choose(&coverage, &watermarks));
+        points.insert(name.clone(), consistency::choose(&coverage, &watermarks, options.at_ms));
     }
     Ok(points)
 }

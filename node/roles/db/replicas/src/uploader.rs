@@ -59,7 +59,7 @@ impl Actor for Uploader {
         {
             // This also clears the problem.
             if let Some(ms) = status.complete_ms {
-                self.reporter.complete(ms);
+                self.reporter.complete(ms, status.point_ms);
             }
             if let Some(problem) = &status.problem {
                 self.reporter.failed(problem);

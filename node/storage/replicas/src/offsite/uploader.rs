@@ -240,7 +240,7 @@ impl Uploader {
                 let marker = Marker::write(&self.folder, end, complete_ms, chain.marker).await?;
                 chain.marker = Some(marker);
             }
-            reporter.complete(complete_ms);
+            reporter.complete(complete_ms, chain.marker.map_or(complete_ms, |it| it.complete_ms));
             let uploaded = Marker { sequence, complete_ms };
             self.retention.start_if_due(&self.source, uploaded, self.external.as_deref());
         }
@@ -307,12 +307,13 @@ impl Uploader {
         match result {
             Ok(base) => {
                 tracing::info!(bytes = base.bytes, "uploaded a base backup");
+                let point_ms = base.taken_ms;
                 let marker = self.chain.take().and_then(|chain| chain.marker);
                 self.chain =
                     upload.is_continued.then_some(Chain { base, weight: upload.weight, marker });
                 // Otherwise the next round reports, once its marker is in the target.
                 if !upload.is_continued {
-                    reporter.complete(upload.complete_ms);
+                    reporter.complete(upload.complete_ms, point_ms);
                 }
                 self.is_flush_due = true;
             }

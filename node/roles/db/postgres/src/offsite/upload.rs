@@ -46,6 +46,8 @@ pub struct UploadOptions {
 pub struct UploadStatus {
     /// The target has every commit that was acknowledged before this time.
     pub complete_ms: Option<u64>,
+    /// The uploaded restore point that has those commits.
+    pub point_ms: u64,
     /// WAL that has not been uploaded, before compression.
     pub pending_bytes: u64,
     pub problem: Option<String>,
@@ -141,7 +143,9 @@ impl Uploader {
         }
         head.finish_base(options, point).await?;
         if head.base.is_some() {
-            status.send_modify(|status| status.complete_ms = Some(point.ms));
+            status.send_modify(|status| {
+                (status.complete_ms, status.point_ms) = (Some(point.ms), head.point_ms);
+            });
         }
         head.start_tasks(options, point, is_flush);
         Ok(())
