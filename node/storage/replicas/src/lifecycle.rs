@@ -195,6 +195,16 @@ impl Storage {
         self.put_opened(record, opened);
     }
 
+    /// Notifies a replica once all nodes match regular expressions in the same way.
+    pub(crate) fn propagate_format(&self, replica: &LocalReplica) {
+        const REGEX_FORMAT: u32 = 14;
+        if let Some(shard) = &replica.shard
+            && self.host.control.state().format >= REGEX_FORMAT
+        {
+            shard.set_cluster_upgraded();
+        }
+    }
+
     fn put_opened(&self, record: ReplicaRecord, opened: Result<Shard, OpenError>) {
         match opened {
             Ok(shard) => {
@@ -202,6 +212,7 @@ impl Storage {
                 let replica = LocalReplica { shard: Some(shard), open_at: None, ..closed };
                 // Before clients find it: a write to a full disk would stop it again.
                 rung_sched::blocking(|| self.keep_room_for(std::slice::from_ref(&replica)));
+                self.propagate_format(&replica);
                 self.put(replica);
             }
             Err(error @ OpenError::Damaged { .. }) => {

@@ -99,6 +99,9 @@ impl Actor for Manager {
         }
         let now = self.publish();
         self.observed.send_replace(Arc::clone(&now));
+        for replica in self.storage.replicas() {
+            self.storage.propagate_format(&replica);
+        }
         for record in self.missing_actors(&now) {
             self.start_replica(record, &now.state, cx);
         }

@@ -71,6 +71,8 @@ pub(crate) struct Core {
     pub sequences: SequenceValues,
     /// Writes are refused, so that there is room for what must be written for reads.
     pub keeps_room: AtomicBool,
+    /// See [`crate::Shard::set_cluster_upgraded`].
+    pub is_cluster_upgraded: AtomicBool,
 }
 
 /// The file while it is worked on.
@@ -161,6 +163,7 @@ impl Core {
             writes: WriteLog::default(),
             sequences,
             keeps_room: AtomicBool::new(false),
+            is_cluster_upgraded: AtomicBool::new(false),
             config,
         })
     }

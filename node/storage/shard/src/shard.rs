@@ -473,6 +473,11 @@ impl Shard {
         self.0.core.keeps_room.load(Ordering::Relaxed)
     }
 
+    /// Declares that no node runs 0.3.0 or earlier, so the next write can migrate indexes for good.
+    pub fn set_cluster_upgraded(&self) {
+        self.0.core.is_cluster_upgraded.store(true, Ordering::Relaxed);
+    }
+
     fn check_room(&self) -> Result<(), ShardError> {
         if self.keeps_room() { Err(ShardError::DiskFull) } else { Ok(()) }
     }

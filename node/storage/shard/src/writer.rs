@@ -29,8 +29,8 @@ pub(crate) struct Connected {
     pub ticket: WriterTicket,
     /// [`Core::history`] when it was opened.
     history: u64,
-    /// Whether the database has a catalog.
-    is_installed: bool,
+    /// [`Core::is_cluster_upgraded`] when the catalog was installed, or `None` before that.
+    installed: Option<bool>,
 }
 
 /// What writes are executed with. It is at the desk while nobody executes; whoever
@@ -149,7 +149,8 @@ impl Writer {
     /// Whether it can execute at once.
     fn is_ready(&self) -> bool {
         let history = self.core.history.load(Ordering::Acquire);
-        let ready = |it: &Connected| it.history == history && it.is_installed;
+        let is_upgraded = self.core.is_cluster_upgraded.load(Ordering::Relaxed);
+        let ready = |it: &Connected| it.history == history && it.installed == Some(is_upgraded);
         self.connected.as_ref().is_some_and(ready)
     }
 
@@ -216,14 +217,15 @@ impl Writer {
         let executor = Executor::sharing(writer.connection, self.core.sequences.clone())
             .map_err(|error| PagesError::Broken(error.to_string()))?;
         self.connected =
-            Some(Connected { executor, ticket: writer.ticket, history, is_installed: false });
+            Some(Connected { executor, ticket: writer.ticket, history, installed: None });
         Ok(())
     }
 
     /// Makes the catalog in an empty database, which the first write is for.
     fn install(&mut self, epoch: u64) -> Result<(), ShardError> {
+        let is_upgraded = self.core.is_cluster_upgraded.load(Ordering::Relaxed);
         let connected = self.connected();
-        if connected.is_installed {
+        if connected.installed == Some(is_upgraded) {
             return Ok(());
         }
         let failed = |error: rusqlite::Error| sqlite_error(&error);
@@ -231,10 +233,10 @@ impl Writer {
         match connected.executor.install() {
             Ok(()) => {
                 // Writes must remain possible, or the duplicates could never be removed.
-                if let Err(error) = connected.executor.migrate_regex_indexes() {
+                if let Err(error) = connected.executor.migrate_regex_indexes(is_upgraded) {
                     tracing::error!(%error, "cannot rebuild an index on a regular expression");
                 }
-                connected.is_installed = true;
+                connected.installed = Some(is_upgraded);
                 self.commit(epoch, Vec::new());
                 // If it could not become an entry, it was taken back.
                 if self.is_connected() { Ok(()) } else { Err(ShardError::Lost) }

@@ -24,6 +24,7 @@ pub struct Catalog {
     pub shard: Option<u16>,
     /// Its rows are in a database of PostgreSQL by now: nobody reads or writes them here.
     pub has_moved: bool,
+    pub(crate) regex_indexes: crate::executor::RegexIndexes,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]

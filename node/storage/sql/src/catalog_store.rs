@@ -73,6 +73,7 @@ pub fn load_catalog(connection: &Connection) -> Result<Catalog, SqlError> {
         return Ok(catalog);
     }
     catalog.shard = crate::sharding::shard_number(connection)?;
+    catalog.regex_indexes = crate::executor::RegexIndexes::load(connection).map_err(store_error)?;
     catalog.has_moved = connection
         .prepare_cached("SELECT EXISTS (SELECT 1 FROM _rung_meta WHERE key = 'has_moved')")
         .and_then(|mut statement| statement.query_row([], |row| row.get(0)))

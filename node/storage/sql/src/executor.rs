@@ -24,6 +24,7 @@ use rusqlite::config::DbConfig;
 
 pub use copy_in::CopyIn;
 pub use copy_split::{CopyRow, CopySplit};
+pub(crate) use regex_indexes::RegexIndexes;
 pub use touched::Written;
 
 use crate::analyze::{Plan, Tag};
@@ -162,7 +163,14 @@ impl Executor {
         let version = catalog_store::load_version(&self.connection)?;
         // After a rollback, another connection may have committed the same version number.
         let is_changed = self.catalog_state.is_changed();
-        if version != self.catalog.version || (self.is_catalog_provisional && !is_changed) {
+        if version != self.catalog.version
+            || (self.is_catalog_provisional && !is_changed)
+            || self
+                .catalog
+                .regex_indexes
+                .has_changed(&self.connection)
+                .map_err(|it| errors::plain(&it))?
+        {
             self.catalog = Arc::new(catalog_store::load_catalog(&self.connection)?);
             self.is_catalog_provisional = is_changed && !self.connection.is_autocommit();
             self.system.set_catalog(self.catalog.clone());

@@ -176,5 +176,7 @@ pub(super) fn translated(
     let Body::Statement(ast) = statement.body() else {
         return Err(SqlError::new(SqlState::INTERNAL, "the statement has no plan"));
     };
-    analyze::plan(ast, statement.extras(), parameter_types, catalog, context).map(Arc::new)
+    let mut plan = analyze::plan(ast, statement.extras(), parameter_types, catalog, context)?;
+    plan.sql = catalog.regex_indexes.bypass_outdated(plan.sql);
+    Ok(Arc::new(plan))
 }

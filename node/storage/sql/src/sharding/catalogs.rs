@@ -70,7 +70,7 @@ pub fn read_catalog(text: &str) -> Result<Catalog, SqlError> {
         relations: relations.collect(),
         sequences: sequences.collect(),
         shard: Some(0),
-        has_moved: false,
+        ..Catalog::default()
     })
 }
 

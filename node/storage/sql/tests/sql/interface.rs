@@ -36,26 +36,53 @@ fn with_table() -> Session {
     session
 }
 
-#[test]
-fn an_index_with_outdated_matches_is_rebuilt() {
-    let mut old = Session::new();
+/// A database whose indexes were filled by a release for which `a|ab` matched only `a`.
+fn with_outdated_indexes() -> Session {
+    let mut session = Session::new();
     let flags = rusqlite::functions::FunctionFlags::SQLITE_DETERMINISTIC;
-    old.executor
-        .connection()
-        .create_scalar_function("rung_regexp_part", 2, flags, |_| Ok("a"))
-        .unwrap();
-    old.answer("CREATE TABLE t AS SELECT 'ab' AS s; CREATE INDEX ON t ((substring(s, 'a|ab')))");
+    let old = session.executor.connection();
+    old.create_scalar_function("rung_regexp_part", 2, flags, |_| Ok("a")).unwrap();
+    session.answer(
+        r#"CREATE TABLE t AS SELECT 'ab' AS s, 1 AS n;
+        CREATE UNIQUE INDEX matched ON t ((substring(s, 'a|ab')));
+        CREATE INDEX ON t (n) WHERE length(substring(s, 'a|ab')) = 2;
+        CREATE VIEW "it's AS v" AS SELECT substring(s, 'a|ab') AS s FROM t;
+        CREATE VIEW nested AS SELECT s FROM "it's AS v""#,
+    );
     let mut copy = rusqlite::Connection::open_in_memory().unwrap();
-    rusqlite::backup::Backup::new(old.executor.connection(), &mut copy).unwrap().step(-1).unwrap();
-    let new = rung_sql::Executor::new(copy).unwrap();
-    let check = || -> String {
-        new.connection().pragma_query_value(None, "integrity_check", |row| row.get(0)).unwrap()
-    };
-    assert_ne!(check(), "ok");
-    new.migrate_regex_indexes().unwrap();
-    assert_eq!(check(), "ok");
-    new.connection().pragma_update(None, "query_only", true).unwrap();
-    new.migrate_regex_indexes().expect("the second call writes nothing");
+    let old = session.executor.connection();
+    rusqlite::backup::Backup::new(old, &mut copy).unwrap().step(-1).unwrap();
+    session.executor = rung_sql::Executor::new(copy).unwrap();
+    session
+}
+
+#[test]
+fn reads_bypass_indexes_with_outdated_matches() {
+    let mut session = with_outdated_indexes();
+    for query in [
+        "SELECT s FROM t WHERE substring(s, 'a|ab') = 'ab'",
+        "SELECT s FROM t WHERE n = 1 AND length(substring(s, 'a|ab')) = 2",
+        "SELECT substring(s, 'a|ab') AS s FROM t ORDER BY 1",
+        "SELECT s FROM nested WHERE s = 'ab'",
+        "WITH w AS (SELECT s FROM nested) SELECT s FROM w WHERE s = 'ab'",
+        "SELECT s FROM t WHERE length('rung_regexp(' || s) = 14",
+    ] {
+        assert_eq!(session.answer(query), ["s", "ab", "SELECT 1"], "{query}");
+    }
+}
+
+#[test]
+fn rebuilt_indexes_are_read_once_the_cluster_is_upgraded() {
+    let mut session = with_outdated_indexes();
+    for is_upgraded in [false, true] {
+        session.executor.migrate_regex_indexes(is_upgraded).unwrap();
+        let upsert = "INSERT INTO t VALUES ('ab') ON CONFLICT ((substring(s, 'a|ab'))) DO NOTHING";
+        assert_eq!(session.answer(upsert), ["INSERT 0 0"]);
+        let plan = session.answer("EXPLAIN SELECT s FROM nested WHERE s = 'ab'").concat();
+        assert_eq!(plan.contains("matched"), is_upgraded, "{plan}");
+    }
+    session.executor.connection().pragma_update(None, "query_only", true).unwrap();
+    session.executor.migrate_regex_indexes(true).expect("another call writes nothing");
 }
 
 #[test]
