@@ -65,6 +65,17 @@ impl Snapshots {
         name
     }
 
+    /// Defines a snapshot that a correlated subquery searches once per row, and returns its name.
+    fn materialize_indexed(&mut self, alias: &str, query: &str) -> String {
+        let (name, rows) =
+            (snapshot_name(alias), self.materialize(&format!("{alias}_rows"), query));
+        // SQLite expects these clauses to run once, and would scan the snapshot. It overestimates
+        // this one-row series, and therefore builds an automatic index.
+        let joined = format!("SELECT {rows}.* FROM rung_series(1, 1, 1) CROSS JOIN {rows}");
+        self.definitions.push(format!("{name} AS NOT MATERIALIZED ({joined})"));
+        name
+    }
+
     /// Defines the snapshot of a table, with only the columns that `clause` uses.
     fn define_table(&mut self, table: &Relation, alias: &str, clause: &str) {
         let names = table.columns.iter().map(|column| &column.name);
@@ -73,7 +84,7 @@ impl Snapshots {
         let list: String = used.iter().map(|name| format!("{}, ", quoted(name))).collect();
         let query = format!("SELECT {list}NULL FROM {}", quoted(&table.name));
         if used.into_iter().map(Some).chain([None]).any(|it| self.has_change(&table.name, it)) {
-            self.materialize(alias, &query);
+            self.materialize_indexed(alias, &query);
         } else {
             let name = snapshot_name(alias);
             self.definitions.push(format!("{name} AS NOT MATERIALIZED ({query})"));
@@ -245,7 +256,7 @@ impl Analyzer<'_> {
     fn source(&mut self, name: String, alias: &str, is_changed: bool) -> String {
         self.snapshots.changed_reads += usize::from(is_changed);
         match is_changed && self.snapshots.mode == Mode::Correlated {
-            true => self.snapshots.materialize(alias, &format!("SELECT * FROM {name}")),
+            true => self.snapshots.materialize_indexed(alias, &format!("SELECT * FROM {name}")),
             false => name,
         }
     }

@@ -86,6 +86,20 @@ fn rebuilt_indexes_are_read_once_the_cluster_is_upgraded() {
 }
 
 #[test]
+fn correlated_lookups_in_changed_data_take_linear_time() {
+    let mut session = with_table();
+    session.answer("INSERT INTO t (id, n) SELECT i, i FROM generate_series(1, 1000) i");
+    // A scan for each row takes millions of steps.
+    session.executor.connection_mut().progress_handler(500_000, Some(|| true)).unwrap();
+    let update = "UPDATE t SET n = n + 1 RETURNING (SELECT n FROM t o WHERE o.id = t.id)";
+    assert!(session.answer(update).ends_with(&["1000".to_owned(), "UPDATE 1000".to_owned()]));
+    let upsert = "INSERT INTO t (id) SELECT id FROM t ON CONFLICT (id)
+        DO UPDATE SET n = (SELECT n FROM t o WHERE o.id = excluded.id - 1)";
+    assert_eq!(session.answer(upsert), ["INSERT 0 1000"]);
+    assert_eq!(session.answer("SELECT count(*) FROM t WHERE n = id")[1], "999");
+}
+
+#[test]
 fn a_rolled_back_schema_is_not_taken_for_another_with_the_same_version() {
     let dir = tempfile::tempdir().unwrap();
     let [mut first, mut second] = [(); 2].map(|()| {
