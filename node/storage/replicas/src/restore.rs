@@ -112,7 +112,11 @@ pub(crate) async fn rehearse(
     let is_staged = kind.is_sql() && storage.host.control.state().format >= staging::FORMAT;
     blocking(move || {
         if !is_staged {
-            return fit_transaction(&image);
+            // The backup is intact, so the trial must not request another one.
+            return fit_transaction(&image).map_err(|mut failure| {
+                failure.code = Code::Precondition;
+                failure
+            });
         }
         image.succeed(Counters::default(), &[0].into())?;
         let dir = image.first.with_extension("replica");
@@ -129,7 +133,7 @@ fn fit_transaction(image: &Image) -> Result<(), Failure> {
     }
     Err(Failure::new(Code::ArchiveUnusable, "the store is too large to restore")
         .because(format!("it needs one transaction, which is limited to {} GiB", max_bytes >> 30))
-        .next("for a database, upgrade all nodes first"))
+        .next("for a database, upgrade all nodes first; keep queues and Redis below the limit"))
 }
 
 async fn live_counters(storage: &Storage, database: &str) -> Result<Counters, Failure> {
