@@ -4,9 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use rung_control_plane::Command;
 use rung_control_plane::command::BackupCommand;
 use rung_control_plane::state::DatabaseRecord;
+use rung_control_plane::{Command, State};
 use rung_host::clock::now_ms;
 use rung_proto::Failure;
 use rung_repository::Repository;
@@ -95,12 +95,16 @@ impl Pruner {
 
 async fn apply_pending_period(backups: &Backups) {
     let state = backups.host.control.state();
-    let pending = state.backup.as_ref().and_then(|record| record.pending_keep);
-    if let Some(pending) = pending.filter(|pending| pending.effective_ms <= now_ms()) {
-        let command = Command::Backup(BackupCommand::Retain { keep_ms: pending.keep_ms });
+    if let Some(command) = due_period(&state, now_ms()) {
         // The index lets a concurrent cancellation win. The next step retries after a failure.
         let _ = backups.host.control.propose(command, "", Some(state.index)).await;
     }
+}
+
+/// The command that applies a scheduled retention period, once its delay has passed.
+fn due_period(state: &State, now_ms: u64) -> Option<Command> {
+    let pending = state.backup.as_ref()?.pending_keep.filter(|it| it.effective_ms <= now_ms)?;
+    Some(Command::Backup(BackupCommand::Retain { keep_ms: pending.keep_ms }))
 }
 
 pub(crate) fn references(catalog: &Catalog) -> BTreeSet<String> {
@@ -128,7 +132,35 @@ async fn delete_all(folder: &Repository) -> Result<(), Failure> {
 
 #[cfg(test)]
 mod tests {
-    use super::split;
+    use rung_control_plane::restore::PARTIAL_FORMAT;
+    use rung_control_plane::{Machine, Proposal};
+
+    use super::*;
+
+    /// Returns the retention period that is in effect afterwards.
+    fn apply(machine: &mut Machine, at_ms: u64, command: Command) -> u64 {
+        let proposal = Proposal { at_ms, if_index: None, by: String::new(), command };
+        machine.apply(machine.state.index + 1, &proposal).0.unwrap();
+        machine.state.backup.as_ref().unwrap().keep_ms
+    }
+
+    #[test]
+    fn a_shorter_period_takes_effect_a_day_after_it_was_first_requested() {
+        const DAY_MS: u64 = 86_400_000;
+        let record = r#"{"target": {"url": "/b"}, "keep_ms": 900, "revision": 1, "since_ms": 0}"#;
+        let mut machine = Machine::default();
+        machine.state.format = PARTIAL_FORMAT;
+        machine.state.backup = serde_json::from_str(record).unwrap();
+        // Another period restarts the delay, but a repeated request does not.
+        for (at_ms, keep_ms) in [(10, 600), (20, 60), (30, 60)] {
+            let command = Command::Backup(BackupCommand::RetainLater { keep_ms });
+            assert_eq!(apply(&mut machine, at_ms, command), 900);
+        }
+        assert_eq!(due_period(&machine.state, DAY_MS + 19), None);
+        let due = due_period(&machine.state, DAY_MS + 20).unwrap();
+        assert_eq!(apply(&mut machine, DAY_MS + 20, due), 60);
+        assert_eq!(due_period(&machine.state, u64::MAX), None);
+    }
 
     #[test]
     fn every_point_of_the_period_keeps_its_catalog() {
