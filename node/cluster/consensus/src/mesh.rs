@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt};
 use rung_proto::{Code, Failure, NodeId};
-use rung_transport::{CallError, CallRefusal, Lane, Mesh, MeshStream, StreamKind};
+use rung_transport::{CallError, CallRefusal, Lane, Mesh, MeshStream, StreamKind, Traffic};
 
 use crate::error::Refusal;
 use crate::network::{ByteStream, Network, NetworkError};
@@ -59,6 +59,7 @@ fn network_error(to: NodeId, error: &CallError) -> NetworkError {
         CallError::Deadline | CallError::ConnectionLost => NetworkError::NoAnswer(to, what),
         CallError::UnknownPeer
         | CallError::QueueFull
+        | CallError::Limit(_)
         | CallError::TooLarge { .. }
         | CallError::Unreachable(_) => NetworkError::Unreachable(to, what),
     }
@@ -87,7 +88,7 @@ impl Network for MeshNetwork {
     ) -> BoxFuture<'static, Result<ByteStream, NetworkError>> {
         let mesh = self.mesh.clone();
         async move {
-            let stream = mesh.open_stream(to, SNAPSHOT_STREAM, header, deadline).await;
+            let stream = mesh.open(Traffic::TRANSFER, to, SNAPSHOT_STREAM, header, deadline).await;
             stream.map(ByteStream::from).map_err(|error| network_error(to, &error))
         }
         .boxed()

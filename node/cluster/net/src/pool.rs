@@ -49,7 +49,7 @@ impl WorkerPool {
             stops.push(stop);
             let thread = std::thread::Builder::new().name(format!("rung-{role}-{index}"));
             threads.push(thread.spawn(move || {
-                let _ = runtime.block_on(stopped);
+                let _ = runtime.block_on(rung_transport::run_data_thread(index, stopped));
                 runtime.shutdown_background();
             })?);
         }

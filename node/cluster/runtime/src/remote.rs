@@ -88,6 +88,7 @@ impl RemoteError {
                 // A peer that is slow is not helped by being asked twice, and
                 // the deadline has passed anyway.
                 CallError::Refused(_)
+                | CallError::Limit(_)
                 | CallError::UnknownPeer
                 | CallError::TooLarge { .. }
                 | CallError::Deadline => false,

@@ -19,13 +19,14 @@ use crate::mesh::{Inner, MeshConfig, MeshLimits};
 use crate::peer::Peer;
 use crate::shape::{LinkShapes, ShapedSocket};
 use crate::tls::{self, Credentials};
-use crate::{join, serve};
+use crate::{data, join, serve};
 
 /// Larger UDP payloads than this hang together with segmentation offload.
 const MAX_MTU: u16 = 6500;
 /// What a connection may send before it proved to come from a node.
 const STRANGER_WINDOW: u32 = 256 * 1024;
 const STRANGER_STREAMS: u32 = 4;
+const MAX_CONTROL_STREAMS: u32 = 4096;
 /// Frame lengths are `u32`; no limit may come near that.
 const MAX_FRAME_LIMIT: usize = 64 * 1024 * 1024;
 
@@ -33,6 +34,7 @@ pub(crate) struct EndpointParts {
     pub endpoint: quinn::Endpoint,
     pub local_addr: SocketAddr,
     pub credentials: Arc<Credentials>,
+    pub server: quinn::ServerConfig,
     pub client_main: quinn::ClientConfig,
     pub client_bulk: quinn::ClientConfig,
 }
@@ -40,7 +42,7 @@ pub(crate) struct EndpointParts {
 pub(crate) fn open(
     config: &MeshConfig,
     shapes: &Arc<LinkShapes>,
-    runtime: &tokio::runtime::Handle,
+    socket: UdpSocket,
 ) -> Result<EndpointParts, MeshError> {
     if config.limits.max_frame > MAX_FRAME_LIMIT {
         return Err(MeshError::Limits(format!(
@@ -58,19 +60,22 @@ pub(crate) fn open(
     };
     let (client_main, client_bulk) = (client(LinkClass::Main)?, client(LinkClass::Bulk)?);
     let failed = |source| MeshError::Bind { address: config.bind, source };
-    let socket = UdpSocket::bind(config.bind).map_err(failed)?;
-    socket.set_nonblocking(true).map_err(failed)?;
-    let socket = quinn::TokioRuntime.wrap_udp_socket(socket).map_err(failed)?;
-    runtime.spawn(shapes.clone().pump(socket.clone()));
-    let endpoint = quinn::Endpoint::new_with_abstract_socket(
-        endpoint_config(config.identity.secret_key()),
-        Some(server),
-        Arc::new(ShapedSocket::new(socket, shapes.clone())),
-        Arc::new(quinn::TokioRuntime),
-    )
-    .map_err(failed)?;
+    let settings = endpoint_config(config.identity.secret_key());
+    let endpoint = on_socket(socket, settings, Some(&server), shapes).map_err(failed)?;
     let local_addr = endpoint.local_addr().map_err(failed)?;
-    Ok(EndpointParts { endpoint, local_addr, credentials, client_main, client_bulk })
+    Ok(EndpointParts { endpoint, local_addr, credentials, server, client_main, client_bulk })
+}
+
+/// Creates an endpoint that the current runtime drives, with the simulated links below it.
+pub(crate) fn on_socket(
+    socket: UdpSocket,
+    settings: quinn::EndpointConfig,
+    server: Option<&quinn::ServerConfig>,
+    shapes: &Arc<LinkShapes>,
+) -> std::io::Result<quinn::Endpoint> {
+    let runtime = Arc::new(quinn::TokioRuntime);
+    let socket = Arc::new(ShapedSocket::new(runtime.wrap_udp_socket(socket)?, shapes.clone()));
+    quinn::Endpoint::new_with_abstract_socket(settings, server.cloned(), socket, runtime)
 }
 
 /// Random connection ids of eight bytes. Quinn's own generator recognises only
@@ -92,7 +97,7 @@ impl quinn::ConnectionIdGenerator for ConnectionIds {
     }
 }
 
-fn endpoint_config(secret_key: &[u8]) -> quinn::EndpointConfig {
+pub(crate) fn endpoint_config(secret_key: &[u8]) -> quinn::EndpointConfig {
     // Made from the node's key, so that a restarted node can reset the
     // connections of its former process (RFC 9000, section 10.3).
     let seed = hmac::Key::new(hmac::HMAC_SHA256, secret_key);
@@ -120,7 +125,7 @@ fn server_config(
 }
 
 /// Without a class it is for one who has not yet said who he is.
-fn transport(
+pub(crate) fn transport(
     limits: &MeshLimits,
     class: Option<LinkClass>,
 ) -> Result<quinn::TransportConfig, MeshError> {
@@ -162,14 +167,14 @@ fn transport(
 fn stream_limit(limits: &MeshLimits, class: LinkClass) -> u32 {
     match class {
         LinkClass::Main => STRANGER_STREAMS,
-        LinkClass::Bulk => limits.max_streams,
+        _ => limits.max_streams.min(MAX_CONTROL_STREAMS),
     }
 }
 
 /// Accepts connections until the endpoint is closed.
-pub(crate) async fn accept_all(mesh: Arc<Inner>) {
+pub(crate) async fn accept_all(mesh: Arc<Inner>, endpoint: quinn::Endpoint) {
     let handshakes = Arc::new(Semaphore::new(mesh.limits.max_handshakes));
-    while let Some(incoming) = mesh.endpoint.accept().await {
+    while let Some(incoming) = endpoint.accept().await {
         let Ok(permit) = handshakes.clone().try_acquire_owned() else {
             mesh.counters.connections_refused.fetch_add(1, Ordering::Relaxed);
             incoming.ignore();
@@ -190,7 +195,11 @@ pub(crate) async fn accept_all(mesh: Arc<Inner>) {
 async fn accept_one(mesh: &Arc<Inner>, incoming: quinn::Incoming) -> Result<(), String> {
     let limit = mesh.limits.connect_timeout;
     let too_slow = |_| "the handshake timed out".to_owned();
-    let connecting = incoming.accept().map_err(|error| tls::explain(&error))?;
+    let connecting = match data::requested_window(&incoming.orig_dst_cid()) {
+        Some(window) => incoming.accept_with(mesh.data.server(window)),
+        None => incoming.accept(),
+    };
+    let connecting = connecting.map_err(|error| tls::explain(&error))?;
     let connection = tokio::time::timeout(limit, connecting)
         .await
         .map_err(too_slow)?
@@ -207,11 +216,14 @@ async fn accept_one(mesh: &Arc<Inner>, incoming: quinn::Incoming) -> Result<(), 
     let greeted = tokio::time::timeout(limit, handshake::accept(mesh, &connection)).await;
     let greeted = greeted.map_err(too_slow).and_then(|greeted| greeted);
     let adopted = greeted.and_then(|greeted| {
+        let peer =
+            mesh.peer_or_new(greeted.link.identity.node).ok_or("there are too many nodes")?;
+        if let LinkClass::Data(_) = greeted.link.class {
+            return data::adopt(mesh, &peer, greeted.link);
+        }
         connection.set_receive_window(mesh.limits.connection_window.into());
         let streams = stream_limit(&mesh.limits, greeted.link.class);
         connection.set_max_concurrent_bi_streams(streams.into());
-        let peer =
-            mesh.peer_or_new(greeted.link.identity.node).ok_or("there are too many nodes")?;
         adopt(mesh, &peer, greeted)
     });
     if let Err(why) = &adopted {
@@ -227,7 +239,8 @@ pub(crate) async fn dial(mesh: Arc<Inner>, peer: Arc<Peer>, class: LinkClass) {
         return;
     };
     let limit = mesh.limits.connect_timeout;
-    let connecting = handshake::connect(&mesh, peer.node, address, class);
+    let config = mesh.client_config(class);
+    let connecting = handshake::connect(&mesh, &mesh.endpoint, config, peer.node, address, class);
     let greeted = tokio::time::timeout(limit, connecting)
         .await
         .unwrap_or_else(|_| Err(format!("no response within {limit:?}")));
@@ -244,7 +257,7 @@ pub(crate) async fn dial(mesh: Arc<Inner>, peer: Arc<Peer>, class: LinkClass) {
 /// Takes a connection into use.
 fn adopt(mesh: &Arc<Inner>, peer: &Arc<Peer>, greeted: Greeted) -> Result<(), String> {
     let Greeted { link, lanes } = greeted;
-    mesh.shapes.learn(link.connection.remote_address(), &link.identity.dc);
+    mesh.learn_address(&link);
     mesh.meet_generation(link.generation);
     for old in peer.install(&link)? {
         old.close(CloseCode::Superseded, "another connection replaced it");
@@ -261,7 +274,7 @@ fn adopt(mesh: &Arc<Inner>, peer: &Arc<Peer>, greeted: Greeted) -> Result<(), St
     }
     match link.class {
         LinkClass::Main => tokio::spawn(serve::read_datagrams(mesh.clone(), link.clone())),
-        LinkClass::Bulk => tokio::spawn(serve::accept_streams(mesh.clone(), link.clone())),
+        _ => tokio::spawn(serve::accept_streams(mesh.clone(), link.clone())),
     };
     tokio::spawn(watch(mesh.clone(), peer.clone(), link));
     Ok(())
@@ -277,6 +290,7 @@ async fn watch(mesh: Arc<Inner>, peer: Arc<Peer>, link: Arc<Link>) {
         why = %tls::explain(&reason), "connection closed"
     );
     if was_last && link.class == LinkClass::Main {
+        peer.close_data_links(link.incarnation);
         // It is a hint; whoever is too busy to take it has others.
         let _ = mesh.handlers.closed.try_send(link.identity.clone());
     }

@@ -42,6 +42,9 @@ pub enum CallError {
     /// Too much waits for this peer already. Nothing was sent.
     #[error("the queue to the node is full")]
     QueueFull,
+    /// This node has reached a limit of streams. Nothing was sent.
+    #[error(transparent)]
+    Limit(#[from] rung_budget::Exhausted),
     /// The message is over the size limit. Nothing was sent.
     #[error("a message of {size} bytes is over the limit of {limit} bytes")]
     TooLarge { size: usize, limit: usize },
@@ -71,6 +74,7 @@ impl CallError {
             CallError::Refused(_)
             | CallError::UnknownPeer
             | CallError::QueueFull
+            | CallError::Limit(_)
             | CallError::TooLarge { .. }
             | CallError::Unreachable(_) => false,
         }
@@ -88,6 +92,8 @@ pub enum MeshError {
     Limits(String),
     #[error("the mesh must be started inside a tokio runtime")]
     NoRuntime,
+    #[error("the mesh cannot start its threads: {0}")]
+    Thread(io::Error),
 }
 
 /// Why a key, a certificate or a token is not usable.

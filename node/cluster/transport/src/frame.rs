@@ -156,12 +156,16 @@ pub fn parse_frames(bytes: &[u8], limit: usize) -> Result<Vec<Frame>, FrameError
 pub(crate) enum LinkClass {
     /// Lanes and datagrams.
     Main,
-    /// Streams.
+    /// Control streams, and all streams of peers before [`DATA_PROTOCOL`].
     Bulk,
+    /// Data streams, which only the dialer opens. Each begins with its tenant, a big-endian `u32`.
+    Data(crate::data::Class),
 }
 
 /// The newest version of this protocol that we speak.
-pub(crate) const PROTOCOL: u32 = 1;
+pub(crate) const PROTOCOL: u32 = 2;
+/// The first version with data connections.
+pub(crate) const DATA_PROTOCOL: u32 = 2;
 /// The oldest version of this protocol that we speak.
 pub(crate) const OLDEST_PROTOCOL: u32 = 1;
 /// A greeting is at most this many bytes.

@@ -29,13 +29,13 @@ pub(crate) struct Greeted {
 /// Connects to a node. Whoever answers at that address must prove to be it.
 pub(crate) async fn connect(
     mesh: &Inner,
+    endpoint: &quinn::Endpoint,
+    config: quinn::ClientConfig,
     node: NodeId,
     address: SocketAddr,
     class: LinkClass,
 ) -> Result<Greeted, String> {
-    let config = mesh.client_config(class);
-    let connecting = mesh
-        .endpoint
+    let connecting = endpoint
         .connect_with(config, address, &PeerIdentity::server_name(node))
         .map_err(|error| error.to_string())?;
     let connection = connecting.await.map_err(|error| explain(&error))?;
@@ -109,7 +109,7 @@ pub(crate) async fn accept(
     }
     let lanes = match hello.class {
         LinkClass::Main => accept_lanes(connection).await?,
-        LinkClass::Bulk => Vec::new(),
+        LinkClass::Bulk | LinkClass::Data(_) => Vec::new(),
     };
     Ok(Greeted { link: new_link(mesh, connection, identity, &hello, hello.class, false), lanes })
 }
@@ -145,6 +145,7 @@ fn new_link(
         incarnation: hello.incarnation,
         generation: hello.generation,
         class,
+        protocol: hello.protocol,
         dialled,
     };
     Link::new(connection.clone(), facts, mesh.limits.queue_bytes)

@@ -3,8 +3,8 @@
 //! One UDP port speaks QUIC with mutual TLS. A peer is who its certificate says,
 //! whatever its address. With each peer there is a main connection, which
 //! carries two ordered lanes of calls and posts and the datagrams, and, on
-//! demand, a second one for streams, so that a snapshot does not delay a
-//! heartbeat.
+//! demand, a second one for control streams. Data streams have further
+//! connections, which data threads own.
 //!
 //! It is *not* an actor system: it moves bytes to numbered services and knows
 //! nothing of what they mean. It is no membership either: it is told addresses,
@@ -14,6 +14,7 @@
 #![allow(clippy::disallowed_methods, reason = "a data plane, whose tasks move bytes")]
 
 mod authority;
+mod data;
 mod endpoint;
 mod error;
 mod frame;
@@ -33,6 +34,7 @@ mod tls;
 mod token;
 
 pub use authority::CertificateAuthority;
+pub use data::{OVER_LIMIT, Traffic, run_data_thread};
 pub use error::{CallError, CallRefusal, IdentityError, JoinError, MeshError};
 pub use frame::{
     Frame, FrameError, MAX_STREAM_HEADER, parse_frame, parse_frames, put_frame, take_frame,
@@ -49,5 +51,5 @@ pub use mesh::{
 };
 pub use server_certificate::{ServerCertificate, ServerNames};
 pub use shape::LinkShape;
-pub use stream::{MeshStream, StreamKind, abort_code};
+pub use stream::{MeshStream, StreamKind, StreamReader, abort_code};
 pub use token::{JoinToken, ParseTokenError};

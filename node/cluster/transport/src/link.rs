@@ -33,6 +33,8 @@ pub(crate) struct Link {
     pub incarnation: Incarnation,
     pub generation: Generation,
     pub class: LinkClass,
+    /// The newest version that the peer supports.
+    pub protocol: u32,
     /// Whether we made it.
     pub dialled: bool,
     outboxes: [Outbox; 2],
@@ -45,6 +47,8 @@ pub(crate) struct LinkFacts {
     pub incarnation: Incarnation,
     pub generation: Generation,
     pub class: LinkClass,
+    /// The newest version that the peer supports.
+    pub protocol: u32,
     pub dialled: bool,
 }
 
@@ -61,6 +65,7 @@ impl Link {
             incarnation: facts.incarnation,
             generation: facts.generation,
             class: facts.class,
+            protocol: facts.protocol,
             dialled: facts.dialled,
             outboxes: [Outbox::new(queue_bytes), Outbox::new(queue_bytes)],
             closed: AtomicBool::new(false),

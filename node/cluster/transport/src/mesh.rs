@@ -1,6 +1,7 @@
 //! The mesh: one UDP port on which a node speaks with all others.
 
 mod config;
+mod streams;
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -9,6 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use rung_proto::{Generation, Incarnation, NodeId};
 use tokio::sync::watch;
 
@@ -17,15 +19,15 @@ pub use config::{
     MeshConfig, MeshLimits, StreamHandler,
 };
 
+use crate::data::{self, DataPlane};
 use crate::error::{CallError, MeshError};
-use crate::frame::{LinkClass, MAX_STREAM_HEADER, encode_stream_start};
+use crate::frame::LinkClass;
 use crate::identity::{NodeIdentity, PeerIdentity};
 use crate::lane::Lane;
 use crate::link::{CloseCode, Link};
-use crate::peer::{BulkLink, Outgoing, Peer, Submitted};
+use crate::peer::{Outgoing, Peer, Submitted};
 use crate::serve::LocalServer;
 use crate::shape::{LinkShape, LinkShapes};
-use crate::stream::{MeshStream, StreamKind};
 use crate::sync::lock;
 use crate::tls::Credentials;
 use crate::{endpoint, join};
@@ -42,7 +44,7 @@ pub struct PeerLink {
     pub generation: Option<Generation>,
     /// Smoothed round-trip time.
     pub rtt: Option<Duration>,
-    /// UDP payload bytes of the current connections, both classes.
+    /// UDP payload bytes of the current connections.
     pub bytes_sent: u64,
     pub bytes_received: u64,
     pub packets_lost: u64,
@@ -80,6 +82,7 @@ pub(crate) struct Inner {
     authorise: Authorise,
     pub handlers: Handlers,
     pub endpoint: quinn::Endpoint,
+    pub data: DataPlane,
     pub local_addr: SocketAddr,
     pub credentials: Arc<Credentials>,
     pub client_main: quinn::ClientConfig,
@@ -114,7 +117,16 @@ impl Mesh {
     pub fn start(config: MeshConfig, handlers: Handlers) -> Result<Mesh, MeshError> {
         let runtime = tokio::runtime::Handle::try_current().map_err(|_| MeshError::NoRuntime)?;
         let shapes = Arc::new(LinkShapes::default());
-        let parts = endpoint::open(&config, &shapes, &runtime)?;
+        let (socket, data_sockets) = data::bind_sockets(config.bind, config.limits.thread_count())
+            .map_err(|source| MeshError::Bind { address: config.bind, source })?;
+        let parts = endpoint::open(&config, &shapes, socket)?;
+        let (data, threads) = DataPlane::start(&config, &parts, data_sockets, &shapes)?;
+        let pump = shapes.clone().pump();
+        // The threads stop with the core runtime.
+        runtime.spawn(async move {
+            let _threads = threads;
+            pump.await;
+        });
         let inner = Arc::new(Inner {
             me: config.identity.peer(),
             incarnation: config.incarnation,
@@ -124,6 +136,7 @@ impl Mesh {
             authorise: config.authorise,
             handlers,
             endpoint: parts.endpoint,
+            data,
             local_addr: parts.local_addr,
             credentials: parts.credentials,
             client_main: parts.client_main,
@@ -138,7 +151,9 @@ impl Mesh {
             connections: AtomicUsize::new(0),
             counters: Counters::default(),
         });
-        runtime.spawn(endpoint::accept_all(inner.clone()));
+        for (endpoint, runtime) in inner.data.listeners().chain([(&inner.endpoint, &runtime)]) {
+            runtime.spawn(endpoint::accept_all(inner.clone(), endpoint.clone()));
+        }
         tracing::info!(node = %inner.me.node, address = %inner.local_addr, "the mesh is listening");
         Ok(Mesh { inner })
     }
@@ -287,38 +302,6 @@ impl Mesh {
         inner.submit(&peer, lane, Outgoing::Post { service, body })
     }
 
-    /// Opens a stream of its own on the bulk connection, without waiting for the
-    /// peer once that connection is there. The header, at most
-    /// [`MAX_STREAM_HEADER`] bytes, comes with its first packet.
-    ///
-    /// # Errors
-    /// See [`CallError`]. A node cannot open a stream to itself.
-    pub async fn open_stream(
-        &self,
-        to: NodeId,
-        kind: StreamKind,
-        header: Bytes,
-        deadline: Duration,
-    ) -> Result<MeshStream, CallError> {
-        if header.len() > MAX_STREAM_HEADER {
-            return Err(CallError::TooLarge { size: header.len(), limit: MAX_STREAM_HEADER });
-        }
-        let peer = self.inner.peer(to).ok_or(CallError::UnknownPeer)?;
-        let open = async {
-            let (send, recv) = self.inner.open_bi(&peer).await?;
-            let mut stream = MeshStream { send, recv };
-            stream
-                .send
-                .write_chunk(encode_stream_start(kind.0, &header))
-                .await
-                .map_err(|_| CallError::ConnectionLost)?;
-            Ok(stream)
-        };
-        tokio::time::timeout(deadline.min(MAX_DEADLINE), open).await.unwrap_or_else(|_| {
-            Err(CallError::Unreachable("no stream could be opened before the deadline".into()))
-        })
-    }
-
     /// Sends at most [`MAX_DATAGRAM`] bytes, which may get lost. It connects on
     /// demand, to `address` where the address book has none.
     pub fn send_datagram(&self, to: NodeId, address: SocketAddr, body: Bytes) {
@@ -340,8 +323,7 @@ impl Mesh {
 
     /// All peers, for metrics.
     pub fn peers(&self) -> Vec<PeerLink> {
-        let peers: Vec<_> = lock(&self.inner.peers).values().cloned().collect();
-        peers.iter().map(|peer| describe(peer)).collect()
+        self.inner.all_peers().iter().map(|peer| describe(peer)).collect()
     }
 
     /// Counters of the whole mesh.
@@ -363,12 +345,20 @@ impl Mesh {
 
     /// Ends all connections, tells the peers so, and stops listening.
     pub async fn close(&self) {
-        self.inner
-            .endpoint
-            .close((CloseCode::Shutdown as u32).into(), b"the node is shutting down");
+        const REASON: &str = "the node is shutting down";
+        let inner = &self.inner;
+        let listeners = inner.data.listeners().map(|(endpoint, _)| endpoint);
+        let endpoints: Vec<_> = listeners.chain([&inner.endpoint]).collect();
+        for endpoint in &endpoints {
+            endpoint.close((CloseCode::Shutdown as u32).into(), REASON.as_bytes());
+        }
+        for link in inner.all_peers().iter().flat_map(|peer| peer.all_links()) {
+            link.close(CloseCode::Shutdown, REASON);
+        }
         // The peers learn of it by the closing packets; one that does not
         // acknowledge them must not hold us up.
-        let _ = tokio::time::timeout(Duration::from_secs(1), self.inner.endpoint.wait_idle()).await;
+        let idle = join_all(endpoints.into_iter().map(quinn::Endpoint::wait_idle));
+        let _ = tokio::time::timeout(Duration::from_secs(1), idle).await;
     }
 }
 
@@ -459,7 +449,7 @@ impl Inner {
     pub(crate) fn client_config(&self, class: LinkClass) -> quinn::ClientConfig {
         match class {
             LinkClass::Main => self.client_main.clone(),
-            LinkClass::Bulk => self.client_bulk.clone(),
+            _ => self.client_bulk.clone(),
         }
     }
 
@@ -480,32 +470,19 @@ impl Inner {
         Ok(())
     }
 
-    async fn bulk_link(self: &Arc<Self>, peer: &Arc<Peer>) -> Result<Arc<Link>, CallError> {
-        match peer.bulk_link()? {
-            BulkLink::Ready(link) => Ok(link),
-            BulkLink::Waiting { link, dial } => {
-                if dial {
-                    self.start_dial(peer, LinkClass::Bulk);
-                }
-                let stopped = || CallError::Unreachable("the mesh was closed".into());
-                link.await.map_err(|_| stopped())?
-            }
-        }
+    /// Records the data center of a connection's address for the simulated links.
+    pub(crate) fn learn_address(&self, link: &Link) {
+        self.shapes.prune(|| {
+            let peers = self.all_peers();
+            let links = peers.iter().flat_map(|peer| peer.all_links());
+            let connected = links.map(|link| link.connection.remote_address());
+            connected.chain(peers.iter().filter_map(|peer| peer.address())).collect()
+        });
+        self.shapes.learn(link.connection.remote_address(), &link.identity.dc);
     }
 
-    async fn open_bi(
-        self: &Arc<Self>,
-        peer: &Arc<Peer>,
-    ) -> Result<(quinn::SendStream, quinn::RecvStream), CallError> {
-        let link = self.bulk_link(peer).await?;
-        if let Ok(stream) = link.connection.open_bi().await {
-            return Ok(stream);
-        }
-        // It ended before anything was sent, so another one may be tried.
-        link.mark_closed();
-        let link = self.bulk_link(peer).await?;
-        let ended = |error| CallError::Unreachable(crate::tls::explain(&error));
-        link.connection.open_bi().await.map_err(ended)
+    fn all_peers(&self) -> Vec<Arc<Peer>> {
+        lock(&self.peers).values().cloned().collect()
     }
 
     /// Connects in the background, on the mesh's own runtime.

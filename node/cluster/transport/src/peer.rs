@@ -3,6 +3,8 @@
 //!
 //! Locks are taken in the order: peer state, pending calls, outbox.
 
+mod data_links;
+
 use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,6 +15,7 @@ use bytes::Bytes;
 use rung_proto::{Incarnation, NodeId};
 use tokio::sync::oneshot;
 
+use crate::data::Routes;
 use crate::error::CallError;
 use crate::frame::{Frame, LinkClass};
 use crate::lane::{Lane, PushError};
@@ -110,6 +113,8 @@ struct PeerState {
     removed: bool,
     main: Slot,
     bulk: Slot,
+    /// Data connections of both directions.
+    data: Vec<Arc<Link>>,
     waiting: VecDeque<(Lane, Outgoing)>,
     waiting_bytes: usize,
     datagrams: VecDeque<Bytes>,
@@ -120,12 +125,12 @@ impl PeerState {
     fn slot(&mut self, class: LinkClass) -> &mut Slot {
         match class {
             LinkClass::Main => &mut self.main,
-            LinkClass::Bulk => &mut self.bulk,
+            _ => &mut self.bulk,
         }
     }
 
     fn all_links(&self) -> Vec<Arc<Link>> {
-        self.main.links().chain(self.bulk.links()).cloned().collect()
+        self.main.links().chain(self.bulk.links()).chain(&self.data).cloned().collect()
     }
 
     fn target(&self) -> Option<SocketAddr> {
@@ -152,6 +157,7 @@ pub(crate) enum Submitted {
 pub(crate) struct Peer {
     pub node: NodeId,
     state: Mutex<PeerState>,
+    pub routes: Mutex<Routes>,
     pending: [Mutex<HashMap<u64, Pending>>; 2],
     next_id: AtomicU64,
     pub datagrams_dropped: AtomicU64,
@@ -167,6 +173,7 @@ impl Peer {
             removed: false,
             main: Slot::new(),
             bulk: Slot::new(),
+            data: Vec::new(),
             waiting: VecDeque::new(),
             waiting_bytes: 0,
             datagrams: VecDeque::new(),
@@ -175,6 +182,7 @@ impl Peer {
         Arc::new(Self {
             node,
             state: Mutex::new(state),
+            routes: Mutex::default(),
             pending: [Mutex::default(), Mutex::default()],
             next_id: AtomicU64::new(1),
             datagrams_dropped: AtomicU64::new(0),
@@ -413,6 +421,7 @@ impl Peer {
         let mut replaced = Vec::new();
         if link.incarnation > state.incarnation {
             state.incarnation = link.incarnation;
+            replaced.extend(state.data.extract_if(.., |old| old.incarnation < link.incarnation));
             for class in [LinkClass::Main, LinkClass::Bulk] {
                 let slot = state.slot(class);
                 replaced.extend(slot.links().cloned());
@@ -504,7 +513,7 @@ impl Peer {
     pub(crate) fn links(&self) -> Vec<Arc<Link>> {
         let mut state = lock(&self.state);
         let main = state.main.live();
-        main.into_iter().chain(state.bulk.live()).collect()
+        main.into_iter().chain(state.bulk.live()).chain(state.data.iter().cloned()).collect()
     }
 }
 
@@ -538,9 +547,7 @@ impl Abandoned {
                     streams: Vec::new(),
                 }
             }
-            LinkClass::Bulk => {
-                Self { streams: std::mem::take(&mut state.streams), ..Self::default() }
-            }
+            _ => Self { streams: std::mem::take(&mut state.streams), ..Self::default() },
         }
     }
 }

@@ -9,12 +9,14 @@ use std::time::{Duration, Instant};
 use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use rung_budget::Tenant;
 use rung_proto::{Code, Failure};
 use tokio::io::AsyncReadExt;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use crate::data::{Class, OVER_LIMIT, Traffic};
 use crate::error::{CallError, CallRefusal};
-use crate::frame::{Frame, MAX_STREAM_HEADER, take_frame};
+use crate::frame::{Frame, LinkClass, MAX_STREAM_HEADER, take_frame};
 use crate::lane::{Lane, PushError};
 use crate::link::{CloseCode, Link};
 use crate::mesh::{Datagram, Handlers, IncomingCall, Inner, MeshLimits};
@@ -330,20 +332,39 @@ pub(crate) async fn read_datagrams(mesh: Arc<Inner>, link: Arc<Link>) {
 /// bounded by the limit that QUIC enforces on the peer.
 pub(crate) async fn accept_streams(mesh: Arc<Inner>, link: Arc<Link>) {
     while let Ok((send, recv)) = link.connection.accept_bi().await {
-        let mut stream = MeshStream { send, recv };
-        let (handler, identity) = (mesh.handlers.stream.clone(), link.identity.clone());
+        let mut stream = MeshStream { send, recv: recv.into() };
+        let (mesh, link) = (mesh.clone(), link.clone());
         tokio::spawn(async move {
-            let start = tokio::time::timeout(STREAM_START, read_stream_start(&mut stream)).await;
-            match start {
-                Ok(Ok((kind, header))) => handler(identity, kind, header, stream),
-                _ => stream.abort(BAD_STREAM),
+            let start = admit_stream(&mesh, link.class, &mut stream);
+            match tokio::time::timeout(STREAM_START, start).await.unwrap_or(Err(BAD_STREAM)) {
+                Ok((kind, header)) => {
+                    // Transfers wait for the disk, which a single-threaded runtime must not do.
+                    let is_transfer = link.class == LinkClass::Data(Class::Bulk);
+                    let _entered = is_transfer.then(|| mesh.runtime.enter());
+                    (mesh.handlers.stream)(link.identity.clone(), kind, header, stream);
+                }
+                Err(code) => stream.abort(code),
             }
         });
     }
 }
 
+/// Returns the stream's kind and header, or the code with which to abort it.
+async fn admit_stream(
+    mesh: &Inner,
+    class: LinkClass,
+    stream: &mut MeshStream,
+) -> Result<(StreamKind, Bytes), u32> {
+    if let LinkClass::Data(class) = class {
+        let tenant = Tenant(stream.read_u32().await.map_err(|_| BAD_STREAM)?);
+        let lease = mesh.data.budgets.admit(Traffic { class, tenant }).map_err(|_| OVER_LIMIT)?;
+        stream.recv.lease = Some(Box::new(lease));
+    }
+    read_stream_start(stream).await.map_err(|_| BAD_STREAM)
+}
+
 async fn read_stream_start(stream: &mut MeshStream) -> Result<(StreamKind, Bytes), String> {
-    let broken = |error: quinn::ReadExactError| error.to_string();
+    let broken = |error: std::io::Error| error.to_string();
     let mut start = [0; 3];
     stream.recv.read_exact(&mut start).await.map_err(broken)?;
     let length = usize::from(u16::from_be_bytes([start[1], start[2]]));

@@ -2,13 +2,13 @@
 //! applied to the UDP packets that this node sends.
 
 use std::cmp::Reverse;
-use std::collections::{BinaryHeap, HashMap};
+use std::collections::{BinaryHeap, HashMap, HashSet};
 use std::fmt;
 use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
@@ -50,6 +50,7 @@ struct Queued {
     due: Instant,
     /// Keeps packets with the same due time in order.
     sequence: u64,
+    socket: Weak<dyn AsyncUdpSocket>,
     destination: SocketAddr,
     ecn: Option<EcnCodepoint>,
     src_ip: Option<IpAddr>,
@@ -160,13 +161,22 @@ impl LinkShapes {
         state.dc_of.insert(address, dc.to_owned());
     }
 
+    /// Forgets addresses that are no longer in use once the table is full. Data threads dial from
+    /// new ports after each restart.
+    pub(crate) fn prune(&self, in_use: impl FnOnce() -> HashSet<SocketAddr>) {
+        if lock(&self.state).dc_of.len() >= MAX_ADDRESSES {
+            let in_use = in_use();
+            lock(&self.state).dc_of.retain(|address, _| in_use.contains(address));
+        }
+    }
+
     /// Packets that simulated links lost.
     pub(crate) fn lost(&self) -> u64 {
         self.lost.load(Ordering::Relaxed)
     }
 
     /// Takes the packets for a shaped link. False when the link is not shaped.
-    fn take(&self, transmit: &Transmit<'_>) -> bool {
+    fn take(&self, transmit: &Transmit<'_>, socket: &Weak<dyn AsyncUdpSocket>) -> bool {
         let mut state = lock(&self.state);
         let ShapeState { links, dc_of, queue, queued_bytes, sequence } = &mut *state;
         let dc = dc_of.get(&transmit.destination);
@@ -190,6 +200,7 @@ impl LinkShapes {
             queue.push(Reverse(Queued {
                 due,
                 sequence: *sequence,
+                socket: socket.clone(),
                 destination: transmit.destination,
                 ecn: transmit.ecn,
                 src_ip: transmit.src_ip,
@@ -218,11 +229,10 @@ impl LinkShapes {
     }
 
     /// Sends what is due, until the mesh is dropped.
-    pub(crate) async fn pump(self: Arc<Self>, socket: Arc<dyn AsyncUdpSocket>) {
-        let mut poller = socket.clone().create_io_poller();
+    pub(crate) async fn pump(self: Arc<Self>) {
         loop {
             match self.due(Instant::now()) {
-                Ok(packet) => send(&*socket, &mut poller, &packet).await,
+                Ok(packet) => send(&packet).await,
                 Err(Some(due)) => {
                     let due = tokio::time::Instant::from_std(due);
                     tokio::select! {
@@ -236,7 +246,8 @@ impl LinkShapes {
     }
 }
 
-async fn send(socket: &dyn AsyncUdpSocket, poller: &mut Pin<Box<dyn UdpPoller>>, packet: &Queued) {
+async fn send(packet: &Queued) {
+    let Some(socket) = packet.socket.upgrade() else { return };
     let transmit = Transmit {
         destination: packet.destination,
         ecn: packet.ecn,
@@ -247,6 +258,7 @@ async fn send(socket: &dyn AsyncUdpSocket, poller: &mut Pin<Box<dyn UdpPoller>>,
     loop {
         match socket.try_send(&transmit) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                let mut poller = socket.clone().create_io_poller();
                 let writable = std::future::poll_fn(|cx| poller.as_mut().poll_writable(cx)).await;
                 if writable.is_err() {
                     return;
@@ -282,7 +294,9 @@ impl AsyncUdpSocket for ShapedSocket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        if self.shapes.active.load(Ordering::Acquire) && self.shapes.take(transmit) {
+        if self.shapes.active.load(Ordering::Acquire)
+            && self.shapes.take(transmit, &Arc::downgrade(&self.inner))
+        {
             return Ok(());
         }
         self.inner.try_send(transmit)
@@ -366,9 +380,10 @@ mod tests {
             segment_size: Some(4),
             src_ip: None,
         };
-        assert!(!shapes.take(&transmit), "a link without a shape was shaped");
+        let socket: Weak<dyn AsyncUdpSocket> = Weak::<ShapedSocket>::new();
+        assert!(!shapes.take(&transmit, &socket), "a link without a shape was shaped");
         shapes.set("east", Some(LinkShape { delay_ms: 5, ..LinkShape::default() }));
-        assert!(shapes.take(&transmit));
+        assert!(shapes.take(&transmit, &socket));
         let now = Instant::now();
         assert!(matches!(shapes.due(now), Err(Some(due)) if due > now));
         let late = now + Duration::from_secs(1);

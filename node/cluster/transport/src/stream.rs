@@ -1,10 +1,15 @@
 //! A byte stream of its own between two nodes.
 
 use std::io;
+use std::ops::{Deref, DerefMut};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
+use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+use crate::data::Lease;
+use crate::error::CallError;
 
 /// What a stream is for. The numbers are given out by the crates that use them.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -19,10 +24,57 @@ pub struct StreamKind(pub u8);
 #[derive(Debug)]
 pub struct MeshStream {
     pub send: quinn::SendStream,
-    pub recv: quinn::RecvStream,
+    pub recv: StreamReader,
+}
+
+/// The receiving half of a stream. The stream counts toward its budget until this is dropped.
+#[derive(Debug)]
+pub struct StreamReader {
+    stream: quinn::RecvStream,
+    pub(crate) lease: Option<Box<Lease>>,
+}
+
+impl From<quinn::RecvStream> for StreamReader {
+    fn from(stream: quinn::RecvStream) -> Self {
+        Self { stream, lease: None }
+    }
+}
+
+impl Deref for StreamReader {
+    type Target = quinn::RecvStream;
+
+    fn deref(&self) -> &Self::Target {
+        &self.stream
+    }
+}
+
+impl DerefMut for StreamReader {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut self.stream
+    }
+}
+
+impl AsyncRead for StreamReader {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        AsyncRead::poll_read(Pin::new(&mut self.stream), cx, buffer)
+    }
 }
 
 impl MeshStream {
+    /// Sends the first bytes, from which the peer learns of the stream.
+    pub(crate) async fn start(
+        (mut send, stream): (quinn::SendStream, quinn::RecvStream),
+        lease: Option<Lease>,
+        start: Bytes,
+    ) -> Result<Self, CallError> {
+        send.write_chunk(start).await.map_err(|_| CallError::ConnectionLost)?;
+        Ok(Self { send, recv: StreamReader { stream, lease: lease.map(Box::new) } })
+    }
+
     /// Gives the stream up in both directions. The peer's reads and writes fail
     /// with that code.
     pub fn abort(&mut self, code: u32) {
@@ -32,7 +84,7 @@ impl MeshStream {
     }
 
     /// Reading and writing apart.
-    pub fn into_parts(self) -> (quinn::SendStream, quinn::RecvStream) {
+    pub fn into_parts(self) -> (quinn::SendStream, StreamReader) {
         (self.send, self.recv)
     }
 }

@@ -15,7 +15,7 @@ use rung_bundle::{ArchiveError, Limits, Manifest, Store, inspect};
 use rung_membership::Membership;
 use rung_proto::api::BundleStored;
 use rung_proto::{Code, Digest, Failure, NodeId, encoding};
-use rung_transport::{Lane, Mesh, MeshStream};
+use rung_transport::{Lane, Mesh, MeshStream, Traffic};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
@@ -91,7 +91,7 @@ impl Bundles {
         let header = Bytes::copy_from_slice(&digest.0);
         let mut stream = self
             .mesh
-            .open_stream(peer, STREAM_BUNDLE, header, OPEN)
+            .open(Traffic::TRANSFER, peer, STREAM_BUNDLE, header, OPEN)
             .await
             .map_err(|error| error.to_string())?;
         let store = Arc::clone(&self.store);

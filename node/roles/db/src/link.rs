@@ -17,6 +17,7 @@ use rung_proto::NodeId;
 use rung_shard::Directory;
 use rung_sql::SqlState;
 use rung_sql::advisory::LockLife;
+use rung_transport::Traffic;
 use tokio::sync::watch;
 
 use answers::AnswerForm;
@@ -162,8 +163,9 @@ impl Link {
         let left = bounds.deadline.saturating_duration_since(Instant::now());
         let kind = self.shared.config.stream_kind;
         let header = Header { purpose }.encode();
+        let traffic = Traffic::sessions(&self.database);
         let opened = tokio::select! {
-            opened = mesh.open_stream(self.node, kind, header, OPEN.min(left)) => {
+            opened = mesh.open(traffic, self.node, kind, header, OPEN.min(left)) => {
                 opened.map_err(|error| error.to_string())
             }
             why = gone(self.shared.config.directory.clone(), &self.database, self.node) => {

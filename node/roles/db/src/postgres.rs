@@ -15,7 +15,7 @@ use rung_postgres::{
 };
 use rung_proto::{GroupId, NodeId};
 use rung_sql::{SqlError, SqlState};
-use rung_transport::MeshStream;
+use rung_transport::{MeshStream, Traffic};
 use tokio::io::{
     AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, copy, copy_bidirectional_with_sizes, split,
 };
@@ -255,7 +255,8 @@ async fn reach(
         return Err(place.problem.clone().unwrap_or_else(|| "no node serves it".to_owned()));
     };
     let header = server_header(place.group, who);
-    let opened = mesh.open_stream(node, shared.config.postgres_streams, header, OPEN).await;
+    let traffic = Traffic::sessions(&place.group.0.to_string());
+    let opened = mesh.open(traffic, node, shared.config.postgres_streams, header, OPEN).await;
     opened.map(|it| (Box::new(it) as _, node)).map_err(|error| error.to_string())
 }
 
@@ -434,10 +435,6 @@ fn parse_header(header: &[u8]) -> Option<(GroupId, u64)> {
     let (group, term) = header.split_at_checked(8)?;
     let number = |bytes: &[u8]| bytes.try_into().ok().map(u64::from_be_bytes);
     Some((GroupId(number(group)?), number(term)?))
-}
-
-pub(crate) fn is_wal_stream(header: &[u8]) -> bool {
-    parse_header(header).is_some_and(|(_, term)| !matches!(term, CLIENT | READER | MONITOR))
 }
 
 /// Connects another node to a server here.

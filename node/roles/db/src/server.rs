@@ -353,17 +353,12 @@ impl Server {
         self.pool.spawn(link::serve(self.shared.clone(), peer, header, stream));
     }
 
-    /// Serves a stream that another node has opened to a server of PostgreSQL here. WAL is relayed
-    /// on the caller's runtime, which is that of the mesh, so that a commit wakes no other thread.
+    /// Serves a stream that another node has opened to a server of PostgreSQL here. It is relayed
+    /// on the caller's runtime, which drives the stream, so that a message wakes no other thread.
     pub fn serve_postgres_stream(&self, header: Bytes, stream: MeshStream) {
-        let is_wal = postgres::is_wal_stream(&header);
         let relay = postgres::serve_stream(self.shared.clone(), header, stream);
-        if is_wal {
-            let mesh = tokio::runtime::Handle::current();
-            self.pool.spawn(async move { drop(rung_net::run_on(&mesh, relay).await) });
-        } else {
-            self.pool.spawn(relay);
-        }
+        let mesh = tokio::runtime::Handle::current();
+        self.pool.spawn(async move { drop(rung_net::run_on(&mesh, relay).await) });
     }
 
     /// Accepts nobody any more, tells the clients that the server ends, and waits

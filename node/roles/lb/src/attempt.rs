@@ -26,6 +26,8 @@ const CLOSED: ErrorPage =
 const LOST: ErrorPage =
     ErrorPage::new(502, "The instance became unreachable while handling the request");
 const OUT_OF_TRIES: ErrorPage = ErrorPage::new(502, "Several instances failed to respond");
+pub(crate) const OUT_OF_STREAMS: ErrorPage =
+    ErrorPage::new(503, "The limit of connections between nodes is reached");
 const NO_RESPONSE: ErrorPage = ErrorPage::new(504, "The instance did not respond in time");
 const STALLED: ErrorPage = ErrorPage::new(504, "The instance did not read the request in time");
 const BODY_TIMEOUT: ErrorPage = ErrorPage::new(408, "Timed out reading the request body");
@@ -204,13 +206,18 @@ impl Forwarding<'_> {
         match failure {
             Failure::NotForwarded(why) => {
                 let outcome = match why {
-                    NotForwarded::Refused => Outcome::Unknown,
+                    NotForwarded::Refused | NotForwarded::OverLimit => Outcome::Unknown,
                     NotForwarded::Unreachable => Outcome::Unreachable,
                 };
                 self.note(app, at, outcome);
                 tries.tried.push(at.instance.id);
                 tries.connect_failures += 1;
-                if replayable { None } else { page(LOST) }
+                tries.over_limit |= why == NotForwarded::OverLimit;
+                if replayable {
+                    None
+                } else {
+                    page(if tries.over_limit { OUT_OF_STREAMS } else { LOST })
+                }
             }
             // An instance may close a kept connection at any time; that says
             // nothing about it, and costs nothing to try again.

@@ -266,7 +266,8 @@ fn run_thread(
     let (index, shared) = (worker.index, worker.shared.clone());
     let ended = catch_unwind(AssertUnwindSafe(|| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        runtime.block_on(worker::run(worker, doors, tls, commands))
+        let work = worker::run(worker, doors, tls, commands);
+        runtime.block_on(rung_transport::run_data_thread(index, work))
     }));
     let reason = match ended {
         Ok(Ok(())) if shared.stopping.load(Relaxed) => return,

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use rung_proto::InstanceId;
 
-use crate::attempt::Attempt;
+use crate::attempt::{Attempt, OUT_OF_STREAMS};
 use crate::balance::{Choice, choose, eject};
 use crate::bucket::NOT_IN_BUCKET;
 use crate::client::Client;
@@ -27,7 +27,7 @@ use crate::route::{App, Routed, host_key};
 use crate::shared::{Counted, Worker};
 use crate::sticky::{sticky_cookie, sticky_instance};
 use crate::table::{HashKey, Policy};
-use crate::upstream::{Connection, LONG_LIVED};
+use crate::upstream::{ConnectError, Connection, LONG_LIVED};
 
 /// Connections that may fail before a request waits for a better time.
 const CONNECT_FAILURES: usize = 8;
@@ -97,6 +97,8 @@ pub(crate) struct Tries {
     pub connect_failures: usize,
     /// A kept connection turned out to be dead: take new ones.
     pub fresh_only: bool,
+    /// A limit of streams refused an attempt, so the request does not wait for an instance.
+    pub over_limit: bool,
     wait_until: Option<Instant>,
 }
 
@@ -228,11 +230,15 @@ impl Forwarding<'_> {
             seen: 0,
             connect_failures: 0,
             fresh_only: false,
+            over_limit: false,
             wait_until: None,
         };
         let bound = if app.sticky { sticky_instance(self.request) } else { None };
         loop {
             let Some(mut at) = self.choose(app, &tries, bound) else {
+                if tries.over_limit {
+                    return Err(Refusal::Page(OUT_OF_STREAMS));
+                }
                 *app = self.wait_for_instance(app, &mut tries).await?;
                 continue;
             };
@@ -312,7 +318,8 @@ impl Forwarding<'_> {
         // HTTP/2 sends frames at any time, which the relay must not take for new requests.
         let flags = if upgrades || h2c { LONG_LIVED } else { 0 };
         let mesh = self.worker.shared.mesh.as_ref();
-        let opened = Box::pin(Connection::open(&at.instance, mesh, flags, h2c, config)).await;
+        let opened =
+            Box::pin(Connection::open(&app.name, &at.instance, mesh, flags, h2c, config)).await;
         // The instance may have begun to drain meanwhile, and the balancer may
         // have said that it sends nothing more there.
         if at.instance.retired.load(Relaxed) {
@@ -320,6 +327,12 @@ impl Forwarding<'_> {
         }
         match opened {
             Ok(connection) => Some(connection),
+            Err(ConnectError::Mesh(rung_transport::CallError::Limit(_))) => {
+                self.note(app, at, Outcome::Unknown);
+                tries.tried.push(at.instance.id);
+                tries.over_limit = true;
+                None
+            }
             Err(error) => {
                 tracing::debug!(role = "lb", instance = %at.instance.id, node = %at.instance.node,
                     %error, "cannot connect to an instance");

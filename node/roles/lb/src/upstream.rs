@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use bytes::{BufMut, Bytes, BytesMut};
 use rung_net::Stream;
 use rung_proto::InstanceId;
-use rung_transport::{CallError, Mesh, StreamKind};
+use rung_transport::{CallError, Mesh, StreamKind, Traffic};
 use tokio::net::TcpStream;
 
 use crate::buffer::{ReadBuffer, WriteBuffer};
@@ -79,6 +79,7 @@ pub(crate) enum ConnectError {
 impl Connection {
     /// Connects to `instance`.
     pub async fn open(
+        app: &str,
         instance: &Instance,
         mesh: Option<&Mesh>,
         flags: u8,
@@ -96,7 +97,8 @@ impl Connection {
             Place::Remote => {
                 let mesh = mesh.ok_or(ConnectError::NoMesh)?;
                 let header = stream_header(instance.id, flags);
-                Stream::Mesh(mesh.open_stream(instance.node, PROXY_STREAM, header, limit).await?)
+                let traffic = Traffic::http(app);
+                Stream::Mesh(mesh.open(traffic, instance.node, PROXY_STREAM, header, limit).await?)
             }
         };
         let stream = if h2c {
@@ -196,6 +198,7 @@ impl Drop for Connection {
 pub(crate) fn nothing_was_forwarded(error: &io::Error) -> Option<NotForwarded> {
     match rung_transport::abort_code(error)? {
         REFUSED => Some(NotForwarded::Refused),
+        rung_transport::OVER_LIMIT => Some(NotForwarded::OverLimit),
         UNREACHABLE => Some(NotForwarded::Unreachable),
         _ => None,
     }
@@ -208,6 +211,8 @@ pub(crate) enum NotForwarded {
     Refused,
     /// The instance does not take connections.
     Unreachable,
+    /// Its node has reached the limit of streams.
+    OverLimit,
 }
 
 #[cfg(test)]

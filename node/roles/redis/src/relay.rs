@@ -12,6 +12,7 @@ use std::time::Duration;
 use rung_net::{Stream, serve_on};
 use rung_proto::{NodeId, encoding};
 use rung_resp::{Checkpoint, Labels};
+use rung_transport::Traffic;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
@@ -139,7 +140,8 @@ impl Relay {
             Stream::Pipe(mine)
         } else {
             let header = encoding::encode(&header).into();
-            let stream = config.mesh.open_stream(node, config.stream_kind, header, OPEN_TIMEOUT);
+            let traffic = Traffic::sessions(&self.app);
+            let stream = config.mesh.open(traffic, node, config.stream_kind, header, OPEN_TIMEOUT);
             Stream::Mesh(stream.await.map_err(io::Error::other)?)
         };
         match timeout(OPEN_TIMEOUT, link.read_u8()).await?? {

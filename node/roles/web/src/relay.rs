@@ -6,14 +6,20 @@
 //! the balancer, the next ones from the balancer begin a new request, and while
 //! the instance drains they are refused before any of them is forwarded.
 
+use std::future::poll_fn;
+use std::io;
+use std::mem::MaybeUninit;
 use std::net::SocketAddr;
+use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
+use bytes::Bytes;
 use quinn::{ReadError, RecvStream, SendStream, WriteError};
 use rung_proto::InstanceId;
 use rung_transport::MeshStream;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -194,6 +200,14 @@ async fn not_open(door: &mut tokio::sync::watch::Receiver<Door>) {
     let _ = door.wait_for(|door| !matches!(door, Door::Open(_))).await;
 }
 
+/// Reads through the stack, so that an idle stream holds no buffer.
+fn poll_chunk(reader: &mut OwnedReadHalf, cx: &mut Context<'_>) -> Poll<io::Result<Bytes>> {
+    let mut space = [MaybeUninit::uninit(); BUFFER];
+    let mut buffer = ReadBuf::uninit(&mut space);
+    let read = Pin::new(reader).poll_read(cx, &mut buffer);
+    read.map_ok(|()| Bytes::copy_from_slice(buffer.filled()))
+}
+
 async fn from_instance(
     send: &mut SendStream,
     mut reader: OwnedReadHalf,
@@ -202,20 +216,20 @@ async fn from_instance(
 ) -> End {
     let stopped = send.stopped();
     tokio::pin!(stopped);
-    let mut buffer = vec![0; BUFFER];
     let mut last_sent = None;
     loop {
-        let count = tokio::select! {
-            count = reader.read(&mut buffer) => count,
+        let chunk = tokio::select! {
+            biased;
+            chunk = poll_fn(|cx| poll_chunk(&mut reader, cx)) => chunk,
             _ = &mut stopped => return End::Abandoned,
         };
-        let count = match count {
-            Ok(0) => {
+        let chunk = match chunk {
+            Ok(chunk) if chunk.is_empty() => {
                 // Fails only if the balancer has stopped the stream already.
                 let _ = send.finish();
                 return End::Complete;
             }
-            Ok(count) => count,
+            Ok(chunk) => chunk,
             Err(_) => {
                 // An instance that answers and closes without reading the whole request ends
                 // like one that crashed. Its answer must arrive all the same, and resetting
@@ -230,8 +244,8 @@ async fn from_instance(
         // Before the bytes can reach the balancer, whose next request follows
         // upon them.
         quiet.store(true, Ordering::Release);
-        add(&counters.from_instances, count as u64);
-        match send.write_all(&buffer[..count]).await {
+        add(&counters.from_instances, chunk.len() as u64);
+        match send.write_chunk(chunk).await {
             Ok(()) => last_sent = Some(Instant::now()),
             Err(WriteError::Stopped(_) | WriteError::ConnectionLost(_)) => return End::Abandoned,
             Err(_) => return End::Abandoned,

@@ -302,7 +302,8 @@ impl WebRole {
     }
 
     /// Serves a stream that a balancer on another node opened; see
-    /// [`crate::relay`] for its header and its codes. Returns at once.
+    /// [`crate::relay`] for its header and its codes. Returns at once; the relay
+    /// runs on the caller's runtime, which drives the stream.
     pub fn serve_stream(&self, header: &Bytes, mut stream: MeshStream) {
         let found = relay::parse_stream_header(header).and_then(|(id, long_lived)| {
             let gate = Arc::clone(self.shared.gates.borrow().get(&id)?);
@@ -317,7 +318,7 @@ impl WebRole {
         let relay = async move {
             relay::relay(stream, &gate, long_lived, &shared.counters.relay).await;
         };
-        self.relays.spawn_on(relay, &self.runtime);
+        self.relays.spawn(relay);
     }
 
     /// The files of an app's log, the newest first; `None` if the name is invalid.

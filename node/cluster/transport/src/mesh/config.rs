@@ -44,11 +44,15 @@ pub struct MeshLimits {
     pub queue_frames: usize,
     /// Calls of one peer that are worked on at a time, on each lane.
     pub max_calls: usize,
-    /// Streams that a peer may have open at a time.
+    /// Threads for data connections; 0 means one per CPU.
+    pub threads: usize,
+    /// Data streams of each class on this node. Each may buffer 64 KiB.
     pub max_streams: u32,
+    /// The total of all larger windows of the data streams that this node opens.
+    pub buffer_bytes: u64,
     /// Bytes that a peer may send on one stream ahead of our reading.
     pub stream_window: u32,
-    /// Bytes that a peer may send on all streams together ahead of our reading.
+    /// Bytes that a peer may send on all control streams ahead of our reading.
     /// It should be many times `stream_window`, or a few streams that nobody
     /// reads hold up all others.
     pub connection_window: u32,
@@ -78,6 +82,14 @@ pub struct MeshLimits {
     pub post_timeout: Duration,
 }
 
+impl MeshLimits {
+    pub(crate) fn thread_count(&self) -> u16 {
+        let cpus = || std::thread::available_parallelism().map_or(1, usize::from);
+        let count = if self.threads == 0 { cpus() } else { self.threads };
+        count.min(1024) as u16
+    }
+}
+
 impl Default for MeshLimits {
     fn default() -> Self {
         Self {
@@ -85,7 +97,9 @@ impl Default for MeshLimits {
             queue_bytes: 16 * 1024 * 1024,
             queue_frames: 8192,
             max_calls: 1024,
-            max_streams: 4096,
+            threads: 0,
+            max_streams: 32_768,
+            buffer_bytes: 768 * 1024 * 1024,
             stream_window: 2 * 1024 * 1024,
             connection_window: 256 * 1024 * 1024,
             send_window: 16 * 1024 * 1024,
@@ -140,7 +154,8 @@ pub struct Handlers {
     /// order of arrival on a lane. Futures that are not ready then run at the
     /// same time, each in a task.
     pub call: CallHandler,
-    /// A stream, its kind and header.
+    /// A stream, its kind and header. Tasks that it spawns run on the stream's own thread, or on the
+    /// core runtime for control streams and bulk transfers.
     pub stream: StreamHandler,
     /// Where datagrams go; what finds it full is dropped and counted.
     pub datagram: mpsc::Sender<Datagram>,

@@ -3,6 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "tests and benchmarks await their own tasks")]
 
 mod calls;
+mod data;
 mod failures;
 mod identity;
 mod joining;

@@ -1,5 +1,6 @@
 //! Nodes for the tests.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -51,6 +52,8 @@ pub struct Node {
 pub struct Seen {
     /// The bodies of posts and notes, in the order in which they arrived.
     pub notes: Mutex<Vec<Bytes>>,
+    /// The threads on which the stream handler ran.
+    pub stream_threads: Mutex<BTreeSet<String>>,
     pub started: AtomicU64,
     pub release: Notify,
 }
@@ -118,9 +121,12 @@ impl Cluster {
         let (datagram, datagrams) = mpsc::channel(1000);
         let (closed_sender, closed) = mpsc::channel(100);
         let (stream_sender, streams) = mpsc::channel(1000);
+        let threads = seen.clone();
         let handlers = Handlers {
             call: call_handler(seen.clone()),
             stream: Arc::new(move |from, kind, header, stream| {
+                let thread = std::thread::current().name().unwrap_or_default().to_owned();
+                threads.stream_threads.lock().unwrap().insert(thread);
                 stream_sender.try_send((from, kind, header, stream)).unwrap();
             }),
             datagram,

@@ -19,7 +19,7 @@ use rung_proto::{Code, Failure, NodeId, encoding};
 use rung_runtime::TaskSet;
 use rung_storage::offsite::require_space;
 use rung_storage::{ScratchDir, blocking};
-use rung_transport::MeshStream;
+use rung_transport::{MeshStream, Traffic};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::fs::File;
@@ -205,7 +205,7 @@ async fn open(role: &DbRole, node: NodeId, request: &Request) -> Result<MeshStre
     let header = Bytes::from(encoding::encode(request));
     role.host
         .mesh
-        .open_stream(node, STREAM_DUMP, header, OPEN_TIMEOUT)
+        .open(Traffic::TRANSFER, node, STREAM_DUMP, header, OPEN_TIMEOUT)
         .await
         .map_err(transfer_failure)
 }

@@ -16,4 +16,9 @@ pub type Connection = Box<dyn Duplex>;
 pub trait Cluster: Send + Sync + 'static {
     /// Connects to the server on a node that leads in a term.
     fn connect(&self, node: NodeId, term: u64) -> BoxFuture<'_, io::Result<Connection>>;
+
+    /// The runtime on which to open and relay the next connection.
+    fn runtime(&self) -> tokio::runtime::Handle {
+        tokio::runtime::Handle::current()
+    }
 }

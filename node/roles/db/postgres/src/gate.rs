@@ -124,10 +124,16 @@ async fn accept(listener: UnixListener, state: watch::Sender<State>, cluster: Ar
     let mut callers = JoinSet::new();
     loop {
         tokio::select! {
-            accepted = listener.accept() => match accepted.and_then(|it| ServerSocket::new(it.0)) {
-                Ok(stream) => {
+            accepted = listener.accept() => match accepted {
+                Ok((stream, _)) => {
                     let (state, cluster) = (state.clone(), Arc::clone(&cluster));
-                    callers.spawn(async move { serve(stream, &state, &*cluster).await });
+                    let runtime = cluster.runtime();
+                    let relay = async move {
+                        // The replica reconnects if this fails.
+                        let Ok(stream) = ServerSocket::new(stream) else { return };
+                        serve(stream, &state, &*cluster).await;
+                    };
+                    callers.spawn_on(relay, &runtime);
                 }
                 Err(_) => sleep(AGAIN).await,
             },

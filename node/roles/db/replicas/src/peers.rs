@@ -12,7 +12,7 @@ use rung_host::Host;
 use rung_host::protocol::{STREAM_POSTGRES, service};
 use rung_postgres::{Answer, Cluster, Connection, Entry, Group, Problem, Question, RequestError};
 use rung_proto::{Code, Failure, GroupId, NodeId, encoding};
-use rung_transport::{CallRefusal, IncomingCall, Lane};
+use rung_transport::{CallRefusal, IncomingCall, Lane, Traffic};
 use serde::{Deserialize, Serialize};
 
 use crate::member::Member;
@@ -61,10 +61,15 @@ pub struct WalSource {
 }
 
 impl Cluster for WalSource {
+    fn runtime(&self) -> tokio::runtime::Handle {
+        self.host.mesh.data_runtime()
+    }
+
     fn connect(&self, node: NodeId, term: u64) -> BoxFuture<'_, io::Result<Connection>> {
         Box::pin(async move {
             let header = server_header(self.group, term);
-            let opened = self.host.mesh.open_stream(node, STREAM_POSTGRES, header, CONNECT_TIMEOUT);
+            let (mesh, traffic) = (&self.host.mesh, Traffic::REPLICATION);
+            let opened = mesh.open(traffic, node, STREAM_POSTGRES, header, CONNECT_TIMEOUT);
             opened.await.map(|stream| Box::new(stream) as Connection).map_err(io::Error::other)
         })
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rung_proto::NodeId;
-use rung_transport::MeshStream;
+use rung_transport::{MeshStream, Traffic};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::format::{Blob, FrameBuffer};
@@ -68,8 +68,8 @@ pub(crate) async fn refuse(mut stream: MeshStream) {
 impl BucketState {
     pub async fn open_stream(&self, to: NodeId, transfer: Transfer) -> io::Result<MeshStream> {
         let (config, header) = (&self.node.config, self.envelope(transfer));
-        let opened =
-            config.mesh.open_stream(to, config.stream_kind, header, config.limits.peer_timeout);
+        let (traffic, timeout) = (Traffic::bulk(&self.app), config.limits.peer_timeout);
+        let opened = config.mesh.open(traffic, to, config.stream_kind, header, timeout);
         opened.await.map_err(io::Error::other)
     }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use rung_proto::{NodeId, encoding};
 use rung_queue::link::{self, Link};
-use rung_transport::{Mesh, StreamKind};
+use rung_transport::{Mesh, StreamKind, Traffic};
 use serde::{Deserialize, Serialize};
 
 /// Opening a stream takes no longer.
@@ -22,7 +22,7 @@ struct Header {
 /// When no stream can be opened. One that is refused ends at once.
 pub async fn open(mesh: &Mesh, kind: StreamKind, node: NodeId, app: &str) -> Result<Link, String> {
     let header = encoding::encode(&Header { app: app.to_owned() });
-    let stream = mesh.open_stream(node, kind, header.into(), OPEN).await;
+    let stream = mesh.open(Traffic::sessions(app), node, kind, header.into(), OPEN).await;
     let (send, receive) = stream.map_err(|error| error.to_string())?.into_parts();
     let (link, transfer) = link::connect(receive, send);
     // It ends with the link, or with this thread of the server.

@@ -46,7 +46,7 @@ impl Balancer {
                 recv.read_exact(&mut header).await.unwrap();
                 let mut header = vec![0; header[0].into()];
                 recv.read_exact(&mut header).await.unwrap();
-                role.serve_stream(&Bytes::from(header), MeshStream { send, recv });
+                role.serve_stream(&Bytes::from(header), MeshStream { send, recv: recv.into() });
             }
         });
         let connection = client.connect(address, "node").unwrap().await.unwrap();

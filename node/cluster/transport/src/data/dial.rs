@@ -1,0 +1,216 @@
+//! Opens data streams, and the connections that they need.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use tokio::runtime::{Handle, Id};
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::{Class, Registered, Traffic, Window, steering, threads};
+use crate::error::CallError;
+use crate::frame::{DATA_PROTOCOL, LinkClass};
+use crate::handshake;
+use crate::link::Link;
+use crate::mesh::Inner;
+use crate::peer::Peer;
+use crate::stream::MeshStream;
+use crate::sync::lock;
+
+/// A connection is closed after it has had no stream for at least this time.
+const UNUSED_TIMEOUT: Duration = Duration::from_secs(600);
+/// The wait for a handshake after one has failed, in addition to its round trips.
+const RETRY_WAIT: Duration = Duration::from_millis(50);
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+struct Key {
+    thread: Id,
+    class: Class,
+    window: Window,
+}
+
+/// The data connections that this node has dialed to one peer.
+#[derive(Default)]
+pub(crate) struct Routes {
+    routes: HashMap<Key, Route>,
+    last_dial_failed: bool,
+}
+
+#[derive(Default)]
+struct Route {
+    connections: Vec<Connection>,
+    dial: Option<Dial>,
+}
+
+struct Connection {
+    link: Arc<Link>,
+    /// Each stream holds a clone.
+    streams: Arc<()>,
+    /// It has had no stream since the last check.
+    is_unused: bool,
+}
+
+/// A handshake in progress, which all waiting streams share.
+#[derive(Clone)]
+struct Dial {
+    started: Instant,
+    is_retry: bool,
+    /// Changes on success, and closes without a change on failure.
+    connected: watch::Receiver<()>,
+}
+
+/// Opens a stream that begins with `start`. It uses the connection for control streams if the peer
+/// runs an older release, or if no data connection is established within `max_wait`.
+pub(crate) async fn open(
+    mesh: &Arc<Inner>,
+    peer: &Arc<Peer>,
+    traffic: Traffic,
+    start: Bytes,
+    max_wait: Duration,
+) -> Result<MeshStream, CallError> {
+    let (budgets, until) = (&mesh.data.budgets, Instant::now() + max_wait);
+    let mut lease = budgets.admit(traffic)?;
+    let known = match peer.main_link() {
+        Some(link) => link,
+        None => mesh.bulk_link(peer).await?,
+    };
+    if known.protocol >= DATA_PROTOCOL {
+        let is_same_dc = known.identity.dc == mesh.me.dc;
+        let window = budgets.reserve_window(&mut lease, traffic, is_same_dc, &mesh.limits);
+        let runtime = threads::current_runtime();
+        let runtime = runtime.as_ref().unwrap_or_else(|| mesh.data.next_runtime());
+        let key = Key { thread: runtime.id(), class: traffic.class, window };
+        loop {
+            let mut dial = match try_open(mesh, peer, key, runtime) {
+                Ok((halves, connection)) => {
+                    lease.connection = Some(connection);
+                    let start = [&traffic.tenant.0.to_be_bytes(), &start[..]].concat();
+                    return MeshStream::start(halves, Some(lease), start.into()).await;
+                }
+                Err(dial) => dial,
+            };
+            let retry_until = dial.started + RETRY_WAIT + 4 * known.connection.rtt();
+            let until = if dial.is_retry { until.min(retry_until) } else { until };
+            if !matches!(timeout_at(until, dial.connected.changed()).await, Ok(Ok(()))) {
+                break;
+            }
+        }
+    }
+    MeshStream::start(mesh.open_bi(peer).await?, Some(lease), start).await
+}
+
+type Halves = (quinn::SendStream, quinn::RecvStream);
+
+/// Opens a stream on the first connection that is not full, or returns the handshake to wait for.
+fn try_open(
+    mesh: &Arc<Inner>,
+    peer: &Arc<Peer>,
+    key: Key,
+    runtime: &Handle,
+) -> Result<(Halves, Arc<()>), Dial> {
+    let mut routes = lock(&peer.routes);
+    let is_retry = routes.last_dial_failed;
+    let route = routes.routes.entry(key).or_default();
+    for connection in &mut route.connections {
+        if let Some(Ok(halves)) = connection.link.connection.open_bi().now_or_never() {
+            connection.is_unused = false;
+            return Ok((halves, Arc::clone(&connection.streams)));
+        }
+    }
+    if let Some(dial) = &route.dial {
+        return Err(dial.clone());
+    }
+    let (sender, connected) = watch::channel(());
+    let dial = route.dial.insert(Dial { started: Instant::now(), is_retry, connected }).clone();
+    // A runtime that has stopped drops the task at once, which takes the lock.
+    drop(routes);
+    let owner = Owner { peer: Arc::clone(peer), key, serial: None };
+    runtime.spawn(owner.run(Arc::clone(mesh), sender));
+    Err(dial)
+}
+
+/// The task that dials a connection and closes it when it is unused. Dropping it removes the
+/// handshake or the connection from its route.
+struct Owner {
+    peer: Arc<Peer>,
+    key: Key,
+    /// `None` during the handshake.
+    serial: Option<u64>,
+}
+
+impl Owner {
+    async fn run(mut self, mesh: Arc<Inner>, connected: watch::Sender<()>) {
+        let result = timeout(mesh.limits.connect_timeout, self.connect(&mesh)).await;
+        let result = result.unwrap_or_else(|_| Err("the handshake timed out".to_owned()));
+        let had_failed =
+            std::mem::replace(&mut lock(&self.peer.routes).last_dial_failed, result.is_err());
+        let registered = match result {
+            Ok(registered) => registered,
+            Err(why) => {
+                if !had_failed && self.peer.main_link().is_some() {
+                    tracing::warn!(peer = %self.peer.node, %why,
+                        "cannot open a data connection, so streams share one connection; \
+                         check that the firewall admits replies from the peer's mesh port");
+                }
+                return;
+            }
+        };
+        let link = &registered.link;
+        self.serial = Some(link.serial);
+        self.update(|route| {
+            let (link, streams) = (Arc::clone(link), Arc::default());
+            route.connections.push(Connection { link, streams, is_unused: false });
+            route.dial = None;
+        });
+        connected.send_replace(());
+        while timeout(UNUSED_TIMEOUT, link.connection.closed()).await.is_err() {
+            if self.update(|route| route.remove_if_unused(link.serial)) {
+                return;
+            }
+        }
+    }
+
+    async fn connect(&self, mesh: &Arc<Inner>) -> Result<Registered, String> {
+        let Key { class, window, .. } = self.key;
+        let connected_at = || Some(self.peer.links().first()?.connection.remote_address());
+        let address = self.peer.address().or_else(connected_at).ok_or("no address is known")?;
+        let (endpoint, slot) = threads::dialer(mesh).map_err(|error| error.to_string())?;
+        let mut config = mesh.data.clients[window as usize].clone();
+        config.initial_dst_cid_provider(Arc::new(move || steering::connection_id(slot, window)));
+        let (node, class) = (self.peer.node, LinkClass::Data(class));
+        let greeted = handshake::connect(mesh, &endpoint, config, node, address, class).await?;
+        Registered::new(mesh, &self.peer, &greeted.link)
+    }
+
+    fn update<T>(&self, change: impl FnOnce(&mut Route) -> T) -> T {
+        let routes = &mut lock(&self.peer.routes).routes;
+        let route = routes.entry(self.key).or_default();
+        let result = change(route);
+        if route.connections.is_empty() && route.dial.is_none() {
+            routes.remove(&self.key);
+        }
+        result
+    }
+}
+
+impl Drop for Owner {
+    fn drop(&mut self) {
+        self.update(|route| match self.serial {
+            Some(serial) => route.connections.retain(|it| it.link.serial != serial),
+            None => route.dial = None,
+        });
+    }
+}
+
+impl Route {
+    fn remove_if_unused(&mut self, serial: u64) -> bool {
+        let was_unused = |it: &mut Connection| {
+            it.link.serial == serial
+                && std::mem::replace(&mut it.is_unused, Arc::strong_count(&it.streams) == 1)
+        };
+        self.connections.extract_if(.., was_unused).next().is_some()
+    }
+}

@@ -1,0 +1,119 @@
+//! Classes of traffic, and their budgets of streams and buffer memory.
+
+use std::sync::Arc;
+
+use rung_budget::{Budget, Exhausted, Permit, Tenant};
+use serde::{Deserialize, Serialize};
+
+use crate::mesh::MeshLimits;
+
+/// Classes share neither connections nor budgets.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Class {
+    Http,
+    Sessions,
+    Bulk,
+    Replication,
+}
+
+/// The class of a data stream, and the app that it is charged to.
+#[derive(Clone, Copy, Debug)]
+pub struct Traffic {
+    pub(crate) class: Class,
+    pub(crate) tenant: Tenant,
+}
+
+impl Traffic {
+    /// A log that commits wait for. These streams always have the largest window.
+    pub const REPLICATION: Self = Self { class: Class::Replication, tenant: Tenant::NODE };
+    /// A transfer of the cluster's own, such as a snapshot or a release.
+    pub const TRANSFER: Self = Self { class: Class::Bulk, tenant: Tenant::NODE };
+
+    /// A connection from a load balancer to an instance.
+    pub fn http(app: &str) -> Self {
+        Self { class: Class::Http, tenant: Tenant::of(app) }
+    }
+
+    /// A client's session with a store.
+    pub fn sessions(app: &str) -> Self {
+        Self { class: Class::Sessions, tenant: Tenant::of(app) }
+    }
+
+    /// A transfer of an app's data, such as a file.
+    pub fn bulk(app: &str) -> Self {
+        Self { class: Class::Bulk, tenant: Tenant::of(app) }
+    }
+}
+
+/// The limit of a stream's unread data. QUIC fixes it for a whole connection.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub(crate) enum Window {
+    Large,
+    Medium,
+    Small,
+}
+
+impl Window {
+    pub const ALL: [Self; 3] = [Self::Large, Self::Medium, Self::Small];
+
+    pub fn bytes(self, limits: &MeshLimits) -> u32 {
+        match self {
+            Self::Large => limits.stream_window,
+            Self::Medium => limits.stream_window.min(256 << 10),
+            Self::Small => limits.stream_window.min(64 << 10),
+        }
+    }
+}
+
+/// The resources that a stream holds until its receiving half is dropped.
+#[derive(Debug)]
+pub(crate) struct Lease {
+    _stream: Permit,
+    credit: Option<Permit>,
+    /// Marks the connection as in use.
+    pub connection: Option<Arc<()>>,
+}
+
+pub(crate) struct Budgets {
+    /// Streams in both directions, indexed by [`Class`].
+    pub streams: [Arc<Budget>; 4],
+    /// Bytes of large and of medium windows, for each class but replication.
+    credit: [[Arc<Budget>; 2]; 3],
+}
+
+impl Budgets {
+    pub fn new(limits: &MeshLimits) -> Self {
+        let streams = |name| Budget::new(name, "--max-streams", limits.max_streams.into());
+        let credit = |()| Budget::new("mesh-windows", "--buffer-memory", limits.buffer_bytes / 6);
+        Self {
+            streams: ["http-streams", "session-streams", "bulk-streams", "replication-streams"]
+                .map(streams),
+            credit: [(); 3].map(|()| [(); 2].map(credit)),
+        }
+    }
+
+    pub fn admit(&self, traffic: Traffic) -> Result<Lease, Exhausted> {
+        let stream = self.streams[traffic.class as usize].try_take(traffic.tenant, 1)?;
+        Ok(Lease { _stream: stream, credit: None, connection: None })
+    }
+
+    /// Reserves the largest useful window that the budget allows. A small one needs no credit.
+    pub fn reserve_window(
+        &self,
+        lease: &mut Lease,
+        traffic: Traffic,
+        is_same_dc: bool,
+        limits: &MeshLimits,
+    ) -> Window {
+        let Some(credit) = self.credit.get(traffic.class as usize) else { return Window::Large };
+        let skips_large = is_same_dc && traffic.class != Class::Bulk;
+        for (window, budget) in Window::ALL.into_iter().zip(credit).skip(skips_large.into()) {
+            lease.credit = budget.try_take(traffic.tenant, window.bytes(limits).into()).ok();
+            if lease.credit.is_some() {
+                return window;
+            }
+        }
+        Window::Small
+    }
+}
