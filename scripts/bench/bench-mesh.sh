@@ -1,11 +1,13 @@
 #!/usr/bin/env bash
 # Measures the load balancer with its instance on another node, which it reaches
 # through the mesh, encrypted, beside nginx and HAProxy, which reach the same
-# process by plain TCP. Rung's CPU time is that of both nodes.
+# process by plain TCP, and beside two nginx hops joined by TLS, the first with an
+# access log like Rung's. The CPU time is that of both nodes or hops.
 #
 #   scripts/bench/bench-mesh.sh [seconds per run, default 5] [rounds, default 3]
 #
 # RUNG_BIN names a directory with rungd, ctl and hello; otherwise they are built.
+# With RUNG_DATA_THREADS, it also prints each thread's share of its node's CPU time.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
@@ -71,6 +73,13 @@ http { access_log off; keepalive_requests 1000000000;
     proxy_set_header Connection ''; proxy_set_header Host \$host; proxy_buffering off;
     proxy_set_header X-Forwarded-For \$remote_addr; } } }
 NGINX
+openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=inner \
+    -keyout "$dir/key.pem" -out "$dir/cert.pem" 2>/dev/null
+sed "s|nginx.pid|inner.pid|; s|18181 reuseport;|18183 ssl reuseport; ssl_protocols TLSv1.3; \
+    ssl_certificate $dir/cert.pem; ssl_certificate_key $dir/key.pem;|" "$dir/nginx.conf" >"$dir/inner.conf"
+sed "s|nginx.pid|outer.pid|; s|:18181|:18184|; s|$upstream|127.0.0.1:18183|; s|access_log off|access_log $dir/log combined buffer=64k|
+    s|http://app;|https://app; proxy_ssl_protocols TLSv1.3;|" "$dir/nginx.conf" >"$dir/outer.conf"
+sed -i 's/proxy_buffering off;//' "$dir/inner.conf" "$dir/outer.conf"
 cat >"$dir/haproxy.cfg" <<HAPROXY
 global
     nbthread 2
@@ -88,8 +97,10 @@ backend app
     server one $upstream
 HAPROXY
 start nginx nginx -c "$dir/nginx.conf"
+start inner nginx -c "$dir/inner.conf"
+start outer nginx -c "$dir/outer.conf"
 start haproxy haproxy -f "$dir/haproxy.cfg"
-for address in 127.0.0.231:8080 127.0.0.1:18181 127.0.0.1:18182; do
+for address in 127.0.0.231:8080 127.0.0.1:18181 127.0.0.1:18182 127.0.0.1:18184; do
     until_true curl -fso /dev/null "http://$address/"
 done
 
@@ -108,6 +119,7 @@ printf '%-8s %10s %16s %10s\n' proxy req/s req/CPU-second "p99 ms"
 for _ in $(seq "$rounds"); do
     for proxy in "rung 127.0.0.231:8080 $pid_n1 $pid_n2" \
         "nginx 127.0.0.1:18181 $(workers "$pid_nginx")" \
+        "nginx-2 127.0.0.1:18184 $(workers "$pid_outer") $(workers "$pid_inner")" \
         "haproxy 127.0.0.1:18182 $(workers "$pid_haproxy")"; do
         read -r label address processes <<<"$proxy"
         wrk -t1 -c$connections -d1 "http://$address/" >/dev/null
@@ -120,3 +132,15 @@ for _ in $(seq "$rounds"); do
             END { printf "%-8s %10.0f %16.0f %10.2f%s\n", label, n / s, n * hz / (t > 0 ? t : 1), p99, bad }' <<<"$out"
     done
 done
+
+[ -n "${RUNG_DATA_THREADS:-}" ] || exit 0
+threads() { # the CPU time of each thread, multiplied by $1
+    awk -v sign="$1" '{ print node, $2, sign * ($14 + $15) }' \
+        node=n1 /proc/"$pid_n1"/task/*/stat node=n2 /proc/"$pid_n2"/task/*/stat
+}
+{
+    threads -1
+    wrk -t1 -c$connections -d"$seconds" http://127.0.0.231:8080/ >/dev/null
+    threads 1
+} | awk '{ used[$1 " " $2] += $3; total[$1] += $3 }
+    END { for (it in used) if (used[it] > 0 || it ~ /core/) printf "%-22s %5.1f%%\n", it, 100 * used[it] / total[substr(it, 1, 2)] }' | sort

@@ -138,7 +138,8 @@ def cluster(binaries: Path, nodes: int = 1, options: Sequence[str] = ()) -> Iter
         try:
             for _ in range(nodes):
                 started.add_node(*options)
-            wait_for("the roles to be placed", started.is_settled)
+            if nodes:
+                wait_for("the roles to be placed", started.is_settled)
             yield started
         finally:
             for node in reversed(started.nodes):

@@ -7,7 +7,8 @@ Each directory holds rungd and ctl. `launch.sh ssh` installs the old release and
 new one. `ctl upgrade` then tries a binary that crashes and one that hangs, is canceled, and resumes
 with a working one. No request may fail, and no acknowledged write or cache key may be lost.
 
-Everything runs in a private network namespace, with a stand-in for ssh.
+Everything runs in a private network namespace, with a stand-in for ssh. A firewall (nft) admits only
+the documented UDP ports.
 """
 
 import contextlib
@@ -37,6 +38,13 @@ STARTED = time.monotonic()
 SKIP_OPTIONS = "#!/bin/sh\nwhile :; do case $1 in -o | -F) shift 2 ;; -*) shift ;; *) break ;; esac; done\n"
 SSH = SKIP_OPTIONS + 'shift\nexec sh -c "$*"\n'
 SCP = SKIP_OPTIONS + 'for word; do shift; set -- "$@" "${word#*:}"; done\nexec cp "$@"\n'
+FIREWALL = """table ip rung {
+    chain input {
+        type filter hook input priority 0
+        ip daddr 127.65.0.0/24 udp dport != { 7400, 5300 } ct state != established drop
+    }
+}
+"""
 BROKEN = """#include <stdio.h>
 #include <unistd.h>
 int main(int argc, char **argv) {
@@ -236,6 +244,7 @@ def main() -> None:
         isolate = 'ip link set lo up && { [ ! -d /run/systemd ] || mount -t tmpfs none /run/systemd; } && exec "$@"'
         command = ["unshare", "--net", "--mount", "sh", "-c", isolate, "sh", sys.executable, *sys.argv]
         os.execvpe("unshare", command, {**os.environ, "RUNG_CHECK_ISOLATED": "1"})
+    subprocess.run(["nft", "-f", "-"], input=FIREWALL, text=True, check=True)
     work = Path(tempfile.mkdtemp(prefix="rung-upgrade-"))
     work.chmod(0o755)
     print(f"After a failure, the nodes' logs remain in {work}.")

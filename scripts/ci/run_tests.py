@@ -226,12 +226,16 @@ def find_jobs(artifacts: Path, environment: dict[str, str]) -> list[Job]:
     python = str(ROOT / "target/test-clients/python/bin/python")
     journey = ["scripts/journey.sh", "--short", "--page", "target/journey.html"]
     with_binaries = {"RUNG_BIN": "target/debug"} | environment | NO_PRIORITY
+    isolation = [str(ROOT / "target/test-clients/python/bin/python")]
+    isolation += ["scripts/bench/bench-isolation.py"]
+    isolation += ["--downloads", "150", "--websockets", "100", "--requests", "10"]
     others = [
         Job("journey", journey, ROOT, with_binaries),
         Job("documentation", [python, "tests/documentation.py"]),
         Job("layers", [python, "tests/layers.py"]),
         Job("test runner", [python, "tests/runner.py"]),
         Job("quick start", [python, "tests/quick_start.py"], ROOT, with_binaries),
+        Job("isolation", isolation, ROOT, with_binaries),
         Job("notes-python", [python, "-m", "unittest"], ROOT / "examples/notes-python"),
     ]
     # Programs that compute are spread evenly between the clusters, which mostly wait.

@@ -133,6 +133,30 @@ async fn requests_reach_instances_of_other_nodes_and_streams_are_used_again() {
 }
 
 #[tokio::test]
+async fn at_the_stream_limit_of_either_node_a_request_gets_503_and_the_instance_stays_in_use() {
+    for is_local in [true, false] {
+        let ca = CertificateAuthority::create(ClusterId(7)).unwrap();
+        let (own, two) = (mesh(&ca, 1, Arc::new(|_, _, _, _| {})), Owner::start(&ca, 2));
+        own.set_peer(NodeId(2), two.mesh.local_addr());
+        let budget = if is_local { &own } else { &two.mesh }.budgets().remove(0);
+        let all = budget.try_take(rung_budget::Tenant::NODE, budget.usage().max).unwrap();
+        let mut config = config();
+        config.timeouts.connect = Duration::from_secs(30);
+        let balancer = Balancer::start(config, Some(own)).unwrap();
+        let instance = Instance::answering("far").await;
+        two.has(1, instance.address);
+        balancer.update(table(vec![remote(1, 2)])).await;
+        for _ in 0..10 {
+            let response = Client::connect(&balancer).await.get("/").await;
+            assert_eq!(response.status, 503);
+            assert!(response.text().contains("limit of connections between nodes"));
+        }
+        drop(all);
+        assert_eq!(Client::connect(&balancer).await.get("/").await.text(), "far");
+    }
+}
+
+#[tokio::test]
 async fn large_bodies_pass_the_mesh_both_ways() {
     let (balancer, two, _three) = cluster();
     let instance = Instance::start(|mut upstream| async move {
