@@ -10,6 +10,8 @@ import statistics
 import subprocess
 import tempfile
 import time
+from collections import Counter
+from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -41,9 +43,10 @@ class Rung:
     role = "cache"
     memory = "256MB"
 
-    def __init__(self, binaries: str) -> None:
+    def __init__(self, binaries: str, flags: tuple[str, ...] = ()) -> None:
         self.folder = tempfile.mkdtemp(prefix="rung-bench-cache-")
-        self.cluster = Nodes(binaries, self.folder, 20 + self.nodes + 5 * (self.role == "redis"), self.nodes)
+        self.cluster = Nodes(binaries, self.folder, 20 + self.nodes + 5 * (self.role == "redis"), self.nodes,
+                             flags=flags)
         app = os.path.join(self.folder, "app")
         os.mkdir(app)
         with open(os.path.join(app, "rung.toml"), "w", encoding="utf-8") as file:
@@ -199,6 +202,37 @@ def measure(options: argparse.Namespace, server: Any, what: str, pipeline: int) 
     }
 
 
+def thread_times(pid: int) -> Counter[str]:
+    """CPU ticks by thread name. The threads of the core runtime share one name."""
+    times: Counter[str] = Counter()
+    for task in Path(f"/proc/{pid}/task").iterdir():
+        try:
+            name, _, rest = (task / "stat").read_text().partition("(")[2].rpartition(")")
+        except OSError:
+            continue  # The thread has exited.
+        times[name] += sum(map(int, rest.split()[11:13]))
+    return times
+
+
+def measure_threads(options: argparse.Namespace) -> None:
+    """Each thread's share of its node's CPU time, under GETs of keys on another node."""
+    far = Far(options.rung, ("--data-threads", str(options.data_threads)))
+    try:
+        before = {name: thread_times(node.pid) for name, node in far.cluster.nodes.items()}
+        say(f"{measure(options, far, 'get', 1)['rate']:.0f} GETs per second")
+        used = {name: thread_times(node.pid) - before[name] for name, node in far.cluster.nodes.items()}
+        for name, times in used.items():
+            shares = {thread: ticks / times.total() for thread, ticks in times.items()}
+            data = [share for thread, share in shares.items() if thread.startswith(("rung-cache-", "rung-mesh-"))]
+            side = "clients" if far.ask(name, "url", APP) == far.url else "keys"
+            say(f"\nnode with the {side}: busiest data thread {max(data, default=0):.1%}, "
+                f"core runtime and all other threads {abs(1 - sum(data)):.1%}")
+            for thread, share in sorted(shares.items()):
+                say(f"  {thread:16} {share:6.1%}")
+    finally:
+        far.end()
+
+
 MEMORY = 256 << 20
 # Bytes of texts that come by turns, and how often.
 SIZES = [(range(1, 65), 60), (range(1000, 1100), 30), (range(9000, 9500), 8), (range(60_000, 61_000), 2)]
@@ -314,9 +348,12 @@ def main() -> None:
     parser.add_argument("--durable", action="store_true")
     parser.add_argument("--failover-mib", type=int, default=0)
     parser.add_argument("--memory-for", type=float, default=0)
+    parser.add_argument("--data-threads", type=int, default=0)
     options = parser.parse_args()
     options.rung = os.path.abspath(options.rung)
     say(run(["uname", "-srm"]).strip() + f", {os.cpu_count()} processors")
+    if options.data_threads:
+        return measure_threads(options)
     if options.memory_for:
         return measure_memory(options)
     if options.failover_mib:
@@ -344,6 +381,8 @@ def main() -> None:
                         f"{row['median_us']:10.0f} {row['p99_us']:8.0f} {ratio:7.2f}x")
                     if 0 < ratio < 1:
                         lost.append(f"{what}, {pipeline} in a pipeline: {ratio:.2f} of {kinds[kind].name}")
+                if "far" in middle and "redis" in middle:
+                    say(f"key on another node: {middle['far']['rate'] / middle['redis']['rate']:.2f} of Redis")
     finally:
         for server in servers.values():
             server.end()

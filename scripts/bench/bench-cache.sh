@@ -6,6 +6,7 @@
 #
 #   scripts/bench/bench-cache.sh [--seconds 3] [--rounds 3] [--bytes 64] [--pipelines 1,16]
 #                          [--only rung,far,redis,memcached] [--connections 50]
+#   scripts/bench/bench-cache.sh --data-threads 4       CPU time per thread, with the keys on another node
 #   scripts/bench/bench-cache.sh --durable              `[redis]` beside Redis with `appendfsync always`
 #   scripts/bench/bench-cache.sh --failover-mib 1024    failovers of `[redis]` with that much data
 #   scripts/bench/bench-cache.sh --memory-for SECONDS   how much memory a cache of 256 MB takes instead,

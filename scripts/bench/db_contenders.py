@@ -223,8 +223,8 @@ class Nodes:
 
     name = "Rung"
 
-    def __init__(self, binaries, folder, port, nodes, machines=None):
-        self.bin, self.machines = binaries, machines
+    def __init__(self, binaries, folder, port, nodes, machines=None, flags=()):
+        self.bin, self.machines, self.flags = binaries, machines, flags
         self.folder = os.path.join(folder, f"rung-{port}")
         os.mkdir(self.folder)
         self.nodes = {}
@@ -246,7 +246,7 @@ class Nodes:
     def start(self, name, index, *arguments):
         command = self.machines.enter(index) if self.machines else []
         command += [os.path.join(self.bin, "rungd"), "--data", os.path.join(self.folder, name),
-                    "--name", name, "--bind", self.address(index), *arguments]
+                    "--name", name, "--bind", self.address(index), *self.flags, *arguments]
         with open(os.path.join(self.folder, f"{name}.log"), "wb") as log:
             self.nodes[name] = subprocess.Popen(command, stdout=log, stderr=log)
 
