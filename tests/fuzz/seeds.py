@@ -470,6 +470,8 @@ def main():
          "GET /a/ HTTP/1.1\r\nHost: a\r\nAccept-Encoding: gzip;q=0.5, br\r\n\r\n",
          "GET /@1/a/%2eenv HTTP/1.1\r\nHost: a\r\nAccept: text/html\r\nRange: bytes=1-\r\n\r\n")
     seed("resp_wire", *cache_commands())
+    seed("cache_link", b"".join(bytes([kind, *bytes(7), 1, 0, 0, 0, len(payload)]) + payload
+                                for kind, payload in enumerate([b"header", b"PING\r\n", b"", b""], 1)))
     seed("resp_dump", b"\0\xc3\x05\x15\0a\xe0\x0b\0", b"\x01\x02\x01a\xc0\x07", b"\x05\x01\x01a" + bytes(8),
          b"\x0b\x0c\x02\0\0\0\x02\0\0\0\xff\xff\x07\0", b"\x0d\x10" + bytes(10) + b"\0\x01a\x03\xf6\xff",
          b"\x12\x01\x02\x0a" + bytes(6) + b"\x81a\x02\xff",

@@ -42,6 +42,8 @@ pub type Tell = Arc<dyn Fn(&str, &[u8], &[u8]) + Send + Sync>;
 /// See the [module](self).
 pub struct App {
     pub name: String,
+    /// The app has run a script or a slow command, so its lock may be held for seconds.
+    pub may_block: AtomicBool,
     state: Mutex<State>,
 }
 
@@ -67,7 +69,7 @@ impl App {
             statistics: Statistics::since(now()),
             is_admitted: false,
         };
-        Self { name: name.to_owned(), state: Mutex::new(state) }
+        Self { name: name.to_owned(), may_block: AtomicBool::new(false), state: Mutex::new(state) }
     }
 
     pub fn figures(&self, app: &str) -> AppFigures {

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use rung_net::Stream;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::oneshot::error::RecvError;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -17,6 +16,7 @@ use crate::directory::{Directories, Directory};
 use crate::links::{KEEPALIVE, Links};
 use crate::server::Shared;
 use crate::session::{Input, Session, Step, TRY_AGAIN, Waiting};
+use crate::socket::Socket;
 use crate::{frames, login, subscribers};
 
 /// Bytes that are read at once at least, and at most when a client sends much.
@@ -32,7 +32,11 @@ const RETRY: Duration = Duration::from_millis(25);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Serves a client until it goes.
-pub async fn serve(shared: Arc<Shared>, mut session: Session, stream: Stream) {
+pub fn serve(shared: Arc<Shared>, session: Session, stream: Stream) -> impl Future<Output = ()> {
+    serve_socket(shared, session, Socket::Stream(stream))
+}
+
+pub async fn serve_socket(shared: Arc<Shared>, mut session: Session, stream: Socket) {
     let links = Links::new(Arc::clone(&shared));
     let mut connection = Connection {
         directories: shared.directories.subscribe(),
@@ -54,16 +58,12 @@ pub async fn serve(shared: Arc<Shared>, mut session: Session, stream: Stream) {
     if let Err(error) = result {
         tracing::debug!(role = "cache", %error, "a connection was closed");
     }
-    match &mut connection.stream {
-        Stream::Mesh(stream) => stream.abort(0),
-        // The client may have gone already.
-        stream => _ = stream.shutdown().await,
-    }
+    connection.stream.close(0).await;
 }
 
 struct Connection {
     shared: Arc<Shared>,
-    stream: Stream,
+    stream: Socket,
     links: Links,
     input: Input,
     /// Bytes that came last time.
@@ -117,9 +117,8 @@ impl Connection {
                 Step::Again | Step::Later => {
                     if session.reply.out.len() > KEPT {
                         self.send(session).await?;
-                    } else {
-                        tokio::task::yield_now().await;
                     }
+                    tokio::task::yield_now().await;
                 }
                 Step::Wait(waiting) => {
                     self.send_replies(session, Some(self.input.offset(true))).await?;
@@ -226,6 +225,10 @@ impl Connection {
             if !errand.is_muted {
                 errand.combine.write(&replies, &mut session.reply);
             }
+            // A client that does not read must pause the owner instead of filling this buffer.
+            if session.reply.out.len() > KEPT {
+                self.send(session).await?;
+            }
         }
         Ok(Settled::Done)
     }
@@ -243,7 +246,7 @@ impl Connection {
         let out = &mut session.reply.out;
         let sent = self.stream.try_write(out)?;
         if sent < out.len() {
-            let rest = self.stream.write_all(&out[sent..]);
+            let rest = self.stream.write_all(&out[sent..], None);
             timeout(self.shared.limits.slow_client, rest).await??;
         }
         out.clear();

@@ -6,22 +6,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
+use rung_net::Stream;
 use rung_proto::{NodeId, encoding};
-use rung_transport::MeshStream;
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
 use crate::directory::Member;
 use crate::errands::{Errands, Part};
 use crate::frames;
+use crate::mux::dial;
 use crate::server::Shared;
 use crate::session::Session;
+use crate::socket::Socket;
 
 /// Opening a stream takes no longer.
 const OPEN: Duration = Duration::from_secs(2);
 /// What a node is asked first.
 const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
+/// Larger buffers are freed after use.
+const RETAINED: usize = 256 * 1024;
 
 /// Sent in place of a reply while a command waits for keys that are on their way.
 pub const KEEPALIVE: &[u8] = b"?\r\n";
@@ -34,6 +37,8 @@ const POLL: Duration = Duration::from_millis(20);
 pub enum Purpose {
     Handover,
     Subscribers,
+    /// The multiplexed sessions of many clients, from format 14 on.
+    Sessions,
 }
 
 /// What a stream begins with.
@@ -58,7 +63,7 @@ impl Header {
 }
 
 struct Link {
-    stream: MeshStream,
+    stream: Socket,
     /// Replies that nobody has taken yet.
     input: BytesMut,
 }
@@ -81,18 +86,22 @@ impl Links {
     /// Opens a stream to a node that answers. One that has died a moment ago is sent nothing of
     /// which nobody would know whether it was done.
     pub async fn open(&mut self, session: &Session, member: Member) -> io::Result<()> {
-        let (Some(mesh), Some(app)) = (&self.shared.mesh, &session.app) else {
+        let (Some(peers), Some(app)) = (&self.shared.peers, &session.app) else {
             return Err(gone("cannot be reached without a mesh"));
         };
         let protocol = session.reply.protocol;
         let (app, client) = (app.name.clone(), Some((session.directory.local(), session.id)));
         let header = Header { app, epoch: member.epoch, protocol, purpose: None, client };
-        let header = encoding::encode(&header).into();
         let mut input = BytesMut::new();
         let answers = async {
-            let stream = mesh.open_stream(member.node, self.shared.stream_kind, header, OPEN).await;
-            let mut stream = stream.map_err(io::Error::other)?;
-            stream.write_all(PING).await?;
+            let mut stream = if peers.format() >= dial::SINCE_FORMAT {
+                Socket::Channel(dial::open(&self.shared, member.node, &header)?)
+            } else {
+                Socket::Stream(Stream::Mesh(
+                    self.shared.open_with(member.node, &header, OPEN).await?,
+                ))
+            };
+            stream.write_all(PING, None).await?;
             while frames::end(&input, 0).is_none() {
                 if stream.read_buf(&mut input).await? == 0 {
                     return Err(gone("closed the stream"));
@@ -102,7 +111,10 @@ impl Links {
         };
         let mut directories = self.shared.directories.subscribe();
         let stream = tokio::select! {
-            answered = timeout(OPEN, answers) => answered??,
+            answered = timeout(OPEN, answers) => {
+                // The link may lead to a process that has died.
+                answered.inspect_err(|_| self.shared.dialed.retire(&header.app, member.node))??
+            }
             _ = directories.wait_for(|all| !all.has(member)) => {
                 return Err(gone("is no longer a cache member"));
             }
@@ -127,9 +139,13 @@ impl Links {
                 continue;
             }
             let link = self.all.get_mut(member).ok_or_else(|| gone("is not connected"))?;
-            let writing = link.stream.write_all(&outbox.bytes);
-            timeout(self.shared.limits.peer, writing).await??;
+            let sent = link.stream.try_write(&outbox.bytes)?;
+            if sent < outbox.bytes.len() {
+                let rest = link.stream.write_all(&outbox.bytes[sent..], Some(&mut link.input));
+                timeout(self.shared.limits.peer, rest).await??;
+            }
             outbox.bytes.clear();
+            outbox.bytes.shrink_to(RETAINED);
         }
         Ok(())
     }
@@ -170,6 +186,9 @@ impl Links {
             if let Some(end) = frames::end(&link.input, 0) {
                 let reply = link.input[..end].to_vec();
                 link.input.advance(end);
+                if end > RETAINED && link.input.is_empty() {
+                    link.input = BytesMut::new();
+                }
                 if reply == KEEPALIVE || outbox.expected.pop_front().unwrap_or(true) {
                     return Ok(reply);
                 }

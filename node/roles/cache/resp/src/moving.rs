@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use rung_cache::{Expiry, Key, Object};
-use rung_proto::encoding;
 use rung_transport::MeshStream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::runtime::Handle;
@@ -99,14 +98,9 @@ async fn give(shared: &Shared, app: &str, member: Member, link: &mut Link) -> io
     let stream = match &mut link.stream {
         Some(stream) => stream,
         None => {
-            let mesh =
-                shared.mesh.as_ref().ok_or_else(|| io::Error::other("this node has no mesh"))?;
             let (app, epoch) = (app.to_owned(), member.epoch);
             let header = Header { app, epoch, protocol: 2, purpose: None, client: None };
-            let header = encoding::encode(&header).into();
-            let kind = shared.stream_kind;
-            let stream = mesh.open_stream(member.node, kind, header, PATIENCE).await;
-            link.stream.insert(stream.map_err(io::Error::other)?)
+            link.stream.insert(shared.open_with(member.node, &header, PATIENCE).await?)
         }
     };
     stream.write_all(&link.waiting).await?;

@@ -30,6 +30,8 @@ pub trait Peers: Send + Sync {
     fn all(&self) -> Vec<Peer>;
     /// Whether the failure detector reports the node as down or stopped.
     fn is_down(&self, node: NodeId) -> bool;
+    /// The cluster format, which all nodes understand.
+    fn format(&self) -> u32;
 }
 
 impl Shared {
@@ -52,11 +54,20 @@ impl Shared {
     }
 
     pub async fn open(&self, node: NodeId, app: &str, purpose: Purpose) -> io::Result<MeshStream> {
-        let mesh = self.mesh.as_ref().ok_or_else(|| io::Error::other("this node has no mesh"))?;
         let (app, purpose) = (app.to_owned(), Some(purpose));
         let header = Header { app, epoch: 0, protocol: 2, purpose, client: None };
-        let header = encoding::encode(&header).into();
-        let stream = mesh.open_stream(node, self.stream_kind, header, OPEN_TIMEOUT).await;
+        self.open_with(node, &header, OPEN_TIMEOUT).await
+    }
+
+    pub async fn open_with(
+        &self,
+        node: NodeId,
+        header: &Header,
+        timeout: Duration,
+    ) -> io::Result<MeshStream> {
+        let mesh = self.mesh.as_ref().ok_or_else(|| io::Error::other("this node has no mesh"))?;
+        let header = encoding::encode(header).into();
+        let stream = mesh.open_stream(node, self.stream_kind, header, timeout).await;
         stream.map_err(io::Error::other)
     }
 }

@@ -23,11 +23,14 @@ use crate::directory::{Directories, Directory, Scope};
 use crate::handover::{export, import};
 use crate::links::{Header, Purpose};
 use crate::moving::Mover;
+use crate::mux::accept;
+use crate::mux::dial::Dialed;
 use crate::peers::Peers;
 pub use crate::server::operator::Answer;
 pub use crate::server::primary::Primary;
 use crate::service::{CacheService, Protocol};
 use crate::session::Session;
+use crate::socket::Socket;
 use crate::trim::Trimmer;
 use crate::{connection, copies, scripts, subscribers};
 
@@ -128,6 +131,7 @@ pub struct Shared {
     pub mesh: Option<Mesh>,
     pub peers: Option<Arc<dyn Peers>>,
     pub stream_kind: StreamKind,
+    pub dialed: Dialed,
     pub directories: watch::Sender<Directories>,
     tell: Tell,
     users: ArcSwap<Users>,
@@ -164,6 +168,28 @@ impl Shared {
     pub fn app(&self, name: &str) -> Option<Arc<App>> {
         self.apps.load().get(name).cloned()
     }
+
+    /// Waits for an app that another node has learned of before this one.
+    async fn await_app(&self, name: &str) -> Option<Arc<App>> {
+        let until = Instant::now() + APP_WAIT;
+        loop {
+            match self.app(name) {
+                None if Instant::now() < until => tokio::time::sleep(APP_AGAIN).await,
+                app => return app,
+            }
+        }
+    }
+
+    /// Runs the session of another node's client.
+    pub async fn serve_peer(self: Arc<Self>, header: Header, socket: Socket) {
+        let Some(app) = self.await_app(&header.app).await else {
+            return socket.close(CODE_REFUSED).await;
+        };
+        let _counted = Counted::new(&self.peer_sessions);
+        let directory = Arc::clone(&self.directories.borrow().near);
+        let session = Session::of_peer(self.next_client(), app, directory, &header);
+        connection::serve_socket(self, session, socket).await;
+    }
 }
 
 /// A running server. Dropping it ends it.
@@ -173,6 +199,8 @@ pub struct Server {
     memcached_address: SocketAddr,
     cluster_address: Option<SocketAddr>,
     pool: WorkerPool,
+    /// Stops the incoming links, which run outside the pool.
+    stopped: watch::Sender<bool>,
 }
 
 impl Server {
@@ -203,6 +231,7 @@ impl Server {
             limits,
             mesh: config.mesh,
             peers: config.peers,
+            dialed: Dialed::default(),
             peer_sessions: Arc::default(),
             export_streams: Arc::default(),
             stream_kind: config.stream_kind,
@@ -223,7 +252,8 @@ impl Server {
         }
         let threads = pool.runtimes().len();
         tracing::info!(role = "cache", %address, threads, "the cache is listening");
-        Ok(Self { shared, address, memcached_address, cluster_address, pool })
+        let stopped = watch::Sender::new(false);
+        Ok(Self { shared, address, memcached_address, cluster_address, pool, stopped })
     }
 
     /// Where it listens; tells the port where 0 was asked for.
@@ -384,32 +414,30 @@ impl Server {
             return stream.abort(CODE_REFUSED);
         };
         let shared = Arc::clone(&self.shared);
-        self.pool.spawn(async move {
-            if header.purpose == Some(Purpose::Handover) {
+        match header.purpose {
+            None => {
+                self.pool.spawn(shared.serve_peer(header, Socket::Stream(Stream::Mesh(stream))))
+            }
+            Some(Purpose::Sessions) => {
+                let mut runtimes = self.pool.runtimes();
+                let fallback = runtimes.nth(rand::random_range(0..runtimes.len()));
+                let fallback = fallback.unwrap_or(self.pool.first()).clone();
+                let stopped = self.stopped.subscribe();
+                tokio::spawn(accept::serve(shared, header.app, stream, fallback, stopped));
+            }
+            Some(Purpose::Handover) => self.pool.spawn(async move {
                 let _counted = Counted::new(&shared.export_streams);
                 // The requester reports failures, and closes the stream when it is done.
                 let _ = export::serve(&shared, &header.app, stream).await;
-                return;
-            }
-            // The app may be so new that this node has not heard of it.
-            let until = Instant::now() + APP_WAIT;
-            let app = loop {
-                match shared.app(&header.app) {
-                    None if Instant::now() < until => tokio::time::sleep(APP_AGAIN).await,
-                    app => break app,
-                }
-            };
-            let Some(app) = app else { return stream.abort(CODE_REFUSED) };
-            if header.purpose == Some(Purpose::Subscribers) {
+            }),
+            Some(Purpose::Subscribers) => self.pool.spawn(async move {
+                let Some(app) = shared.await_app(&header.app).await else {
+                    return stream.abort(CODE_REFUSED);
+                };
                 // The sender opens a new feed after a failure.
                 let _ = subscribers::receive(&shared, &app, stream).await;
-                return;
-            }
-            let _counted = Counted::new(&shared.peer_sessions);
-            let directory = Arc::clone(&shared.directories.borrow().near);
-            let session = Session::of_peer(shared.next_client(), app, directory, &header);
-            connection::serve(shared, session, Stream::Mesh(stream)).await;
-        });
+            }),
+        }
     }
 
     /// Clients that are connected now.
@@ -425,6 +453,7 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
+        self.stopped.send_replace(true);
         self.pool.join();
         // The record of which nodes' clients cache which keys is lost with the server.
         for app in self.shared.apps.load().keys() {

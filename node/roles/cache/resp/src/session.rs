@@ -73,6 +73,7 @@ pub struct Session {
     replies: Replies,
     /// The commands of a transaction are running.
     is_in_exec: bool,
+    uses_scripts: bool,
 }
 
 impl Session {
@@ -93,6 +94,7 @@ impl Session {
             info: ClientInfo { address, since: now(), protocol: 2, ..ClientInfo::default() },
             replies: Replies::On,
             is_in_exec: false,
+            uses_scripts: false,
         }
     }
 
@@ -206,6 +208,9 @@ impl Session {
             );
             self.reply.error(&text);
             return None;
+        }
+        if matches!(spec.run, Run::Script) && self.yields_before_script() {
+            return Some(Step::Later);
         }
         if self.is_misled(spec, args) {
             return Some(Step::Unsettled);

@@ -17,6 +17,7 @@ use crate::app::{App, Tell, now};
 use crate::connection;
 use crate::directory::{Directories, Directory};
 use crate::durable::{Durable, ScriptChange};
+use crate::mux::dial::Dialed;
 use crate::session::Session;
 use crate::session::resume::{Checkpoint, Labels, Resumable, SessionProgress};
 
@@ -43,6 +44,7 @@ impl Primary {
             limits: Limits::default(),
             mesh: None,
             peers: None,
+            dialed: Dialed::default(),
             stream_kind: StreamKind(0),
             directories: watch::Sender::new(directories),
             tell,

@@ -5,6 +5,8 @@
 //! Blocking commands and parts of commands about all keys are refused instead, and the sender
 //! repeats them.
 
+use std::sync::atomic::Ordering;
+
 use rung_proto::NodeId;
 
 use crate::app::State;
@@ -55,6 +57,15 @@ impl Session {
         (origin.version, origin.sends_whole) = (Some(theirs), members == 1);
         self.reply.ok();
         None
+    }
+
+    /// Marks the app as blocking at the session's first script. The session of another node then
+    /// yields once, so that its link leaves the mesh thread before the script runs.
+    pub(super) fn yields_before_script(&mut self) -> bool {
+        let Some(app) = self.app.as_ref().filter(|_| !self.uses_scripts) else { return false };
+        app.may_block.store(true, Ordering::Relaxed);
+        self.uses_scripts = true;
+        self.peer.is_some()
     }
 
     /// Whether the session is of a node that announces its directory.

@@ -3,6 +3,7 @@
 mod churn;
 mod dumps;
 mod handover;
+mod links;
 mod memcached;
 mod memory;
 mod nodes;

@@ -1,7 +1,7 @@
 //! Three servers on a real mesh, with the test in the place of the control plane.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -27,6 +27,8 @@ fn get(slot: &Mutex<Option<Arc<Server>>>) -> Option<Arc<Server>> {
 pub enum Format {
     /// As in a cluster that still has nodes of format 7.
     Legacy,
+    /// Format 13, without shared links.
+    StreamPerClient,
     Current,
 }
 
@@ -35,6 +37,7 @@ pub struct Nodes {
     format: Format,
     servers: Vec<Slot>,
     meshes: Vec<Mesh>,
+    accepted: [Arc<AtomicUsize>; 3],
     cluster: Arc<Mutex<Cluster>>,
     index: AtomicU64,
     /// A fourth node, which has died: who opens a stream to it hears nothing.
@@ -47,7 +50,7 @@ struct Cluster {
     dcs: [&'static str; 4],
 }
 
-struct TestPeers(u64, Arc<Mutex<Cluster>>);
+struct TestPeers(u64, Arc<Mutex<Cluster>>, Format);
 
 impl Peers for TestPeers {
     fn all(&self) -> Vec<Peer> {
@@ -60,12 +63,20 @@ impl Peers for TestPeers {
         peers.collect()
     }
 
+    fn format(&self) -> u32 {
+        match self.2 {
+            Format::Legacy => 7,
+            Format::StreamPerClient => 13,
+            Format::Current => 14,
+        }
+    }
+
     fn is_down(&self, node: NodeId) -> bool {
         self.1.lock().unwrap().down.contains(&node.0)
     }
 }
 
-fn mesh(ca: &CertificateAuthority, id: NodeId, server: Slot) -> Mesh {
+fn mesh(ca: &CertificateAuthority, id: NodeId, server: Slot, accepted: Arc<AtomicUsize>) -> Mesh {
     let key = KeyPair::generate().unwrap();
     let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as u64;
     let csr = key.to_csr().unwrap();
@@ -89,6 +100,7 @@ fn mesh(ca: &CertificateAuthority, id: NodeId, server: Slot) -> Mesh {
                 let mut unanswered: MutexGuard<'_, Vec<_>> = unanswered.lock().unwrap();
                 return unanswered.push(stream);
             };
+            accepted.fetch_add(1, Ordering::Relaxed);
             server.serve_stream(&header, stream);
         }),
         datagram: mpsc::channel(1).0,
@@ -98,7 +110,8 @@ fn mesh(ca: &CertificateAuthority, id: NodeId, server: Slot) -> Mesh {
     Mesh::start(config, handlers).unwrap()
 }
 
-/// Takes messages to the other nodes, one after the other.
+/// Takes messages to the other nodes, one after the other. A message on the channel `thread-name`
+/// is replaced by the name of the publishing thread.
 fn teller(all: &[Slot], here: &Slot) -> Tell {
     let others = all.iter().filter(|other| !Arc::ptr_eq(other, here));
     let others: Vec<Weak<_>> = others.map(Arc::downgrade).collect();
@@ -110,6 +123,8 @@ fn teller(all: &[Slot], here: &Slot) -> Tell {
         }
     });
     Arc::new(move |app, channel, text| {
+        let thread = std::thread::current();
+        let text = if channel == b"thread-name" { thread.name().unwrap().as_bytes() } else { text };
         messages.send((app.to_owned(), channel.to_vec(), text.to_vec())).unwrap();
     })
 }
@@ -141,10 +156,12 @@ impl Nodes {
         let _here = runtime.enter();
         let ca = CertificateAuthority::create(ClusterId(5)).unwrap();
         let servers: Vec<Slot> = (0..3).map(|_| Arc::default()).collect();
-        let dead = mesh(&ca, NodeId(4), Arc::default());
+        let dead = mesh(&ca, NodeId(4), Arc::default(), Arc::default());
+        let accepted: [Arc<AtomicUsize>; 3] = Default::default();
         let meshes: Vec<Mesh> = (1..)
             .zip(&servers)
-            .map(|(id, server)| mesh(&ca, NodeId(id), Arc::clone(server)))
+            .zip(accepted.clone())
+            .map(|((id, server), accepted)| mesh(&ca, NodeId(id), Arc::clone(server), accepted))
             .collect();
         for mesh in &meshes {
             for (id, other) in (1..).zip(&meshes) {
@@ -154,7 +171,8 @@ impl Nodes {
         }
         let cluster = Cluster { down: [1, 2, 3, 4].into(), dcs: [dcs[0], dcs[1], dcs[2], dcs[0]] };
         let (cluster, index) = (Arc::new(Mutex::new(cluster)), AtomicU64::new(0));
-        let nodes = Self { format, servers, meshes, cluster, index, _dead: dead, runtime };
+        let nodes =
+            Self { format, servers, meshes, accepted, cluster, index, _dead: dead, runtime };
         let change = nodes.change(members);
         (0..3).for_each(|node| nodes.start_node(node, &change));
         nodes.await_handover();
@@ -163,7 +181,7 @@ impl Nodes {
 
     /// Starts a node's server without keys.
     pub fn start_node(&self, node: usize, change: &Change) {
-        let peers = Arc::new(TestPeers(node as u64 + 1, Arc::clone(&self.cluster)));
+        let peers = Arc::new(TestPeers(node as u64 + 1, Arc::clone(&self.cluster), self.format));
         let tell = teller(&self.servers, &self.servers[node]);
         let server = server_without_apps(Some(self.meshes[node].clone()), Some(peers), tell);
         self.apply_to(&server, node, change);
@@ -212,7 +230,9 @@ impl Nodes {
         }
         match self.format {
             Format::Legacy => server.set_directories(&directories, true),
-            Format::Current => server.hand_over(&directories, change.index),
+            Format::StreamPerClient | Format::Current => {
+                server.hand_over(&directories, change.index)
+            }
         }
     }
 
@@ -239,6 +259,10 @@ impl Nodes {
 
     pub fn server(&self, node: usize) -> Arc<Server> {
         get(&self.servers[node]).expect("the node runs")
+    }
+
+    pub fn accepted_streams(&self, node: usize) -> usize {
+        self.accepted[node].load(Ordering::Relaxed)
     }
 
     pub fn client(&self, node: usize) -> Client {
