@@ -47,6 +47,7 @@ mod lost_responses;
 mod mediawiki;
 mod name_server;
 mod nat;
+mod node_limits;
 mod node_removal;
 mod nodes;
 mod operations;
