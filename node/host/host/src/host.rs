@@ -17,7 +17,7 @@ use rung_runtime::{
     ActorRouter, Actors, Child, ChildSpec, Exit, ServiceHandler, ServiceTable, Supervisor, TaskSet,
 };
 use rung_transport::{
-    Handlers, Mesh, MeshConfig, MeshLimits, MeshStream, NodeIdentity, PeerIdentity, StreamKind,
+    Handlers, Mesh, MeshConfig, MeshStream, NodeIdentity, PeerIdentity, StreamKind,
 };
 use rung_wal::disk::RealDisk;
 use rung_wal::{Recovery, Wal, WalConfig};
@@ -167,6 +167,7 @@ fn start_mesh(
     incarnation: Incarnation,
     published: &Published,
     generation: Generation,
+    limits: &NodeLimits,
     cell: &HostCell,
 ) -> Result<MeshParts, Failure> {
     let (datagram, datagrams) = mpsc::channel(DATAGRAMS);
@@ -184,7 +185,7 @@ fn start_mesh(
             }
             Ok(())
         }),
-        limits: MeshLimits::default(),
+        limits: limits.mesh(),
     };
     let handlers = Handlers {
         call: services.handler(),
@@ -247,6 +248,7 @@ impl Host {
             incarnation,
             &published,
             generation,
+            &limits,
             &cell,
         )?;
         let mesh = parts.mesh;

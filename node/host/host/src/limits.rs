@@ -6,6 +6,7 @@ use std::fs::read_to_string;
 use std::path::Path;
 
 pub use rung_budget::Usage;
+use rung_transport::MeshLimits;
 use serde::{Deserialize, Serialize};
 
 use crate::open_files;
@@ -57,6 +58,15 @@ impl NodeLimits {
             http_buffer_bytes: buffers / 2,
             mesh_buffer_bytes: buffers / 2,
             open_files,
+        }
+    }
+
+    pub(crate) fn mesh(&self) -> MeshLimits {
+        MeshLimits {
+            threads: self.data_threads,
+            max_streams: self.max_streams,
+            buffer_bytes: self.mesh_buffer_bytes,
+            ..MeshLimits::default()
         }
     }
 

@@ -17,7 +17,8 @@ const RECENT: Duration = Duration::from_secs(60);
 const NEARLY_FULL_PERCENT: u64 = 80;
 
 fn usages(node: &Node) -> Vec<Usage> {
-    node.roles.iter().flat_map(|role| role.limits()).collect()
+    let mesh = node.host.mesh.budgets().into_iter().map(|budget| budget.usage());
+    node.roles.iter().flat_map(|role| role.limits()).chain(mesh).collect()
 }
 
 pub(crate) fn metrics(node: &Node, out: &mut String) {
