@@ -102,7 +102,9 @@ class RabbitMQ(Servers):
         with open(os.path.join(folder, ".erlang.cookie"), "w", encoding="utf-8") as file:
             file.write(COOKIE)
         os.chmod(file.name, 0o400)
-        ports = free_ports(2 * nodes)
+        *ports, epmd = free_ports(2 * nodes + 1)
+        # Erlang would start its port mapper as a daemon, which outlives the benchmark.
+        self.start(["epmd", "-address", "127.0.0.1", "-port", str(epmd)])
         self.environments = []
         for index in range(nodes):
             own = os.path.join(folder, str(index))
@@ -110,6 +112,8 @@ class RabbitMQ(Servers):
             self.environments.append({
                 "HOME": folder,
                 "ERL_EPMD_ADDRESS": "127.0.0.1",
+                "ERL_EPMD_PORT": str(epmd),
+                "ERL_FLAGS": "-start_epmd false -kernel inet_dist_use_interface {127,0,0,1}",
                 "RABBITMQ_NODENAME": f"bench{index}@localhost",
                 "RABBITMQ_NODE_IP_ADDRESS": "127.0.0.1",
                 "RABBITMQ_NODE_PORT": str(ports[2 * index]),
