@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rung_consensus::{GroupConfig, OpenError};
+use rung_control_plane::state::StoreKind;
 use rung_proto::soft::CopyState;
 use rung_proto::{Code, Failure, Generation, GroupId, encoding};
 use rung_shard::{CopyState as ShardState, First, Shard, ShardConfig, Stop};
@@ -22,6 +23,9 @@ use crate::work::blocking;
 const RECORD_FILE: &str = "copy";
 /// The delay before a failed operation is retried.
 pub(crate) const RETRY_DELAY: Duration = Duration::from_secs(3);
+/// Writes pause during a checkpoint, for a time proportional to its size. A queue writes most
+/// pages only once, so smaller checkpoints cost it little additional I/O, unlike a database.
+const QUEUE_CHECKPOINT_BYTES: u64 = 4 << 20;
 
 fn not_removed(why: impl std::fmt::Display) -> Failure {
     Failure::new(Code::DiskFailed, "a replica of a database cannot be removed").because(why)
@@ -232,6 +236,9 @@ impl Storage {
         let mut config = ShardConfig::new(dir, group, self.host.id);
         config.generation = Generation(record.generation);
         config.number = u16::try_from(record.shard).unwrap_or(u16::MAX);
+        if record.final_name().starts_with(&StoreKind::Queue.name_for("")) {
+            config.limits.checkpoint_bytes = QUEUE_CHECKPOINT_BYTES;
+        }
         Shard::open(config, &self.host.consensus, first).await
     }
 }
