@@ -1,11 +1,14 @@
 //! No confirmed job is lost while the nodes that keep it die.
 
+use std::fs;
 use std::time::Instant;
 
 use rung_test_support::{size, skipped};
+use rung_tests::amqp::Amqp;
 use rung_tests::app::Hello;
+use rung_tests::cluster::SOON;
 use rung_tests::jobs::JobLoad;
-use rung_tests::{Cluster, clients};
+use rung_tests::{Cluster, clients, until};
 
 const APP: &str = "hello";
 
@@ -57,5 +60,51 @@ fn a_replay_finds_every_dead_letter_that_was_just_listed() {
     let mut client = clients::client("dead_letters.py");
     client.env("CTL", cluster.program("ctl")).env("RUNG_DATA", cluster.data("n1"));
     client.env("QUEUE_URL", cluster.queue_url("n1", APP));
-    rung_tests::run(&mut client, rung_tests::cluster::SOON).expect(0);
+    rung_tests::run(&mut client, SOON).expect(0);
+}
+
+/// Publishes jobs one at a time.
+fn publish(cluster: &Cluster, app: &str, jobs: u64, bytes: usize) {
+    let (url, body) = (cluster.queue_url("n1", app), vec![b'x'; bytes]);
+    let publish = async {
+        let mut client = Amqp::open(&url, "jobs").await.unwrap();
+        for _ in 0..jobs {
+            client.publish(&body);
+            client.confirmed().await.unwrap();
+        }
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(async { tokio::time::timeout(SOON, publish).await.unwrap() });
+}
+
+/// The number of context switches of each broker thread.
+fn broker_switches(pid: u32) -> Vec<u64> {
+    let switches = |status: String| {
+        let counts = status.lines().filter_map(|line| line.split_once("ctxt_switches:"));
+        counts.map(|(_, count)| count.trim().parse::<u64>().unwrap()).sum::<u64>()
+    };
+    let threads = fs::read_dir(format!("/proc/{pid}/task")).unwrap().flatten();
+    let statuses = threads.filter_map(|it| fs::read_to_string(it.path().join("status")).ok());
+    statuses.filter(|status| status.starts_with("Name:\trung-broker")).map(switches).collect()
+}
+
+#[test]
+fn apps_use_separate_broker_threads_and_small_checkpoints() {
+    const JOBS: u64 = 100;
+    let mut cluster = Cluster::builder().nodes(1).argument("--data-threads=3").start();
+    for name in ["one", "two"] {
+        cluster.deploy_hello(&Hello { name, web: "\n[queue]", instances: 1, ..Hello::default() });
+        publish(&cluster, name, JOBS, 1);
+    }
+    let switches = broker_switches(cluster.pid("n1"));
+    assert_eq!(switches.len(), 3);
+    assert_eq!(switches.iter().filter(|count| **count >= JOBS / 2).count(), 2, "{switches:?}");
+
+    // Only a checkpoint grows the main file, and a database would start none this early.
+    publish(&cluster, "one", 12, 512 << 10);
+    until("a checkpoint is taken", SOON, || {
+        let replicas = fs::read_dir(cluster.data("n1").join("db")).unwrap().flatten();
+        let mut files = replicas.flat_map(|it| it.path().join("files/pages-1.db").metadata());
+        files.find(|file| file.len() > 1 << 20).map(drop)
+    });
 }

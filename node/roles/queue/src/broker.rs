@@ -13,6 +13,7 @@ use rung_proto::format::FORMAT;
 use rung_runtime::{Actor, Actors, ChildSpec, Context, Inbox, Supervisor, TaskResult, Timer};
 use rung_shard::{CopyState, Shard, ShardError};
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 use tracing::Instrument;
 
@@ -53,6 +54,7 @@ impl BrokerConfig {
 pub struct Broker {
     inbox: Inbox<BrokerMessage>,
     status: watch::Receiver<BrokerStatus>,
+    runtime: Handle,
     /// Set by [`Broker::start`].
     own_supervisor: Option<Supervisor>,
 }
@@ -66,7 +68,12 @@ impl std::fmt::Debug for Broker {
 impl Broker {
     /// A broker and its actor, `broker:APP`, for the caller to supervise. It leads the queues
     /// whenever `shard` is the primary replica of their store.
-    pub fn supervised(app: &str, shard: Shard, config: BrokerConfig) -> (Self, ChildSpec) {
+    pub fn supervised(
+        app: &str,
+        shard: Shard,
+        config: BrokerConfig,
+        runtime: Handle,
+    ) -> (Self, ChildSpec) {
         let inbox = Inbox::new(INBOX_CAPACITY);
         let (publisher, status) = watch::channel(BrokerStatus::default());
         let actor = ChildSpec::actor_with_inbox(format!("broker:{app}"), &inbox, move |cx| {
@@ -81,12 +88,13 @@ impl Broker {
                 waiting: Vec::new(),
             }
         });
-        (Self { inbox, status, own_supervisor: None }, actor.never_give_up())
+        let actor = actor.never_give_up().on(runtime.clone());
+        (Self { inbox, status, runtime, own_supervisor: None }, actor)
     }
 
     /// Starts a broker outside a node, in a supervision tree of its own.
     pub fn start(shard: Shard, config: BrokerConfig) -> Self {
-        let (broker, actor) = Self::supervised("standalone", shard, config);
+        let (broker, actor) = Self::supervised("standalone", shard, config, Handle::current());
         let supervisor = Supervisor::root(Actors::new());
         supervisor.spawn(actor, drop).keep();
         Self { own_supervisor: Some(supervisor), ..broker }
@@ -97,6 +105,11 @@ impl Broker {
         if let Some(supervisor) = &self.own_supervisor {
             supervisor.stop(STOP_TIMEOUT).await;
         }
+    }
+
+    /// The runtime of the actor. A session that runs there too wakes no other thread for a job.
+    pub fn runtime(&self) -> &Handle {
+        &self.runtime
     }
 
     /// A link for a session on this node. If the node does not lead, the link reports the leader

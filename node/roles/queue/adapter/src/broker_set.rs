@@ -38,6 +38,8 @@ struct BrokerSet {
 struct Member {
     shard: Shard,
     broker: Broker,
+    /// An index into the pool of broker threads.
+    thread: usize,
     /// Stops the broker when dropped. A successor for the same app starts only after that.
     _actor: Child,
 }
@@ -101,10 +103,11 @@ impl BrokerSet {
     fn start(&self, app: &str, shard: Shard, cx: &Context<BrokerSetMessage>) -> Member {
         let format = Arc::clone(&self.format);
         let config = BrokerConfig { format, ..BrokerConfig::new(shard.dir().to_owned()) };
-        let (broker, actor) = Broker::supervised(app, shard.clone(), config);
+        let used: Vec<usize> = self.members.values().map(|member| member.thread).collect();
+        let (thread, runtime) = self.role.brokers.least_used_thread(&used);
+        let (broker, actor) = Broker::supervised(app, shard.clone(), config, runtime.clone());
         cx.watch(broker.status(), || BrokerSetMessage::BrokerStatusChanged);
-        let actor = cx.child(actor.on(self.role.brokers.runtime().clone()));
-        Member { shard, broker, _actor: actor }
+        Member { shard, broker, thread, _actor: cx.child(actor) }
     }
 
     fn publish(&self) {

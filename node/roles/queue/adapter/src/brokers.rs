@@ -1,12 +1,13 @@
-//! The brokers of this node as the rest of the role sees them, and the thread that they run on.
+//! The brokers of this node as the rest of the role sees them, and the threads that they run on.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rung_amqp::Directory;
+use rung_net::{PoolConfig, WorkerPool};
 use rung_proto::{Code, Failure};
 use rung_queue::{BrokerStatus, QueueFigures};
-use tokio::runtime::{Handle, Runtime};
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 /// The share of the node's soft state for queue figures. The whole state must fit into one mesh
@@ -17,9 +18,8 @@ const FIGURES_BYTES: usize = 200;
 
 /// See the [module](self).
 pub struct Brokers {
-    /// A broker that is busy must not keep consensus waiting, so it has a thread of its own.
-    runtime: Option<Runtime>,
-    handle: Handle,
+    /// Separate from the core runtime, so that a busy broker does not delay consensus.
+    pool: WorkerPool,
     /// Published by [`crate::broker_set`].
     directory: watch::Sender<Arc<Directory>>,
 }
@@ -30,23 +30,23 @@ pub fn app_of(store: &str) -> &str {
 }
 
 impl Brokers {
+    /// Starts `threads` threads; 0 means one per CPU.
+    ///
     /// # Errors
-    /// When there is no thread for them.
-    pub fn new() -> Result<Self, Failure> {
-        let runtime = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(1)
-            .thread_name("rung-broker")
-            .enable_all()
-            .build();
-        let runtime = runtime.map_err(|error| {
+    /// When a thread cannot be started.
+    pub fn new(threads: usize) -> Result<Self, Failure> {
+        let config = PoolConfig { role: "broker", threads, max_blocking_threads: 1 };
+        let pool = WorkerPool::start(config).map_err(|error| {
             Failure::new(Code::Internal, "cannot start a thread for the queues").because(error)
         })?;
-        let handle = runtime.handle().clone();
-        Ok(Self { runtime: Some(runtime), handle, directory: watch::Sender::default() })
+        Ok(Self { pool, directory: watch::Sender::default() })
     }
 
-    pub fn runtime(&self) -> &Handle {
-        &self.handle
+    /// The index and runtime of the thread with the fewest brokers, given each broker's index.
+    pub fn least_used_thread(&self, used: &[usize]) -> (usize, &Handle) {
+        let brokers = |thread: usize| used.iter().filter(|it| **it == thread).count();
+        let least = self.pool.runtimes().enumerate().min_by_key(|(thread, _)| brokers(*thread));
+        least.unwrap_or((0, self.pool.first()))
     }
 
     pub fn publish(&self, directory: Directory) {
@@ -99,14 +99,6 @@ fn limit_figures(led: &mut BTreeMap<String, BrokerStatus>, max_bytes: usize) {
     for status in led.values_mut() {
         status.queues.truncate(overflow.map_or(usize::MAX, |(turn, _)| turn));
         status.queues.sort_unstable_by(|one, other| one.name.cmp(&other.name));
-    }
-}
-
-impl Drop for Brokers {
-    fn drop(&mut self) {
-        if let Some(runtime) = self.runtime.take() {
-            runtime.shutdown_background();
-        }
     }
 }
 

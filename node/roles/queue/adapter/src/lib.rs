@@ -53,7 +53,7 @@ impl QueueRole {
         let role = Arc::new(Self {
             host: Arc::clone(host),
             storage: storage.clone(),
-            brokers: Brokers::new()?,
+            brokers: Brokers::new(host.limits.data_threads)?,
             port: Port::new(Role::Queue, "queues"),
         });
         let here = Arc::clone(&role);

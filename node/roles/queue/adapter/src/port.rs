@@ -91,7 +91,6 @@ fn config(role: &QueueRole) -> ServerConfig {
     ServerConfig {
         listen: crate::AMQP_PORT.address(&role.host.settings),
         threads: role.host.limits.data_threads,
-        broker_runtime: role.brokers.runtime().clone(),
         node: role.host.id,
         directory: role.brokers.directory(),
         mesh: Some(role.host.mesh.clone()),

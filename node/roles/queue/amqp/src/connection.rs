@@ -44,12 +44,12 @@ pub async fn serve(shared: Arc<Shared>, stream: TcpStream) {
         return;
     };
     let place = shared.config.directory.borrow().queues.get(&entry.app).cloned();
-    if place.is_none_or(|place| place.local.is_none()) {
+    let Some(broker) = place.and_then(|place| place.local) else {
         return serve_session(shared, socket, entry).await;
-    }
-    let (runtime, Socket { stream, input }) = (shared.config.broker_runtime.clone(), socket);
+    };
+    let Socket { stream, input } = socket;
     let session = |stream| serve_session(shared, Socket { stream, input }, entry);
-    if let Err(error) = rung_net::serve_on(&runtime, stream, session).await {
+    if let Err(error) = rung_net::serve_on(broker.runtime(), stream, session).await {
         tracing::debug!(role = "queue", %error, "a session was aborted");
     }
 }

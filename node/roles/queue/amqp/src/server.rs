@@ -13,7 +13,6 @@ use rung_proto::{InstanceId, NodeId};
 use rung_queue::link::Link;
 use rung_transport::{Mesh, MeshStream, PeerIdentity, StreamKind};
 use tokio::net::TcpStream;
-use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use crate::directory::Directory;
@@ -34,8 +33,6 @@ pub struct ServerConfig {
     pub listen: SocketAddr,
     /// Threads that serve clients; 0 means one for each processor.
     pub threads: usize,
-    /// The runtime of the local brokers. Their sessions move there after the login.
-    pub broker_runtime: Handle,
     pub node: NodeId,
     /// Where the queues are.
     pub directory: watch::Receiver<Arc<Directory>>,
@@ -263,8 +260,8 @@ impl Server {
             return stream.abort(CODE_REFUSED);
         };
         let (send, receive) = stream.into_parts();
+        let runtime = broker.runtime().clone();
         let link = async move { broker.serve_stream(receive, send).await };
-        let runtime = self.shared.config.broker_runtime.clone();
         self.pool.least_loaded().spawn(async move { run_on(&runtime, link).await });
     }
 

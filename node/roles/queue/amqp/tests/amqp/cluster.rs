@@ -279,7 +279,6 @@ fn start_server(
     let server = Server::start(ServerConfig {
         listen: "127.0.0.1:0".parse().unwrap(),
         threads: 2,
-        broker_runtime: tokio::runtime::Handle::current(),
         node,
         directory,
         mesh: Some(mesh),
