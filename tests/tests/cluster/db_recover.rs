@@ -253,7 +253,7 @@ fn a_recovery_that_died_half_way_is_begun_again() {
     let path = cluster.data("n1").join("control/generation");
     std::fs::write(path, accepted).expect("what a node that has accepted remembers");
     cluster.restart("n1");
-    cluster.ctl(&["doctor"]).expect(1).saying("generation 2 of the cluster has begun");
+    cluster.ctl(&["doctor"]).expect(1).saying("waiting for generation 2 of the cluster");
     cluster.ctl(&["recover"]).expect(5).saying("--accept-data-loss --confirm-fenced");
     let recover = ["recover", "--accept-data-loss", "--confirm-fenced"];
     cluster.ctl(&recover).expect(0).saying("generation 3");
