@@ -1,32 +1,47 @@
 //! The commit loop of a primary.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use rung_cache::{Policy, Store};
 use rung_journal::{Piece, Writer};
-use rung_resp::ScriptChange;
+use rung_resp::{Receipt, ScriptChange};
 use tokio::time::MissedTickBehavior;
 
 use crate::follower::{Follower, empty_store};
 use crate::record::Header;
 use crate::replica::Replica;
 use crate::scripts::Scripts;
-use crate::term::Term;
+use crate::term::{Term, Waiter};
 use crate::{ReplicaError, record};
 
 /// How often expired keys are removed, and effects without a reply are committed.
 const TEND_INTERVAL: Duration = Duration::from_millis(250);
+/// No round starts while this many rounds, or records of this size, are in flight.
+const MAX_ROUNDS: usize = 4;
+const MAX_BYTES_IN_FLIGHT: usize = 1 << 20;
 
 pub struct Leader<'a> {
     replica: &'a Replica,
     term: &'a Term,
     writer: Writer,
-    /// The committed scripts.
+    /// The scripts, including those of the rounds in flight.
     scripts: Scripts,
     /// Where the next piece of a snapshot starts.
     scan_cursor: u32,
-    /// Whether effects were taken from the store and are not known to be committed.
-    is_uncertain: bool,
+    /// The number of the last commit that was started.
+    sequence: u64,
+    /// One for each operation that the writer has in flight, oldest first.
+    rounds: VecDeque<Round>,
+    /// The waiters of the next round.
+    waiters: Vec<Waiter>,
+}
+
+struct Round {
+    waiters: Vec<Waiter>,
+    /// The commit's number and receipts. `None` for a confirmation.
+    commit: Option<(u64, Vec<Receipt>)>,
+    bytes: usize,
 }
 
 /// What one round commits.
@@ -44,7 +59,9 @@ impl<'a> Leader<'a> {
             store.configure(limit, Policy::NoEviction);
             durable.is_disk_full = is_disk_full;
         });
-        Self { replica, term, writer, scripts, scan_cursor: 0, is_uncertain: false }
+        let sequence = term.receipts().sequence();
+        let (rounds, waiters) = (VecDeque::new(), Vec::new());
+        Self { replica, term, writer, scripts, scan_cursor: 0, sequence, rounds, waiters }
     }
 
     /// Returns when the shard has another primary or was restored.
@@ -54,7 +71,6 @@ impl<'a> Leader<'a> {
         let mut tend = tokio::time::interval(TEND_INTERVAL);
         tend.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while state.borrow_and_update().is_primary() {
-            let has_work = self.writer.has_work() && !shard.keeps_room();
             tokio::select! {
                 biased;
                 Ok(()) = replacements.changed() => break,
@@ -64,10 +80,21 @@ impl<'a> Leader<'a> {
                         tend.reset_after(Duration::from_millis(2));
                     }
                 }
+                result = self.writer.finish() => {
+                    result?;
+                    self.finish_round();
+                }
                 () = self.term.wake.notified() => {}
-                () = tokio::task::yield_now(), if has_work => {}
             }
-            self.round().await?;
+            self.term.take_waiters(&mut self.waiters);
+            if self.should_start_round() {
+                self.start_round()?;
+            }
+        }
+        // If these succeed, the store need not be loaded again.
+        while !self.rounds.is_empty() {
+            self.writer.finish().await?;
+            self.finish_round();
         }
         Ok(())
     }
@@ -87,10 +114,17 @@ impl<'a> Leader<'a> {
         self.term.primary.tend()
     }
 
-    async fn round(&mut self) -> Result<(), ReplicaError> {
-        let (term, round) = (self.term, self.term.start_round());
+    /// A round has a high fixed cost, so a few clients do not get their own behind a large one.
+    fn should_start_round(&self) -> bool {
+        let waiters: usize = self.rounds.iter().map(|round| round.waiters.len()).sum();
+        let bytes: usize = self.rounds.iter().map(|round| round.bytes).sum();
+        let has_capacity = self.rounds.len() < MAX_ROUNDS && bytes < MAX_BYTES_IN_FLIGHT;
+        self.rounds.is_empty() || has_capacity && 2 * self.waiters.len() > waiters
+    }
+
+    fn start_round(&mut self) -> Result<(), ReplicaError> {
+        let (term, sequence) = (self.term, self.sequence + 1);
         let is_disk_full = self.replica.shard().keeps_room();
-        let sequence = term.receipts().sequence() + 1;
         let changes = term.primary.access(|store, durable| {
             let was_disk_full = std::mem::replace(&mut durable.is_disk_full, is_disk_full);
             let receipts = std::mem::take(&mut durable.receipts);
@@ -106,21 +140,34 @@ impl<'a> Leader<'a> {
         let Changes { effects, header, piece } = changes.ok_or(ReplicaError::Panicked)?;
         let is_empty =
             effects.is_empty() && header.receipts.is_empty() && header.scripts.is_empty();
+        let (mut commit, mut bytes) = (None, 0);
         if !is_empty || piece.is_some() || self.writer.has_work() && !is_disk_full {
-            self.is_uncertain = true;
             let record = record::encode(&header, &effects);
             drop(effects);
-            self.writer.append(&record, piece).await?;
-            self.is_uncertain = false;
-            term.receipts().extend(sequence, header.receipts);
+            self.writer.start_append(&record, piece);
             self.scripts.apply(header.scripts);
-        } else if term.is_round_requested() {
-            self.writer.confirm().await?;
-        } else {
+            self.sequence = sequence;
+            (commit, bytes) = (Some((sequence, header.receipts)), record.len());
+        } else if self.waiters.is_empty() || self.rounds.iter().any(|it| it.commit.is_none()) {
+            // The shard requests one read index at a time, so a second one would only queue.
             return Ok(());
+        } else {
+            self.writer.start_confirm();
         }
-        term.finish_round(round);
+        self.rounds.push_back(Round { waiters: std::mem::take(&mut self.waiters), commit, bytes });
         Ok(())
+    }
+
+    /// Releases the output of the oldest round, which has succeeded.
+    fn finish_round(&mut self) {
+        let Some(Round { waiters, commit, .. }) = self.rounds.pop_front() else { return };
+        if let Some((sequence, receipts)) = commit {
+            self.term.receipts().extend(sequence, receipts);
+        }
+        for waiter in waiters {
+            // The connection may be closed.
+            let _ = waiter.send(());
+        }
     }
 
     /// The piece that follows the record with `header`. The first piece has the scripts.
@@ -145,12 +192,13 @@ impl<'a> Leader<'a> {
     pub fn into_follower(self) -> Option<Follower> {
         let take = |store: &mut Store| std::mem::replace(store, empty_store(0));
         let mut store = self.term.primary.access(|store, _| take(store))?;
-        if self.is_uncertain || store.effect_bytes() > 0 {
+        let reader = self.writer.into_reader()?;
+        if store.effect_bytes() > 0 {
             return None;
         }
         store.follow();
         // A recovery that the last round has released still reads those of the term.
         let receipts = self.term.receipts().clone();
-        Some(Follower { reader: self.writer.into_reader(), store, receipts, scripts: self.scripts })
+        Some(Follower { reader, store, receipts, scripts: self.scripts })
     }
 }

@@ -163,10 +163,16 @@ impl Replica {
     /// Leaves `follower` empty unless its memory still matches the log.
     async fn lead(&self, follower: &mut Option<Follower>) -> Result<(), ReplicaError> {
         let Some(current) = follower else { return Ok(()) };
-        let mut writer = Writer::new(&current.reader, rand::random(), self.0.config.journal);
+        let new_writer = || Writer::new(&current.reader, rand::random(), self.0.config.journal);
+        let mut writer = new_writer();
         // An empty record fences the previous primary, and proves that none of its is missing.
-        match writer.append(&[], None).await {
-            Err(JournalError::Shard(ShardError::DiskFull)) => writer.confirm().await?,
+        writer.start_append(&[], None);
+        match writer.finish().await {
+            Err(JournalError::Shard(ShardError::DiskFull)) => {
+                writer = new_writer();
+                writer.start_confirm();
+                writer.finish().await?;
+            }
             claimed => claimed?,
         }
         let Some(Follower { store, receipts, scripts, .. }) = follower.take() else {

@@ -3,7 +3,6 @@
 use std::collections::HashMap;
 use std::io;
 use std::pin::pin;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -11,7 +10,7 @@ use rung_net::Stream;
 use rung_resp::{Checkpoint, Labels, Primary, SessionProgress};
 use rung_scram::Users;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::timeout;
 
 use crate::link::{Frame, MAX_OUTPUT_BYTES, Outcome, Unanswered};
@@ -26,12 +25,8 @@ pub const SLOW_CLIENT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a session may take to notice that its connection is closed.
 const SESSION_STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
-#[derive(Clone, Copy, Default)]
-struct Progress {
-    /// The last round that has succeeded.
-    round: u64,
-    is_closed: bool,
-}
+/// Output that awaits a round. A send releases it, and a drop discards it.
+pub type Waiter = oneshot::Sender<()>;
 
 /// The leader works in rounds. Each takes the effects so far and commits them, or confirms its
 /// leadership if there are none. Output is released by a round that started after it was produced.
@@ -39,9 +34,8 @@ pub struct Term {
     pub primary: Primary,
     /// Wakes the leader for a requested round.
     pub wake: Notify,
-    started: AtomicU64,
-    requested: AtomicU64,
-    progress: watch::Sender<Progress>,
+    /// The waiters of the next round. `None` when the term is closed.
+    waiters: Mutex<Option<Vec<Waiter>>>,
     receipts: Mutex<Receipts>,
     /// By connection. A send stops the session, which holds the receiver until it has stopped.
     sessions: Mutex<HashMap<u64, watch::Sender<()>>>,
@@ -56,25 +50,17 @@ impl Term {
         Self {
             primary,
             wake: Notify::new(),
-            started: AtomicU64::new(0),
-            requested: AtomicU64::new(0),
-            progress: watch::Sender::default(),
+            waiters: Mutex::new(Some(Vec::new())),
             receipts: Mutex::new(receipts),
             sessions: Mutex::default(),
         }
     }
 
     /// Must be called before the round's effects are taken.
-    pub fn start_round(&self) -> u64 {
-        self.started.fetch_add(1, Ordering::SeqCst) + 1
-    }
-
-    pub fn is_round_requested(&self) -> bool {
-        self.requested.load(Ordering::SeqCst) > self.progress.borrow().round
-    }
-
-    pub fn finish_round(&self, round: u64) {
-        self.progress.send_modify(|progress| progress.round = round);
+    pub fn take_waiters(&self, into: &mut Vec<Waiter>) {
+        if let Some(waiters) = &mut *lock(&self.waiters) {
+            into.append(waiters);
+        }
     }
 
     pub fn receipts(&self) -> MutexGuard<'_, Receipts> {
@@ -84,21 +70,17 @@ impl Term {
     /// Interrupts every session. Output that no round has released is dropped; the relay learns
     /// from the next primary what became of it.
     pub fn close(&self) {
-        self.progress.send_modify(|progress| progress.is_closed = true);
+        *lock(&self.waiters) = None;
         lock(&self.sessions).values().for_each(|stop| stop.send_replace(()));
     }
 
     /// Waits until everything executed so far is committed, and known to be the newest state.
     async fn barrier(&self) -> io::Result<()> {
-        let round = self.started.load(Ordering::SeqCst) + 1;
-        self.requested.fetch_max(round, Ordering::SeqCst);
+        let closed = || io::Error::other("this replica is no longer the primary");
+        let (waiter, released) = oneshot::channel();
+        lock(&self.waiters).as_mut().ok_or_else(closed)?.push(waiter);
         self.wake.notify_one();
-        let mut progress = self.progress.subscribe();
-        let progress = progress.wait_for(|it| it.round >= round || it.is_closed).await;
-        match progress.is_ok_and(|it| it.round >= round) {
-            true => Ok(()),
-            false => Err(io::Error::other("this replica is no longer the primary")),
-        }
+        released.await.map_err(|_| closed())
     }
 
     /// Runs a client's session until either side closes it.
@@ -110,7 +92,7 @@ impl Term {
     ) {
         let (stop, stopped) = watch::channel(());
         lock(&self.sessions).insert(connection, stop);
-        if !self.progress.borrow().is_closed {
+        if lock(&self.waiters).is_some() {
             let (mine, theirs) = tokio::io::duplex(PIPE_BYTES);
             let progress = SessionProgress::default();
             let id = (connection, progress.clone());

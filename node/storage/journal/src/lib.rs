@@ -6,6 +6,7 @@
 //!
 //! This crate does not interpret records, and does not decide which node writes.
 
+mod operations;
 mod reader;
 mod tables;
 mod writer;

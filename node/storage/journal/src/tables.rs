@@ -27,6 +27,14 @@ pub struct Position {
     pub writer: i64,
 }
 
+impl Position {
+    /// Whether this is `earlier`, or `writer` has appended to it. `earlier` must be a position in
+    /// that writer's history.
+    pub fn extends(self, earlier: Self, writer: i64) -> bool {
+        self == earlier || self.writer == writer && self.id > earlier.id
+    }
+}
+
 /// The newest complete snapshot: the rows after `from` up to `to`, and the log after `start`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Base {

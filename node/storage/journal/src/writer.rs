@@ -1,23 +1,20 @@
 //! Appends records, stores snapshots between them, and deletes obsolete rows.
 
 use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
-use rung_shard::{Cancel, Length, ReadLevel, Shard, ShardError, Turn, Verdict};
-use rung_sql::Executor;
-use rusqlite::Connection;
-use tokio::time::Instant;
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, MaybeDone};
+use rung_shard::{Shard, Token};
 
+use crate::operations::{self, Commit, Outcome};
 use crate::reader::Cursor;
-use crate::tables::{self, Base, MAX_ROW_BYTES, Position, Row, Table};
+use crate::tables::{self, Base, MAX_ROW_BYTES, Position, Row};
 use crate::{JournalError, Reader};
-
-/// Smaller commits run on the caller's thread.
-const SHORT_BYTES: usize = 64 << 10;
-const RETRY_DELAY: Duration = Duration::from_millis(20);
-/// The slowest rate, in bytes per second, at which a large commit does not time out.
-const MIN_RATE: usize = 1 << 20;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
@@ -49,24 +46,29 @@ struct Snapshot {
     has_last_piece: bool,
 }
 
-/// One transaction. Executing it again has no effect.
-struct Commit {
-    expected: Position,
-    head: Position,
-    log: Vec<Row>,
-    snapshot: Vec<Row>,
-    new_base: Option<Base>,
-    /// Deletes this many bytes that the base has made obsolete.
-    collect: Option<(Base, i64)>,
+/// An append or a confirmation that [`Writer::finish`] has yet to report.
+struct InFlight {
+    attempt: MaybeDone<BoxFuture<'static, Result<Outcome, JournalError>>>,
+    /// A commit that was submitted behind other operations. It is rejected if it overtakes one
+    /// that is being retried, so only a rejection after they have finished proves a fence.
+    speculative: Option<Arc<Commit>>,
 }
 
 /// Extends the history that a reader has read. Every operation checks that the log still ends
 /// where this writer left it, so two writers can never both succeed.
+///
+/// Several operations can be in flight. The caller limits their number.
 pub struct Writer {
     shard: Shard,
     id: i64,
     limits: Limits,
+    /// Includes the appends in flight.
     cursor: Cursor,
+    /// The end of the last finished append.
+    committed: Position,
+    /// The position of the shard at which the end of the log was last checked.
+    verified: Option<Token>,
+    in_flight: VecDeque<InFlight>,
     snapshot: Option<Snapshot>,
     has_garbage: bool,
 }
@@ -75,12 +77,23 @@ impl Writer {
     /// `reader` must have reached the end of the log, and `id` must be random.
     pub fn new(reader: &Reader, id: i64, limits: Limits) -> Self {
         let (shard, cursor) = (reader.shard.clone(), reader.cursor.unwrap_or_default());
-        Self { shard, id, limits, cursor, snapshot: None, has_garbage: true }
+        Self {
+            shard,
+            id,
+            limits,
+            cursor,
+            committed: cursor.log,
+            verified: None,
+            in_flight: VecDeque::new(),
+            snapshot: None,
+            has_garbage: true,
+        }
     }
 
-    /// A reader that continues after the last successful append.
-    pub fn into_reader(self) -> Reader {
-        Reader { shard: self.shard, cursor: Some(self.cursor) }
+    /// A reader that continues after the last append, unless that is not known to be committed.
+    pub fn into_reader(self) -> Option<Reader> {
+        let reader = Reader { shard: self.shard, cursor: Some(self.cursor) };
+        (self.cursor.log == self.committed).then_some(reader)
     }
 
     /// The size of the snapshot and of the log after it.
@@ -108,67 +121,66 @@ impl Writer {
         self.limits.step_bytes + 2 * record_bytes
     }
 
-    /// Returns when the record is durable on a quorum.
-    ///
-    /// # Errors
-    /// The record may or may not be in the log, and the writer must not append again.
-    pub async fn append(
-        &mut self,
-        record: &[u8],
-        piece: Option<Piece>,
-    ) -> Result<(), JournalError> {
+    /// Starts an append, which finishes when the record is durable on a quorum.
+    pub fn start_append(&mut self, record: &[u8], piece: Option<Piece>) {
         let commit = Arc::new(self.prepare(record, piece));
-        let bytes: usize = commit.log.iter().chain(&commit.snapshot).map(|it| it.data.len()).sum();
-        let is_short = bytes < SHORT_BYTES && commit.collect.is_none();
-        let length = move |_: &mut Executor| if is_short { Length::Short } else { Length::Long };
-        let timeout = self.limits.timeout + Duration::from_secs((bytes / MIN_RATE) as u64);
-        let (until, cancel) = (Instant::now() + timeout, Cancel::new());
-        let has_collected = loop {
-            let commit = Arc::clone(&commit);
-            let work = move |executor: &mut Executor| match commit.execute(executor.connection()) {
-                Ok(has_collected) => Verdict::Keep(Ok(has_collected)),
-                Err(error) => Verdict::Undo(Err(error)),
-            };
-            let left = until.saturating_duration_since(Instant::now());
-            match self.shard.write_short(left, &cancel, length, work).await {
-                Ok((result, _)) => break result?,
-                Err(error) => self.pause_before_retry(error, until).await?,
-            }
-        };
-        self.cursor.log = commit.head;
-        self.cursor.base = commit.new_base.unwrap_or(self.cursor.base);
-        self.has_garbage = has_collected || commit.new_base.is_some();
-        Ok(())
+        let speculative = (!self.in_flight.is_empty()).then(|| Arc::clone(&commit));
+        let attempt = operations::commit(self.shard.clone(), commit, self.limits.timeout);
+        let mut attempt = MaybeDone::Future(attempt.boxed());
+        // The first poll submits the transaction.
+        (&mut attempt).now_or_never();
+        self.in_flight.push_back(InFlight { attempt, speculative });
     }
 
-    /// Confirms that no other writer had appended at the time of the call.
+    /// Starts to confirm that no other writer had appended at the time of the call.
+    pub fn start_confirm(&mut self) {
+        let attempt = operations::catch_up(self.shard.clone(), self.limits.timeout).boxed();
+        self.in_flight
+            .push_back(InFlight { attempt: MaybeDone::Future(attempt), speculative: None });
+    }
+
+    /// Waits for the oldest operation in flight, or forever if there is none. Cancel safe.
     ///
     /// # Errors
-    /// When one has, or no quorum responds.
-    pub async fn confirm(&self) -> Result<(), JournalError> {
-        let (until, cancel) = (Instant::now() + self.limits.timeout, Cancel::new());
-        let head = loop {
-            let work = |executor: &mut Executor, _: &Turn| tables::head(executor.connection());
-            let left = until.saturating_duration_since(Instant::now());
-            match self.shard.read(ReadLevel::Linearizable, left, &cancel, work).await {
-                Ok((head, _)) => break head?.unwrap_or_default(),
-                Err(error) => self.pause_before_retry(error, until).await?,
-            }
-        };
-        if head == self.cursor.log { Ok(()) } else { Err(JournalError::Fenced) }
+    /// When another writer has appended, or no quorum responds. Any prefix of the unfinished
+    /// appends may be in the log, and the writer must not start another operation.
+    pub async fn finish(&mut self) -> Result<(), JournalError> {
+        poll_fn(|context| self.poll_finish(context)).await.inspect_err(|_| self.in_flight.clear())
     }
 
-    async fn pause_before_retry(
-        &self,
-        error: ShardError,
-        until: Instant,
-    ) -> Result<(), ShardError> {
-        let is_primary = self.shard.state().borrow().is_primary();
-        if !is_primary || error == ShardError::DiskFull || Instant::now() >= until {
-            return Err(error);
+    fn poll_finish(&mut self, context: &mut Context<'_>) -> Poll<Result<(), JournalError>> {
+        loop {
+            for operation in &mut self.in_flight {
+                let _ = operation.attempt.poll_unpin(context);
+            }
+            let Some(oldest) = self.in_flight.front_mut() else { return Poll::Pending };
+            let Some(result) = Pin::new(&mut oldest.attempt).take_output() else {
+                return Poll::Pending;
+            };
+            let next = match (result, oldest.speculative.take()) {
+                (Ok(Outcome::Committed { head, collected }), _) => {
+                    self.committed = head;
+                    self.has_garbage &= collected != Some(self.cursor.base);
+                    break;
+                }
+                (Ok(Outcome::CaughtUp), _) if self.verified == Some(self.shard.position()) => break,
+                (Ok(Outcome::CaughtUp), _) => {
+                    operations::read_head(self.shard.clone(), self.limits.timeout).boxed()
+                }
+                (Ok(Outcome::Head(head, token)), _) if head.extends(self.committed, self.id) => {
+                    self.verified = Some(token);
+                    break;
+                }
+                (Ok(Outcome::Head(..)), _) => return Poll::Ready(Err(JournalError::Fenced)),
+                (Err(JournalError::Fenced), Some(commit)) => {
+                    operations::commit(self.shard.clone(), commit, self.limits.timeout).boxed()
+                }
+                (Err(error), _) => return Poll::Ready(Err(error)),
+            };
+            oldest.attempt = MaybeDone::Future(next);
         }
-        tokio::time::sleep(RETRY_DELAY).await;
-        Ok(())
+        self.in_flight.pop_front();
+        Poll::Ready(Ok(()))
     }
 
     fn prepare(&mut self, record: &[u8], piece: Option<Piece>) -> Commit {
@@ -191,6 +203,10 @@ impl Writer {
             }
         }
         let collect = self.has_garbage.then_some((self.cursor.base, 4 * step as i64));
+        self.cursor.log = head;
+        if let Some(base) = new_base {
+            (self.cursor.base, self.has_garbage) = (base, true);
+        }
         Commit { expected, head, log, snapshot: rows, new_base, collect }
     }
 
@@ -218,23 +234,4 @@ fn split(data: &[u8], mut id: i64, tag: i64) -> Vec<Row> {
         Row { id, tag, more: number < count, data }
     };
     (1..=count).map(row).collect()
-}
-
-impl Commit {
-    /// Returns whether obsolete rows may remain.
-    fn execute(&self, db: &Connection) -> Result<bool, JournalError> {
-        match tables::head(db)? {
-            // An earlier attempt, whose outcome was unknown, has succeeded.
-            Some(head) if head == self.head => return Ok(true),
-            Some(head) if head == self.expected => {}
-            None if self.expected == Position::default() => tables::create(db)?,
-            _ => return Err(JournalError::Fenced),
-        }
-        self.log.iter().try_for_each(|row| tables::insert(db, Table::Log, row))?;
-        self.snapshot.iter().try_for_each(|row| tables::insert(db, Table::Snapshot, row))?;
-        if let Some(base) = self.new_base {
-            tables::set_base(db, base)?;
-        }
-        self.collect.map_or(Ok(false), |(base, bytes)| tables::collect(db, base, bytes))
-    }
 }

@@ -231,6 +231,16 @@ impl Shard {
         read
     }
 
+    /// Waits until this replica has applied everything that was committed before the call.
+    ///
+    /// # Errors
+    /// As [`Shard::read`].
+    pub async fn read_barrier(&self, deadline: Duration) -> Result<(), ShardError> {
+        let until = Instant::now() + deadline;
+        self.reads()?;
+        self.0.fresh.wait(&self.0.core, &self.0.group, ReadLevel::Linearizable, until).await
+    }
+
     /// Which tables were written when, of all that was committed before the question.
     ///
     /// # Errors

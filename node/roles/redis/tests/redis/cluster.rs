@@ -26,12 +26,14 @@ use crate::client::{Client, PASSWORD};
 
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 pub const MEMORY: usize = 16 << 20;
+/// The writes that can wait for the writer of [`Cluster::spare_shard`].
+pub const SPARE_QUEUE: usize = 8;
 const STREAM: StreamKind = StreamKind(16);
 
 pub struct Cluster {
     pub nodes: Vec<Node>,
     verifier: ScramVerifier,
-    _dir: tempfile::TempDir,
+    dir: tempfile::TempDir,
 }
 
 pub struct Node {
@@ -64,7 +66,7 @@ impl Cluster {
         {
             node.mesh.set_peer(other.id, other.mesh.local_addr());
         }
-        Self { nodes, verifier: ScramVerifier::new(PASSWORD), _dir: dir }
+        Self { nodes, verifier: ScramVerifier::new(PASSWORD), dir }
     }
 
     /// Waits for a primary among the connected nodes, routes their clients to it, and returns its
@@ -108,6 +110,17 @@ impl Cluster {
             // It fails if an election intervenes.
             let _ = self.nodes[primary].shard().hand_over(self.nodes[to].id, TIMEOUT).await;
         }
+    }
+
+    /// An empty shard without a key space. It has one voter, so it never loses its primary.
+    pub async fn spare_shard(&self) -> Shard {
+        let (node, group) = (&self.nodes[0], GroupConfig::new(GroupId(10), "spare"));
+        let mut config = ShardConfig::new(self.dir.path().join("spare"), group, node.id);
+        config.limits.queue = SPARE_QUEUE;
+        let first = First::Create { voters: [node.id].into() };
+        let shard = Shard::open(config, &node.services().consensus, first).await.unwrap();
+        until("the shard has a primary", || shard.state().borrow().is_primary()).await;
+        shard
     }
 
     fn cut_flag(&self, node: usize) -> &AtomicBool {

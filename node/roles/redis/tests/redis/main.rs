@@ -6,5 +6,6 @@ mod client;
 mod cluster;
 mod commands;
 mod effects;
+mod journal;
 mod replication;
 mod sessions;

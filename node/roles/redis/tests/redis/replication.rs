@@ -58,6 +58,34 @@ async fn followers_and_reloaded_replicas_take_over_with_the_same_keys_from_a_bou
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn snapshots_between_concurrent_rounds_retain_every_write_and_script() {
+    let mut cluster = Cluster::start(small_journal()).await;
+    let (primary, mut workers) = (cluster.announce().await, Vec::new());
+    for worker in 0..6 {
+        let mut client = cluster.client(primary).await;
+        workers.push(tokio::spawn(async move {
+            let mut hashes = Vec::new();
+            for turn in 1..=20 {
+                hashes.push(client.call(&format!("SCRIPT LOAD return^{worker},{turn}")).await);
+                client.call(&format!("SET filler {}", "f".repeat(20_000))).await;
+                client.call("INCR total").await;
+            }
+            hashes.join(" ")
+        }));
+    }
+    cluster.route_until(|| workers.iter().all(tokio::task::JoinHandle::is_finished)).await;
+    let primary = cluster.announce().await;
+    cluster.nodes[primary].reload().await;
+    let mut client = cluster.client(primary).await;
+    assert_eq!(client.call("GET total").await, "120");
+    for worker in workers {
+        let exists = client.call(&format!("SCRIPT EXISTS {}", worker.await.unwrap())).await;
+        assert_eq!(exists, format!("*20{}", " :1".repeat(20)));
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_value_of_several_rows_survives_a_snapshot_of_several_commits() {
     let mut cluster = Cluster::start(small_journal()).await;
     let primary = cluster.announce().await;
