@@ -12,6 +12,7 @@ use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use rung_postgres::{
     Begun, CancelKey, Connection, End, Lease, Relay, ServerSocket, Startup, Turn, connect_as_app,
+    when_woken,
 };
 use rung_proto::{GroupId, NodeId};
 use rung_sql::{SqlError, SqlState};
@@ -364,7 +365,7 @@ async fn relay(
     };
     let is_over: BoxFuture<'_, ()> = match at_copy {
         true => Box::pin(pending()),
-        false => Box::pin(confirms_no_more(shared, database, node, lease.as_deref())),
+        false => Box::pin(when_woken(confirms_no_more(shared, database, node, lease.as_deref()))),
     };
     let server = Outlived { server, is_over };
     let relayed = relay.run(client, said, server, ends, leaves, turn);
@@ -375,7 +376,7 @@ async fn relay(
                 *is_behind = lags.load(Ordering::Relaxed);
                 return end;
             }
-            Ok(()) = canceled.changed() => {
+            Ok(()) = when_woken(canceled.changed()) => {
                 if let Some(key) = *key {
                     tokio::spawn(cancel(shared.clone(), database.clone(), at_copy, key));
                 }

@@ -49,6 +49,7 @@ mod timelines;
 mod told;
 mod traces;
 pub mod upgrade;
+mod when_woken;
 mod wire;
 
 pub use access::connect_as_app;
@@ -79,6 +80,7 @@ pub use socket::ServerSocket;
 pub use spared::{Found, Keep, Shelf};
 pub use statistics::{current_settings, top_statements};
 pub use traces::Tie;
+pub use when_woken::when_woken;
 pub use wire::{CancelKey, ReservedSetting, Startup, parse_any};
 
 /// The superuser of each server. No database of the cluster can have its name, which is also

@@ -7,7 +7,7 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use bytes::BytesMut;
+use bytes::{Buf, BytesMut};
 use futures_util::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, split};
 use tokio::sync::Notify;
@@ -16,6 +16,7 @@ use crate::memory::Memory;
 use crate::spared::{Shelf, Spared};
 use crate::told::Told;
 use crate::traces::Tie;
+use crate::when_woken::when_woken;
 use crate::wire::{Answers, Stop};
 
 /// How much is passed on at once.
@@ -85,7 +86,7 @@ impl Relay {
             // Nothing more is said to a server that is known to be gone.
             end = self.answers(from_server, to_client) => end,
             end = self.requests(said, from_client, to_server, turn) => end,
-            end = self.last_moment(ends, leaves) => end,
+            end = when_woken(self.last_moment(ends, leaves)) => end,
         };
         self.spared.end();
         if end == End::Moves {
@@ -146,6 +147,8 @@ impl Relay {
                 // Why it ended is on its way to the client.
                 return std::future::pending().await;
             }
+            // While this part is alive, `reserve` cannot reuse the buffer.
+            drop(heard);
             said.reserve(PIECE);
             match client.read_buf(said).await {
                 Ok(0) | Err(_) => return End::Client,
@@ -160,18 +163,20 @@ impl Relay {
         mut client: impl AsyncWrite + Unpin,
     ) -> End {
         let (mut followed, mut input) = (Answers::default(), BytesMut::with_capacity(PIECE));
+        let mut cached = pin!(self.spared.next());
         loop {
             input.reserve(PIECE);
             let read = tokio::select! {
-                biased;
-                answer = self.spared.next() => {
-                    if self.give(&answer, &mut client).await.is_err() {
-                        return End::Client;
-                    }
-                    continue;
-                }
-                read = server.read_buf(&mut input) => read,
-            };
+                           biased;
+                           answer = &mut cached => {
+            cached.set(self.spared.next());
+                               if self.give(&answer, &mut client).await.is_err() {
+                                   return End::Client;
+                               }
+                               continue;
+                           }
+                           read = server.read_buf(&mut input) => read,
+                       };
             if !matches!(read, Ok(1..)) {
                 return self.memory().end();
             }
@@ -185,15 +190,16 @@ impl Relay {
                 self.spared.count(std::mem::take(&mut memory.ended));
                 taken
             };
-            let said = input.split_to(taken.length);
-            self.spared.hear(&said);
+            let said = &input[..taken.length];
+            self.spared.hear(said);
             let sent = async {
-                client.write_all(&said).await?;
+                client.write_all(said).await?;
                 client.flush().await
             };
             if sent.await.is_err() {
                 return End::Client;
             }
+            input.advance(taken.length);
             let told = {
                 let mut memory = self.memory();
                 memory.is_telling = followed.is_within();

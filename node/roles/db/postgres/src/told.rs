@@ -1,12 +1,15 @@
 //! Statements that belong to a request whose life is followed: how long the server took.
 
+use std::sync::LazyLock;
 use std::time::Instant;
 
-use memchr::memmem;
+use memchr::memmem::Finder;
 use rung_proto::trace::TraceId;
 
 use crate::memory::split;
 use crate::wire::{HEADER, header};
+
+static MARKER: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new("traceparent='"));
 
 /// A statement that the server has not answered yet.
 #[derive(Debug)]
@@ -19,7 +22,7 @@ pub struct Told {
 impl Told {
     /// The first one in what a client says. Most say nothing of a trace.
     pub fn find(said: &[u8]) -> Option<Self> {
-        memmem::find(said, b"traceparent='")?;
+        MARKER.find(said)?;
         let mut rest = said;
         loop {
             let (kind, size) = header(rest).ok()??;
