@@ -1,6 +1,5 @@
 //! The head of a stored response or a static file, and the head that a client gets.
 
-use std::io::Write;
 use std::ops::Range;
 
 use crate::conditional::{Validators, Wanted, wanted};
@@ -150,34 +149,43 @@ impl Head {
         };
         let mut head = Vec::with_capacity(lines.len() + 192);
         let (age, left) = (self.freshness.age_s(now_ms), self.freshness.ttl_s(now_ms));
-        // Writing to memory does not fail.
-        let _ = write!(head, "HTTP/1.1 {status} ");
+        push_number(&mut head, "HTTP/1.1 ", status, " ");
         head.extend_from_slice(reason);
         head.extend_from_slice(b"\r\n");
         head.extend_from_slice(lines);
-        let _ = write!(head, "age: {age}\r\ncache-status: rung; ");
-        let _ = match outcome {
-            Outcome::Hit => write!(head, "hit; ttl={left}\r\n"),
-            Outcome::Stored => write!(head, "fwd=uri-miss; stored\r\n"),
-            Outcome::Forwarded => write!(head, "fwd=uri-miss\r\n"),
-            Outcome::Revalidated => write!(head, "fwd=stale; fwd-status=304\r\n"),
-        };
-        let _ = match (wanted, total) {
-            _ if matches!(status, 204 | 304) => Ok(()),
-            (_, None) => write!(head, "transfer-encoding: chunked\r\n"),
+        push_number(&mut head, "age: ", age, "\r\ncache-status: rung; ");
+        match outcome {
+            Outcome::Hit => push_number(&mut head, "hit; ttl=", left, "\r\n"),
+            Outcome::Stored => head.extend_from_slice(b"fwd=uri-miss; stored\r\n"),
+            Outcome::Forwarded => head.extend_from_slice(b"fwd=uri-miss\r\n"),
+            Outcome::Revalidated => head.extend_from_slice(b"fwd=stale; fwd-status=304\r\n"),
+        }
+        match (wanted, total) {
+            _ if matches!(status, 204 | 304) => {}
+            (_, None) => head.extend_from_slice(b"transfer-encoding: chunked\r\n"),
             (Wanted::Part(range), Some(total)) => {
-                let (first, last, length) = (range.start, range.end - 1, range.len());
-                write!(head, "content-range: bytes {first}-{last}/{total}\r\n")
-                    .and_then(|()| write!(head, "content-length: {length}\r\n"))
+                push_number(&mut head, "content-range: bytes ", range.start, "");
+                push_number(&mut head, "-", range.end - 1, "");
+                push_number(&mut head, "/", total, "\r\n");
+                push_number(&mut head, "content-length: ", range.len(), "\r\n");
             }
             (Wanted::NoSuchPart, Some(total)) => {
-                write!(head, "content-range: bytes */{total}\r\ncontent-length: 0\r\n")
+                push_number(&mut head, "content-range: bytes */", total, "\r\n");
+                head.extend_from_slice(b"content-length: 0\r\n");
             }
-            (_, Some(total)) => write!(head, "content-length: {total}\r\n"),
-        };
+            (_, Some(total)) => push_number(&mut head, "content-length: ", total, "\r\n"),
+        }
         head.extend_from_slice(b"\r\n");
         head
     }
+}
+
+/// Appends a number between two strings. Every hit does this, and `write!` is slower.
+#[inline]
+fn push_number(head: &mut Vec<u8>, before: &str, number: impl itoa::Integer, after: &str) {
+    head.extend_from_slice(before.as_bytes());
+    head.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
+    head.extend_from_slice(after.as_bytes());
 }
 
 /// The fields in lines that [`Head::new`] wrote.

@@ -3,6 +3,7 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -22,7 +23,7 @@ const LONGEST_PATH: usize = 1024;
 /// One request, as the log shows it.
 pub(crate) struct Entry<'a> {
     pub app: &'a str,
-    pub client: std::net::IpAddr,
+    pub client: IpAddr,
     pub protocol: &'a str,
     pub method: &'a [u8],
     pub host: &'a [u8],
@@ -81,42 +82,45 @@ fn write_entry(entry: &Entry<'_>, second: &str, millis: u32, out: &mut Vec<u8>) 
     out.extend([millis / 100, millis / 10 % 10, millis % 10].map(|digit| b'0' + digit as u8));
     out.extend_from_slice(b"Z\",\"status\":");
     write_decimal(u64::from(entry.status), out);
-    for (key, value) in [
-        ("method", entry.method),
-        ("host", entry.host),
-        ("path", &entry.path[..entry.path.len().min(LONGEST_PATH)]),
-        ("app", entry.app.as_bytes()),
-        ("proto", entry.protocol.as_bytes()),
-        ("id", entry.id),
-        ("agent", &entry.user_agent[..entry.user_agent.len().min(LONGEST_PATH)]),
-    ] {
-        write_key(key, out);
-        write_string(value, out);
-    }
-    write_key("client", out);
-    // Writing to memory cannot fail.
-    let _ = write!(out, "\"{}\"", entry.client);
-    for (key, value) in [
-        ("us", entry.took_us),
-        ("in", entry.received),
-        ("out", entry.sent),
-        ("instance", entry.instance),
-        ("attempts", u64::from(entry.attempts)),
-    ] {
-        write_key(key, out);
-        write_decimal(value, out);
-    }
+    write_string(entry.method, key("method", out));
+    write_string(entry.host, key("host", out));
+    write_string(&entry.path[..entry.path.len().min(LONGEST_PATH)], key("path", out));
+    write_string(entry.app.as_bytes(), key("app", out));
+    write_string(entry.protocol.as_bytes(), key("proto", out));
+    write_string(entry.id, key("id", out));
+    write_string(&entry.user_agent[..entry.user_agent.len().min(LONGEST_PATH)], key("agent", out));
+    write_address(entry.client, key("client", out));
+    write_decimal(entry.took_us, key("us", out));
+    write_decimal(entry.received, key("in", out));
+    write_decimal(entry.sent, key("out", out));
+    write_decimal(entry.instance, key("instance", out));
+    write_decimal(u64::from(entry.attempts), key("attempts", out));
     if !entry.problem.is_empty() {
-        write_key("problem", out);
-        write_string(entry.problem.as_bytes(), out);
+        write_string(entry.problem.as_bytes(), key("problem", out));
     }
     out.extend_from_slice(b"}\n");
 }
 
-fn write_key(key: &str, out: &mut Vec<u8>) {
+/// Appends a key, and returns the buffer for its value. Inlining makes the copy a constant.
+#[inline(always)]
+fn key<'a>(name: &str, out: &'a mut Vec<u8>) -> &'a mut Vec<u8> {
     out.extend_from_slice(b",\"");
-    out.extend_from_slice(key.as_bytes());
+    out.extend_from_slice(name.as_bytes());
     out.extend_from_slice(b"\":");
+    out
+}
+
+fn write_address(address: IpAddr, out: &mut Vec<u8>) {
+    let IpAddr::V4(address) = address else {
+        // Writing to memory cannot fail.
+        let _ = write!(out, "\"{address}\"");
+        return;
+    };
+    for (before, octet) in b"\"...".iter().zip(address.octets()) {
+        out.push(*before);
+        write_decimal(u64::from(octet), out);
+    }
+    out.push(b'"');
 }
 
 /// A JSON string; bytes that are no ASCII are shown as Latin-1, which is what
@@ -272,6 +276,15 @@ mod tests {
         assert_eq!(utc(951_827_696), "2000-02-29T12:34:56");
         assert_eq!(utc(1_767_225_599), "2025-12-31T23:59:59");
         assert_eq!(utc(4_107_542_400), "2100-03-01T00:00:00");
+    }
+
+    #[test]
+    fn addresses_have_their_standard_form() {
+        for address in ["0.0.0.0", "9.10.100.255", "2001:db8::1", "::ffff:192.0.2.1"] {
+            let mut out = Vec::new();
+            write_address(address.parse().unwrap(), &mut out);
+            assert_eq!(out, format!("\"{address}\"").as_bytes());
+        }
     }
 
     #[test]

@@ -229,6 +229,9 @@ fn write_length(length: u64, out: &mut Vec<u8>) {
 
 /// Appends a number.
 pub(crate) fn write_decimal(mut number: u64, out: &mut Vec<u8>) {
+    if number < 10 {
+        return out.push(b'0' + number as u8);
+    }
     let mut digits = [0; 20];
     let mut start = digits.len();
     loop {
