@@ -4,10 +4,11 @@
 # rounds of requests per second, requests per second of CPU time of the cache, and
 # latencies. Then it measures the first byte of a 1 GiB file that is not cached yet.
 #
-#   scripts/bench/bench-cdn.sh [seconds per run, default 5] [rounds, default 3]
+#   scripts/bench/bench-cdn.sh [seconds per run, default 5] [rounds, default 3] [cases]
 #
-# RUNG_EDGE names a prebuilt `standalone` example of rung-edge. The caches take about
-# 4 GiB in TMPDIR, which should be on a disk.
+# The cases are a comma-separated list; the default is all. `small`, `large`, `gzip` and `miss`
+# run a whole node, from RUNG_BIN if set. `disk`, `range` and `cold` run the `standalone` example
+# of rung-edge, RUNG_EDGE if set, and take about 4 GiB in TMPDIR, which should be on a disk.
 #
 # Figures of one machine say little; the ratios of one run say something. What
 # loses is shown like what wins.
@@ -17,6 +18,8 @@ cd "$(dirname "$0")/../.."
 
 seconds=${1:-5}
 rounds=${2:-3}
+cases=${3:-small,large,gzip,disk,range,miss,cold}
+is_selected() { [[ ,$cases, =~ ,($1), ]]; }
 connections=64
 dir=$(mktemp -d)
 pids=()
@@ -36,12 +39,18 @@ if [ ${#missing[@]} -gt 0 ]; then
     apt-get update -qq >&2
     DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${missing[@]}" >&2
 fi
+if [ -z "${RUNG_BIN:-}" ]; then
+    cargo build --quiet --profile dist -p rung-node -p rung-control --bin rungd --bin ctl
+    RUNG_BIN=${CARGO_TARGET_DIR:-target}/dist
+fi
+# Apps are started through rungd as another user, who must be able to read it.
+cp "$RUNG_BIN/rungd" "$RUNG_BIN/ctl" "$dir"
 edge=${RUNG_EDGE:-}
-if [ -z "$edge" ]; then
+if [ -z "$edge" ] && is_selected 'disk|range|cold'; then
     cargo build --quiet --profile dist -p rung-edge --example standalone
     edge=${CARGO_TARGET_DIR:-target}/dist/examples/standalone
 fi
-[ -x "$edge" ] || die "$edge is not a program"
+[ -z "$edge" ] || [ -x "$edge" ] || die "$edge is not a program"
 # The caches keep their files open.
 ulimit -Sn 16384 || true
 
@@ -104,11 +113,12 @@ request = function()
 end
 LUA
 chmod -R a+rX "$dir"
+mkdir -m 777 "$dir/run"
 nginx_config() { # name, what it has in its server
     cat >"$dir/$1.conf" <<NGINX
 worker_processes 2;
 daemon off;
-pid $dir/$1.pid;
+pid $dir/run/$1.pid;
 error_log /dev/null crit;
 events { worker_connections 4096; }
 http {
@@ -116,23 +126,34 @@ http {
     keepalive_requests 1000000000;
     sendfile on;
     open_file_cache max=1000;
-    client_body_temp_path $dir/body; proxy_temp_path $dir/proxy; fastcgi_temp_path $dir/f;
-    uwsgi_temp_path $dir/u; scgi_temp_path $dir/s;
+    client_body_temp_path $dir/run/$1.body; proxy_temp_path $dir/run/$1.proxy;
+    fastcgi_temp_path $dir/run/$1.f; uwsgi_temp_path $dir/run/$1.u; scgi_temp_path $dir/run/$1.s;
     $2
 }
 NGINX
 }
-nginx_config app "server { listen $ip:$app; root $dir/www; add_header Cache-Control 'public, max-age=86400';
+nginx_config app "server { listen $ip:$app; listen ADDRESS; root $dir/www;
+    add_header Cache-Control 'public, max-age=86400';
     location = /text { default_type text/html; gzip on; gzip_vary on; gzip_proxied any; gzip_http_version 1.0; } }"
 nginx_config nginx "proxy_cache_path $dir/cache keys_zone=all:10m inactive=1d;
     server { listen $ip:18182 reuseport; location / { proxy_pass http://$ip:$app; proxy_cache all; } }"
-start app nginx -c "$dir/app.conf"
+chmod a+r "$dir/app.conf"
+mkdir "$dir/app"
+cat >"$dir/app/rung.toml" <<TOML
+name = "bench"
+[web]
+command = "sed s/ADDRESS/\$HOST:\$PORT/ $dir/app.conf >$dir/run/app.conf && exec $(command -v nginx) -c $dir/run/app.conf"
+health = "/small"
+[cdn]
+TOML
+start rung "$dir/rungd" --data "$dir/n1" --name n1 --bind $ip
+is_up() { "$dir/ctl" --data "$dir/n1" status >/dev/null 2>&1; }
+wait_for "the node does not start" is_up
+"$dir/ctl" --data "$dir/n1" deploy "$dir/app" >&2
 start nginx nginx -c "$dir/nginx.conf"
-start rung "$edge" "$ip:18183" "$ip:$app" "$dir/rung"
-start disk "$edge" "$ip:18184" "$ip:$app" "$dir/disk"
 start varnish varnishd -F -n "$dir/varnish" -a "$ip:18181" -b "$ip:$app" -s malloc,256m
 wait_for "the app does not start" answers "http://$ip:$app/small"
-for port in 18181 18182 18183 18184; do
+for port in 18181 18182 8080; do
     for path in /small /large; do
         wait_for "nothing answers on $port" answers "http://$ip:$port$path"
     done
@@ -142,24 +163,28 @@ done
 
 # After a restart, Rung has these responses only on disk, as nginx always does. Both then read
 # them from the page cache.
-for port in 18182 18184; do
-    curl -fsS -m 300 "http://$ip:$port/large?[1-$files]" "http://$ip:$port/huge" >/dev/null
-done
-# Besides those, it has /small, /large, /text and /huge.
-is_written() { [ "$(find "$dir/disk" -type f ! -name '*.tmp' | wc -l)" -ge $((files + 4)) ]; }
-wait_for "the disk tier is incomplete; is the disk nearly full?" is_written
-stop "$pid_disk"
-start disk "$edge" "$ip:18184" "$ip:$app" "$dir/disk"
-wait_for "nothing answers after the restart" answers "http://$ip:18184/small"
-curl -fsS -m 300 -w '%{stderr}%header{cache-status}\n' "http://$ip:18184/large?[1-$files]" \
-    "http://$ip:18184/huge" >/dev/null 2>"$dir/statuses"
-[ "$(grep -c '^rung; hit' "$dir/statuses")" = $((files + 1)) ] || die "misses after the restart"
-sync
+if is_selected 'disk|range'; then
+    start disk "$edge" "$ip:18184" "$ip:$app" "$dir/disk"
+    wait_for "the edge does not start" answers "http://$ip:18184/small"
+    for port in 18182 18184; do
+        curl -fsS -m 300 "http://$ip:$port/large?[1-$files]" "http://$ip:$port/huge" >/dev/null
+    done
+    # Besides those, it has /small and /huge.
+    is_written() { [ "$(find "$dir/disk" -type f ! -name '*.tmp' | wc -l)" -ge $((files + 2)) ]; }
+    wait_for "the disk tier is incomplete; is the disk nearly full?" is_written
+    stop "$pid_disk"
+    start disk "$edge" "$ip:18184" "$ip:$app" "$dir/disk"
+    wait_for "nothing answers after the restart" answers "http://$ip:18184/small"
+    curl -fsS -m 300 -w '%{stderr}%header{cache-status}\n' "http://$ip:18184/large?[1-$files]" \
+        "http://$ip:18184/huge" >/dev/null 2>"$dir/statuses"
+    [ "$(grep -c '^rung; hit' "$dir/statuses")" = $((files + 1)) ] || die "misses after the restart"
+    sync
+fi
 
-# CPU time of a process and its children, in clock ticks.
+# CPU time of a process and its children, in clock ticks. The child of rungd is the app.
 ticks() {
     local sum=0 stat process
-    for process in "$1" $(pgrep -P "$1" || true); do
+    for process in "$1" $([ "$1" = "$pid_rung" ] || pgrep -P "$1" || true); do
         stat=$(sed 's/.*) //' "/proc/$process/stat")
         # shellcheck disable=SC2086
         set -- $stat
@@ -193,10 +218,11 @@ declare -A titles=([small]="hits of 1 KiB" [large]="hits of 100 KiB" [miss]="mis
     [range]="disk hits of 64 KiB out of 1 GiB")
 # Misses come last, because they evict the other responses.
 for size in small large gzip disk range miss; do
+    is_selected $size || continue
     echo "${titles[$size]}"
     case $size in
     disk | range) caches="rung:$pid_disk:18184 nginx:$pid_nginx:18182" ;;
-    *) caches="rung:$pid_rung:18183 varnish:$pid_varnish:18181 nginx:$pid_nginx:18182" ;;
+    *) caches="rung:$pid_rung:8080 varnish:$pid_varnish:18181 nginx:$pid_nginx:18182" ;;
     esac
     for _ in $(seq "$rounds"); do
         for cache in $caches; do
@@ -215,6 +241,7 @@ for size in small large gzip disk range miss; do
     done
 done
 
+is_selected cold || exit 0
 # An app that takes a given time for its headers. Against an origin that takes none, the ratio
 # shows only the cost of one more hop.
 cat >"$dir/film.py" <<'PYTHON'

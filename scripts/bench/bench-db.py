@@ -16,6 +16,7 @@ import time
 from db_contenders import (
     TICKS,
     Machines,
+    PgBouncer,
     Postgres,
     Rung,
     RungPostgres,
@@ -143,24 +144,33 @@ def contenders(options, nodes, machines):
 
 
 def by_turns(options, servers, arguments, clients):
-    runs = [[], []]
+    runs = {server: [] for server in servers}
     for turn in range(options.rounds):
-        for place in (0, 1) if turn % 2 == 0 else (1, 0):
-            runs[place].append(measure(options, servers[place], arguments, clients))
-    return [medians(of_one) for of_one in runs]
+        for server in servers if turn % 2 == 0 else reversed(servers):
+            runs[server].append(measure(options, server, arguments, clients))
+    return [medians(of_one) for of_one in runs.values()]
 
 
 def compare(options, title, nodes):
-    with contenders(options, nodes, None) as servers:
-        table = Table(title, servers[0].name, servers[1].name)
+    with contenders(options, nodes, None) as (left, right), contextlib.ExitStack() as stack:
+        poolers, rows = [], []
+        for place, servers in enumerate((left, right) if options.pgbouncer else ()):
+            poolers.append(PgBouncer(options, servers, 16432 + place))
+            stack.callback(poolers[-1].end)
+        tables = [Table(title, left.name, right.name)]
         for mode in options.modes:
-            arguments = MODES[mode]
             for protocol in ("simple", "prepared"):
+                arguments = [*MODES[mode], "-M", protocol]
                 for clients in options.clients:
                     label = f"{mode}, {protocol}, {clients} client{'s' if clients > 1 else ''}"
-                    results = by_turns(options, servers, [*arguments, "-M", protocol], clients)
-                    table.row(label, *results)
-    return table.loses
+                    direct, ours, *pooled = by_turns(options, [left, right, *poolers], arguments, clients)
+                    tables[0].row(label, direct, ours)
+                    rows.append((label, pooled, ours))
+        for place, pooler in enumerate(poolers):
+            tables.append(Table(f"against {pooler.name}", "PgBouncer", right.name))
+            for label, pooled, ours in rows:
+                tables[-1].row(label, pooled[place], ours)
+    return [line for table in tables for line in table.loses]
 
 
 def compare_far(options):
@@ -212,7 +222,10 @@ def main():
     parser.add_argument("--isolation", default="read committed")
     parser.add_argument("--left", choices=CONTENDERS, default="postgres")
     parser.add_argument("--right", choices=CONTENDERS, default="rung")
+    parser.add_argument("--pgbouncer", action="store_true")
     options = parser.parse_args()
+    if options.pgbouncer and ("rung" in (options.left, options.right) or options.isolation != "read committed"):
+        parser.error("--pgbouncer requires --right rung-postgres and the default isolation level")
     options.rung = os.path.abspath(options.rung)
     limit = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (limit, limit))

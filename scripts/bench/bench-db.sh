@@ -8,7 +8,10 @@
 #   scripts/bench/bench-db.sh [--seconds 5] [--rounds 3] [--scale 10] [--clients 1,8,32]
 #                       [--parts one,three,far] [--left postgres] [--right rung|rung-postgres]
 #                       [--modes select-only,simple-update,TPC-B-like]
-#                       [--isolation 'read committed']
+#                       [--isolation 'read committed'] [--pgbouncer]
+#
+# With --right rung-postgres, --pgbouncer also measures PgBouncer in front of the plain servers
+# and in front of Rung's.
 #
 # Figures of one machine say little; the ratios of one run say something.
 set -euo pipefail
@@ -25,6 +28,7 @@ if [ ! -x "$postgres/pgbench" ] || [ ! -x "$postgres/postgres" ]; then
     fi
 fi
 missing=()
+[[ " $* " != *" --pgbouncer "* ]] || command -v pgbouncer >/dev/null || missing+=(pgbouncer)
 command -v ip >/dev/null || missing+=(iproute2)
 command -v iptables >/dev/null || missing+=(iptables)
 if [ ${#missing[@]} -gt 0 ] && [ "$(id -u)" = 0 ]; then

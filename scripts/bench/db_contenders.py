@@ -5,6 +5,7 @@ import contextlib
 import glob
 import json
 import os
+import pwd
 import re
 import signal
 import subprocess
@@ -197,6 +198,9 @@ class Postgres:
     def where(self):
         return ["-h", "127.0.0.1", "-p", str(self.port), "-U", "bench"]
 
+    def socket(self):
+        return os.path.join(self.folder, f".s.PGSQL.{self.port}")
+
     def sql(self, statement):
         return self.call(0, "psql", *self.where(), "-d", "bench", "-Atc", statement)
 
@@ -324,3 +328,48 @@ class RungPostgres(Rung):
             for server in children(node.pid):
                 ticks += sum(processor_time(server)) + sum(processor_time(it)[0] for it in children(server))
         return ticks
+
+    def socket(self):
+        """The Unix socket of the primary's server."""
+        node = os.path.join(self.folder, self.shard()["primary"])
+        return glob.glob(f"{node}/**/run/.s.PGSQL.5432", recursive=True)[0]
+
+
+class PgBouncer:
+    """PgBouncer in session mode, in front of another contender's primary."""
+
+    def __init__(self, options, servers, port):
+        self.servers, self.port = servers, port
+        self.name = f"PgBouncer ({servers.name})"
+        socket = servers.socket()
+        folder, server_port = socket.split("/.s.PGSQL.")
+        config = os.path.join(servers.folder, "pgbouncer.ini")
+        with open(config, "w", encoding="utf-8") as file:
+            file.write(f"""[databases]
+bench = host={folder} port={server_port} user=bench
+[pgbouncer]
+listen_addr = 127.0.0.1
+listen_port = {port}
+unix_socket_dir =
+auth_type = any
+default_pool_size = {max(options.clients)}
+max_client_conn = {2 * max(options.clients) + 1}
+ignore_startup_parameters = options
+""")
+        user = ["-u", pwd.getpwuid(os.stat(socket).st_uid).pw_name] if os.geteuid() == 0 else []
+        self.process = subprocess.Popen(["pgbouncer", "-q", *user, config])
+        ready = [os.path.join(options.postgres, "pg_isready"), "-q", *self.where(), "-d", "bench"]
+        until("PgBouncer accepts connections", lambda: subprocess.run(ready, check=False).returncode == 0)
+
+    def where(self):
+        return ["-h", "127.0.0.1", "-p", str(self.port), "-U", "bench"]
+
+    def client(self):
+        return [], [*self.where(), "bench"], {"PGSSLMODE": "disable"}
+
+    def processor_time(self):
+        return self.servers.processor_time() + processor_time(self.process.pid)[0]
+
+    def end(self):
+        self.process.kill()
+        self.process.wait()
