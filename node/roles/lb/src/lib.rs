@@ -16,6 +16,7 @@ mod admission;
 mod attempt;
 mod balance;
 mod balancer;
+mod batching;
 pub mod body;
 mod bucket;
 mod budget;

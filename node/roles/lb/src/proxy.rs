@@ -10,6 +10,7 @@ use rung_proto::trace::{self, TraceId};
 
 use crate::access_log::Entry;
 use crate::admission::ConnectionSlot;
+use crate::batching;
 use crate::client::Client;
 use crate::client_limit::ClientPermit;
 use crate::custom_pages::{self, CustomPage};
@@ -81,6 +82,7 @@ pub(crate) async fn serve(
     request: &RequestHead,
 ) -> Served {
     let started = Instant::now();
+    batching::count_request(started);
     let shared = &worker.shared;
     let _active = Counted::new(&shared.active);
     let id = RequestId::of(request, &mut session.random);
