@@ -29,10 +29,11 @@ use tokio::sync::watch;
 
 pub(crate) use asking::Catalogs;
 use asking::internal;
+pub(crate) use gathering::internal_call;
 pub use keeper::{Kept, ShardKeeper};
 pub use operator::Operator;
 
-use crate::backend::{Answer, Backend, Cancellation, Operation};
+use crate::backend::{Answer, Backend, Cancellation, Level, Operation};
 use crate::server::Shared;
 use crate::users::{User, later};
 
@@ -160,6 +161,12 @@ impl Hands {
             return None;
         }
         self.first.perform(Operation::Writes, Some(limit)).await.ok()?.writes
+    }
+
+    /// Sets the read level for the next snapshot on the primary. A sharded database always
+    /// confirms its primary first.
+    pub fn set_snapshot_level(&mut self, level: Level) {
+        self.first.snapshot_level = level;
     }
 
     /// The session ends: what is open is rolled back.

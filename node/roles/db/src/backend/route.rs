@@ -14,6 +14,7 @@ use super::failure::{locks_lost, outcome_unknown, transaction_lost};
 use super::{Answer, Bounds, Cancellation, Failure, Level, LocalSession, Open, Operation};
 use crate::link::Link;
 use crate::server::Shared;
+use crate::spread::internal_call;
 use crate::statistics::{Served, count};
 use crate::users::Mark;
 
@@ -50,6 +51,8 @@ pub struct Backend {
     primary: Option<NodeId>,
     /// Where the last operation was done.
     last: Place,
+    /// The session's read level, which a snapshot on the primary must satisfy too.
+    pub snapshot_level: Level,
 }
 
 impl Backend {
@@ -71,6 +74,7 @@ impl Backend {
             locks: None,
             primary: None,
             last: Place::Here,
+            snapshot_level: Level::Any,
         }
     }
 
@@ -225,7 +229,7 @@ impl Backend {
         }
         let at_primary = match self.with_mark(level) {
             Level::Session(token) => Level::Session(token),
-            Level::Linearizable => Level::Linearizable,
+            level @ (Level::Linearizable | Level::Bounded(_)) => level,
             _ => Level::Primary,
         };
         operation.set_level(at_primary);
@@ -285,7 +289,7 @@ impl Backend {
         loop {
             let tried = self.primary_place(failed)?;
             let failure = match tried {
-                Some(place) => match self.at(place, operation.clone(), bounds).await {
+                Some(place) => match self.at_confirmed(place, operation.clone(), bounds).await {
                     Ok(answer) => return Ok(answer),
                     Err(failure) => failure,
                 },
@@ -314,6 +318,24 @@ impl Backend {
                 _ => self.wait_for_change(until).await,
             }
         }
+    }
+
+    /// A primary may not know yet that it was replaced. Before a snapshot is opened on it, a
+    /// read at the session's level proves that its data is recent enough.
+    async fn at_confirmed(
+        &mut self,
+        place: Place,
+        operation: Operation,
+        bounds: &Bounds,
+    ) -> Result<Answer, Failure> {
+        let level = self.snapshot_level;
+        if let Operation::Run { call, open: Open::Snapshot(Level::Primary) } = &operation
+            && matches!(level, Level::Linearizable | Level::Bounded(_))
+        {
+            let call = internal_call("SELECT 1", &call.context)?;
+            self.at(place, Operation::Read { call, level }, bounds).await?;
+        }
+        self.at(place, operation, bounds).await
     }
 
     fn node_of(&self, place: Place) -> NodeId {

@@ -184,6 +184,7 @@ impl Session {
             return self.perform(Operation::Run { call, open: Open::Nothing }).await;
         }
         if in_transaction && self.transaction.is_repeatable() {
+            self.backend.set_snapshot_level(self.level());
             // One that may write later is better off with the newest snapshot.
             let level = if self.transaction.read_only { self.level() } else { Level::Primary };
             let open = Open::Snapshot(level);

@@ -258,7 +258,7 @@ impl Hands {
 }
 
 /// A statement of Rung's own, without parameters.
-pub(super) fn internal_call(text: &str, context: &Context) -> Result<Arc<Call>, SqlError> {
+pub(crate) fn internal_call(text: &str, context: &Context) -> Result<Arc<Call>, SqlError> {
     let (types, parameters, formats) = Default::default();
     let context = Context { is_internal: true, ..context.clone() };
     Ok(Arc::new(Call { statement: parse(text)?.remove(0), types, parameters, formats, context }))

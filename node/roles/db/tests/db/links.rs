@@ -120,6 +120,29 @@ fn without_a_quorum_writes_end_and_say_what_is_known() {
 }
 
 #[test]
+fn a_transaction_on_a_primary_without_a_quorum_honors_the_read_level() {
+    const READ: &str = "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT count(*) FROM t";
+    const LEVELS: [&str; 2] = ["linearizable", "bounded 1ms"];
+    let cluster = Cluster::start(3, 3, |_| {});
+    let primary = cluster.primary();
+    let mut client = cluster.node(primary).client();
+    client.run("CREATE TABLE t (a int)");
+    for level in LEVELS {
+        client.run(&format!("SET rung.read = '{level}'"));
+        client.run(&format!("{READ}; INSERT INTO t VALUES (1); COMMIT"));
+    }
+    for node in cluster.nodes.iter().filter(|node| node.id != primary) {
+        cluster.runtime.block_on(node.shard.as_ref().unwrap().close());
+    }
+    client.run("SET statement_timeout = '200ms'");
+    for level in LEVELS {
+        client.run(&format!("SET rung.read = '{level}'"));
+        assert!(client.query(READ).is_err(), "{level}");
+        client.run("ROLLBACK");
+    }
+}
+
+#[test]
 fn a_cancel_request_finds_its_session_from_any_node() {
     let cluster = Cluster::start(2, 1, |_| {});
     let mut client = cluster.nodes[1].client();
