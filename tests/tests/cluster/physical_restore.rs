@@ -197,20 +197,22 @@ fn a_restore_whose_node_dies_leaves_the_database_unchanged() {
     cluster.ctl(&["db", "backup", "shop", "--to", &dump]).expect(0);
     sql(&cluster, "shop", "DELETE FROM t WHERE n > 2");
 
+    // Other nodes forward the restore to the primary, which would complete it without them.
+    let node = cluster.primary("shop", &[]);
     let restore = ["db", "restore", "shop", &dump, "--replace"];
-    let mut command = cluster.ctl_command("n3", &restore);
+    let mut command = cluster.ctl_command(&node, &restore);
     let interrupted = std::thread::spawn(move || run(&mut command, SLOW));
-    let is_staged = || (replicas_on_disk(&cluster, "n3") == 2).then_some(());
+    let is_staged = || (replicas_on_disk(&cluster, &node) == 2).then_some(());
     rung_tests::wait::watch("the restored files are installed", SOON, is_staged);
-    cluster.kill("n3");
+    cluster.kill(&node);
     assert_ne!(interrupted.join().unwrap().code, 0);
-    cluster.restart("n3");
+    cluster.restart(&node);
     cluster.wait_serving("shop", 2);
     eventually("the staged replicas are deleted", SOON, || {
         cluster.running().iter().all(|node| replicas_on_disk(&cluster, node) == 1)
     });
     assert_eq!(sql(&cluster, "shop", ROWS), "2|3");
-    cluster.ctl_of("n3", &restore).expect(0);
+    cluster.ctl_of(&node, &restore).expect(0);
     assert_eq!(sql(&cluster, "shop", ROWS), "20|210");
 }
 
