@@ -17,7 +17,7 @@ use rung_proto::NodeId;
 use rung_shard::Directory;
 use rung_sql::SqlState;
 use rung_sql::advisory::LockLife;
-use rung_transport::Traffic;
+use rung_transport::{CallError, Traffic};
 use tokio::sync::watch;
 
 use answers::AnswerForm;
@@ -81,6 +81,11 @@ impl Exchanged {
     fn answered(answer: Result<Answer, Failure>) -> Self {
         Exchanged::Answered(Box::new(answer))
     }
+
+    /// Fails at once, where a request that was not sent would be retried.
+    fn over_limit(error: &dyn std::error::Error) -> Self {
+        Self::answered(Err(Failure::sql(SqlState::TOO_MANY_CONNECTIONS, error.to_string())))
+    }
 }
 
 impl Link {
@@ -125,7 +130,7 @@ impl Link {
                 }
                 exchanged
             }
-            Err(why) => Exchanged::NotSent(why),
+            Err(failed) => failed,
         };
         match exchanged {
             Exchanged::Answered(answer) => *answer,
@@ -147,32 +152,39 @@ impl Link {
     }
 
     /// The stream, opened if need be. An idle one that has ended is replaced.
-    async fn ready(&mut self, bounds: &Bounds) -> Result<Open, String> {
+    async fn ready(&mut self, bounds: &Bounds) -> Result<Open, Exchanged> {
+        let not_sent = |why: &str| Exchanged::NotSent(why.to_owned());
         if let Some(mut open) = self.stream.take() {
             if open.frames.is_quiet() {
                 return Ok(open);
             }
+            self.lock_life = None;
             if self.has_transaction {
-                return Err("the node that ran the transaction was lost".to_owned());
+                return Err(not_sent("the node that ran the transaction was lost"));
             }
         }
         let Some(mesh) = &self.shared.config.mesh else {
-            return Err("this node is not connected to other nodes".to_owned());
+            return Err(not_sent("this node is not connected to other nodes"));
         };
         let purpose = Purpose::Session { database: self.database.clone() };
         let left = bounds.deadline.saturating_duration_since(Instant::now());
         let kind = self.shared.config.stream_kind;
         let header = Header { purpose }.encode();
-        let traffic = Traffic::sessions(&self.database);
+        // The shards of a database, named `DATABASE/N`, have one share.
+        let traffic = Traffic::sessions(self.database.split('/').next().unwrap_or_default());
         let opened = tokio::select! {
             opened = mesh.open(traffic, self.node, kind, header, OPEN.min(left)) => {
+                if let Err(CallError::Limit(error)) = &opened {
+                    return Err(Exchanged::over_limit(error));
+                }
                 opened.map_err(|error| error.to_string())
             }
             why = gone(self.shared.config.directory.clone(), &self.database, self.node) => {
                 Err(why.to_owned())
             }
         };
-        let stream = opened.map_err(|why| format!("database node {}: {why}", self.node))?;
+        let stream =
+            opened.map_err(|why| not_sent(&format!("database node {}: {why}", self.node)))?;
         Ok(Open { frames: Frames::new(stream), known: CallForms::default() })
     }
 
@@ -260,6 +272,7 @@ impl Link {
                 Ok(_) => {
                     return Exchanged::NotAnswered("unexpected response from the node".to_owned());
                 }
+                Err(error @ FrameError::OverLimit) => return Exchanged::over_limit(&error),
                 Err(FrameError::Refused) => {
                     let node = self.node;
                     return Exchanged::NotSent(format!(
@@ -324,7 +337,7 @@ pub(crate) async fn forward_cancel(config: &ServerConfig, node: NodeId, process:
         let mut frames = Frames::new(stream);
         // It ends when it was taken.
         let _ = frames.next().await;
-        Ok::<_, rung_transport::CallError>(())
+        Ok::<_, CallError>(())
     };
     if let Ok(Err(error)) = tokio::time::timeout(CANCEL, forwarded).await {
         tracing::debug!(%node, %error, "a cancel request was not forwarded");

@@ -221,7 +221,7 @@ async fn connect(shared: &Shared, database: &str) -> Way {
     let socket = place.socket.as_ref().filter(|_| place.serves);
     let moves = |all: &Arc<PostgresPlaces>| all.get(database).map(|it| it.node) != Some(place.node);
     tokio::select! {
-        reached = reach(shared, &place, socket, place.node, CLIENT) => reached,
+        reached = reach(shared, database, &place, socket, place.node, CLIENT) => reached,
         // It may have died.
         _ = places.wait_for(moves) => Err("it has moved to another node".to_owned()),
     }
@@ -231,7 +231,7 @@ async fn connect(shared: &Shared, database: &str) -> Way {
 async fn connect_to_copy(shared: &Shared, database: &str) -> Way {
     let place = place_of(shared, database)?;
     let socket = place.copy.as_ref().filter(|_| place.reads_at == Some(shared.config.node));
-    reach(shared, &place, socket, place.reads_at, READER).await
+    reach(shared, database, &place, socket, place.reads_at, READER).await
 }
 
 fn place_of(shared: &Shared, database: &str) -> Result<PostgresPlace, String> {
@@ -241,6 +241,7 @@ fn place_of(shared: &Shared, database: &str) -> Result<PostgresPlace, String> {
 
 async fn reach(
     shared: &Shared,
+    tenant: &str,
     place: &PostgresPlace,
     socket: Option<&PathBuf>,
     node: Option<NodeId>,
@@ -256,8 +257,8 @@ async fn reach(
         return Err(place.problem.clone().unwrap_or_else(|| "no node serves it".to_owned()));
     };
     let header = server_header(place.group, who);
-    let traffic = Traffic::sessions(&place.group.0.to_string());
-    let opened = mesh.open(traffic, node, shared.config.postgres_streams, header, OPEN).await;
+    let kind = shared.config.postgres_streams;
+    let opened = mesh.open(Traffic::sessions(tenant), node, kind, header, OPEN).await;
     opened.map(|it| (Box::new(it) as _, node)).map_err(|error| error.to_string())
 }
 

@@ -4,7 +4,7 @@
 use bytes::{Buf, Bytes, BytesMut};
 use futures_util::FutureExt;
 use quinn::ReadError;
-use rung_transport::MeshStream;
+use rung_transport::{MeshStream, OVER_LIMIT};
 
 use super::CODE_REFUSED;
 use crate::wire::MAX_MESSAGE;
@@ -45,6 +45,8 @@ impl Kind {
 pub enum FrameError {
     #[error("the other node refused the stream")]
     Refused,
+    #[error("the other node has reached its limit on session-streams; raise --max-streams")]
+    OverLimit,
     #[error("the stream is closed")]
     Ended,
     #[error("the stream is broken: {0}")]
@@ -101,6 +103,9 @@ impl Frames {
                 Ok(None) => return Err(FrameError::Ended),
                 Err(ReadError::Reset(code)) if code.into_inner() == u64::from(CODE_REFUSED) => {
                     return Err(FrameError::Refused);
+                }
+                Err(ReadError::Reset(code)) if code == OVER_LIMIT.into() => {
+                    return Err(FrameError::OverLimit);
                 }
                 Err(error) => return Err(FrameError::Broken(error.to_string())),
             }

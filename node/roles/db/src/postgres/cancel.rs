@@ -6,11 +6,13 @@ use std::time::Duration;
 use rung_postgres::{CancelKey, Problem, may_cancel};
 use tokio::time::timeout;
 
-use super::{MONITOR, connect, connect_to_copy, place_of, progress_of, reach};
+use super::{CLIENT, MONITOR, READER, connect, place_of, progress_of, reach};
 use crate::server::Shared;
 
 /// A cancel request reaches the server within this time, or is dropped.
 const TIMEOUT: Duration = Duration::from_secs(3);
+/// Cancel requests have their own share of streams, so that an app at its limit can send them.
+const TENANT: &str = "(cancel)";
 
 /// Cancels the statement of a session on a replica or on the primary.
 pub(super) async fn cancel(
@@ -20,10 +22,15 @@ pub(super) async fn cancel(
     key: CancelKey,
 ) {
     let forward = async {
+        let place = || place_of(&shared, &database).map_err(Problem);
         let server = if on_replica {
-            connect_to_copy(&shared, &database).await
+            let place = place()?;
+            let socket = place.copy.as_ref().filter(|_| place.reads_at == Some(shared.config.node));
+            reach(&shared, TENANT, &place, socket, place.reads_at, READER).await
         } else if is_cancelable(&shared, &database, key).await? {
-            connect(&shared, &database).await
+            let place = place()?;
+            let socket = place.socket.as_ref().filter(|_| place.serves);
+            reach(&shared, TENANT, &place, socket, place.node, CLIENT).await
         } else {
             return Ok(());
         };
@@ -40,7 +47,8 @@ async fn is_cancelable(shared: &Shared, database: &str, key: CancelKey) -> Resul
     let progress = progress_of(shared, database);
     let _only_one = progress.cancel.lock().await;
     let place = place_of(shared, database).map_err(Problem)?;
-    if let Ok((server, _)) = reach(shared, &place, place.socket.as_ref(), place.node, MONITOR).await
+    if let Ok((server, _)) =
+        reach(shared, TENANT, &place, place.socket.as_ref(), place.node, MONITOR).await
         && let Ok(may) = may_cancel(server, None, key).await
     {
         return Ok(may);

@@ -143,6 +143,28 @@ fn a_transaction_on_a_primary_without_a_quorum_honors_the_read_level() {
 }
 
 #[test]
+fn a_write_at_the_stream_limit_of_either_node_is_refused_and_the_session_continues() {
+    let cluster = Cluster::start(2, 1, |_| {});
+    let primary = cluster.node(cluster.primary());
+    let other = cluster.nodes.iter().find(|node| node.id != primary.id).unwrap();
+    primary.client().run("CREATE TABLE t (a int)");
+    // Connects the threads first, because a slow handshake falls back to a control stream.
+    let mut earlier = [other.client(), other.client()];
+    for client in &mut earlier {
+        client.run("INSERT INTO t VALUES (0)");
+    }
+    let mut clients = [other.client(), other.client()];
+    for (node, client) in [other, primary].into_iter().zip(&mut clients) {
+        let (budget, tenant) = (node.mesh.budgets().remove(1), rung_budget::Tenant::NODE);
+        let all: Vec<_> = std::iter::from_fn(|| budget.try_take(tenant, 1).ok()).collect();
+        assert_eq!(client.query("INSERT INTO t VALUES (1)").err().as_deref(), Some("53300"));
+        drop(all);
+        client.run("INSERT INTO t VALUES (2)");
+    }
+    assert_eq!(primary.client().value("SELECT sum(a) FROM t"), "4");
+}
+
+#[test]
 fn a_cancel_request_finds_its_session_from_any_node() {
     let cluster = Cluster::start(2, 1, |_| {});
     let mut client = cluster.nodes[1].client();
