@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::{Buf, BytesMut};
 use rung_net::Stream;
 use rung_proto::{NodeId, encoding};
+use rung_transport::Traffic;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
@@ -97,9 +98,9 @@ impl Links {
             let mut stream = if peers.format() >= dial::SINCE_FORMAT {
                 Socket::Channel(dial::open(&self.shared, member.node, &header)?)
             } else {
-                Socket::Stream(Stream::Mesh(
-                    self.shared.open_with(member.node, &header, OPEN).await?,
-                ))
+                let traffic = Traffic::sessions(&header.app);
+                let stream = self.shared.open_with(traffic, member.node, &header, OPEN).await?;
+                Socket::Stream(Stream::Mesh(stream))
             };
             stream.write_all(PING, None).await?;
             while frames::end(&input, 0).is_none() {

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use rung_cache::{Expiry, Key, Object};
-use rung_transport::MeshStream;
+use rung_transport::{MeshStream, Traffic};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::runtime::Handle;
 use tokio::time::timeout;
@@ -100,7 +100,8 @@ async fn give(shared: &Shared, app: &str, member: Member, link: &mut Link) -> io
         None => {
             let (app, epoch) = (app.to_owned(), member.epoch);
             let header = Header { app, epoch, protocol: 2, purpose: None, client: None };
-            link.stream.insert(shared.open_with(member.node, &header, PATIENCE).await?)
+            let traffic = Traffic::bulk(&header.app);
+            link.stream.insert(shared.open_with(traffic, member.node, &header, PATIENCE).await?)
         }
     };
     stream.write_all(&link.waiting).await?;

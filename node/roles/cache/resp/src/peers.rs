@@ -4,7 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use rung_proto::{NodeId, encoding};
-use rung_transport::MeshStream;
+use rung_transport::{MeshStream, Traffic};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -56,18 +56,23 @@ impl Shared {
     pub async fn open(&self, node: NodeId, app: &str, purpose: Purpose) -> io::Result<MeshStream> {
         let (app, purpose) = (app.to_owned(), Some(purpose));
         let header = Header { app, epoch: 0, protocol: 2, purpose, client: None };
-        self.open_with(node, &header, OPEN_TIMEOUT).await
+        let traffic = match purpose {
+            Some(Purpose::Handover) => Traffic::bulk(&header.app),
+            _ => Traffic::sessions(&header.app),
+        };
+        self.open_with(traffic, node, &header, OPEN_TIMEOUT).await
     }
 
     pub async fn open_with(
         &self,
+        traffic: Traffic,
         node: NodeId,
         header: &Header,
         timeout: Duration,
     ) -> io::Result<MeshStream> {
         let mesh = self.mesh.as_ref().ok_or_else(|| io::Error::other("this node has no mesh"))?;
         let header = encoding::encode(header).into();
-        let stream = mesh.open_stream(node, self.stream_kind, header, timeout).await;
+        let stream = mesh.open(traffic, node, self.stream_kind, header, timeout).await;
         stream.map_err(io::Error::other)
     }
 }
