@@ -25,10 +25,7 @@ fn fill(address: SocketAddr, host: &str, status: &str) -> Vec<TcpStream> {
 #[test]
 #[ignore = "long"]
 fn a_reached_limit_is_named_by_doctor_metrics_and_an_alert() {
-    let mut cluster = Cluster::builder().alone().start();
-    cluster.stop("n1");
-    cluster.restart_with("n1", &[("RUNG_MAX_CONNECTIONS", "64")]);
-    cluster.wait_settled();
+    let mut cluster = Cluster::builder().nodes(1).variable("RUNG_MAX_CONNECTIONS", "64").start();
     cluster.deploy_hello(&Hello { instances: 1, ..Hello::default() });
     let api = cluster.hello(&Hello { name: "api", instances: 1, ..Hello::default() });
     let manifest = api.path().join("rung.toml");
