@@ -1,7 +1,7 @@
 //! The commit loop of a primary.
 
 use std::collections::VecDeque;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rung_cache::{Policy, Store};
 use rung_journal::{Piece, Writer};
@@ -20,6 +20,10 @@ const TEND_INTERVAL: Duration = Duration::from_millis(250);
 /// No round starts while this many rounds, or records of this size, are in flight.
 const MAX_ROUNDS: usize = 4;
 const MAX_BYTES_IN_FLIGHT: usize = 1 << 20;
+/// A batch is complete after this time, or this many turns of the scheduler without new output.
+/// A request needs several turns to pass through its relay and its session.
+const MAX_BATCH_TIME: Duration = Duration::from_millis(1);
+const MAX_IDLE_TURNS: u32 = 6;
 
 pub struct Leader<'a> {
     replica: &'a Replica,
@@ -88,6 +92,7 @@ impl<'a> Leader<'a> {
             }
             self.term.take_waiters(&mut self.waiters);
             if self.should_start_round() {
+                self.fill_batch().await;
                 self.start_round()?;
             }
         }
@@ -120,6 +125,21 @@ impl<'a> Leader<'a> {
         let bytes: usize = self.rounds.iter().map(|round| round.bytes).sum();
         let has_capacity = self.rounds.len() < MAX_ROUNDS && bytes < MAX_BYTES_IN_FLIGHT;
         self.rounds.is_empty() || has_capacity && 2 * self.waiters.len() > waiters
+    }
+
+    /// Lets the requests that are already arriving share the next commit. It never sleeps, so it
+    /// delays a single client only by a few polls of the sockets.
+    async fn fill_batch(&mut self) {
+        if self.term.primary.access(|store, _| store.effect_bytes()) == Some(0) {
+            return;
+        }
+        let (started, mut idle_turns) = (Instant::now(), 0);
+        while idle_turns < MAX_IDLE_TURNS && started.elapsed() < MAX_BATCH_TIME {
+            let before = self.waiters.len();
+            tokio::task::yield_now().await;
+            self.term.take_waiters(&mut self.waiters);
+            idle_turns = if self.waiters.len() == before { idle_turns + 1 } else { 0 };
+        }
     }
 
     fn start_round(&mut self) -> Result<(), ReplicaError> {
