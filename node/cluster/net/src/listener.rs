@@ -1,6 +1,6 @@
 //! A listening socket and its accept loop.
 
-use std::io;
+use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,6 +24,11 @@ pub trait Service: Send + Sync + 'static {
     /// Admits a new connection, or returns `None` to close it. `load` is the number of tasks in
     /// the pool. The listener accepts no other connection until this returns.
     fn admit(&self, load: usize) -> impl Future<Output = Option<Self::Permit>> + Send;
+
+    /// The protocol's error for a connection that is not admitted.
+    fn refusal(&self) -> &'static str {
+        ""
+    }
 
     /// Serves a connection on a worker thread. `TCP_NODELAY` is set.
     fn serve(&self, stream: TcpStream, permit: Self::Permit) -> impl Future<Output = ()> + Send;
@@ -76,7 +81,11 @@ impl Listener {
                 }
             };
             is_failing = false;
-            let Some(permit) = service.admit(workers.load()).await else { continue };
+            let Some(permit) = service.admit(workers.load()).await else {
+                // The socket is nonblocking, and its send buffer is empty.
+                let _ = (&stream).write(service.refusal().as_bytes());
+                continue;
+            };
             let worker = workers.least_loaded();
             let (service, counted) = (Arc::clone(&service), Counted::new(&worker.load));
             let connection = async move {

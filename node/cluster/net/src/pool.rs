@@ -166,6 +166,10 @@ mod tests {
             (load < 2).then_some(())
         }
 
+        fn refusal(&self) -> &'static str {
+            "server-full"
+        }
+
         async fn serve(&self, stream: TcpStream, (): ()) {
             let mut stream = Stream::Tcp(stream);
             while let Ok(request) = stream.read_u8().await {
@@ -210,7 +214,7 @@ mod tests {
         let [first, second, third] = [(); 3].map(|()| Client::connect(address).unwrap());
         assert_eq!(send(&first, b'?').unwrap(), "rung-test-0");
         assert_eq!(send(&second, b'?').unwrap(), "rung-test-1");
-        assert!(send(&third, b'?').is_err());
+        assert_eq!(io::read_to_string(third).unwrap(), "server-full");
 
         assert!(send(&second, b'!').is_err());
         wait_until(|| pool.workers.load() == 1);

@@ -48,7 +48,9 @@ impl NodeLimits {
     fn for_machine(settings: LimitSettings, memory: u64, open_files: u64) -> Self {
         let by_memory = (memory / MEMORY_PER_CONNECTION).max(MIN_DEFAULT_CONNECTIONS);
         let connections = settings.max_connections.unwrap_or(by_memory.min(open_files));
-        let streams = settings.max_streams.unwrap_or(by_memory.max(connections));
+        // A relayed stream takes a file descriptor, and the stores must not run out of them.
+        let default_streams = by_memory.max(connections).min(open_files - open_files / 8);
+        let streams = settings.max_streams.unwrap_or(default_streams);
         let default_buffers = (memory / 4).clamp(256 << 20, 512 << 20).max(memory / 128);
         let buffers = settings.buffer_bytes.unwrap_or(default_buffers);
         Self {
@@ -120,6 +122,10 @@ mod tests {
             let buffer_mib = (limits.http_buffer_bytes + limits.mesh_buffer_bytes) >> 20;
             (limits.max_connections, limits.store_connections(10_000), buffer_mib)
         };
+        assert_eq!(
+            NodeLimits::for_machine(LimitSettings::default(), 1 << 34, 8000).max_streams,
+            7000
+        );
         assert_eq!(defaults(1, 1 << 20), (23_000, 10_000, 256));
         assert_eq!(defaults(16, 4096), (4096, 10_000, 512));
         assert_eq!(defaults(128, 1 << 20), (524_288, 131_072, 1024));

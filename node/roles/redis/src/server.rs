@@ -173,6 +173,10 @@ impl Service for Port {
         self.0.connections.try_take(Tenant::NODE, 1).ok()
     }
 
+    fn refusal(&self) -> &'static str {
+        "-ERR max number of clients reached\r\n"
+    }
+
     async fn serve(&self, client: TcpStream, _permit: Permit) {
         if let Err(error) = Box::pin(relay::serve(&self.0, client)).await {
             tracing::debug!(%error, "a connection was closed");

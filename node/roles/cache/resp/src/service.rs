@@ -38,6 +38,13 @@ impl Service for CacheService {
         Some(client)
     }
 
+    fn refusal(&self) -> &'static str {
+        match self.protocol {
+            Protocol::Memcached => "ERROR Too many open connections\r\n",
+            _ => "-ERR max number of clients reached\r\n",
+        }
+    }
+
     async fn serve(&self, stream: TcpStream, _client: Counted) {
         let shared = &self.shared;
         if self.protocol == Protocol::Memcached {

@@ -159,6 +159,12 @@ impl Service for S3Service {
         Some(Counted::new(&self.0.connections))
     }
 
+    fn refusal(&self) -> &'static str {
+        "HTTP/1.1 503 Service Unavailable\r\nConnection: close\r\n\
+         Content-Type: application/xml\r\nContent-Length: 36\r\n\r\n\
+         <Error><Code>SlowDown</Code></Error>"
+    }
+
     async fn serve(&self, stream: TcpStream, _permit: Counted) {
         connection::serve(&self.0, stream).await;
     }
