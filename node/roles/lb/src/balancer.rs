@@ -140,6 +140,14 @@ impl Balancer {
         taken
     }
 
+    /// Starts to accept connections, if the balancer was started paused.
+    pub async fn resume(&self) {
+        for thread in &self.threads {
+            // `failed` reports a thread that has exited.
+            let _ = thread.send(Command::Resume).await;
+        }
+    }
+
     /// Asks all threads and waits for their answers; whether all have answered.
     async fn tell_all(&self, command: impl Fn(oneshot::Sender<()>) -> Command) -> bool {
         let mut all = true;

@@ -29,6 +29,8 @@ pub struct LbConfig {
     pub proxy_protocol: Networks,
     /// Data-plane threads; 0 means one for each core.
     pub threads: usize,
+    /// Clients wait in the listen queue until [`crate::Balancer::resume`].
+    pub starts_paused: bool,
     pub limits: Limits,
     pub timeouts: Timeouts,
     pub health: HealthConfig,
@@ -53,6 +55,7 @@ impl LbConfig {
             others: Vec::new(),
             proxy_protocol: Networks::default(),
             threads: 0,
+            starts_paused: false,
             limits: Limits::default(),
             timeouts: Timeouts::default(),
             health: HealthConfig::default(),

@@ -39,6 +39,8 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 pub(crate) enum Command {
     /// These get no new requests: close what is kept for them, then say so.
     Retire(Arc<Vec<Arc<Instance>>>, oneshot::Sender<()>),
+    /// Starts to accept connections.
+    Resume,
     /// Accept nothing more.
     StopListening(oneshot::Sender<()>),
     /// End; what is still open is cut off.
@@ -119,6 +121,7 @@ pub(crate) async fn run(
     for door in doors {
         listeners.push((TcpListener::from_std(door.listener)?, tls.clone().filter(|_| door.tls)));
     }
+    let mut is_paused = worker.shared.config.starts_paused;
     let mut upkeep = tokio::time::interval(UPKEEP);
     upkeep.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
     loop {
@@ -131,6 +134,7 @@ pub(crate) async fn run(
                     // Whoever asked may have given up waiting.
                     let _ = done.send(());
                 }
+                Some(Command::Resume) => is_paused = false,
                 Some(Command::StopListening(done)) => {
                     listeners.clear();
                     let _ = done.send(());
@@ -140,7 +144,7 @@ pub(crate) async fn run(
                     return Ok(());
                 }
             },
-            (accepted, at) = accept(&listeners) => {
+            (accepted, at) = accept(&listeners), if !is_paused => {
                 let tls = listeners[at].1.clone();
                 // Whoever has just had a turn is asked last.
                 listeners[at..].rotate_left(1);

@@ -64,6 +64,8 @@ impl Actor for Listener {
         role.routed.send_replace(Some(Routed::new()));
         let (mut config, mesh) = (role.config(claim), host.mesh.clone());
         add_second_ip_version(&mut config, &host.settings);
+        // Without its routes and certificates, the balancer would respond with 404.
+        config.starts_paused = true;
         let started = tokio::task::spawn_blocking(move || Balancer::start(config, Some(mesh)));
         let balancer = Arc::new(started.await?.map_err(|error| error.failure())?);
         role.port.keep(Some(Arc::clone(&balancer)));

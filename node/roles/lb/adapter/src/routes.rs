@@ -115,6 +115,7 @@ impl Routes {
         self.serve_challenges(&state);
         if self.installed.as_ref().is_none_or(|(installed, _)| *installed != domains) {
             self.install_certificates(domains).await;
+            self.balancer.resume().await;
         }
         let routed: Routed =
             soft.values().map(|it| (it.node, (it.incarnation, it.version))).collect();

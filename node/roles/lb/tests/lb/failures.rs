@@ -37,6 +37,22 @@ fn round_robin(mut table: RoutingTable) -> RoutingTable {
 }
 
 #[tokio::test]
+async fn a_request_that_arrives_before_the_routes_waits_for_them() {
+    let config = rung_lb::LbConfig { starts_paused: true, ..config() };
+    let balancer = rung_lb::Balancer::start(config, None).unwrap();
+    let mut client = Client::connect(&balancer).await;
+    client.send("GET / HTTP/1.1\r\nHost: shop.test\r\n\r\n").await;
+    // Each acknowledgement is a turn of every thread, in which it could accept the client.
+    for _ in 0..20 {
+        assert!(balancer.update(RoutingTable::default()).await);
+    }
+    let instance = Instance::answering("ready").await;
+    balancer.update(one_app(&[instance.address])).await;
+    balancer.resume().await;
+    assert_eq!(client.response().await.unwrap().text(), "ready");
+}
+
+#[tokio::test]
 async fn any_request_goes_elsewhere_when_an_instance_takes_no_connection() {
     let good = Instance::answering("good").await;
     let balancer = balancer(config(), &[]).await;
