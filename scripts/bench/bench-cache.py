@@ -382,7 +382,10 @@ def main() -> None:
                     if 0 < ratio < 1:
                         lost.append(f"{what}, {pipeline} in a pipeline: {ratio:.2f} of {kinds[kind].name}")
                 if "far" in middle and "redis" in middle:
-                    say(f"key on another node: {middle['far']['rate'] / middle['redis']['rate']:.2f} of Redis")
+                    ratio = middle["far"]["rate"] / middle["redis"]["rate"]
+                    say(f"key on another node: {ratio:.2f} of Redis")
+                    if ratio < 1:
+                        lost.append(f"{what}, {pipeline} in a pipeline, key on another node: {ratio:.2f} of Redis")
     finally:
         for server in servers.values():
             server.end()
