@@ -269,3 +269,10 @@ impl Nodes {
         Client::new(&self.server(node))
     }
 }
+
+impl Drop for Nodes {
+    /// A server and its mesh refer to each other, so its threads would outlive the test.
+    fn drop(&mut self) {
+        (0..self.servers.len()).for_each(|node| self.stop_node(node));
+    }
+}
