@@ -25,7 +25,7 @@ const RECORD_FILE: &str = "copy";
 pub(crate) const RETRY_DELAY: Duration = Duration::from_secs(3);
 /// Writes pause during a checkpoint, for a time proportional to its size. A queue writes most
 /// pages only once, so smaller checkpoints cost it little additional I/O, unlike a database.
-const QUEUE_CHECKPOINT_BYTES: u64 = 4 << 20;
+const QUEUE_CHECKPOINT_BYTES: u64 = 1 << 20;
 
 fn not_removed(why: impl std::fmt::Display) -> Failure {
     Failure::new(Code::DiskFailed, "a replica of a database cannot be removed").because(why)
