@@ -141,6 +141,7 @@ chmod a+r "$dir/app.conf"
 mkdir "$dir/app"
 cat >"$dir/app/rung.toml" <<TOML
 name = "bench"
+domain = "bench.test"
 [web]
 command = "sed s/ADDRESS/\$HOST:\$PORT/ $dir/app.conf >$dir/run/app.conf && exec $(command -v nginx) -c $dir/run/app.conf"
 health = "/small"

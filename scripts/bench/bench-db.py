@@ -64,7 +64,8 @@ def measure(options, server, arguments, clients):
         common += ["-T", str(options.seconds)]
     before = server.processor_time()
     done = pgbench(options, server, [*common, *arguments])
-    ticks = server.processor_time() - before
+    # A sample misses the backends that exit while it is taken.
+    ticks = max(server.processor_time() for _ in range(20)) - before
 
     def figure(pattern):
         found = re.search(pattern, done.stdout)
