@@ -1,6 +1,7 @@
 //! The same random commands go to Redis and to this server: the replies must be the same.
 
 use std::sync::mpsc;
+use std::time::{Duration, Instant};
 
 use crate::churn::Churn;
 use crate::nodes::{Format, Nodes};
@@ -246,11 +247,11 @@ pub fn plain(name: &str, reply: Reply) -> Reply {
     }
 }
 
-/// Whether two replies say the same. A second may begin between the two servers' answers.
-fn is_same(name: &str, expected: &Reply, found: &Reply) -> bool {
+/// Whether two replies say the same. The servers executed a command up to `max_lag` apart.
+fn is_same(name: &str, expected: &Reply, found: &Reply, max_lag: Duration) -> bool {
     match (expected, found) {
         (Reply::Int(expected), Reply::Int(found)) if matches!(name, "EXPIRETIME" | "TTL") => {
-            expected.abs_diff(*found) <= 1
+            expected.abs_diff(*found) <= 1 + max_lag.as_secs()
         }
         _ => expected == found,
     }
@@ -286,7 +287,7 @@ fn compare(
     let mut theirs = Client::stranger(redis.address);
     theirs.ask(&format!("HELLO {protocol}"));
     ours.ask(&format!("HELLO {protocol}"));
-    let mut differences = Vec::new();
+    let (mut differences, mut max_lag) = (Vec::new(), Duration::ZERO);
     // Commands of the transaction that is open.
     let mut queued: Vec<String> = Vec::new();
     for line in FIRST {
@@ -294,6 +295,7 @@ fn compare(
     }
     for _ in 0..rounds / TOGETHER {
         between();
+        let sent = Instant::now();
         let commands: Vec<Vec<String>> = (0..TOGETHER).map(|_| generator.next()).collect();
         for words in &commands {
             let bytes: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
@@ -309,12 +311,14 @@ fn compare(
                 }
                 reply => plain(name, reply),
             });
+            max_lag = max_lag.max(sent.elapsed());
             let is_same = match (&expected, &found) {
                 (Reply::Array(expected), Reply::Array(found)) if name == "EXEC" => {
                     let mut all = queued.iter().zip(expected.iter().zip(found));
-                    expected.len() == found.len() && all.all(|(name, (a, b))| is_same(name, a, b))
+                    expected.len() == found.len()
+                        && all.all(|(name, (a, b))| is_same(name, a, b, max_lag))
                 }
-                _ => is_same(name, &expected, &found),
+                _ => is_same(name, &expected, &found, max_lag),
             };
             match &expected {
                 Reply::Text(text) if text == "QUEUED" => queued.push(name.to_owned()),
