@@ -18,7 +18,7 @@
 //! | 11 | 0.3 | trusted proxies, maintenance, gRPC, static sites, compression, GeoIP, zone transfers, operators |
 //! | 12 | 0.3 | metric history, alerts, log search, rolling upgrades, PostgreSQL upgrades, durable Redis, streams |
 //! | 13 | 0.3 | queue segments |
-//! | 14 | 0.4 | physical restores, file locks and appends, password rotation, limit alerts, connection limits per IP |
+//! | 14 | 0.4 | physical restores, file locks and appends, password rotation, limit alerts, connection limits per IP, shared cache links |
 
 /// The newest format that this program understands.
 pub const FORMAT: u32 = 14;
