@@ -167,16 +167,16 @@ impl Relay {
         loop {
             input.reserve(PIECE);
             let read = tokio::select! {
-                           biased;
-                           answer = &mut cached => {
-            cached.set(self.spared.next());
-                               if self.give(&answer, &mut client).await.is_err() {
-                                   return End::Client;
-                               }
-                               continue;
-                           }
-                           read = server.read_buf(&mut input) => read,
-                       };
+                biased;
+                answer = &mut cached => {
+                    cached.set(self.spared.next());
+                    if self.give(&answer, &mut client).await.is_err() {
+                        return End::Client;
+                    }
+                    continue;
+                }
+                read = server.read_buf(&mut input) => read,
+            };
             if !matches!(read, Ok(1..)) {
                 return self.memory().end();
             }
