@@ -167,13 +167,15 @@ impl Site {
 
     /// Checks that a restore fails without these objects, and still restores the database.
     #[track_caller]
-    fn expect_failure_without(&self, objects: &[PathBuf], message: &str) {
+    fn expect_failure_without(&self, objects: &[PathBuf], messages: &[&str], rows: &[&str]) {
         assert!(!objects.is_empty());
         let hidden = |path: &PathBuf| path.with_extension("hidden");
         objects.iter().for_each(|path| fs::rename(path, hidden(path)).unwrap());
-        let refused = self.ctl(&["backup", "restore", "shop", "--as", "broken"]).saying(message);
+        let refused = self.ctl(&["backup", "restore", "shop", "--as", "broken"]);
+        assert!(messages.iter().any(|it| refused.says(it)), "{}", refused.stderr);
         assert_ne!(refused.code, 0);
-        assert_eq!(self.sql("broken", "SELECT count(*) FROM orders"), "400");
+        let count = self.sql("broken", "SELECT count(*) FROM orders");
+        assert!(rows.contains(&count.as_str()), "{count} rows");
         self.ctl(&["app", "rm", "broken", "--with-data"]).expect(0);
         objects.iter().for_each(|path| fs::rename(hidden(path), path).unwrap());
     }
@@ -199,8 +201,15 @@ fn stores_are_restored_to_points_before_and_after_a_failover_of_their_uploader()
     site.expect_batches("copy", 3);
 
     let entries = site.objects("shop.queue.*/entries-");
-    site.expect_failure_without(&entries[entries.len() - 1..], "files are missing");
-    site.expect_failure_without(&site.objects("shop.files.*/blobs/"), "missing or damaged");
+    // The database goes back to the queue's last intact point, which may precede the last batch.
+    // The message depends on whether the watermarks already cover the lost object.
+    let messages = ["has lost the backup of queue/shop", "files are missing"];
+    site.expect_failure_without(&entries[entries.len() - 1..], &messages, &["300", "400"]);
+    site.expect_failure_without(
+        &site.objects("shop.files.*/blobs/"),
+        &["missing or damaged"],
+        &["400"],
+    );
 
     // In place: the broker is running, and the database has another number of shards.
     site.ctl(&["backup", "restore", "shop", "--at", &before_split, "--accept-data-loss"]).expect(0);

@@ -97,8 +97,11 @@ fn common_point(stores: &[Coverage<'_>], watermarks: &Watermarks) -> Choice {
     }
     let rollbacks = list(&|_, end| format!("{:.1} s", end.saturating_sub(point) as f64 / 1000.0));
     // Just past its end, a store reports a missing file instead of taking it for the end.
-    let points =
-        ends.iter().map(|(store, end)| (store.folder.clone(), point + u64::from(*end == point)));
+    // A loss that the watermark reveals is already reported, so that store restores what it has.
+    let points = ends.iter().map(|(store, end)| {
+        let has_loss = watermarks.get(&store.folder).is_some_and(|it| it.point_ms > *end);
+        (store.folder.clone(), point + u64::from(*end == point && !has_loss))
+    });
     let note = format!("consistent as of {} (rolled back: {rollbacks})", utc(point));
     Choice { points: points.collect(), note: Some(note), missing: Vec::new() }
 }
@@ -149,7 +152,7 @@ mod tests {
         let (a, b) = (store(StoreKind::Database, "a"), store(StoreKind::Files, "b"));
         let stores = [(&a, vec![0..=5000]), (&b, vec![0..=9000])];
         let watermarks = [("a".to_owned(), Watermark { point_ms: 6000, complete_ms: 9000 })].into();
-        assert_eq!(choose(&stores, &watermarks, None).points["b"], 5000);
+        assert!(choose(&stores, &watermarks, None).points.into_values().eq([5000; 2]));
         for (at_ms, losses) in [(None, 1), (Some(5001), 1), (Some(5000), 0)] {
             assert_eq!(choose(&stores[..1], &watermarks, at_ms).missing.len(), losses);
         }
