@@ -286,7 +286,8 @@ fn idle_stalled_and_excess_connections_are_closed() {
 
     let it = Fixture::start(Limits { connections: 1, ..Limits::default() });
     let _first = it.connect("");
-    assert_eq!(read_all(it.connect("")), "");
+    let refusal = read_all(it.connect(""));
+    assert!(refusal.starts_with("HTTP/1.1 503 ") && refusal.contains("SlowDown"), "{refusal}");
     assert_eq!(it.server.counters().connections_refused, 1);
     let (listen, spool, limits) = (it.server.address(), "".into(), Limits::default());
     let taken = Server::start(ServerConfig { listen, threads: 1, spool, limits });
