@@ -19,9 +19,10 @@
 //! | 12 | 0.3 | metric history, alerts, log search, rolling upgrades, PostgreSQL upgrades, durable Redis, streams |
 //! | 13 | 0.3 | queue segments |
 //! | 14 | 0.4 | physical restores, file locks and appends, password rotation, limit alerts, connection limits per IP, shared cache links |
+//! | 15 | 0.4 | replica sets, pools, rebalancing |
 
 /// The newest format that this program understands.
-pub const FORMAT: u32 = 14;
+pub const FORMAT: u32 = 15;
 
 /// The HTTP header in which `ctl` announces the newest format that it understands.
 pub const FORMAT_HEADER: &str = "rung-format";

@@ -12,10 +12,12 @@ use crate::{Digest, GroupId, Incarnation, InstanceId, NodeId, Role};
 
 mod files;
 mod limits;
+mod placement;
 mod redis;
 
 pub use files::{BucketStatus, FailedWrite, RestoreStatus, UnsavedFiles};
 pub use limits::LimitStatus;
+pub use placement::ReplicaUse;
 pub use redis::RedisStatus;
 
 /// How far an instance is.
@@ -506,6 +508,11 @@ pub struct NodeSoftState {
     pub database_upgrades: Vec<RestoreStatus>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub limits: Vec<LimitStatus>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub replica_use: Vec<ReplicaUse>,
+    /// Live members that this node has been unable to reach directly for several seconds.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unreachable: Vec<NodeId>,
 }
 
 impl NodeSoftState {
@@ -545,6 +552,8 @@ impl NodeSoftState {
             restores: Vec::new(),
             database_upgrades: Vec::new(),
             limits: Vec::new(),
+            replica_use: Vec::new(),
+            unreachable: Vec::new(),
         }
     }
 

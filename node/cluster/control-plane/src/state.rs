@@ -31,6 +31,7 @@ mod bucket_routes;
 mod caches;
 mod certificates;
 mod runs;
+mod scheduling;
 mod stores;
 mod transfers;
 
@@ -49,6 +50,7 @@ pub use certificates::{
     CertificateRecord, MAX_CERTIFICATES, MAX_CHAIN_BYTES, MAX_PROOFS, ProofRecord, Trouble,
 };
 pub use runs::{CronRecord, MAX_ACTIVE_RUNS, MAX_FINISHED_RUNS, RunRecord, RunStart};
+pub use scheduling::Scheduling;
 pub use stores::{
     DatabaseRecord, MAX_RETIRED, MAX_SHARDS, PostgresRecord, RecoveryRecord, RetiredGroup, SLOTS,
     ShardRecord, SlotRanges, StoreKind, ranges,
@@ -159,6 +161,8 @@ pub struct State {
     /// Nodes that were removed, with the index of the removal.
     pub removed: BTreeMap<NodeId, u64>,
     pub roles: BTreeMap<Role, RoleRecord>,
+    #[serde(default, skip_serializing_if = "Scheduling::is_default")]
+    pub scheduling: Scheduling,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub name_servers: NameServers,
     pub apps: BTreeMap<String, AppRecord>,
@@ -234,6 +238,7 @@ impl Default for State {
             nodes: BTreeMap::new(),
             removed: BTreeMap::new(),
             roles: formats::new_roles(0, first_format()).collect(),
+            scheduling: Scheduling::default(),
             name_servers: NameServers::new(),
             apps: BTreeMap::new(),
             instances: BTreeMap::new(),
