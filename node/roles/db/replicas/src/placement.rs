@@ -4,7 +4,7 @@ use rung_control_plane::databases::postgres as plan;
 use rung_control_plane::state::ShardRecord;
 use rung_control_plane::{State, View};
 use rung_host::Host;
-use rung_proto::NodeId;
+use rung_proto::{GroupId, NodeId};
 
 use crate::manager::Observed;
 use crate::member::Member;
@@ -43,7 +43,8 @@ pub fn action(host: &Host, shard: &ShardRecord, member: Option<&Member>, now: &O
         is_current: is_current(host, &now.state),
         has_log: host.consensus.has_replica(shard.group),
         is_wanted: plan::copies(shard, &now.state, &now.view).contains(&host.id),
-        may_leave: member.is_some_and(|member| may_leave(host.id, member, &now.view)),
+        may_leave: member
+            .is_some_and(|member| may_leave(host.id, shard.group, member.term_number(), &now.view)),
     };
     decide(host.id, shard, facts)
 }
@@ -63,18 +64,26 @@ fn decide(me: NodeId, shard: &ShardRecord, facts: Facts) -> Action {
 }
 
 /// A replica is deleted only when the primary, in a term at least as recent as the replica's,
-/// reports that this node is not a member.
-fn may_leave(me: NodeId, member: &Member, view: &View) -> bool {
-    let term = member.term_number();
-    view.primary(member.group.id()).is_some_and(|(node, primary)| {
+/// reports that this node is not a member. A replica that knows no term cannot recognize a deposed
+/// primary, so a majority of the voters must report the primary's term.
+fn may_leave(me: NodeId, group: GroupId, term: u64, view: &View) -> bool {
+    view.primary(group).is_some_and(|(node, primary)| {
         let is_member = primary.voters.contains(&me) || primary.learners.contains(&me);
-        node != me && !is_member && primary.epoch >= term && term > 0
+        let up = primary.voters.iter().filter(|voter| view.is_up(**voter));
+        let reports = up.filter_map(|voter| view.copy(*voter, group));
+        let confirming = reports.filter(|it| it.epoch == primary.epoch).count();
+        let is_recent =
+            primary.epoch >= term && (term > 0 || confirming * 2 > primary.voters.len());
+        node != me && !is_member && is_recent
     })
 }
 
 #[cfg(test)]
 mod tests {
-    use rung_proto::GroupId;
+    use rung_control_plane::view::Liveness;
+    use rung_proto::Incarnation;
+    use rung_proto::api::NodeState;
+    use rung_proto::soft::{CopyKind, CopyState, CopyStatus, NodeSoftState};
 
     use super::*;
 
@@ -93,6 +102,44 @@ mod tests {
             slots: Vec::new(),
             origin: None,
         }
+    }
+
+    /// Nodes 2, 3 and 4 vote and are in these terms. Node 2 reports that it is the primary.
+    fn view(terms: [u64; 3]) -> View {
+        let (mut view, voters) = (View::default(), [2, 3, 4].map(NodeId));
+        for (node, epoch) in voters.into_iter().zip(terms) {
+            let mut soft = NodeSoftState::new(node, Incarnation(1));
+            soft.databases.push(CopyStatus {
+                database: "shop".to_owned(),
+                shard: 0,
+                group: GroupId(7),
+                kind: if node == voters[0] { CopyKind::Primary } else { CopyKind::Replica },
+                state: CopyState::Serving,
+                generation: 1,
+                epoch,
+                sequence: 0,
+                lag_ms: None,
+                voters: voters.to_vec(),
+                learners: Vec::new(),
+                problem: None,
+                snapshot_bytes: 0,
+                last: None,
+                sealed: None,
+                archive: None,
+                scrub: None,
+            });
+            view.soft.insert(node, soft.into());
+            view.members.insert(node, Liveness { state: NodeState::Alive, since_ms: 0 });
+        }
+        view
+    }
+
+    #[test]
+    fn a_replica_that_never_joined_leaves_unless_the_primary_is_deposed() {
+        assert!(may_leave(ME, GroupId(7), 0, &view([2, 2, 1])));
+        assert!(!may_leave(ME, GroupId(7), 0, &view([2, 3, 3])));
+        assert!(!may_leave(ME, GroupId(7), 3, &view([2, 2, 2])));
+        assert!(!may_leave(NodeId(3), GroupId(7), 0, &view([2, 2, 2])), "it is a voter");
     }
 
     #[test]
