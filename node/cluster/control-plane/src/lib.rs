@@ -23,6 +23,7 @@ pub mod formats;
 pub mod generation;
 pub mod idempotency;
 mod instances;
+pub mod links;
 pub mod losses;
 pub mod name_servers;
 pub mod operation;

@@ -10,6 +10,7 @@ use crate::command::Command;
 use crate::databases;
 use crate::formats;
 use crate::instances;
+use crate::links::CutLinks;
 use crate::operation;
 use crate::placement;
 use crate::rules::{Owners, rules};
@@ -27,7 +28,7 @@ pub enum Action {
     Propose(Command),
     /// Make exactly these nodes the control group's voters.
     ChangeVoters(BTreeSet<NodeId>),
-    /// Let another voter lead, because this node is to stop being one.
+    /// Let another voter lead, because this node is to stop being one or has cut links.
     TransferLeadership(NodeId),
 }
 
@@ -69,6 +70,13 @@ fn waits_for(placement: &Command, roles: &[Command]) -> bool {
 
 fn voter_changes(me: NodeId, state: &State, view: &View) -> Option<Action> {
     let wanted = placement::voters(state, view);
+    let can_lead =
+        |node| wanted.contains(&node) && view.is_up(node) && !view.is_broken(node, Role::Control);
+    if !view.voters_changing
+        && let Some(node) = CutLinks::of(view).better_leader(me, &view.voters, can_lead)
+    {
+        return Some(Action::TransferLeadership(node));
+    }
     if wanted == view.voters && !view.voters_changing {
         return None;
     }

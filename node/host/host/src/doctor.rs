@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use rung_control_plane::links::CutLinks;
 use rung_control_plane::operators::isolation_finding;
 use rung_control_plane::{State, View};
 use rung_proto::api::{Finding, NodeState, Severity};
@@ -36,7 +37,13 @@ pub fn examine(running: &Node, view: &View) -> Vec<Finding> {
     let node = &running.host;
     let state = node.control.state();
     let mut findings = Vec::new();
-    for warning in running.status(view).warnings {
+    let mut warnings = running.status(view).warnings;
+    for outage in CutLinks::of(view).outages(&state) {
+        warnings.retain(|warning| *warning != outage.summary);
+        let next = "both nodes are up; check the route and the firewall between their mesh ports";
+        findings.push(finding(Severity::Problem, "links", outage.summary, next));
+    }
+    for warning in warnings {
         findings.push(finding(Severity::Warning, "redundancy", warning, "`ctl status`"));
     }
     for record in state.nodes.values() {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use rung_control_plane::links::CutLinks;
 use rung_control_plane::rules::{Owners, has_role, owners, rules};
 use rung_control_plane::state::{NodeRecord, Pin};
 use rung_control_plane::{State, View, formats};
@@ -126,6 +127,7 @@ fn warnings(state: &State, view: &View) -> Vec<String> {
         }
         _ => {}
     }
+    warnings.extend(CutLinks::of(view).outages(state).into_iter().map(|outage| outage.summary));
     warnings.extend(rung_control_plane::restore::warnings(state));
     warnings.extend(rung_control_plane::passwords::warnings(state));
     let waited_for = formats::waited_for(state, view);

@@ -1,6 +1,7 @@
 //! What runs on every node for as long as it does, whatever roles it has.
 
 mod control_replica;
+mod links;
 mod peers;
 mod sampler;
 mod state_cache;
@@ -37,6 +38,7 @@ pub(crate) fn specs(node: &Arc<Host>) -> Vec<ChildSpec> {
     let mut specs = vec![
         ChildSpec::group(role_actor::name(Role::Control), control).role(Role::Control),
         peers::spec(node),
+        links::spec(node),
         state_cache::spec(node),
         sampler::spec(node),
         kept_logs::spec(node),

@@ -78,7 +78,7 @@ impl Storage {
             let copy = view.copy(node.id, shard.group)?;
             // A witness is there for votes; reads go to those that are wanted.
             let reads = copy.kind != CopyKind::Witness && copy.state == CopyState::Serving;
-            let serves = reads && view.is_up(node.id);
+            let serves = reads && view.reaches(self.host.id, node.id);
             Some(Copy { node: node.id, dc: node.dc.clone(), serves })
         });
         ShardPlace {

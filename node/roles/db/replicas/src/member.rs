@@ -8,6 +8,7 @@ use futures_util::future::join_all;
 use rung_backup::{Backups, Target};
 use rung_consensus::{Group, GroupConfig, OpenError};
 use rung_control_plane::databases::{MemberStep, postgres as plan};
+use rung_control_plane::links::CutLinks;
 use rung_control_plane::state::{DatabaseRecord, ShardRecord};
 use rung_control_plane::upgrade::preferred_primary;
 use rung_host::Host;
@@ -278,6 +279,16 @@ impl OpenReplica {
             open: nodes_where(&|_| true),
             following: nodes_where(&|it| (it.kind, it.state, it.epoch) == streaming),
         };
+        // A replica learns of a new primary only from the group's leader.
+        let is_open = |node| group.open.contains(&node);
+        if !group.changing
+            && let Some(node) =
+                CutLinks::of(view).better_leader(self.host.id, &group.voters, is_open)
+        {
+            let transfer = take_step(MemberStep::HandOver(node), self.member.group.clone());
+            self.step = Some(cx.spawn(transfer));
+            return None;
+        }
         match plan::next_step(&plan::copies(shard, state, view), &group)? {
             MemberStep::HandOver(node) => Some(node),
             step => {
@@ -306,7 +317,7 @@ async fn take_step(step: MemberStep, group: Group) {
         MemberStep::AddLearner(node) => group.add_learner(*node, MEMBERSHIP_TIMEOUT).await,
         MemberStep::RemoveLearner(node) => group.remove_learner(*node, MEMBERSHIP_TIMEOUT).await,
         MemberStep::ChangeVoters(voters) => group.change_voters(voters, MEMBERSHIP_TIMEOUT).await,
-        MemberStep::HandOver(_) => Ok(()),
+        MemberStep::HandOver(node) => group.transfer_leader(*node, MEMBERSHIP_TIMEOUT).await,
     };
     let name = &group.config().name;
     match result {

@@ -146,7 +146,7 @@ fn nearby_replica(me: NodeId, group: GroupId, state: &State, view: &View) -> Opt
     let dc = |node: NodeId| state.nodes.get(&node).map(|node| &node.dc);
     let streaming = (CopyKind::Replica, CopyState::Serving, primary.epoch);
     let is_streaming = |node: &NodeId| {
-        view.is_up(*node)
+        view.reaches(me, *node)
             && view.copy(*node, group).is_some_and(|it| (it.kind, it.state, it.epoch) == streaming)
     };
     let candidates = state.nodes.keys().copied().filter(is_streaming);

@@ -126,8 +126,10 @@ impl Routes {
     }
 
     fn avoid_suspects(&mut self, members: &MembershipView) {
+        let mine = self.role.host.soft.mine();
         for member in members.members.values() {
-            let avoid = member.state != MemberState::Alive;
+            let avoid =
+                member.state != MemberState::Alive || mine.unreachable.contains(&member.node);
             if self.avoided.insert(member.node, avoid) != Some(avoid) {
                 self.balancer.avoid_node(member.node, avoid);
             }
