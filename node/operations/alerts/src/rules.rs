@@ -68,6 +68,7 @@ pub(crate) fn evaluate(
         AlertRule::CronFailed => cron::evaluate(state),
         AlertRule::QueueGrowing => backlogs.evaluate(state, view, threshold),
         AlertRule::LimitReached => nodes::limits(state, view),
+        AlertRule::LinkDown => nodes::links(state, view),
     }
 }
 
@@ -75,7 +76,10 @@ pub(crate) fn evaluate(
 pub(crate) fn resolve_delay_ms(rule: AlertRule) -> u64 {
     match rule {
         AlertRule::QuorumLost | AlertRule::CertificateExpiring | AlertRule::CronFailed => 0,
-        AlertRule::NodeDown | AlertRule::ErrorRate | AlertRule::LimitReached => 10_000,
+        AlertRule::NodeDown
+        | AlertRule::ErrorRate
+        | AlertRule::LimitReached
+        | AlertRule::LinkDown => 10_000,
         AlertRule::DiskFilling | AlertRule::BackupBehind | AlertRule::QueueGrowing => 60_000,
     }
 }
@@ -85,7 +89,7 @@ pub(crate) fn removal(alert: &Alert, state: &State) -> Option<&'static str> {
     let name = alert.app.as_deref().unwrap_or_default();
     let app = state.apps.get(name).filter(|app| !app.removing);
     let (exists, reason) = match alert.rule {
-        AlertRule::QuorumLost => return None,
+        AlertRule::QuorumLost | AlertRule::LinkDown => return None,
         AlertRule::NodeDown | AlertRule::DiskFilling | AlertRule::LimitReached => {
             let node = alert.node.as_ref().unwrap_or(&alert.subject);
             (state.node_named(node).is_some(), "the node was removed")

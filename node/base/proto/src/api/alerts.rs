@@ -19,10 +19,11 @@ pub enum AlertRule {
     CronFailed,
     QueueGrowing,
     LimitReached,
+    LinkDown,
 }
 
 impl AlertRule {
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::NodeDown,
         Self::QuorumLost,
         Self::ErrorRate,
@@ -32,6 +33,7 @@ impl AlertRule {
         Self::CronFailed,
         Self::QueueGrowing,
         Self::LimitReached,
+        Self::LinkDown,
     ];
 
     pub fn name(self) -> &'static str {
@@ -45,17 +47,24 @@ impl AlertRule {
             Self::CronFailed => "cron-failed",
             Self::QueueGrowing => "queue-growing",
             Self::LimitReached => "limit-reached",
+            Self::LinkDown => "link-down",
         }
     }
 
     /// The cluster format that introduced the rule.
     pub fn format(self) -> u32 {
-        if self == Self::LimitReached { 14 } else { 12 }
+        match self {
+            Self::LinkDown => 15,
+            Self::LimitReached => 14,
+            _ => 12,
+        }
     }
 
     pub fn defaults(self) -> RuleSettings {
         let (threshold, for_ms) = match self {
-            Self::NodeDown | Self::QuorumLost | Self::LimitReached => (None, 30_000),
+            Self::NodeDown | Self::QuorumLost | Self::LimitReached | Self::LinkDown => {
+                (None, 30_000)
+            }
             Self::ErrorRate => (Some(Threshold::Percent(5)), 15_000),
             Self::DiskFilling => (Some(Threshold::Percent(90)), MINUTE_MS),
             Self::BackupBehind => (Some(Threshold::Ms(15 * MINUTE_MS)), MINUTE_MS),
@@ -93,7 +102,7 @@ pub struct RuleSettings {
 pub struct Alert {
     pub id: String,
     pub rule: AlertRule,
-    /// A node, an app, a domain, `APP/JOB`, `APP/QUEUE`, `NODE/LIMIT` or `cluster`.
+    /// A node, an app, a domain, `APP/JOB`, `APP/QUEUE`, `NODE/LIMIT`, `DC/DC` or `cluster`.
     pub subject: String,
     pub app: Option<String>,
     pub node: Option<String>,

@@ -1,5 +1,7 @@
-//! Rules about nodes: `node-down`, `disk-filling`, `limit-reached`, and the end of `quorum-lost`.
+//! Rules about nodes: `node-down`, `link-down`, `disk-filling`, `limit-reached`, and the end of
+//! `quorum-lost`.
 
+use rung_control_plane::links::CutLinks;
 use rung_control_plane::state::NodeRecord;
 use rung_control_plane::{State, View};
 use rung_proto::api::{AlertRule, NodeState};
@@ -31,6 +33,17 @@ pub(super) fn down(state: &State, view: &View) -> Verdicts {
         Some((name.clone(), verdict))
     };
     state.nodes.values().filter_map(judge).collect()
+}
+
+pub(super) fn links(state: &State, view: &View) -> Verdicts {
+    let firing = state.firing_alerts().filter(|alert| alert.rule == AlertRule::LinkDown);
+    let clear = || Verdict::Clear("the nodes that are up can reach each other".to_owned());
+    let mut verdicts: Verdicts = firing.map(|alert| (alert.subject.clone(), clear())).collect();
+    for outage in CutLinks::of(view).outages(state) {
+        let breach = Breach { summary: outage.summary, ..Breach::default() };
+        verdicts.insert(outage.subject, Verdict::Breached(breach));
+    }
+    verdicts
 }
 
 /// Rules are evaluated only with a quorum.

@@ -153,6 +153,17 @@ fn a_queue_fires_when_an_old_backlog_grows() {
 }
 
 #[test]
+fn a_cut_link_is_named_once_every_node_knows_the_rule() {
+    let mut world = World::new();
+    world.soft(2).unreachable.push(rung_proto::NodeId(1));
+    assert_eq!(world.after(60), "");
+    world.machine.state.format = 15;
+    assert_eq!(world.after(40), "the link between n1 in east and n2 in east is down");
+    world.soft(2).unreachable.clear();
+    assert_eq!(world.after(20), "");
+}
+
+#[test]
 fn a_reached_limit_is_named_once_every_node_knows_the_rule() {
     let mut world = World::new();
     let (name, option) = ("lb-connections".to_owned(), "--max-connections".to_owned());
