@@ -2,7 +2,7 @@
 
 use std::ops::{Deref, DerefMut};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use rung_consensus::OwnCopy;
@@ -27,6 +27,7 @@ use crate::status::{CopyState, Stop};
 use crate::token::Token;
 use crate::turn::Meter;
 use crate::write_lock::WriteLock;
+use crate::writer_thread::WriterSignal;
 use crate::writes::WriteLog;
 
 /// A copy's parts. Locks are taken in the order `write_lock`, `store`, `desk`.
@@ -38,7 +39,7 @@ pub(crate) struct Core {
     store: Mutex<Option<PageStore>>,
     pub desk: Mutex<Desk>,
     /// Rung when the writer thread may have something to do.
-    pub bell: Condvar,
+    pub bell: WriterSignal,
     pub gate: Gate,
     /// The limits of what the writer executes now.
     pub meter: Meter,
@@ -133,10 +134,10 @@ impl Core {
         let gate = store.gate();
         let desk = Desk::new();
         let sequences = SequenceValues::default();
-        Arc::new(Self {
+        Arc::new_cyclic(|core| Self {
             write_lock: WriteLock::default(),
             store: Mutex::new(Some(store)),
-            bell: Condvar::new(),
+            bell: WriterSignal::new(core.clone()),
             readers: Arc::new(Readers::new(gate.clone(), &config.limits, &sequences)),
             gate,
             meter: Meter::default(),
@@ -246,8 +247,9 @@ impl Core {
         match refused {
             Some((job, error)) => job.refuse(error),
             None if is_free => self.bell.notify_all(),
-            // Whoever has the writer looks for jobs when he is done.
-            None => {}
+            // Whoever has the writer looks for jobs when he is done. The thread enforces the
+            // time limits of an open transaction meanwhile.
+            None => self.bell.ensure_thread(),
         }
     }
 

@@ -49,6 +49,8 @@ pub(crate) struct Desk {
     pub transactions: u64,
     /// The writer, while nobody executes with it and no transaction has it.
     pub writer: Option<Box<Writer>>,
+    /// The writer's thread, while one runs.
+    pub thread: Option<std::thread::JoinHandle<()>>,
     pub checkpoint: CheckpointNeed,
     pub closes: bool,
 }
@@ -75,6 +77,7 @@ impl Desk {
             transaction: None,
             transactions: 0,
             writer: None,
+            thread: None,
             checkpoint: CheckpointNeed::No,
             closes: false,
         }

@@ -53,6 +53,7 @@ mod transaction;
 mod turn;
 mod write_lock;
 mod writer;
+mod writer_thread;
 mod writes;
 
 pub use archive::{LoggedEntries, LoggedEntry};

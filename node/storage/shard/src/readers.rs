@@ -14,6 +14,7 @@ use crate::config::Limits;
 use crate::error::ShardError;
 use crate::read::{Held, Holder, evict};
 use crate::turn::Meter;
+use crate::writer_thread::IDLE_TIMEOUT;
 
 /// A connection that reads, and what it may take.
 pub(crate) struct ReadConnection {
@@ -376,8 +377,16 @@ impl Readers {
                 continue;
             }
             threads.idle += 1;
-            threads = self.work.wait(threads).unwrap_or_else(PoisonError::into_inner);
+            let (woken, wait) = self
+                .work
+                .wait_timeout(threads, IDLE_TIMEOUT)
+                .unwrap_or_else(PoisonError::into_inner);
+            threads = woken;
             threads.idle -= 1;
+            if wait.timed_out() && threads.tasks.is_empty() {
+                threads.running -= 1;
+                return;
+            }
         }
     }
 

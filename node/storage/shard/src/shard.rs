@@ -1,9 +1,8 @@
 //! One copy of one shard, as its users see it.
 
 use std::any::Any;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
@@ -31,7 +30,7 @@ use crate::token::Token;
 use crate::turn::{Length, Turn};
 use crate::writer::Writer;
 use crate::writes::Writes;
-use crate::{hand_over, payload, propose, take_over, writer};
+use crate::{hand_over, payload, propose, take_over, writer_thread};
 
 /// One copy of one shard on this node. Clones are the same copy.
 #[derive(Clone)]
@@ -42,7 +41,6 @@ struct Inner {
     group: Group,
     consensus: Consensus,
     fresh: Fresh,
-    writer: Mutex<Option<JoinHandle<()>>>,
 }
 
 /// Handles are equal when they are the same copy, opened once.
@@ -105,17 +103,7 @@ impl Shard {
             Ok(group) => group,
             Err(error) => return Err(open_error(&core, error)),
         };
-        let for_writer = Arc::clone(&core);
-        let writer = std::thread::Builder::new()
-            .name("shard-write".to_owned())
-            .spawn(move || writer::run(for_writer));
-        let writer = match writer {
-            Ok(writer) => writer,
-            Err(error) => {
-                consensus.close(group.id()).await;
-                return Err(OpenError::Failed { group: group.id(), what: error.to_string() });
-            }
-        };
+        writer_thread::enable(&core);
         tokio::spawn(propose::propose_all(Arc::clone(&core), group.clone()));
         tokio::spawn(take_over::follow_group(Arc::clone(&core), group.clone()));
         Ok(Shard(Arc::new(Inner {
@@ -123,7 +111,6 @@ impl Shard {
             group,
             consensus: consensus.clone(),
             fresh: Fresh::default(),
-            writer: Mutex::new(Some(writer)),
         })))
     }
 
@@ -136,7 +123,7 @@ impl Shard {
         core.meter.evict();
         core.bell.notify_all();
         self.0.consensus.close(self.0.group.id()).await;
-        let writer = self.0.writer.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let writer = core.desk().thread.take();
         if let Some(writer) = writer {
             let joined = tokio::task::spawn_blocking(move || writer.join()).await;
             if !matches!(joined, Ok(Ok(()))) {

@@ -1,7 +1,7 @@
 //! What executes writes, and the thread that executes those that nobody else does.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
 use rung_pages::{Checkpoint, PageStore, PagesError, WriterTicket};
@@ -18,6 +18,7 @@ use crate::status::Stop;
 use crate::steps::Claim;
 use crate::transaction::Wanted;
 use crate::write_lock::Held;
+use crate::writer_thread::IDLE_TIMEOUT;
 
 /// How often a checkpoint that readers hold back is tried again while writing
 /// waits for it.
@@ -51,14 +52,11 @@ enum Next {
     Close,
 }
 
-/// Runs the writer's thread until the copy is closed. It executes what may take long
+/// Runs the writer's thread until it is idle or closed. It executes what may take long
 /// and what has gathered in the queue; the rest is done by those who want it.
-pub(crate) fn run(core: Arc<Core>) {
-    let writer =
-        Writer { core: Arc::clone(&core), connected: None, lock: None, claims: Vec::new() };
-    core.desk().writer = Some(Box::new(writer));
+pub(crate) fn run(core: &Arc<Core>) {
     loop {
-        match next(&core) {
+        match next(core) {
             Next::Execute(writer, job, epoch) => writer.execute(job, epoch),
             Next::Transaction(Wanted::Step(writer, step), epoch) => writer.step(step, epoch),
             Next::Transaction(Wanted::End(writer, why), _) => writer.end(why),
@@ -85,7 +83,7 @@ fn next(core: &Arc<Core>) -> Next {
                 if let Some(next) = next_job(core, &mut desk) {
                     return next;
                 }
-                Duration::from_secs(1)
+                IDLE_TIMEOUT
             }
         };
         if desk.epoch().is_none() && !desk.apart.is_empty() {
@@ -96,8 +94,8 @@ fn next(core: &Arc<Core>) -> Next {
             desk = core.desk();
             continue;
         }
-        let waited = core.bell.wait_timeout(desk, patience);
-        desk = waited.unwrap_or_else(PoisonError::into_inner).0;
+        let Some(woken) = core.bell.wait(core, desk, patience) else { return Next::Close };
+        desk = woken;
     }
 }
 
@@ -129,6 +127,10 @@ fn next_job(core: &Core, desk: &mut Desk) -> Option<Next> {
 }
 
 impl Writer {
+    pub fn new(core: Arc<Core>) -> Box<Self> {
+        Box::new(Self { core, connected: None, lock: None, claims: Vec::new() })
+    }
+
     /// The writer, if it is free and connected and nobody waits for it, to execute
     /// with it on this thread.
     pub fn take_free(core: &Arc<Core>, when: impl Fn(&Desk) -> bool) -> Option<(Box<Self>, u64)> {
