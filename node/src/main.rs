@@ -77,6 +77,8 @@ async fn roles(
 
 /// The first cluster format in which every node supports adaptive elections.
 const ADAPTIVE_ELECTIONS_SINCE: u32 = 8;
+/// The first cluster format in which every node accepts shared heartbeats.
+const SHARED_HEARTBEATS_SINCE: u32 = 15;
 /// What stopping in order may take before the process ends anyway.
 const STOP: Duration = Duration::from_secs(25);
 /// The libraries below say much about nothing, and strangers can make the DNS
@@ -274,6 +276,8 @@ async fn start(
     let upgrades = Upgrades::open(&host, process.clone()).await;
     let state = host.control.watch_state();
     host.consensus.adapt_elections(move || state.borrow().format >= ADAPTIVE_ELECTIONS_SINCE);
+    let (state, period) = (host.control.watch_state(), host.settings.timing().heartbeat());
+    host.consensus.allow_sleep(period, move || state.borrow().format >= SHARED_HEARTBEATS_SINCE);
     let backups = Backups::new(&host)?;
     let storage = Storage::start(&host, &backups)?;
     let history = rung_history::Recorder::new(&host)?;

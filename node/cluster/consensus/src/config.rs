@@ -18,6 +18,9 @@ pub struct GroupConfig {
     /// second, before it asks for votes. The first must exceed twice the heartbeat, and
     /// round trips between voters must take less than three quarters of it.
     pub election: (Duration, Duration),
+    /// The group sleeps after this long without a proposal, if [`crate::Consensus::allow_sleep`]
+    /// permits it. The next proposal then takes one more round trip.
+    pub sleep_after: Option<Duration>,
     /// A snapshot is made after this many entries since the last one.
     pub snapshot_entries: u64,
     /// And after this many bytes of entries since the last one.
@@ -51,6 +54,7 @@ impl GroupConfig {
             name: name.into(),
             heartbeat: Duration::from_millis(250),
             election: (Duration::from_secs(1), Duration::from_secs(2)),
+            sleep_after: Some(Duration::from_secs(5)),
             snapshot_entries: 10_000,
             snapshot_bytes: 64 << 20,
             keep_entries: 1_000,

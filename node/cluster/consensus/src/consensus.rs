@@ -25,7 +25,7 @@ use crate::election_timer::{IsEnabled, SharedTimer};
 use crate::error::{OpenError, Refusal};
 use crate::group::{Group, GroupInner};
 use crate::log::{GroupLog, drop_log, is_without_replica};
-use crate::message::{SnapshotHeader, decode_request};
+use crate::message::{Request, SnapshotHeader, decode_request};
 use crate::network::{ByteStream, Network};
 use crate::peer::{Peers, stream_answer};
 use crate::quorum_loss::yield_without_quorum;
@@ -34,6 +34,8 @@ use crate::receive;
 use crate::replica::{InUse, Replica, Unused};
 use crate::report::{keep_beating, status_of, watch_group};
 use crate::returning::{Return, Returning};
+use crate::shared_heartbeat::{HeartbeatReceiver, HeartbeatSender};
+use crate::sleep::Sleep;
 use crate::snapshot_store::SnapshotStore;
 use crate::state_machine::StateMachine;
 use crate::turns::Turns;
@@ -70,6 +72,8 @@ struct Inner {
     writers: Arc<Semaphore>,
     receivers: Semaphore,
     adaptive: OnceLock<IsEnabled>,
+    /// Present once the task runs that wakes sleeping groups.
+    heartbeats: OnceLock<HeartbeatReceiver>,
 }
 
 enum Slot {
@@ -124,6 +128,7 @@ impl Consensus {
             writers: Arc::new(Semaphore::new(SNAPSHOTS_AT_ONCE)),
             receivers: Semaphore::new(SNAPSHOTS_AT_ONCE),
             adaptive: OnceLock::new(),
+            heartbeats: OnceLock::new(),
         }))
     }
 
@@ -136,6 +141,22 @@ impl Consensus {
     pub fn adapt_elections(&self, is_enabled: impl Fn() -> bool + Send + Sync + 'static) {
         let is_enabled: IsEnabled = Arc::new(is_enabled);
         self.0.adaptive.get_or_init(|| is_enabled);
+    }
+
+    /// Lets idle groups with adaptive elections sleep. They share one heartbeat to each peer every
+    /// `period`, which must not exceed their own heartbeat interval.
+    ///
+    /// `is_enabled` must be false while any node may run a version without shared heartbeats.
+    pub fn allow_sleep(
+        &self,
+        period: Duration,
+        is_enabled: impl Fn() -> bool + Send + Sync + 'static,
+    ) {
+        if self.0.heartbeats.set(HeartbeatReceiver::default()).is_ok() {
+            let inner = Arc::downgrade(&self.0);
+            let node = move || inner.upgrade().map(Self);
+            tokio::spawn(HeartbeatSender::default().run(node, period, Arc::new(is_enabled)));
+        }
     }
 
     /// Opens a group and, if it has no log yet, makes `voters` its first voters.
@@ -269,16 +290,21 @@ impl Consensus {
         let reported = raft.wait(Some(FIRST_REPORT)).metrics(reports, "the first report").await;
         let now = status_of(&reported.map_err(|error| failed(error.to_string()))?);
         let (sender, status) = watch::channel(now);
+        let (sender, sleep) = (Arc::new(sender), Sleep::default());
+        let status_sender = Arc::downgrade(&sender);
         let returns = Return::new(log.clone(), returning.clone());
-        tokio::spawn(keep_beating(raft.clone(), status.clone(), config.heartbeat));
+        tokio::spawn(keep_beating(raft.clone(), status.clone(), sleep.clone(), config.heartbeat));
         let timer = adaptive.map(|is_enabled| SharedTimer::new(config.election, is_enabled));
         let turns = Turns::new(shared.node, &config, returning.clone(), timer.clone());
-        tokio::spawn(turns.run(raft.clone(), status.clone()));
+        tokio::spawn(turns.run(raft.clone(), status.clone(), sleep.clone()));
         if timer.is_some() {
-            let lease = config.election_max();
-            tokio::spawn(yield_without_quorum(raft.clone(), status.clone(), peers.clone(), lease));
+            let (peers, sleep, lease) = (peers.clone(), sleep.clone(), config.election_max());
+            tokio::spawn(yield_without_quorum(raft.clone(), status.clone(), peers, sleep, lease));
         }
-        tokio::spawn(watch_group(raft.clone(), returns, sender, snapshot_due));
+        // The other tasks of a stopped group must wake to exit.
+        let (stopped, tasks) =
+            (watch_group(raft.clone(), returns, sender, snapshot_due), sleep.clone());
+        tokio::spawn(stopped.map(move |()| tasks.revoke_lease()));
         if may_campaign && membership.voter_ids().eq([shared.node.0]) {
             // Nobody else could lead, so there is nothing to wait for.
             raft.trigger().elect(false).await.map_err(|error| failed(error.to_string()))?;
@@ -293,6 +319,8 @@ impl Consensus {
             log,
             store,
             status,
+            status_sender,
+            sleep,
             returning,
             heard: Mutex::default(),
             timer,
@@ -413,6 +441,12 @@ impl Consensus {
         let (header, entries) =
             decode_request(body).map_err(|error| Refusal::Malformed(error.to_string()))?;
         self.check_generation(header.generation)?;
+        if let Some(heartbeats) = self.0.heartbeats.get()
+            && let Request::SharedHeartbeat { list, groups } = header.request
+        {
+            let answer = heartbeats.receive(self, from, list, groups);
+            return Ok(ready(Ok(Bytes::from(encoding::encode(&answer)))).boxed());
+        }
         let group = self.group(header.group).ok_or(Refusal::UnknownGroup(header.group))?;
         Ok(async move {
             let answer = group.answer(from, header.request, entries).await?;

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{
     ChangeMembershipError, ClientWriteError, ForwardReason, LinearizableReadError, RaftError,
@@ -31,6 +32,7 @@ use crate::peer::Peers;
 use crate::raft_types::{RaftEntry, Types, log_id, position};
 use crate::replica::{self, Replica, Unused};
 use crate::returning::Returning;
+use crate::sleep::Sleep;
 use crate::snapshot_store::SnapshotStore;
 use crate::state_machine::Landing;
 use crate::status::GroupStatus;
@@ -61,6 +63,8 @@ pub(crate) struct GroupInner {
     pub(crate) log: GroupLog,
     pub(crate) store: SnapshotStore,
     pub(crate) status: watch::Receiver<GroupStatus>,
+    pub(crate) status_sender: Weak<watch::Sender<GroupStatus>>,
+    pub(crate) sleep: Sleep,
     pub(crate) returning: Returning,
     /// When the leader last sent something.
     pub(crate) heard: Mutex<Option<Instant>>,
@@ -125,6 +129,9 @@ impl Group {
         let _turn = inner.waiting.try_acquire().map_err(|_| ProposeError::Overloaded)?;
         let _room =
             inner.waiting_bytes.try_acquire_many(size).map_err(|_| ProposeError::Overloaded)?;
+        if timeout_at(until, self.wake()).await.is_err() {
+            return Err(self.no_quorum());
+        }
         let write = inner.raft.client_write(entry::proposal(&payload));
         match timeout_at(until, write).await {
             Ok(Ok(response)) => {
@@ -133,8 +140,7 @@ impl Group {
             Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to))))
                 if to.reason == ForwardReason::LeaseExpired =>
             {
-                let millis = self.0.status.borrow().millis_since_quorum().unwrap_or_default();
-                Err(ProposeError::NoQuorum { millis })
+                Err(self.no_quorum())
             }
             Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to)))) => {
                 Err(ProposeError::NotLeader { leader: known_leader(to.leader_id) })
@@ -143,6 +149,11 @@ impl Group {
             // entry gave way to another leader's.
             Ok(Err(_)) | Err(_) => Err(ProposeError::OutcomeUnknown),
         }
+    }
+
+    fn no_quorum(&self) -> ProposeError {
+        let millis = self.0.status.borrow().millis_since_quorum().unwrap_or_default();
+        ProposeError::NoQuorum { millis }
     }
 
     /// Refuses early, while it is certain that nothing was proposed.
@@ -243,7 +254,7 @@ impl Group {
     /// Only the leader can do this.
     pub async fn add_learner(&self, node: NodeId, deadline: Duration) -> Result<(), ChangeError> {
         let change = self.0.raft.add_learner(node.0, EmptyNode {}, false);
-        self.changed(tokio::time::timeout(deadline, change).await)
+        self.changed(tokio::time::timeout(deadline, self.wake().then(|()| change)).await)
     }
 
     /// Removes a node that follows without voting.
@@ -257,7 +268,7 @@ impl Group {
     ) -> Result<(), ChangeError> {
         let members = ChangeMembers::RemoveNodes(BTreeSet::from([node.0]));
         let change = self.0.raft.change_membership(members, false);
-        self.changed(tokio::time::timeout(deadline, change).await)
+        self.changed(tokio::time::timeout(deadline, self.wake().then(|()| change)).await)
     }
 
     /// Makes exactly these nodes the voters, by way of a joint membership. New
@@ -274,7 +285,7 @@ impl Group {
     ) -> Result<(), ChangeError> {
         let voters: BTreeSet<u64> = voters.iter().map(|id| id.0).collect();
         let change = self.0.raft.change_membership(voters, false);
-        self.changed(tokio::time::timeout(deadline, change).await)
+        self.changed(tokio::time::timeout(deadline, self.wake().then(|()| change)).await)
     }
 
     fn changed<T>(
@@ -375,6 +386,8 @@ impl Group {
         if to == self.0.node {
             return Ok(());
         }
+        timeout_at(until, self.wake()).await.map_err(|_| ChangeError::OutcomeUnknown)?;
+        self.0.sleep.begin_transfer(self.0.log.newest_vote_term());
         let asked = self.0.raft.trigger().transfer_leader(to.0).await;
         asked.map_err(|fatal| ChangeError::Stopped(fatal.to_string()))?;
         let leads = status.wait_for(|status| status.leader == Some(to));
@@ -391,13 +404,13 @@ impl Group {
         self.0.store.handled()
     }
 
-    fn update_timer(&self, update: impl FnOnce(&mut ElectionTimer, Duration)) {
+    pub(crate) fn update_timer(&self, update: impl FnOnce(&mut ElectionTimer, Duration)) {
         if let Some(timer) = &self.0.timer {
             timer.with(update);
         }
     }
 
-    fn hear(&self, term: u64) {
+    pub(crate) fn hear(&self, term: u64) {
         self.update_timer(|timer, now| timer.hear_leader(now, term));
         *self.0.heard.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
     }
@@ -426,6 +439,7 @@ impl Group {
             metrics.vote
         };
         self.update_timer(ElectionTimer::waive);
+        self.0.sleep.revoke_lease();
         // Sent to ourselves and naming another: its only effect is that the lease of
         // this leader is over here.
         let lets_go = TransferLeaderRequest::new(vote, leader.0, None);
@@ -468,7 +482,13 @@ impl Group {
     ) -> Result<Answer, Refusal> {
         let raft = &self.0.raft;
         let stopped = |error: RaftError<Types>| Refusal::Stopped(error.to_string());
+        if let Request::Vote { transfer: false, .. } | Request::PreVote { .. } = request
+            && let Some(refusal) = self.vote_refusal()
+        {
+            return Ok(refusal);
+        }
         match request {
+            Request::SharedHeartbeat { .. } => Err(Refusal::UnknownGroup(self.id())),
             Request::Vote { .. } | Request::PreVote { .. } | Request::Transfer { .. }
                 if self.0.returning.is_true() =>
             {
@@ -498,6 +518,7 @@ impl Group {
             Request::Transfer { ballot, to, last } => {
                 speaks_for_itself(from, &ballot)?;
                 self.update_timer(ElectionTimer::waive);
+                self.0.sleep.revoke_lease();
                 let rpc = TransferLeaderRequest::new(ballot.into(), to.0, last.map(log_id));
                 let answer = raft.handle_transfer_leader(rpc).await;
                 let answer = answer.map_err(|fatal| Refusal::Stopped(fatal.to_string()))?;

@@ -35,8 +35,10 @@ mod report;
 mod returning;
 mod runtime;
 mod sending;
+mod shared_heartbeat;
 #[cfg(any(test, feature = "simulation"))]
 pub mod simulation;
+mod sleep;
 mod snapshot_format;
 mod snapshot_store;
 mod state_machine;

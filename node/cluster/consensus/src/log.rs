@@ -219,6 +219,11 @@ impl GroupLog {
         self.known().committed.as_ref().map(position)
     }
 
+    /// The term of the last vote that was saved, which happens before the vote takes effect.
+    pub(crate) fn newest_vote_term(&self) -> u64 {
+        self.known().vote.map_or(0, |vote| vote.leader_id.term)
+    }
+
     fn known(&self) -> std::sync::MutexGuard<'_, Known> {
         self.0.known.lock().expect("the lock is held for assignments only")
     }

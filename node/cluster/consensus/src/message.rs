@@ -13,12 +13,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::entry;
 use crate::raft_types::{RaftEntry, RaftVote, position};
+use crate::shared_heartbeat::GroupList;
 use crate::status::Position;
 
 /// The largest request that is accepted, in bytes.
 pub const MAX_REQUEST: usize = 4 << 20;
-/// The largest header of a request, in bytes.
-const MAX_HEADER: usize = 64 << 10;
+/// The largest header of a request, in bytes. A shared heartbeat has up to 28 per group.
+const MAX_HEADER: usize = 1 << 20;
 const ENTRY_HEADER: usize = 12;
 
 /// Bytes that are not a message.
@@ -119,6 +120,12 @@ pub(crate) enum Request {
     IsComplete {
         deadline_ms: u32,
     },
+    /// A heartbeat for all groups of a list, whichever group the header names. `groups` is omitted
+    /// once the receiver has the list. Since cluster format 15.
+    SharedHeartbeat {
+        list: u64,
+        groups: Option<GroupList>,
+    },
 }
 
 /// What it answers.
@@ -137,6 +144,9 @@ pub(crate) enum Answer {
     NotLeader(Option<NodeId>),
     NoQuorum,
     Complete(bool),
+    // The groups that did not confirm the leader, and whether each is open on the node.
+    SharedHeartbeat { unconfirmed: Vec<(GroupId, bool)> },
+    UnknownList,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

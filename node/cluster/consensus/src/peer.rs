@@ -94,7 +94,7 @@ impl Peers {
         Generation(self.generation.load(Ordering::Acquire))
     }
 
-    fn call(
+    pub(crate) fn call(
         &self,
         to: NodeId,
         request: Request,

@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep};
 use crate::peer::Peers;
 use crate::raft_types::Types;
 use crate::replica::Replica;
+use crate::sleep::Sleep;
 use crate::status::{GroupRole, GroupStatus};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -42,6 +43,7 @@ pub(crate) async fn yield_without_quorum(
     raft: Raft<Types, Replica>,
     mut status: watch::Receiver<GroupStatus>,
     peers: Peers,
+    group_sleep: Sleep,
     lease: Duration,
 ) {
     let matters = |now: &GroupStatus| now.is_leader() || matches!(now.role, GroupRole::Stopped(_));
@@ -68,6 +70,9 @@ pub(crate) async fn yield_without_quorum(
         previous = current;
         // With a quorum, nothing is due before the lease lapses.
         sleep(lease.saturating_sub(contact.elapsed()).max(lease / 16)).await;
+        if current == Phase::Heartbeats {
+            group_sleep.until_awake().await;
+        }
     }
 }
 

@@ -14,6 +14,7 @@ use crate::group::known_leader;
 use crate::raft_types::{Types, position};
 use crate::replica::Replica;
 use crate::returning::Return;
+use crate::sleep::Sleep;
 use crate::status::{GroupRole, GroupStatus};
 
 fn node_ids(ids: impl Iterator<Item = u64>) -> BTreeSet<NodeId> {
@@ -60,6 +61,7 @@ pub(crate) fn status_of(metrics: &RaftMetrics<Types>) -> GroupStatus {
 pub(crate) async fn keep_beating(
     raft: Raft<Types, Replica>,
     mut status: watch::Receiver<GroupStatus>,
+    sleep: Sleep,
     every: Duration,
 ) {
     let matters =
@@ -73,6 +75,7 @@ pub(crate) async fn keep_beating(
             return;
         }
         tokio::time::sleep(every).await;
+        sleep.until_awake().await;
     }
 }
 
@@ -81,12 +84,12 @@ pub(crate) async fn keep_beating(
 pub(crate) async fn watch_group(
     raft: Raft<Types, Replica>,
     mut returns: Return,
-    status: watch::Sender<GroupStatus>,
+    status: Arc<watch::Sender<GroupStatus>>,
     snapshot_due: Arc<Notify>,
 ) {
     let mut metrics = raft.metrics();
     loop {
-        let (now, complete) = {
+        let (mut now, complete) = {
             let report = metrics.borrow_and_update();
             (status_of(&report), returns.is_due(&report))
         };
@@ -98,7 +101,13 @@ pub(crate) async fn watch_group(
                 Err(error) => tracing::warn!(%error, "cannot re-enable elections on a replica"),
             }
         }
-        status.send_replace(now);
+        status.send_modify(|status| {
+            // openraft does not know of shared heartbeats.
+            if now.is_leader() && now.term == status.term && !now.changing {
+                now.quorum_acknowledged = now.quorum_acknowledged.max(status.quorum_acknowledged);
+            }
+            std::mem::swap(status, &mut now);
+        });
         if stopped {
             return;
         }

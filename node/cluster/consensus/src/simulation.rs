@@ -18,6 +18,8 @@ mod faulty_log;
 #[cfg(test)]
 mod founding;
 #[cfg(test)]
+mod idle;
+#[cfg(test)]
 mod late_responses;
 mod links;
 #[cfg(test)]

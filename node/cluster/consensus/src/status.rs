@@ -68,7 +68,8 @@ pub struct GroupStatus {
     /// The last entry known to be durable on each replica; only on the leader.
     pub matched: BTreeMap<NodeId, Option<u64>>,
     /// When a quorum last acknowledged this leader; only on the leader. The
-    /// time is that at which the acknowledged message was sent.
+    /// time is that at which the acknowledged message was sent. While the group
+    /// sleeps, it advances without notifying the watchers.
     pub quorum_acknowledged: Option<Instant>,
 }
 

@@ -20,6 +20,7 @@ use crate::election_timer::SharedTimer;
 use crate::raft_types::Types;
 use crate::replica::Replica;
 use crate::returning::Returning;
+use crate::sleep::Sleep;
 use crate::status::{GroupRole, GroupStatus};
 
 /// How long the task sleeps when only a change of the status can concern it.
@@ -85,6 +86,7 @@ impl Turns {
         mut self,
         raft: Raft<Types, Replica>,
         mut status: watch::Receiver<GroupStatus>,
+        sleep: Sleep,
     ) {
         self.term = status.borrow().term;
         let mut wake = pin!(sleep_until(Instant::now()));
@@ -98,6 +100,17 @@ impl Turns {
                 self.update_turn(now, &status);
                 self.hold(&status, now.saturating_duration_since(wake.deadline()))
             };
+            if sleep.is_asleep() {
+                raft.runtime_config().elect(false);
+                raft.runtime_config().tick(false);
+                sleep.until_awake().await;
+                raft.runtime_config().tick(true);
+                wake.as_mut().reset(Instant::now());
+                continue;
+            }
+            // openraft's own election timeout expires during a sleep.
+            let deadline = sleep.election_deadline().filter(|(term, _)| *term == self.term);
+            let hold = deadline.map_or(hold, |(_, at)| hold.max(at.saturating_duration_since(now)));
             // A replica that has yet to return stays out of elections altogether.
             if !self.returning.is_true() {
                 raft.runtime_config().elect(self.turn.is_none() && hold.is_zero());

@@ -60,6 +60,8 @@ pub struct Control {
 fn group_config() -> GroupConfig {
     let mut config = GroupConfig::new(GROUP, "control");
     config.snapshot_entries = 5_000;
+    // Its own heartbeats are less frequent than the shared ones.
+    config.sleep_after = None;
     config
 }
 

@@ -118,6 +118,9 @@ fn silent_leader(group: &Group) -> Option<NodeId> {
 
 /// The groups of this node that have not heard of their leader.
 fn silent_groups(storage: &Storage) -> Vec<Silent> {
+    if storage.host.consensus.groups().iter().all(|group| silent_leader(group).is_none()) {
+        return Vec::new();
+    }
     let copies = storage.replicas().into_iter().map(|copy| (copy.record.group, Some(copy.record)));
     let others = storage.external().into_iter().map(|copy| (copy.group, None));
     // Clients of a cache wait until it has given the slots of a dead node to others.

@@ -31,7 +31,7 @@ pub(super) const GROUP: GroupId = GroupId(7);
 pub(super) struct Life {
     pub group: Group,
     pub registers: Shared,
-    consensus: Consensus,
+    pub consensus: Consensus,
     wal: Wal,
     alive: Arc<AtomicBool>,
     /// Its replica is being dropped, which ends the group.
@@ -75,6 +75,7 @@ pub(super) fn config() -> GroupConfig {
     GroupConfig {
         heartbeat: Duration::from_millis(50),
         election: (Duration::from_millis(150), Duration::from_millis(300)),
+        sleep_after: None,
         snapshot_entries: 60,
         keep_entries: 10,
         append_bytes: 400,
@@ -201,6 +202,7 @@ impl Cluster {
         });
         if self.is_adaptive.load(Ordering::Relaxed) {
             consensus.adapt_elections(|| true);
+            consensus.allow_sleep(self.config.heartbeat, || true);
         }
         let bug = self.bug;
         let saved = self.nodes()[&id].saved.clone();

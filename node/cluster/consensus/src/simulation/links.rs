@@ -43,6 +43,7 @@ impl Weather {
 struct State {
     rng: SmallRng,
     weather: Weather,
+    calls: u64,
     cut: BTreeSet<(NodeId, NodeId)>,
     /// Nodes whose messages are held back until then.
     paused: BTreeMap<NodeId, Instant>,
@@ -75,6 +76,7 @@ impl Links {
         let state = State {
             rng: SmallRng::seed_from_u64(seed),
             weather: Weather::FAIR,
+            calls: 0,
             cut: BTreeSet::new(),
             paused: BTreeMap::new(),
             buffered: BTreeMap::new(),
@@ -128,6 +130,11 @@ impl Links {
     /// does not drop them.
     pub fn buffer_responses(&self, from: NodeId, to: NodeId, until: Instant) {
         self.state().buffered.insert((from, to), until);
+    }
+
+    /// How many calls have been sent.
+    pub fn calls(&self) -> u64 {
+        self.state().calls
     }
 
     fn life(&self, node: NodeId) -> Option<(u64, Consensus)> {
@@ -215,6 +222,7 @@ impl Network for Link {
         if !links.lives(from, life) {
             return ready(Err(NetworkError::Unreachable(to, "crashed".to_owned()))).boxed();
         }
+        links.state().calls += 1;
         links.note(&body);
         let (sender, answer) = oneshot::channel();
         let sender = Arc::new(Mutex::new(Some(sender)));

@@ -33,7 +33,7 @@ async fn stall_leaders(cluster: &Arc<Cluster>, seed: u64, rounds: u64) -> u64 {
     term().unwrap() - before.unwrap()
 }
 
-async fn time_to_replace(
+pub(super) async fn time_to_replace(
     cluster: &Cluster,
     leader: NodeId,
     mut poll: impl AsyncFnMut(),

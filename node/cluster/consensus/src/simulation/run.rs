@@ -59,6 +59,8 @@ pub(super) enum Kind {
     Drops,
     /// All of them, with state machines that keep their states by themselves.
     OwnCopies,
+    /// All of them, with clients that write in bursts, between which the group sleeps.
+    Idle,
 }
 
 impl Kind {
@@ -71,6 +73,7 @@ impl Kind {
         let config = cluster::config();
         match self {
             Kind::Drops => GroupConfig { snapshot_entries: 1 << 30, ..config },
+            Kind::Idle => GroupConfig { sleep_after: Some(config.heartbeat), ..config },
             Kind::All | Kind::Crashes | Kind::OwnCopies => config,
         }
     }
@@ -95,6 +98,7 @@ pub(super) fn block_on<T>(seed: u64, simulation: impl Future<Output = T>) -> T {
 async fn simulate(plan: Plan) -> Outcome {
     let founders = plan.kind.founders();
     let cluster = Cluster::new(plan.seed, NODES, plan.bug, plan.kind.config());
+    cluster.set_adaptive(plan.kind == Kind::Idle);
     if plan.kind == Kind::OwnCopies {
         cluster.keep_states();
     }
@@ -107,7 +111,7 @@ async fn simulate(plan: Plan) -> Outcome {
         .map(|number| {
             let rng = SmallRng::seed_from_u64(plan.seed.wrapping_mul(97).wrapping_add(number));
             let client = Client { cluster: Arc::clone(&cluster), ids: Arc::clone(&ids), rng };
-            tokio::spawn(client.work(until))
+            tokio::spawn(client.work(until, plan.kind))
         })
         .collect();
     let mut faults = Trouble {
@@ -145,14 +149,18 @@ struct Client {
 }
 
 impl Client {
-    async fn work(mut self, until: Instant) {
+    async fn work(mut self, until: Instant, kind: Kind) {
         while Instant::now() < until {
             let pause = Duration::from_micros(self.rng.random_range(0..20_000));
             sleep(pause).await;
+            let is_idle = kind == Kind::Idle && (until - Instant::now()).as_millis() % 1500 > 400;
+            if is_idle && self.rng.random_bool(0.997) {
+                continue;
+            }
             let Some(life) = self.choose() else { continue };
             let key = self.rng.random_range(0..KEYS);
             let deadline = Duration::from_millis(self.rng.random_range(50..1500));
-            if self.rng.random_bool(0.6) {
+            if !is_idle && self.rng.random_bool(0.6) {
                 let id = self.ids.fetch_add(1, Ordering::Relaxed);
                 write(&self.cluster, &life, Command { key, id }, deadline).await;
             } else {
@@ -244,7 +252,7 @@ impl Trouble {
 
     async fn next(&mut self) {
         match self.kind {
-            Kind::All | Kind::OwnCopies => self.any().await,
+            Kind::All | Kind::OwnCopies | Kind::Idle => self.any().await,
             Kind::Crashes => self.crash_or_weather().await,
             Kind::Drops => self.change_or_disturb().await,
         }

@@ -67,6 +67,12 @@ fn states_that_keep_themselves_break_no_promise() {
 }
 
 #[test]
+fn sleeping_groups_break_no_promise() {
+    let time = Duration::from_secs(2 * SECONDS);
+    nothing_is_found("sleeping_groups", |seed| Plan { kind: Kind::Idle, time, ..plan(seed) });
+}
+
+#[test]
 fn a_state_that_calls_durable_what_it_has_only_applied_is_caught() {
     let (seed, outcome) =
         caught(Bug::CallAppliedDurable, Kind::OwnCopies).expect("no seed noticed it");

@@ -7,6 +7,7 @@ mod archive;
 mod claims;
 mod drafts;
 mod gathering;
+mod idle;
 mod interactive;
 mod limits;
 mod one_copy;

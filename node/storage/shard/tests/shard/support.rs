@@ -168,6 +168,7 @@ impl Cluster {
         let group = GroupConfig {
             heartbeat: Duration::from_millis(100),
             election: (Duration::from_millis(400), Duration::from_millis(800)),
+            sleep_after: None,
             ..GroupConfig::new(GROUP, format!("db/test/{node}"))
         };
         let mut config = ShardConfig::new(self.dir(node).join("shard"), group, id(node));
@@ -195,6 +196,10 @@ impl Cluster {
             wal: wal.clone(),
             network: Arc::new(Link { links: Arc::clone(&self.links), from: id(node) }),
         });
+        if let GroupConfig { sleep_after: Some(_), heartbeat, .. } = self.config(node).group {
+            consensus.adapt_elections(|| true);
+            consensus.allow_sleep(heartbeat, || true);
+        }
         self.links.nodes.lock().unwrap().insert(id(node), consensus.clone());
         let shard = Shard::open(self.config(node), &consensus, first).await?;
         self.nodes.insert(node, Node { consensus, shard, wal });
