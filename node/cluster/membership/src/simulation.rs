@@ -75,6 +75,7 @@ pub struct Cluster {
     settings: Settings,
     network: Network,
     nodes: Vec<Node>,
+    cuts: Vec<(usize, usize)>,
     queue: BTreeMap<(Duration, u64), Happening>,
     sequence: u64,
     rng: StdRng,
@@ -93,6 +94,7 @@ impl Cluster {
             settings,
             network,
             nodes: nodes.collect(),
+            cuts: Vec::new(),
             queue: BTreeMap::new(),
             sequence: 0,
             rng: StdRng::seed_from_u64(seed),
@@ -189,6 +191,11 @@ impl Cluster {
         node.paused = true;
         node.resumes = node.resumes.max(resumes);
         self.push(resumes, Happening::Resume(index));
+    }
+
+    /// Cuts the link between two nodes in both directions.
+    pub fn cut(&mut self, one: usize, other: usize) {
+        self.cuts.extend([(one, other), (other, one)]);
     }
 
     /// Puts a node on one side of a partition; nodes of different sides do not
@@ -378,6 +385,7 @@ impl Cluster {
 
     fn reaches(&self, from: usize, to: usize) -> bool {
         self.nodes.get(to).is_some_and(|node| node.side == self.nodes[from].side)
+            && !self.cuts.contains(&(from, to))
     }
 
     fn reliable_delay(&mut self) -> Duration {

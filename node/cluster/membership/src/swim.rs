@@ -507,6 +507,9 @@ impl Swim {
         self.known.insert(node, known);
         if state == MemberState::Suspect {
             self.doubt(now, node);
+        } else if state_before == Some(MemberState::Suspect) {
+            // The verdict has arrived. Direct pings over a cut link would raise the suspicion again.
+            self.hints.remove(&node);
         }
         if visible {
             self.emit(Event::Changed { member, before: state_before });

@@ -230,6 +230,16 @@ fn a_removed_node_is_gone_everywhere() {
 }
 
 #[test]
+fn a_refuted_suspicion_across_a_cut_link_is_not_raised_again() {
+    let mut cluster = Cluster::settled(3, Settings::lan(), Network::lan(0.0), 12);
+    cluster.cut(0, 1);
+    cluster.command(0, |swim, now| swim.hint(now, node_id(1)));
+    cluster.run_for(seconds(30));
+    assert_eq!(cluster.swim(0).unwrap().counters().suspicions, 1);
+    assert_eq!(downs(&cluster), []);
+}
+
+#[test]
 fn a_hint_speeds_detection_up_and_proves_nothing() {
     let mut cluster = Cluster::settled(32, Settings::lan(), Network::lan(0.0), 12);
     let began = cluster.now();
