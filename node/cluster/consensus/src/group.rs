@@ -236,7 +236,11 @@ impl Group {
         }
     }
 
-    async fn wait_until_applied(&self, index: u64, until: Instant) -> Result<(), ReadError> {
+    pub(crate) async fn wait_until_applied(
+        &self,
+        index: u64,
+        until: Instant,
+    ) -> Result<(), ReadError> {
         let left = until.saturating_duration_since(Instant::now());
         let wait = self.0.raft.wait(Some(left));
         match wait.applied_index_at_least(Some(index), "a read").await {

@@ -44,6 +44,7 @@ mod snapshot_store;
 mod state_machine;
 mod status;
 mod turns;
+mod unopposed;
 mod watch;
 
 pub use applied_log::AppliedLog;

@@ -32,5 +32,7 @@ mod run;
 mod suspicion;
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod two_voters;
 
 pub use links::{Link, Links, Weather};

@@ -70,7 +70,7 @@ impl Fresh {
         }
         let sent = Instant::now();
         let left = until.saturating_duration_since(sent);
-        let confirmed = group.read_barrier(left).await.map_err(|error| match error {
+        let confirmed = group.freshness_barrier(left).await.map_err(|error| match error {
             ReadError::Deadline => WAITED,
             ReadError::NotLeader { .. } | ReadError::NoQuorum(_) => ShardError::NoQuorum,
             ReadError::Stopped(why) => ShardError::Stopped(why),

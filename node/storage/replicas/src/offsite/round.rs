@@ -22,10 +22,13 @@ pub struct Round {
 impl Round {
     pub async fn begin(shard: &Shard, is_flush: bool) -> Result<Self, Failure> {
         let (started_ms, cancel) = (now_ms(), Cancel::new());
-        let read = shard.read(ReadLevel::Linearizable, CONFIRM_TIMEOUT, &cancel, |_, _| ());
-        let ((), token) = read.await.map_err(|error| {
-            Failure::new(Code::NoQuorum, "the newest commit cannot be confirmed").because(error)
-        })?;
+        let unconfirmed = || Failure::new(Code::NoQuorum, "the newest commit cannot be confirmed");
+        // A linearizable read may succeed without a quorum, and a primary that was fenced for a
+        // recovery may still reach the backup target.
+        let confirmed = shard.group().read_barrier(CONFIRM_TIMEOUT).await;
+        confirmed.map_err(|error| unconfirmed().because(error))?;
+        let read = shard.read(ReadLevel::Any, CONFIRM_TIMEOUT, &cancel, |_, _| ());
+        let ((), token) = read.await.map_err(|error| unconfirmed().because(error))?;
         let log_index = shard.group().status().borrow().applied.map_or(0, |it| it.index);
         Ok(Self { started_ms, sequence: token.sequence, log_index, is_flush })
     }
