@@ -385,13 +385,16 @@ pub enum Command {
         command rebuilds it as a new generation from the connected node's log, which\n\
         must be the most advanced among the reachable voters. Without --accept-data-loss\n\
         --confirm-fenced, it only reports what may be lost (exit 5). Nodes that return\n\
-        from the old generation join the new one. Databases have their own quorums; see\n\
-        `ctl db recover`.\n\n\
+        from the old generation join the new one. Stores have their own quorums; --all\n\
+        recovers them too, and `ctl db recover` recovers one.\n\n\
         Examples:\n  \
         ctl recover\n  \
-        ctl recover --accept-data-loss --confirm-fenced"
+        ctl recover --all --accept-data-loss --confirm-fenced"
     )]
     Recover {
+        /// Also recover every database, queue store, bucket and Redis that has lost its majority
+        #[arg(long)]
+        all: bool,
         #[command(flatten)]
         consent: ConsentOptions,
     },

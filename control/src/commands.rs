@@ -116,7 +116,8 @@ pub async fn run_with(
             let change = Change::Promote { node, database, shard, consent: consent.consent() };
             mutation::run(screen, &client()?, change, &options).await
         }
-        Command::Recover { consent } => recover::run(screen, &client()?, consent).await,
+        Command::Recover { all: true, consent } => recover::all(screen, &client()?, consent).await,
+        Command::Recover { all: false, consent } => recover::run(screen, &client()?, consent).await,
         Command::Upgrade(arguments) => upgrade::run(screen, &client()?, arguments).await,
         Command::Node(command) => nodes::node(screen, &client()?, command).await,
         Command::Role(command) => nodes::role(screen, &client()?, command).await,

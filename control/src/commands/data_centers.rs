@@ -193,7 +193,7 @@ pub async fn fail_over(
     options: &ChangeOptions,
 ) -> Result<Exit, Trouble> {
     let deadline = Instant::now() + options.patience.timeout();
-    wait_until_judged(client, &dc, deadline).await?;
+    wait_until_judged(client, Some(&dc), deadline).await?;
     let change = Change::FailOver { dc, consent: consent.consent() };
     match mutation::run(screen, client, change.clone(), options).await {
         // The control group has lost its majority, too. It comes first.
@@ -207,10 +207,14 @@ pub async fn fail_over(
 }
 
 /// A node that is only suspected is about to be known as dead or alive.
-async fn wait_until_judged(client: &Client, dc: &str, deadline: Instant) -> Result<(), Failure> {
+pub(super) async fn wait_until_judged(
+    client: &Client,
+    dc: Option<&str>,
+    deadline: Instant,
+) -> Result<(), Failure> {
     loop {
         let status: Status = client.get("/api/v1/status").await?;
-        let mut nodes = status.nodes.iter().filter(|node| node.dc == dc);
+        let mut nodes = status.nodes.iter().filter(|node| dc.is_none_or(|dc| node.dc == dc));
         if !nodes.any(|node| node.state == NodeState::Suspect) || Instant::now() >= deadline {
             return Ok(());
         }

@@ -1,32 +1,66 @@
 //! A new generation of the cluster.
 
-use rung_proto::api::{ClusterRecovered, RecoverRequest};
+use std::time::{Duration, Instant};
 
-use crate::args::ConsentOptions;
+use rung_proto::api::{Change, ClusterRecovered, RecoverRequest};
+use rung_proto::{Code, Failure};
+
+use super::data_centers::wait_until_judged;
+use crate::args::{ChangeOptions, ConsentOptions, Patience};
 use crate::client::Client;
 use crate::mutation;
 use crate::output::{Exit, Screen, Trouble};
 use crate::render::text::clean;
+
+/// How long to wait for suspected nodes to be declared alive or down.
+const VERDICT_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub async fn run(
     screen: &Screen,
     client: &Client,
     consent: ConsentOptions,
 ) -> Result<Exit, Trouble> {
+    let recovered = recover_control(client, consent).await?;
+    screen.show(&recovered, |it| vec![it.generation.to_string()], |it| describe(it) + "\n");
+    screen.note("`ctl recover --all` shows which stores have also lost their quorum");
+    Ok(Exit::Done)
+}
+
+/// Recovers the control group if necessary, and then the stores.
+pub async fn all(
+    screen: &Screen,
+    client: &Client,
+    consent: ConsentOptions,
+) -> Result<Exit, Trouble> {
+    match recover_control(client, consent).await {
+        Ok(recovered) => screen.note(&describe(&recovered)),
+        Err(failure) if failure.code == Code::MajorityReachable => {}
+        Err(failure) if failure.code == Code::DataLoss => {
+            let what = format!("{}, and recovering the stores may lose writes", failure.what);
+            return Err(Failure { what, ..failure }.into());
+        }
+        Err(failure) => return Err(failure.into()),
+    }
+    wait_until_judged(client, None, Instant::now() + VERDICT_TIMEOUT).await?;
+    let options =
+        ChangeOptions { dry_run: false, if_index: None, patience: Patience { timeout: None } };
+    mutation::run(screen, client, Change::RecoverStores { consent: consent.consent() }, &options)
+        .await
+}
+
+async fn recover_control(
+    client: &Client,
+    consent: ConsentOptions,
+) -> Result<ClusterRecovered, Failure> {
     let request =
         RecoverRequest { consent: consent.consent(), requested_by: mutation::requested_by() };
-    let recovered: ClusterRecovered = client.long_change("/api/v1/recover", &request).await?;
-    screen.show(
-        &recovered,
-        |recovered| vec![recovered.generation.to_string()],
-        |ClusterRecovered { generation, node, entry, term }| {
-            let node = clean(node);
-            format!(
-                "started generation {generation} from the control log of {node}, up to entry \
-                 {entry} of term {term}\n"
-            )
-        },
-    );
-    screen.note("`ctl doctor` shows which databases have also lost their quorum");
-    Ok(Exit::Done)
+    client.long_change("/api/v1/recover", &request).await
+}
+
+fn describe(ClusterRecovered { generation, node, entry, term }: &ClusterRecovered) -> String {
+    let node = clean(node);
+    format!(
+        "started generation {generation} from the control log of {node}, up to entry {entry} of \
+         term {term}"
+    )
 }

@@ -109,6 +109,7 @@ pub fn plan(
         Change::Upgrade { upgrade: request } => upgrade::plan(request, state, view),
         Change::DrainDc { dc } => data_centers::drain(dc, state, view),
         Change::FailOver { dc, consent } => data_centers::fail_over(dc, *consent, state, view),
+        Change::RecoverStores { consent } => recovery::recover_all(*consent, state, view),
         Change::SplitTraffic { shares } => data_centers::split(shares, state),
         Change::SetNear { dc, networks } => data_centers::set_near(dc, networks, state),
         Change::SetGeoDatabase { database } => geo::set_database(database.as_ref(), state),

@@ -103,6 +103,7 @@ pub fn of_change(change: &Change) -> Right<'_> {
         | Change::DrainDc { .. }
         | Change::UndrainDc { .. }
         | Change::FailOver { .. }
+        | Change::RecoverStores { .. }
         | Change::SplitTraffic { .. }
         | Change::SetNear { .. }
         | Change::LocateDc { .. }

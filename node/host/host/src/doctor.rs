@@ -102,8 +102,8 @@ fn control(state: &State, view: &View) -> Option<Finding> {
     let (noun, verb) = if lost.len() == 1 { ("voter", "is") } else { ("voters", "are") };
     let message =
         format!("nothing can be changed: the control {noun} {} {verb} down", lost.join(" "));
-    let next =
-        "start the voters; if they are permanently lost, `ctl recover` reports what would be lost";
+    let next = "start the voters; if they are permanently lost, `ctl recover --all` reports what \
+         would be lost";
     let majority_is_lost = lost.len() * 2 >= view.voters.len() && !lost.is_empty();
     majority_is_lost.then(|| finding(Severity::Problem, "control", message, next))
 }

@@ -124,6 +124,11 @@ pub enum Change {
     DrainDc {
         dc: String,
     },
+    /// Starts a new generation of every shard that has lost a majority of its replicas.
+    RecoverStores {
+        #[serde(default)]
+        consent: Consent,
+    },
     /// Moves everything out of a data center, and goes on without what was lost with it.
     FailOver {
         dc: String,

@@ -8,7 +8,6 @@ use rung_proto::{Code, Failure, Prefix, Role};
 use super::{Planned, STEP_MS, drain_step_ms, no_candidate, node_subject, recovery};
 use crate::autoscale::words;
 use crate::command::Command;
-use crate::databases::recovery::Copies;
 use crate::operation::{self, NewOperation, StepRecord, Work};
 use crate::placement;
 use crate::rules::has_role;
@@ -74,33 +73,15 @@ pub(super) fn fail_over(
     state: &State,
     view: &View,
 ) -> Result<Planned, Failure> {
-    let mut planned = drain(dc, state, view)?;
-    for store in state.databases.values() {
-        for (number, shard) in &store.shards {
-            let copies = Copies::of(shard, state, view);
-            if !copies.majority_is_lost() || copies.survivors.is_empty() {
-                continue;
-            }
-            let recovery = recovery::recover_shard(store, *number, None, consent, state, view)?;
-            planned = match (recovery, planned) {
-                (Some(first), Some(then)) => Some(joined(first, then)),
-                (one, other) => one.or(other),
-            };
-        }
-    }
+    let drain = drain(dc, state, view)?;
+    let recovery = recovery::recover_surviving(consent, state, view)?;
+    let mut planned = recovery.into_iter().chain(drain).reduce(recovery::joined);
     if let Some(operation) = &mut planned {
         "failover".clone_into(&mut operation.kind);
         operation.summary = format!("fail over from {dc}");
         operation.result = format!("the cluster has failed over from {dc}");
     }
     Ok(planned)
-}
-
-fn joined(mut first: NewOperation, then: NewOperation) -> NewOperation {
-    first.subjects.extend(then.subjects);
-    first.initial.extend(then.initial);
-    first.steps.extend(then.steps);
-    first
 }
 
 /// Shares new clients out. Without shares each is sent to the nearest data center again.

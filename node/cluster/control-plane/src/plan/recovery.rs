@@ -15,6 +15,9 @@ use crate::view::View;
 /// How long the copy of a large database may take.
 const FOUND_MS: u64 = 3_600_000;
 
+/// The number of shards that a message names.
+const MAX_LISTED: usize = 20;
+
 /// Since this format nodes know what a recovery asks of a server of PostgreSQL.
 const POSTGRES_FORMAT: u32 = 5;
 
@@ -29,6 +32,93 @@ pub(super) fn recover(
     let database = find_database(Some(database), state)?;
     let from = from.map(|name| find_node(name, state).map(|node| node.id)).transpose()?;
     recover_shard(database, shard, from, consent, state, view)
+}
+
+/// Recovers every shard that has lost its majority, and names those without a surviving replica.
+pub(super) fn recover_all(
+    consent: Consent,
+    state: &State,
+    view: &View,
+) -> Result<Planned, Failure> {
+    let mut planned = recover_surviving(consent, state, view)?;
+    let lost = without_majority(state, view).filter(|(_, _, copies)| copies.survivors.is_empty());
+    let lost: Vec<String> =
+        lost.map(|(store, number, _)| format!("{}/{number}", store.name)).collect();
+    if !lost.is_empty() {
+        let what = format!("no replica of {} is reachable", listed(&lost, ", "));
+        let next = "start a node that has a replica, or restore a backup";
+        match &mut planned {
+            Some(new) => new.result = format!("{}, but {what}; {next}", new.result),
+            None => return Err(Failure::new(Code::NoCandidate, what).next(next)),
+        }
+    }
+    Ok(planned)
+}
+
+/// One operation for all shards that have lost their majority and have a surviving replica.
+pub(super) fn recover_surviving(
+    consent: Consent,
+    state: &State,
+    view: &View,
+) -> Result<Planned, Failure> {
+    let (mut names, mut losses, mut parts) = (Vec::new(), Vec::new(), Vec::new());
+    for (store, number, copies) in without_majority(state, view) {
+        if copies.survivors.is_empty() {
+            continue;
+        }
+        let name = format!("{}/{number}", store.name);
+        match recover_shard(store, number, None, consent, state, view) {
+            Err(failure) if failure.code == Code::DataLoss => {
+                losses.push(format!("{name}: {}", failure.why))
+            }
+            planned => parts.extend(planned?),
+        }
+        names.push(name);
+    }
+    let names = listed(&names, ", ");
+    if !losses.is_empty() {
+        return Err(Failure::new(Code::DataLoss, format!("recovering {names} may lose data"))
+            .because(listed(&losses, ". "))
+            .next(missing_consent(consent)));
+    }
+    let Some(mut new) = parts.into_iter().reduce(joined) else { return Ok(None) };
+    // The shards recover concurrently. A database serves only when all its shards do.
+    new.steps.sort_by_key(|step| match step.work {
+        Work::ChooseSurvivor { .. } => 0,
+        Work::Recovered { .. } => 1,
+        _ => 2,
+    });
+    new.summary = format!("recover {names}, accepting a loss of data");
+    new.result = format!("recovered {names}");
+    Ok(Some(new))
+}
+
+/// Includes the shards whose recovery was interrupted.
+fn without_majority<'a>(
+    state: &'a State,
+    view: &'a View,
+) -> impl Iterator<Item = (&'a DatabaseRecord, u32, Copies)> {
+    state.databases.values().flat_map(move |store| {
+        store.shards.iter().filter_map(move |(number, shard)| {
+            let copies = Copies::of(shard, state, view);
+            let is_lost = shard.founded && (copies.majority_is_lost() || shard.recovery.is_some());
+            is_lost.then_some((store, *number, copies))
+        })
+    })
+}
+
+fn listed(items: &[String], separator: &str) -> String {
+    match items.split_at(items.len().min(MAX_LISTED)) {
+        (all, []) => all.join(separator),
+        (first, rest) => format!("{} and {} more", first.join(separator), rest.len()),
+    }
+}
+
+pub(super) fn joined(mut first: NewOperation, then: NewOperation) -> NewOperation {
+    first.subjects.extend(then.subjects);
+    first.initial.extend(then.initial);
+    first.steps.extend(then.steps);
+    first
 }
 
 /// Recovers from the survivor that has the most, or from the one that was named.
@@ -109,19 +199,24 @@ fn operation(
         steps: vec![
             step(
                 format!(
-                    "stop generation {} on {names}, and find the most advanced replica",
-                    shard.generation
+                    "stop generation {} of {}/{number} on {names}, and find the most advanced \
+                     replica",
+                    shard.generation,
+                    database()
                 ),
                 Work::ChooseSurvivor { database: database(), shard: number, generation },
                 STEP_MS,
             ),
             step(
-                format!("create generation {generation} from that replica"),
+                format!(
+                    "create generation {generation} of {}/{number} from that replica",
+                    database()
+                ),
                 Work::Recovered { database: database(), shard: number, generation },
                 FOUND_MS,
             ),
             step(
-                format!("wait for the primary of generation {generation}"),
+                format!("wait for the new primary of {}/{number}", database()),
                 Work::DatabaseServes { database: database() },
                 STEP_MS,
             ),

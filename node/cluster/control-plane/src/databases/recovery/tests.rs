@@ -121,6 +121,30 @@ fn last_operation(machine: &Machine) -> &crate::operation::OperationRecord {
 }
 
 #[test]
+fn all_shards_are_recovered_before_their_database_must_serve() {
+    let (mut machine, mut view) = with_copies();
+    let second = ShardRecord { group: GroupId(99), ..shard(&machine).clone() };
+    let replica = copy(second.group, CopyKind::Replica, (5, 2));
+    view.soft.get_mut(&NodeId(2)).unwrap().databases.push(replica);
+    machine.state.databases.get_mut("photos").unwrap().shards.insert(1, second);
+    let unconfirmed = Change::RecoverStores { consent: Consent::default() };
+    assert_eq!(refusal(&unconfirmed, &machine, &view).what, "recovering photos/1 may lose data");
+
+    kill(&mut view, 1);
+    kill(&mut view, 3);
+    let all = Change::RecoverStores { consent: ACCEPTED };
+    let new = plan(&all, Prepared::default(), &machine.state, &view).unwrap().unwrap();
+    let verbs = new.steps.iter().filter_map(|step| step.name.split(' ').next());
+    assert_eq!(Vec::from_iter(verbs), ["stop", "stop", "create", "create", "wait", "wait"]);
+
+    kill(&mut view, 2);
+    assert_eq!(
+        refusal(&all, &machine, &view).what,
+        "no replica of photos/0, photos/1 is reachable"
+    );
+}
+
+#[test]
 fn nothing_is_given_up_while_a_majority_is_reachable() {
     let (machine, mut view) = with_copies();
     kill(&mut view, 1);
