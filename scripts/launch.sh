@@ -144,6 +144,10 @@ deploy() { # DIR PATH
 
 site_answers() { curl -fsS -m 2 -o /dev/null "http://127.0.0.11:8080/"; }
 
+warn_of_two_nodes() {
+    [ "$1" != 2 ] || say "warning: with two nodes, writes stop if either is lost; add a third node"
+}
+
 local_cluster() {
     local nodes=5 dcs=east,west dir=.rung app=
     while [ $# -gt 0 ]; do
@@ -182,6 +186,7 @@ local_cluster() {
     done
     wait_for 60 "$nodes nodes to be alive (see $dir/n*/rungd.log)" all_alive "$dir" "$nodes"
     wait_for 60 "roles and voters to be placed (see ctl --data $dir/n1 events)" settled "$dir"
+    warn_of_two_nodes "$nodes"
     if [ -n "$app" ]; then
         deploy "$dir" "$app"
         wait_for 30 "the site to respond" site_answers
@@ -547,6 +552,7 @@ ssh_cluster() {
         tar -C "$folder" -cf - . | ssh "${ssh_options[@]}" "$first" "mkdir -p $first_dir/app && tar -C $first_dir/app -xf -"
         ssh "${ssh_options[@]}" "$first" "$first_dir/ctl --data $first_dir/data deploy $first_dir/app"
     fi
+    warn_of_two_nodes "$count"
     say "$count nodes are up; on $first: $first_dir/ctl --data $first_dir/data status"
 }
 

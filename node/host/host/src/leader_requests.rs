@@ -456,6 +456,9 @@ impl LeaderRequests {
             return Err(internal("a node was admitted without an id"));
         };
         tracing::info!(name = joiner.name, %node, "admitted a node");
+        if self.control.state().nodes.len() == 2 {
+            tracing::warn!("{}", crate::status::TWO_NODES);
+        }
         let welcome = self.sign(node, &joiner.csr)?;
         Ok(LeaderAnswer::Welcome(Box::new(welcome)))
     }

@@ -12,6 +12,8 @@ use rung_proto::api::{
 use rung_proto::{NodeId, Role};
 
 const FINISHED_OPERATIONS: usize = 10;
+pub(crate) const TWO_NODES: &str = "two nodes have no majority if either is lost: writes and changes \
+    then stop until it returns or you run `ctl recover --all`; add a third node";
 
 /// The status without what roles add to it, as seen from node `me`.
 pub fn status(me: NodeId, state: &State, view: &View) -> Status {
@@ -115,6 +117,7 @@ fn warnings(state: &State, view: &View) -> Vec<String> {
     }
     match view.voters.len() {
         0 => {}
+        2 if state.nodes.len() == 2 => warnings.push(TWO_NODES.to_owned()),
         1 => warnings.push("one control voter: if it is lost, nothing can be changed".to_owned()),
         2 => warnings.push(
             "two control voters: if either is lost, nothing can be changed; add a node".to_owned(),
