@@ -31,7 +31,7 @@ pub enum NodeCommand {
         #[command(flatten)]
         options: ChangeOptions,
     },
-    /// Allow placement on a cordoned or drained node again
+    /// Allow placement on a cordoned or drained node again, and cancel its running drain
     #[command(after_help = "Example:\n  ctl node uncordon n2")]
     Uncordon {
         /// Node name

@@ -69,7 +69,7 @@ pub enum OpCommand {
         #[command(flatten)]
         patience: Patience,
     },
-    /// Cancel a deploy, rollback, change of variables, run or upgrade, and wait until it is rolled back
+    /// Cancel a deploy, rollback, change of variables, run, upgrade, drain or node removal
     #[command(
         after_help = "A running build or release command is stopped. What a release command has\n\
         already done, such as a committed migration, is not undone.\n\n\

@@ -159,7 +159,7 @@ pub(super) fn undrain(dc: &str, state: &State) -> Result<Planned, Failure> {
     }
     let back = |node: &&NodeRecord| Command::SetDraining { node: node.id, on: false };
     let commands = nodes.iter().map(back).collect();
-    Ok(Some(NewOperation {
+    let new = NewOperation {
         kind: "dc-undrain".to_owned(),
         summary: format!("undrain the data center {dc}"),
         result: format!("{dc} accepts roles and instances again"),
@@ -171,5 +171,6 @@ pub(super) fn undrain(dc: &str, state: &State) -> Result<Planned, Failure> {
             STEP_MS,
         )],
         compensation: Vec::new(),
-    }))
+    };
+    Ok(Some(super::nodes::canceling_drains(new, state)))
 }

@@ -6,7 +6,7 @@ use rung_proto::{Code, Failure, Role};
 use super::{Planned, STEP_MS, drain_step_ms, find_node, no_candidate, node_subject};
 use crate::command::Command;
 use crate::databases::{node_removal, postgres};
-use crate::operation::{self, NewOperation, StepRecord, Work};
+use crate::operation::{self, NewOperation, OperationRecord, StepRecord, Work};
 use crate::placement;
 use crate::rules::has_role;
 use crate::state::{NodeRecord, State};
@@ -62,7 +62,7 @@ pub(super) fn cordon(name: &str, on: bool, state: &State) -> Result<Planned, Fai
     if !on {
         initial.push(Command::SetDraining { node: node.id, on: false });
     }
-    Ok(Some(NewOperation {
+    let new = NewOperation {
         kind: if on { "cordon" } else { "uncordon" }.to_owned(),
         summary: if on { format!("cordon {name}") } else { format!("uncordon {name}") },
         result: format!("{name} is {}", if on { "cordoned" } else { "uncordoned" }),
@@ -70,7 +70,34 @@ pub(super) fn cordon(name: &str, on: bool, state: &State) -> Result<Planned, Fai
         initial,
         steps: Vec::new(),
         compensation: Vec::new(),
-    }))
+    };
+    Ok(Some(if on { new } else { canceling_drains(new, state) }))
+}
+
+fn is_drain(operation: &OperationRecord) -> bool {
+    matches!(operation.kind.as_str(), "drain" | "dc-drain")
+}
+
+/// Makes `new` cancel the running drains that affect only its nodes.
+pub(super) fn canceling_drains(mut new: NewOperation, state: &State) -> NewOperation {
+    for drain in state.operations.values().filter(|it| is_drain(it) && !it.state.is_finished()) {
+        if drain.subjects.iter().all(|subject| new.subjects.contains(subject)) {
+            // Subjects are checked before the initial commands run.
+            new.subjects.retain(|subject| !drain.subjects.contains(subject));
+            new.initial.push(Command::CancelOperation { id: drain.id });
+        }
+    }
+    new
+}
+
+/// The commands that allow placement again on the nodes of a canceled drain.
+pub(super) fn undo_drain(operation: &OperationRecord) -> impl Iterator<Item = Command> {
+    operation.steps.iter().filter_map(move |step| match step.work {
+        Work::NodeEmpty { node } if is_drain(operation) => {
+            Some(Command::SetDraining { node, on: false })
+        }
+        _ => None,
+    })
 }
 
 /// The least that caches may be limited to, in bytes: what one app gets at least.

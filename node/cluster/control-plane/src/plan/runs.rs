@@ -11,8 +11,20 @@ use crate::state::State;
 use crate::view::View;
 
 /// The kinds of operations that have a rollback, or need none.
-const CANCELABLE: [&str; 9] =
-    ["deploy", "rollback", "env", "rotate", "run", "cron-run", "restore", "upgrade", "db-upgrade"];
+const CANCELABLE: [&str; 12] = [
+    "deploy",
+    "rollback",
+    "env",
+    "rotate",
+    "run",
+    "cron-run",
+    "restore",
+    "upgrade",
+    "db-upgrade",
+    "drain",
+    "dc-drain",
+    "node-remove",
+];
 const MAX_PROGRAM_CHARS: usize = 80;
 
 /// A step that creates a run and waits for it. The run's own timeout bounds it.
@@ -94,8 +106,8 @@ pub(super) fn cancel(id: OperationId, state: &State) -> Result<Planned, Failure>
     if !CANCELABLE.contains(&record.kind.as_str()) {
         return Err(Failure::new(Code::Precondition, format!("operation {id} cannot be canceled"))
             .because(
-                "only deploys, rollbacks, changes of variables or passwords, runs, restores and \
-                 upgrades can",
+                "only deploys, rollbacks, changes of variables or passwords, runs, restores, \
+                 upgrades, drains and node removals can",
             )
             .next(format!("wait for it with `ctl op watch {id}`")));
     }
@@ -105,6 +117,7 @@ pub(super) fn cancel(id: OperationId, state: &State) -> Result<Planned, Failure>
     let summary = format!("cancel operation {id}: {}", record.summary);
     // The operation may have finished before the cancellation was applied.
     let result = format!("operation {id} is no longer running");
-    let initial = vec![Command::CancelOperation { id }];
+    let mut initial = vec![Command::CancelOperation { id }];
+    initial.extend(super::nodes::undo_drain(record));
     Ok(Some(NewOperation { initial, ..operation("cancel", summary, result, wait) }))
 }

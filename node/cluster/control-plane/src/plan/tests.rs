@@ -43,6 +43,39 @@ fn node(name: &str) -> String {
 }
 
 #[test]
+fn a_running_drain_or_removal_can_be_canceled() {
+    let drain = Change::Drain { node: node("n2") };
+    let drain_dc = Change::DrainDc { dc: "west".to_owned() };
+    let removal = Change::RemoveNode { node: node("n2"), consent: Default::default() };
+    let uncordon = Change::Cordon { node: node("n2"), on: false };
+    let undrain = Change::UndrainDc { dc: "west".to_owned() };
+    let cases = [
+        (&drain, None),
+        (&drain, Some(&uncordon)),
+        (&drain, Some(&undrain)),
+        (&drain_dc, None),
+        (&drain_dc, Some(&undrain)),
+        (&removal, None),
+    ];
+    for (first, undo) in cases {
+        let (mut machine, seen) = two();
+        let mut start = |change: &Change| {
+            let new = planned(change, &machine, &seen).unwrap().unwrap();
+            machine.done(Command::StartOperation(Box::new(new)));
+            *machine.state.operations.keys().next_back().unwrap()
+        };
+        let canceled = start(first);
+        let id = start(undo.unwrap_or(&Change::CancelOperation { id: canceled }));
+        while let Some(update) = advance(&machine.state.operations[&id], &machine.state, &seen) {
+            machine.done(Command::AdvanceOperation { id, update: Box::new(update) });
+        }
+        let states = [canceled, id].map(|id| machine.state.operations[&id].state);
+        assert_eq!(states, [OperationState::Failed, OperationState::Done], "{first:?} {undo:?}");
+        assert_eq!(machine.state.nodes[&NodeId(2)].draining, *first == removal);
+    }
+}
+
+#[test]
 fn a_deploy_goes_one_data_center_at_a_time_and_comes_back_the_other_way() {
     let (machine, seen) = two();
     let new = deploy("notes", 2, &machine, &seen).unwrap().unwrap();
