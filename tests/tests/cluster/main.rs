@@ -51,6 +51,7 @@ mod node_limits;
 mod node_removal;
 mod nodes;
 mod operations;
+mod outages;
 mod overload;
 mod partitions;
 mod photos;
