@@ -510,6 +510,10 @@ pub struct NodeSoftState {
     pub limits: Vec<LimitStatus>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub replica_use: Vec<ReplicaUse>,
+    /// The PostgreSQL databases whose switchover would close a session of this node. Only the
+    /// client's node knows a session's state, so primaries include this in [`ReplicaUse::busy`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub busy_databases: Vec<String>,
     /// Live members that this node has been unable to reach directly for several seconds.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unreachable: Vec<NodeId>,
@@ -553,6 +557,7 @@ impl NodeSoftState {
             database_upgrades: Vec::new(),
             limits: Vec::new(),
             replica_use: Vec::new(),
+            busy_databases: Vec::new(),
             unreachable: Vec::new(),
         }
     }

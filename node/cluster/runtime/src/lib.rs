@@ -12,6 +12,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "this crate provides the owned alternatives")]
 
+mod activity;
 mod actor;
 mod actors;
 mod address;
@@ -26,6 +27,7 @@ mod supervisor;
 mod task;
 mod watchdog;
 
+pub use activity::{Activity, ActivityGuard};
 pub use actor::{Actor, Context, Shutdown, TaskResult, Timer};
 pub use actors::{Actors, CrashError};
 pub use address::ActorAddress;

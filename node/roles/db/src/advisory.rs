@@ -3,7 +3,9 @@
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
+use rung_runtime::ActivityGuard;
 use rung_shard::{CopyState, Shard};
 use rung_sql::advisory::{AdvisoryLocks, LockLife, SessionLocks};
 
@@ -29,11 +31,13 @@ pub struct HeldLocks {
     tables: Arc<LockTables>,
     database: String,
     own: Option<(u64, Arc<SessionLocks>)>,
+    /// Present while the session may hold locks, which a handover would take from it.
+    activity: Option<ActivityGuard>,
 }
 
 impl HeldLocks {
     pub fn new(tables: Arc<LockTables>, database: &str) -> Self {
-        Self { tables, database: database.to_owned(), own: None }
+        Self { tables, database: database.to_owned(), own: None, activity: None }
     }
 
     /// The session's locks in this epoch.
@@ -48,6 +52,7 @@ impl HeldLocks {
             }
             _ => return Err(Failure::not_done("this node is not the primary", None)),
         };
+        shard.activity().update(&mut self.activity, Some(Duration::ZERO));
         match &self.own {
             Some((of, locks)) if *of == epoch => Ok(Arc::clone(locks)),
             Some((_, locks)) if locks.held().is_some() => {
@@ -68,9 +73,10 @@ impl HeldLocks {
     }
 
     /// The transaction has ended.
-    pub fn end_transaction(&self) {
+    pub fn end_transaction(&mut self) {
         if let Some((_, locks)) = &self.own {
             locks.end_transaction();
+            self.activity.take_if(|_| locks.held().is_none());
         }
     }
 

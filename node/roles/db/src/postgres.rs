@@ -127,7 +127,8 @@ pub(crate) async fn begin(
     let patience = shared.config.limits.startup / 2;
     let shelf = AppShelf { shared: Arc::clone(shared), startup: startup.clone() };
     let writes = Arc::clone(&progress_of(shared, &startup.database).writes);
-    let relay = Relay::new(writes, Arc::new(shelf));
+    let activity = progress_of(shared, &startup.database).activity.clone();
+    let relay = Relay::new(writes, Arc::new(shelf)).with_activity(activity);
     let reads = only_reads(&startup);
     begin_with(shared, startup, place, relay, reads, patience).await
 }

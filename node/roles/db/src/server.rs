@@ -333,6 +333,12 @@ impl Server {
         &self.shared.statistics
     }
 
+    /// The PostgreSQL databases whose switchover would close a session of this node.
+    pub fn busy_databases(&self) -> Vec<String> {
+        let all = self.shared.progress.lock().unwrap_or_else(PoisonError::into_inner);
+        all.iter().filter(|(_, it)| it.activity.is_busy()).map(|(name, _)| name.clone()).collect()
+    }
+
     /// Clients that are connected now.
     pub fn connections(&self) -> usize {
         self.shared.places().len()

@@ -179,7 +179,7 @@ impl Replica {
             return Ok(());
         };
         let primary = Primary::new(&self.0.config.app, store, scripts.sources());
-        let term = Arc::new(Term::new(primary, receipts));
+        let term = Arc::new(Term::new(primary, receipts, self.shard().activity().clone()));
         let mut leader = Leader::new(self, &term, writer, scripts);
         let leading = Leading(self);
         self.0.term.send_replace(Some(Arc::clone(&term)));

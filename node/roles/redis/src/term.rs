@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use rung_net::Stream;
 use rung_resp::{Checkpoint, Labels, Primary, SessionProgress};
+use rung_runtime::Activity;
 use rung_scram::Users;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
 use tokio::sync::{Notify, oneshot, watch};
@@ -39,6 +40,7 @@ pub struct Term {
     receipts: Mutex<Receipts>,
     /// By connection. A send stops the session, which holds the receiver until it has stopped.
     sessions: Mutex<HashMap<u64, watch::Sender<()>>>,
+    activity: Activity,
 }
 
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -46,13 +48,14 @@ pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Term {
-    pub fn new(primary: Primary, receipts: Receipts) -> Self {
+    pub fn new(primary: Primary, receipts: Receipts, activity: Activity) -> Self {
         Self {
             primary,
             wake: Notify::new(),
             waiters: Mutex::new(Some(Vec::new())),
             receipts: Mutex::new(receipts),
             sessions: Mutex::default(),
+            activity,
         }
     }
 
@@ -178,6 +181,7 @@ impl Term {
         mut stopped: watch::Receiver<()>,
     ) -> io::Result<()> {
         let (mut buffer, mut encoded, mut total) = (Vec::new(), Vec::new(), 0);
+        let mut guard = None;
         loop {
             let length = tokio::select! {
                 biased;
@@ -186,6 +190,8 @@ impl Term {
             };
             total += length as u64;
             let (checkpoint, labels) = progress.after(total);
+            let has_state = checkpoint.is_none() && progress.has_state();
+            self.activity.update(&mut guard, has_state.then_some(Duration::ZERO));
             let mut outcome = Outcome::Closed;
             if length > 0 {
                 outcome = checkpoint.map_or(Outcome::Continues, Outcome::Checkpoint);

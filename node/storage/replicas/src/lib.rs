@@ -33,6 +33,7 @@ pub mod status;
 mod suspicion;
 mod tail;
 mod tell;
+pub mod usage;
 mod work;
 
 use std::sync::Arc;

@@ -2,7 +2,6 @@
 //! by everyone else.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
@@ -171,11 +170,6 @@ impl Storage {
         }
         let (dir, store) = (self.host.data.join(tail::DIRECTORY), store.to_owned());
         tokio::task::spawn_blocking(move || tail::has_writes_of(&dir, &store)).await.unwrap_or(true)
-    }
-
-    /// The directory with the files of an open replica.
-    pub fn directory_of(&self, group: GroupId) -> Option<PathBuf> {
-        Some(self.replica(group)?.shard?.dir().to_owned())
     }
 
     /// Closes the replicas whose actors were killed before they could, when the node stops.

@@ -100,6 +100,7 @@ pub(crate) struct Counts {
     pub writes: AtomicU64,
     pub batches: AtomicU64,
     pub conflicts: AtomicU64,
+    pub activity: rung_runtime::Activity,
     pub wal_bytes: AtomicU64,
     /// Milliseconds since 1970.
     pub newest_entry_ms: AtomicU64,

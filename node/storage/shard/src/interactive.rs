@@ -5,6 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use rung_runtime::{Activity, ActivityGuard};
 use rung_sql::Executor;
 use tokio::sync::oneshot;
 
@@ -59,6 +60,7 @@ impl Drop for Handle {
 pub struct WriteTransaction {
     shard: Shard,
     state: State,
+    _activity: ActivityGuard,
 }
 
 enum State {
@@ -67,13 +69,26 @@ enum State {
     Over(ShardError),
 }
 
+impl Shard {
+    /// The client work that a handover of this replica would interrupt. Transactions are
+    /// included automatically.
+    pub fn activity(&self) -> &Activity {
+        &self.core().counts.activity
+    }
+}
+
 impl WriteTransaction {
+    fn new(shard: &Shard, state: State) -> Self {
+        let activity = shard.activity().begin(shard.core().config.limits.hand_over_patience);
+        Self { shard: shard.clone(), state, _activity: activity }
+    }
+
     pub(crate) fn held(shard: &Shard, handle: Handle) -> Self {
-        Self { shard: shard.clone(), state: State::Held(handle) }
+        Self::new(shard, State::Held(handle))
     }
 
     pub(crate) fn draft(shard: &Shard, draft: Draft) -> Self {
-        Self { shard: shard.clone(), state: State::Draft(Box::new(draft)) }
+        Self::new(shard, State::Draft(Box::new(draft)))
     }
 
     /// Executes a part of the transaction on the writer's thread. Savepoints are

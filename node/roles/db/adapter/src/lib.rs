@@ -16,6 +16,7 @@ mod url;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use rung_admin::{Answer, RoleRequest};
 use rung_control_plane::state::StoreKind;
 use rung_control_plane::{State, View};
@@ -27,9 +28,11 @@ use rung_host::role_log::LogTargets;
 use rung_host::{Host, NodeRole, Port, open_files};
 use rung_postgres_replicas::Replicas;
 use rung_proto::api::{Finding, Severity, Status};
+use rung_proto::soft::CopyStatus;
 use rung_proto::{Failure, Role, encoding};
 use rung_runtime::{ChildSpec, service as handler};
 use rung_storage::Storage;
+use rung_storage::usage::{self, Measurement, PostgresUsage};
 use rung_transport::IncomingCall;
 use tokio::sync::watch;
 
@@ -108,6 +111,16 @@ impl DbRole {
     }
 }
 
+impl PostgresUsage for DbRole {
+    fn measure<'a>(&'a self, replica: &'a CopyStatus) -> BoxFuture<'a, Option<Measurement>> {
+        Box::pin(self.postgres.measure(replica))
+    }
+
+    fn busy_databases(&self) -> Vec<String> {
+        self.port.server().map(|server| server.busy_databases()).unwrap_or_default()
+    }
+}
+
 impl NodeRole for DbRole {
     fn role(&self) -> Role {
         Role::Db
@@ -121,8 +134,9 @@ impl NodeRole for DbRole {
             port::spec(&self),
             shards::spec(&self),
         ];
+        let usage = usage::spec(&self.storage, Arc::<Self>::clone(&self));
         let metrics = app_metrics::spec(&self).never_give_up();
-        actors.map(|actor| actor.role(Role::Db)).into_iter().chain([metrics]).collect()
+        actors.map(|actor| actor.role(Role::Db)).into_iter().chain([metrics, usage]).collect()
     }
 
     fn request(&self, request: RoleRequest) -> Answer<'_, Bytes> {

@@ -2,11 +2,11 @@
 //! asks of them.
 
 use std::collections::{BTreeMap, HashMap};
-use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use rung_control_plane::View;
 use rung_control_plane::databases::shards_told;
 use rung_control_plane::databases::staging::has_previous_replicas;
 use rung_control_plane::state::{DatabaseRecord, StoreKind};
@@ -18,7 +18,6 @@ use rung_proto::api::{
 use rung_proto::soft::ShardStatus;
 use rung_proto::{Code, Failure, GroupId};
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
-use rung_shard::{Cancel, ReadLevel};
 use rung_sql::sharding::{Advice, Fate, Seen, ShardKey, SlotSet, Spread};
 use rung_sql::{SqlError, SqlState};
 
@@ -115,7 +114,9 @@ async fn step(role: &DbRole, server: &Weak<Server>, keepers: &mut Keepers) -> Ve
         let group =
             state.databases.get(name).and_then(|it| it.shards.get(number)).map(|it| it.group);
         let bytes = match group {
-            Some(group) => data_bytes(role, group).await,
+            Some(group) => {
+                role.storage.data_bytes(group).await.unwrap_or_else(|| reported_bytes(group, &view))
+            }
             None => 0,
         };
         ShardStatus { slots: keeper.slots().to_string(), ..status(name, *number, bytes, kept) }
@@ -151,26 +152,11 @@ fn status(name: &str, shard: u32, bytes: u64, kept: Result<Kept, SqlError>) -> S
     }
 }
 
-/// Bytes of the pages in use. A file does not shrink when rows move to another shard, so its size
-/// serves only while the replica cannot be read.
-async fn data_bytes(role: &DbRole, group: GroupId) -> u64 {
-    const QUERY: &str = "SELECT (page_count - freelist_count) * page_size
-        FROM pragma_page_count, pragma_freelist_count, pragma_page_size";
-    let in_use = async {
-        let (shard, cancel) = (role.storage.replica(group)?.shard?, Cancel::new());
-        let read = shard.read(ReadLevel::Any, LOOK, &cancel, |executor, _| {
-            executor.connection().query_row(QUERY, [], |row| row.get::<_, i64>(0)).ok()
-        });
-        u64::try_from(read.await.ok()?.0?).ok()
-    };
-    let of_files = || role.storage.directory_of(group).map_or(0, |dir| size(&dir));
-    in_use.await.unwrap_or_else(of_files)
-}
-
-/// Bytes of the files of a copy.
-fn size(dir: &Path) -> u64 {
-    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
-    entries.filter_map(|entry| entry.metadata().ok()).map(|metadata| metadata.len()).sum()
+/// The rounded size that the primary has last reported.
+fn reported_bytes(group: GroupId, view: &View) -> u64 {
+    let primary = view.primary(group).and_then(|(node, _)| view.soft.get(&node));
+    let mut reports = primary.into_iter().flat_map(|soft| &soft.replica_use);
+    reports.find(|it| it.group == group).map_or(0, |it| it.bytes)
 }
 
 fn failure(error: SqlError) -> Failure {
@@ -275,6 +261,11 @@ pub async fn list(role: &DbRole, name: &str) -> Result<Shards, Failure> {
     let tables = tables.into_iter().map(told);
     let (state, view) = (role.host.control.state(), role.host.view());
     let record = state.database(name);
+    // An unsharded database has no keeper that reports its exact size.
+    let local = match record.map(DatabaseRecord::groups).as_deref() {
+        Some([group]) => role.storage.data_bytes(*group).await,
+        _ => None,
+    };
     let owners = record.map(DatabaseRecord::slot_owners).unwrap_or_default();
     let shards = record.into_iter().flat_map(|record| &record.shards).map(|(number, shard)| {
         let told = shards_told(name, &view).find(|told| told.shard == *number);
@@ -286,10 +277,10 @@ pub async fn list(role: &DbRole, name: &str) -> Result<Shards, Failure> {
             shard: *number,
             slots: u32::try_from(slots).unwrap_or_default(),
             primary: view.primary(shard.group).map(|(node, _)| state.node_name(node)),
-            bytes: told.map_or_else(
-                || role.storage.directory_of(shard.group).map_or(0, |it| size(&it)),
-                |told| told.bytes,
-            ),
+            bytes: told
+                .map(|told| told.bytes)
+                .or(local)
+                .unwrap_or_else(|| reported_bytes(shard.group, &view)),
             misplaced: told.map_or(0, |told| told.misplaced),
             problem: told.and_then(|told| told.problem.clone()),
         }

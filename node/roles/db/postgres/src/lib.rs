@@ -78,7 +78,7 @@ pub use session::{Begun, cancel, go_on, log_in, may_cancel};
 pub use settings::tuning::ServerSettings;
 pub use socket::ServerSocket;
 pub use spared::{Found, Keep, Shelf};
-pub use statistics::{current_settings, top_statements};
+pub use statistics::{current_settings, data_bytes, has_stateful_functions, top_statements};
 pub use traces::Tie;
 pub use when_woken::when_woken;
 pub use wire::{CancelKey, ReservedSetting, Startup, parse_any};

@@ -6,12 +6,15 @@ use std::io;
 use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use futures_util::future::BoxFuture;
+use rung_runtime::{Activity, ActivityGuard};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, split};
 use tokio::sync::Notify;
 
+use crate::life::LAST_CHANCE;
 use crate::memory::Memory;
 use crate::spared::{Shelf, Spared};
 use crate::told::Told;
@@ -50,12 +53,31 @@ pub struct Relay {
     /// Rises when the client has written, before it knows that this is done.
     writes: Arc<AtomicU64>,
     spared: Spared,
+    activity: Activity,
+    activity_guard: Mutex<Option<ActivityGuard>>,
 }
 
 impl Relay {
     /// One that counts what the client writes, and does not ask for what is on the shelf.
     pub fn new(writes: Arc<AtomicU64>, shelf: Arc<dyn Shelf>) -> Self {
         Self { writes, spared: Spared::new(shelf), ..Self::default() }
+    }
+
+    /// Records in `activity` when a switchover would close the session.
+    #[must_use]
+    pub fn with_activity(self, activity: Activity) -> Self {
+        Self { activity, ..self }
+    }
+
+    fn track_activity(&self) {
+        let memory = self.memory();
+        let grace = match memory.tie() {
+            None if memory.owes_nothing() => None,
+            None | Some(Tie::Transaction) => Some(LAST_CHANCE),
+            Some(_) => Some(Duration::ZERO),
+        };
+        let mut guard = self.activity_guard.lock().unwrap_or_else(PoisonError::into_inner);
+        self.activity.update(&mut guard, grace);
     }
 
     pub fn memory(&self) -> MutexGuard<'_, Memory> {
@@ -135,6 +157,7 @@ impl Relay {
                 return self.memory().end();
             }
             let Ok(length) = self.memory().hear(said) else { return End::Client };
+            self.track_activity();
             let heard = said.split_to(length);
             if let Some(told) = Told::find(&heard) {
                 self.memory().told = Some(told);
@@ -208,6 +231,7 @@ impl Relay {
             if let Some(Told { trace, text, since }) = told {
                 self.spared.tell(trace, &text, since);
             }
+            self.track_activity();
             match taken.stop {
                 Some(Stop::Unsure) => return End::Unsure,
                 Some(Stop::Moves) => return End::Moves,
@@ -224,6 +248,7 @@ impl Relay {
         client.write_all(&[status]).await?;
         client.flush().await?;
         self.memory().is_telling = false;
+        self.track_activity();
         self.told.notify_one();
         Ok(())
     }

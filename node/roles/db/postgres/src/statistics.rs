@@ -6,6 +6,7 @@ use rung_proto::api::PostgresStatement;
 
 use crate::Problem;
 use crate::home::Home;
+use crate::probe::STATEFUL_FUNCTIONS;
 use crate::sql::{Admin, quoted};
 
 /// Longer statements are truncated to this many characters.
@@ -67,4 +68,22 @@ pub async fn current_settings(home: &Home) -> Result<BTreeMap<String, String>, P
     let rows = Admin::connect(home).await?.rows(query).await?;
     let pairs = rows.into_iter().filter_map(|row| <[String; 2]>::try_from(row).ok());
     Ok(pairs.map(|[name, value]| (name, value)).collect())
+}
+
+/// The size of all databases of a server, without the WAL.
+///
+/// # Errors
+/// When the server does not respond.
+pub async fn data_bytes(home: &Home) -> Result<u64, Problem> {
+    let query = "SELECT sum(pg_database_size(oid))::bigint FROM pg_database";
+    Admin::connect(home).await?.value(query).await
+}
+
+/// Whether a database has functions that keep its sessions from moving to another server.
+///
+/// # Errors
+/// When the server does not respond.
+pub async fn has_stateful_functions(home: &Home, database: &str) -> Result<bool, Problem> {
+    let admin = Admin::in_database(&home.run(), database).await?;
+    Ok(admin.value::<u8>(STATEFUL_FUNCTIONS).await? > 0)
 }

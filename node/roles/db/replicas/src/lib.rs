@@ -42,6 +42,7 @@ use rung_proto::soft::CopyStatus;
 use rung_proto::{Failure, GroupId};
 use rung_runtime::ChildSpec;
 use rung_storage::Storage;
+use rung_storage::usage::Measurement;
 use tokio::sync::watch;
 
 pub use findings::findings;
@@ -111,6 +112,22 @@ impl Replicas {
     /// The locations of all PostgreSQL databases.
     pub fn places(&self) -> watch::Receiver<Arc<PostgresPlaces>> {
         self.places.subscribe()
+    }
+
+    /// Measures a local replica. `None` if its server does not respond.
+    pub async fn measure(&self, replica: &CopyStatus) -> Option<Measurement> {
+        let member = self.member(replica.group)?;
+        let bytes = rung_postgres::data_bytes(&member.home).await.ok()?;
+        let is_active = self
+            .host
+            .control
+            .state()
+            .database(&replica.database)
+            .is_some_and(|it| !it.is_inactive());
+        let closes_sessions = is_active
+            && member.is_primary()
+            && rung_postgres::has_stateful_functions(&member.home, &replica.database).await.ok()?;
+        Some(Measurement { bytes, closes_sessions })
     }
 
     /// The open replica of a group.

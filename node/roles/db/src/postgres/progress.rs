@@ -26,6 +26,8 @@ const STATEFUL: Duration = Duration::from_secs(10);
 pub struct Progress {
     /// How often its clients have written.
     pub writes: Arc<AtomicU64>,
+    /// The sessions of this node that a switchover would close.
+    pub activity: rung_runtime::Activity,
     /// The Raft group that the known positions belong to.
     group: AtomicU64,
     primary: Mutex<Known>,

@@ -9,7 +9,7 @@ use std::time::Duration;
 use rung_amqp::{Directory, Place};
 use rung_control_plane::state::StoreKind;
 use rung_queue::{Broker, BrokerConfig};
-use rung_runtime::{Actor, Child, ChildSpec, Context, TaskResult};
+use rung_runtime::{ActivityGuard, Actor, Child, ChildSpec, Context, TaskResult};
 use rung_shard::Shard;
 use tokio::sync::watch;
 
@@ -42,6 +42,23 @@ struct Member {
     thread: usize,
     /// Stops the broker when dropped. A successor for the same app starts only after that.
     _actor: Child,
+    /// Jobs that were published or finished, as of the last report.
+    jobs: u64,
+    activity: Option<ActivityGuard>,
+}
+
+impl Member {
+    /// A handover redelivers unacknowledged and unconfirmed jobs, and empties non-durable queues.
+    fn track_activity(&mut self) {
+        let (status, activity) = (self.broker.status(), self.shard.activity());
+        let queues = &status.borrow().queues;
+        let jobs: u64 = queues.iter().map(|it| it.published + it.finished).sum();
+        if std::mem::replace(&mut self.jobs, jobs) < jobs {
+            drop(activity.begin(Duration::ZERO));
+        }
+        let has_jobs = queues.iter().any(|it| it.unacked > 0 || !it.durable && it.ready > 0);
+        activity.update(&mut self.activity, has_jobs.then_some(Duration::ZERO));
+    }
 }
 
 pub fn spec(role: Arc<QueueRole>) -> ChildSpec {
@@ -72,6 +89,7 @@ impl Actor for BrokerSet {
             BrokerSetMessage::BrokerStatusChanged => false,
             BrokerSetMessage::ReportDue => true,
         };
+        self.members.values_mut().for_each(Member::track_activity);
         self.told.tell(&self.role, with_figures);
         Ok(())
     }
@@ -107,7 +125,7 @@ impl BrokerSet {
         let (thread, runtime) = self.role.brokers.least_used_thread(&used);
         let (broker, actor) = Broker::supervised(app, shard.clone(), config, runtime.clone());
         cx.watch(broker.status(), || BrokerSetMessage::BrokerStatusChanged);
-        Member { shard, broker, thread, _actor: cx.child(actor) }
+        Member { shard, broker, thread, _actor: cx.child(actor), jobs: 0, activity: None }
     }
 
     fn publish(&self) {

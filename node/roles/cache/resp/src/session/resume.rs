@@ -55,6 +55,7 @@ struct Sent {
     checkpoint: Option<Checkpoint>,
     labels: Labels,
     has_new_labels: bool,
+    has_state: bool,
 }
 
 /// Lets the reader of a session's output follow its state.
@@ -62,6 +63,11 @@ struct Sent {
 pub struct SessionProgress(Arc<Mutex<Sent>>);
 
 impl SessionProgress {
+    /// Whether the session has state that another primary could not resume, such as subscriptions.
+    pub fn has_state(&self) -> bool {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).has_state
+    }
+
     /// The checkpoint after exactly `bytes` of output, and the labels if they have changed.
     pub fn after(&self, bytes: u64) -> (Option<Checkpoint>, Option<Labels>) {
         let mut sent = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -118,6 +124,7 @@ impl Session {
         resumable.sent += self.reply.out.len() as u64;
         let mut sent = resumable.progress.0.lock().unwrap_or_else(PoisonError::into_inner);
         (sent.bytes, sent.checkpoint) = (resumable.sent, checkpoint);
+        sent.has_state = self.app.is_some() && input.is_some() && checkpoint.is_none();
         let (info, Labels { name, library, version }) = (&self.info, &sent.labels);
         if (name, library, version) != (&info.name, &info.library, &info.version) {
             let [name, library, version] =
