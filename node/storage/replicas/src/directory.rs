@@ -78,7 +78,11 @@ impl Storage {
             let copy = view.copy(node.id, shard.group)?;
             // A witness is there for votes; reads go to those that are wanted.
             let reads = copy.kind != CopyKind::Witness && copy.state == CopyState::Serving;
-            let serves = reads && view.reaches(self.host.id, node.id);
+            // A removed replica receives no more writes, and is about to be deleted.
+            let is_member = primary.is_none_or(|(_, it)| {
+                it.voters.contains(&node.id) || it.learners.contains(&node.id)
+            });
+            let serves = reads && is_member && view.reaches(self.host.id, node.id);
             Some(Copy { node: node.id, dc: node.dc.clone(), serves })
         });
         ShardPlace {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::OptionFuture;
 use rung_proto::Failure;
 use rung_proto::api::ArchiveSetting;
-use rung_runtime::{Actor, Child, ChildSpec, Context, Task, TaskResult};
+use rung_runtime::{Actor, Child, ChildSpec, Context, Task, TaskResult, Timer};
 use rung_shard::{CopyState, Shard};
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
@@ -24,6 +24,10 @@ use crate::{archive, group, recover, scrub};
 
 /// A recovery may be copying the whole database, and no successor may start before it has ended.
 pub const STOP_TIMEOUT: Duration = Duration::from_secs(600);
+/// How long a removed replica stays open at least, so that all nodes stop routing reads to it.
+const MIN_READ_DRAIN: Duration = Duration::from_millis(300);
+/// How long it waits for its queries and read-only transactions at most.
+const MAX_READ_DRAIN: Duration = Duration::from_secs(60);
 
 pub fn spec(
     name: &str,
@@ -43,6 +47,8 @@ pub fn spec(
             work: Uninterrupted::default(),
             failure: None,
             open: None,
+            draining_since: None,
+            drain_poll: cx.timer(|| ReplicaMessage::Reconcile),
         }
     };
     ChildSpec::actor(name, create).transient().never_give_up()
@@ -60,6 +66,9 @@ struct ReplicaActor {
     /// Why the last operation failed, and when to retry.
     failure: Option<(Failure, Instant)>,
     open: Option<OpenShard>,
+    /// Since when its deletion has been waiting for reads.
+    draining_since: Option<Instant>,
+    drain_poll: Timer,
 }
 
 /// The background work of an open replica.
@@ -91,7 +100,10 @@ impl Actor for ReplicaActor {
         cx: &Context<ReplicaMessage>,
     ) -> TaskResult {
         let mut now = Arc::clone(&self.observed.borrow());
-        if let Some(operation) = self.next_operation(&now) {
+        let operation = self.next_operation(&now);
+        if !self.drains_reads(operation.as_ref(), &now)
+            && let Some(operation) = operation
+        {
             self.run(operation).await?;
             now = Arc::clone(&self.observed.borrow());
         }
@@ -127,6 +139,21 @@ impl Actor for ReplicaActor {
 }
 
 impl ReplicaActor {
+    /// Whether the deletion of a database replica that has moved away must wait for its readers.
+    fn drains_reads(&mut self, operation: Option<&Operation>, now: &Observed) -> bool {
+        let has_moved = matches!(operation, Some(Operation::Place(Placement::Leave)))
+            && now.state.database(&self.record.database).is_some()
+            && shard_of(&self.record, &now.state)
+                .is_some_and(|it| it.founded && it.group == self.record.group);
+        let Some(open) = self.open.as_ref().filter(|_| has_moved) else {
+            self.draining_since = None;
+            return false;
+        };
+        let timeout = if open.shard.status().reading > 0 { MAX_READ_DRAIN } else { MIN_READ_DRAIN };
+        self.drain_poll.set(MIN_READ_DRAIN);
+        self.draining_since.get_or_insert_with(Instant::now).elapsed() < timeout
+    }
+
     fn awaits_retry(&self) -> bool {
         self.failure.as_ref().is_some_and(|(_, retry_at)| Instant::now() < *retry_at)
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rung_consensus::Consensus;
-use rung_control_plane::databases::{Blobs, is_to_vote};
+use rung_control_plane::databases::{Blobs, copies, is_to_vote};
 use rung_control_plane::state::StoreKind;
 use rung_control_plane::{State, View};
 use rung_proto::soft::{CopyKind, CopyState, CopyStatus, LogPlace};
@@ -27,6 +27,8 @@ pub struct Told {
     at: Option<Instant>,
     /// When each replica last had all that its primary had told.
     complete: BTreeMap<GroupId, Instant>,
+    /// The position that each new replica must reach before it serves.
+    initial_targets: BTreeMap<GroupId, u64>,
 }
 
 impl Told {
@@ -34,6 +36,10 @@ impl Told {
     pub fn tell(&mut self, storage: &Storage, state: &State, view: &View) {
         let mut copies = statuses(storage, state, view);
         copies.iter_mut().for_each(|copy| self.measure_lag(copy, view));
+        self.initial_targets.retain(|group, _| storage.has_replica(*group));
+        for replica in copies.iter_mut().filter(|it| storage.has_replica(it.group)) {
+            self.await_initial_copy(replica, view);
+        }
         for kind in StoreKind::EMBEDDED {
             let serves = serves(storage.host.id, kind, state, &copies, view);
             storage.host.soft.set_serving(kind.role(), serves);
@@ -43,6 +49,20 @@ impl Told {
         if changed || self.at.is_none_or(|at| at.elapsed() >= TELL) {
             storage.host.soft.update(|mine| mine.databases.clone_from(&copies));
             (self.copies, self.at) = (copies, Some(Instant::now()));
+        }
+    }
+
+    /// A new replica of a small database replays the log from its start. Although it then lags by
+    /// few entries, it lacks old rows and whole tables.
+    fn await_initial_copy(&mut self, replica: &mut CopyStatus, view: &View) {
+        if replica.sequence == 0
+            && let Some((_, primary)) = view.primary(replica.group)
+        {
+            self.initial_targets.insert(replica.group, primary.sequence);
+        }
+        let target = self.initial_targets.get(&replica.group);
+        if replica.state == CopyState::Serving && target.is_some_and(|it| replica.sequence < *it) {
+            replica.state = CopyState::CatchingUp;
         }
     }
 
@@ -95,14 +115,14 @@ fn statuses(storage: &Storage, state: &State, view: &View) -> Vec<CopyStatus> {
     replicas.iter().filter(|it| !it.is_unopened()).map(status).chain(storage.external()).collect()
 }
 
-/// Whether this node does its part of every store of a kind.
+/// Whether this node serves all shards of a kind that are assigned to it.
 fn serves(me: NodeId, kind: StoreKind, state: &State, mine: &[CopyStatus], view: &View) -> bool {
     if !state.owns(me, kind.role()) {
         return false;
     }
     let active = state.stores(kind).filter(|store| !store.is_inactive());
-    let mut shards = active.flat_map(|store| store.shards.values());
-    shards.all(|shard| {
+    let shards = active.flat_map(|store| store.shards.values());
+    shards.filter(|shard| copies(shard, state).contains(&me)).all(|shard| {
         let copy = mine.iter().find(|copy| copy.group == shard.group);
         // Where it is to vote, a primary that dies before it does is not replaced.
         let in_group = |primary: &CopyStatus| {

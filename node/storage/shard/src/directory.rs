@@ -58,6 +58,17 @@ impl std::fmt::Debug for ShardPlace {
 }
 
 impl ShardPlace {
+    /// The node from which the clients of `me` read. A local replica that is joining, leaving or
+    /// far behind is used only if no other is available, and an empty one never is.
+    pub fn read_replica(&self, me: NodeId, dc: &str) -> Option<NodeId> {
+        let Some(local) = self.local.as_ref().filter(|it| it.position().sequence > 0) else {
+            return self.near_copy(me, dc);
+        };
+        let is_stale = self.copies.iter().any(|copy| copy.node == me && !copy.serves)
+            && !local.state().borrow().is_primary();
+        is_stale.then(|| self.near_copy(me, dc)).flatten().or(Some(me))
+    }
+
     /// The copy on another node that is best to read from: one in the same data
     /// center, otherwise the primary, otherwise any.
     pub fn near_copy(&self, me: NodeId, dc: &str) -> Option<NodeId> {

@@ -1,7 +1,9 @@
 //! Publishes the replicas' state: to other nodes as soft state, and to this node's SQL port.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use rung_control_plane::databases::postgres::copies;
 use rung_control_plane::state::ShardRecord;
 use rung_control_plane::{State, View};
 use rung_db::PostgresPlace;
@@ -110,6 +112,7 @@ fn place(
     let follows = matches!(doing, Some(Doing::Follows { .. })) && shard.founded;
     let lease = member.map(|member| member.lease);
     let primary = view.primary(shard.group).filter(|_| shard.founded);
+    let assigned = &copies(shard, state, view) - &shard.placement.leaving;
     let problem = match (shard.founded, primary) {
         (false, _) => Some("it is being created"),
         (true, None) => Some("it has no primary"),
@@ -124,10 +127,11 @@ fn place(
         serves: leads && shard.founded && lease.as_ref().is_some_and(|lease| lease.holds()),
         lease,
         problem: problem.map(str::to_owned),
-        reads_at: match follows {
+        // Sessions leave a replica that is moving away before its server stops.
+        reads_at: match follows && assigned.contains(&me) {
             true => Some(me),
             false if leads => None,
-            false => nearby_replica(me, shard.group, state, view),
+            false => nearby_replica(me, shard.group, assigned, state, view),
         },
         copy: follows.then(socket),
     }
@@ -141,7 +145,13 @@ fn without_clients(place: PostgresPlace) -> PostgresPlace {
 
 /// The replica that a node without one reads from: in its own data center if possible, and
 /// spread over the replicas.
-fn nearby_replica(me: NodeId, group: GroupId, state: &State, view: &View) -> Option<NodeId> {
+fn nearby_replica(
+    me: NodeId,
+    group: GroupId,
+    assigned: BTreeSet<NodeId>,
+    state: &State,
+    view: &View,
+) -> Option<NodeId> {
     let (_, primary) = view.primary(group)?;
     let dc = |node: NodeId| state.nodes.get(&node).map(|node| &node.dc);
     let streaming = (CopyKind::Replica, CopyState::Serving, primary.epoch);
@@ -149,6 +159,6 @@ fn nearby_replica(me: NodeId, group: GroupId, state: &State, view: &View) -> Opt
         view.reaches(me, *node)
             && view.copy(*node, group).is_some_and(|it| (it.kind, it.state, it.epoch) == streaming)
     };
-    let candidates = state.nodes.keys().copied().filter(is_streaming);
+    let candidates = assigned.into_iter().filter(is_streaming);
     candidates.min_by_key(|node| (dc(*node) != dc(me), node.0 ^ me.0))
 }

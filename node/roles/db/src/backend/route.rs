@@ -258,10 +258,8 @@ impl Backend {
 
     fn near_place(&mut self) -> Result<Option<Place>, Failure> {
         let config = &self.shared.config;
-        self.shard(|place| match &place.local {
-            Some(_) => Some(Place::Here),
-            None => place.near_copy(config.node, &config.dc).map(Place::At),
-        })
+        let node = self.shard(|place| place.read_replica(config.node, &config.dc))?;
+        Ok(node.map(|node| if node == config.node { Place::Here } else { Place::At(node) }))
     }
 
     /// What the directory says of the shard.
