@@ -1,5 +1,6 @@
 //! Comparing all copies of a database.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use rung_proto::api::{ScrubRequested, ScrubStarted, Status};
@@ -25,16 +26,19 @@ pub async fn run(
     let path = format!("/api/v1/databases/{}/scrub", encode(database));
     let request = ScrubRequested { bytes_per_second: Some(rate << 20) };
     let started: ScrubStarted = client.long_change(&path, &request).await?;
-    let mut last = None;
+    let mut by_shard = BTreeMap::new();
     let ended = loop {
         tokio::time::sleep(LOOK).await;
         let status: Result<Status, Failure> = client.get("/api/v1/status").await;
         let shards = status.map(|status| status.db).unwrap_or_default();
         let scrubs = shards.into_iter().filter(|shard| shard.database == database);
-        let scrub = scrubs.filter_map(|shard| shard.scrub).find(|scrub| scrub.id >= started.id);
-        last = scrub.or(last);
+        let scrubs = scrubs.filter_map(|shard| Some((shard.shard, shard.scrub?)));
+        by_shard.extend(scrubs.filter(|(_, scrub)| scrub.id >= started.id));
+        let last = by_shard.values().cloned().reduce(combine);
         match &last {
-            Some(scrub) if !scrub.running => break scrub.clone(),
+            Some(scrub) if !scrub.running && by_shard.len() > started.other_shards => {
+                break scrub.clone();
+            }
             _ if Instant::now() >= until => return Err(not_ended(database, last.as_ref()).into()),
             _ => {}
         }
@@ -53,6 +57,17 @@ pub async fn run(
     }
     let is_whole = ended.damage.is_empty() && ended.pages_done == ended.pages;
     Ok(if is_whole { Exit::Done } else { Exit::Failed })
+}
+
+/// The scrubs of two shards as one.
+fn combine(mut total: ScrubStatus, next: ScrubStatus) -> ScrubStatus {
+    total.running |= next.running;
+    total.undecided |= next.undecided;
+    total.pages += next.pages;
+    total.pages_done += next.pages_done;
+    total.damage.extend(next.damage);
+    total.problem = total.problem.or(next.problem);
+    total
 }
 
 fn not_ended(database: &str, last: Option<&ScrubStatus>) -> Failure {

@@ -8,10 +8,14 @@ pub(crate) mod sharded;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use rung_control_plane::State;
+use rung_control_plane::databases::copies;
+use rung_control_plane::state::Scheduling;
 use rung_proto::api::{BackupDone, RestoreDone};
-use rung_proto::{Code, Failure, GroupId};
-use rung_shard::{Cancel, ReadLevel, Shard, ShardError, Token};
+use rung_proto::soft::CopyState;
+use rung_proto::{Code, Failure, GroupId, NodeId};
+use rung_shard::{Cancel, ReadLevel, Shard, ShardError};
 use rung_sql::Executor;
 use rung_sql::sharding::{JoinError, join_shards};
 use rusqlite::Connection;
@@ -33,12 +37,23 @@ const PATIENCE: Duration = Duration::from_secs(3600);
 /// tables that are not spread.
 const SHARD: u32 = 0;
 
+/// Downloads the shards that this node has no replica of.
+pub trait FetchShard: Sync {
+    /// Runs [`export_shard`] on `node` and saves the file as `path`. Returns its position.
+    fn fetch_shard(
+        &self,
+        node: NodeId,
+        group: GroupId,
+        path: PathBuf,
+    ) -> BoxFuture<'_, Result<String, Failure>>;
+}
+
 fn group_of(database: &str, shard: u32, state: &State) -> Result<GroupId, Failure> {
     let record = state.databases.get(database).and_then(|record| record.shards.get(&shard));
     record.map(|shard| shard.group).ok_or_else(|| not_found(database))
 }
 
-fn not_found(database: &str) -> Failure {
+pub(crate) fn not_found(database: &str) -> Failure {
     Failure::new(Code::NotFound, format!("there is no database {database}"))
         .next("`ctl db ls` lists them")
 }
@@ -48,7 +63,7 @@ pub fn local_shard(storage: &Storage, database: &str) -> Result<Shard, Failure> 
     local_copy(storage, database, SHARD)
 }
 
-fn local_copy(storage: &Storage, database: &str, number: u32) -> Result<Shard, Failure> {
+pub(crate) fn local_copy(storage: &Storage, database: &str, number: u32) -> Result<Shard, Failure> {
     let state = storage.host.control.state();
     let group = group_of(database, number, &state)?;
     if let Some(shard) = storage.replica(group).and_then(|copy| copy.shard) {
@@ -61,9 +76,10 @@ fn local_copy(storage: &Storage, database: &str, number: u32) -> Result<Shard, F
         .into_values()
         .filter(|soft| soft.databases.iter().any(|copy| copy.group == group));
     let names: Vec<String> = holders.map(|soft| state.node_name(soft.node)).collect();
+    let suffix = if number == SHARD { String::new() } else { format!("/{number}") };
     Err(Failure::new(
         Code::Precondition,
-        format!("{} has no replica of {database}", storage.host.name()),
+        format!("{} has no replica of {database}{suffix}", storage.host.name()),
     )
     .because(format!("the replicas are on {}", names.join(", ")))
     .next("run the command on one of these nodes, with its data directory"))
@@ -83,6 +99,7 @@ pub async fn back_up(
     storage: &Storage,
     database: &str,
     path: Option<PathBuf>,
+    fetch: &dyn FetchShard,
 ) -> Result<BackupDone, Failure> {
     let shard = local_shard(storage, database)?;
     let path = match path {
@@ -103,8 +120,8 @@ pub async fn back_up(
     let shards: Vec<u32> =
         state.database(database).iter().flat_map(|record| record.shards.keys()).copied().collect();
     let written = match shards.len() {
-        0 | 1 => write_shard(&shard, &unfinished).await,
-        _ => write_shards(storage, database, &shards, &unfinished).await,
+        0 | 1 => copy_shard(storage, database, SHARD, &unfinished, fetch).await,
+        _ => write_shards(storage, database, shards, &unfinished, fetch).await,
     };
     let target = path.clone();
     let (token, bytes) = blocking(move || {
@@ -118,11 +135,67 @@ pub async fn back_up(
     .await?;
     tracing::info!(database, path = %path.display(), bytes, position = %token, "wrote a backup");
     let path = path.to_string_lossy().into_owned();
-    Ok(BackupDone { path, bytes, position: token.to_string() })
+    Ok(BackupDone { path, bytes, position: token })
 }
 
-/// Writes what a shard has now, and says at which position that is.
-async fn write_shard(shard: &Shard, path: &Path) -> Result<Token, Failure> {
+/// Copies a shard from this node or from its primary. If that replica moves meanwhile, the copy
+/// restarts from the new one.
+async fn copy_shard(
+    storage: &Storage,
+    database: &str,
+    number: u32,
+    path: &Path,
+    fetch: &dyn FetchShard,
+) -> Result<String, Failure> {
+    let group = group_of(database, number, &storage.host.control.state())?;
+    let mut failure =
+        failed("the backup was not written", format!("shard {number} has no primary"));
+    let mut tried = None;
+    for _ in 0..MAX_RETRIES {
+        if let Some(node) = source(storage, database, number) {
+            if tried.replace(node) == Some(node) {
+                break;
+            }
+            // An earlier attempt may have left it behind.
+            let _ = tokio::fs::remove_file(path).await;
+            let copied = match node == storage.host.id {
+                true => export_shard(storage, group, path).await,
+                false => fetch.fetch_shard(node, group, path.to_owned()).await,
+            };
+            let Err(error) = copied else { return copied };
+            failure = error;
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+    Err(failure)
+}
+
+/// The node from which a shard is best copied.
+fn source(storage: &Storage, database: &str, number: u32) -> Option<NodeId> {
+    let (me, state, view) = (storage.host.id, storage.host.control.state(), storage.host.view());
+    let shard = state.database(database)?.shards.get(&number)?;
+    let serves = copies(shard, &state).contains(&me)
+        && view.copy(me, shard.group).is_some_and(|it| it.state == CopyState::Serving);
+    // Older nodes do not export single shards.
+    if serves || state.format < Scheduling::FORMAT {
+        return Some(me);
+    }
+    view.primary(shard.group).map(|(node, _)| node)
+}
+
+/// Writes the committed contents of a local replica to a file, and returns their position.
+///
+/// # Errors
+/// When this node has no replica, the shard has no quorum, or the file cannot be written.
+pub async fn export_shard(
+    storage: &Storage,
+    group: GroupId,
+    path: &Path,
+) -> Result<String, Failure> {
+    let shard = storage.replica(group).and_then(|it| it.shard).ok_or_else(|| {
+        let why = format!("{} has no open replica of a shard", storage.host.name());
+        failed("the backup was not written", why)
+    })?;
     let (target, cancel) = (path.to_owned(), Cancel::new());
     let read = shard.read(ReadLevel::Linearizable, PATIENCE, &cancel, move |executor, turn| {
         if !turn.may_block() {
@@ -132,7 +205,7 @@ async fn write_shard(shard: &Shard, path: &Path) -> Result<Token, Failure> {
         write_backup(executor.connection(), &target)
     });
     match read.await {
-        Ok((Ok(()), token)) => Ok(token),
+        Ok((Ok(()), token)) => Ok(token.to_string()),
         Ok((Err(error), _)) => Err(failed("the backup was not written", error)),
         Err(error) => Err(failed("the backup was not written", error)),
     }
@@ -143,11 +216,10 @@ async fn write_shard(shard: &Shard, path: &Path) -> Result<Token, Failure> {
 async fn write_shards(
     storage: &Storage,
     database: &str,
-    shards: &[u32],
+    mut shards: Vec<u32>,
     path: &Path,
-) -> Result<Token, Failure> {
-    let copies = shards.iter().map(|shard| Ok((*shard, local_copy(storage, database, *shard)?)));
-    let mut copies = copies.collect::<Result<Vec<(u32, Shard)>, Failure>>()?;
+    fetch: &dyn FetchShard,
+) -> Result<String, Failure> {
     // Rows that move go to the newest shard, or away from one that is given up: one of both
     // directions misses none.
     for _ in 0..2 {
@@ -155,12 +227,12 @@ async fn write_shards(
         let scratch = ScratchDir::new_in(dir).await;
         let scratch = scratch.map_err(|error| failed("the backup was not written", error))?;
         let (mut read, mut token) = (Vec::new(), None);
-        for (number, shard) in &copies {
+        for number in &shards {
             let target = match *number {
                 SHARD => path.to_owned(),
                 other => scratch.path().join(format!("{other}.db")),
             };
-            let written = write_shard(shard, &target).await?;
+            let written = copy_shard(storage, database, *number, &target, fetch).await?;
             token = if *number == SHARD { Some(written) } else { token };
             read.push(target);
         }
@@ -171,7 +243,7 @@ async fn write_shards(
             Ok(()) => {
                 return token.ok_or_else(|| failed("there is no backup", "shard 0 is missing"));
             }
-            Err(error) if *error == JoinError::Moved => copies.reverse(),
+            Err(error) if *error == JoinError::Moved => shards.reverse(),
             Err(error) => return Err(failed("the backup was not written", error)),
         }
     }

@@ -47,7 +47,7 @@ use rung_runtime::{ChildSpec, service as handler};
 use rung_transport::{CallRefusal, IncomingCall};
 
 pub use archive::{content as archive_content, restore as restore_archive};
-pub use backup::{back_up, local_shard};
+pub use backup::{FetchShard, back_up, export_shard, local_shard};
 pub use replicas::{LocalReplica, ReplicaRecord, Storage};
 pub use restore::{Replacement, restore};
 pub use rung_shard::Directory;

@@ -93,7 +93,12 @@ impl<'a> Destination<'a> {
             blocking(move || create_replica(&storage, record, &file, sequence, &runtime)).await?;
         }
         replacement.switch(bytes).await?;
-        let first = local_shard(storage, database)?;
+        // After the switch, a failed precondition would cause a second restore.
+        let first = local_shard(storage, database).map_err(|failure| {
+            Failure::new(Code::OutcomeUnknown, "the restore is committed but was not confirmed")
+                .because(failure.what)
+                .next(format!("it finishes automatically; see `ctl db show {database}`"))
+        })?;
         if is_sharded {
             sharded::wait_until_finished(&first, database).await?;
         }

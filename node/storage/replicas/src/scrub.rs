@@ -12,7 +12,7 @@ mod service;
 use std::time::Duration;
 
 use rung_host::clock::now_ms;
-use rung_proto::{Code, Failure, GroupId};
+use rung_proto::GroupId;
 use rung_runtime::{Actor, ChildSpec, Context, Inbox, TaskResult};
 use rung_shard::{CopyState, Shard};
 use tokio::task::AbortHandle;
@@ -130,13 +130,4 @@ fn bytes_per_second(storage: &Storage) -> u64 {
 fn stops(copy: &LocalReplica) -> bool {
     let state = |shard: &Shard| matches!(*shard.state().borrow(), CopyState::Stopped(_));
     copy.shard.as_ref().is_none_or(state)
-}
-
-fn group_of(storage: &Storage, database: &str, shard: u32) -> Result<GroupId, Failure> {
-    let state = storage.host.control.state();
-    let record = state.databases.get(database).and_then(|record| record.shards.get(&shard));
-    record.map(|shard| shard.group).ok_or_else(|| {
-        Failure::new(Code::NotFound, format!("there is no database {database}"))
-            .next("`ctl db ls` lists them")
-    })
 }

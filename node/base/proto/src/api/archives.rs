@@ -102,4 +102,7 @@ pub struct ScrubRequested {
 pub struct ScrubStarted {
     /// That of the [`ScrubStatus`] that will tell of it.
     pub id: u64,
+    /// The number of shards that are scrubbed besides the first.
+    #[serde(default)]
+    pub other_shards: usize,
 }

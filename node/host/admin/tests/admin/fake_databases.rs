@@ -36,7 +36,7 @@ pub fn respond(request: &RoleRequest) -> Result<Value, Failure> {
         }
         (Verb::Post, path) if path[1..] == ["scrub"] => {
             request.json::<ScrubRequested>()?;
-            json!(ScrubStarted { id: 1_790_000_000_000 })
+            json!(ScrubStarted { id: 1_790_000_000_000, other_shards: 0 })
         }
         (Verb::Get, path) if path == ["archives"] => {
             let range = ArchiveRange {

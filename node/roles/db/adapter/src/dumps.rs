@@ -10,15 +10,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use rung_host::data_dir::disk_failure;
 use rung_host::protocol::STREAM_DUMP;
 use rung_postgres_replicas::backup as postgres;
 use rung_proto::api::{BackupDone, RestoreReport};
 use rung_proto::soft::{CopyKind, CopyState};
-use rung_proto::{Code, Failure, NodeId, encoding};
+use rung_proto::{Code, Failure, GroupId, NodeId, encoding};
 use rung_runtime::TaskSet;
 use rung_storage::offsite::require_space;
-use rung_storage::{ScratchDir, blocking};
+use rung_storage::{FetchShard, ScratchDir, blocking};
 use rung_transport::{MeshStream, Traffic};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -44,6 +45,10 @@ const BUFFER_BYTES: usize = 256 << 10;
 enum Request {
     Backup {
         database: String,
+    },
+    /// One shard of an embedded database, for the node that assembles a backup. Since format 15.
+    Shard {
+        group: GroupId,
     },
     /// The file is sent after a first response, so that a refusal precedes the transfer.
     Restore {
@@ -112,7 +117,22 @@ async fn back_up_here(
 ) -> Result<BackupDone, Failure> {
     match is_server(role, database) {
         true => Box::pin(postgres::back_up(&role.postgres, database, path)).await,
-        false => Box::pin(rung_storage::back_up(&role.storage, database, path)).await,
+        false => Box::pin(rung_storage::back_up(&role.storage, database, path, role)).await,
+    }
+}
+
+impl FetchShard for DbRole {
+    fn fetch_shard(
+        &self,
+        node: NodeId,
+        group: GroupId,
+        path: PathBuf,
+    ) -> BoxFuture<'_, Result<String, Failure>> {
+        Box::pin(async move {
+            let mut stream = open(self, node, &Request::Shard { group }).await?;
+            let done: BackupDone = read_response(&mut stream).await.map_err(transfer_failure)??;
+            save(&mut stream, done.bytes, path).await.map(|()| done.position)
+        })
     }
 }
 
@@ -178,13 +198,12 @@ async fn execute(role: &DbRole, header: &[u8], stream: &mut MeshStream) -> Resul
     match request {
         Request::Backup { database } => {
             let done = back_up_here(role, &database, Some(path.clone())).await?;
-            let mut file = File::open(&path).await.map_err(transfer_failure)?;
-            respond(stream, Ok(&done)).await?;
-            // A second response would be taken for a part of the file.
-            if let Err(error) = copy(&mut file, stream, done.bytes).await {
-                tracing::warn!(database, %error, "a backup was not transferred");
-            }
-            Ok(())
+            send_backup(stream, &done, &path).await
+        }
+        Request::Shard { group } => {
+            let position = rung_storage::export_shard(&role.storage, group, &path).await?;
+            let bytes = tokio::fs::metadata(&path).await.map_err(transfer_failure)?.len();
+            send_backup(stream, &BackupDone { path: String::new(), bytes, position }, &path).await
         }
         Request::Restore { database, bytes } => {
             let dir = scratch.path().to_owned();
@@ -199,6 +218,20 @@ async fn execute(role: &DbRole, header: &[u8], stream: &mut MeshStream) -> Resul
             respond(stream, report).await
         }
     }
+}
+
+async fn send_backup(
+    stream: &mut MeshStream,
+    done: &BackupDone,
+    path: &Path,
+) -> Result<(), Failure> {
+    let mut file = File::open(path).await.map_err(transfer_failure)?;
+    respond(stream, Ok(done)).await?;
+    // A second response would be taken for a part of the file.
+    if let Err(error) = copy(&mut file, stream, done.bytes).await {
+        tracing::warn!(%error, "a backup was not transferred");
+    }
+    Ok(())
 }
 
 async fn open(role: &DbRole, node: NodeId, request: &Request) -> Result<MeshStream, Failure> {

@@ -12,7 +12,8 @@ use rung_transport::{CallRefusal, IncomingCall, Lane};
 use serde::{Deserialize, Serialize};
 
 use super::judge::Found;
-use super::{Asked, ScrubMessage, bytes_per_second, group_of};
+use super::{Asked, ScrubMessage, bytes_per_second};
+use crate::backup::not_found;
 use crate::replicas::Storage;
 
 /// How long a check of a whole copy may take.
@@ -94,7 +95,7 @@ pub async fn ask(
     })
 }
 
-/// Has the primary of a database begin a scrub.
+/// Starts a scrub on the primary of each shard of a database.
 ///
 /// # Errors
 /// There is no such database, or no primary.
@@ -103,24 +104,24 @@ pub async fn start(
     database: &str,
     request: ScrubRequested,
 ) -> Result<ScrubStarted, Failure> {
-    let group = group_of(storage, database, 0)?;
+    let groups = storage.host.control.state().databases.get(database).map(|it| it.groups());
+    let groups = groups.ok_or_else(|| not_found(database))?;
     let rate = request.bytes_per_second.unwrap_or_else(|| bytes_per_second(storage)).max(1);
-    let leader =
-        storage.host.consensus.group(group).and_then(|group| group.status().borrow().leader);
-    let told = storage.host.soft.all().into_values().flat_map(|soft| {
-        let primary = soft
-            .databases
-            .into_iter()
-            .find(|copy| copy.group == group && copy.kind == rung_proto::soft::CopyKind::Primary);
-        primary.map(|copy| (copy.epoch, soft.node))
-    });
-    let primary = leader.or_else(|| told.max().map(|(_, node)| node)).ok_or_else(|| {
-        Failure::new(Code::Unreachable, format!("{database} has no primary")).next("`ctl status`")
-    })?;
-    match ask(storage, primary, &ScrubRequest::Start { group, rate }, START).await? {
-        ScrubReply::Started(id) => Ok(ScrubStarted { id }),
-        _ => Err(Failure::new(Code::Internal, "unexpected response from the primary")),
+    let mut started = ScrubStarted { id: u64::MAX, other_shards: groups.len().saturating_sub(1) };
+    for group in groups {
+        let leader =
+            storage.host.consensus.group(group).and_then(|group| group.status().borrow().leader);
+        let primary = leader.or_else(|| Some(storage.host.view().primary(group)?.0));
+        let primary = primary.ok_or_else(|| {
+            Failure::new(Code::Unreachable, format!("{database} has no primary"))
+                .next("`ctl status`")
+        })?;
+        match ask(storage, primary, &ScrubRequest::Start { group, rate }, START).await? {
+            ScrubReply::Started(id) => started.id = started.id.min(id),
+            _ => return Err(Failure::new(Code::Internal, "unexpected response from the primary")),
+        }
     }
+    Ok(started)
 }
 
 /// Answers another node.

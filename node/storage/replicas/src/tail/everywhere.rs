@@ -128,6 +128,5 @@ pub async fn replay_here(
     database: &str,
     file: &str,
 ) -> Result<TailReplayed, Failure> {
-    let shard = crate::backup::local_shard(storage, database)?;
-    replay(storage, shard, database, file).await
+    replay(storage, database, file).await
 }

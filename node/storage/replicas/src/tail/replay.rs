@@ -8,13 +8,14 @@ use std::time::Duration;
 use rung_host::clock::now_ms;
 use rung_proto::api::{Tail, TailReplayed};
 use rung_proto::{Code, Failure};
-use rung_shard::{Cancel, Shard, ShardError};
+use rung_shard::{Cancel, ShardError};
 use rusqlite::types::Value;
 use rusqlite::{Connection, params_from_iter};
 
 use super::diff::{Table, find, tables};
 use super::row::{Change, Line, Row, from_json, quoted};
 use super::{header, path_of, replayed};
+use crate::backup::{local_copy, not_found};
 use crate::replicas::Storage;
 use crate::work::blocking;
 
@@ -42,16 +43,16 @@ fn failed(what: &str, why: impl std::fmt::Display) -> Failure {
 /// changed for another reason.
 pub async fn replay(
     storage: &Storage,
-    shard: Shard,
     database: &str,
     name: &str,
 ) -> Result<TailReplayed, Failure> {
+    storage.host.control.state().database(database).ok_or_else(|| not_found(database))?;
     let dir = storage.private_dir(super::DIRECTORY).await?;
     let path =
         if Path::new(name).is_absolute() { PathBuf::from(name) } else { path_of(&dir, name)? };
     let (file, owner) = (path.clone(), database.to_owned());
     let tail = blocking(move || check(&file, &owner)).await?;
-    let cancel = Cancel::new();
+    let (shard, cancel) = (local_copy(storage, database, tail.shard)?, Cancel::new());
     let from = path.clone();
     let work =
         shard.alone(PATIENCE, &cancel, move |executor| apply(executor.connection_mut(), &from));
@@ -61,7 +62,11 @@ pub async fn replay(
             let state = storage.host.control.state();
             let primary = primary.map_or("nobody".to_owned(), |primary| state.node_name(primary));
             Err(failed("a replay must run on the primary", format!("the primary is {primary}"))
-                .next(format!("`ctl promote {}`, then try again", storage.host.name())))
+                .next(format!(
+                    "`ctl promote {} --database {database} --shard {}`, then try again",
+                    storage.host.name(),
+                    tail.shard
+                )))
         }
         Err(ShardError::OutcomeUnknown) => {
             Err(Failure::new(Code::OutcomeUnknown, "the outcome of the replay is unknown")
