@@ -1,7 +1,9 @@
 //! How the copies on this node are, as `/metrics` tells it.
 
 use rung_admin::prometheus::{counter, gauge};
-use rung_proto::soft::{ArchiveStatus, CopyKind, CopyState, CopyStatus, ScrubStatus};
+use rung_proto::soft::{
+    ArchiveStatus, CopyKind, CopyState, CopyStatus, NodeSoftState, ReplicaUse, ScrubStatus,
+};
 use rung_shard::ShardStatus;
 
 use crate::replicas::Storage;
@@ -62,9 +64,26 @@ pub fn copies(storage: &Storage, out: &mut String) {
             lag = lag.value(&[("database", &database), ("shard", &shard)], ms as f64 / 1e3);
         }
     }
+    replica_use(&told, out);
     open_copies(storage, out);
     archives(&told.databases, out);
     scrubs(&told.databases, out);
+}
+
+/// The inputs of the scheduler.
+fn replica_use(soft: &NodeSoftState, out: &mut String) {
+    let mut write = |name: &'static str, help: &'static str, value: fn(&ReplicaUse) -> u64| {
+        let mut family = gauge(out, name, help);
+        for replica in &soft.databases {
+            if let Some(report) = soft.replica_use.iter().find(|it| it.group == replica.group) {
+                let shard = replica.shard.to_string();
+                family = family
+                    .count(&[("database", &replica.database), ("shard", &shard)], value(report));
+            }
+        }
+    };
+    write("rung_db_copy_bytes", "Approximate size of the replica's data.", |it| it.bytes);
+    write("rung_db_copy_busy", "1 if a handover would interrupt clients.", |it| it.busy.into());
 }
 
 /// The archives that this node writes.
