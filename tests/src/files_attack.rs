@@ -1,9 +1,9 @@
 //! A bucket under attack: clients on three nodes upload, overwrite, copy, rename and delete objects
 //! while nodes are killed or cut off and a blob file is corrupted.
 
-mod bodies;
+pub(crate) mod bodies;
 mod clients;
-mod requests;
+pub(crate) mod requests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::FileExt;
@@ -25,7 +25,7 @@ use crate::cluster::{Cluster, SOON};
 use crate::namespaces::Cut;
 use crate::wait::{eventually, until};
 
-const APP: &str = "attacked";
+pub const APP: &str = "attacked";
 const MANIFEST: &str = r#"name = "attacked"
 domain = "attacked.test"
 

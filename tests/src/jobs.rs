@@ -20,7 +20,7 @@ use tokio::time::{sleep, timeout};
 use crate::cluster::{Cluster, SOON};
 use crate::wait::until;
 
-const QUEUE: &str = "attacked";
+pub(crate) const QUEUE: &str = "attacked";
 const PERSISTENT: u8 = 2;
 /// For each node. Jobs that arrive together are stored as a segment.
 const PUBLISHERS: usize = 4;
@@ -201,7 +201,7 @@ impl JobLoad {
     }
 }
 
-async fn open(url: &str) -> Result<Channel, lapin::Error> {
+pub(crate) async fn open(url: &str) -> Result<Channel, lapin::Error> {
     let connection = Connection::connect(url, ConnectionProperties::default()).await?;
     let channel = connection.create_channel().await?;
     let options = QueueDeclareOptions::durable();
@@ -231,7 +231,11 @@ async fn publish(shared: Arc<Shared>, url: String, index: usize) {
     }
 }
 
-async fn publish_one(url: &str, kept: &mut Option<Channel>, job: Job) -> Result<(), lapin::Error> {
+pub(crate) async fn publish_one(
+    url: &str,
+    kept: &mut Option<Channel>,
+    job: Job,
+) -> Result<(), lapin::Error> {
     let channel = match kept {
         Some(channel) => channel,
         None => {
@@ -275,7 +279,7 @@ async fn consume_until_lost(shared: &Shared, url: &str) -> Result<(), lapin::Err
     Ok(())
 }
 
-fn read(body: &[u8]) -> Option<Job> {
+pub(crate) fn read(body: &[u8]) -> Option<Job> {
     let (index, number) = std::str::from_utf8(body).ok()?.split_once(':')?;
     Some((index.parse().ok()?, number.parse().ok()?))
 }

@@ -24,6 +24,7 @@ pub mod http;
 pub mod images;
 pub mod jetstream;
 pub mod jobs;
+pub mod ledger;
 pub mod load;
 pub mod namespaces;
 pub mod network;
