@@ -14,11 +14,13 @@ mod files;
 mod limits;
 mod placement;
 mod redis;
+mod shared;
 
 pub use files::{BucketStatus, FailedWrite, RestoreStatus, UnsavedFiles};
 pub use limits::LimitStatus;
 pub use placement::ReplicaUse;
 pub use redis::RedisStatus;
+pub use shared::Shared;
 
 /// How far an instance is.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]

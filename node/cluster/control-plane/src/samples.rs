@@ -174,7 +174,7 @@ pub fn view(state: &State) -> View {
     View {
         now_ms: 2_000_000,
         members: state.nodes.keys().map(|id| (*id, alive)).collect(),
-        soft: state.nodes.keys().map(|id| (*id, soft(*id))).collect(),
+        soft: state.nodes.keys().map(|id| (*id, soft(*id).into())).collect(),
         ..View::default()
     }
 }

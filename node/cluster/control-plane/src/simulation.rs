@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use rung_proto::api::{Change, NodeState, StepState};
 use rung_proto::format::FORMAT;
-use rung_proto::soft::{InstanceState, InstanceStatus, NodeSoftState};
+use rung_proto::soft::{InstanceState, InstanceStatus, Shared};
 use rung_proto::{Failure, InstanceId, NodeId, OperationId, Role};
 
 use crate::command::{Answer, Command, Outcome, Proposal};
@@ -64,7 +64,7 @@ struct Process {
 /// What the leader's node last heard.
 #[derive(Clone, Default)]
 struct Heard {
-    soft: BTreeMap<NodeId, NodeSoftState>,
+    soft: BTreeMap<NodeId, Shared>,
     members: BTreeMap<NodeId, Liveness>,
 }
 

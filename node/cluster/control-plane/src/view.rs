@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rung_proto::api::NodeState;
 use rung_proto::soft::{
-    ArchiveStatus, CopyKind, CopyState, CopyStatus, InstanceState, InstanceStatus, NodeSoftState,
+    ArchiveStatus, CopyKind, CopyState, CopyStatus, InstanceState, InstanceStatus, Shared,
 };
 use rung_proto::{GroupId, InstanceId, NodeId, Role};
 
@@ -24,7 +24,7 @@ pub struct View {
     /// The observer's clock, milliseconds since 1970.
     pub now_ms: u64,
     pub members: BTreeMap<NodeId, Liveness>,
-    pub soft: BTreeMap<NodeId, NodeSoftState>,
+    pub soft: BTreeMap<NodeId, Shared>,
     /// The control group's voters and leader.
     pub voters: BTreeSet<NodeId>,
     pub leader: Option<NodeId>,
@@ -58,7 +58,7 @@ impl View {
     }
 
     pub fn instance(&self, node: NodeId, id: InstanceId) -> Option<&InstanceStatus> {
-        self.soft.get(&node).and_then(|soft| soft.instances.iter().find(|status| status.id == id))
+        self.soft.get(&node)?.instance(id)
     }
 
     /// Whether an instance takes requests, as far as its node, which is up, says.
@@ -86,25 +86,27 @@ impl View {
 
     /// What a node says of its copy of a shard.
     pub fn copy(&self, node: NodeId, group: GroupId) -> Option<&CopyStatus> {
-        let soft = self.soft.get(&node)?;
-        soft.databases.iter().find(|copy| copy.group == group)
+        self.soft.get(&node)?.replica(group)
+    }
+
+    /// The reported replicas of a shard, including those on nodes that are down.
+    pub fn replicas(&self, group: GroupId) -> impl Iterator<Item = (NodeId, &CopyStatus)> {
+        self.soft.iter().filter_map(move |(node, soft)| Some((*node, soft.replica(group)?)))
     }
 
     /// The primary of a shard: of those that are up and call themselves so, the
     /// one with the highest epoch.
     pub fn primary(&self, group: GroupId) -> Option<(NodeId, &CopyStatus)> {
-        let up = self.soft.keys().copied().filter(|node| self.is_up(*node));
-        let copies = up.filter_map(|node| Some((node, self.copy(node, group)?)));
-        copies
-            .filter(|(_, copy)| copy.kind == CopyKind::Primary)
+        self.replicas(group)
+            .filter(|(node, copy)| copy.kind == CopyKind::Primary && self.is_up(*node))
             .max_by_key(|(_, copy)| (copy.generation, copy.epoch))
     }
 
     /// The archive of a shard as its writer tells it: of those that are up, the one that
     /// is furthest.
     pub fn archive(&self, group: GroupId) -> Option<(NodeId, &ArchiveStatus)> {
-        let up = self.soft.keys().copied().filter(|node| self.is_up(*node));
-        let told = up.filter_map(|node| Some((node, self.copy(node, group)?.archive.as_ref()?)));
+        let up = self.replicas(group).filter(|(node, _)| self.is_up(*node));
+        let told = up.filter_map(|(node, copy)| Some((node, copy.archive.as_ref()?)));
         told.max_by_key(|(_, archive)| (archive.complete_ms, archive.log_index))
     }
 

@@ -173,9 +173,11 @@ impl Backend for NodeBackend {
             let state = self.node.host.control.state();
             let nodes = self.node.host.soft.all().into_values().map(async |told| NodeTop {
                 name: state.node_name(told.node),
-                actors: top::tree_of(&self.node.host, told.node).await.unwrap_or(told.actors),
+                actors: top::tree_of(&self.node.host, told.node)
+                    .await
+                    .unwrap_or_else(|| told.actors.clone()),
                 host: told.host,
-                instances: told.instances,
+                instances: told.instances.clone(),
             });
             let nodes = futures_util::future::join_all(nodes).await;
             Ok(Top { nodes })

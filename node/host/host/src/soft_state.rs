@@ -8,10 +8,10 @@
 pub(crate) mod actor;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use rung_proto::soft::{InstanceState, NodeSoftState};
+use rung_proto::soft::{InstanceState, NodeSoftState, Shared};
 use rung_proto::{Incarnation, InstanceId, NodeId, Role};
 use rung_runtime::{CallError, Inbox};
 use tokio::sync::watch;
@@ -28,8 +28,10 @@ const INBOX_CAPACITY: usize = 1024;
 pub struct SoftState {
     node: NodeId,
     inbox: Inbox<Message>,
-    mine: watch::Sender<Arc<NodeSoftState>>,
-    others: watch::Sender<Arc<BTreeMap<NodeId, NodeSoftState>>>,
+    mine: watch::Sender<Shared>,
+    /// A copy of `mine` for edits, so that one that changes nothing clones nothing.
+    scratch: Arc<Mutex<Option<NodeSoftState>>>,
+    others: watch::Sender<Arc<BTreeMap<NodeId, Shared>>>,
     /// Which version of ours each peer has acknowledged.
     acknowledged: watch::Sender<BTreeMap<NodeId, (Incarnation, u64)>>,
     /// By which version each of this node's own balancers routes.
@@ -41,7 +43,8 @@ impl SoftState {
         Self {
             node,
             inbox: Inbox::new(INBOX_CAPACITY),
-            mine: watch::Sender::new(Arc::new(NodeSoftState::new(node, incarnation))),
+            mine: watch::Sender::new(NodeSoftState::new(node, incarnation).into()),
+            scratch: Arc::default(),
             others: watch::Sender::default(),
             acknowledged: watch::Sender::default(),
             routed_here: watch::Sender::default(),
@@ -52,19 +55,25 @@ impl SoftState {
     /// not told to anybody.
     pub fn update(&self, edit: impl FnOnce(&mut NodeSoftState)) {
         self.mine.send_if_modified(|mine| {
-            let mut next = (**mine).clone();
+            let mut scratch = self.scratch.lock().unwrap_or_else(PoisonError::into_inner);
+            let current = scratch.take().filter(|it| it.version == mine.version);
+            let mut next = current.unwrap_or_else(|| (**mine).clone());
             edit(&mut next);
-            if next == **mine {
-                return false;
+            let is_changed = next != **mine;
+            if is_changed {
+                next.version = mine.version + 1;
+                *mine = next.clone().into();
             }
-            next.version = mine.version + 1;
-            *mine = Arc::new(next);
-            true
+            *scratch = Some(next);
+            is_changed
         });
     }
 
     /// Says whether a role that listens does so here.
     pub fn set_serving(&self, role: Role, serves: bool) {
+        if self.mine().serving.contains(&role) == serves {
+            return;
+        }
         self.update(|mine| {
             mine.serving.retain(|other| *other != role);
             if serves {
@@ -74,22 +83,22 @@ impl SoftState {
         });
     }
 
-    pub fn mine(&self) -> Arc<NodeSoftState> {
+    pub fn mine(&self) -> Shared {
         self.mine.borrow().clone()
     }
 
-    pub fn watch_mine(&self) -> watch::Receiver<Arc<NodeSoftState>> {
+    pub fn watch_mine(&self) -> watch::Receiver<Shared> {
         self.mine.subscribe()
     }
 
-    pub fn watch_others(&self) -> watch::Receiver<Arc<BTreeMap<NodeId, NodeSoftState>>> {
+    pub fn watch_others(&self) -> watch::Receiver<Arc<BTreeMap<NodeId, Shared>>> {
         self.others.subscribe()
     }
 
     /// What every node says of itself, this one included.
-    pub fn all(&self) -> BTreeMap<NodeId, NodeSoftState> {
+    pub fn all(&self) -> BTreeMap<NodeId, Shared> {
         let mut all = (**self.others.borrow()).clone();
-        all.insert(self.node, (*self.mine()).clone());
+        all.insert(self.node, self.mine());
         all
     }
 

@@ -63,7 +63,7 @@ impl World {
         });
         let record: NodeRecord = serde_json::from_value(record).unwrap();
         self.machine.state.nodes.insert(id, record);
-        self.view.soft.insert(id, NodeSoftState::new(id, Incarnation(1)));
+        self.view.soft.insert(id, NodeSoftState::new(id, Incarnation(1)).into());
         self.set(number, NodeState::Alive);
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use rung_control_plane::State;
 use rung_proto::api::{Event, Marker};
-use rung_proto::soft::{CopyKind, NodeSoftState};
+use rung_proto::soft::{CopyKind, Shared};
 use rung_proto::{GroupId, NodeId};
 use rung_series::Cluster;
 
@@ -44,7 +44,7 @@ impl Failovers {
     pub fn observe<'a>(
         &mut self,
         me: NodeId,
-        nodes: impl Iterator<Item = &'a NodeSoftState>,
+        nodes: impl Iterator<Item = &'a Shared>,
         state: &State,
         at_ms: u64,
     ) -> Vec<Marker> {

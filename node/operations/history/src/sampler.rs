@@ -79,7 +79,7 @@ impl SamplerActor {
         let mut markers = Vec::from_iter(new.filter_map(markers::of_event));
         self.marked_index = state.index;
         let (mine, others) = (host.soft.mine(), Arc::clone(&host.soft.watch_others().borrow()));
-        let nodes = others.values().chain([&*mine]);
+        let nodes = others.values().chain([&mine]);
         // The failover happened during the step that ends now.
         markers.extend(self.failovers.observe(host.id, nodes, &state, now_ms.saturating_sub(1000)));
         markers.iter().for_each(|marker| self.sampler.mark(marker));

@@ -8,7 +8,7 @@ use rung_control_plane::state::ShardRecord;
 use rung_control_plane::{State, View};
 use rung_host::Host;
 use rung_proto::NodeId;
-use rung_proto::soft::{CopyState, NodeSoftState};
+use rung_proto::soft::{CopyState, Shared};
 
 use crate::replicas::{ReplicaRecord, Storage};
 
@@ -17,7 +17,7 @@ pub struct Observed {
     pub state: Arc<State>,
     pub view: View,
     /// The soft state of every node, including nodes that are down.
-    pub reports: Vec<NodeSoftState>,
+    pub reports: Vec<Shared>,
 }
 
 impl Observed {
@@ -82,7 +82,7 @@ fn is_wanted(me: NodeId, shard: &ShardRecord, state: &State) -> bool {
 /// keeps a drain from finishing too early.
 fn may_leave(host: &Host, shard: &ShardRecord, now: &Observed) -> bool {
     let mine = host.soft.mine();
-    let Some(replica) = mine.databases.iter().find(|replica| replica.group == shard.group) else {
+    let Some(replica) = mine.replica(shard.group) else {
         return false;
     };
     let Some((node, primary)) = now.view.primary(shard.group) else { return false };

@@ -14,7 +14,7 @@ use rung_control_plane::State;
 use rung_control_plane::databases::staging::replaced_by;
 use rung_control_plane::state::{RecoveryRecord, RetiredGroup, ShardRecord};
 use rung_pages::Position;
-use rung_proto::soft::{CopyPosition, CopyState, LogPlace, NodeSoftState, SealedCopy};
+use rung_proto::soft::{CopyPosition, CopyState, LogPlace, SealedCopy, Shared};
 use rung_proto::{Code, Digest, Failure, GroupId, NodeId};
 use rung_shard::{Former, FormerError};
 use serde::{Deserialize, Serialize};
@@ -55,7 +55,7 @@ pub(crate) fn due(storage: &Storage, replica: &LocalReplica, now: &Observed) -> 
 }
 
 /// Pure: what is to be done with a copy.
-fn task(me: NodeId, copy: &LocalReplica, state: &State, others: &[NodeSoftState]) -> Option<Task> {
+fn task(me: NodeId, copy: &LocalReplica, state: &State, others: &[Shared]) -> Option<Task> {
     let record = &copy.record;
     let shard = state.databases.get(&record.database)?.shards.get(&record.shard)?;
     let newest = newest_generation(record, shard, others)?;
@@ -88,7 +88,7 @@ fn is_broken(copy: &LocalReplica) -> bool {
 }
 
 /// Whether another generation than that of a copy has begun.
-pub(crate) fn is_over(record: &ReplicaRecord, state: &State, others: &[NodeSoftState]) -> bool {
+pub(crate) fn is_over(record: &ReplicaRecord, state: &State, others: &[Shared]) -> bool {
     let database = state.databases.get(&record.database);
     let shard = database.and_then(|database| database.shards.get(&record.shard));
     let newer = shard.and_then(|shard| newest_generation(record, shard, others));
@@ -99,7 +99,7 @@ pub(crate) fn is_over(record: &ReplicaRecord, state: &State, others: &[NodeSoftS
 fn newest_generation(
     record: &ReplicaRecord,
     shard: &ShardRecord,
-    others: &[NodeSoftState],
+    others: &[Shared],
 ) -> Option<u64> {
     // Successive restores use the same name for unrelated staged stores.
     if replaced_by(&record.database).is_some() {
@@ -108,7 +108,7 @@ fn newest_generation(
     let begun = shard.recovery.as_ref().filter(|recovery| recovery.group != record.group);
     let begun = begun.map(|recovery| recovery.generation);
     let current = (shard.group != record.group).then_some(shard.generation);
-    let told = others.iter().flat_map(|other| &other.databases).filter_map(|copy| {
+    let told = others.iter().flat_map(Shared::recovered_replicas).filter_map(|copy| {
         let is_same = copy.database == record.database && copy.shard == record.shard;
         // An older group belongs to a removed database of the same name.
         (is_same && copy.group > record.group).then_some(copy.generation)

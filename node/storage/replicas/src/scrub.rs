@@ -110,8 +110,8 @@ impl Drop for Scrubber {
 
 /// A scrub for which it is time.
 fn due(storage: &Storage, group: GroupId, leads_since: Instant) -> Option<Asked> {
-    let told = storage.host.soft.all().into_values().flat_map(|soft| soft.databases);
-    let scrubs = told.filter(|copy| copy.group == group).filter_map(|copy| copy.scrub);
+    let nodes = storage.host.soft.all();
+    let scrubs = nodes.values().filter_map(|soft| soft.replica(group)?.scrub.as_ref());
     let last = scrubs.map(|scrub| scrub.id.max(scrub.complete_ms)).max().unwrap_or(0);
     let every = storage.host.settings.scrub_every_ms?;
     let is_due = match last {

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use rung_proto::NodeId;
 use rung_proto::soft::BucketStatus;
 
-use crate::state::{ShardRecord, State, StoreKind};
+use crate::state::{DatabaseRecord, ShardRecord, State, StoreKind};
 use crate::view::View;
 
 /// The reported blobs of one shard's members. For a store that is not a bucket, every member is
@@ -19,8 +19,13 @@ pub struct Blobs<'a> {
 
 impl<'a> Blobs<'a> {
     pub fn of(shard: &ShardRecord, state: &'a State, view: &'a View) -> Self {
-        let mut buckets = state.stores(StoreKind::Files);
-        let bucket = buckets.find(|store| store.shards.values().any(|it| it.group == shard.group));
+        let has_shard =
+            |store: &&DatabaseRecord| store.shards.values().any(|it| it.group == shard.group);
+        // A replica's report names the store, which avoids a search of all stores.
+        let named =
+            view.replicas(shard.group).find_map(|(_, it)| state.databases.get(&it.database));
+        let store = named.filter(has_shard).or_else(|| state.databases.values().find(has_shard));
+        let bucket = store.filter(|store| store.kind == StoreKind::Files);
         Self { app: bucket.map(|store| store.owner()), witness: shard.witness, view }
     }
 

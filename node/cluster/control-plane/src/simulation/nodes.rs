@@ -29,12 +29,12 @@ impl Process {
 }
 
 impl Node {
-    pub(super) fn says(&self, id: NodeId) -> NodeSoftState {
+    pub(super) fn says(&self, id: NodeId) -> Shared {
         let state = &self.follows;
-        let mut soft = view(state).soft.remove(&id).unwrap_or_else(|| NodeSoftState {
-            node: id,
-            ..view(&crate::samples::cluster(&["east"]).state).soft[&NodeId(1)].clone()
+        let mut soft = view(state).soft.remove(&id).unwrap_or_else(|| {
+            view(&crate::samples::cluster(&["east"]).state).soft[&NodeId(1)].clone()
         });
+        soft.node = id;
         soft.applied_index = state.index;
         soft.format = self.format;
         soft.serving =

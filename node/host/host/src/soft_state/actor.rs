@@ -74,7 +74,7 @@ impl SoftStateActor {
         });
         if reformatted {
             // Peers ignore a version that they already have.
-            host.soft.mine.send_modify(|mine| Arc::make_mut(mine).version += 1);
+            host.soft.mine.send_modify(|mine| mine.version += 1);
         }
         for peer in view.active().filter(|member| member.node != host.id) {
             let start = || cx.spawn(push(Arc::clone(host), peer.node, peer.incarnation, format));
@@ -94,7 +94,7 @@ impl SoftStateActor {
             let age = |state: &NodeSoftState| (state.incarnation, state.version);
             let newer = others.get(&state.node).is_none_or(|known| age(known) < age(&state));
             if newer {
-                Arc::make_mut(others).insert(state.node, state);
+                Arc::make_mut(others).insert(state.node, state.into());
             }
             newer
         });

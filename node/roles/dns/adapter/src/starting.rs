@@ -6,17 +6,16 @@ use std::net::IpAddr;
 use rung_control_plane::State;
 use rung_dns::Zones;
 use rung_host::Host;
-use rung_proto::soft::NodeSoftState;
+use rung_proto::soft::Shared;
 use rung_proto::{NodeId, Role};
 
 /// The owners of `lb` that report that their ports are closed. An owner that has reported nothing
 /// counts as listening, because a name server that has just started has no reports yet.
 pub fn closed_balancers(host: &Host, state: &State) -> BTreeSet<NodeId> {
     let (mine, others) = (host.soft.mine(), host.soft.watch_others().borrow().clone());
-    let is_closed =
-        |it: &&NodeSoftState| state.owns(it.node, Role::Lb) && !it.serving.contains(&Role::Lb);
+    let is_closed = |it: &&Shared| state.owns(it.node, Role::Lb) && !it.serving.contains(&Role::Lb);
     let others = others.values().filter(|it| it.node != host.id);
-    others.chain([&*mine]).filter(is_closed).map(|it| it.node).collect()
+    others.chain([&mine]).filter(is_closed).map(|it| it.node).collect()
 }
 
 /// Removes these balancers, except from a zone that would have no address left: resolvers cache

@@ -11,8 +11,11 @@ use rung_lb::{
     AppRoute, HashKey, Networks, Place, Policy, RateLimit, RoutingTable, Target, TargetState,
 };
 use rung_membership::MembershipView;
-use rung_proto::soft::{InstanceState, InstanceStatus, NodeSoftState};
+use rung_proto::soft::{InstanceState, InstanceStatus, Shared};
 use rung_proto::{InstanceId, NodeId};
+
+/// An instance, and the node that reports it.
+type Reported<'a> = (&'a Shared, &'a InstanceStatus);
 
 /// The routing table of a balancer on node `me`. `local` says where an instance
 /// of this very node listens.
@@ -23,29 +26,32 @@ pub fn routing_table(
     me: NodeId,
     state: &State,
     members: &MembershipView,
-    soft: &BTreeMap<NodeId, NodeSoftState>,
+    soft: &BTreeMap<NodeId, Shared>,
     local: impl Fn(InstanceId) -> Option<SocketAddr>,
 ) -> RoutingTable {
+    let mut by_app: BTreeMap<&str, Vec<Reported<'_>>> = BTreeMap::new();
+    for node in soft.values() {
+        for status in &node.instances {
+            by_app.entry(&status.app).or_default().push((node, status));
+        }
+    }
     let mut apps = Vec::new();
     for app in state.apps.values().filter(|app| app.manifest().is_some_and(|it| it.has_site())) {
         let mut targets = Vec::new();
-        for (node, told) in soft {
+        let instances = by_app.remove(app.name.as_str()).unwrap_or_default();
+        for (told, status) in instances.iter().filter(|(_, status)| status.process.is_none()) {
+            let node = &told.node;
             // What a node said before it started again is of instances that are gone.
             let up = *node == me
                 || members.members.get(node).is_some_and(|member| {
                     member.state.is_active() && member.incarnation == told.incarnation
                 });
             let Some(record) = state.nodes.get(node).filter(|_| up) else { continue };
-            let serves = |status: &&InstanceStatus| status.process.is_none();
-            let of_app = told.instances.iter().filter(serves);
-            let of_app = of_app.filter(|status| status.app == app.name);
-            targets.extend(of_app.filter_map(|status| {
-                let place = match *node == me {
-                    true => Place::Local { address: local(status.id)? },
-                    false => Place::Remote,
-                };
-                target(status, *node, &record.dc, place)
-            }));
+            let place = match *node == me {
+                true => local(status.id).map(|address| Place::Local { address }),
+                false => Some(Place::Remote),
+            };
+            targets.extend(place.and_then(|place| target(status, *node, &record.dc, place)));
         }
         let manifest = app.manifest();
         let domains = manifest.map(|manifest| manifest.hosts()).unwrap_or_default();
@@ -64,10 +70,10 @@ pub fn routing_table(
             connections_per_ip: routing.connections_per_ip,
             trusted_proxies: trusted_proxies(app),
             maintenance: app.maintenance,
-            h2c_instances: h2c_instances(app, soft),
+            h2c_instances: h2c_instances(app, &instances),
             // During the first deploy, no release is current yet.
             release: app.current.or(app.releases.keys().next_back().copied()).unwrap_or(0),
-            instance_releases: instance_releases(app, soft),
+            instance_releases: instance_releases(&instances),
             sticky: routing.sticky,
             rate: routing.rate.map(|rate| RateLimit {
                 per_second: f64::from(rate.requests) / f64::from(rate.per_s),
@@ -102,22 +108,17 @@ fn trusted_proxies(app: &AppRecord) -> Networks {
     proxy.map(|proxy| Networks::new(&proxy.trusted_proxies)).unwrap_or_default()
 }
 
-fn instance_releases(
-    app: &AppRecord,
-    soft: &BTreeMap<NodeId, NodeSoftState>,
-) -> BTreeMap<InstanceId, u32> {
-    let all = soft.values().flat_map(|node| &node.instances);
-    let web = all.filter(|status| status.app == app.name && status.process.is_none());
-    web.map(|status| (status.id, status.release)).collect()
+fn instance_releases(instances: &[Reported<'_>]) -> BTreeMap<InstanceId, u32> {
+    let web = instances.iter().filter(|(_, status)| status.process.is_none());
+    web.map(|(_, status)| (status.id, status.release)).collect()
 }
 
 /// An instance speaks the protocol of its own release, which need not be the current one.
-fn h2c_instances(app: &AppRecord, soft: &BTreeMap<NodeId, NodeSoftState>) -> BTreeSet<InstanceId> {
+fn h2c_instances(app: &AppRecord, instances: &[Reported<'_>]) -> BTreeSet<InstanceId> {
     let is_h2c = |status: &&InstanceStatus| {
-        status.app == app.name
-            && app.releases.get(&status.release).is_some_and(|it| it.manifest.web.is_h2c())
+        app.releases.get(&status.release).is_some_and(|it| it.manifest.web.is_h2c())
     };
-    soft.values().flat_map(|node| &node.instances).filter(is_h2c).map(|status| status.id).collect()
+    instances.iter().map(|(_, status)| *status).filter(is_h2c).map(|status| status.id).collect()
 }
 
 /// A release that is being rolled out counts too, because its pages already name its files.

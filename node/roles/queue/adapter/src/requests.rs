@@ -73,7 +73,7 @@ fn queues(state: &State, view: &View) -> Vec<Queue> {
         let app = app_of(&store.name);
         let shard = store.shards.get(&0);
         let primary = shard.and_then(|shard| view.primary(shard.group)).map(|(node, _)| node);
-        let told = |soft: &rung_proto::soft::NodeSoftState| -> Vec<QueueStatus> {
+        let told = |soft: &rung_proto::soft::Shared| -> Vec<QueueStatus> {
             soft.queues.iter().filter(|queue| queue.app == app).cloned().collect()
         };
         let by_primary = primary.and_then(|node| view.soft.get(&node)).map(told);

@@ -1,5 +1,6 @@
 use rung_control_plane::state::DatabaseRecord;
 use rung_proto::Incarnation;
+use rung_proto::soft::NodeSoftState;
 use rung_proto::soft::{CopyKind, CopyStatus};
 
 use super::*;
@@ -75,7 +76,7 @@ fn recovered(shard: &mut ShardRecord) {
 }
 
 /// Another node, with a copy of a generation.
-fn peer(generation: u64, group: GroupId) -> NodeSoftState {
+fn peer(generation: u64, group: GroupId) -> Shared {
     let copy = CopyStatus {
         database: "photos".to_owned(),
         shard: 0,
@@ -95,7 +96,7 @@ fn peer(generation: u64, group: GroupId) -> NodeSoftState {
         archive: None,
         scrub: None,
     };
-    NodeSoftState { databases: vec![copy], ..NodeSoftState::new(NodeId(2), Incarnation(1)) }
+    NodeSoftState { databases: vec![copy], ..NodeSoftState::new(NodeId(2), Incarnation(1)) }.into()
 }
 
 #[test]

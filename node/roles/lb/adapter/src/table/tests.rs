@@ -2,6 +2,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use rung_control_plane::state::{AppRecord, NodeRecord, ReleaseRecord};
 use rung_membership::{Member, MemberState, Text};
+use rung_proto::soft::NodeSoftState;
 use rung_proto::{Digest, Incarnation};
 
 use super::*;
@@ -92,8 +93,8 @@ fn told(node: u64, incarnation: u64, instances: &[(u64, InstanceState)]) -> Node
     }
 }
 
-fn soft(list: Vec<NodeSoftState>) -> BTreeMap<NodeId, NodeSoftState> {
-    list.into_iter().map(|told| (told.node, told)).collect()
+fn soft(list: Vec<NodeSoftState>) -> BTreeMap<NodeId, Shared> {
+    list.into_iter().map(|told| (told.node, told.into())).collect()
 }
 
 /// The instances that are routed to; those of this node listen on their id.
