@@ -6,6 +6,7 @@ use libfuzzer_sys::fuzz_target;
 use rung_control_plane::{Proposal, State};
 use rung_proto::api::{ChangeRequest, TokenRequest};
 use rung_proto::soft::NodeSoftState;
+use rung_proto::soft::patch::{Patch, Receiver};
 use rung_proto::{Failure, encoding, run};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -23,7 +24,7 @@ use protocol::{
 // The first byte chooses the type.
 fuzz_target!(|input: &[u8]| {
     let Some((choice, bytes)) = input.split_first() else { return };
-    match choice % 18 {
+    match choice % 19 {
         0 => check::<JoinRequest>(bytes),
         1 => check::<Welcome>(bytes),
         2 => check::<LeaderRequest>(bytes),
@@ -41,9 +42,19 @@ fuzz_target!(|input: &[u8]| {
         14 => check::<NodeSoftState>(bytes),
         15 => check_json::<Failure>(bytes),
         16 => check::<run::Input>(bytes),
+        18 => apply_patches(bytes),
         _ => check::<run::Output>(bytes),
     }
 });
+
+fn apply_patches(bytes: &[u8]) {
+    let mut receiver = Receiver::default();
+    for patch in encoding::decode::<Vec<Patch>>(bytes).unwrap_or_default() {
+        if let Ok(Some(state)) = receiver.apply(&patch) {
+            check::<NodeSoftState>(&state);
+        }
+    }
+}
 
 fn check<T: Serialize + DeserializeOwned>(bytes: &[u8]) {
     let Ok(value) = encoding::decode::<T>(bytes) else { return };

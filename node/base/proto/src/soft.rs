@@ -12,6 +12,7 @@ use crate::{Digest, GroupId, Incarnation, InstanceId, NodeId, Role};
 
 mod files;
 mod limits;
+pub mod patch;
 mod placement;
 mod redis;
 mod shared;

@@ -77,6 +77,12 @@ pub fn register(running: &Node) -> Result<(), Failure> {
         "soft-state",
         handler(move |call: IncomingCall| soft_state(here.clone(), call)),
     )?;
+    let here = running.clone();
+    node.serve_calls(
+        service::SOFT_STATE_PATCH,
+        "soft-state-patch",
+        handler(move |call: IncomingCall| soft_state_patch(here.clone(), call)),
+    )?;
     node.serve_calls(service::ACTORS, "actors", node.router.service())?;
     let here = Arc::clone(node);
     let places = Arc::new(Semaphore::new(FETCHES));
@@ -160,6 +166,15 @@ pub fn register_control_group(node: &Arc<Host>) -> Result<(), Failure> {
         "control-group",
         handler(move |call: IncomingCall| control_group(Arc::clone(&here), call)),
     )
+}
+
+async fn soft_state_patch(node: Node, mut call: IncomingCall) -> Result<Bytes, CallRefusal> {
+    let patch = decode(&call.body)?;
+    let applied = node.host.soft.apply_patch((call.from.node, call.from_incarnation), &patch);
+    let refusal = |error| Failure::new(Code::Precondition, "the patch was refused").because(error);
+    let Some(state) = applied.map_err(refusal)? else { return Ok(Bytes::new()) };
+    call.body = state;
+    soft_state(node, call).await
 }
 
 /// Takes in a peer's soft state. The answer means that this node routes by it.

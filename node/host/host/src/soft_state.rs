@@ -8,9 +8,11 @@
 pub(crate) mod actor;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use bytes::Bytes;
+use rung_proto::soft::patch::{self, Patch, PatchError};
 use rung_proto::soft::{InstanceState, NodeSoftState, Shared};
 use rung_proto::{Incarnation, InstanceId, NodeId, Role};
 use rung_runtime::{CallError, Inbox};
@@ -32,6 +34,7 @@ pub struct SoftState {
     /// A copy of `mine` for edits, so that one that changes nothing clones nothing.
     scratch: Arc<Mutex<Option<NodeSoftState>>>,
     others: watch::Sender<Arc<BTreeMap<NodeId, Shared>>>,
+    receivers: Arc<Mutex<BTreeMap<(NodeId, Incarnation), patch::Receiver>>>,
     /// Which version of ours each peer has acknowledged.
     acknowledged: watch::Sender<BTreeMap<NodeId, (Incarnation, u64)>>,
     /// By which version each of this node's own balancers routes.
@@ -46,6 +49,7 @@ impl SoftState {
             mine: watch::Sender::new(NodeSoftState::new(node, incarnation).into()),
             scratch: Arc::default(),
             others: watch::Sender::default(),
+            receivers: Arc::default(),
             acknowledged: watch::Sender::default(),
             routed_here: watch::Sender::default(),
         }
@@ -55,7 +59,7 @@ impl SoftState {
     /// not told to anybody.
     pub fn update(&self, edit: impl FnOnce(&mut NodeSoftState)) {
         self.mine.send_if_modified(|mine| {
-            let mut scratch = self.scratch.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut scratch = lock(&self.scratch);
             let current = scratch.take().filter(|it| it.version == mine.version);
             let mut next = current.unwrap_or_else(|| (**mine).clone());
             edit(&mut next);
@@ -100,6 +104,15 @@ impl SoftState {
         let mut all = (**self.others.borrow()).clone();
         all.insert(self.node, self.mine());
         all
+    }
+
+    /// Returns the peer's encoded state, unless more patches follow.
+    pub(crate) fn apply_patch(
+        &self,
+        from: (NodeId, Incarnation),
+        patch: &Patch,
+    ) -> Result<Option<Bytes>, PatchError> {
+        lock(&self.receivers).entry(from).or_default().apply(patch)
     }
 
     /// Records the state that a peer has pushed. Returns once watchers can see it.
@@ -170,4 +183,8 @@ impl SoftState {
         let silent = |peer: &NodeId| acknowledged.get(peer).is_none_or(|(_, told)| *told < version);
         peers().into_iter().filter(silent).collect()
     }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

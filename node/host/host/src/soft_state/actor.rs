@@ -1,18 +1,19 @@
 //! The actor that pushes this node's soft state to its peers and records theirs.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
 use rung_proto::soft::NodeSoftState;
+use rung_proto::soft::patch::{self, Encoded};
 use rung_proto::{Incarnation, NodeId, encoding};
 use rung_runtime::{Actor, ChildSpec, Context, Reply, TaskResult};
-use rung_transport::Lane;
+use rung_transport::{CallError, Lane};
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
-use super::RETRY;
+use super::{RETRY, lock};
 use crate::host::Host;
 use crate::protocol::service;
 
@@ -32,14 +33,17 @@ pub(crate) fn spec(host: &Arc<Host>) -> ChildSpec {
         cx.watch(host.membership.watch(), || Message::ClusterChanged);
         cx.watch(host.control.watch_state(), || Message::ClusterChanged);
         cx.notify(Message::ClusterChanged);
-        SoftStateActor { host: Arc::clone(&host), format: None, pushers: BTreeMap::new() }
+        SoftStateActor {
+            host: Arc::clone(&host),
+            encoder: Arc::default(),
+            pushers: BTreeMap::new(),
+        }
     })
 }
 
 struct SoftStateActor {
     host: Arc<Host>,
-    /// The format that the pushers use, so that no peer rejects a field it does not know.
-    format: Option<u32>,
+    encoder: Arc<Encoder>,
     /// A task for each active peer.
     pushers: BTreeMap<(NodeId, Incarnation), AbortHandle>,
 }
@@ -63,7 +67,7 @@ impl SoftStateActor {
     fn follow_cluster(&mut self, cx: &Context<Message>) {
         let (host, format) = (&self.host, self.host.control.state().format);
         let view = host.membership.view();
-        let reformatted = self.format.replace(format) != Some(format);
+        let reformatted = self.encoder.format != format;
         self.pushers.retain(|(node, incarnation), pusher| {
             let member = view.members.get(node).filter(|member| member.state.is_active());
             let keep = !reformatted && member.is_some_and(|it| it.incarnation == *incarnation);
@@ -73,13 +77,16 @@ impl SoftStateActor {
             keep
         });
         if reformatted {
+            self.encoder = Arc::new(Encoder { format, latest: Mutex::default() });
             // Peers ignore a version that they already have.
             host.soft.mine.send_modify(|mine| mine.version += 1);
         }
         for peer in view.active().filter(|member| member.node != host.id) {
-            let start = || cx.spawn(push(Arc::clone(host), peer.node, peer.incarnation, format));
+            let encoder = Arc::clone(&self.encoder);
+            let start = || cx.spawn(push(Arc::clone(host), peer.node, peer.incarnation, encoder));
             self.pushers.entry((peer.node, peer.incarnation)).or_insert_with(start);
         }
+        lock(&host.soft.receivers).retain(|peer, _| self.pushers.contains_key(peer));
         host.soft.others.send_if_modified(|others| {
             let forgotten = others.keys().any(|node| !view.members.contains_key(node));
             if forgotten {
@@ -101,21 +108,62 @@ impl SoftStateActor {
     }
 }
 
+/// Encodes each version once for all pushers.
+#[derive(Default)]
+struct Encoder {
+    /// The cluster's format, so that no peer rejects a field it does not know.
+    format: u32,
+    latest: Mutex<Arc<Encoded>>,
+}
+
+impl Encoder {
+    fn encode(&self, state: &NodeSoftState) -> Arc<Encoded> {
+        let mut latest = lock(&self.latest);
+        if latest.version < state.version {
+            let mut state = state.clone();
+            state.limit_to(self.format);
+            *latest = Arc::new(Encoded::new(&state));
+        }
+        Arc::clone(&latest)
+    }
+}
+
+async fn send(
+    host: &Host,
+    peer: NodeId,
+    format: u32,
+    base: &Encoded,
+    state: &Encoded,
+) -> Result<(), CallError> {
+    let call =
+        |service, body: Bytes| host.mesh.call(peer, Lane::Control, service, body, PUSH_DEADLINE);
+    if format < patch::FORMAT {
+        return call(service::SOFT_STATE, state.bytes.clone()).await.map(drop);
+    }
+    for patch in state.patches_from(base) {
+        call(service::SOFT_STATE_PATCH, encoding::encode(&patch).into()).await?;
+    }
+    Ok(())
+}
+
 /// Pushes each new version to a peer until it is acknowledged.
-async fn push(host: Arc<Host>, peer: NodeId, incarnation: Incarnation, format: u32) {
+async fn push(host: Arc<Host>, peer: NodeId, incarnation: Incarnation, encoder: Arc<Encoder>) {
     let mut mine = host.soft.watch_mine();
+    let mut base: Arc<Encoded> = Arc::default();
     loop {
-        let mut state = (**mine.borrow_and_update()).clone();
-        state.limit_to(format);
-        let body = Bytes::from(encoding::encode(&state));
-        match host.mesh.call(peer, Lane::Control, service::SOFT_STATE, body, PUSH_DEADLINE).await {
-            Ok(_) => {
+        let current = mine.borrow_and_update().clone();
+        let state = encoder.encode(&current);
+        match send(&host, peer, encoder.format, &base, &state).await {
+            Ok(()) => {
                 host.soft.acknowledged.send_modify(|acknowledged| {
                     acknowledged.insert(peer, (incarnation, state.version));
                 });
+                base = state;
                 // The host holds the sender.
                 let _ = mine.changed().await;
             }
+            // The peer's version is unknown now, so it gets the whole state.
+            Err(_) if !base.bytes.is_empty() => base = Arc::default(),
             Err(error) => {
                 tracing::debug!(%peer, %error, "a peer did not accept this node's state");
                 let _ = timeout(RETRY, mine.changed()).await;
