@@ -15,6 +15,7 @@
 
 mod archive;
 mod backup;
+mod changes;
 mod directory;
 pub mod findings;
 mod group;

@@ -215,7 +215,7 @@ impl Storage {
                 let closed = LocalReplica::unopened(record);
                 let replica = LocalReplica { shard: Some(shard), open_at: None, ..closed };
                 // Before clients find it: a write to a full disk would stop it again.
-                rung_sched::blocking(|| self.keep_room_for(std::slice::from_ref(&replica)));
+                rung_sched::blocking(|| self.keep_room_for(Some(&replica)));
                 self.propagate_format(&replica);
                 self.put(replica);
             }

@@ -9,18 +9,24 @@ use futures_util::future::join_all;
 use rung_control_plane::State;
 use rung_control_plane::state::StoreKind;
 use rung_proto::GroupId;
+use rung_proto::api::NodeState;
 use rung_proto::soft::CopyState;
-use rung_runtime::{Actor, Child, ChildSpec, Context, TaskResult};
+use rung_runtime::{Actor, Child, ChildSpec, Context, TaskResult, Timer};
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
+use crate::changes::affected_groups;
 use crate::reconcile::{Observed, placement};
 use crate::replicas::{LocalReplica, ReplicaRecord, Storage};
 use crate::tell::Told;
 use crate::{recover, replica};
 
-/// Positions change all the time without an event.
-const INTERVAL: Duration = Duration::from_millis(250);
+/// The time between passes while replicas are active or unhealthy.
+pub const INTERVAL: Duration = Duration::from_millis(250);
+/// The time between passes otherwise, and how long they stay frequent after the last activity.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+/// How often every replica is reconciled, for inputs that are not urgent, such as backup progress.
+const RESYNC_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a starting node waits for a current control state.
 const STATE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -31,15 +37,22 @@ pub fn spec(storage: &Storage) -> ChildSpec {
         cx.watch(host.control.watch_state(), || ManagerMessage::Reconcile);
         cx.watch(host.membership.watch(), || ManagerMessage::Reconcile);
         cx.watch(host.soft.watch_others(), || ManagerMessage::Reconcile);
-        cx.watch(storage.replicas.subscribe(), || ManagerMessage::Reconcile);
+        cx.watch(storage.replicas.subscribe(), || ManagerMessage::ReconcileAll);
         cx.watch(storage.external.subscribe(), || ManagerMessage::Reconcile);
-        cx.every(INTERVAL, || ManagerMessage::Reconcile);
+        cx.watch(storage.backups.target(), || ManagerMessage::ReconcileAll);
+        cx.watch(storage.activity.subscribe(), || ManagerMessage::Activity);
+        cx.watch(storage.archives.subscribe(), || ManagerMessage::Activity);
+        cx.watch(storage.scrubs.subscribe(), || ManagerMessage::Activity);
+        cx.every(RESYNC_INTERVAL, || ManagerMessage::ReconcileAll);
         cx.spawn(watch_free_space(storage.clone()));
         Manager {
             storage: storage.clone(),
             observed: watch::Sender::new(Arc::new(Observed::now(host))),
             children: BTreeMap::new(),
             published: Told::default(),
+            next_pass: cx.timer(|| ManagerMessage::Reconcile),
+            last_pass: Instant::now(),
+            last_activity: Instant::now(),
         }
     };
     ChildSpec::actor("storage", create)
@@ -47,6 +60,9 @@ pub fn spec(storage: &Storage) -> ChildSpec {
 
 enum ManagerMessage {
     Reconcile,
+    /// Also wakes the replicas whose observed inputs have not changed.
+    ReconcileAll,
+    Activity,
     /// The actor has finished, because its replica was deleted or is no longer wanted.
     ReplicaExited(GroupId),
 }
@@ -54,9 +70,17 @@ enum ManagerMessage {
 struct Manager {
     storage: Storage,
     observed: watch::Sender<Arc<Observed>>,
-    /// The name and handle of each replica's actor.
-    children: BTreeMap<GroupId, (String, Child)>,
+    children: BTreeMap<GroupId, ReplicaChild>,
+    next_pass: Timer,
+    last_pass: Instant,
+    last_activity: Instant,
     published: Told,
+}
+
+struct ReplicaChild {
+    name: String,
+    actor: Child,
+    wake: watch::Sender<()>,
 }
 
 impl Actor for Manager {
@@ -94,11 +118,25 @@ impl Actor for Manager {
         message: ManagerMessage,
         cx: &Context<ManagerMessage>,
     ) -> TaskResult {
-        if let ManagerMessage::ReplicaExited(group) = message {
-            self.children.remove(&group);
+        match message {
+            ManagerMessage::Reconcile | ManagerMessage::ReconcileAll => {}
+            ManagerMessage::ReplicaExited(group) => drop(self.children.remove(&group)),
+            ManagerMessage::Activity => {
+                self.last_activity = Instant::now();
+                self.next_pass.set_at_most(INTERVAL.saturating_sub(self.last_pass.elapsed()));
+                return Ok(());
+            }
         }
         let now = self.publish();
-        self.observed.send_replace(Arc::clone(&now));
+        self.schedule_pass(&now);
+        let before = self.observed.send_replace(Arc::clone(&now));
+        if let (ManagerMessage::Reconcile, Some(groups)) = (message, affected_groups(&before, &now))
+        {
+            let children = groups.iter().filter_map(|group| self.children.get(group));
+            children.for_each(|child| child.wake.send_replace(()));
+            return Ok(());
+        }
+        self.children.values().for_each(|child| child.wake.send_replace(()));
         for replica in self.storage.replicas() {
             self.storage.propagate_format(&replica);
         }
@@ -110,7 +148,7 @@ impl Actor for Manager {
 
     async fn stopping(&mut self, _: &Context<ManagerMessage>) {
         let children = std::mem::take(&mut self.children).into_values();
-        let stops = children.map(|(_, child)| child.stop(replica::STOP_TIMEOUT));
+        let stops = children.map(|child| child.actor.stop(replica::STOP_TIMEOUT));
         let mut stopped = pin!(join_all(stops));
         // One slow replica must not freeze the routes of the others.
         while timeout(INTERVAL, &mut stopped).await.is_err() {
@@ -121,6 +159,23 @@ impl Actor for Manager {
 }
 
 impl Manager {
+    /// Lag, the progress of a snapshot and the loss of a quorum change without an event.
+    fn schedule_pass(&mut self, now: &Observed) {
+        self.last_pass = Instant::now();
+        let mine = self.storage.host.soft.mine();
+        let is_idle = self.last_activity.elapsed() > IDLE_INTERVAL
+            && now.view.members.values().all(|member| member.state == NodeState::Alive)
+            && mine
+                .databases
+                .iter()
+                .all(|it| it.state == CopyState::Serving && it.lag_ms <= Some(0));
+        if is_idle {
+            self.next_pass.set(IDLE_INTERVAL);
+        } else {
+            self.next_pass.set_at_most(INTERVAL);
+        }
+    }
+
     /// Updates the soft state and the directories. Returns a view that includes the update.
     fn publish(&mut self) -> Arc<Observed> {
         let host = &self.storage.host;
@@ -171,14 +226,17 @@ impl Manager {
         if self
             .children
             .iter()
-            .any(|(it, (taken, _))| *taken == name && self.storage.has_replica(*it))
+            .any(|(it, child)| child.name == name && self.storage.has_replica(*it))
         {
             name = format!("{name}@{}", group.0);
         }
         let kind = state.databases.get(&record.database).map(|it| it.kind).unwrap_or_default();
-        let spec = replica::spec(&name, &self.storage, record, self.observed.subscribe());
+        let wake = watch::Sender::default();
+        let spec =
+            replica::spec(&name, &self.storage, record, self.observed.subscribe(), wake.clone());
         let exited = move |_| ManagerMessage::ReplicaExited(group);
-        self.children.insert(group, (name, cx.monitored_child(spec.role(kind.role()), exited)));
+        let actor = cx.monitored_child(spec.role(kind.role()), exited);
+        self.children.insert(group, ReplicaChild { name, actor, wake });
     }
 }
 

@@ -57,11 +57,7 @@ pub fn placement(storage: &Storage, record: &ReplicaRecord, now: &Observed) -> O
         return exists.then_some(Placement::Leave);
     }
     let shard = shard_of(record, &now.state).filter(|shard| shard.group == record.group)?;
-    // No replica comes or goes during a recovery, or before an earlier generation has gone.
-    if shard.recovery.is_some() || storage.has_other_generation(record) {
-        return None;
-    }
-    match (shard.founded, shard.founder == Some(me), exists) {
+    let change = match (shard.founded, shard.founder == Some(me), exists) {
         // A restore creates the first replica of a staged store.
         (false, true, false) if replaced_by(&record.database).is_none() => Some(Placement::Found),
         // Another node is to create the group, so this attempt does not count.
@@ -69,7 +65,9 @@ pub fn placement(storage: &Storage, record: &ReplicaRecord, now: &Observed) -> O
         (true, _, false) if is_wanted(me, shard, &now.state) => Some(Placement::Join),
         (true, _, true) if may_leave(&storage.host, shard, now) => Some(Placement::Leave),
         _ => None,
-    }
+    };
+    // No replica comes or goes during a recovery, or before an earlier generation has gone.
+    change.filter(|_| shard.recovery.is_none() && !storage.has_other_generation(record))
 }
 
 fn is_wanted(me: NodeId, shard: &ShardRecord, state: &State) -> bool {

@@ -335,4 +335,4 @@ pub fn position(position: Position) -> CopyPosition {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

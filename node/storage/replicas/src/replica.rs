@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::OptionFuture;
+use rung_consensus::GroupStatus;
 use rung_proto::Failure;
 use rung_proto::api::ArchiveSetting;
 use rung_runtime::{Actor, Child, ChildSpec, Context, Task, TaskResult, Timer};
@@ -16,6 +17,7 @@ use tokio::time::Instant;
 use tracing::Instrument;
 
 use crate::lifecycle::RETRY_DELAY;
+use crate::manager::INTERVAL;
 use crate::offsite::ReplicaBackup;
 use crate::reconcile::{Observed, Placement, placement, shard_of, switched};
 use crate::replicas::{LocalReplica, ReplicaRecord, Storage};
@@ -34,21 +36,23 @@ pub fn spec(
     storage: &Storage,
     record: ReplicaRecord,
     observed: watch::Receiver<Arc<Observed>>,
+    wake: watch::Sender<()>,
 ) -> ChildSpec {
     let storage = storage.clone();
     let create = move |cx: &Context<ReplicaMessage>| {
-        cx.watch(observed.clone(), || ReplicaMessage::Reconcile);
+        cx.watch(wake.subscribe(), || ReplicaMessage::Reconcile);
         cx.notify(ReplicaMessage::Reconcile);
         cx.child(scrub::spec(&storage, record.group)).keep();
         ReplicaActor {
             storage: storage.clone(),
             record: record.clone(),
             observed: observed.clone(),
+            wake: wake.clone(),
+            recheck: cx.timer(|| ReplicaMessage::Reconcile),
             work: Uninterrupted::default(),
             failure: None,
             open: None,
             draining_since: None,
-            drain_poll: cx.timer(|| ReplicaMessage::Reconcile),
         }
     };
     ChildSpec::actor(name, create).transient().never_give_up()
@@ -62,13 +66,15 @@ struct ReplicaActor {
     storage: Storage,
     record: ReplicaRecord,
     observed: watch::Receiver<Arc<Observed>>,
+    wake: watch::Sender<()>,
+    /// Set while work is in progress or waits for a retry.
+    recheck: Timer,
     work: Uninterrupted,
     /// Why the last operation failed, and when to retry.
     failure: Option<(Failure, Instant)>,
     open: Option<OpenShard>,
     /// Since when its deletion has been waiting for reads.
     draining_since: Option<Instant>,
-    drain_poll: Timer,
 }
 
 /// The background work of an open replica.
@@ -79,6 +85,7 @@ struct OpenShard {
     archiver: Option<(ArchiveSetting, Child)>,
     backup: ReplicaBackup,
     _role_changes: Task<()>,
+    _activity: Task<()>,
 }
 
 enum Operation {
@@ -105,6 +112,7 @@ impl Actor for ReplicaActor {
             && let Some(operation) = operation
         {
             self.run(operation).await?;
+            self.recheck.set_at_most(INTERVAL);
             now = Arc::clone(&self.observed.borrow());
         }
         let replica = self.storage.replica(self.record.group);
@@ -119,11 +127,15 @@ impl Actor for ReplicaActor {
             if let Some(open) = &mut self.open {
                 cx.spawn(open.stop_archiver());
             }
-            self.open = shard.map(|shard| OpenShard::new(&self.storage, shard));
+            self.open = shard.map(|shard| OpenShard::new(&self.storage, shard, &self.wake));
         }
         if let Some(open) = &mut self.open {
+            open.step.take_if(|step| step.is_finished());
             open.change_members(&self.storage, &self.record, &now, cx);
             open.follow_archive_setting(&self.storage, &self.record, &now, cx);
+        }
+        if self.awaits_retry() || self.open.as_ref().is_none_or(|open| open.step.is_some()) {
+            self.recheck.set_at_most(INTERVAL);
         }
         Ok(())
     }
@@ -150,7 +162,7 @@ impl ReplicaActor {
             return false;
         };
         let timeout = if open.shard.status().reading > 0 { MAX_READ_DRAIN } else { MIN_READ_DRAIN };
-        self.drain_poll.set(MIN_READ_DRAIN);
+        self.recheck.set(MIN_READ_DRAIN);
         self.draining_since.get_or_insert_with(Instant::now).elapsed() < timeout
     }
 
@@ -215,8 +227,27 @@ impl Operation {
     }
 }
 
+/// Signals any change of a group except heartbeats, at most once per interval.
+async fn report_activity(
+    mut status: watch::Receiver<GroupStatus>,
+    signals: [watch::Sender<()>; 2],
+) {
+    let mut reported = None;
+    status.mark_changed();
+    while status.changed().await.is_ok() {
+        let current = Some(GroupStatus { quorum_acknowledged: None, ..status.borrow().clone() });
+        if current != reported {
+            reported = current;
+            signals.iter().for_each(|signal| signal.send_replace(()));
+        }
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
 impl OpenShard {
-    fn new(storage: &Storage, shard: Shard) -> Self {
+    fn new(storage: &Storage, shard: Shard, wake: &watch::Sender<()>) -> Self {
+        let activity =
+            report_activity(shard.group().status(), [wake.clone(), storage.activity.clone()]);
         let (mut state, replicas) = (shard.state(), storage.replicas.clone());
         // Clients find a new primary through the manager, so this never waits for the actor.
         let role_changes = rung_runtime::spawn(async move {
@@ -231,6 +262,7 @@ impl OpenShard {
             archiver: None,
             backup: ReplicaBackup::default(),
             _role_changes: role_changes,
+            _activity: rung_runtime::spawn(activity),
         }
     }
 

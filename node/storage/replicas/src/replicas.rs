@@ -79,6 +79,8 @@ pub struct Storage {
     pub backups: Backups,
     /// Also marked as changed when a replica changes its role.
     pub(crate) replicas: ByGroup<LocalReplica>,
+    /// Marked as changed while the log or the members of any local group change.
+    pub(crate) activity: watch::Sender<()>,
     /// Whether `replicas` includes those that were on disk when the node started.
     pub(crate) is_loaded: watch::Sender<bool>,
     pub(crate) directories: Arc<Directories>,
@@ -99,6 +101,7 @@ impl Storage {
             host: Arc::clone(host),
             backups: backups.clone(),
             replicas: ByGroup::default(),
+            activity: watch::Sender::default(),
             is_loaded: watch::Sender::new(false),
             directories: Arc::default(),
             archives: ByGroup::default(),

@@ -16,10 +16,11 @@ const ROOM: u64 = 64 << 20;
 impl Storage {
     /// Looks how much room there is.
     pub(crate) fn keep_room(&self) {
-        self.keep_room_for(&self.replicas());
+        self.keep_room_for(None);
     }
 
-    pub(crate) fn keep_room_for(&self, replicas: &[LocalReplica]) {
+    /// `new` is a replica that is not registered yet.
+    pub(crate) fn keep_room_for(&self, new: Option<&LocalReplica>) {
         let disk = match rustix::fs::statvfs(self.host.data.path()) {
             Ok(disk) => disk,
             Err(error) => {
@@ -28,10 +29,15 @@ impl Storage {
             }
         };
         let left = disk.f_bavail.saturating_mul(disk.f_frsize);
+        let may_change =
+            |it: &&LocalReplica| left < ROOM || it.shard.as_ref().is_some_and(|it| it.keeps_room());
+        let replicas: Vec<_> =
+            self.replicas.borrow().values().chain(new).filter(may_change).cloned().collect();
         for copy in replicas {
             let Some(shard) = &copy.shard else { continue };
             let keep = left < ROOM && is_only(&self.host.consensus, copy.record.group);
             if shard.keep_room(keep) {
+                self.activity.send_replace(());
                 let database = &copy.record.database;
                 let takes = if keep {
                     "rejects writes: its disk is almost full"

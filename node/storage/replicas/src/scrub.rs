@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use rung_host::clock::now_ms;
 use rung_proto::GroupId;
-use rung_runtime::{Actor, ChildSpec, Context, Inbox, TaskResult};
+use rung_runtime::{Actor, ChildSpec, Context, Inbox, TaskResult, Timer};
 use rung_shard::{CopyState, Shard};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
@@ -27,6 +27,8 @@ const LOOK: Duration = Duration::from_millis(250);
 /// A primary that knows of no scrub begins one so long after it came to lead, or sooner
 /// where they are made more often.
 const FIRST: Duration = Duration::from_secs(600);
+/// The schedule is checked ten times per period, and at least this often.
+const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 const INBOX_CAPACITY: usize = 4;
 
 /// A scrub that somebody asked for.
@@ -43,10 +45,11 @@ pub fn spec(storage: &Storage, group: GroupId) -> ChildSpec {
     let address = inbox.clone();
     let create = move |cx: &Context<ScrubMessage>| {
         storage.scrubbers.send_modify(|all| drop(all.insert(group, address.clone())));
-        cx.every(LOOK, || ScrubMessage::Tick);
+        cx.notify(ScrubMessage::Tick);
         Scrubber {
             storage: storage.clone(),
             group,
+            timer: cx.timer(|| ScrubMessage::Tick),
             requested: None,
             running: None,
             primary_since: None,
@@ -64,6 +67,7 @@ pub enum ScrubMessage {
 struct Scrubber {
     storage: Storage,
     group: GroupId,
+    timer: Timer,
     requested: Option<Asked>,
     running: Option<AbortHandle>,
     primary_since: Option<Instant>,
@@ -76,6 +80,10 @@ impl Actor for Scrubber {
         if let ScrubMessage::Start(asked) = message {
             self.requested = Some(asked);
         }
+        let period =
+            Duration::from_millis(self.storage.host.settings.scrub_every_ms.unwrap_or(u64::MAX));
+        let interval = (period / 10).clamp(LOOK, MAX_CHECK_INTERVAL);
+        self.timer.set(if self.requested.is_some() { LOOK } else { interval });
         let replica = self.storage.replica(self.group);
         let shard = replica.as_ref().and_then(|replica| replica.shard.clone());
         let primary = shard.filter(|shard| shard.state().borrow().is_primary());

@@ -40,8 +40,9 @@ impl Told {
         for replica in copies.iter_mut().filter(|it| storage.has_replica(it.group)) {
             self.await_initial_copy(replica, view);
         }
+        let by_group: BTreeMap<_, _> = copies.iter().map(|it| (it.group, it)).collect();
         for kind in StoreKind::EMBEDDED {
-            let serves = serves(storage.host.id, kind, state, &copies, view);
+            let serves = serves(storage.host.id, kind, state, &by_group, view);
             storage.host.soft.set_serving(kind.role(), serves);
         }
         let changed = copies.len() != self.copies.len()
@@ -116,14 +117,20 @@ fn statuses(storage: &Storage, state: &State, view: &View) -> Vec<CopyStatus> {
 }
 
 /// Whether this node serves all shards of a kind that are assigned to it.
-fn serves(me: NodeId, kind: StoreKind, state: &State, mine: &[CopyStatus], view: &View) -> bool {
+fn serves(
+    me: NodeId,
+    kind: StoreKind,
+    state: &State,
+    mine: &BTreeMap<GroupId, &CopyStatus>,
+    view: &View,
+) -> bool {
     if !state.owns(me, kind.role()) {
         return false;
     }
     let active = state.stores(kind).filter(|store| !store.is_inactive());
     let shards = active.flat_map(|store| store.shards.values());
     shards.filter(|shard| copies(shard, state).contains(&me)).all(|shard| {
-        let copy = mine.iter().find(|copy| copy.group == shard.group);
+        let copy = mine.get(&shard.group);
         // Where it is to vote, a primary that dies before it does is not replaced.
         let in_group = |primary: &CopyStatus| {
             primary.voters.contains(&me)

@@ -1,7 +1,6 @@
 use rung_control_plane::state::DatabaseRecord;
 use rung_proto::Incarnation;
-use rung_proto::soft::NodeSoftState;
-use rung_proto::soft::{CopyKind, CopyStatus};
+use rung_proto::soft::{CopyKind, CopyStatus, NodeSoftState};
 
 use super::*;
 
@@ -76,7 +75,7 @@ fn recovered(shard: &mut ShardRecord) {
 }
 
 /// Another node, with a copy of a generation.
-fn peer(generation: u64, group: GroupId) -> Shared {
+pub(crate) fn peer(generation: u64, group: GroupId) -> Shared {
     let copy = CopyStatus {
         database: "photos".to_owned(),
         shard: 0,
