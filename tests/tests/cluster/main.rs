@@ -39,6 +39,7 @@ mod full_disk;
 mod geo_dns;
 mod history;
 mod https;
+mod idle_actors;
 mod images;
 mod inspection;
 mod languages;

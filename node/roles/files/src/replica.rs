@@ -46,6 +46,7 @@ pub(crate) fn supervised(
         horizon: None,
         backlog: Backlog::default(),
         last_collection: Instant::now(),
+        active_since: Instant::now(),
         scan_timer: cx.timer(|| Message::Scan),
         collect_timer: cx.timer(|| Message::Collect),
         scrub_timer: cx.timer(|| Message::Scrub),
@@ -56,6 +57,8 @@ pub(crate) fn supervised(
 
 enum Message {
     Scan,
+    /// An idle bucket has changed.
+    Changed,
     Fetched(StoredBlob, Result<bool, FetchError>),
     Collect,
     /// The number of deleted files, or `None` if no collection was due.
@@ -93,6 +96,7 @@ struct ReplicaActor {
     horizon: Option<Horizon>,
     backlog: Backlog,
     last_collection: Instant,
+    active_since: Instant,
     scan_timer: Timer,
     collect_timer: Timer,
     scrub_timer: Timer,
@@ -117,14 +121,28 @@ impl Actor for ReplicaActor {
     async fn handle(&mut self, message: Message, cx: &Context<Message>) -> TaskResult {
         match message {
             Message::Scan => {
+                let mut commits = self.shard.settled();
                 let scanned = self.scan().await;
-                let more = matches!(scanned, Ok(true));
-                self.scan_timer.set(if more {
-                    Duration::ZERO
-                } else {
-                    self.state.limits().repair_interval
-                });
+                let interval = self.state.limits().repair_interval;
+                match scanned {
+                    Ok(true) => self.scan_timer.set(Duration::ZERO),
+                    Ok(false) if self.is_idle() => {
+                        let state = Arc::clone(&self.state);
+                        cx.pipe(async move {
+                            tokio::select! {
+                                _ = commits.changed() => {}
+                                () = state.store.changed.notified() => {}
+                            }
+                            Message::Changed
+                        });
+                    }
+                    _ => self.scan_timer.set(interval),
+                }
                 self.problems.scan = scanned.err().map(|error| error.to_string());
+            }
+            Message::Changed => {
+                self.active_since = Instant::now();
+                self.scan_timer.set(self.state.limits().repair_interval / 2);
             }
             Message::Fetched(stored, result) => self.fetched(stored, result).await,
             Message::Collect => {
@@ -155,6 +173,14 @@ impl Actor for ReplicaActor {
 }
 
 impl ReplicaActor {
+    /// Whether further scans would find nothing until the bucket changes.
+    fn is_idle(&self) -> bool {
+        self.active_since.elapsed() >= GRACE
+            && self.backlog.len() == 0
+            && self.horizon.as_ref().is_some_and(|horizon| horizon.current >= self.counters.newest)
+            && lock(&self.state.store.receiving).is_empty()
+    }
+
     fn poll_interval(&self) -> Duration {
         self.state.limits().collect_interval.min(POLL_INTERVAL)
     }
@@ -184,9 +210,6 @@ impl ReplicaActor {
     /// Adds missing blobs to the backlog: those of the next page, and those that reads have
     /// reported. Returns whether another page is waiting.
     async fn scan(&mut self) -> Result<bool, BucketError> {
-        let node = Arc::clone(&self.state.node);
-        // The next collection reports an inaccessible directory.
-        let _ = self.state.node.blocking(move || node.disk.measure(&node.config.root)).await;
         self.advance_horizon().await;
         let after = self.scanned;
         let max = if self.backlog.is_full() { 0 } else { SCAN_PAGE };

@@ -65,6 +65,11 @@ impl BucketState {
         timeout: Duration,
     ) -> Reply {
         let (shard, cancel) = (self.local_shard()?, Cancel::new());
+        if self.node.disk.is_stale() {
+            let node = Arc::clone(&self.node);
+            // The next collection reports an inaccessible directory.
+            let _ = self.node.blocking(move || node.disk.measure(&node.config.root)).await;
+        }
         let length = length(&mutation);
         let (state, replica) = (Arc::clone(self), shard.clone());
         let generation = shard.position().generation.0;

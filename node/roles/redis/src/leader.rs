@@ -82,6 +82,8 @@ impl<'a> Leader<'a> {
                 _ = tend.tick() => {
                     if self.tend() {
                         tend.reset_after(Duration::from_millis(2));
+                    } else {
+                        tend.reset_after(rung_runtime::until_tick(TEND_INTERVAL));
                     }
                 }
                 result = self.writer.finish() => {

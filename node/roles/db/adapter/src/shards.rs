@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use rung_control_plane::View;
@@ -32,7 +32,19 @@ const PROPOSALS: usize = 3;
 /// So many hot keys are told.
 const HOTTEST: usize = 20;
 
-type Keepers = BTreeMap<(String, u32), ShardKeeper>;
+/// A balanced shard whose database has not changed for this long gets one step per such period.
+const IDLE_PERIOD: Duration = Duration::from_secs(10);
+
+type Keepers = BTreeMap<(String, u32), (ShardKeeper, Option<BalancedStep>)>;
+
+/// The last step of a shard, if it left nothing to do.
+struct BalancedStep {
+    status: ShardStatus,
+    at: Instant,
+    /// The control index, and the epoch and sequence of each shard of the database.
+    inputs: (u64, Vec<Option<(u64, u64)>>),
+    unchanged_since: Instant,
+}
 
 /// The actor that rebalances the shards whose primary is on this node.
 pub fn spec(role: &Arc<DbRole>) -> ChildSpec {
@@ -104,11 +116,25 @@ async fn step(role: &DbRole, server: &Weak<Server>, keepers: &mut Keepers) -> Ve
     for (database, number) in &led {
         let key = (database.name.clone(), *number);
         let shard = u16::try_from(*number).unwrap_or(u16::MAX);
-        keepers.entry(key).or_insert_with(|| ShardKeeper::new(&server, &database.name, shard));
+        keepers
+            .entry(key)
+            .or_insert_with(|| (ShardKeeper::new(&server, &database.name, shard), None));
     }
     // A step must not keep a stopping server listening.
     drop(server);
-    let steps = keepers.iter_mut().map(|((name, number), keeper)| async {
+    let steps = keepers.iter_mut().map(|((name, number), (keeper, last))| async {
+        let shards = state.databases.get(name).into_iter().flat_map(|it| it.shards.values());
+        let positions =
+            shards.map(|shard| view.primary(shard.group).map(|(_, it)| (it.epoch, it.sequence)));
+        let (at, inputs) = (Instant::now(), (state.index, Vec::from_iter(positions)));
+        let unchanged = last.as_ref().filter(|it| it.inputs == inputs);
+        let unchanged_since = unchanged.map_or(at, |it| it.unchanged_since);
+        if let Some(step) = unchanged
+            && at - unchanged_since > IDLE_PERIOD
+            && at - step.at < IDLE_PERIOD
+        {
+            return step.status.clone();
+        }
         let wanted = state.databases.get(name).map(wanted).unwrap_or_default();
         let kept = keeper.step(&wanted).await;
         let group =
@@ -119,7 +145,16 @@ async fn step(role: &DbRole, server: &Weak<Server>, keepers: &mut Keepers) -> Ve
             }
             None => 0,
         };
-        ShardStatus { slots: keeper.slots().to_string(), ..status(name, *number, bytes, kept) }
+        let status =
+            ShardStatus { slots: keeper.slots().to_string(), ..status(name, *number, bytes, kept) };
+        let is_balanced = status.misplaced == 0 && status.problem.is_none();
+        *last = is_balanced.then(|| BalancedStep {
+            status: status.clone(),
+            at,
+            inputs,
+            unchanged_since,
+        });
+        status
     });
     join_all(steps).await
 }

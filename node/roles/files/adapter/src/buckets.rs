@@ -11,7 +11,7 @@ use rung_control_plane::state::{AppRecord, DatabaseRecord, StoreKind};
 use rung_files::BucketSettings;
 use rung_proto::GroupId;
 use rung_proto::soft::BucketStatus;
-use rung_runtime::{Actor, Child, ChildSpec, Context, TaskResult, Timer};
+use rung_runtime::{Actor, Child, ChildSpec, Context, TaskResult, Timer, until_tick};
 use rung_shard::{Directory, Shard};
 use tokio::sync::watch;
 
@@ -42,6 +42,7 @@ pub fn spec(role: Arc<FilesRole>) -> ChildSpec {
 
 enum Message {
     Changed,
+    StatusChanged,
     Report,
     CleanUp,
     CleanedUp(cleanup::Outcome),
@@ -72,6 +73,7 @@ impl Actor for Buckets {
     async fn handle(&mut self, message: Message, cx: &Context<Message>) -> TaskResult {
         match message {
             Message::Changed => self.reconcile(cx),
+            Message::StatusChanged => self.report.set_at_most(until_tick(REPORT_INTERVAL)),
             Message::Report => self.publish(),
             Message::CleanUp if self.is_cleaning => self.changed_while_cleaning = true,
             Message::CleanUp => {
@@ -123,6 +125,7 @@ impl Buckets {
                 && let Some(shard) = local(app)
                 && let Some((status, actor)) = self.role.files.replica(app, shard.clone())
             {
+                cx.watch(status.clone(), || Message::StatusChanged);
                 let replica = Replica { shard: shard.clone(), status, _actor: cx.child(actor) };
                 self.replicas.insert(app.to_owned(), replica);
             }
@@ -147,9 +150,6 @@ impl Buckets {
     fn publish(&self) {
         let statuses: Vec<_> =
             self.replicas.values().map(|it| it.status.borrow().clone()).collect();
-        if !statuses.is_empty() {
-            self.report.set_at_most(REPORT_INTERVAL);
-        }
         let soft = &self.role.host.soft;
         if soft.mine().buckets != statuses {
             soft.update(|mine| mine.buckets = statuses);

@@ -7,6 +7,9 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use tokio::sync::Notify;
 
 use super::format::{Blob, BlobId};
 use crate::protocol::DiskSpace;
@@ -15,6 +18,7 @@ use crate::state::lock;
 /// The number of subdirectories.
 pub(crate) const FOLDERS: u8 = 64;
 const MAX_SUSPECTS: usize = 10_000;
+const MAX_MEASUREMENT_AGE: Duration = Duration::from_millis(500);
 const TEMPORARY: &str = "tmp";
 const SCRUB_FILE: &str = "scrub";
 
@@ -23,16 +27,27 @@ pub(crate) struct Disk {
     keep_free: u64,
     /// Whether less than `keep_free` was free at the last measurement.
     is_full: AtomicBool,
+    measured: Mutex<Option<Instant>>,
     /// Bytes that admitted transfers are about to write.
     pub reserved: AtomicU64,
 }
 
 impl Disk {
     pub fn new(keep_free: u64) -> Self {
-        Self { keep_free, is_full: AtomicBool::new(false), reserved: AtomicU64::new(0) }
+        Self {
+            keep_free,
+            is_full: AtomicBool::new(false),
+            measured: Mutex::default(),
+            reserved: AtomicU64::new(0),
+        }
     }
 
-    /// Does not block. Each replica's actor refreshes it twice a second.
+    /// Whether [`Self::is_full`] needs a new measurement.
+    pub fn is_stale(&self) -> bool {
+        lock(&self.measured).is_none_or(|at| at.elapsed() > MAX_MEASUREMENT_AGE)
+    }
+
+    /// Does not block.
     pub fn is_full(&self) -> bool {
         self.is_full.load(Relaxed)
     }
@@ -42,6 +57,7 @@ impl Disk {
         let disk = rustix::fs::statvfs(dir)?;
         let free = disk.f_bavail.saturating_mul(disk.f_frsize);
         self.is_full.store(free < self.keep_free, Relaxed);
+        *lock(&self.measured) = Some(Instant::now());
         Ok(free)
     }
 }
@@ -55,6 +71,8 @@ pub(crate) struct BlobStore {
     pub receiving: Mutex<HashMap<BlobId, usize>>,
     /// Blobs that a read found damaged or missing, until they are replaced.
     suspects: Mutex<HashMap<BlobId, Blob>>,
+    /// Wakes the replica's actor after a change that the metadata does not show.
+    pub changed: Notify,
     /// Set when a blob was refused for lack of space.
     refused: AtomicBool,
     pub damaged: AtomicU64,
@@ -78,6 +96,7 @@ impl BlobStore {
             prepared: Mutex::new(false),
             receiving: Mutex::default(),
             suspects: Mutex::default(),
+            changed: Notify::new(),
             refused: AtomicBool::new(false),
             damaged: AtomicU64::new(0),
             partial_bytes: AtomicU64::new(0),
@@ -169,6 +188,7 @@ impl BlobStore {
             self.damaged.fetch_add(1, Relaxed);
             tracing::warn!(path = %self.path(blob.id).display(), %error, "a blob is damaged");
         }
+        self.changed.notify_one();
     }
 
     pub fn suspects(&self) -> Vec<Blob> {

@@ -36,6 +36,7 @@ impl BlobWriter {
     /// Does not block.
     pub fn new(store: &Arc<BlobStore>, blob: Blob) -> Self {
         *lock(&store.receiving).entry(blob.id).or_default() += 1;
+        store.changed.notify_one();
         Self { store: Arc::clone(store), blob, file: None, written: 0, flushed: 0, reserved: 0 }
     }
 

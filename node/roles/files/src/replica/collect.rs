@@ -57,6 +57,7 @@ pub(super) async fn count_files(state: &BucketState) {
         // The next collection reports an unreadable directory.
         let _ = list(state, folder).await;
     }
+    state.store.changed.notify_one();
 }
 
 /// Collects garbage if that is due or disk space is low. Returns the number of deleted files.
