@@ -4,6 +4,7 @@
 //! new ones.
 
 mod actions;
+mod listeners;
 mod operation;
 mod probe;
 mod resources;
@@ -71,6 +72,7 @@ struct Instance {
     running: Option<Running>,
     captures: Vec<oneshot::Receiver<()>>,
     checks: u32,
+    listeners: Arc<listeners::Listeners>,
     /// While this is set every check inspects the listeners, so that the instance is restarted
     /// like an unhealthy one.
     has_forbidden_listener: bool,
@@ -117,6 +119,7 @@ pub(crate) fn actor(
             running: None,
             captures: Vec::new(),
             checks: 0,
+            listeners: Arc::default(),
             has_forbidden_listener: false,
             launch: None,
             work: None,

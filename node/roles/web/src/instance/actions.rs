@@ -85,6 +85,7 @@ impl Instance {
             family: Arc::clone(&self.running.as_ref()?.family),
             address: self.address(),
             is_serving,
+            listeners: Arc::clone(&self.listeners),
             inspect: !is_serving || self.has_forbidden_listener || is_due,
             private_dir: self.shared.private_dir(self.spec.id),
             copied_layers: (self.shared.means != Means::Overlay).then(|| self.layer_dirs.clone()),

@@ -8,6 +8,7 @@ use std::time::Duration;
 use rung_bundle::Manifest;
 use tokio::process::Child;
 
+use super::listeners::Listeners;
 use super::resources::LimitEvents;
 use super::{InstanceSpec, off_thread};
 use crate::bind_hook::HookError;
@@ -63,6 +64,7 @@ pub(super) struct Check {
     pub is_serving: bool,
     /// Whether to inspect its listeners and its disk usage too.
     pub inspect: bool,
+    pub listeners: Arc<Listeners>,
     pub private_dir: PathBuf,
     /// The layers that were copied into `private_dir`, where there is no overlay.
     pub copied_layers: Option<Vec<PathBuf>>,
@@ -70,7 +72,7 @@ pub(super) struct Check {
 
 impl Check {
     pub async fn run(self) -> Result<(), CheckError> {
-        let Self { spec, family, private_dir, copied_layers, .. } = self;
+        let Self { spec, family, listeners, private_dir, copied_layers, .. } = self;
         if self.inspect {
             let usage = move || disk::check(&private_dir, &copied_layers.unwrap_or_default()).err();
             if let Some(problem) = off_thread(usage).await {
@@ -83,11 +85,9 @@ impl Check {
         let own_sockets = move || procfs::socket_inodes(&family.processes());
         match check_health(address, &spec.manifest).await {
             Ok(()) if self.inspect => {
-                let listeners = off_thread(move || {
-                    let own = own_sockets();
-                    procfs::check_listeners(&procfs::sockets(), &own, address, public).err()
-                });
-                listeners.await.map(CheckError::Listener).map_or(Ok(()), Err)
+                let error =
+                    off_thread(move || listeners.check(own_sockets(), address, public).err());
+                error.await.map(CheckError::Listener).map_or(Ok(()), Err)
             }
             Ok(()) => Ok(()),
             Err(problem) if self.is_serving => Err(problem),
