@@ -30,6 +30,7 @@ mod backups;
 mod bucket_routes;
 mod caches;
 mod certificates;
+mod limits;
 mod runs;
 mod scheduling;
 mod stores;
@@ -68,7 +69,7 @@ pub const MAX_REMOVED: usize = 4096;
 /// Groups of removed stores that are remembered, so that nodes that were away delete them.
 pub const MAX_DROPPED: usize = 4096;
 /// Domains whose owners may give records, and records of one.
-pub const MAX_DOMAINS: usize = 256;
+pub const MAX_DOMAINS: usize = 1024;
 pub const MAX_RECORDS: usize = 2000;
 /// Bytes that all records of a domain may have.
 pub const MAX_RECORD_BYTES: usize = 256 * 1024;
@@ -77,7 +78,7 @@ pub const MAX_PURGES: usize = 1000;
 /// Nodes a cluster may have.
 pub const MAX_NODES: usize = 1024;
 /// Apps a cluster may have.
-pub const MAX_APPS: usize = 256;
+pub const MAX_APPS: usize = 1024;
 /// Instances an app may have.
 pub const MAX_INSTANCES: u32 = 1000;
 

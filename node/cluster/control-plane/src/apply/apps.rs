@@ -6,8 +6,7 @@ use rung_proto::{Code, Failure, InstanceId, NodeId};
 use super::{Attempt, processes, refuse, runs};
 use crate::command::Command;
 use crate::state::{
-    AppRecord, InstanceRecord, MAX_APPS, MAX_INSTANCES, MAX_RELEASES, PurgeRecord, ReleaseRecord,
-    Update,
+    AppRecord, InstanceRecord, MAX_INSTANCES, MAX_RELEASES, PurgeRecord, ReleaseRecord, Update,
 };
 
 impl Attempt<'_> {
@@ -151,11 +150,11 @@ impl Attempt<'_> {
     }
 
     pub(super) fn app_or_new(&self, name: &str) -> Result<AppRecord, Failure> {
-        let apps = &self.machine.state.apps;
+        let (apps, limit) = (&self.machine.state.apps, self.machine.state.max_apps());
         match apps.get(name) {
             Some(app) => Ok(app.clone()),
-            None if apps.len() >= MAX_APPS => {
-                refuse(Code::Precondition, format!("a cluster has at most {MAX_APPS} apps"))
+            None if apps.len() >= limit => {
+                refuse(Code::Precondition, format!("a cluster has at most {limit} apps"))
             }
             None => Ok(AppRecord { name: name.to_owned(), ..AppRecord::default() }),
         }

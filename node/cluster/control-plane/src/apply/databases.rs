@@ -130,7 +130,7 @@ impl Attempt<'_> {
         if state.databases.contains_key(name) {
             return Ok(());
         }
-        let limit = kind.limit();
+        let limit = state.max_stores();
         if state.stores(kind).count() >= limit {
             let what = match kind {
                 StoreKind::Database => format!("the limit of {limit} databases has been reached"),

@@ -4,7 +4,7 @@ use rung_proto::api::{DnsChange, DnsRecord};
 use rung_proto::{Code, Failure};
 
 use super::{Attempt, refuse};
-use crate::state::{MAX_DOMAINS, MAX_RECORD_BYTES, MAX_RECORDS, Update};
+use crate::state::{MAX_RECORD_BYTES, MAX_RECORDS, Update};
 
 const CNAME: &str = "CNAME";
 
@@ -14,11 +14,11 @@ impl Attempt<'_> {
         domain: &str,
         change: &DnsChange,
     ) -> Result<(), Failure> {
-        let domains = &self.machine.state.domains;
-        if !domains.contains_key(domain) && domains.len() >= MAX_DOMAINS {
+        let (domains, limit) = (&self.machine.state.domains, self.machine.state.max_domains());
+        if !domains.contains_key(domain) && domains.len() >= limit {
             return refuse(
                 Code::Precondition,
-                format!("the cluster has reached the limit of {MAX_DOMAINS} domains"),
+                format!("the cluster has reached the limit of {limit} domains"),
             );
         }
         let records = changed(domains.get(domain).cloned().unwrap_or_default(), change);

@@ -52,17 +52,6 @@ impl StoreKind {
         }
     }
 
-    /// How many a cluster may have.
-    pub fn limit(self) -> usize {
-        match self {
-            StoreKind::Database
-            | StoreKind::Queue
-            | StoreKind::Postgres
-            | StoreKind::Files
-            | StoreKind::Redis => 64,
-        }
-    }
-
     /// The format that a cluster speaks at least when it may have one.
     pub fn format(self) -> u32 {
         match self {
