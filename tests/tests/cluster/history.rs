@@ -1,5 +1,7 @@
 //! The history of metrics survives the loss of the node that recorded it.
 
+use std::collections::BTreeSet;
+
 use rung_proto::api::History;
 use rung_tests::app::Hello;
 use rung_tests::cluster::SOON;
@@ -80,4 +82,43 @@ fn history_survives_the_loss_of_its_balancer_a_restart_and_the_loss_of_its_files
     });
     assert_eq!(lost.series[0].values.last(), Some(&None));
     cluster.ctl_of("n2", &["history", "rps"]).expect(2).saying("there is no metric");
+}
+
+#[test]
+#[ignore = "long"]
+fn a_sixth_node_reports_history_that_it_does_not_store() {
+    let mut cluster = Cluster::builder().nodes(6).start();
+    cluster.deploy_hello(&Hello { instances: 1, ..Hello::default() });
+    let sixth = until("one node stores only its own samples", SOON, || {
+        let origins = |node: &String| {
+            let files = std::fs::read_dir(cluster.data(node).join("history"))
+                .into_iter()
+                .flatten()
+                .flatten();
+            let recent = files.filter(|it| {
+                it.metadata()
+                    .and_then(|it| it.modified())
+                    .is_ok_and(|at| at.elapsed().unwrap_or_default().as_secs() < 10)
+            });
+            let ids = recent
+                .filter_map(|it| Some(it.file_name().to_str()?.split('-').nth(1)?.to_owned()));
+            ids.collect::<BTreeSet<_>>().len()
+        };
+        let (holders, others): (Vec<_>, Vec<_>) =
+            cluster.running().into_iter().partition(|it| origins(it) == 6);
+        others.into_iter().find(|it| holders.len() == 5 && origins(it) == 1)
+    });
+    for _ in 0..7 {
+        http::get(cluster.http("n1"), "hello.test", "/").expect("a response");
+    }
+    eventually("its status has the requests", SOON, || {
+        let status = cluster.status_of(&sixth);
+        status.is_some_and(|it| it.apps[0].traffic.as_ref().is_some_and(|it| it.requests >= 7))
+    });
+    cluster.ctl_of(&sixth, &["history", "rps"]).expect(2).saying("there is no metric");
+    cluster.kill("n1");
+    eventually("it reads from another holder", SOON, || {
+        let history = history(&cluster, &sixth, &["request_count", "--node", "n1"]);
+        history.is_some_and(|it| it.series.iter().any(|series| series.overall > Some(6.5)))
+    });
 }

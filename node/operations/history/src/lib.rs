@@ -1,6 +1,6 @@
 //! Records the history of metrics on a node, and replicates it to the other nodes.
 //!
-//! Every node holds the history of the whole cluster, so a query needs neither other nodes nor a
+//! A few nodes, the holders, store the history of the whole cluster, and a query needs no
 //! quorum. Three actors do the work: `history-sampler` samples this node and pushes the frames,
 //! `history-store` owns the files, and `history-sync` pulls the frames that this node has missed.
 //!
@@ -8,6 +8,7 @@
 
 mod markers;
 mod peers;
+mod placement;
 mod report;
 mod sampler;
 mod store;
@@ -32,7 +33,8 @@ use crate::report::Report;
 use crate::store::StoreMessage;
 
 const DIRECTORY: &str = "history";
-const INBOX_CAPACITY: usize = 64;
+/// All nodes push their samples at the same time.
+const INBOX_CAPACITY: usize = rung_control_plane::state::MAX_NODES + 64;
 const STORE_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// A handle to the history on a node.
@@ -41,6 +43,8 @@ pub struct Recorder {
     host: Arc<Host>,
     store: Inbox<StoreMessage>,
     report: watch::Sender<Report>,
+    /// The latest report of a holder, unless this node is one.
+    holder_report: watch::Sender<Option<Report>>,
 }
 
 impl Recorder {
@@ -51,6 +55,7 @@ impl Recorder {
             host: Arc::clone(host),
             store: Inbox::new(INBOX_CAPACITY),
             report: watch::Sender::default(),
+            holder_report: watch::Sender::default(),
         };
         let here = recorder.clone();
         let handler = rung_runtime::service(move |call| peers::serve(here.clone(), call));
@@ -64,11 +69,26 @@ impl Recorder {
         ChildSpec::group("history", actors.map(ChildSpec::never_give_up).into()).never_give_up()
     }
 
-    /// Queries this node's copy of the cluster's history.
+    /// Queries the cluster's history. If no holder responds, other nodes appear as gaps.
     ///
     /// # Errors
     /// When the query is invalid, or the store is busy.
     pub async fn query(&self, query: HistoryQuery) -> Result<History, Failure> {
+        match peers::query(&self.host, &query).await {
+            Some(result) => result,
+            None => self.query_local(query).await,
+        }
+    }
+
+    fn current_report(&self) -> Report {
+        let (local, holder) = (self.report.borrow().clone(), self.holder_report.borrow().clone());
+        match holder {
+            Some(holder) => local.with_cluster_of(holder),
+            None => local,
+        }
+    }
+
+    async fn query_local(&self, query: HistoryQuery) -> Result<History, Failure> {
         let cluster = markers::cluster(&self.host.control.state());
         Ok(self.with_store(move |store| store.query(&query, &cluster, now_ms())).await??)
     }
@@ -121,14 +141,14 @@ impl NodeRole for Recorder {
     }
 
     fn status(&self, _state: &State, _view: &View, status: &mut Status) {
-        let report = self.report.borrow();
+        let report = self.current_report();
         for app in &mut status.apps {
             app.traffic = report.traffic.get(&app.name).cloned();
         }
     }
 
     fn findings(&self, state: &State, _view: &View) -> Vec<Finding> {
-        self.report.borrow().findings(self.host.name(), |app| state.apps.contains_key(app))
+        self.current_report().findings(self.host.name(), |app| state.apps.contains_key(app))
     }
 
     fn metrics(&self, out: &mut String) {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use rung_host::Host;
 use rung_host::protocol::service;
+use rung_proto::api::{History, HistoryQuery};
 use rung_proto::{Code, Failure, NodeId, encoding};
 use rung_series::{SegmentSummary, Want};
 use rung_transport::{CallRefusal, IncomingCall, Lane};
@@ -13,11 +14,15 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::Recorder;
+use crate::placement::Holders;
+use crate::report::Report;
 
 /// The first format in which nodes record history.
 const SINCE_FORMAT: u32 = 12;
 /// Shorter than the time between two samples.
 const PUSH_TIMEOUT: Duration = Duration::from_secs(4);
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
+const MAX_READ_ATTEMPTS: usize = 2;
 const PULL_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -29,6 +34,10 @@ enum PeerRequest {
     Summary,
     /// The response is a list of frames.
     Pull(Want),
+    /// The response is a `Result<History, Failure>`.
+    Query(HistoryQuery),
+    /// The response is a `Report`.
+    Report,
 }
 
 /// The other nodes that appear to be up and are new enough to record history.
@@ -53,6 +62,27 @@ pub async fn pull(host: &Host, node: NodeId, want: Want) -> Result<Vec<Bytes>, F
     call(host, node, &PeerRequest::Pull(want), PULL_TIMEOUT).await
 }
 
+pub async fn query(host: &Host, query: &HistoryQuery) -> Option<Result<History, Failure>> {
+    read_from_holder(host, &PeerRequest::Query(query.clone())).await
+}
+
+pub async fn report(host: &Host) -> Option<Report> {
+    read_from_holder(host, &PeerRequest::Report).await
+}
+
+/// `None` if this node is a holder itself, or none responds.
+async fn read_from_holder<T: DeserializeOwned>(host: &Host, request: &PeerRequest) -> Option<T> {
+    let (mut sources, reachable) = (Holders::now(host).sources_of(host.id), reachable(host));
+    sources.retain(|node| reachable.contains(node));
+    for node in sources.into_iter().take(MAX_READ_ATTEMPTS) {
+        match call(host, node, request, READ_TIMEOUT).await {
+            Ok(response) => return Some(response),
+            Err(failure) => tracing::debug!(%failure, "history was not read"),
+        }
+    }
+    None
+}
+
 async fn call<T: DeserializeOwned>(
     host: &Host,
     node: NodeId,
@@ -75,6 +105,8 @@ pub async fn serve(recorder: Recorder, call: IncomingCall) -> Result<Bytes, Call
     })?;
     let response = match request {
         PeerRequest::Push(frames) => encoding::encode(&recorder.insert(frames).await?),
+        PeerRequest::Query(query) => encoding::encode(&recorder.query_local(query).await),
+        PeerRequest::Report => encoding::encode(&*recorder.report.borrow()),
         PeerRequest::Summary => {
             recorder.with_store(|store| encoding::encode(&store.summary())).await?
         }

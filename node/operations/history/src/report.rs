@@ -7,11 +7,12 @@ use std::time::Duration;
 use rung_host::doctor::finding;
 use rung_proto::api::{Finding, History, HistoryQuery, Incident, Severity, Traffic};
 use rung_series::{Cluster, Store, is_error_rate_high};
+use serde::{Deserialize, Serialize};
 
 const TRAFFIC_WINDOW: Duration = Duration::from_secs(60);
 const INCIDENT_WINDOW: Duration = Duration::from_secs(3600);
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Report {
     /// By app.
     pub traffic: BTreeMap<String, Traffic>,
@@ -48,6 +49,11 @@ impl Report {
         }
         self.bytes = store.bytes();
         self.write_error = store.write_error().map(ToString::to_string);
+    }
+
+    /// Combines a holder's traffic and incidents with the state of this node's files.
+    pub fn with_cluster_of(self, holder: Self) -> Self {
+        Self { traffic: holder.traffic, incidents: holder.incidents, ..self }
     }
 
     pub fn findings(&self, node: &str, is_app: impl Fn(&str) -> bool) -> Vec<Finding> {

@@ -1,4 +1,4 @@
-//! The actor that samples this node every 10 seconds, and pushes the frames to all nodes.
+//! The actor that samples this node every 10 seconds, and pushes the frames to the holders.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -11,6 +11,7 @@ use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 use rung_series::{Sampler, until_next_sample};
 
 use crate::markers::{self, Failovers};
+use crate::placement::{Holders, max_frame_bytes};
 use crate::{Recorder, peers};
 
 /// Older events were recorded before this actor started, or by other nodes.
@@ -62,7 +63,9 @@ impl Actor for SamplerActor {
         self.mark(now_ms);
         let frames = self.sampler.sample(&page, now_ms, self.started.elapsed());
         if !frames.is_empty() {
-            self.publish(frames.iter().map(|frame| Bytes::from(frame.encode())).collect()).await;
+            let max_bytes = max_frame_bytes(&self.recorder.host);
+            self.publish(frames.iter().map(|it| it.encode_within(max_bytes).into()).collect())
+                .await;
         }
         Ok(())
     }
@@ -88,7 +91,9 @@ impl SamplerActor {
     /// A node that misses the frames pulls them later.
     async fn publish(&self, frames: Vec<Bytes>) {
         let host = &self.recorder.host;
-        let pushes = peers::reachable(host).into_iter().map(|to| peers::push(host, to, &frames));
+        let holders = Holders::now(host);
+        let targets = peers::reachable(host).into_iter().filter(|to| holders.contains(*to));
+        let pushes = targets.map(|to| peers::push(host, to, &frames));
         let (stored, pushed) = join(self.recorder.insert(frames.clone()), join_all(pushes)).await;
         for failure in stored.err().into_iter().chain(pushed.into_iter().filter_map(Result::err)) {
             tracing::debug!(%failure, "a sample was not delivered");

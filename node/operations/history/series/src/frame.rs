@@ -18,7 +18,9 @@ use crate::key;
 use crate::tier::Tier;
 
 /// The size limit of an encoded frame. The least important series are dropped to meet it.
-pub const MAX_FRAME_BYTES: usize = 64 << 10;
+pub const MAX_FRAME_BYTES: usize = 512 << 10;
+/// The size that nodes of all versions accept.
+pub const DEFAULT_FRAME_BYTES: usize = 64 << 10;
 /// Space for the cells that name the dropped series.
 const RESERVED_BYTES: usize = 1024;
 const MAX_KEY_BYTES: usize = 1024;
@@ -103,8 +105,13 @@ impl Frame {
         Ok(frame)
     }
 
-    /// At most [`MAX_FRAME_BYTES`].
+    /// At most [`DEFAULT_FRAME_BYTES`].
     pub fn encode(&self) -> Vec<u8> {
+        self.encode_within(DEFAULT_FRAME_BYTES)
+    }
+
+    /// Drops the least important series that do not fit into `max_bytes`.
+    pub fn encode_within(&self, max_bytes: usize) -> Vec<u8> {
         let Header { tier, origin, start_ms, covered_ms } = self.header;
         let mut out = vec![VERSION, tier as u8];
         for number in [origin.0, start_ms, u64::from(covered_ms)] {
@@ -117,7 +124,7 @@ impl Frame {
         for (key, (merge, values)) in cells {
             let before = out.len();
             put_cell(&mut out, key, *merge, values);
-            if key.len() > MAX_KEY_BYTES || out.len() > MAX_FRAME_BYTES - RESERVED_BYTES {
+            if key.len() > MAX_KEY_BYTES || out.len() + RESERVED_BYTES > max_bytes {
                 out.truncate(before);
                 dropped.extend(catalog::stored(key::name(key)).map(|series| series.name));
             }

@@ -20,7 +20,7 @@ mod tests;
 mod tier;
 
 pub use catalog::metric_names;
-pub use frame::{Frame, FrameError, Header, MAX_FRAME_BYTES};
+pub use frame::{DEFAULT_FRAME_BYTES, Frame, FrameError, Header, MAX_FRAME_BYTES};
 pub use query::{Cluster, QueryError, SETTLE_MS, is_error_rate_high};
 pub use sampler::{Sampler, until_next_sample};
 pub use store::{SegmentId, SegmentSummary, Store, Want};
