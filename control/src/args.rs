@@ -57,7 +57,7 @@ pub use self::queues::QueueCommand;
 pub use self::recovery::{ConsentOptions, RecoverOptions, TailCommand};
 pub use self::redis::RedisCommand;
 pub use self::runs::{CronCommand, OpCommand, RunArguments};
-pub use self::scaled::{Count, Scaled};
+pub use self::scaled::{Count, PoolSize, RebalanceSetting, Scaled};
 pub use self::secondaries::{AddSecondary, SecondaryCommand};
 pub use self::shards::ShardCommand;
 pub use self::upgrade::UpgradeArguments;
@@ -117,6 +117,7 @@ Nodes and roles:
   role         Assign a role to a node, or remove it
   move         Move a role to another node
   scale        Set the number of processes, replicas or nodes of a role
+  rebalance    Even out replicas, primaries and processes now
   token        Manage join tokens
   upgrade      Upgrade rungd on all nodes, one at a time
   recover      Recover the control group after losing a majority of its voters
@@ -428,15 +429,16 @@ pub enum Command {
     /// Set the number of processes, replicas or nodes of a role
     #[command(
         after_help = "For web and workers, N is the number of an app's processes. For replicas, it is\n\
-        the number of replicas of each database, not counting the primary. For other\n\
-        roles, it is the number of nodes with that role. A range such as 0..50 enables\n\
-        autoscaling of processes.\n\n\
+        the number of replicas of each database, not counting the primary. For db, queue,\n\
+        files and redis, it includes the primary. For other roles, it is the number of\n\
+        nodes with that role. A range such as 0..50 enables autoscaling of processes.\n\n\
         Examples:\n  \
         ctl scale web 4\n  \
         ctl scale web 2..8 --app photos\n  \
         ctl scale workers 0..50 --target-wait 2s\n  \
         ctl scale photos/resize 4\n  \
         ctl scale replicas 2\n  \
+        ctl scale db --pool 7\n  \
         ctl scale lb 2"
     )]
     Scale {
@@ -444,14 +446,32 @@ pub enum Command {
         #[arg(value_name = "WHAT")]
         what: Scaled,
         /// A count, or for processes an autoscaling range such as 0..50
-        #[arg(value_name = "N")]
-        count: Count,
+        #[arg(value_name = "N", required_unless_present = "pool")]
+        count: Option<Count>,
+        /// For db, queue, files or redis: spread the stores over this many nodes, or `auto`
+        #[arg(long, value_name = "NODES", conflicts_with_all = ["count", "target_wait", "app", "database"])]
+        pool: Option<PoolSize>,
+        /// For replicas: change only this database
+        #[arg(long, value_name = "NAME")]
+        database: Option<String>,
         /// With a range: how long a job may wait before workers are added
         #[arg(long, value_name = "TIME", value_parser = parse_duration)]
         target_wait: Option<Duration>,
         /// App name; optional if there is only one
         #[arg(long)]
         app: Option<String>,
+        #[command(flatten)]
+        options: ChangeOptions,
+    },
+    /// Even out replicas, primaries and processes now
+    #[command(after_help = "The cluster also rebalances automatically, after a delay.\n\n\
+        Examples:\n  \
+        ctl rebalance --dry-run\n  \
+        ctl rebalance\n  \
+        ctl rebalance off")]
+    Rebalance {
+        /// Change a setting instead
+        setting: Option<RebalanceSetting>,
         #[command(flatten)]
         options: ChangeOptions,
     },

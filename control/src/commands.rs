@@ -125,8 +125,16 @@ pub async fn run_with(
             let change = Change::Move { role, node, from };
             mutation::run(screen, &client()?, change, &options).await
         }
-        Command::Scale { what, count, target_wait, app, options } => {
-            let change = nodes::scale(what, count, target_wait, app)?;
+        Command::Scale { what, count, pool, database, target_wait, app, options } => {
+            let change = match count {
+                Some(count) => nodes::scale(what, count, target_wait, app)?,
+                None => nodes::scale_pool(&what, pool.and_then(|size| size.0))?,
+            };
+            let change = nodes::limit_to_database(change, database)?;
+            mutation::run(screen, &client()?, change, &options).await
+        }
+        Command::Rebalance { setting, options } => {
+            let change = nodes::rebalance(setting, options.dry_run);
             mutation::run(screen, &client()?, change, &options).await
         }
         Command::Dc(command) => data_centers::dc(screen, &client()?, command).await,

@@ -65,3 +65,26 @@ impl FromStr for Count {
         Ok(Self { min, max })
     }
 }
+
+/// The size of a pool; `None` lets it grow automatically.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct PoolSize(pub Option<u32>);
+
+impl FromStr for PoolSize {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let size = (text != "auto").then(|| text.parse()).transpose();
+        size.map(Self).map_err(|_| "specify a number of nodes, or auto")
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
+pub enum RebalanceSetting {
+    /// Allow moves that only improve the balance (the default)
+    On,
+    /// Stop them; repairs and drains continue
+    Off,
+    /// Let replicas and primaries leave the nodes chosen by promote, move and role add
+    Unpin,
+}

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use rung_proto::api::{Change, Status};
+use rung_proto::api::{Change, Rebalance, Status};
 use rung_proto::{Code, Failure, Role};
 
-use crate::args::{Count, NodeCommand, RoleCommand, Scaled};
+use crate::args::{Count, NodeCommand, RebalanceSetting, RoleCommand, Scaled};
 use crate::client::Client;
 use crate::mutation;
 use crate::output::{Exit, Screen, Trouble};
@@ -81,6 +81,39 @@ pub fn scale(
     let target_wait_ms =
         target_wait.map(|wait| u64::try_from(wait.as_millis()).unwrap_or(u64::MAX));
     Ok(Change::ScaleProcesses { app, process, min, max, target_wait_ms })
+}
+
+/// The change of `ctl scale --pool`.
+pub fn scale_pool(what: &Scaled, size: Option<u32>) -> Result<Change, Failure> {
+    match *what {
+        Scaled::Role(role) => Ok(Change::ScalePool { role, size }),
+        _ => Err(Failure::new(Code::Usage, "only store roles have a pool")
+            .next("use --pool with db, queue, files or redis")),
+    }
+}
+
+/// Applies the `--database` of `ctl scale`.
+pub fn limit_to_database(change: Change, database: Option<String>) -> Result<Change, Failure> {
+    match (change, database) {
+        (change, None) => Ok(change),
+        (Change::ScaleRole { role: Role::Db, count }, Some(database)) => {
+            Ok(Change::ScaleDatabase { database, count })
+        }
+        _ => Err(Failure::new(Code::Usage, "--database applies only to replicas")
+            .next("omit --database")),
+    }
+}
+
+/// The change of `ctl rebalance`.
+pub fn rebalance(setting: Option<RebalanceSetting>, dry_run: bool) -> Change {
+    let action = match setting {
+        None if dry_run => Rebalance::Preview,
+        None => Rebalance::Start,
+        Some(RebalanceSetting::On) => Rebalance::On,
+        Some(RebalanceSetting::Off) => Rebalance::Off,
+        Some(RebalanceSetting::Unpin) => Rebalance::Unpin,
+    };
+    Change::Rebalance { action }
 }
 
 #[cfg(test)]

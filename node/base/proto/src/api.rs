@@ -134,7 +134,7 @@ pub use certificates::{
     CertificateAuthority, CertificateChange, CertificateFiles, CertificateSource, Certificates,
     DomainCertificate, ExternalAccount, IssuedCertificate,
 };
-pub use changes::{Change, ChangeAnswer, ChangeRequest, Consent};
+pub use changes::{Change, ChangeAnswer, ChangeRequest, Consent, Rebalance};
 pub use chaos::{ChaosDone, Fault, FaultRequest};
 pub use cron::{CronJob, FinishedRun};
 pub use databases::{

@@ -12,7 +12,7 @@ use crate::command::{Answer, Command, DatabaseCommand, Outcome, Proposal};
 use crate::formats;
 use crate::idempotency::Decision;
 use crate::secrets::Secrets;
-use crate::state::{Delta, PurgeRecord, State, Update};
+use crate::state::{Delta, PurgeRecord, Scheduling, State, Update};
 
 mod alerts;
 mod apps;
@@ -33,6 +33,7 @@ mod processes;
 mod recovery;
 mod restores;
 mod runs;
+mod scheduler;
 mod staging;
 
 /// Commands within commands that are followed.
@@ -142,6 +143,9 @@ impl Attempt<'_> {
             }
             Command::SetFormat { format } => {
                 if *format > self.machine.state.format {
+                    if (self.machine.state.format + 1..=*format).contains(&Scheduling::FORMAT) {
+                        self.count_pinned_replicas();
+                    }
                     self.speak(*format);
                     let message =
                         format!("raised the cluster format to {format}, which every node supports");
@@ -209,6 +213,7 @@ impl Attempt<'_> {
                 let networks = (!networks.is_empty()).then(|| Box::new(networks.clone()));
                 self.put(Update::Near(dc.clone(), networks))
             }
+            Command::Scheduler(command) => self.scheduler(command),
             Command::Geo(command) => self.geo(command),
             Command::Secondary(command) => self.secondary(command)?,
             Command::Alert(command) => self.alert(command)?,

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::alerts::AlertCommand;
 pub use self::dns::{GeoCommand, SecondaryCommand};
+pub use self::scheduler::SchedulerCommand;
 use crate::databases::postgres::upgrade::UpgradeCommand;
 use crate::idempotency::{Decision, IdempotencyKey};
 use crate::operation::{NewOperation, StepUpdate};
@@ -31,6 +32,7 @@ use crate::state::{
 
 mod alerts;
 mod dns;
+mod scheduler;
 
 /// One entry of the control log.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -155,6 +157,7 @@ pub enum Command {
         networks: Vec<Prefix>,
     },
     Geo(GeoCommand),
+    Scheduler(SchedulerCommand),
     Secondary(SecondaryCommand),
     Alert(AlertCommand),
     /// What caches may take on a node, or on every node that has no limit of its own.
@@ -411,6 +414,12 @@ pub enum DatabaseCommand {
     SetWitness { shard: u32, node: Option<NodeId> },
     /// Who should become the primary.
     Prefer { shard: u32, node: Option<NodeId> },
+    /// Records a decision of the scheduler.
+    Place { shard: u32, set: Box<crate::state::ReplicaSet> },
+    /// Records the operator's choice of a primary.
+    PinPrimary { shard: u32, node: Option<NodeId> },
+    /// Overrides the role's replica count for this store.
+    SetReplicaCount { count: Option<u32> },
     /// Begins a new generation: from now on no copy takes part in the shard's group.
     BeginRecovery { shard: u32, generation: u64, survivors: BTreeSet<NodeId>, from: Option<NodeId> },
     /// Which survivor the new generation is made from, and what it has.

@@ -1,11 +1,8 @@
 //! Which nodes the groups of the databases should have.
 //!
-//! The owners of the role `db` hold a copy of every shard of a database, those of `queue`
-//! of what queues keep their jobs in. The control state
-//! brings a group into being and says who should be in it; who is in it is the
-//! group's own membership, which its leader changes step by step. So a node that
-//! lost the role in the control state keeps its copy for as long as its group
-//! counts on it.
+//! The [scheduler](crate::scheduler) records each shard's replica set. The group's own membership
+//! says which nodes are in it, and its primary changes that step by step. So a node that has left
+//! the set keeps its replica for as long as the group counts on it.
 
 mod blobs;
 mod membership;
@@ -14,6 +11,7 @@ pub mod postgres;
 pub mod recovery;
 mod spread;
 pub mod staging;
+mod votes;
 
 use std::collections::BTreeSet;
 
@@ -21,7 +19,6 @@ use rung_proto::soft::{CopyKind, CopyState, CopyStatus};
 use rung_proto::{GroupId, NodeId, Role};
 
 use crate::command::{Command, DatabaseCommand};
-use crate::placement;
 use crate::rules::rules;
 use crate::state::{DatabaseRecord, ShardRecord, State, StoreKind};
 use crate::view::View;
@@ -30,16 +27,20 @@ pub use blobs::Blobs;
 pub use membership::{MemberStep, Seen, Wanted, member_step};
 pub use spread::shards_told;
 pub(crate) use spread::{rows_that_would_go, slots_in_place, slots_placed};
+use votes::Witnesses;
+pub use votes::best_voters;
+pub(crate) use votes::voter_count;
 
 /// A group has so many voters at most.
-const MAX_VOTERS: usize = 5;
+pub(crate) const MAX_VOTERS: usize = 5;
 
 /// What the leader of the control group should change about databases.
 pub(crate) fn changes(state: &State, view: &View) -> Vec<Command> {
     let mut commands = Vec::new();
+    let (mut founders, mut witnesses) = (Founders::new(state, view), Witnesses::new(state, view));
     for database in state.databases.values() {
         for (number, shard) in &database.shards {
-            commands.extend(shard_change(database, *number, shard, state, view));
+            commands.extend(shard_change(database, *number, shard, &mut founders, &mut witnesses));
         }
     }
     commands.extend(postgres::upgrade::expirations(state, view));
@@ -75,21 +76,25 @@ fn shard_change(
     database: &DatabaseRecord,
     number: u32,
     shard: &ShardRecord,
-    state: &State,
-    view: &View,
+    founders: &mut Founders,
+    witnesses: &mut Witnesses,
 ) -> Option<Command> {
+    let Founders { state, view, .. } = *founders;
+    let is_unplaced = state.has_pool(database.kind.role()) && shard.placement.replicas.is_empty();
     let change = if shard.recovery.is_some() {
         recovery::recovered(number, shard, view)
     } else if database.staging.is_some() && !shard.founded {
         staging::founding(number, shard, view)
+    } else if is_unplaced && shard.founder.is_none() {
+        None
     } else if database.kind == StoreKind::Postgres {
         let major = database.postgres.major;
-        (!shard.founded).then(|| postgres::founding(number, shard, major, state, view)).flatten()
+        (!shard.founded).then(|| postgres::founding(number, shard, major, founders)).flatten()
     } else if shard.founded {
-        let node = witness(shard, database.kind.role(), state, view);
+        let node = witnesses.choose(shard, database.kind.role());
         (node != shard.witness).then_some(DatabaseCommand::SetWitness { shard: number, node })
     } else {
-        founding(number, shard, database.kind.role(), state, view)
+        founding(number, shard, database.kind.role(), founders)
     };
     change.map(|change| Command::Database { database: database.name.clone(), change })
 }
@@ -98,75 +103,76 @@ fn founding(
     number: u32,
     shard: &ShardRecord,
     role: Role,
-    state: &State,
-    view: &View,
+    founders: &mut Founders,
 ) -> Option<DatabaseCommand> {
-    let owners = state.role(role).owners;
+    let Founders { state, view, .. } = *founders;
+    let owners = copies(shard, state);
     if let Some(founder) = shard.founder {
         let founded =
             view.copy(founder, shard.group).is_some_and(|copy| copy.kind == CopyKind::Primary);
         if view.is_up(founder) && founded {
             return Some(DatabaseCommand::Founded { shard: number, node: founder });
         }
-        let keeps = owners.contains_key(&founder)
+        let keeps = owners.contains(&founder)
             && !view.is_gone(founder, rules(role).grace_ms)
             && !view.is_broken(founder, role);
         if keeps {
             return None;
         }
     }
-    let up = owners.keys().filter(|node| view.is_up(**node) && !view.is_broken(**node, role));
-    let first = up.min_by_key(|node| {
-        (led_by(**node, state, view), state.nodes.get(node).map(|record| record.joined))
-    })?;
-    Some(DatabaseCommand::Found { shard: number, node: *first })
+    let up = owners.into_iter().filter(|node| view.is_up(*node) && !view.is_broken(*node, role));
+    Some(DatabaseCommand::Found { shard: number, node: founders.choose(role, up)? })
 }
 
-/// How many shards a node leads, or will when they are founded.
-fn led_by(node: NodeId, state: &State, view: &View) -> usize {
-    let leads = |shard: &&ShardRecord| match view.primary(shard.group) {
-        Some((primary, _)) => primary == node,
-        None => shard.founder == Some(node),
-    };
-    state.databases.values().flat_map(|store| store.shards.values()).filter(leads).count()
+/// Chooses the first primaries of new shards.
+struct Founders<'a> {
+    state: &'a State,
+    view: &'a View,
+    /// The assigned founders of the groups that do not exist yet.
+    pending: Vec<(Role, NodeId)>,
+}
+
+impl<'a> Founders<'a> {
+    fn new(state: &'a State, view: &'a View) -> Self {
+        let pending = state.databases.values().flat_map(|store| {
+            let new = store.shards.values().filter(|shard| !shard.founded);
+            new.filter_map(|shard| Some((store.kind.role(), shard.founder?)))
+        });
+        Self { state, view, pending: pending.collect() }
+    }
+
+    /// The node with the fewest primaries of the role, and then of all roles.
+    fn choose(&mut self, role: Role, nodes: impl Iterator<Item = NodeId>) -> Option<NodeId> {
+        let stores = &self.state.databases;
+        let founder = nodes.min_by_key(|node| {
+            let replicas = self.view.soft.get(node).into_iter().flat_map(|soft| &soft.databases);
+            let led = replicas.filter(|replica| replica.kind == CopyKind::Primary);
+            let roles: Vec<Role> =
+                led.filter_map(|it| Some(stores.get(&it.database)?.kind.role())).collect();
+            let pending = self.pending.iter().filter(|it| **it == (role, *node)).count();
+            let of_role = roles.iter().filter(|it| **it == role).count() + pending;
+            (of_role, roles.len(), self.state.nodes.get(node).map(|record| record.joined))
+        })?;
+        self.pending.push((role, founder));
+        Some(founder)
+    }
 }
 
 /// The nodes that should hold a copy of a shard; of one on PostgreSQL see
 /// [`postgres::copies`].
 pub fn copies(shard: &ShardRecord, state: &State) -> BTreeSet<NodeId> {
-    owners_in_cluster(state.kind_of(shard).role(), state)
+    let recorded = &shard.placement.replicas;
+    if recorded.is_empty() {
+        // Before the scheduler's format, every owner of the role has a replica.
+        return owners_in_cluster(state.kind_of(shard).role(), state);
+    }
+    recorded.iter().copied().filter(|node| state.nodes.contains_key(node)).collect()
 }
 
 /// The owners of a role that are still part of the cluster.
 fn owners_in_cluster(role: Role, state: &State) -> BTreeSet<NodeId> {
     let owners = state.role(role).owners;
     owners.into_keys().filter(|node| state.nodes.contains_key(node)).collect()
-}
-
-/// Two copies need a third vote, so that the loss of one can be outvoted.
-fn witness(shard: &ShardRecord, role: Role, state: &State, view: &View) -> Option<NodeId> {
-    let copies = owners_in_cluster(role, state);
-    if copies.len() != 2 {
-        return None;
-    }
-    let keeps = |node: &NodeId| {
-        !copies.contains(node)
-            && state.nodes.get(node).is_some_and(|record| !record.draining)
-            && !view.is_gone(*node, rules(role).grace_ms)
-    };
-    if let Some(node) = shard.witness.filter(keeps) {
-        return Some(node);
-    }
-    let used: BTreeSet<&str> = copies
-        .iter()
-        .filter_map(|node| state.nodes.get(node))
-        .map(|record| record.dc.as_str())
-        .collect();
-    placement::candidates(Role::Control, state, view)
-        .into_iter()
-        .filter(|node| !copies.contains(&node.id))
-        .min_by_key(|node| (used.contains(node.dc.as_str()), node.joined, node.id))
-        .map(|node| node.id)
 }
 
 /// The voters that a shard's group should have, given those that it has: every
@@ -180,10 +186,7 @@ pub fn voters(
     // Those that vote already come first, so that as little as possible changes.
     wanted.sort_by_key(|node| (!current.contains(node), *node));
     wanted.dedup();
-    let count = match wanted.len() {
-        0..=2 => wanted.len(),
-        more => (more - usize::from(more % 2 == 0)).min(MAX_VOTERS),
-    };
+    let count = voter_count(wanted.len());
     wanted.into_iter().take(count).collect()
 }
 
@@ -206,7 +209,9 @@ pub fn is_to_vote(
             || (view.is_up(*other) && copy().is_some_and(works))
     };
     let copies = copies(shard, state).into_iter().filter(could).collect();
-    voters(&copies, shard.witness.filter(could), &current).contains(&node)
+    let best = best_voters(shard, None, &current, state);
+    let favored = if best.iter().all(could) { &best } else { &current };
+    voters(&copies, shard.witness.filter(could), favored).contains(&node)
 }
 
 /// Why the copy on a node cannot become the primary of a shard now; nothing when

@@ -16,7 +16,7 @@ use crate::databases::staging;
 use crate::idempotency::{self, Decision};
 use crate::operation::{NewOperation, StepRecord, Work};
 use crate::rules::rules;
-use crate::state::{NodeRecord, Pin, PublicAddress, RoleRecord, State, role_of};
+use crate::state::{NodeRecord, Pin, PublicAddress, RoleRecord, Scheduling, State, role_of};
 use crate::view::View;
 
 /// What keeps the cluster from speaking a newer format, a node each: `n2 runs 0.1.0`.
@@ -142,6 +142,14 @@ impl Command {
                 change: DatabaseCommand::SetLocale { .. } | DatabaseCommand::Configure { .. },
                 ..
             } => 8,
+            Command::Scheduler(_)
+            | Command::Database {
+                change:
+                    DatabaseCommand::Place { .. }
+                    | DatabaseCommand::PinPrimary { .. }
+                    | DatabaseCommand::SetReplicaCount { .. },
+                ..
+            } => Scheduling::FORMAT,
             Command::SetReleaseSource { .. } => crate::release_history::FORMAT,
             Command::ReplaceVerifiers { .. } | Command::OrphanStores { .. } => {
                 crate::passwords::FORMAT
@@ -218,6 +226,7 @@ impl StepRecord {
             Work::PasswordsApplied { .. } | Work::OldPasswordsUnused { .. } => {
                 crate::passwords::FORMAT
             }
+            Work::Balanced { .. } => Scheduling::FORMAT,
             Work::Purged => 4,
             Work::DatabaseConfigured { .. } => 8,
             Work::DatabaseUpgrade(_) => upgrade::FORMAT,

@@ -36,6 +36,7 @@ pub mod release_history;
 pub mod restore;
 pub mod rules;
 mod runs;
+pub mod scheduler;
 pub mod sealed;
 pub mod secrets;
 pub mod state;

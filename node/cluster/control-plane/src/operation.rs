@@ -50,6 +50,8 @@ pub enum Work {
     RoleOff { role: Role, node: NodeId },
     /// As many nodes as wanted have the role.
     RoleCount { role: Role },
+    /// The scheduler has no move left in a pool, or in the whole cluster.
+    Balanced { role: Option<Role> },
     /// The node owns nothing and runs nothing.
     NodeEmpty { node: NodeId },
     /// A step of a rolling upgrade.

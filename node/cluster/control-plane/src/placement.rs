@@ -130,6 +130,9 @@ pub fn role_owners(role: Role, state: &State, view: &View) -> BTreeSet<NodeId> {
                 let is_unnamed = role == Role::Dns && !name_servers::has_number(node.id, state);
                 (!owner, !owner && view.voters.contains(&node.id), owner && is_unnamed)
             });
+            if state.has_pool(role) {
+                crate::scheduler::pool::widen(role, &mut chosen, &pool, state);
+            }
             // The target of a move is one owner too many until the move excludes its source.
             // Releasing another one meanwhile would rename that name server.
             if role == Role::Dns && name_servers::is_moving(state) {

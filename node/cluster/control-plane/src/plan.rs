@@ -31,6 +31,7 @@ mod roles;
 mod rotation;
 mod runs;
 mod scale;
+mod scheduling;
 mod secondaries;
 mod shards;
 mod upgrade;
@@ -97,6 +98,11 @@ pub fn plan(
             scale::processes(&asked, state, view)
         }
         Change::ScaleRole { role, count } => roles::scale_role(*role, *count, state, view),
+        Change::ScalePool { role, size } => scheduling::scale_pool(*role, *size, state, view),
+        Change::ScaleDatabase { database, count } => {
+            scheduling::scale_database(database, *count, state, view)
+        }
+        Change::Rebalance { action } => scheduling::rebalance(*action, state, view),
         Change::AddRole { node, role } => roles::add_role(node, *role, state, view),
         Change::RemoveRole { node, role } => roles::remove_role(node, *role, state, view),
         Change::Move { role, node, from } => {

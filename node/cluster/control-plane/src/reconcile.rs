@@ -49,6 +49,7 @@ pub fn reconcile(me: NodeId, state: &State, view: &View) -> Vec<Action> {
     commands.extend(runs::changes(state, view));
     commands.extend(orphans(state));
     commands.truncate(MAX_COMMANDS);
+    commands.extend(crate::scheduler::changes(state, view));
     actions.extend(commands.into_iter().map(Action::Propose));
     for record in state.operations.values() {
         if let Some(update) = operation::advance(record, state, view) {

@@ -51,7 +51,7 @@ pub use certificates::{
     CertificateRecord, MAX_CERTIFICATES, MAX_CHAIN_BYTES, MAX_PROOFS, ProofRecord, Trouble,
 };
 pub use runs::{CronRecord, MAX_ACTIVE_RUNS, MAX_FINISHED_RUNS, RunRecord, RunStart};
-pub use scheduling::Scheduling;
+pub use scheduling::{PoolRecord, ReplicaSet, Scheduling};
 pub use stores::{
     DatabaseRecord, MAX_RETIRED, MAX_SHARDS, PostgresRecord, RecoveryRecord, RetiredGroup, SLOTS,
     ShardRecord, SlotRanges, StoreKind, ranges,
@@ -279,6 +279,7 @@ pub enum Update {
     Node(NodeId, Option<Box<NodeRecord>>),
     Removed(NodeId, u64),
     Role(Role, RoleRecord),
+    Scheduling(Scheduling),
     NameServers(NameServers),
     App(String, Option<Box<AppRecord>>),
     Instance(InstanceId, Option<Box<InstanceRecord>>),
@@ -354,6 +355,7 @@ impl State {
             Update::Role(role, record) => {
                 self.roles.insert(role, record);
             }
+            Update::Scheduling(settings) => self.scheduling = settings,
             Update::NameServers(records) => self.name_servers = records,
             Update::App(name, record) => put_or_delete(&mut self.apps, name, record),
             Update::Instance(id, record) => put_or_delete(&mut self.instances, id, record),

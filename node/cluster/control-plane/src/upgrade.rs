@@ -126,9 +126,9 @@ pub(crate) fn leaving_node(role: Role, state: &State, view: &View) -> Option<Nod
 }
 
 /// The node that should become the primary of a shard: the target of `ctl promote`, or the
-/// choice of an upgrade.
+/// choice of the scheduler or of an upgrade.
 pub fn preferred_primary(shard: &ShardRecord, state: &State, view: &View) -> Option<NodeId> {
-    shard.preferred.or_else(|| match current_task(state)? {
+    shard.preferred.or(shard.placement.handover).or_else(|| match current_task(state)? {
         (id, UpgradeTask::Evacuate { node, .. } | UpgradeTask::Restart { node, .. })
             if phase(id, *node, view) != Some(&UpgradePhase::Installed) =>
         {

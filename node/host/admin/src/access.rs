@@ -93,6 +93,9 @@ pub fn of_change(change: &Change) -> Right<'_> {
         | Change::RemoveApp { .. }
         | Change::RemoveAppAndData { .. }
         | Change::ScaleRole { .. }
+        | Change::ScalePool { .. }
+        | Change::ScaleDatabase { .. }
+        | Change::Rebalance { .. }
         | Change::AddRole { .. }
         | Change::RemoveRole { .. }
         | Change::Move { .. }

@@ -46,7 +46,7 @@ fn cluster(me: NodeId, state: &State, view: &View) -> Cluster {
         let have = owners(role, state, view).len();
         let want = match rules(role).owners {
             Owners::Processes { .. } => have,
-            Owners::Voters | Owners::Asked => state.role(role).want as usize,
+            Owners::Voters | Owners::Asked => state.pool_size(role),
         };
         roles.insert(role, count(want.min(state.nodes.len()), have));
     }

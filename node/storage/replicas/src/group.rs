@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rung_consensus::Group;
-use rung_control_plane::databases::{Blobs, MemberStep, Seen, Wanted, copies, member_step};
+use rung_control_plane::databases::{
+    Blobs, MemberStep, Seen, Wanted, best_voters, copies, member_step,
+};
 use rung_control_plane::state::ShardRecord;
 use rung_control_plane::upgrade::preferred_primary;
 use rung_control_plane::{State, View};
@@ -31,7 +33,8 @@ pub fn next_step(
     let status = group.status();
     let status = status.borrow();
     let preferred = preferred_primary(shard, state, view);
-    let wanted = Wanted { copies: copies(shard, state), witness: shard.witness, preferred };
+    let voters = best_voters(shard, Some(me), &status.voters, state);
+    let wanted = Wanted { copies: copies(shard, state), witness: shard.witness, voters, preferred };
     let all: BTreeSet<NodeId> = state.nodes.keys().copied().collect();
     let copy = |node: &NodeId| view.copy(*node, shard.group);
     let blobs = Blobs::of(shard, state, view);

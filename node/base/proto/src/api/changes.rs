@@ -85,6 +85,19 @@ pub enum Change {
         role: Role,
         count: u32,
     },
+    /// `scale db --pool 7`. Without a size, the pool grows automatically.
+    ScalePool {
+        role: Role,
+        size: Option<u32>,
+    },
+    /// `scale replicas 2 --database shop`. The count includes the primary.
+    ScaleDatabase {
+        database: String,
+        count: u32,
+    },
+    Rebalance {
+        action: Rebalance,
+    },
     AddRole {
         node: String,
         role: Role,
@@ -318,4 +331,16 @@ pub enum ChangeAnswer {
     Started {
         operation: Operation,
     },
+}
+
+/// The forms of `ctl rebalance`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Rebalance {
+    Start,
+    /// Like `Start`, with one step for each planned move.
+    Preview,
+    On,
+    Off,
+    Unpin,
 }

@@ -45,6 +45,10 @@ impl Attempt<'_> {
         self.create_database(&name, &active.verifier, StoreKind::Postgres)?;
         let mut staged = self.postgres_store(&name)?;
         staged.postgres = PostgresRecord { major: Some(major), ..active.postgres.clone() };
+        staged.replica_count = active.replica_count;
+        for (new, old) in staged.shards.values_mut().zip(active.shards.values()) {
+            new.placement.clone_from(&old.placement);
+        }
         self.put(Update::Database(name, Some(Box::new(staged))));
         Ok(())
     }

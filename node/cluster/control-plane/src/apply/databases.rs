@@ -33,8 +33,8 @@ impl Attempt<'_> {
                 };
                 self.remove_database(&record);
                 self.put(Update::Database(by.clone(), None));
-                let DatabaseRecord { name, created_ms, verifier, .. } = record;
-                record = DatabaseRecord { name, created_ms, verifier, ..next };
+                let DatabaseRecord { name, created_ms, verifier, replica_count, .. } = record;
+                record = DatabaseRecord { name, created_ms, verifier, replica_count, ..next };
             }
             DatabaseCommand::Found { shard, node } => {
                 let shard = find(&mut record, *shard)?;
@@ -97,6 +97,17 @@ impl Attempt<'_> {
             DatabaseCommand::Upgrade(command) => self.upgrade_database(&mut record, *command)?,
             DatabaseCommand::Staging(command) => self.stage_restore(&mut record, command)?,
             DatabaseCommand::Prefer { shard, node } => find(&mut record, *shard)?.preferred = *node,
+            DatabaseCommand::Place { shard: number, set } => {
+                let shard = find(&mut record, *number)?;
+                let before = std::mem::replace(&mut shard.placement, (**set).clone());
+                shard.witness = shard.witness.filter(|node| !set.replicas.contains(node));
+                self.log_placement(&format!("{name}/{number}"), &before, set);
+            }
+            DatabaseCommand::PinPrimary { shard, node } => {
+                let set = &mut find(&mut record, *shard)?.placement;
+                (set.primary, set.handover) = (*node, None);
+            }
+            DatabaseCommand::SetReplicaCount { count } => record.replica_count = *count,
             DatabaseCommand::BeginRecovery { .. }
             | DatabaseCommand::ChooseSurvivor { .. }
             | DatabaseCommand::Recovered { .. } => self.recovery(&mut record, change)?,
@@ -158,6 +169,7 @@ impl Attempt<'_> {
             verifier: verifier.to_owned(),
             password: Default::default(),
             shards: [(0, shard)].into(),
+            replica_count: None,
             archive: None,
             next_shard: 0,
             postgres: PostgresRecord::default(),

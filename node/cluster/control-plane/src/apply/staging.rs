@@ -58,6 +58,7 @@ impl Attempt<'_> {
         for shard in staged.shards.values_mut() {
             *shard = ShardRecord {
                 founder: Some(staging.node),
+                placement: shard.placement.clone(),
                 witness: shard.witness,
                 generation: shard.generation + 1,
                 origin: shard.origin.or(Some(shard.group)),

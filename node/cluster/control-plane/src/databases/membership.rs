@@ -14,6 +14,8 @@ pub struct Wanted {
     pub copies: BTreeSet<NodeId>,
     /// The node that holds only the log.
     pub witness: Option<NodeId>,
+    /// The [best voters](super::best_voters).
+    pub voters: BTreeSet<NodeId>,
     /// The node that should lead, while somebody asks for it.
     pub preferred: Option<NodeId>,
 }
@@ -102,7 +104,8 @@ fn target(me: NodeId, wanted: &Wanted, seen: &Seen) -> BTreeSet<NodeId> {
     let fits = |node: &NodeId| ready(node) || stays(node);
     let copies: BTreeSet<NodeId> = wanted.copies.iter().copied().filter(fits).collect();
     let witness = wanted.witness.filter(fits);
-    let mut target = voters(&copies, witness, &seen.voters);
+    let can_swap = !wanted.voters.is_empty() && wanted.voters.iter().all(ready);
+    let mut target = voters(&copies, witness, if can_swap { &wanted.voters } else { &seen.voters });
     let all = voters(&wanted.copies, wanted.witness, &seen.voters).len();
     let usable = |node: &NodeId| !target.contains(node) && !seen.broken.contains(node);
     let mut left: Vec<NodeId> = seen.voters.iter().copied().filter(usable).collect();
@@ -129,7 +132,7 @@ mod tests {
     const ME: NodeId = NodeId(1);
 
     fn wanted(copies: &[u64], witness: Option<u64>) -> Wanted {
-        Wanted { copies: ids(copies), witness: witness.map(NodeId), preferred: None }
+        Wanted { copies: ids(copies), witness: witness.map(NodeId), ..Wanted::default() }
     }
 
     /// Everybody is up, open and has everything.

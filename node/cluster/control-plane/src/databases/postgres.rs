@@ -8,12 +8,12 @@ pub mod rollout;
 pub mod settings;
 pub mod upgrade;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rung_proto::soft::{CopyKind, PostgresServer};
 use rung_proto::{Code, Failure, GroupId, NodeId, Role};
 
-use super::{MAX_VOTERS, MemberStep};
+use super::{Founders, MAX_VOTERS, MemberStep};
 use crate::command::DatabaseCommand;
 use crate::placement;
 use crate::rules::rules;
@@ -60,6 +60,32 @@ pub fn can_run(node: NodeId, shard: &ShardRecord, view: &View) -> bool {
     }
 }
 
+/// Like [`can_run`], also for a shard that has no data yet. It gets the database's version, or
+/// else the most widely installed one.
+pub(crate) fn can_host(
+    node: NodeId,
+    store: &DatabaseRecord,
+    shard: &ShardRecord,
+    state: &State,
+    view: &View,
+) -> bool {
+    let most_common = || {
+        let mut counts = BTreeMap::<u32, usize>::new();
+        for major in able(state, view).iter().flat_map(|it| versions(it.id, view)) {
+            *counts.entry(*major).or_default() += 1;
+        }
+        counts.into_iter().max_by_key(|(major, count)| (*count, *major)).map(|(major, _)| major)
+    };
+    let existing = || store.shards.values().find_map(|it| major(it.group, view));
+    let has_major = || {
+        let wanted = store.postgres.major.or_else(existing).or_else(most_common);
+        wanted.is_some_and(|major| versions(node, view).contains(&major))
+    };
+    has_postgres(node, view)
+        && can_run(node, shard, view)
+        && (shard.founder.is_some() || has_major())
+}
+
 /// The major version that a node initializes a new database with, and the number of nodes that
 /// could have a replica of it: the most widely installed of its versions, the newest of equals.
 pub fn best_major(node: NodeId, state: &State, view: &View) -> Option<(usize, u32)> {
@@ -99,9 +125,9 @@ pub(super) fn founding(
     number: u32,
     shard: &ShardRecord,
     major: Option<u32>,
-    state: &State,
-    view: &View,
+    founders: &mut Founders,
 ) -> Option<DatabaseCommand> {
+    let Founders { state, view, .. } = *founders;
     if let Some(founder) = shard.founder {
         let copy = view.copy(founder, shard.group);
         if view.is_up(founder) && copy.is_some_and(|copy| copy.kind == CopyKind::Primary) {
@@ -114,16 +140,24 @@ pub(super) fn founding(
     }
     let nodes = able(state, view).into_iter().map(|node| node.id);
     let nodes = nodes.filter(|node| major.is_none_or(|it| versions(*node, view).contains(&it)));
+    if state.has_pool(Role::Db) {
+        let node = founders.choose(Role::Db, nodes.filter(|node| shard.placement.keeps(*node)))?;
+        return Some(DatabaseCommand::Found { shard: number, node });
+    }
     let replicas = |node: &NodeId| best_major(*node, state, view).map(|(count, _)| count);
     let first = nodes.min_by_key(|node| std::cmp::Reverse(replicas(node)))?;
     Some(DatabaseCommand::Found { shard: number, node: first })
 }
 
-/// The nodes that should have a copy: the owners of the role with its major version. While there
+/// The recorded replica set, if there is one. Otherwise, as before the scheduler's format, these are
+/// the nodes that should have a copy: the owners of the role with its major version. While there
 /// are fewer than are asked for, those that vote already stay, whatever became of them. With one
 /// of two lost everything would stop, so another node has a third copy then. Otherwise a copy
 /// that would make the number even is not made.
 pub fn copies(shard: &ShardRecord, state: &State, view: &View) -> BTreeSet<NodeId> {
+    if !shard.placement.replicas.is_empty() {
+        return super::copies(shard, state);
+    }
     let told = view.primary(shard.group).map(|(_, primary)| primary.voters.as_slice());
     let voters = told.unwrap_or_default();
     let role = state.role(Role::Db);

@@ -56,7 +56,7 @@ pub(crate) fn copies_follow(machine: &Machine, view: &mut View) {
     }
 }
 
-fn copy(group: GroupId, kind: CopyKind, voters: &[NodeId]) -> CopyStatus {
+pub(crate) fn copy(group: GroupId, kind: CopyKind, voters: &[NodeId]) -> CopyStatus {
     CopyStatus {
         database: "photos".to_owned(),
         shard: 0,
@@ -372,7 +372,8 @@ fn a_copy_is_to_vote_with_those_that_vote_and_those_that_could() {
         let owner = *role.owners.values().next().expect("somebody has it");
         role.owners.entry(*node).or_insert(owner);
     }
-    let shard = state.databases["photos"].shards[&0].clone();
+    let mut shard = state.databases["photos"].shards[&0].clone();
+    shard.placement.replicas.extend(&owners);
     for node in &owners {
         let told = copy(shard.group, CopyKind::Replica, &owners[..3]);
         view.soft.get_mut(node).expect("a node of the sample").databases = vec![told];

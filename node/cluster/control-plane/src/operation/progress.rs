@@ -1,6 +1,6 @@
 //! What is seen of the work of an operation's step.
 
-use rung_proto::soft::{CopyState, CopyStatus, InstanceState};
+use rung_proto::soft::{CopyKind, CopyState, CopyStatus, InstanceState};
 use rung_proto::{Code, Failure, NodeId, Role};
 
 use super::Work;
@@ -10,6 +10,7 @@ use crate::instances;
 use crate::placement::{self, Distribution};
 use crate::plan;
 use crate::rules::{NODE_GRACE_MS, has_role, owners, rules};
+use crate::scheduler;
 use crate::state::{AppRecord, InstanceRecord, NodeRecord, RunRecord, State, StoreKind};
 use crate::view::View;
 
@@ -42,8 +43,15 @@ pub(super) fn reached(work: &Work, state: &State, view: &View) -> u64 {
         Work::RoleOn { .. }
         | Work::RoleOff { .. }
         | Work::RoleCount { .. }
+        | Work::Balanced { .. }
         | Work::NodeEmpty { .. } => {
-            copies().map(|copy| copy.snapshot_bytes / PIECE).chain(blobs).sum()
+            // Small replicas move a few at a time, so the time of the latest move counts too.
+            let shards = state.databases.values().flat_map(|store| store.shards.values());
+            let moved = shards.map(|shard| shard.placement.changed_ms / 10_000).max();
+            let newest = state.instances.keys().next_back().map(|id| id.0);
+            let started = newest.filter(|_| *work == Work::Balanced { role: None });
+            let pieces = copies().map(|copy| copy.snapshot_bytes / PIECE).chain(blobs);
+            pieces.chain(moved).chain(started).sum()
         }
         Work::SlotsPlaced { database } => databases::slots_in_place(database, state, view),
         _ => 0,
@@ -71,6 +79,7 @@ pub(super) fn progress(work: &Work, undoing: bool, state: &State, view: &View) -
         Work::RoleOn { role, node } => role_on(*role, *node, state, view),
         Work::RoleOff { role, node } => role_off(*role, *node, state, view),
         Work::RoleCount { role } => role_count(*role, state, view),
+        Work::Balanced { role } => scheduler::balanced(*role, state, view),
         Work::NodeEmpty { node } => node_empty(*node, state, view),
         Work::DatabaseServes { database } => database_serves(database, state, view),
         Work::PrimaryOn { database, shard, node } => {
@@ -371,6 +380,7 @@ fn role_on(role: Role, node: NodeId, state: &State, view: &View) -> Progress {
         _ if !view.serves(node, role) => {
             Progress::Waiting(format!("the {role} role is not listening yet"))
         }
+        _ if state.has_pool(role) => scheduler::replicas_on(role, node, state, view),
         _ => Progress::Reached,
     }
 }
@@ -396,7 +406,12 @@ fn role_off(role: Role, node: NodeId, state: &State, view: &View) -> Progress {
 }
 
 fn role_count(role: Role, state: &State, view: &View) -> Progress {
-    let want = state.role(role).want as usize;
+    let mut want = state.role(role).want as usize;
+    if state.has_pool(role) {
+        // A pool may have lost nodes since it was sized.
+        let size = placement::role_owners(role, state, view).len();
+        want = size.max(state.max_replica_count(role));
+    }
     let mut owners = owners(role, state, view);
     if rules(role).holds_copies && owners.len() <= want {
         // A copy counts once it has everything.
@@ -404,7 +419,7 @@ fn role_count(role: Role, state: &State, view: &View) -> Progress {
     }
     let have = owners.len();
     if have == want {
-        return Progress::Reached;
+        return scheduler::replicated(role, state, view);
     }
     Progress::Waiting(format!("{have} of {want}"))
 }
@@ -439,7 +454,8 @@ fn has_copies(node: NodeId, view: &View) -> bool {
 /// Whether it holds any that a role keeps. One of a store that was removed may be of each.
 fn has_copies_of(node: NodeId, role: Role, state: &State, view: &View) -> bool {
     let is_of = |copy: &CopyStatus| {
-        state.databases.get(&copy.database).is_none_or(|store| store.kind.role() == role)
+        copy.kind != CopyKind::Witness
+            && state.databases.get(&copy.database).is_none_or(|store| store.kind.role() == role)
     };
     view.is_up(node) && view.soft.get(&node).is_some_and(|soft| soft.databases.iter().any(is_of))
 }

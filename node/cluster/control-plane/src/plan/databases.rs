@@ -262,7 +262,17 @@ pub(super) fn promote(
     if primary == Some(node.id) {
         return Ok(None);
     }
-    if cannot_lead(node.id, record, view).is_some() {
+    let role = database.kind.role();
+    // A member of the pool first gets a voting replica.
+    let needs_vote = state.has_pool(role)
+        && state.owns(node.id, role)
+        && crate::placement::candidates(role, state, view).iter().any(|it| it.id == node.id)
+        && (database.kind != StoreKind::Postgres
+            || postgres::can_host(node.id, database, record, state, view))
+        && view.primary(record.group).is_some_and(|(_, primary)| {
+            !primary.voters.contains(&node.id) || record.witness == Some(node.id)
+        });
+    if !needs_vote && cannot_lead(node.id, record, view).is_some() {
         return Err(cannot_promote(name, database, record, state, view));
     }
     let from = primary.map_or_else(|| "none".to_owned(), |primary| state.node_name(primary));
@@ -272,7 +282,7 @@ pub(super) fn promote(
     };
     let forget =
         || StepRecord::new("clear the preferred primary", Work::Apply(vec![prefer(None)]), STEP_MS);
-    Ok(Some(NewOperation {
+    let mut operation = NewOperation {
         kind: "promote".to_owned(),
         summary: format!(
             "promote {name} to primary of {}/{shard} (current primary: {from})",
@@ -290,7 +300,23 @@ pub(super) fn promote(
             forget(),
         ],
         compensation: vec![forget()],
-    }))
+    };
+    if state.has_pool(role) {
+        let pin = |node| Command::Database {
+            database: database.name.clone(),
+            change: DatabaseCommand::PinPrimary { shard, node },
+        };
+        operation.initial.push(pin(Some(node.id)));
+        operation.compensation[0].work =
+            Work::Apply(vec![prefer(None), pin(record.placement.primary)]);
+    }
+    if needs_vote {
+        let what = format!("wait for a voting replica on {name}");
+        operation
+            .steps
+            .insert(0, StepRecord::new(what, Work::RoleOn { role, node: node.id }, STEP_MS));
+    }
+    Ok(Some(operation))
 }
 
 /// Archives a database from now on, or no longer; the step waits for a first base.

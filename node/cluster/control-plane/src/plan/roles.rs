@@ -2,14 +2,14 @@
 
 use rung_proto::{Code, Failure, NodeId, Role};
 
-use super::{Planned, STEP_MS, drain_step_ms, find_node, no_candidate, node_subject};
+use super::{Planned, STEP_MS, drain_step_ms, find_node, no_candidate, node_subject, scheduling};
 use crate::autoscale::words;
 use crate::command::Command;
 use crate::databases::postgres;
 use crate::operation::{NewOperation, StepRecord, Work};
 use crate::placement;
 use crate::rules::{Owners, has_role, owners, rules};
-use crate::state::{NodeRecord, Pin, State};
+use crate::state::{NodeRecord, Pin, ReplicaSet, State};
 use crate::view::View;
 
 pub(super) fn role_subject(role: Role) -> String {
@@ -35,9 +35,45 @@ pub(super) fn scale_role(
     if count == 0 && !rules(role).optional {
         return Err(Failure::new(Code::Precondition, format!("{role} cannot be scaled to 0")));
     }
-    if state.role(role).want == count {
+    let mut initial = scheduling::reset_counts(role, state);
+    if state.role(role).want == count && initial.is_empty() {
         return Ok(None);
     }
+    refuse_too_few_nodes(role, count, state, view)?;
+    let pinned = state.nodes.values().filter(|n| n.pins.get(&role) == Some(&Pin::Include)).count();
+    // The pinned members of a pool that is wider than the count do not all hold every store.
+    let is_wide =
+        state.has_pool(role) && state.role(role).owners.len() > state.role(role).want as usize;
+    if pinned > count as usize && !is_wide {
+        return Err(Failure::new(
+            Code::Precondition,
+            format!("the {role} role is pinned to {}", words::count(pinned as u64, "node")),
+        )
+        .next(format!("remove it from a node with `ctl role rm NODE {role}`")));
+    }
+    let nodes = words::count(u64::from(count), "node");
+    initial.push(Command::SetRoleWant { role, want: count });
+    Ok(Some(NewOperation {
+        kind: "scale".to_owned(),
+        summary: format!("scale {role} from {} to {nodes}", state.role(role).want),
+        result: format!("the {role} role is scaled to {nodes}"),
+        subjects: vec![role_subject(role)],
+        initial,
+        steps: vec![StepRecord::new(
+            format!("wait for {role} to run on {nodes}"),
+            Work::RoleCount { role },
+            STEP_MS,
+        )],
+        compensation: Vec::new(),
+    }))
+}
+
+pub(super) fn refuse_too_few_nodes(
+    role: Role,
+    count: u32,
+    state: &State,
+    view: &View,
+) -> Result<(), Failure> {
     let possible = placement::candidates(role, state, view).len();
     if possible < count as usize {
         return Err(Failure::new(
@@ -49,37 +85,26 @@ pub(super) fn scale_role(
         )
         .next("add or uncordon a node"));
     }
-    let pinned = state.nodes.values().filter(|n| n.pins.get(&role) == Some(&Pin::Include)).count();
-    if pinned > count as usize {
-        return Err(Failure::new(
-            Code::Precondition,
-            format!("the {role} role is pinned to {}", words::count(pinned as u64, "node")),
-        )
-        .next(format!("remove it from a node with `ctl role rm NODE {role}`")));
-    }
-    let nodes = words::count(u64::from(count), "node");
-    Ok(Some(NewOperation {
-        kind: "scale".to_owned(),
-        summary: format!("scale {role} from {} to {nodes}", state.role(role).want),
-        result: format!("the {role} role is scaled to {nodes}"),
-        subjects: vec![role_subject(role)],
-        initial: vec![Command::SetRoleWant { role, want: count }],
-        steps: vec![StepRecord::new(
-            format!("wait for {role} to run on {nodes}"),
-            Work::RoleCount { role },
-            STEP_MS,
-        )],
-        compensation: Vec::new(),
-    }))
+    Ok(())
 }
 
 /// What gives a role to a node, and what takes the decision back.
-fn take_on(node: &NodeRecord, role: Role) -> (Vec<Command>, Vec<Command>) {
-    let mut commands = vec![Command::SetPin { node: node.id, role, pin: Some(Pin::Include) }];
+fn take_on(
+    node: &NodeRecord,
+    role: Role,
+    from: Option<NodeId>,
+    state: &State,
+) -> (Vec<Command>, Vec<Command>) {
+    let (mut commands, mut back) = match state.has_pool(role) {
+        true => scheduling::pin_replicas(role, node.id, from, state),
+        false => Default::default(),
+    };
+    commands.push(Command::SetPin { node: node.id, role, pin: Some(Pin::Include) });
     if role != Role::Control {
         commands.push(Command::AssignRole { role, node: node.id });
     }
-    (commands, vec![pin_as_it_is(node, role)])
+    back.push(pin_as_it_is(node, role));
+    (commands, back)
 }
 
 fn pin_as_it_is(node: &NodeRecord, role: Role) -> Command {
@@ -144,17 +169,22 @@ pub(super) fn add_role(
     view: &View,
 ) -> Result<Planned, Failure> {
     let node = find_node(name, state)?;
-    if has_role(node.id, role, state, view) && state.pin(node.id, role) == Some(Pin::Include) {
+    let mut shards = state.stores_of(role).flat_map(|store| store.shards.values());
+    let lacks = |set: &ReplicaSet| !set.keeps(node.id) && !set.pinned.contains(&node.id);
+    let lacks_replica = state.has_pool(role) && shards.any(|shard| lacks(&shard.placement));
+    let is_complete = has_role(node.id, role, state, view) && !lacks_replica;
+    if is_complete && state.pin(node.id, role) == Some(Pin::Include) {
         return Ok(None);
     }
     refuse_unusable(node, role, view)?;
-    let (mut initial, mut back) = take_on(node, role);
+    let (mut initial, mut back) = take_on(node, role, None, state);
     let had = state.role(role);
     match rules(role).owners {
         Owners::Voters => refuse_too_many_pinned_voters(node, None, state)?,
         // Nobody else is to lose the role because one more gets it.
-        Owners::Asked if !had.owners.contains_key(&node.id) => {
-            let want = had.want.max(had.owners.len() as u32 + 1);
+        Owners::Asked if !is_complete => {
+            let max = if state.has_pool(role) { had.want } else { u32::MAX };
+            let want = had.want.max((had.owners.len() as u32).min(max) + 1);
             if want != had.want {
                 initial.push(Command::SetRoleWant { role, want });
                 back.push(Command::SetRoleWant { role, want: had.want });
@@ -259,7 +289,6 @@ pub(super) fn move_role(
         return Ok(None);
     }
     refuse_unusable(node, role, view)?;
-    let (mut initial, mut back) = take_on(node, role);
     let mut steps = vec![StepRecord::new(
         format!("wait for {role} on {name}"),
         Work::RoleOn { role, node: node.id },
@@ -281,13 +310,14 @@ pub(super) fn move_role(
     if role == Role::Db {
         postgres::refuse_to_leave(from, state, view)?;
     }
+    let (mut initial, mut back) = take_on(node, role, Some(from.id), state);
     back.push(pin_as_it_is(from, role));
     // The old owner stops once the new one serves. It may get the role again
     // later, so the exclusion is lifted when it has stopped.
     let exclude = Command::SetPin { node: from.id, role, pin: Some(Pin::Exclude) };
     let lift = Command::SetPin { node: from.id, role, pin: None };
-    if role == Role::Control {
-        // The planner swaps voters by itself as one membership change.
+    if role == Role::Control || state.has_pool(role) {
+        // Voters and replicas leave their group only when their successors have caught up.
         initial.push(exclude);
     } else {
         steps.push(StepRecord::new(

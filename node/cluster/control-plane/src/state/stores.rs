@@ -7,7 +7,7 @@ use rung_proto::soft::{SealedCopy, first_generation};
 use rung_proto::{GroupId, NodeId, Role};
 use serde::{Deserialize, Serialize};
 
-use super::State;
+use super::{ReplicaSet, State};
 use crate::passwords::PasswordHistory;
 
 /// Former generations of a shard that are remembered.
@@ -114,6 +114,9 @@ pub struct DatabaseRecord {
     #[serde(default, skip_serializing_if = "PasswordHistory::is_empty")]
     pub password: PasswordHistory,
     pub shards: BTreeMap<u32, ShardRecord>,
+    /// Overrides the role's count; see [`State::replica_count`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replica_count: Option<u32>,
     /// Where it is archived.
     #[serde(default)]
     pub archive: Option<ArchiveSetting>,
@@ -200,6 +203,8 @@ pub fn ranges(owners: &[u32]) -> BTreeMap<u32, SlotRanges> {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ShardRecord {
     pub group: GroupId,
+    #[serde(default, skip_serializing_if = "ReplicaSet::is_default")]
+    pub placement: ReplicaSet,
     /// The node that creates the group with itself as its only voter. The others
     /// are added by whoever leads the group.
     #[serde(default)]
@@ -236,6 +241,7 @@ impl ShardRecord {
     pub fn new(group: GroupId) -> Self {
         Self {
             group,
+            placement: ReplicaSet::default(),
             founder: None,
             founded: false,
             witness: None,

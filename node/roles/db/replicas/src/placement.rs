@@ -101,6 +101,7 @@ mod tests {
             retired: Vec::new(),
             slots: Vec::new(),
             origin: None,
+            placement: Default::default(),
         }
     }
 

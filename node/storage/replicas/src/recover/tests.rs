@@ -32,6 +32,7 @@ fn copy(accepted: Option<u64>) -> LocalReplica {
 fn state(edit: impl FnOnce(&mut ShardRecord)) -> State {
     let mut shard = ShardRecord {
         group: OLD,
+        placement: Default::default(),
         founder: None,
         founded: true,
         witness: None,
@@ -44,6 +45,7 @@ fn state(edit: impl FnOnce(&mut ShardRecord)) -> State {
     };
     edit(&mut shard);
     let record = DatabaseRecord {
+        replica_count: None,
         archive: None,
         next_shard: 0,
         staging: None,

@@ -61,6 +61,8 @@ fn copy(machine: &Machine, kind: CopyKind) -> CopyStatus {
 /// Three nodes of which the second has PostgreSQL and has made a database.
 fn with_shop() -> (Machine, View) {
     let mut machine = cluster(&["east", "east", "east"]);
+    // The scheduler's tests cover the placement in later formats.
+    machine.state.format = 14;
     let mut view = view(&machine.state);
     view.soft.get_mut(&N2).unwrap().postgres = vec![15];
     let new = planned(&create("shop", Engine::Postgres), &machine, &view).unwrap().unwrap();

@@ -1,0 +1,122 @@
+//! Moves of replicas from full and heavily loaded nodes.
+
+use super::model::{Pool, Reason, Shard};
+
+/// A node sheds replicas when less than this part of its disk is free.
+pub(super) const FULL: f64 = 0.10;
+/// The part of its disk that a move should leave free on the target.
+pub(super) const ROOMY: f64 = 0.15;
+/// The least gain of an optional move, as parts of the source's load and of the replica's.
+const MIN_GAIN: f64 = 0.04;
+const MIN_GAIN_OF_REPLICA: f64 = 0.25;
+/// The emptiest nodes of each data center that are tried as targets.
+const TARGETS: usize = 6;
+
+impl Pool<'_, '_> {
+    /// Moves the largest replicas off nodes whose disk is filling.
+    pub(super) fn shed(&mut self, max_moves: usize) {
+        let limit = self.moves.len() + max_moves;
+        for from in 0..self.shares.len() {
+            while self.cluster.nodes[from].free_share(0.0) < FULL && self.moves.len() < limit {
+                let Some((shard, to)) = self.largest_move(from) else { break };
+                if self.move_replica(shard, from, to, Reason::Required) {
+                    self.admit(to);
+                }
+            }
+        }
+    }
+
+    fn largest_move(&self, from: usize) -> Option<(usize, usize)> {
+        let (nodes, may_grow) = (&self.cluster.nodes, self.may_grow());
+        let mut targets: Vec<usize> = (0..nodes.len()).collect();
+        targets.retain(|to| {
+            let share = &self.shares[*to];
+            share.is_open && (share.is_member || may_grow) && nodes[*to].free_share(0.0) >= ROOMY
+        });
+        targets.sort_by(|a, b| nodes[*b].free.total_cmp(&nodes[*a].free));
+        let mut shards = self.shares[from].shards.clone();
+        shards.sort_by(|a, b| self.shards[*b].bytes.total_cmp(&self.shards[*a].bytes));
+        shards.into_iter().find_map(|index| {
+            let shard = &self.shards[index];
+            let can_start = shard.primary.is_some() && shard.set.leaving.is_empty();
+            let fits = |to: &&usize| {
+                nodes[**to].free_share(shard.bytes) >= ROOMY && self.may_move(shard, from, **to)
+            };
+            can_start.then(|| targets.iter().find(fits)).flatten().map(|to| (index, *to))
+        })
+    }
+
+    /// Moves replicas from the fullest members to the emptiest. Each move lowers the larger of
+    /// the two loads, so the process ends.
+    pub(super) fn balance_replicas(&mut self, max_moves: usize) {
+        let mut nodes: Vec<usize> = self.members().filter(|it| self.shares[*it].is_open).collect();
+        let mut is_done = vec![false; self.shares.len()];
+        for _ in 0..max_moves {
+            nodes
+                .sort_by_key(|it| (self.shares[*it].load as u64, self.cluster.nodes[*it].replicas));
+            let mut taken = vec![0; self.cluster.data_centers];
+            let mut targets = nodes.clone();
+            targets.retain(|node| {
+                let node = &self.cluster.nodes[*node];
+                taken[node.dc] += usize::from(node.free_share(0.0) >= ROOMY);
+                taken[node.dc] <= TARGETS && node.cut_links == 0
+            });
+            let found = nodes.iter().rev().find_map(|from| {
+                let to = |to: &usize| Some((self.best_shard(*from, *to)?, *from, *to));
+                let found = if is_done[*from] { None } else { targets.iter().find_map(to) };
+                is_done[*from] = found.is_none();
+                found
+            });
+            let Some((shard, from, to)) = found else { return };
+            self.move_replica(shard, from, to, Reason::Balance);
+        }
+    }
+
+    /// The replica whose move best evens out two nodes, if the gain is clear.
+    fn best_shard(&self, from: usize, to: usize) -> Option<usize> {
+        let (source, target) = (&self.shares[from], &self.shares[to]);
+        let gap = source.load - target.load;
+        let is_gain =
+            |cost: f64| gap - cost >= (source.load * MIN_GAIN).max(cost * MIN_GAIN_OF_REPLICA);
+        if !is_gain(target.cost(0.0)) {
+            return None;
+        }
+        // Where all disks are short of space, a target need only be as good as the source.
+        let min_free = ROOMY.min(self.cluster.nodes[from].free_share(0.0) - 0.01);
+        let rank = |index: &usize| {
+            let shard = &self.shards[*index];
+            let (cost, leads) = (target.cost(shard.bytes), shard.leader() == Some(self.id(from)));
+            let is_free = shard.is_settled && shard.set.handover.is_none();
+            let fits = self.cluster.nodes[to].free_share(shard.bytes) >= min_free;
+            let is_allowed = is_free && fits && !(leads && shard.is_busy);
+            (is_allowed && is_gain(cost) && self.may_move(shard, from, to))
+                .then(|| (!leads, !shard.is_planned, cost.min(gap - cost) as u64, *index))
+        };
+        source.shards.iter().filter_map(rank).max().map(|(.., index)| index)
+    }
+
+    /// Whether a move respects pins, and keeps the spread over data centers.
+    fn may_move(&self, shard: &Shard, from: usize, to: usize) -> bool {
+        let (set, nodes) = (&shard.set, &self.cluster.nodes);
+        let (from, to) = (&nodes[from], &nodes[to]);
+        let is_pinned = set.pinned.contains(&from.record.id) || set.primary == Some(from.record.id);
+        if shard.is_locked || is_pinned || set.replicas.contains(&to.record.id) {
+            return false;
+        }
+        let in_dc = |dc: usize| {
+            let members = set.staying().chain(shard.record.witness);
+            let members = members.filter_map(|node| self.cluster.index(node));
+            members.filter(|node| nodes[*node].dc == dc).count()
+        };
+        let leaves_home = || set.home.as_ref() == Some(&from.record.dc) && in_dc(from.dc) == 1;
+        (from.dc == to.dc || in_dc(to.dc) < in_dc(from.dc) && !leaves_home())
+            && shard.can_run(to.record.id, self.cluster)
+    }
+
+    fn move_replica(&mut self, shard: usize, from: usize, to: usize, reason: Reason) -> bool {
+        let mut set = self.shards[shard].set.clone();
+        set.replicas.insert(self.id(to));
+        set.leaving.insert(self.id(from));
+        self.place(shard, set, reason)
+    }
+}
