@@ -113,7 +113,13 @@ impl ZoneCheck<'_> {
     }
 
     fn has_own_address(&self, host: &str) -> bool {
-        self.served(host).iter().any(|record| ["A", "AAAA", "CNAME"].contains(&&*record.kind))
+        let is_edge =
+            |zone: &Zone| zone.edge_name().is_some_and(|it| absolute(it, &zone.apex) == host);
+        self.zones.iter().any(is_edge)
+            || self
+                .served(host)
+                .iter()
+                .any(|record| ["A", "AAAA", "CNAME"].contains(&&*record.kind))
     }
 
     /// Records of an enclosing domain that an app in this zone replaces.

@@ -4,7 +4,7 @@
 use crate::choice::Family;
 use crate::edns::OPT;
 use crate::name::Lower;
-use crate::prepared::{AddressList, ApexAnswer};
+use crate::prepared::{AddressList, AddressTable, ApexAnswer};
 use crate::question::{A, AA, AAAA, CD, CLASS_IN, HEADER, NS, QR, Question, RD, SOA};
 use crate::respond::{self, Asker, Outcome, Subject, rcode};
 use crate::snapshot::{Found, Holds, ServedZone, Snapshot};
@@ -109,7 +109,9 @@ fn choose<'a>(snapshot: &'a Snapshot, question: &Question<'_>, asker: &Asker) ->
             let list = snapshot.servers[index].list(family);
             (!list.is_empty()).then_some((list, 0))
         }
-        Holds::Balancers => balancers(snapshot, zone, family, question, asker),
+        Holds::Balancers | Holds::Edges => {
+            balancers(snapshot, zone.table(holds, family), question, asker)
+        }
     };
     Some(match list {
         Some((list, scope)) => Body::Addresses { list, zone, scope },
@@ -119,15 +121,14 @@ fn choose<'a>(snapshot: &'a Snapshot, question: &Question<'_>, asker: &Asker) ->
 
 fn balancers<'a>(
     snapshot: &Snapshot,
-    zone: &'a ServedZone,
-    family: Family,
+    table: &'a AddressTable,
     question: &Question<'_>,
     asker: &Asker,
 ) -> Option<(&'a AddressList, u8)> {
     let options = question.edns.and_then(|edns| edns.options);
     let subnet = options.and_then(|options| options.subnet);
     let mut scope = 0;
-    let list = zone.table(family).choose(asker.ticket().weight_draw(), || {
+    let list = table.choose(asker.ticket().weight_draw(), || {
         let (order, found_scope) = respond::locate(snapshot, subnet, asker);
         scope = found_scope;
         order

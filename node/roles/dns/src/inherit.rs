@@ -33,7 +33,8 @@ pub fn inherit_records(zone: &mut Zone, stored: &BTreeMap<String, Vec<DnsRecord>
     }
     let own_names: BTreeSet<&String> = own.iter().map(|record| &record.name).collect();
     let generated = zone.records.iter().map(|it| &it.name).filter(|it| !own_names.contains(it));
-    let app_names = zone.names.iter().chain(generated).map(|name| absolute(name, &apex)).collect();
+    let app_names = zone.names.iter().chain(generated).map(String::as_str);
+    let app_names = app_names.chain(zone.edge_name()).map(|name| absolute(name, &apex)).collect();
     let mut heir = Heir::new(zone, app_names);
     let mut all = tree(&apex, own);
     let mut inherited = BTreeSet::new();

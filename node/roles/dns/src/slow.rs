@@ -394,7 +394,7 @@ fn addresses(
     family: Family,
 ) -> (Vec<IpAddr>, u32, u8) {
     let rotation = asker.ticket().rotation_draw();
-    let zone = &served.zone;
+    let zone = served.routing(holds);
     match holds {
         Holds::Nothing => (Vec::new(), 0, 0),
         Holds::NameServer(index) => {
@@ -402,7 +402,7 @@ fn addresses(
             let candidates = ServerAddresses::candidates(addresses, family);
             (candidates.pick(usize::MAX, rotation), NAME_SERVER_TTL, 0)
         }
-        Holds::Balancers => {
+        Holds::Balancers | Holds::Edges => {
             let limit = usize::from(zone.max_addresses);
             let shares = choice::shares(zone, family);
             let draw = asker.ticket().weight_draw();

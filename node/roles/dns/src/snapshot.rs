@@ -46,8 +46,9 @@ pub(crate) struct ServedZone {
     pub(crate) contact: Vec<u8>,
     pub(crate) name_servers: Vec<Vec<u8>>,
     pub(crate) soa: SoaRecord,
-    pub(crate) v4: AddressTable,
-    pub(crate) v6: AddressTable,
+    edges: Zone,
+    /// The IPv4 and IPv6 tables of the load balancers, then those of the edges.
+    tables: [[AddressTable; 2]; 2],
 }
 
 /// The addresses of one name server.
@@ -65,6 +66,8 @@ pub(crate) enum Holds {
     Nothing,
     /// The zone's load balancers.
     Balancers,
+    /// The zone's CDN edges.
+    Edges,
     /// Index into `Snapshot::servers`.
     NameServer(usize),
 }
@@ -94,11 +97,13 @@ pub(crate) enum Found<'a> {
 }
 
 impl ServedZone {
-    pub(crate) fn table(&self, family: Family) -> &AddressTable {
-        match family {
-            Family::V4 => &self.v4,
-            Family::V6 => &self.v6,
-        }
+    pub(crate) fn table(&self, holds: Holds, family: Family) -> &AddressTable {
+        &self.tables[usize::from(holds == Holds::Edges)][usize::from(family == Family::V6)]
+    }
+
+    /// The zone whose targets a name resolves to.
+    pub(crate) fn routing(&self, holds: Holds) -> &Zone {
+        if holds == Holds::Edges { &self.edges } else { &self.zone }
     }
 }
 
@@ -170,6 +175,12 @@ impl Snapshot {
             for relative in &served.zone.names {
                 names.push((served.zone.absolute(relative)?, Holds::Balancers));
             }
+        }
+        for served in &self.zones {
+            let name = served.zone.edge_name().and_then(|it| served.zone.absolute(it).ok());
+            // The name can be the apex of another zone.
+            let name = name.filter(|name| self.zone_of(name) == Some(served.index));
+            names.extend(name.map(|name| (name, Holds::Edges)));
         }
         // Name servers come last: at a name that is both, their addresses count.
         for served in &self.zones {
@@ -322,9 +333,10 @@ fn serve(index: usize, zone: Zone, orders: &[Vec<String>]) -> Result<ServedZone,
         .map(|server| name::from_text(&server.name))
         .collect::<Result<Vec<_>, _>>()?;
     let soa = SoaRecord::new(&apex, &name_servers[0], &contact, zone.serial, zone.ttl);
-    let v4 = AddressTable::new(&zone, Family::V4, orders);
-    let v6 = AddressTable::new(&zone, Family::V6, orders);
-    Ok(ServedZone { index, apex, contact, name_servers, soa, v4, v6, zone })
+    let edges = zone.for_edges();
+    let tables = [&zone, &edges]
+        .map(|zone| [Family::V4, Family::V6].map(|family| AddressTable::new(zone, family, orders)));
+    Ok(ServedZone { index, apex, contact, name_servers, soa, edges, tables, zone })
 }
 
 #[cfg(test)]

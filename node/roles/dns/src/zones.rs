@@ -34,6 +34,8 @@ pub struct Zone {
     pub serial: u32,
     /// The load balancers that are alive. One that is not listed is not answered.
     pub targets: Vec<LbTarget>,
+    /// The live CDN edges, served at [`Zone::EDGE_NAME`] and chosen by the client's location.
+    pub edges: Vec<LbTarget>,
     /// Shares of the data centers. Where any data center with a target has a
     /// share above zero, the shares choose the data center of each answer and
     /// only its addresses are given; otherwise the client's location does.
@@ -103,6 +105,9 @@ pub enum ZonesError {
 }
 
 impl Zone {
+    /// The name of the edges, relative to the apex.
+    pub const EDGE_NAME: &str = "cdn";
+
     /// A zone with everything optional at its usual value: TTL 5, the apex and
     /// `www` served, farther data centers listed, at most 8 addresses.
     pub fn new(apex: impl Into<String>, name_servers: Vec<NameServer>) -> Self {
@@ -111,6 +116,7 @@ impl Zone {
             name_servers,
             serial: 1,
             targets: Vec::new(),
+            edges: Vec::new(),
             weights: BTreeMap::new(),
             ttl: 5,
             names: vec!["@".to_owned(), "www".to_owned()],
@@ -118,6 +124,19 @@ impl Zone {
             far: FarTargets::Listed,
             max_addresses: 8,
         }
+    }
+
+    /// The routing settings of this zone, with the edges as the targets. Weights are omitted: they
+    /// would exclude every data center that has only edges.
+    pub(crate) fn for_edges(&self) -> Self {
+        let Self { ttl, far, max_addresses, .. } = *self;
+        let targets = self.edges.clone();
+        Self { targets, ttl, far, max_addresses, ..Self::new(&self.apex, Vec::new()) }
+    }
+
+    /// The name of the edges, if there are any.
+    pub(crate) fn edge_name(&self) -> Option<&'static str> {
+        (!self.edges.is_empty()).then_some(Self::EDGE_NAME)
     }
 
     /// The apex in wire format, after the checks that concern the zone alone.

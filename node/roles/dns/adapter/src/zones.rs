@@ -10,8 +10,6 @@ use rung_membership::{MemberState, MembershipView};
 use rung_proto::api::DnsRecord;
 use rung_proto::{NodeId, Prefix, Role};
 
-/// Seconds that the address of an edge may be cached: one that fails leaves the answers.
-const EDGE_TTL: u32 = 5;
 /// The name whose TXT records authorities look at (RFC 8555, 8.4).
 const PROOF_NAME: &str = "_acme-challenge";
 /// Seconds that such a record may be cached: the next one is another.
@@ -111,8 +109,8 @@ pub fn zones_with(me: NodeId, state: &State, is_listed: impl Fn(NodeId) -> bool)
     let alive = |node: &&NodeRecord| is_listed(node.id);
     let targets: Vec<LbTarget> =
         owners(Role::Lb, state).into_iter().filter(alive).flat_map(lb_targets).collect();
-    let edges: Vec<DnsRecord> =
-        owners(Role::Cdn, state).into_iter().filter(alive).flat_map(edge).collect();
+    let edges: Vec<LbTarget> =
+        owners(Role::Cdn, state).into_iter().filter(alive).flat_map(lb_targets).collect();
     let my_dc = state.nodes.get(&me).map(|node| node.dc.clone()).unwrap_or_default();
     let mut zones = Vec::new();
     let domains = domains(state);
@@ -125,14 +123,12 @@ pub fn zones_with(me: NodeId, state: &State, is_listed: impl Fn(NodeId) -> bool)
         }
         let mut records = state.domains.get(&domain).cloned().unwrap_or_default();
         // The owner may have other plans for that name.
-        let is_taken = records.iter().any(|record| record.name == EDGE_NAME)
-            || bucket_hosts.contains(&format!("{EDGE_NAME}.{domain}"));
-        if app.is_some() && !is_taken {
-            records.extend(edges.iter().cloned());
-        }
+        let is_taken = records.iter().any(|record| record.name == Zone::EDGE_NAME)
+            || bucket_hosts.contains(&format!("{}.{domain}", Zone::EDGE_NAME));
+        let edges = if app.is_some() && !is_taken { edges.clone() } else { Vec::new() };
         records.extend(proofs(&domain, state));
         let names = names.remove(&domain).unwrap_or_default();
-        let mut zone = Zone { names, records, ..Zone::new(domain, servers) };
+        let mut zone = Zone { names, records, edges, ..Zone::new(domain, servers) };
         // Secondaries compare serials; ours rises with the state.
         zone.serial = serial(state);
         zone.targets.clone_from(&targets);
@@ -157,9 +153,6 @@ fn near(state: &State) -> Vec<(Prefix, Vec<String>)> {
     state.near.iter().flat_map(of).collect()
 }
 
-/// What the edges are called below the domain of each app.
-const EDGE_NAME: &str = "cdn";
-
 /// What an authority looks for that was asked for a certificate for all names in a domain.
 fn proofs<'s>(zone: &'s str, state: &'s State) -> impl Iterator<Item = DnsRecord> + 's {
     state.proofs.values().filter_map(move |proof| {
@@ -177,15 +170,6 @@ fn proofs<'s>(zone: &'s str, state: &'s State) -> impl Iterator<Item = DnsRecord
 
 fn lb_targets(node: &NodeRecord) -> impl Iterator<Item = LbTarget> + '_ {
     node.advertised().into_iter().map(|address| LbTarget { address, dc: node.dc.clone() })
-}
-
-fn edge(node: &NodeRecord) -> impl Iterator<Item = DnsRecord> + use<> {
-    node.advertised().into_iter().map(|address| DnsRecord {
-        name: EDGE_NAME.to_owned(),
-        kind: if address.is_ipv4() { "A" } else { "AAAA" }.to_owned(),
-        ttl: EDGE_TTL,
-        data: address.to_string(),
-    })
 }
 
 pub fn serial(state: &State) -> u32 {

@@ -41,6 +41,7 @@ fn photos() -> Zone {
         target("198.51.100.1", "west"),
         target("2001:db8::1", "east"),
     ];
+    zone.edges = vec![target("192.0.2.8", "east"), target("198.51.100.8", "west")];
     zone
 }
 
@@ -119,6 +120,22 @@ fn addresses_come_with_their_ttl_and_the_near_data_center_first() {
     }
     let answer = ask(&snapshot, &query("photos.test.", RecordType::AAAA));
     assert_eq!(addresses(&answer.answers), ["2001:db8::1"]);
+}
+
+#[test]
+fn a_client_gets_the_nearest_live_edge() {
+    let edges = |zone: &Zone, subnet: &str| {
+        let subnet = EdnsOption::Subnet(subnet.parse().unwrap());
+        let query = with_options(query("cdn.photos.test.", RecordType::A), vec![subnet]);
+        addresses(&ask(&snapshot(vec![zone.clone()]), &query).answers)
+    };
+    let mut zone = photos();
+    assert_eq!(edges(&zone, "10.20.1.0/24"), ["198.51.100.8"]);
+    assert_eq!(edges(&zone, "10.99.1.0/24"), ["192.0.2.8", "198.51.100.8"]);
+    zone.weights.insert("east".to_owned(), 100);
+    assert_eq!(edges(&zone, "10.20.1.0/24"), ["198.51.100.8"], "weights apply to load balancers");
+    zone.edges.pop();
+    assert_eq!(edges(&zone, "10.20.1.0/24"), ["192.0.2.8"]);
 }
 
 #[test]

@@ -38,6 +38,7 @@ pub(super) fn soa(served: &ServedZone) -> Record {
 pub(super) fn records(snapshot: &Snapshot, served: &ServedZone) -> Vec<Record> {
     let mut names: BTreeSet<Vec<u8>> = own::names(&served.zone).into_keys().collect();
     names.extend(served.zone.names.iter().filter_map(|name| served.zone.absolute(name).ok()));
+    names.extend(served.zone.edge_name().and_then(|name| served.zone.absolute(name).ok()));
     for other in &snapshot.zones {
         names.insert(other.apex.clone());
         names.extend(other.name_servers.iter().cloned());
@@ -75,8 +76,8 @@ fn data_at(snapshot: &Snapshot, served: &ServedZone, name: &[u8]) -> Vec<(u32, R
             } else if is_ours {
                 let is_generated = |kind| at_apex && [question::NS, question::SOA].contains(&kind);
                 data.extend(own_data(own, |kind| !is_generated(kind)));
-                if holds == Holds::Balancers && !own.is_some_and(OwnName::has_addresses) {
-                    let addresses = balancers(&zone.zone).into_iter();
+                if holds != Holds::Nothing && !own.is_some_and(OwnName::has_addresses) {
+                    let addresses = balancers(zone.routing(holds)).into_iter();
                     data.extend(addresses.map(|address| (zone.zone.ttl, RData::from(address))));
                 }
             }

@@ -49,6 +49,7 @@ fn state() -> State {
         targets: BTreeMap::new(),
         web: 2,
         web_scale: None,
+        traffic: Default::default(),
         workers: BTreeMap::new(),
         env_version: 0,
         env_names: BTreeMap::new(),
@@ -121,8 +122,8 @@ fn a_node_is_listed_with_its_advertised_address_of_each_ip_version() {
     let zone = zones(ME, &state, &members(&[])).zones.remove(0);
     assert_eq!(zone.name_servers[0].addresses, both);
     assert_eq!(zone.targets.iter().map(|it| it.address).collect::<Vec<_>>(), both);
-    let edges: Vec<_> = zone.records.iter().map(|it| format!("{} {}", it.kind, it.data)).collect();
-    assert_eq!(edges, ["A 192.0.2.1", "AAAA 2001:db8::1"]);
+    let edges: Vec<_> = zone.edges.iter().map(|it| it.address.to_string()).collect();
+    assert_eq!(edges, ["192.0.2.1", "2001:db8::1"]);
 }
 
 #[test]
@@ -189,9 +190,11 @@ fn what_owners_say_is_served_also_for_domains_without_an_app() {
     assert_eq!(photos.names, ["@", "www"]);
     // The edge that is alive has a name of its own.
     let kinds: Vec<_> = photos.records.iter().map(|r| (r.name.as_str(), r.data.as_str())).collect();
-    assert_eq!(kinds, [("@", "10 mail.example."), ("cdn", "192.0.2.1")]);
+    assert_eq!(kinds, [("@", "10 mail.example.")]);
+    assert_eq!(photos.edges, [LbTarget { address: [192, 0, 2, 1].into(), dc: "east".into() }]);
     state.domains.insert("photos.test".to_owned(), vec![mx("cdn")]);
     assert_eq!(zones(ME, &state, &members(&[])).zones[1].records, [mx("cdn")]);
+    assert_eq!(zones(ME, &state, &members(&[])).zones[1].edges, []);
 }
 
 #[test]
@@ -222,7 +225,7 @@ fn the_hosts_of_a_bucket_are_in_the_apps_domain_or_in_one_of_their_own() {
         release.manifest.bucket = rung_bundle::parse_manifest(&text).unwrap().bucket;
         let zones = zones(ME, &state, &members(&[])).zones;
         let line = |zone: &Zone| {
-            format!("{}: {}; {} edges", zone.apex, zone.names.join(" "), zone.records.len())
+            format!("{}: {}; {} edges", zone.apex, zone.names.join(" "), zone.edges.len())
         };
         zones.iter().map(line).collect::<Vec<_>>()
     };
