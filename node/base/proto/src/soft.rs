@@ -70,6 +70,9 @@ pub struct InstanceStatus {
     pub held: u32,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub usage: Option<Usage>,
+    /// The moving average of its memory and CPU use over about five minutes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub average_usage: Option<Usage>,
 }
 
 impl InstanceStatus {
@@ -88,6 +91,7 @@ impl InstanceStatus {
             problem: None,
             held: 0,
             usage: None,
+            average_usage: None,
         }
     }
 }
@@ -573,6 +577,9 @@ impl NodeSoftState {
         self.serving.retain(|role| known(*role));
         for actor in &mut self.actors {
             actor.role = actor.role.filter(|role| known(*role));
+        }
+        if format < 15 {
+            self.instances.iter_mut().for_each(|instance| instance.average_usage = None);
         }
         if format < 2 {
             self.queues.clear();

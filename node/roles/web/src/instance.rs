@@ -351,6 +351,7 @@ impl Instance {
             since_ms,
             problem: self.resources.with_warnings(problem),
             usage: self.resources.usage(),
+            average_usage: self.resources.average_usage(),
             ..self.spec.status(state)
         });
     }

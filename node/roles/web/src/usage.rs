@@ -14,6 +14,8 @@ const MIN_MEMORY_CHANGE: u64 = 2 * MEBIBYTE;
 const MIN_MILLICPUS_CHANGE: u64 = 20;
 const MIN_PROCESSES_CHANGE: u64 = 3;
 const MIN_CHANGE_PERCENT: u64 = 5;
+/// The time constant of the moving average.
+const AVERAGE_WINDOW: Duration = Duration::from_secs(300);
 /// The unit of times in `/proc` (`USER_HZ`).
 const CLOCK_TICK_MILLIS: u64 = 10;
 
@@ -53,18 +55,27 @@ impl Sample {
 pub(crate) struct Meter {
     previous: Sample,
     usage: Option<Usage>,
+    started: Instant,
+    /// The exact moving averages of memory and millicpus, and their reported values.
+    means: [f64; 2],
+    average: Usage,
 }
 
 impl Meter {
     pub fn new(started: Instant) -> Self {
         let previous =
             Sample { at: started, memory_bytes: 0, cpu_time: Duration::ZERO, processes: 0 };
-        Self { previous, usage: None }
+        Self { previous, usage: None, started, means: [0.0; 2], average: Usage::default() }
     }
 
     /// `None` before the first sample.
     pub fn usage(&self) -> Option<Usage> {
         self.usage
+    }
+
+    /// The moving average, which the scheduler uses so that a burst moves no process.
+    pub fn average(&self) -> Option<Usage> {
+        self.usage.map(|_| self.average)
     }
 
     pub fn add(&mut self, sample: Sample) {
@@ -77,6 +88,13 @@ impl Meter {
             millicpus: millicpus.saturating_add(5) / 10 * 10,
             processes: sample.processes,
         };
+        let window = sample.at.duration_since(self.started).min(AVERAGE_WINDOW).as_micros();
+        let weight = elapsed as f64 / window.max(elapsed) as f64;
+        let [memory, cpu] = &mut self.means;
+        *memory += (sample.memory_bytes as f64 - *memory) * weight;
+        *cpu += (f64::from(millicpus) - *cpu) * weight;
+        update(&mut self.average.memory_bytes, *memory as u64, MIN_MEMORY_CHANGE);
+        update(&mut self.average.millicpus, *cpu as u32, MIN_MILLICPUS_CHANGE);
         let usage = self.usage.get_or_insert(rounded);
         update(&mut usage.memory_bytes, rounded.memory_bytes, MIN_MEMORY_CHANGE);
         update(&mut usage.millicpus, rounded.millicpus, MIN_MILLICPUS_CHANGE);
@@ -98,6 +116,22 @@ fn update<T: Copy + Into<u64>>(reported: &mut T, current: T, min_change: u64) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_average_ignores_a_burst_and_follows_a_lasting_change() {
+        let mut meter = Meter::new(Instant::now());
+        let mut run = |seconds: u32, millicpus: u64| {
+            for _ in 0..seconds {
+                let at = meter.previous.at + Duration::from_secs(1);
+                let cpu_time = meter.previous.cpu_time + Duration::from_millis(millicpus);
+                meter.add(Sample { at, cpu_time, ..meter.previous });
+            }
+            meter.average().unwrap().millicpus
+        };
+        assert_eq!(run(600, 100), 100);
+        assert!(run(10, 1_000) < 140);
+        assert!(run(900, 1_000) > 900);
+    }
 
     #[test]
     fn noise_is_not_reported_and_real_changes_are() {

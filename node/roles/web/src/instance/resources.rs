@@ -49,6 +49,10 @@ impl Resources {
         self.meter.as_ref()?.usage()
     }
 
+    pub fn average_usage(&self) -> Option<Usage> {
+        self.meter.as_ref()?.average()
+    }
+
     /// Adds the warnings to the lifecycle's problem, each on a line of its own.
     pub fn with_warnings(&self, problem: Option<String>) -> Option<String> {
         let reached = self.reached.iter().filter(|(_, at)| at.elapsed() < WARNING_LIFETIME);
