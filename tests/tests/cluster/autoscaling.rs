@@ -81,7 +81,7 @@ fn instances_follow_a_step_of_load_up_and_down_and_no_request_fails() {
         let explained = explained.replace('\n', " ");
         println!("{explained}");
         explained.contains("4 is the maximum")
-            && explained.contains("most requests go to 2 of them")
+            && explained.contains("most requests go to 3 of them")
     });
     crowd.stop().expect_no_failure("a step up");
 

@@ -29,6 +29,7 @@ mod nodes;
 mod operations;
 mod operators;
 mod passwords;
+mod placement;
 mod processes;
 mod recovery;
 mod restores;
@@ -200,7 +201,7 @@ impl Attempt<'_> {
                     self.put(Update::Role(*role, record));
                 }
             }
-            Command::ConfirmNameServers => self.confirm_name_servers(),
+            Command::ConfirmNameServers => self.adopt_name_servers(),
             Command::CorrectClock { ahead_ms } => self.correct_clock(*ahead_ms),
             Command::CreateToken { hash, expires_ms, uses } => {
                 self.create_token(*hash, *expires_ms, *uses)?;
@@ -214,6 +215,7 @@ impl Attempt<'_> {
                 self.put(Update::Near(dc.clone(), networks))
             }
             Command::Scheduler(command) => self.scheduler(command),
+            Command::Placement(command) => self.placement(command)?,
             Command::Geo(command) => self.geo(command),
             Command::Secondary(command) => self.secondary(command)?,
             Command::Alert(command) => self.alert(command)?,

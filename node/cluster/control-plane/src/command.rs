@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::alerts::AlertCommand;
 pub use self::dns::{GeoCommand, SecondaryCommand};
+pub use self::placement::PlacementCommand;
 pub use self::scheduler::SchedulerCommand;
 use crate::databases::postgres::upgrade::UpgradeCommand;
 use crate::idempotency::{Decision, IdempotencyKey};
@@ -32,6 +33,7 @@ use crate::state::{
 
 mod alerts;
 mod dns;
+mod placement;
 mod scheduler;
 
 /// One entry of the control log.
@@ -156,6 +158,7 @@ pub enum Command {
         dc: String,
         networks: Vec<Prefix>,
     },
+    Placement(PlacementCommand),
     Geo(GeoCommand),
     Scheduler(SchedulerCommand),
     Secondary(SecondaryCommand),

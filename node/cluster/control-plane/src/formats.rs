@@ -166,6 +166,7 @@ impl Command {
             | Command::ResetApp { .. }
             | Command::Run(_)
             | Command::CancelOperation { .. } => 9,
+            Command::Placement(_) => crate::state::Scheduling::FORMAT,
             Command::SetShares { .. } => 3,
             Command::SetNear { .. } | Command::LimitCaches { .. } => 7,
             Command::Geo(_) | Command::Secondary(_) => 11,

@@ -4,16 +4,17 @@
 //! The rule: nothing that takes requests is taken away before what replaces it
 //! takes requests, data center by data center. `strategy = "replace"` reverses it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use rung_proto::NodeId;
 use rung_proto::soft::{InstanceState, InstanceStatus};
 
 use crate::command::Command;
 use crate::operation::Work;
-use crate::placement::{self, Distribution};
+use crate::placement;
 use crate::reconcile::app_subject;
 use crate::rules::NODE_GRACE_MS;
+use crate::scheduler::processes::{Group, Layout};
 use crate::state::{AppRecord, InstanceRecord, Pin, State};
 use crate::view::View;
 
@@ -58,11 +59,11 @@ pub fn has_failed(record: &InstanceRecord, state: &State, view: &View) -> bool {
 /// the number, and no deploy, change of variables, removal or node drain replaces the worker.
 pub fn may_retire(record: &InstanceRecord, app: &AppRecord, state: &State) -> bool {
     let worker = record.process.as_ref().and_then(|name| app.workers.get(name));
-    // Not `may_host`: a scale-in also takes the role from the nodes that it empties.
-    let may_stay = state.nodes.get(&record.node).is_some_and(|node| !node.draining)
+    worker.is_some_and(|worker| worker.autoscaled)
+        && state.nodes.get(&record.node).is_some_and(|node| !node.draining)
         && state.pin(record.node, record.role()) != Some(Pin::Exclude)
-        && crate::upgrade::withdrawn_node(state) != Some(record.node);
-    worker.is_some_and(|worker| worker.autoscaled) && may_stay && is_on_target(record, app, state)
+        && crate::upgrade::withdrawn_node(state) != Some(record.node)
+        && is_on_target(record, app, state)
 }
 
 /// Whether it started and did not hold.
@@ -107,20 +108,15 @@ impl Share {
     }
 }
 
-/// The next changes of an app's instances.
-pub fn changes(app: &AppRecord, state: &State, view: &View) -> Vec<Command> {
-    let kinds = kinds(app, state).into_iter();
-    kinds.flat_map(|process| changes_of(app, process, state, view)).collect()
+/// The next changes of all instances, computed lazily.
+pub fn changes(layout: &Layout, state: &State, view: &View) -> impl Iterator<Item = Command> {
+    let changed = layout.groups.iter().filter(|group| !group.runs_as_planned());
+    changed.flat_map(move |group| changes_of(group, layout, state, view))
 }
 
-/// The kinds of processes that an app has or should have.
-pub fn kinds<'a>(app: &'a AppRecord, state: &'a State) -> BTreeSet<Option<&'a str>> {
-    let there = state.instances_of(&app.name).map(|record| record.process.as_deref());
-    app.processes().chain(there).collect()
-}
-
-fn changes_of(app: &AppRecord, process: Option<&str>, state: &State, view: &View) -> Vec<Command> {
-    let Distribution { on: wanted, unplaced } = placement::distribution(app, process, state, view);
+fn changes_of(group: &Group, layout: &Layout, state: &State, view: &View) -> Vec<Command> {
+    let Group { app, process, unplaced, .. } = *group;
+    let wanted = layout.counts(group);
     let mut commands = Vec::new();
     let mut shares: BTreeMap<&str, Share> = BTreeMap::new();
     for (node, count) in &wanted {
@@ -131,7 +127,7 @@ fn changes_of(app: &AppRecord, process: Option<&str>, state: &State, view: &View
     let mut kept_on: BTreeMap<NodeId, u32> = BTreeMap::new();
     let mut surplus: Vec<Seen> = Vec::new();
     let mut is_stopping = false;
-    for seen in look_at(app, process, state, view) {
+    for seen in look_at(group, state, view) {
         let record = seen.record;
         if is_over(record, state, view) {
             commands.push(Command::RemoveInstance { id: record.id });
@@ -159,19 +155,29 @@ fn changes_of(app: &AppRecord, process: Option<&str>, state: &State, view: &View
             surplus.push(seen);
         }
     }
-    if is_exclusive(app, process, state) && (is_stopping || !surplus.is_empty()) {
+    if group.is_exclusive && (is_stopping || !surplus.is_empty()) {
         // They stay while no node could take their replacements.
         commands.extend(surplus.iter().filter(|_| unplaced == 0).map(Seen::stop));
         return commands;
     }
     commands.extend(placements(app, process, &wanted, &kept_on, state));
+    // A process that only moves for balance stays until its replacement is healthy.
+    if shares.values().map(|share| share.healthy).sum::<u32>() <= wanted.values().sum::<u32>() {
+        surplus.retain(|Seen { record, fresh, healthy, .. }| {
+            !(*fresh && *healthy && placement::may_host(record.node, record.role(), state, view))
+        });
+    }
     commands.extend(drains(surplus, &mut shares, unplaced, view));
     commands
 }
 
 /// Whether old processes must exit before new ones start, by the old release or the new one.
-pub fn is_exclusive(app: &AppRecord, process: Option<&str>, state: &State) -> bool {
-    let running = state.processes_of(&app.name, process).map(|record| record.release);
+pub fn is_exclusive<'a>(
+    app: &AppRecord,
+    process: Option<&str>,
+    instances: impl Iterator<Item = &'a InstanceRecord>,
+) -> bool {
+    let running = instances.map(|record| record.release);
     let mut releases = running.chain(app.current).chain(app.targets.values().copied());
     releases.any(|release| {
         app.releases.get(&release).is_some_and(|it| !it.manifest.strategy(process).is_rolling())
@@ -239,15 +245,12 @@ fn drains(
 
 /// The app's instances of a kind, those to keep first: fresh before old, healthy before
 /// not, those with a job before idle ones.
-fn look_at<'a>(
-    app: &'a AppRecord,
-    process: Option<&'a str>,
-    state: &'a State,
-    view: &View,
-) -> Vec<Seen<'a>> {
-    let mut seen: Vec<Seen> = state
-        .processes_of(&app.name, process)
-        .map(|record| {
+fn look_at<'a>(group: &Group<'a>, state: &'a State, view: &View) -> Vec<Seen<'a>> {
+    let app = group.app;
+    let mut seen: Vec<Seen> = group
+        .instances
+        .iter()
+        .map(|&record| {
             let fresh = is_on_target(record, app, state);
             Seen {
                 record,

@@ -131,8 +131,17 @@ pub(crate) fn assigned(state: &State) -> NameServers {
         return confirmed(state);
     }
     let mut records = state.name_servers.clone();
+    // A home that returns takes its registered name back from the stand-in.
+    let homes = state.role(Role::Dns).homes;
+    let has_returned = |node: &&NodeRecord| homes.contains(&node.id) && !has_number(node.id, state);
+    for node in owners(state).into_iter().filter(has_returned) {
+        let mut lent = records.values_mut().filter(|it| !homes.contains(&it.node));
+        if let Some(record) = lent.find(|it| it.registered == sorted_addresses(node)) {
+            record.node = node.id;
+        }
+    }
     let (with_number, waiting): (Vec<_>, Vec<_>) =
-        owners(state).into_iter().partition(|node| has_number(node.id, state));
+        owners(state).into_iter().partition(|node| records.values().any(|it| it.node == node.id));
     for node in waiting.into_iter().take(wanted(state).saturating_sub(with_number.len())) {
         let addresses = sorted_addresses(node);
         // A new machine with the address of an old one needs no change at the registrar.

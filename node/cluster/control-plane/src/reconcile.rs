@@ -15,7 +15,8 @@ use crate::operation;
 use crate::placement;
 use crate::rules::{Owners, rules};
 use crate::runs;
-use crate::state::{InstanceRecord, State, role_of};
+use crate::scheduler::processes::Layout;
+use crate::state::{InstanceRecord, State};
 use crate::view::View;
 
 /// Changes proposed at once; the rest comes with the next look.
@@ -39,14 +40,15 @@ pub fn reconcile(me: NodeId, state: &State, view: &View) -> Vec<Action> {
         return vec![Action::Propose(raise)];
     }
     let mut actions = Vec::new();
-    let mut commands = role_changes(state, view);
+    let mut layout = Layout::new(state, view);
+    let moves = layout.rebalance();
+    let mut commands = role_changes(&layout, state, view);
     commands.extend(crate::clock::correction(state, view.now_ms));
-    let placements = state.apps.values().flat_map(|app| instances::changes(app, state, view));
-    let placements: Vec<Command> = placements.filter(|it| !waits_for(it, &commands)).collect();
-    commands.extend(placements);
+    commands.extend(instances::changes(&layout, state, view).take(MAX_COMMANDS));
+    commands.extend(moves);
     commands.extend(databases::changes(state, view));
     commands.extend(state.omission_change(view));
-    commands.extend(runs::changes(state, view));
+    commands.extend(runs::changes(&layout, state, view));
     commands.extend(orphans(state));
     commands.truncate(MAX_COMMANDS);
     commands.extend(crate::scheduler::changes(state, view));
@@ -59,14 +61,6 @@ pub fn reconcile(me: NodeId, state: &State, view: &View) -> Vec<Action> {
     }
     actions.extend(voter_changes(me, state, view));
     actions
-}
-
-/// Whether a process is placed only with the next look, because more nodes get its role now.
-/// Otherwise it would start on those that have it already, and then move.
-fn waits_for(placement: &Command, roles: &[Command]) -> bool {
-    let Command::PlaceInstance { process, .. } = placement else { return false };
-    let its_role = role_of(process.as_deref());
-    roles.iter().any(|it| matches!(it, Command::AssignRole { role, .. } if *role == its_role))
 }
 
 fn voter_changes(me: NodeId, state: &State, view: &View) -> Option<Action> {
@@ -101,24 +95,28 @@ fn voter_changes(me: NodeId, state: &State, view: &View) -> Option<Action> {
     Some(Action::ChangeVoters(wanted))
 }
 
-fn role_changes(state: &State, view: &View) -> Vec<Command> {
+fn role_changes(layout: &Layout, state: &State, view: &View) -> Vec<Command> {
     let mut commands = Vec::new();
     let placed = |role: &Role| rules(*role).owners != Owners::Voters;
     for role in Role::known_in(state.format).filter(placed) {
-        let wanted = placement::role_owners(role, state, view);
+        let wanted = match rules(role).owners {
+            Owners::Processes { .. } => layout.owners(role),
+            _ => placement::role_owners(role, state, view),
+        };
+        commands.extend(placement::homes::change(role, &wanted, state, view));
         let owners = state.role(role).owners;
         let missing: Vec<NodeId> =
             wanted.iter().copied().filter(|node| !owners.contains_key(node)).collect();
         for node in &missing {
             commands.push(Command::AssignRole { role, node: *node });
         }
+        // The new owner serves before the old one stops.
+        // Where nobody can take over, who has it keeps it.
+        let replaced = !wanted.is_empty()
+            && missing.is_empty()
+            && wanted.iter().all(|new| serves(*new, role, state, view));
         for node in owners.keys().filter(|node| !wanted.contains(node)) {
             let gone = view.is_gone(*node, rules(role).grace_ms) || !state.nodes.contains_key(node);
-            // The new owner serves before the old one stops.
-            // Where nobody can take over, who has it keeps it.
-            let replaced = !wanted.is_empty()
-                && missing.is_empty()
-                && wanted.iter().all(|new| serves(*new, role, state, view));
             if gone || replaced {
                 commands.push(Command::ReleaseRole { role, node: *node });
             }
@@ -129,7 +127,7 @@ fn role_changes(state: &State, view: &View) -> Vec<Command> {
 
 /// Whether an owner has seen that it is one, and does what that takes.
 fn serves(node: NodeId, role: Role, state: &State, view: &View) -> bool {
-    let epoch = state.role(role).owners.get(&node).copied();
+    let epoch = state.roles.get(&role).and_then(|record| record.owners.get(&node));
     epoch.is_some_and(|epoch| view.applied(node) >= epoch.0) && view.serves(node, role)
 }
 

@@ -4,7 +4,7 @@
 //! leader commit its start. Before that commit, a run moves away from a node that fails; after it,
 //! the run is lost with its node. So no run starts twice.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rung_proto::api::NodeState;
 use rung_proto::run::{RunKind, RunOutcome, RunPhase, RunResult};
@@ -13,6 +13,7 @@ use rung_proto::{Code, Failure, InstanceId, NodeId, Role};
 use crate::command::{Command, RunCommand};
 use crate::operation::Progress;
 use crate::placement;
+use crate::scheduler::processes::{Host, Layout, Load};
 use crate::state::{AppRecord, NodeRecord, RunRecord, RunStart, State};
 use crate::view::View;
 
@@ -23,12 +24,40 @@ const LOST_AFTER_MS: u64 = 15_000;
 const PLACEMENT_TIMEOUT_MS: u64 = 120_000;
 /// The time beyond a run's timeout for preparing it and for storing its result.
 const OVERHEAD_MS: u64 = 2 * 3_600_000;
+/// The number of runs that get a node in one pass.
+const MAX_ASSIGNMENTS: usize = 32;
 
 /// The next changes of all runs, and the cron jobs that are due.
-pub(crate) fn changes(state: &State, view: &View) -> Vec<Command> {
-    let runs = state.active_runs().filter_map(|run| next(run, state, view));
+pub(crate) fn changes(layout: &Layout, state: &State, view: &View) -> Vec<Command> {
+    let mut placer = Placer { layout, runs: BTreeMap::new(), assigned: 0 };
+    for run in state.active_runs() {
+        if let Some(node) = run.node {
+            placer.charge(node, demand(run, state));
+        }
+    }
+    let runs = state.active_runs().filter_map(|run| next(run, &mut placer, state, view));
     let due = state.apps.values().flat_map(|app| due_jobs(app, view.now_ms));
     runs.chain(due).map(Command::Run).collect()
+}
+
+/// The load of each node, including the runs that this pass assigns.
+struct Placer<'a> {
+    layout: &'a Layout<'a>,
+    runs: BTreeMap<NodeId, Load>,
+    assigned: usize,
+}
+
+impl Placer<'_> {
+    fn charge(&mut self, node: NodeId, demand: Load) {
+        let load = self.runs.entry(node).or_default();
+        *load = load.plus(demand, 1);
+    }
+}
+
+fn demand(run: &RunRecord, state: &State) -> Load {
+    let release = state.apps.get(&run.app).and_then(|app| app.releases.get(&run.release));
+    let limits = release.and_then(|release| release.manifest.run_limits(&run.kind));
+    Load::declared(limits.map(|it| it.resources).unwrap_or_default())
 }
 
 fn due_jobs(app: &AppRecord, now_ms: u64) -> impl Iterator<Item = RunCommand> {
@@ -43,7 +72,7 @@ fn due_jobs(app: &AppRecord, now_ms: u64) -> impl Iterator<Item = RunCommand> {
     })
 }
 
-fn next(run: &RunRecord, state: &State, view: &View) -> Option<RunCommand> {
+fn next(run: &RunRecord, placer: &mut Placer, state: &State, view: &View) -> Option<RunCommand> {
     let age_ms = view.now_ms.saturating_sub(run.created_ms);
     if age_ms > state.run_timeout_ms(run).saturating_add(OVERHEAD_MS) {
         return finish(
@@ -60,8 +89,13 @@ fn next(run: &RunRecord, state: &State, view: &View) -> Option<RunCommand> {
             let why = format!("{} became unavailable before it started", state.node_name(node));
             finish(run, RunResult::new(RunOutcome::Failed, why))
         }
-        _ => match choose_node(run, state, view) {
-            Some(node) => Some(RunCommand::Assign { id: run.id, node }),
+        _ if placer.assigned >= MAX_ASSIGNMENTS => None,
+        _ => match choose_node(run, placer, state, view) {
+            Some(node) => {
+                placer.charge(node, demand(run, state));
+                placer.assigned += 1;
+                Some(RunCommand::Assign { id: run.id, node })
+            }
             None if age_ms > PLACEMENT_TIMEOUT_MS => {
                 let why = "no web or worker node with the release's platform is available";
                 finish(run, RunResult::new(RunOutcome::Failed, why))
@@ -153,7 +187,7 @@ pub(crate) fn platforms(state: &State, view: &View) -> BTreeSet<String> {
     nodes.filter_map(|node| view.platform(node.id)).map(str::to_owned).collect()
 }
 
-fn choose_node(run: &RunRecord, state: &State, view: &View) -> Option<NodeId> {
+fn choose_node(run: &RunRecord, placer: &Placer, state: &State, view: &View) -> Option<NodeId> {
     let app = state.apps.get(&run.app)?;
     let release = app.releases.get(&run.release)?;
     let fits = |node: &NodeId| match (&run.kind, view.platform(*node)) {
@@ -163,7 +197,11 @@ fn choose_node(run: &RunRecord, state: &State, view: &View) -> Option<NodeId> {
     };
     let mut builds = app.releases.values().rev().flat_map(|release| release.builds.values());
     let builder = builds.find(|build| fits(&build.node)).map(|build| build.node);
-    let rank = |node: &NodeId| {
+    let groups = placer.layout.groups_of(&run.app).iter();
+    let with_release: BTreeSet<_> = groups.flat_map(|it| &it.instances).map(|it| it.node).collect();
+    let demand = demand(run, state);
+    let rank = |host: &&Host| {
+        let node = &host.node.id;
         // The loss of the leader should not also cost a due time or a migration.
         let is_leader = view.leader == Some(*node);
         let is_avoided = match run.kind {
@@ -172,12 +210,19 @@ fn choose_node(run: &RunRecord, state: &State, view: &View) -> Option<NodeId> {
             RunKind::Cron { .. } => is_leader,
             RunKind::Release | RunKind::Console => false,
         };
-        let has_release = state.instances_of(&run.app).any(|instance| instance.node == *node);
+        let has_release = with_release.contains(node);
         let runs_apps = state.owns(*node, Role::Web) || state.owns(*node, Role::Worker);
-        let load = state.active_runs().filter(|other| other.node == Some(*node)).count();
-        (!is_alive(*node, view), is_avoided, !has_release, is_leader, !runs_apps, load)
+        let runs = placer.runs.get(node).copied().unwrap_or_default();
+        let load = host.load.plus(runs, 1).plus(demand, 1);
+        // Runs are not measured. Each is assumed to keep one core busy.
+        let crowding = (!host.fits(load), runs.processes * 1_000 / host.capacity.millicpus);
+        let preference = (is_avoided, !has_release, is_leader, !runs_apps);
+        (!is_alive(*node, view), crowding, preference, runs.processes, host.share_of(load))
     };
-    candidates(state, view).into_iter().map(|node| node.id).filter(fits).min_by_key(rank)
+    let hosts = placer.layout.hosts.iter().filter(|host| {
+        host.accepts_processes() && !view.is_broken(host.node.id, Role::Web) && fits(&host.node.id)
+    });
+    hosts.min_by_key(rank).map(|host| host.node.id)
 }
 
 /// The progress of the step that has created a run.

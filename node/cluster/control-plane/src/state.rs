@@ -140,6 +140,9 @@ pub struct RoleRecord {
     /// its owners are the voters of the control group.
     #[serde(default)]
     pub owners: BTreeMap<NodeId, Epoch>,
+    /// The nodes to which a public role returns after an outage.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub homes: BTreeSet<NodeId>,
 }
 
 /// What edges forgot, or will when they are back.

@@ -238,7 +238,7 @@ impl Attempt<'_> {
         process: Option<&String>,
         (release, env_version): (u32, u64),
         node: NodeId,
-    ) -> Result<(), Failure> {
+    ) -> Result<InstanceRecord, Failure> {
         let record = self.app(app)?;
         let name = self.node(node)?.name;
         if !record.has(release, process.map(String::as_str))
@@ -268,11 +268,13 @@ impl Attempt<'_> {
             retiring: false,
             placed_ms: self.proposal.at_ms,
             changed: self.index,
+            successor: None,
+            moved_ms: None,
         };
-        self.put(Update::Instance(id, Some(Box::new(record))));
+        self.put(Update::Instance(id, Some(Box::new(record.clone()))));
         let what = process.map_or_else(|| app.to_owned(), |process| format!("{app}/{process}"));
         let message = format!("{what} release {release} placed on {name} as instance {id}");
         self.event("instance-placed", message, Some(name), Some(app.to_owned()));
-        Ok(())
+        Ok(record)
     }
 }

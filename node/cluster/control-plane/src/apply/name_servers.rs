@@ -1,8 +1,10 @@
 //! Updates of the name servers' numbers.
 
+use rung_proto::Role;
+
 use super::Attempt;
 use crate::name_servers::{self, NameServers};
-use crate::state::Update;
+use crate::state::{Scheduling, Update};
 
 impl Attempt<'_> {
     /// Runs after every entry, because roles, pins, nodes and operations all affect the numbers.
@@ -18,7 +20,16 @@ impl Attempt<'_> {
         }
     }
 
-    pub(super) fn confirm_name_servers(&mut self) {
+    /// Registrars now have the addresses of any stand-ins, so those become the homes.
+    pub(super) fn adopt_name_servers(&mut self) {
+        self.confirm_name_servers();
+        if self.machine.state.format >= Scheduling::FORMAT {
+            let homes = self.machine.state.name_servers.values().map(|it| it.node).collect();
+            self.set_homes(Role::Dns, homes);
+        }
+    }
+
+    fn confirm_name_servers(&mut self) {
         self.put_name_servers(name_servers::confirmed(&self.machine.state));
     }
 

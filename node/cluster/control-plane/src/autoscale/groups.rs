@@ -11,10 +11,11 @@ use super::discovery::{Discovery, MAX_DISCOVERED_QUEUES, discover};
 use super::queues::Report;
 use super::words::count;
 use super::{Balancer, Decision, Jobs, Load, Memory, Requests, Seen, WINDOW_MS, decide};
-use crate::command::Command;
+use crate::command::{Command, PlacementCommand};
 use crate::instances::is_sick;
 use crate::placement::candidates;
-use crate::state::{AppRecord, Scale, State};
+use crate::scheduler::processes::Layout;
+use crate::state::{AppRecord, Scale, Scheduling, State};
 use crate::view::View;
 
 /// Who took longer to start did not start all the time.
@@ -74,9 +75,19 @@ impl Autoscaler {
                     decide_for_worker((app, worker), &discovery, retiring, seen, &mut memory)
                 }
             };
-            if decision.wanted != seen.wanted {
-                commands.push(change(&group, &seen, &decision));
+            let mut changes = Vec::new();
+            let is_scaling = decision.wanted != seen.wanted;
+            if state.format >= Scheduling::FORMAT
+                && let Some(traffic) =
+                    memory.requests.traffic.revise(&app.traffic, is_scaling, now_ms)
+            {
+                let app = app.name.clone();
+                changes.push(Command::Placement(PlacementCommand::SetTraffic { app, traffic }));
             }
+            if is_scaling {
+                changes.extend(change(&group, &seen, &decision));
+            }
+            commands.extend((!changes.is_empty()).then_some(Command::All(changes)));
             groups.insert(group, (memory, decision));
         }
         self.groups = groups;
@@ -87,7 +98,15 @@ impl Autoscaler {
     pub fn explain(&self, state: &State, view: &View) -> Vec<Scaling> {
         let apps = state.apps.values().filter(|app| !app.removing);
         let kinds = apps.flat_map(|app| app.processes().map(move |process| (app, process)));
-        kinds.map(|(app, process)| self.explain_one(app, process, state, view)).collect()
+        let layout = Layout::new(state, view);
+        let explained = kinds.map(|(app, process)| {
+            let mut scaling = self.explain_one(app, process, state, view);
+            for shortage in layout.shortages_of(&app.name, process) {
+                scaling.why.push_str(&format!(" There is {shortage}."));
+            }
+            scaling
+        });
+        explained.collect()
     }
 
     fn explain_one(
@@ -203,7 +222,8 @@ impl Autoscaler {
             }));
         }
         let at_ms = balancers.iter().map(|told| self.heard_ms(told.node)).max()?;
-        Some(Requests { at_ms, balancers, serving })
+        let are_movable = state.may_rebalance() && app.manifest()?.strategy(None).is_rolling();
+        Some(Requests { at_ms, balancers, serving, are_movable })
     }
 }
 
@@ -262,7 +282,7 @@ fn scaled(state: &State) -> impl Iterator<Item = (&AppRecord, Option<&str>, Scal
 }
 
 /// Changes the number, and says why.
-fn change((app, process): &Group, seen: &Seen, decision: &Decision) -> Command {
+fn change((app, process): &Group, seen: &Seen, decision: &Decision) -> [Command; 2] {
     let name = process.as_deref().unwrap_or("web");
     let (from, to) = (seen.wanted, decision.wanted);
     let want = Command::SetWant { app: app.clone(), process: process.clone(), want: to };
@@ -272,7 +292,7 @@ fn change((app, process): &Group, seen: &Seen, decision: &Decision) -> Command {
         node: None,
         app: Some(app.clone()),
     };
-    Command::All(vec![want, note])
+    [want, note]
 }
 
 /// How the processes of a group are.

@@ -12,9 +12,9 @@ use std::collections::BTreeMap;
 use rung_proto::NodeId;
 
 use super::meter::{Meter, Source, kept};
-use super::spread::Spread;
+use super::spread::{Spread, Traffic};
 use super::words::{count, duration, rate};
-use super::{DEAD_BAND, Need, Seen};
+use super::{DEAD_BAND, Need, Seen, whole};
 
 /// How long all instances serve before their number is judged.
 pub const SETTLE_MS: u64 = 6_000;
@@ -33,6 +33,8 @@ pub struct Requests {
     pub balancers: Vec<Balancer>,
     /// The data centers in which instances may run, and how many serve in each.
     pub serving: BTreeMap<String, u32>,
+    /// Whether running instances can move to the data center that needs them.
+    pub are_movable: bool,
 }
 
 impl Requests {
@@ -66,6 +68,7 @@ pub struct Pace {
     watched_s: f64,
     in_flight: f64,
     spread: Spread,
+    pub(super) traffic: Traffic,
     /// How many instances the requests reach; see [`Spread::used`].
     used: f64,
     /// How long a request takes when an instance is not crowded, as far as it is known.
@@ -97,7 +100,8 @@ impl Pace {
         if let Some(latency_ms) = latency_ms
             && seen.serving > 0
         {
-            self.learn_pace(latency_ms, each, passed_s, settled);
+            // During a shift, `each` understates how crowded the instances are.
+            self.learn_pace(latency_ms, each, passed_s, settled && !self.traffic.is_shifting());
             if self.is_slow(seen, latency_ms, each, settled) {
                 under_way = under_way.max(now as f64);
             }
@@ -108,13 +112,31 @@ impl Pace {
             _ if idle => 0.0,
             // A request waits, and there is nobody to answer it.
             _ if seen.wanted == 0 => 1.0,
-            processes => self.spread.needed(processes, &requests.serving),
+            processes => self.needed(processes, requests),
         };
         let sees = self.describe(seen, now, latency_ms);
         // Streams last for as long as clients like, however many instances there are.
         let useless = (latency_ms.is_none() && seen.serving > 0)
             .then(|| "No request has completed recently, so latency is unknown.".to_owned());
         Need { processes, idle, late: false, useless, aim, sees }
+    }
+
+    /// The instances that do the work of so many equally busy ones, over all data centers.
+    fn needed(&mut self, equally_busy: f64, requests: &Requests) -> f64 {
+        self.traffic.is_misplaced = false;
+        let is_loaded = whole(equally_busy) > 1;
+        self.traffic.observed = is_loaded.then(|| self.spread.percentages(&requests.serving));
+        match &self.traffic.observed {
+            Some(percentages) if requests.are_movable && !percentages.is_empty() => {
+                let needed = |percent: &u32| whole(equally_busy * f64::from(*percent) / 100.0);
+                let needed: Vec<u32> = percentages.values().map(|it| needed(it).max(1)).collect();
+                let pairs = || needed.iter().zip(requests.serving.values());
+                self.traffic.is_misplaced = pairs().any(|(needed, serving)| needed > serving)
+                    && pairs().any(|(needed, serving)| needed < serving);
+                needed.into_iter().map(f64::from).sum()
+            }
+            _ => self.spread.needed(equally_busy, &requests.serving),
+        }
     }
 
     /// How long a request takes. Where many are under way, those that have ended began

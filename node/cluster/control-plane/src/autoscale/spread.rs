@@ -1,8 +1,8 @@
 //! How the requests to an app fall on its instances.
 //!
-//! Instances are placed in all data centers by turns, and a balancer sends to those of its own
-//! while there is one. So where most requests come to one data center, its instances are crowded
-//! while others are idle, and only some of those that are added help.
+//! A balancer sends requests to the instances of its own data center while there is one. So each
+//! data center needs instances in proportion to its requests, and placement follows the
+//! percentages that [`Traffic`] reports.
 
 use std::collections::BTreeMap;
 
@@ -12,6 +12,50 @@ use super::whole;
 
 /// Where requests come changes slowly; how many are under way at a moment is chance.
 const AVERAGE_S: f64 = 10.0;
+/// A shift of this many percentage points is followed once it has lasted so long.
+const MIN_SHIFT_PERCENT: u32 = 20;
+const MIN_SHIFT_MS: u64 = 15_000;
+
+/// Decides when to record new percentages of requests by data center.
+#[derive(Clone, Debug, Default)]
+pub struct Traffic {
+    /// Absent while one instance could handle the load: so few requests are no reliable sample.
+    pub observed: Option<BTreeMap<String, u32>>,
+    /// Whether one data center lacks instances that another can spare. This counts as a shift.
+    pub is_misplaced: bool,
+    shifted_since_ms: Option<u64>,
+    /// The average lags behind a shift, so it is recorded a second time.
+    needs_correction: bool,
+}
+
+impl Traffic {
+    pub fn is_shifting(&self) -> bool {
+        self.shifted_since_ms.is_some()
+    }
+
+    /// The percentages that should replace the recorded ones, if any.
+    pub fn revise(
+        &mut self,
+        recorded: &BTreeMap<String, u32>,
+        is_scaling: bool,
+        now_ms: u64,
+    ) -> Option<BTreeMap<String, u32>> {
+        let since_ms = self.shifted_since_ms.take().unwrap_or(now_ms);
+        let observed = self.observed.take().filter(|observed| observed != recorded)?;
+        let has_shifted = self.is_misplaced
+            || observed.len() != recorded.len()
+            || observed.iter().any(|(dc, percent)| {
+                recorded.get(dc).is_none_or(|it| it.abs_diff(*percent) >= MIN_SHIFT_PERCENT)
+            });
+        let is_outdated = has_shifted || self.needs_correction;
+        if is_scaling || (is_outdated && now_ms.saturating_sub(since_ms) >= MIN_SHIFT_MS) {
+            self.needs_correction = has_shifted;
+            return Some(observed);
+        }
+        self.shifted_since_ms = is_outdated.then_some(since_ms);
+        None
+    }
+}
 
 /// Requests under way at the balancers of each data center, as sums that forget.
 #[derive(Clone, Debug, Default)]
@@ -32,7 +76,19 @@ impl Spread {
         1.0 / self.largest_share(|dc| serving.get(dc).copied().unwrap_or(0), serving)
     }
 
-    /// How many instances to have, so that they do the work of so many that are equally busy.
+    /// The percentage of requests in each data center with instances. Empty if there is only one.
+    pub fn percentages(&self, serving: &BTreeMap<String, u32>) -> BTreeMap<String, u32> {
+        let load = |dc: &String| self.0.get(dc).copied().unwrap_or(0.0);
+        let all: f64 = self.0.values().sum();
+        if serving.len() < 2 || all == 0.0 {
+            return BTreeMap::new();
+        }
+        let remote = (all - serving.keys().map(load).sum::<f64>()) / serving.len() as f64;
+        let percent = |dc: &String| ((load(dc) + remote) / all * 100.0).round() as u32;
+        serving.keys().map(|dc| (dc.clone(), percent(dc))).collect()
+    }
+
+    /// The instances that do the work of so many equally busy ones, if they are evenly distributed.
     pub fn needed(&self, equally_busy: f64, serving: &BTreeMap<String, u32>) -> f64 {
         // An only instance gets the requests of all data centers.
         if serving.len() < 2 || whole(equally_busy) < 2 {

@@ -232,6 +232,21 @@ fn clients_get_enough_instances_in_the_data_center_that_they_come_to() {
 }
 
 #[test]
+fn instances_follow_the_requests_to_another_data_center() {
+    // Twelve clients need six instances, and an even distribution would give them four.
+    let mut app = spread_app("1..8", Nature::Calculates, &["west"]);
+    app.run(MINUTE, 1);
+    for dc in ["west", "east"] {
+        app.entrances = vec![dc];
+        app.run(2 * MINUTE, 12);
+        app.slowest_ms = 0;
+        app.run(MINUTE, 12);
+        assert!(app.traffic[dc] > 90, "{:?}", app.traffic);
+        assert!(app.slowest_ms <= 250, "{} ms in {dc}: {:?}", app.slowest_ms, app.group.changes);
+    }
+}
+
+#[test]
 fn an_instance_that_no_request_reaches_is_no_sign_that_more_would_not_help() {
     for (bounds, most) in [("1..2", 2), ("3..4", 4)] {
         let mut app = spread_app(bounds, Nature::Calculates, &["east"]);
@@ -240,7 +255,7 @@ fn an_instance_that_no_request_reaches_is_no_sign_that_more_would_not_help() {
         assert_eq!((app.group.wanted, app.group.turns()), (most, 0), "{:?}", app.group.changes);
         assert!(app.group.why().contains("is the maximum"), "{}", app.group.why());
         let sees = &app.group.last.unwrap().sees;
-        assert!(sees.contains(&format!("most requests go to {} of them", most / 2)), "{sees}");
+        assert!(sees.contains(&format!("most requests go to {} of them", most - 1)), "{sees}");
     }
 }
 
@@ -361,7 +376,8 @@ proptest! {
                     finished: d, took_ms: e,
                 };
                 let serving = [("0".to_owned(), serving), ((g % 2).to_string(), consumers)].into();
-                Load::Requests(Some(Requests { at_ms: now_ms, balancers: vec![told; 2], serving }))
+                let (at_ms, balancers) = (now_ms, vec![told; 2]);
+                Load::Requests(Some(Requests { at_ms, balancers, serving, are_movable: true }))
             } else {
                 Load::Jobs(Some(Jobs {
                     at_ms: now_ms, node: NodeId(a % 2), since_ms: 1, arrived: b, finished: c,

@@ -20,7 +20,7 @@ fn app() -> (Machine, View) {
 }
 
 fn next(machine: &Machine, seen: &View) -> Vec<Command> {
-    changes(&machine.state.apps["notes"], &machine.state, seen)
+    changes(&Layout::new(&machine.state, seen), &machine.state, seen).collect()
 }
 
 /// Carries out what is next; its node says that each instance is `state`.

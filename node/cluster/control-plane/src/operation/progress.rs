@@ -7,10 +7,11 @@ use super::Work;
 use crate::autoscale::words;
 use crate::databases::{self, recovery};
 use crate::instances;
-use crate::placement::{self, Distribution};
+use crate::placement;
 use crate::plan;
 use crate::rules::{NODE_GRACE_MS, has_role, owners, rules};
 use crate::scheduler;
+use crate::scheduler::processes::{Group, Layout};
 use crate::state::{AppRecord, InstanceRecord, NodeRecord, RunRecord, State, StoreKind};
 use crate::view::View;
 
@@ -269,12 +270,18 @@ fn bad_instance(instance: &InstanceRecord, state: &State, view: &View) -> Option
 
 fn converged(app: &AppRecord, dc: &str, undoing: bool, state: &State, view: &View) -> Progress {
     let is_here = |node: NodeId| state.nodes.get(&node).is_some_and(|node| node.dc == dc);
-    // A process that stops before its successor starts can move to a data center that is done.
+    let layout = Layout::new(state, view);
+    let groups = layout.groups_of(&app.name);
+    // A process without a running predecessor can be placed in a data center that is done.
+    let may_wander = |group: &&Group| {
+        let healthy = group.instances.iter().filter(|it| view.is_healthy(it.node, it.id));
+        group.is_exclusive || (!undoing && healthy.count() < group.want as usize)
+    };
+    let wandering: Vec<_> = groups.iter().filter(may_wander).map(|it| it.process).collect();
     let is_covered = |node: NodeId, process: Option<&str>| {
         let is_done = |node: &NodeRecord| app.target(&node.dc) == app.target(dc);
         is_here(node)
-            || (instances::is_exclusive(app, process, state)
-                && state.nodes.get(&node).is_some_and(is_done))
+            || (wandering.contains(&process) && state.nodes.get(&node).is_some_and(is_done))
     };
     let here = |instance: &&InstanceRecord| {
         is_covered(instance.node, instance.process.as_deref())
@@ -309,8 +316,8 @@ fn converged(app: &AppRecord, dc: &str, undoing: bool, state: &State, view: &Vie
         }
     }
     let mut wanted = 0;
-    for process in instances::kinds(app, state) {
-        let Distribution { on, unplaced } = placement::distribution(app, process, state, view);
+    for group in groups {
+        let (on, process, unplaced) = (layout.counts(group), group.process, group.unplaced);
         if unplaced > 0 {
             let of = process.map_or_else(String::new, |name| format!(" of {name}"));
             let all = app.want(process);

@@ -13,6 +13,7 @@ use crate::command::Command;
 use crate::operation::{NewOperation, StepRecord, Work};
 use crate::reconcile::app_subject;
 use crate::rules::{Credential, rules};
+use crate::scheduler::processes;
 use crate::state::{AppRecord, ReleaseRecord, State, StoreKind};
 use crate::view::View;
 
@@ -43,6 +44,11 @@ pub(super) fn deploy(prepared: Prepared, state: &State, view: &View) -> Result<P
     steps.extend(waits);
     if manifest.release.is_some() {
         steps.push(runs::step("run the release command", &app, number, RunKind::Release));
+    }
+    for message in processes::after_deploy(&release, number, state, view) {
+        let (name, kind) = (format!("warning: {message}"), "shortage".to_owned());
+        let note = Command::Note { kind, message, node: None, app: Some(app.clone()) };
+        steps.push(apply(name, vec![note]));
     }
     steps.extend(roll_out(&app, Some(number), ("start", Order::Forth), drain, state));
     steps.push(make_current(&app, number, state));

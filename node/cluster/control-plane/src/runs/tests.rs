@@ -405,3 +405,15 @@ fn cron_jobs_resume_after_a_clock_is_set_back_and_do_not_repeat_if_it_returns() 
     world.view.now_ms = SECOND;
     assert_eq!(world.proposals(), [], "a clock in 1970 is the wrong one");
 }
+
+#[test]
+fn jobs_that_are_due_together_go_to_nodes_with_free_memory() {
+    let mut world = World::new();
+    let job = |name| format!("[cron.{name}]\nschedule = '* * * * *'\ncommand = 'x'\n");
+    let memory = "memory = '5GB'\n";
+    world.outcome = None;
+    world.deploy(&format!("{memory}{}{memory}{}{memory}", job("a"), job("b")), None);
+    world.until(|world| world.starts.len() == 3);
+    let nodes: BTreeSet<_> = world.machine.state.active_runs().map(|run| run.node).collect();
+    assert_eq!(nodes.len(), 3);
+}

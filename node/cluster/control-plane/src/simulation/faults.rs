@@ -124,8 +124,9 @@ fn check_rest(world: &World) {
     let (state, view) = (world.state(), world.view());
     for app in state.apps.values().filter(|app| !app.removing && app.current.is_some()) {
         let current = &app.releases[&app.current.unwrap()];
-        for process in crate::instances::kinds(app, state) {
-            let hosts = crate::placement::distribution(app, process, state, &view).on;
+        let layout = crate::scheduler::processes::Layout::new(state, &view);
+        for group in layout.groups_of(&app.name) {
+            let (hosts, process) = (layout.counts(group), group.process);
             let wanted: u32 = hosts.values().sum();
             if !world.bad.contains(&current.digest) {
                 let serving = world.serving_by(&app.name, process);

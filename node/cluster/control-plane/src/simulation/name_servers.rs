@@ -109,6 +109,39 @@ fn the_replacement_of_a_failed_server_inherits_its_number() {
 }
 
 #[test]
+fn public_roles_return_home_with_their_names() {
+    for order in [[1, 2], [2, 1]] {
+        let mut world = site(FORMAT, 1);
+        run(&mut world, &Change::ScaleRole { role: Role::Cdn, count: 2 });
+        let owners = |world: &World| [Role::Dns, Role::Lb, Role::Cdn].map(|it| world.owners(it));
+        let before = (owners(&world), numbers(&world));
+        world.commit(Command::SetCordoned { node: NodeId(1), on: true }, None).unwrap();
+        order.into_iter().for_each(|node| world.die(NodeId(node)));
+        world.settle();
+        assert!(owners(&world).iter().all(|it| it.len() == 2 && it[0] > 2));
+        for node in order {
+            world.return_to_life(NodeId(node));
+            world.settle();
+        }
+        assert_eq!((owners(&world), numbers(&world)), before);
+        assert_eq!(name_servers::unconfirmed(world.state()), []);
+    }
+}
+
+#[test]
+fn a_stand_in_that_an_operator_has_chosen_stays() {
+    let mut world = site(FORMAT, 1);
+    world.die(NodeId(1));
+    world.settle();
+    let before = [Role::Dns, Role::Lb].map(|role| world.owners(role));
+    run(&mut world, &Change::ConfirmNameServers);
+    run(&mut world, &Change::AddRole { node: format!("n{}", before[1][1]), role: Role::Lb });
+    world.return_to_life(NodeId(1));
+    world.settle();
+    assert_eq!([Role::Dns, Role::Lb].map(|role| world.owners(role)), before);
+}
+
+#[test]
 fn an_upgrade_keeps_the_names_that_the_cluster_had() {
     let mut world = site(name_servers::FORMAT - 1, 1);
     let to = without_role(&world);

@@ -6,7 +6,7 @@ use rung_bundle::Manifest;
 use rung_proto::{Digest, InstanceId, NodeId, Role};
 use serde::{Deserialize, Serialize};
 
-use super::CronRecord;
+use super::{CronRecord, State};
 use crate::bindings::{ByRole, verifier_fields};
 use crate::passwords::PasswordChange;
 use crate::release_history::ReleaseHistory;
@@ -106,6 +106,9 @@ pub struct AppRecord {
     /// Who chooses their number: the cluster within these bounds, or nobody but people.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub web_scale: Option<Scale>,
+    /// The percentage of requests by data center, which autoscaled web processes follow.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub traffic: BTreeMap<String, u32>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub workers: BTreeMap<String, WorkerRecord>,
     /// Rises with every change of the app's variables.
@@ -291,6 +294,12 @@ pub struct InstanceRecord {
     /// The index of the entry that last changed this record.
     #[serde(default)]
     pub changed: u64,
+    /// The instance that a move started as its replacement. The move ends when either one drains.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub successor: Option<InstanceId>,
+    /// The start of the last move that it took part in.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub moved_ms: Option<u64>,
 }
 
 /// The role that the processes of a kind run by.
@@ -302,6 +311,14 @@ pub fn role_of(process: Option<&str>) -> Role {
 }
 
 impl InstanceRecord {
+    pub(crate) fn describe_move(&self, to: NodeId, state: &State) -> String {
+        let what = match &self.process {
+            None => format!("a web process of {}", self.app),
+            Some(name) => format!("a worker of {}/{name}", self.app),
+        };
+        format!("move {what} from {} to {}", state.node_name(self.node), state.node_name(to))
+    }
+
     /// The role that it runs by.
     pub fn role(&self) -> Role {
         role_of(self.process.as_deref())

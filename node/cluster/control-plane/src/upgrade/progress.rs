@@ -7,9 +7,10 @@ use rung_proto::{Code, Failure, GroupId, NodeId, OperationId, Role};
 use super::{Baseline, UpgradeTask, healthy_replicas, phase, successor, task};
 use crate::operation::{OperationRecord, Progress, StepRecord};
 use crate::rules::{has_role, rules};
-use crate::state::{AppRecord, State};
+use crate::scheduler::processes::Layout;
+use crate::state::State;
 use crate::view::View;
-use crate::{instances, losses, name_servers, placement};
+use crate::{losses, name_servers, placement};
 
 /// The TTL of load balancers' addresses, plus time for the name servers to follow the state.
 const DNS_EXPIRY_MS: u64 = 5_500;
@@ -123,15 +124,11 @@ impl Check<'_> {
         let (state, view) = (self.state, self.view);
         let is_leaving = |role| placement::evacuated_node(role, state, view) == Some(node);
         let mut here = state.instances.values().filter(|it| it.node == node);
+        let layout = Layout::new(state, view);
         let moving = here.find(|it| {
-            let has_place = |app: &AppRecord| {
-                placement::distribution(app, it.process.as_deref(), state, view).unplaced == 0
-            };
-            // Until the next reconcile pass, no other node may have the role.
-            let mut wanted = placement::role_owners(it.role(), state, view).into_iter();
-            let is_assigning = wanted.any(|other| !state.owns(other, it.role()));
+            let mut groups = layout.groups_of(&it.app).iter();
             is_leaving(it.role())
-                && (is_assigning || state.apps.get(&it.app).is_some_and(has_place))
+                && groups.any(|group| group.process == it.process.as_deref() && group.unplaced == 0)
         });
         if let Some(instance) = moving {
             return Some(format!("moving the processes of {}", instance.app));
@@ -214,9 +211,11 @@ impl Check<'_> {
 
     fn unhealthy_app(&self, node: NodeId, baseline: &Baseline) -> Option<String> {
         let (state, view) = (self.state, self.view);
-        let is_pending = |role: Role| {
-            !state.owns(node, role) && placement::role_owners(role, state, view).contains(&node)
-        };
+        let mut layout = Layout::new(state, view);
+        // Includes the processes that are about to return.
+        layout.rebalance();
+        let is_pending =
+            |role: Role| !state.owns(node, role) && layout.owners(role).contains(&node);
         if is_pending(Role::Web) || is_pending(Role::Worker) {
             return Some("its processes have not returned yet".to_owned());
         }
@@ -226,9 +225,8 @@ impl Check<'_> {
             .values()
             .filter(|app| app.target(dc).is_some() && !baseline.unhealthy_apps.contains(&app.name));
         let app = apps.find(|app| {
-            instances::kinds(app, state).into_iter().any(|process| {
-                let wanted = placement::distribution(app, process, state, view).on;
-                let here = state.processes_of(&app.name, process);
+            layout.groups_of(&app.name).iter().any(|group| {
+                let (wanted, here) = (layout.counts(group), group.instances.iter());
                 let here: Vec<_> = here.filter(|it| it.node == node && !it.drain).collect();
                 here.len() < wanted.get(&node).copied().unwrap_or(0) as usize
                     || here.iter().any(|it| !view.is_healthy(node, it.id))

@@ -145,7 +145,7 @@ mod tests {
         let nodes = [node(1, "east"), node(2, "east"), node(3, "west")].into();
         let mut state = State { nodes, ..State::default() };
         let owners = [(NodeId(1), Epoch(5)), (NodeId(3), Epoch(9))].into();
-        state.roles.insert(Role::Cache, RoleRecord { want: 2, owners });
+        state.roles.insert(Role::Cache, RoleRecord { want: 2, owners, ..RoleRecord::default() });
         let nodes = |dc: &str| -> Vec<u64> {
             of_dc(dc, &state).into_iter().map(|member| member.node.0).collect()
         };
@@ -164,7 +164,7 @@ mod tests {
         let mut of_west = |want, owners: &[(u64, u64)]| -> Vec<u64> {
             let owners =
                 owners.iter().map(|(node, epoch)| (NodeId(*node), Epoch(*epoch))).collect();
-            state.roles.insert(Role::Cache, RoleRecord { want, owners });
+            state.roles.insert(Role::Cache, RoleRecord { want, owners, ..RoleRecord::default() });
             of_dc("west", &state).into_iter().map(|member| member.node.0).collect()
         };
         assert_eq!(of_west(1, &[(1, 5), (2, 9)]), [1]);

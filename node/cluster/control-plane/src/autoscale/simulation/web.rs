@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use rung_proto::NodeId;
 
-use super::{Group, Process, Processes, STEP_MS, follow};
+use super::{Group, LOOK_MS, Process, Processes, STEP_MS, TELL_MS, follow};
 use crate::autoscale::{Balancer, Load, Requests};
 
 /// What an instance does with many requests at once.
@@ -28,13 +28,15 @@ pub struct App {
     pub pause_ms: u64,
     /// Answers that go on for ever, as streams of events do.
     pub streams: u64,
-    /// Instances are placed in these data centers by turns.
+    /// The recorded percentages of requests by data center.
+    pub traffic: BTreeMap<String, u32>,
+    /// Instances are placed in these data centers, in proportion to `traffic`.
     pub dcs: Vec<&'static str>,
     /// Clients come to the balancers of these by turns.
     pub entrances: Vec<&'static str>,
     /// When each client that pauses goes on.
     pauses: VecDeque<u64>,
-    instances: VecDeque<Process<Vec<Request>>>,
+    instances: BTreeMap<&'static str, VecDeque<Process<Vec<Request>>>>,
     counted: [u64; 2],
     /// The slowest answer since this was reset.
     pub slowest_ms: u64,
@@ -55,30 +57,44 @@ impl App {
             clients: 0,
             pause_ms: 0,
             streams: 0,
+            traffic: BTreeMap::new(),
             dcs: vec!["east"],
             entrances: vec!["east"],
             pauses: VecDeque::new(),
-            instances: VecDeque::new(),
+            instances: BTreeMap::new(),
             counted: [0; 2],
             slowest_ms: 0,
         }
     }
 
     fn under_way(&self) -> usize {
-        self.instances.iter().map(|instance| instance.work.len()).sum()
+        self.instances.values().flatten().map(|instance| instance.work.len()).sum()
     }
 
     fn under_way_at(&self, entrance: &str) -> u64 {
-        let all = self.instances.iter().flat_map(|instance| &instance.work);
+        let all = self.instances.values().flatten().flat_map(|instance| &instance.work);
         all.filter(|request| request.entrance == entrance).count() as u64
     }
 
     /// The places of the instances that serve, each with its data center.
     fn serving(&self, now_ms: u64) -> Vec<(usize, &'static str)> {
-        let stay = self.instances.iter().enumerate().filter(|(_, instance)| !instance.drains);
-        let placed = stay.zip(self.dcs.iter().cycle());
-        let serving = placed.filter(|((_, instance), _)| instance.serves_ms <= now_ms);
-        serving.map(|((place, _), dc)| (place, *dc)).collect()
+        let mut serving = Vec::new();
+        for (dc, instances) in &self.instances {
+            let all = instances.iter().enumerate();
+            let ready = all.filter(|(_, it)| !it.drains && it.serves_ms <= now_ms);
+            serving.extend(ready.map(|(place, _)| (place, *dc)));
+        }
+        serving
+    }
+
+    /// The wanted number of instances in each data center.
+    fn quotas(&self) -> Vec<(&'static str, u32)> {
+        let mut quotas: Vec<(&'static str, u32)> = self.dcs.iter().map(|dc| (*dc, 0)).collect();
+        let percent = |dc: &str| self.traffic.get(dc).map_or(1, |it| (*it).max(1));
+        for _ in 0..self.group.wanted {
+            quotas.iter_mut().min_by_key(|it| it.1 * 10_000 / percent(it.0)).unwrap().1 += 1;
+        }
+        quotas
     }
 
     /// Lets time pass with so many clients.
@@ -91,33 +107,44 @@ impl App {
 
     fn step(&mut self) {
         let now_ms = self.group.now_ms;
-        follow(
-            &mut self.instances,
-            self.group.wanted,
-            now_ms + self.group.start_up_ms,
-            Vec::is_empty,
-        );
+        if now_ms.is_multiple_of(LOOK_MS) {
+            for (dc, quota) in self.quotas() {
+                let instances = self.instances.entry(dc).or_default();
+                follow(instances, quota, now_ms + self.group.start_up_ms, Vec::is_empty);
+            }
+        }
         self.answer(now_ms);
         self.pauses.retain(|until_ms| *until_ms > now_ms);
         let busy = self.under_way() + self.pauses.len();
         let serving = self.serving(now_ms);
         for _ in busy..self.clients {
             let entrance = *self.entrances.iter().min_by_key(|it| self.under_way_at(it)).unwrap();
-            let cost =
-                |(place, dc): &&(usize, &str)| (*dc != entrance, self.instances[*place].work.len());
-            let Some((place, _)) = serving.iter().min_by_key(cost) else { break };
+            let cost = |(place, dc): &&(usize, &str)| {
+                (*dc != entrance, self.instances[*dc][*place].work.len())
+            };
+            let Some((place, dc)) = serving.iter().min_by_key(cost) else { break };
             let request = Request { entrance, came_ms: now_ms, left_ms: self.takes_ms };
-            self.instances[*place].work.push(request);
+            self.instances.get_mut(*dc).unwrap()[*place].work.push(request);
         }
-        let stay = self.instances.iter().filter(|instance| !instance.drains).count();
+        let stay = self.instances.values().flatten().filter(|instance| !instance.drains).count();
         let starting = (stay - serving.len()) as u32;
         let processes = Processes { serving: serving.len() as u32, starting, failing: 0 };
         let count = |dc: &str| serving.iter().filter(|(_, there)| *there == dc).count() as u32;
         let serving: BTreeMap<_, _> =
             self.dcs.iter().map(|dc| ((*dc).to_owned(), count(dc))).collect();
-        let balancers = self.balancers();
-        self.group
-            .step(processes, |at_ms| Load::Requests(Some(Requests { at_ms, balancers, serving })));
+        let is_reported = (now_ms + STEP_MS).is_multiple_of(TELL_MS) || self.group.load.is_none();
+        let balancers = if is_reported { self.balancers() } else { Vec::new() };
+        let before = self.group.wanted;
+        self.group.step(processes, |at_ms| {
+            Load::Requests(Some(Requests { at_ms, balancers, serving, are_movable: true }))
+        });
+        let Group { memory, wanted, now_ms, .. } = &mut self.group;
+        if now_ms.is_multiple_of(LOOK_MS)
+            && let Some(new) =
+                memory.requests.traffic.revise(&self.traffic, *wanted != before, *now_ms)
+        {
+            self.traffic = new;
+        }
     }
 
     /// The first one has the streams, and counts what has ended at all of them.
@@ -134,7 +161,7 @@ impl App {
     /// Works for one step of the clock.
     fn answer(&mut self, now_ms: u64) {
         let all = self.under_way() as f64;
-        for instance in &mut self.instances {
+        for instance in self.instances.values_mut().flatten() {
             let mut time = match self.nature {
                 Nature::Calculates => STEP_MS as f64,
                 Nature::Waits => f64::INFINITY,

@@ -47,6 +47,7 @@ fn state() -> State {
         targets: BTreeMap::new(),
         web: 2,
         web_scale: None,
+        traffic: Default::default(),
         workers: BTreeMap::new(),
         env_version: 0,
         env_names: BTreeMap::new(),
