@@ -197,6 +197,7 @@ impl Manifest {
             self.cache.is_some() || on_postgres || self.cdn.is_some() || self.files.is_some();
         let is_new_cache = |cache: Cache| cache.scope == CacheScope::Cluster || cache.headroom > 0;
         match (is_newest, is_new) {
+            _ if self.db.is_some_and(|db| db.pool.is_some()) => 15,
             _ if self.bucket.as_ref().is_some_and(|it| it.honor_private_acl.is_some()) => 14,
             _ if web.routing.as_ref().is_some_and(|it| it.connections_per_ip.is_some()) => 14,
             _ if self.cache.is_some_and(Cache::needs_format_12) => 12,
@@ -232,6 +233,15 @@ pub struct Db {
     /// The locale that it is created with, on PostgreSQL.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub locale: Option<Locale>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pool: Option<TransactionPool>,
+}
+
+/// Clients share the sessions of a PostgreSQL server between transactions.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct TransactionPool {
+    /// Server sessions per node. The default depends on `max_connections`.
+    pub size: Option<u16>,
 }
 
 /// A fixed number of instances, or bounds for the autoscaler.
@@ -342,6 +352,8 @@ struct RawDb {
     replicas: Option<Spanned<u32>>,
     engine: Option<Spanned<String>>,
     locale: Option<Spanned<String>>,
+    pool: Option<Spanned<String>>,
+    pool_size: Option<Spanned<u16>>,
 }
 
 #[derive(Deserialize)]
@@ -470,7 +482,30 @@ fn db_of(raw: &RawDb) -> Result<Db, (usize, String)> {
         };
         parsed.map_err(|message| (locale.span().start, message))
     });
-    Ok(Db { replicas, engine, locale: locale.transpose()? })
+    Ok(Db { replicas, engine, locale: locale.transpose()?, pool: pool_of(raw, engine)? })
+}
+
+fn pool_of(
+    raw: &RawDb,
+    engine: Option<Engine>,
+) -> Result<Option<TransactionPool>, (usize, String)> {
+    let (span, message) = match (&raw.pool, &raw.pool_size) {
+        (None, None) => return Ok(None),
+        (None, Some(size)) => (size.span(), "pool_size needs pool = \"transaction\""),
+        (Some(pool), _) if pool.get_ref() != "transaction" => {
+            (pool.span(), "expected \"transaction\"; omit pool to give each client its own session")
+        }
+        (Some(pool), _) if engine != Some(Engine::Postgres) => {
+            (pool.span(), "pooling needs engine = \"postgres\"")
+        }
+        (_, Some(size)) if !(1..=10_000).contains(size.get_ref()) => {
+            (size.span(), "pool_size must be between 1 and 10000")
+        }
+        (_, size) => {
+            return Ok(Some(TransactionPool { size: size.as_ref().map(|it| *it.get_ref()) }));
+        }
+    };
+    Err((span.start, message.to_owned()))
 }
 
 fn milliseconds(duration: Duration) -> u64 {

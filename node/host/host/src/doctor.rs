@@ -68,7 +68,7 @@ pub fn examine(running: &Node, view: &View) -> Vec<Finding> {
         }
         findings.extend(machine(name, &soft.host));
         for limit in soft.limits.iter().filter(|_| view.is_up(record.id)) {
-            let next = format!("raise {} on {name}, or add nodes", limit.option);
+            let next = limit.remedy(name);
             findings.push(finding(Severity::Warning, "limits", limit.describe(name), &next));
         }
     }

@@ -29,11 +29,14 @@ use crate::wire::{WireStream, fatal};
 
 mod cancel;
 mod outlived;
+mod pool;
+mod pooled;
 mod progress;
 mod shelf;
 
-use cancel::cancel;
+use cancel::{cancel, is_still_serving};
 use outlived::Outlived;
+pub(crate) use pooled::PooledClient;
 use progress::{Progress, Way};
 use shelf::AppShelf;
 
@@ -49,6 +52,9 @@ const LAST_WORDS: Duration = Duration::from_millis(100);
 const PIECE: usize = 16 * 1024;
 /// Another node asks for a server that is not here.
 const CODE_NOT_HERE: u32 = 1;
+const READY: &[u8] = b"Z\0\0\0\x05I";
+/// The cluster format whose nodes route cancel requests that have a server's process ID.
+const REAL_PROCESS_IDS: u32 = 15;
 
 /// In the place of a term: it is a client who comes, or one who only reads, and takes a copy.
 const CLIENT: u64 = 0;
@@ -107,6 +113,18 @@ pub(crate) struct ServerSession {
     key: Option<CancelKey>,
     startup: Startup,
     relay: Relay,
+    group: GroupId,
+    /// Counts it in [`Progress::sessions`].
+    _counted: Option<Arc<()>>,
+}
+
+impl ServerSession {
+    /// Whether its server still has the role for which it was chosen.
+    fn is_current(&self, shared: &Shared) -> bool {
+        let places = shared.config.postgres.borrow();
+        let place = places.get(&self.startup.database).filter(|it| it.group == self.group);
+        place.is_some_and(|place| place.is_at(self.node, self.reads, shared.config.node))
+    }
 }
 
 /// Why there is no session.
@@ -114,6 +132,12 @@ pub(crate) enum Refused {
     /// The server's own message.
     ByServer(BytesMut),
     ByNode(SqlError),
+}
+
+impl Refused {
+    fn is_server_full(&self) -> bool {
+        matches!(self, Self::ByServer(it) if rung_postgres::error_code(&it[5..]) == Some(b"53300"))
+    }
 }
 
 /// Begins a session on the server, and gives what the client is told then. A server that is
@@ -125,12 +149,19 @@ pub(crate) async fn begin(
 ) -> Result<(ServerSession, BytesMut), Refused> {
     // The rest is for what came before.
     let patience = shared.config.limits.startup / 2;
+    let (relay, reads) = (new_relay(shared, &startup), only_reads(&startup));
+    let (session, mut greeting) = begin_with(shared, startup, relay, reads, patience).await?;
+    let real = session.key.filter(|_| shared.format.load(Ordering::Relaxed) >= REAL_PROCESS_IDS);
+    place.cancel_key(real.map(|key| key.process)).encode(&mut greeting);
+    greeting.extend_from_slice(READY);
+    Ok((session, greeting))
+}
+
+fn new_relay(shared: &Arc<Shared>, startup: &Startup) -> Relay {
     let shelf = AppShelf { shared: Arc::clone(shared), startup: startup.clone() };
-    let writes = Arc::clone(&progress_of(shared, &startup.database).writes);
-    let activity = progress_of(shared, &startup.database).activity.clone();
-    let relay = Relay::new(writes, Arc::new(shelf)).with_activity(activity);
-    let reads = only_reads(&startup);
-    begin_with(shared, startup, place, relay, reads, patience).await
+    let progress = progress_of(shared, &startup.database);
+    let activity = progress.activity.clone();
+    Relay::new(Arc::clone(&progress.writes), Arc::new(shelf)).with_activity(activity)
 }
 
 /// Whether a client has come by `DATABASE_REPLICA_URL`.
@@ -152,45 +183,58 @@ fn progress_of(shared: &Shared, database: &str) -> Arc<Progress> {
 async fn begin_with(
     shared: &Shared,
     startup: Startup,
-    place: &Place,
     relay: Relay,
     mut reads: bool,
     patience: Duration,
 ) -> Result<(ServerSession, BytesMut), Refused> {
     let until = Instant::now() + patience;
-    let shown = CancelKey { process: place.process(), secret: place.secret() };
     let mut places = shared.config.postgres.clone();
     loop {
         let begun = async {
             places.mark_unchanged();
+            let group = place_of(shared, &startup.database)?.group;
             let (mut server, node) = match reads {
                 true => {
-                    let group = place_of(shared, &startup.database)?.group;
                     progress_of(shared, &startup.database).begins(group).await;
                     connect_to_copy(shared, &startup.database).await?
                 }
                 false => connect(shared, &startup.database).await?,
             };
             let failed = |error: std::io::Error| error.to_string();
-            let begun = rung_postgres::log_in(&mut server, &startup, shown).await;
+            let begun = rung_postgres::log_in(&mut server, &startup).await;
             let begun = begun.map_err(failed)?;
             if let Begun::Ready { greeting, .. } = &begun {
                 let tie = rung_postgres::go_on(&mut server, greeting, &relay).await;
                 if let Some(tie) = tie.map_err(failed)? {
-                    return Ok((server, node, Err(tie)));
+                    return Ok((server, (node, group), Err(tie)));
                 }
             }
-            Ok::<_, String>((server, node, Ok(begun)))
+            Ok::<_, String>((server, (node, group), Ok(begun)))
         };
         let left = until.saturating_duration_since(Instant::now());
         let why = match timeout(left, begun).await {
-            Ok(Ok((server, node, Ok(Begun::Ready { greeting, key })))) => {
-                let is_behind = false;
-                let session = ServerSession { server, node, reads, is_behind, key, startup, relay };
+            Ok(Ok((server, (node, group), Ok(Begun::Ready { greeting, key })))) => {
+                let count = || Arc::clone(&progress_of(shared, &startup.database).sessions);
+                let counted = (!reads).then(count);
+                let session = ServerSession {
+                    server,
+                    node,
+                    reads,
+                    is_behind: false,
+                    key,
+                    startup,
+                    relay,
+                    group,
+                    _counted: counted,
+                };
                 return Ok((session, greeting));
             }
             Ok(Ok((_, _, Ok(Begun::Refused(message))))) => {
-                return Err(Refused::ByServer(message));
+                let refused = Refused::ByServer(message);
+                shared
+                    .sessions_refused
+                    .fetch_add(refused.is_server_full().into(), Ordering::Relaxed);
+                return Err(refused);
             }
             Ok(Ok((_, _, Err(tie)))) => return Err(Refused::ByNode(moved(tie.text()))),
             Ok(Ok((_, _, Ok(Begun::NotYet)))) => "it is starting".to_owned(),
@@ -300,12 +344,16 @@ pub(crate) async fn serve(
             return;
         }
         let patience = shared.config.limits.primary_wait;
-        match begin_with(shared, startup, place, relay, reads, patience).await {
+        match begin_with(shared, startup, relay, reads, patience).await {
             Ok((next, _)) => session = next,
             Err(Refused::ByNode(error)) => break Some(fatal(&error)),
             Err(Refused::ByServer(message)) => break Some(message),
         }
     };
+    close(client, last_words).await;
+}
+
+async fn close(mut client: impl AsyncWrite + Unpin, last_words: Option<BytesMut>) {
     let farewell = async {
         if let Some(message) = last_words {
             client.write_all(&message).await?;
@@ -324,7 +372,7 @@ async fn relay(
     session: &mut ServerSession,
     place: &Place,
 ) -> End {
-    let ServerSession { server, node, reads, is_behind, key, startup, relay } = session;
+    let ServerSession { server, node, reads, is_behind, key, startup, relay, .. } = session;
     let (me, node, at_copy) = (shared.config.node, *node, *reads);
     let database = &startup.database;
     let (mut shutdown, mut places) = (shared.shutdown.subscribe(), shared.config.postgres.clone());
@@ -376,7 +424,11 @@ async fn relay(
         tokio::select! {
             end = &mut relayed => {
                 *is_behind = lags.load(Ordering::Relaxed);
-                return end;
+                let was_terminated = std::mem::take(&mut relay.memory().was_terminated);
+                // On a replica, the node itself terminates sessions before an election.
+                let ends = was_terminated && !at_copy
+                    && Box::pin(is_still_serving(shared, startup, node)).await;
+                return if ends { End::Asked } else { end };
             }
             Ok(()) = when_woken(canceled.changed()) => {
                 if let Some(key) = *key {
@@ -409,7 +461,7 @@ async fn confirms_no_more(shared: &Shared, database: &str, node: NodeId, lease: 
 /// What a client is told whose session ends.
 fn last_words(end: End) -> Option<BytesMut> {
     let error = match end {
-        End::Client | End::Server | End::Moves => return None,
+        End::Client | End::Server | End::Moves | End::Idle => return None,
         End::Tied(tie) => moved(tie.text()),
         End::Asked => {
             let message = "terminating connection due to administrator command";
@@ -457,6 +509,9 @@ pub(crate) async fn serve_stream(shared: Arc<Shared>, header: Bytes, mut stream:
     let Ok(mut server) = connect_here(socket, who).await else {
         return stream.abort(CODE_NOT_HERE);
     };
+    let group = parse_header(&header).filter(|_| who == CLIENT).map(|(group, _)| group);
+    let database = places.iter().find(|(_, place)| Some(place.group) == group);
+    let _counted = database.map(|(name, _)| Arc::clone(&progress_of(&shared, name).sessions));
     let passed = match lease {
         Some(lease) => {
             let patience = shared.config.limits.primary_wait;

@@ -3,13 +3,15 @@
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicI32, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicI32, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::Bytes;
+use futures_util::future::join_all;
 use rung_net::{Listener, PoolConfig, Service, WorkerPool};
+use rung_postgres::CancelKey;
 use rung_proto::NodeId;
 use rung_proto::format::FORMAT;
 use rung_shard::{Directory, Shard};
@@ -44,6 +46,10 @@ const BETWEEN_PROBES: Duration = Duration::from_secs(5);
 const UNANSWERED_PROBES: u32 = 6;
 /// Bits of a process number that are the connection's; those above are the node's.
 const PROCESS_BITS: u32 = 19;
+/// Linux assigns process IDs below this.
+const MAX_PID: i32 = 1 << 22;
+/// With a server's process ID, these bits of the secret narrow down the client's node instead.
+const NODE_HINT: i32 = 0xf << PROCESS_BITS;
 
 /// How the server is set up.
 #[derive(Clone)]
@@ -108,6 +114,9 @@ pub(crate) struct Shared {
     pub shutdown: watch::Sender<bool>,
     /// Makes the salts of users who do not exist.
     pub secret: [u8; 32],
+    /// Counts the refusals for lack of a session on a PostgreSQL server.
+    pub sessions_refused: AtomicU64,
+    pool_sizes: ArcSwap<HashMap<String, usize>>,
     users: ArcSwap<Users>,
     tls: ArcSwapOption<ServerTls>,
     places: Mutex<HashMap<i32, Taken>>,
@@ -117,7 +126,8 @@ pub(crate) struct Shared {
 /// Who has a place.
 struct Taken {
     user: Arc<str>,
-    secret: i32,
+    /// The key that the client has received.
+    key: CancelKey,
     cancellation: Cancellation,
 }
 
@@ -151,6 +161,8 @@ impl Shared {
             spared: Arc::new(Answers::new(limits.kept_answers)),
             shutdown: watch::Sender::new(false),
             secret: rand::random(),
+            sessions_refused: AtomicU64::new(0),
+            pool_sizes: ArcSwap::default(),
             users: ArcSwap::default(),
             tls: ArcSwapOption::empty(),
             places: Mutex::default(),
@@ -161,6 +173,11 @@ impl Shared {
 
     pub fn users(&self) -> Arc<Users> {
         self.users.load_full()
+    }
+
+    /// `None` if the database's clients are not pooled.
+    pub fn pool_size(&self, database: &str) -> Option<usize> {
+        self.pool_sizes.load().get(database).copied()
     }
 
     /// What is shown to clients that ask for TLS now.
@@ -188,8 +205,8 @@ impl Shared {
                 break process;
             }
         };
-        let user = user.into();
-        places.insert(process, Taken { user, secret, cancellation: cancellation.clone() });
+        let (user, key) = (user.into(), CancelKey { process, secret });
+        places.insert(process, Taken { user, key, cancellation: cancellation.clone() });
         drop(places);
         Some(Place { shared: self.clone(), process, secret, cancellation })
     }
@@ -202,25 +219,30 @@ impl Shared {
 
     /// Cancels what a connection does, here or on the node that it is on.
     pub async fn cancel(&self, process: i32, secret: i32) {
-        let bits = process & !((1 << PROCESS_BITS) - 1);
-        if bits == node_bits(self.config.node) {
-            self.cancel_here(process, secret);
+        if self.cancel_here(process, secret) {
+            return;
         }
+        let may_have = |bits: i32| {
+            bits == process & !((1 << PROCESS_BITS) - 1)
+                || (1..MAX_PID).contains(&process) && (bits ^ secret) & NODE_HINT == 0
+        };
         let directory = self.config.directory.borrow().clone();
-        let others = directory.nodes.iter().filter(|node| **node != self.config.node);
-        for node in others.filter(|node| node_bits(**node) == bits) {
-            link::forward_cancel(&self.config, *node, process, secret).await;
+        let mut requests = Vec::new();
+        for &node in &directory.nodes {
+            if node != self.config.node && may_have(node_bits(node)) {
+                requests.push(link::forward_cancel(&self.config, node, process, secret));
+            }
         }
+        join_all(requests).await;
     }
 
-    pub fn cancel_here(&self, process: i32, secret: i32) {
+    /// Returns whether a client of this node has that key.
+    pub fn cancel_here(&self, process: i32, secret: i32) -> bool {
         let places = self.places();
-        let found = places.get(&process).filter(|taken| taken.secret == secret);
+        let found = places.values().find(|taken| taken.key == CancelKey { process, secret });
         let cancellation = found.map(|taken| taken.cancellation.clone());
         drop(places);
-        if let Some(cancellation) = cancellation {
-            cancellation.cancel();
-        }
+        cancellation.inspect(Cancellation::cancel).is_some()
     }
 }
 
@@ -239,6 +261,17 @@ impl Place {
 
     pub fn secret(&self) -> i32 {
         self.secret
+    }
+
+    /// The client's key for cancel requests, with the process ID of its server if it has its own.
+    pub fn cancel_key(&self, server: Option<i32>) -> CancelKey {
+        let Some(process) = server else {
+            return CancelKey { process: self.process, secret: self.secret };
+        };
+        let secret = (self.secret & !NODE_HINT) | (self.process & NODE_HINT);
+        let key = CancelKey { process, secret };
+        self.shared.places().entry(self.process).and_modify(|taken| taken.key = key);
+        key
     }
 
     pub fn cancellation(&self) -> Cancellation {
@@ -317,6 +350,22 @@ impl Server {
     /// These may connect from now on. Connections of users who are gone stay.
     pub fn set_users(&self, records: Vec<UserRecord>) {
         self.shared.users.rcu(|users| users.replaced_by(records.clone()));
+    }
+
+    /// Enables transaction pooling for new clients of these PostgreSQL databases.
+    pub fn set_pool_sizes(&self, sizes: HashMap<String, usize>) {
+        self.shared.pool_sizes.store(Arc::new(sizes));
+    }
+
+    /// The sessions on a database's primary that pass through this node: all, if it is here.
+    pub fn postgres_sessions(&self, database: &str) -> usize {
+        let all = self.shared.progress.lock().unwrap_or_else(PoisonError::into_inner);
+        all.get(database).map_or(0, |progress| Arc::strong_count(&progress.sessions) - 1)
+    }
+
+    /// How often `max_connections` or a pool's timeout has denied a client a session.
+    pub fn postgres_sessions_refused(&self) -> u64 {
+        self.shared.sessions_refused.load(Ordering::Relaxed)
     }
 
     /// Other nodes are asked only for what the cluster's format has.
@@ -425,7 +474,8 @@ mod tests {
             let room = has_room(&taken, user, 2_000);
             if room {
                 let (user, cancellation) = (user.into(), Cancellation::default());
-                taken.insert(taken.len() as i32, Taken { user, secret: 0, cancellation });
+                let key = CancelKey { process: 0, secret: 0 };
+                taken.insert(taken.len() as i32, Taken { user, key, cancellation });
             }
             room
         };

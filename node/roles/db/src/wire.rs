@@ -9,8 +9,8 @@ mod startup;
 mod stream;
 
 pub(crate) use connection::serve;
-pub(crate) use encode::fatal;
 pub use encode::{Severity, Status};
+pub(crate) use encode::{failed_request, fatal};
 pub(crate) use frontend::MAX_MESSAGE;
 use rung_proto::trace::TraceId;
 pub use rung_scram::{ParseVerifierError, ScramVerifier};

@@ -13,6 +13,21 @@ pub struct LimitStatus {
 }
 
 impl LimitStatus {
+    /// The name of a PostgreSQL server's `max_connections`, which more nodes do not raise.
+    pub const POSTGRES: &str = "postgres-connections";
+
+    /// What an operator can do about it.
+    pub fn remedy(&self, node: &str) -> String {
+        match self.name.as_str() {
+            Self::POSTGRES => {
+                "share sessions with pool = \"transaction\" under [db] in rung.toml, \
+                               or raise max_connections with `ctl db set`"
+                    .to_owned()
+            }
+            _ => format!("raise {} on {node}, or add nodes", self.option),
+        }
+    }
+
     /// One line for `ctl doctor` and alerts.
     pub fn describe(&self, node: &str) -> String {
         let verb = if self.is_reached { "has reached" } else { "is close to" };

@@ -208,13 +208,31 @@ fn a_locale_needs_postgresql_and_format_8() {
 }
 
 #[test]
+fn pooling_needs_postgresql_and_format_15() {
+    let with = |lines: &str| format!("{HELLO}[db]\nengine = 'postgres'\n{lines}\n");
+    let manifest = parse_manifest(&with("pool = 'transaction'\npool_size = 7")).unwrap();
+    assert_eq!((manifest.db.unwrap().pool.unwrap().size, manifest.format()), (Some(7), 15));
+    for (text, expected) in [
+        (with("pool = 'statement'"), "expected \"transaction\""),
+        (with("pool_size = 7"), "needs pool"),
+        (with("pool = 'transaction'\npool_size = 0"), "between 1 and"),
+        (with("pool = 'transaction'").replace("postgres", "embedded"), "needs engine"),
+    ] {
+        assert!(error_of(&text).message.contains(expected), "{text}");
+    }
+}
+
+#[test]
 fn an_engine_is_named_or_left_to_the_database() {
     let with = |lines: &str| format!("{HELLO}[db]\n{lines}\n");
     let db = |lines| parse_manifest(&with(lines)).unwrap();
-    assert_eq!(db("").db, Some(Db { replicas: 2, engine: None, locale: None }));
+    assert_eq!(db("").db, Some(Db { replicas: 2, engine: None, locale: None, pool: None }));
     assert_eq!(db("").format(), 1);
     let postgres = db("engine = \"postgres\"");
-    assert_eq!(postgres.db, Some(Db { replicas: 2, engine: Some(Engine::Postgres), locale: None }));
+    assert_eq!(
+        postgres.db,
+        Some(Db { replicas: 2, engine: Some(Engine::Postgres), locale: None, pool: None })
+    );
     assert_eq!(postgres.format(), 4);
     let line = HELLO.matches('\n').count() + 2;
     assert_eq!(error_of(&with("engine = \"mysql\"")).line, Some(line));

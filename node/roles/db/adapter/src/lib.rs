@@ -6,6 +6,7 @@ mod app_metrics;
 mod certificate;
 mod dumps;
 mod metrics;
+mod pooling;
 mod port;
 mod requests;
 mod shard_findings;
@@ -168,7 +169,9 @@ impl NodeRole for DbRole {
         let Some(server) = self.port.server() else { return Vec::new() };
         let refused = server.statistics().counters().connections_refused;
         let max = port::max_connections(&self.host.limits);
-        vec![store_usage("db-connections", server.connections(), max, refused)]
+        let mut all = vec![store_usage("db-connections", server.connections(), max, refused)];
+        all.extend(pooling::usage(&self.host.control.state(), &server));
+        all
     }
 
     fn metrics(&self, out: &mut String) {

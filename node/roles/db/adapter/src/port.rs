@@ -64,6 +64,7 @@ impl Actor for SqlPort {
         if let Some(server) = &self.server {
             let state = self.role.host.control.state();
             server.speak(state.format);
+            server.set_pool_sizes(crate::pooling::sizes(&state));
             server.set_users(users(&state));
         }
         Ok(())

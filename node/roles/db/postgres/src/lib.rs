@@ -61,6 +61,7 @@ pub use home::Home;
 pub use install::{Installation, OLDEST, installed};
 pub use lease::Lease;
 pub use ledger::{Entry, Ledger, Place, Term};
+pub use memory::pooled::{ServerState, StatefulNames};
 #[cfg(feature = "simulation")]
 pub use mistakes::{Mistake, mistake};
 pub use moment::{Moments, moments, replay_archive};
@@ -74,14 +75,14 @@ pub use relay::{End, Relay, Turn};
 pub use replayed::{DataDirectory, Replayed};
 pub use sealed::Acceptance;
 pub use server::{NewDatabase, ServerConfig, ServerHandle};
-pub use session::{Begun, cancel, go_on, log_in, may_cancel};
+pub use session::{Begun, cancel, go_on, log_in, may_cancel, stateful_names};
 pub use settings::tuning::ServerSettings;
 pub use socket::ServerSocket;
 pub use spared::{Found, Keep, Shelf};
 pub use statistics::{current_settings, data_bytes, has_stateful_functions, top_statements};
 pub use traces::Tie;
 pub use when_woken::when_woken;
-pub use wire::{CancelKey, ReservedSetting, Startup, parse_any};
+pub use wire::{CancelKey, ReservedSetting, Startup, error_code, is_one_request, parse_any};
 
 /// The superuser of each server. No database of the cluster can have its name, which is also
 /// that of its user.

@@ -14,6 +14,9 @@ use crate::told::Told;
 use crate::traces::{REPORTED, Tie, Trace, traces};
 use crate::wire::{HEADER, Malformed, header};
 
+pub mod pooled;
+mod statements;
+
 /// So much of a request is read, in bytes. Of a longer one, only that it is one.
 const MAX_READ: usize = 64 * 1024;
 /// The same for the text of a statement. The state of a session that runs a longer one is unknown.
@@ -34,10 +37,11 @@ type Setting = (Box<[u8]>, Box<[u8]>);
 /// What a client asks for at once: up to a Sync, or in a Query.
 #[derive(Default, Debug)]
 struct Request {
-    /// Prepared statements that it makes, with their messages, or gives up.
-    steps: Vec<(Box<[u8]>, Option<Bytes>)>,
-    /// How many of them the server has done.
-    done: usize,
+    /// Its Parse and Close messages that have no response yet.
+    steps: VecDeque<statements::Step>,
+    /// Messages of the extended protocol that were sent, and that have completed.
+    sent: usize,
+    completed: usize,
     traces: Vec<Trace>,
     /// Bytes of all those messages.
     size: usize,
@@ -96,6 +100,9 @@ pub struct Memory {
     pub is_telling: bool,
     /// What it does for a request whose life is followed.
     pub told: Option<Told>,
+    pub pooled: Option<Box<pooled::Pooled>>,
+    /// The server exited with `57P01`: at a shutdown, or because of `pg_terminate_backend`.
+    pub was_terminated: bool,
 }
 
 impl Default for Memory {
@@ -122,6 +129,8 @@ impl Default for Memory {
             ended: (0, 0),
             is_telling: false,
             told: None,
+            pooled: None,
+            was_terminated: false,
         }
     }
 }
@@ -251,10 +260,13 @@ impl Memory {
             let Some((kind, body)) = header(rest)? else { return Ok(length) };
             let read = body.min(match kind {
                 b'Q' | b'P' => MAX_TEXT,
-                b'B' | b'C' => MAX_READ,
+                b'B' | b'C' | b'D' => MAX_READ,
                 _ => 0,
             });
             let Some(message) = rest.get(..HEADER + read) else { return Ok(length) };
+            if !self.prepare_for(kind, &message[HEADER..], length) {
+                return Ok(length);
+            }
             self.request(kind, message, read == body);
             self.missing = HEADER + body;
         }
@@ -270,31 +282,30 @@ impl Memory {
         match kind {
             b'Q' => {
                 let text = body.strip_suffix(&[0]).unwrap_or(body);
-                request.traces = read(text, is_whole);
-                // The statement without a name ends with the next Query.
-                self.forget(b"");
+                request.traces.extend(read(text, is_whole));
             }
             b'P' => {
                 let (name, text) = split(body);
                 let (text, _) = split(text);
-                self.mark(name, read(text, is_whole));
                 let is_kept = is_whole && body.len() <= MAX_READ;
                 let message = if is_kept { Bytes::copy_from_slice(message) } else { Bytes::new() };
                 request.size += message.len();
-                request.steps.push((name.into(), Some(message)));
+                request.add_step(name, Some(message), read(text, is_whole));
             }
-            b'B' if !self.marked.is_empty() => {
+            b'B' => {
                 let (name, _) = split(split(body).1);
-                request.traces.extend(self.marked.get(name).into_iter().flatten().cloned());
+                let traces = self.traces_of(name, Some(&request));
+                request.traces.extend(traces);
             }
             b'C' if body.first() == Some(&b'S') => {
-                request.steps.push((split(&body[1..]).0.into(), None));
+                request.add_step(split(&body[1..]).0, None, Vec::new());
             }
             // Of a portal. The server answers it alike.
-            b'C' => request.steps.push((b"\0"[..].into(), None)),
+            b'C' => request.add_step(b"\0", None, Vec::new()),
             b'X' => self.is_over = true,
             _ => {}
         }
+        request.sent += usize::from(b"PBDEC".contains(&kind));
         if request.steps.len() + request.traces.len() > MAX_ASKED || request.size > MAX_KEPT {
             self.ties.insert(Tie::Statement);
             request = Request::default();
@@ -310,16 +321,6 @@ impl Memory {
         }
     }
 
-    fn mark(&mut self, name: &[u8], traces: Vec<Trace>) {
-        if traces.is_empty() {
-            self.marked.remove(name);
-        } else if self.marked.len() < MAX_ASKED {
-            self.marked.insert(name.into(), traces);
-        } else {
-            self.ties.insert(Tie::Statement);
-        }
-    }
-
     /// Notes a message of the server. Of rows it need not hear.
     pub fn note(&mut self, kind: u8, body: &[u8]) {
         // Notices and settings may come at any time.
@@ -327,6 +328,7 @@ impl Memory {
             self.unanswered.said.clear();
             (self.unanswered.is_all, self.unanswered.is_repeated) = (false, false);
         }
+        self.track_statements(kind, body);
         match kind {
             b'S' => {
                 let (name, value) = split(body);
@@ -335,11 +337,6 @@ impl Memory {
             b'C' => {
                 self.writes |= !only_reads(body);
                 self.ended.0 += 1;
-            }
-            b'1' | b'3' => {
-                if let Some(request) = self.asked.front_mut().or(self.next.as_mut()) {
-                    request.done += 1;
-                }
             }
             b'E' => {
                 self.ended.1 += 1;
@@ -370,11 +367,9 @@ impl Memory {
 
     /// Keeps what a request has left behind.
     fn settle(&mut self, request: Request, status: u8) {
-        for (name, message) in request.steps.into_iter().take(request.done) {
-            match message {
-                Some(message) => self.keep(name, message),
-                None => self.forget(&name),
-            }
+        // A Query drops the unnamed statement.
+        if !request.by_sync {
+            self.forget(b"");
         }
         self.has_executed = true;
         // It is not known where a failed request stopped: before a transaction ended, or after.
@@ -404,6 +399,7 @@ impl Memory {
 
     /// `status` is that of the transaction after the whole request.
     fn leave(&mut self, trace: Trace, has_failed: bool, status: u8) {
+        self.pooled.iter_mut().for_each(|pooled| pooled.settle(&trace, has_failed));
         match trace {
             // Some of it may have been done.
             Trace::Bind(tie) => drop(self.ties.insert(tie)),
@@ -445,27 +441,6 @@ impl Memory {
         } else {
             self.ties.insert(Tie::Setting);
         }
-    }
-
-    fn keep(&mut self, name: Box<[u8]>, message: Bytes) {
-        self.forget(&name);
-        if self.kept + message.len() > MAX_KEPT || self.statements.len() > MAX_ASKED {
-            self.forget_all();
-            self.ties.insert(Tie::Statement);
-        } else if !self.ties.contains(&Tie::Statement) {
-            self.kept += message.len();
-            self.statements.insert(name, message);
-        }
-    }
-
-    fn forget(&mut self, name: &[u8]) {
-        self.kept -= self.statements.remove(name).map_or(0, |message| message.len());
-    }
-
-    fn forget_all(&mut self) {
-        self.statements.clear();
-        self.marked.clear();
-        self.kept = 0;
     }
 
     /// What a new session has to be told to be what this one was, in parts that end with a

@@ -39,6 +39,8 @@ pub enum End {
     Tied(Tie),
     /// The server is gone or is to be left, and another one can go on.
     Moves,
+    /// A pooled client is between two transactions.
+    Idle,
 }
 
 /// Asked before a transaction begins: whether it can begin at this server.
@@ -50,6 +52,8 @@ pub struct Relay {
     memory: Mutex<Memory>,
     /// Rung when a server has said something.
     told: Notify,
+    /// Notified when a response arrives while a pooled client's next message waits.
+    responded: Notify,
     /// Rises when the client has written, before it knows that this is done.
     writes: Arc<AtomicU64>,
     spared: Spared,
@@ -162,14 +166,34 @@ impl Relay {
             if let Some(told) = Told::find(&heard) {
                 self.memory().told = Some(told);
             }
+            let (edited, is_stalled) = {
+                let mut memory = self.memory();
+                let is_stalled = memory.pooled.as_mut().is_some_and(|pooled| {
+                    pooled.is_sending = true;
+                    pooled.is_stalled
+                });
+                (memory.edited(&heard), is_stalled)
+            };
             let sent = async {
-                server.write_all(&heard).await?;
+                server.write_all(&edited).await?;
                 server.flush().await
             };
             if length > 0 && sent.await.is_err() {
                 // Why it ended is on its way to the client.
                 return std::future::pending().await;
             }
+            {
+                let mut memory = self.memory();
+                memory.pooled.iter_mut().for_each(|pooled| pooled.is_sending = false);
+                if length > 0 && memory.is_idle() {
+                    return End::Idle;
+                }
+            }
+            if is_stalled {
+                self.responded.notified().await;
+                continue;
+            }
+            drop(edited);
             // While this part is alive, `reserve` cannot reuse the buffer.
             drop(heard);
             said.reserve(PIECE);
@@ -196,6 +220,9 @@ impl Relay {
                     if self.give(&answer, &mut client).await.is_err() {
                         return End::Client;
                     }
+                    if input.is_empty() && self.memory().is_idle() {
+                        return End::Idle;
+                    }
                     continue;
                 }
                 read = server.read_buf(&mut input) => read,
@@ -203,7 +230,7 @@ impl Relay {
             if !matches!(read, Ok(1..)) {
                 return self.memory().end();
             }
-            let taken = {
+            let (taken, said) = {
                 let mut memory = self.memory();
                 let Ok(taken) = followed.take(&input, &mut memory) else { return End::Server };
                 memory.is_telling = true;
@@ -211,22 +238,29 @@ impl Relay {
                     self.writes.fetch_add(1, Ordering::AcqRel);
                 }
                 self.spared.count(std::mem::take(&mut memory.ended));
-                taken
+                (taken, memory.edited(&input[..taken.length]))
             };
-            let said = &input[..taken.length];
-            self.spared.hear(said);
+            self.spared.hear(&said);
             let sent = async {
-                client.write_all(said).await?;
+                client.write_all(&said).await?;
                 client.flush().await
             };
             if sent.await.is_err() {
                 return End::Client;
             }
+            drop(said);
             input.advance(taken.length);
-            let told = {
+            let (told, is_idle) = {
                 let mut memory = self.memory();
                 memory.is_telling = followed.is_within();
-                if memory.owes_nothing() { memory.told.take() } else { None }
+                if let Some(is_stalled) = memory.pooled.as_ref().map(|it| it.is_stalled) {
+                    // The next client must not receive the rest of a message.
+                    memory.is_telling |= taken.stop.is_none() && !input.is_empty();
+                    if is_stalled {
+                        self.responded.notify_one();
+                    }
+                }
+                (if memory.owes_nothing() { memory.told.take() } else { None }, memory.is_idle())
             };
             if let Some(Told { trace, text, since }) = told {
                 self.spared.tell(trace, &text, since);
@@ -235,6 +269,8 @@ impl Relay {
             match taken.stop {
                 Some(Stop::Unsure) => return End::Unsure,
                 Some(Stop::Moves) => return End::Moves,
+                Some(Stop::NotRestored) => return End::Tied(Tie::Setting),
+                None if is_idle => return End::Idle,
                 None => self.told.notify_one(),
             }
         }

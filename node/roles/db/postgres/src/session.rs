@@ -6,8 +6,9 @@ use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio_postgres::{NoTls, SimpleQueryMessage};
 
+use crate::memory::pooled::{StatefulNames, words};
 use crate::memory::{Memory, put};
-use crate::probe::{PROBE, STATEFUL_FUNCTIONS};
+use crate::probe::{PROBE, stateful_functions_query, stateful_names_query};
 use crate::relay::Relay;
 use crate::traces::Tie;
 use crate::wire::{Answers, CancelKey, HEADER, Startup, error_code, header};
@@ -21,7 +22,7 @@ const NOT_YET: &[u8] = b"57P03";
 /// How a server answered somebody who wants a session.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Begun {
-    /// What the client is to be told, from AuthenticationOk to ReadyForQuery.
+    /// The response to the login, without BackendKeyData and ReadyForQuery.
     Ready { greeting: BytesMut, key: Option<CancelKey> },
     /// The server's error, as a message.
     Refused(BytesMut),
@@ -29,11 +30,11 @@ pub enum Begun {
     NotYet,
 }
 
-/// Begins a session. The client is told `shown` as its key, which is the node's to translate.
+/// Begins a session.
 ///
 /// # Errors
 /// When the server goes away, or speaks another language.
-pub async fn log_in<S>(server: &mut S, startup: &Startup, shown: CancelKey) -> io::Result<Begun>
+pub async fn log_in<S>(server: &mut S, startup: &Startup) -> io::Result<Begun>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
@@ -45,17 +46,10 @@ where
         match message[0] {
             b'E' if error_code(&message[HEADER..]) == Some(NOT_YET) => return Ok(Begun::NotYet),
             b'E' => return Ok(Begun::Refused(message)),
-            b'K' => {
-                key = CancelKey::decode(&message[HEADER..]);
-                shown.encode(&mut greeting);
-            }
+            b'K' => key = CancelKey::decode(&message[HEADER..]),
             b'Z' if !input.is_empty() => return Err(strange()),
-            kind => {
-                greeting.extend_from_slice(&message);
-                if kind == b'Z' {
-                    return Ok(Begun::Ready { greeting, key });
-                }
-            }
+            b'Z' => return Ok(Begun::Ready { greeting, key }),
+            _ => greeting.extend_from_slice(&message),
         }
         if greeting.len() > MAX_GREETING {
             return Err(strange());
@@ -78,7 +72,7 @@ where
     if has_executed {
         // The new server has the former one's catalog.
         let mut query = BytesMut::new();
-        put(&mut query, b'Q', &[STATEFUL_FUNCTIONS.as_bytes(), b"\0"].concat());
+        put(&mut query, b'Q', &[stateful_functions_query().as_bytes(), b"\0"].concat());
         let response = exchange(server, &query).await?;
         if !response.iter().any(|message| message[0] == b'D' && message.ends_with(b"0")) {
             return Ok(Some(Tie::Function));
@@ -91,6 +85,25 @@ where
         }
     }
     Ok(None)
+}
+
+/// Queries an idle session for the names whose use ties a pooled client to its session.
+///
+/// # Errors
+/// When the query fails. The session must then be closed.
+pub async fn stateful_names<S>(server: &mut S) -> io::Result<StatefulNames>
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+{
+    let mut query = BytesMut::new();
+    put(&mut query, b'Q', &[stateful_names_query().as_bytes(), b"\0"].concat());
+    let name = |row: BytesMut| {
+        // The column count and the value's length come first.
+        let name = row.get(HEADER + 6..).filter(|_| row[0] == b'D').ok_or_else(strange)?;
+        Ok(words(name).max_by_key(Vec::len).unwrap_or_default())
+    };
+    let rows = exchange(server, &query).await?;
+    rows.into_iter().map(name).collect::<io::Result<_>>().map(StatefulNames::new)
 }
 
 /// Sends a request and returns the rows and errors of its response.
@@ -186,7 +199,6 @@ mod tests {
     use super::*;
 
     const READY: &[u8] = b"Z\0\0\0\x05I";
-    const SHOWN: CancelKey = CancelKey { process: 7, secret: 8 };
 
     fn startup() -> Startup {
         Startup { user: "u".into(), database: "d".into(), settings: Vec::new() }
@@ -199,7 +211,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_is_told_the_nodes_key_and_not_the_servers() {
+    async fn the_greeting_omits_the_servers_cancel_key() {
         let (mut node, mut server) = duplex(1024);
         let answers = async {
             read(&mut server, startup().encode().len()).await;
@@ -208,13 +220,10 @@ mod tests {
             server.write_all(&messages.concat()).await.unwrap();
         };
         let startup = startup();
-        let (begun, ()) = tokio::join!(log_in(&mut node, &startup, SHOWN), answers);
+        let (begun, ()) = tokio::join!(log_in(&mut node, &startup), answers);
         let Begun::Ready { greeting, key } = begun.unwrap() else { panic!("it was refused") };
         assert_eq!(key, Some(CancelKey { process: 1, secret: 2 }));
-        let mut told = BytesMut::new();
-        SHOWN.encode(&mut told);
-        assert_eq!(greeting[..9], *b"R\0\0\0\x08\0\0\0\0");
-        assert_eq!(greeting[9..], [&told[..], READY].concat());
+        assert_eq!(greeting[..], *b"R\0\0\0\x08\0\0\0\0");
     }
 
     #[tokio::test]
@@ -243,7 +252,7 @@ mod tests {
         for (said, expected) in said {
             let (mut node, mut server) = duplex(1024);
             server.write_all(said).await.unwrap();
-            let begun = log_in(&mut node, &startup(), SHOWN).await;
+            let begun = log_in(&mut node, &startup()).await;
             assert_eq!(matches!(begun, Ok(Begun::Refused(_))), expected, "{said:?}");
         }
     }

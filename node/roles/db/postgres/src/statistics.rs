@@ -6,7 +6,7 @@ use rung_proto::api::PostgresStatement;
 
 use crate::Problem;
 use crate::home::Home;
-use crate::probe::STATEFUL_FUNCTIONS;
+use crate::probe::stateful_functions_query;
 use crate::sql::{Admin, quoted};
 
 /// Longer statements are truncated to this many characters.
@@ -34,11 +34,11 @@ pub async fn top_statements(
     database: &str,
     limit: usize,
 ) -> Result<Vec<PostgresStatement>, Problem> {
-    // The node's position probes run as the app.
+    // The node's probes and session resets run as the app.
     let query = format!(
         "SELECT left(query, {MAX_TEXT}), calls, rows, total_exec_time, max_exec_time \
          FROM pg_stat_statements JOIN pg_roles ON oid = userid \
-         WHERE rolname = {} AND query NOT LIKE '%pg_last_wal_replay_lsn()%' \
+         WHERE rolname = {} AND query !~ 'pg_last_wal_replay_lsn|rung_reset|rung_stateful' \
          ORDER BY total_exec_time DESC LIMIT {limit}",
         quoted(database, '\'')
     );
@@ -85,5 +85,5 @@ pub async fn data_bytes(home: &Home) -> Result<u64, Problem> {
 /// When the server does not respond.
 pub async fn has_stateful_functions(home: &Home, database: &str) -> Result<bool, Problem> {
     let admin = Admin::in_database(&home.run(), database).await?;
-    Ok(admin.value::<u8>(STATEFUL_FUNCTIONS).await? > 0)
+    Ok(admin.value::<u8>(&stateful_functions_query()).await? > 0)
 }

@@ -3,6 +3,7 @@
 use bytes::{BufMut, BytesMut};
 
 use crate::memory::Memory;
+use crate::memory::pooled::{ServerState, StatefulNames};
 
 /// Version 3.0 of the protocol.
 const PROTOCOL: i32 = 196_608;
@@ -12,7 +13,7 @@ const CANCEL: i32 = 80_877_102;
 pub const HEADER: usize = 5;
 
 /// Who comes to a server, and with which settings.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Startup {
     pub user: String,
     pub database: String,
@@ -108,6 +109,18 @@ pub fn header(bytes: &[u8]) -> Result<Option<(u8, usize)>, Malformed> {
     Ok(Some((kind, usize::try_from(body).map_err(|_| Malformed)?)))
 }
 
+/// Whether the bytes are exactly one request: a Query, or messages up to a Sync.
+pub fn is_one_request(mut bytes: &[u8]) -> bool {
+    while let Ok(Some((kind, length))) = header(bytes) {
+        let Some(rest) = bytes.get(HEADER + length..) else { break };
+        if b"QSF".contains(&kind) {
+            return rest.is_empty();
+        }
+        bytes = rest;
+    }
+    false
+}
+
 /// The code of an error, from the body of its message.
 pub fn error_code(body: &[u8]) -> Option<&[u8]> {
     body.split(|byte| *byte == 0).find_map(|field| field.strip_prefix(b"C"))
@@ -141,6 +154,8 @@ pub enum Stop {
     Unsure,
     /// The server ends, and another one can go on.
     Moves,
+    /// The settings of a pooled client could not be restored.
+    NotRestored,
 }
 
 /// The routine that a server names in the warning that it did not wait for other copies.
@@ -171,16 +186,24 @@ impl Answers {
             }
             let rest = &input[taken.length..];
             let Some((kind, length)) = header(rest)? else { return Ok(taken) };
-            let read = if b"CNESZ".contains(&kind) && length <= MAX_READ { length } else { 0 };
+            let is_read = b"13CNESZ".contains(&kind) && length <= MAX_READ;
+            let read = if is_read || memory.is_in_prelude() { length } else { 0 };
             let Some(body) = rest.get(HEADER..HEADER + read) else { return Ok(taken) };
             if kind == b'N' && body.windows(UNSURE.len()).any(|part| part == UNSURE) {
                 return Ok(Taken { stop: Some(Stop::Unsure), ..taken });
             }
             let ends = kind == b'E' && error_code(body).is_some_and(|code| ENDS.contains(&code));
-            if ends && (memory.may_move() || memory.may_ask_again()) {
+            let is_skipped = kind == b'E' && memory.is_in_prelude();
+            if (ends || is_skipped) && (memory.may_move() || memory.may_ask_again()) {
+                memory.was_terminated = !is_skipped && error_code(body) == Some(ENDS[0]);
                 return Ok(Taken { stop: Some(Stop::Moves), ..taken });
             }
-            memory.note(kind, body);
+            if is_skipped && !ends {
+                return Ok(Taken { stop: Some(Stop::NotRestored), ..taken });
+            }
+            if !memory.hides(kind, body, taken.length) {
+                memory.note(kind, body);
+            }
             self.missing = HEADER + length;
         }
     }
@@ -214,6 +237,21 @@ pub fn parse_any(bytes: &[u8]) {
         }
         Ok::<_, Malformed>((passed, memory.owes_nothing(), memory.tie()))
     };
+    let mut pooled = Memory::default();
+    pooled.start_pooling(bytes, "");
+    for part in bytes.split(|byte| *byte == 0xff) {
+        if pooled.is_idle()
+            && let Some(server) = pooled.detach()
+        {
+            pooled.defer_parse(part);
+            let server = if is_one_request(part) { server } else { ServerState::default() };
+            pooled.attach(server, StatefulNames::default());
+        }
+        let Ok(length) = pooled.hear(part) else { break };
+        pooled.edited(&part[..length]);
+        let Ok(taken) = Answers::default().take(part, &mut pooled) else { break };
+        pooled.edited(&part[..taken.length]);
+    }
     let all = bytes.len().max(1);
     assert_eq!(answers(all).ok(), answers(3).ok());
     assert_eq!(requests(all).ok(), requests(3).ok());

@@ -1,12 +1,13 @@
-//! Forwards cancel requests to a PostgreSQL server.
+//! Forwards cancel requests to a PostgreSQL server, and recognizes terminated sessions.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use rung_postgres::{CancelKey, Problem, may_cancel};
+use rung_postgres::{Begun, CancelKey, Problem, Startup, log_in, may_cancel};
+use rung_proto::NodeId;
 use tokio::time::timeout;
 
-use super::{CLIENT, MONITOR, READER, connect, place_of, progress_of, reach};
+use super::{CLIENT, MONITOR, READER, Refused, connect, place_of, progress_of, reach};
 use crate::server::Shared;
 
 /// A cancel request reaches the server within this time, or is dropped.
@@ -39,6 +40,21 @@ pub(super) async fn cancel(
     };
     if let Ok(Err(why)) = timeout(TIMEOUT, forward).await {
         tracing::debug!(role = "db", database, %why, "a cancel request was not forwarded");
+    }
+}
+
+/// Distinguishes `pg_terminate_backend` from a shutdown, which sends the same error but refuses
+/// logins first.
+pub(super) async fn is_still_serving(shared: &Shared, startup: &Startup, node: NodeId) -> bool {
+    let login = async {
+        let connected = connect(shared, &startup.database).await.ok();
+        let (mut server, _) = connected.filter(|(_, primary)| *primary == node)?;
+        log_in(&mut server, startup).await.ok()
+    };
+    match timeout(TIMEOUT, login).await {
+        Ok(Some(Begun::Ready { .. })) => true,
+        Ok(Some(Begun::Refused(message))) => Refused::ByServer(message).is_server_full(),
+        _ => false,
     }
 }
 

@@ -36,6 +36,9 @@ pub struct Progress {
     stateful: Mutex<Option<(Instant, bool)>>,
     /// Held by a cancel request, so that those take at most one reserved connection.
     pub cancel: Mutex<()>,
+    /// Each session on the primary that passes through this node holds a clone.
+    pub sessions: Arc<()>,
+    pub pools: super::pooled::Pools,
 }
 
 /// How far a server is.

@@ -58,6 +58,7 @@ pub(crate) async fn serve(
     let Started { wire, session, place } = started;
     let session = match session {
         Admitted::Embedded(session) => *session,
+        Admitted::Pooled(client) => return Box::pin(client.serve(wire, &place)).await,
         Admitted::Postgres(session) => {
             return postgres::serve(&shared, wire, *session, &place).await;
         }

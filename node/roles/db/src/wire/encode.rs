@@ -112,6 +112,14 @@ pub fn fatal(error: &SqlError) -> BytesMut {
     out
 }
 
+/// The complete response to a request that failed outside a transaction.
+pub fn failed_request(error: &SqlError) -> BytesMut {
+    let mut out = BytesMut::new();
+    self::error(&mut out, Severity::Error, error);
+    ready(&mut out, Status::Idle);
+    out
+}
+
 pub fn ready(out: &mut BytesMut, status: Status) {
     let status = match status {
         Status::Idle => b'I',

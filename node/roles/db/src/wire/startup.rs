@@ -13,7 +13,7 @@ use super::encode::{self, Severity, Status};
 use super::frontend::{First, HEADER, ProtocolError};
 use super::stream::{WireError, WireStream};
 use crate::backend::Cancellation;
-use crate::postgres::{self, Refused, ServerSession};
+use crate::postgres::{self, PooledClient, Refused, ServerSession};
 use crate::server::{Place, Shared};
 use crate::session::{Session, Settings};
 use crate::statistics::count;
@@ -35,6 +35,7 @@ pub(super) struct Started {
 pub(super) enum Admitted {
     Embedded(Box<Session>),
     Postgres(Box<ServerSession>),
+    Pooled(Box<PooledClient>),
 }
 
 /// Why a client is not let in.
@@ -326,12 +327,20 @@ async fn admit_to_server(
             return Ok(Err(error.into()));
         }
     };
-    match postgres::begin(shared, startup, &place).await {
+    let begun = match shared.pool_size(&startup.database) {
+        Some(size) => PooledClient::begin(shared, startup, size, &place)
+            .await
+            .map(|(client, greeting)| (Admitted::Pooled(Box::new(client)), greeting)),
+        None => postgres::begin(shared, startup, &place)
+            .await
+            .map(|(session, greeting)| (Admitted::Postgres(Box::new(session)), greeting)),
+    };
+    match begun {
         Ok((session, greeting)) => {
             entrance.wire.output.extend_from_slice(&greeting);
             entrance.wire.flush().await?;
             count(&shared.statistics.counters.connections);
-            Ok(Ok((Admitted::Postgres(Box::new(session)), place)))
+            Ok(Ok((session, place)))
         }
         Err(Refused::ByServer(message)) => Ok(Err(Refusal::Message(message))),
         Err(Refused::ByNode(error)) => Ok(Err(error.into())),

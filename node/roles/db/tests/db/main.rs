@@ -12,6 +12,7 @@ mod limits;
 mod links;
 mod locks;
 mod pg_dump;
+mod pooling;
 mod postgres;
 mod postgres_oracle;
 mod random;

@@ -46,11 +46,11 @@ impl Postgres {
         }
         std::fs::write(server.dir.path().join("password"), PASSWORD).unwrap();
         let options = "-D data -U app -A scram-sha-256 --pwfile password -N -E UTF8 --no-locale";
-        run(server.command("initdb").args(options.split(' ')), b"");
+        run(server.command("initdb").args(options.split(' ')).arg("--auth-local=trust"), b"");
         // Another process can take the port before the server binds it.
         for _ in 0..5 {
             server.address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-            let settings = format!("-h 127.0.0.1 -p {} -k '' -F -c jit=off", server.address.port());
+            let settings = format!("-h 127.0.0.1 -p {} -k . -F -c jit=off", server.address.port());
             let start = ["start", "-D", "data", "-l", "log", "-o", &settings];
             if server.command("pg_ctl").args(start).output().unwrap().status.success() {
                 return server;
@@ -67,6 +67,10 @@ impl Postgres {
         let mut command = Command::new(program(name));
         command.current_dir(self.dir.path()).uid(owner.uid()).gid(owner.gid());
         command
+    }
+
+    pub fn socket(&self) -> PathBuf {
+        self.dir.path().join(format!("data/.s.PGSQL.{}", self.address.port()))
     }
 
     pub fn client(&self, database: &str) -> Client {

@@ -1,0 +1,38 @@
+//! Sizes the pools of PostgreSQL sessions, and reports when sessions run short.
+
+use std::collections::HashMap;
+
+use rung_control_plane::State;
+use rung_control_plane::state::{DatabaseRecord, StoreKind};
+use rung_db::Server;
+use rung_host::limits::Usage;
+use rung_proto::soft::LimitStatus;
+
+const DEFAULT_MAX_CONNECTIONS: usize = 200;
+const MAX_DEFAULT_POOL_SIZE: usize = 50;
+
+fn max_connections(database: &DatabaseRecord) -> usize {
+    let setting = database.postgres.settings.get("max_connections");
+    setting.and_then(|value| value.parse().ok()).unwrap_or(DEFAULT_MAX_CONNECTIONS)
+}
+
+/// This node's pool size for each database whose app enables pooling.
+pub fn sizes(state: &State) -> HashMap<String, usize> {
+    let size = |database: &DatabaseRecord| {
+        let pool = state.apps.get(&database.name)?.manifest()?.db?.pool?;
+        // A quarter remains for pinned clients and for the nodes' own sessions.
+        let share = max_connections(database) * 3 / 4 / state.nodes.len().max(1);
+        let size = pool.size.map_or(share.clamp(2, MAX_DEFAULT_POOL_SIZE), usize::from);
+        Some((database.name.clone(), size))
+    };
+    state.sql_databases().filter_map(size).collect()
+}
+
+/// The use of `max_connections` by the database that is closest to it.
+pub fn usage(state: &State, server: &Server) -> Option<Usage> {
+    let databases = state.sql_databases().filter(|it| it.kind == StoreKind::Postgres);
+    let all = databases.map(|it| (server.postgres_sessions(&it.name), max_connections(it)));
+    let (used, max) = all.max_by_key(|(used, max)| used * 1000 / max)?;
+    let usage = Usage::new(LimitStatus::POSTGRES, "max_connections", used as u64, max as u64);
+    Some(Usage { refused: server.postgres_sessions_refused(), ..usage })
+}

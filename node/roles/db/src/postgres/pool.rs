@@ -1,0 +1,181 @@
+//! A node's pool of server sessions for one database, and its queue of waiting clients.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread::{self, ThreadId};
+use std::time::{Duration, Instant};
+
+use bytes::BytesMut;
+use rung_postgres::{ServerState, Startup};
+use tokio::sync::{OnceCell, oneshot};
+
+use super::ServerSession;
+use crate::server::Shared;
+
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Bounds a server process's caches, and the delay until `ALTER DATABASE ... SET` applies.
+const MAX_LIFETIME: Duration = Duration::from_secs(300);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+/// A client that suits a session better may overtake those that arrived up to this much earlier,
+/// and at most this many.
+const MAX_OVERTAKE: (Duration, usize) = (Duration::from_millis(100), 256);
+
+/// Startup parameters. They are a session's defaults, so only equal profiles share sessions.
+pub struct Profile {
+    pub startup: Startup,
+    /// The server's response to the first login.
+    pub greeting: OnceCell<BytesMut>,
+}
+
+pub struct PooledSession {
+    pub session: ServerSession,
+    pub state: ServerState,
+    pub profile: Arc<Profile>,
+    pub opened: Instant,
+    /// The thread that polls its socket. Use from another one costs a wakeup per response.
+    pub thread: ThreadId,
+}
+
+impl PooledSession {
+    pub fn is_current(&self, shared: &Shared) -> bool {
+        self.opened.elapsed() < MAX_LIFETIME && self.session.is_current(shared)
+    }
+}
+
+struct Waiter {
+    profile: Arc<Profile>,
+    thread: ThreadId,
+    since: Instant,
+    grant: oneshot::Sender<Slot>,
+}
+
+#[derive(Default)]
+struct State {
+    size: usize,
+    /// Slots that are lent, plus idle sessions.
+    used: usize,
+    /// With the time of their release, oldest first.
+    idle: VecDeque<(Box<PooledSession>, Instant)>,
+    waiters: VecDeque<Waiter>,
+    has_sweeper: bool,
+}
+
+impl State {
+    fn next_waiter(&mut self, session: Option<&PooledSession>) -> Option<Waiter> {
+        let cutoff = self.waiters.front()?.since + MAX_OVERTAKE.0;
+        let best = session.and_then(|session| {
+            let early = self.waiters.iter().take(MAX_OVERTAKE.1).take_while(|it| it.since < cutoff);
+            let suits = |waiter: &Waiter| Arc::ptr_eq(&waiter.profile, &session.profile);
+            let local = early.clone().position(|it| suits(it) && it.thread == session.thread);
+            local.or_else(|| early.clone().position(suits))
+        });
+        self.waiters.remove(best.unwrap_or(0))
+    }
+}
+
+#[derive(Default)]
+pub struct Pool(Mutex<State>);
+
+/// The right to one server session. Dropping it returns it to the pool, with `session`.
+pub struct Slot {
+    pool: Option<Arc<Pool>>,
+    pub session: Option<Box<PooledSession>>,
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        if let Some(pool) = self.pool.take() {
+            pool.release(self.session.take());
+        }
+    }
+}
+
+impl Pool {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn is_exhausted(&self) -> bool {
+        let state = self.state();
+        state.idle.is_empty() && state.used >= state.size.max(1)
+    }
+
+    /// Requests a slot. It may come without a session, or with one that must be replaced.
+    pub fn request(
+        self: &Arc<Self>,
+        size: usize,
+        profile: &Arc<Profile>,
+        is_preferred: impl Fn(&ServerState) -> bool,
+    ) -> oneshot::Receiver<Slot> {
+        let ((grant, granted), thread) = (oneshot::channel(), thread::current().id());
+        let mut state = self.state();
+        state.size = size;
+        let idle = state.idle.iter().map(|(session, _)| session).enumerate();
+        let suitable = idle.filter(|(_, it)| Arc::ptr_eq(&it.profile, profile));
+        let best = suitable.max_by_key(|(_, it)| (is_preferred(&it.state), it.thread == thread));
+        let index = best.map(|(index, _)| index).or((state.used >= size).then_some(0));
+        let session = index.and_then(|index| state.idle.remove(index)).map(|(it, _)| it);
+        if session.is_none() && state.used >= size {
+            // Before the queue grows, so that clients that have given up cannot fill it.
+            if state.waiters.len() == state.waiters.capacity() {
+                state.waiters.retain(|waiter| !waiter.grant.is_closed());
+                let waiting = state.waiters.len();
+                state.waiters.reserve(waiting);
+            }
+            let (profile, since) = (Arc::clone(profile), Instant::now());
+            state.waiters.push_back(Waiter { profile, thread, since, grant });
+        } else {
+            state.used += usize::from(session.is_none());
+            drop(state);
+            let _ = grant.send(Slot { pool: Some(Arc::clone(self)), session });
+        }
+        granted
+    }
+
+    /// Takes back a session that was pinned, or closes it if the pool is full.
+    pub fn adopt(self: &Arc<Self>, shared: &Arc<Shared>, session: Box<PooledSession>) {
+        self.state().used += 1;
+        self.start_sweeper(shared);
+        self.release(Some(session));
+    }
+
+    fn release(self: &Arc<Self>, mut session: Option<Box<PooledSession>>) {
+        loop {
+            let mut state = self.state();
+            let fits = state.used <= state.size;
+            let Some(waiter) = fits.then(|| state.next_waiter(session.as_deref())).flatten() else {
+                match session.filter(|_| fits) {
+                    Some(session) => state.idle.push_back((session, Instant::now())),
+                    None => state.used -= 1,
+                }
+                return;
+            };
+            drop(state);
+            let slot = Slot { pool: Some(Arc::clone(self)), session };
+            let Err(mut unwanted) = waiter.grant.send(slot) else { return };
+            (unwanted.pool, session) = (None, unwanted.session.take());
+        }
+    }
+
+    /// Closes idle sessions that have expired or whose server was replaced, until none is open.
+    pub fn start_sweeper(self: &Arc<Self>, shared: &Arc<Shared>) {
+        if std::mem::replace(&mut self.state().has_sweeper, true) {
+            return;
+        }
+        let (pool, shared) = (Arc::clone(self), Arc::clone(shared));
+        tokio::spawn(async move {
+            while pool.sweep(&shared) {
+                tokio::time::sleep(SWEEP_INTERVAL).await;
+            }
+        });
+    }
+
+    fn sweep(&self, shared: &Shared) -> bool {
+        let mut state = self.state();
+        let before = state.idle.len();
+        state.idle.retain(|(it, since)| since.elapsed() < IDLE_TIMEOUT && it.is_current(shared));
+        state.used -= before - state.idle.len();
+        state.has_sweeper = state.used > 0;
+        state.has_sweeper
+    }
+}

@@ -1,0 +1,302 @@
+//! A client that borrows a server session for each transaction.
+
+use std::collections::HashMap;
+use std::mem::{swap, take};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::{Duration, Instant};
+
+use bytes::BytesMut;
+use futures_util::FutureExt;
+use rung_postgres::{End, Relay, ServerState, Startup, StatefulNames, is_one_request};
+use rung_sql::{SqlError, SqlState};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::sync::OnceCell;
+use tokio::time::{sleep, timeout};
+
+use super::pool::{Pool, PooledSession, Profile, Slot};
+use super::progress::Progress;
+use super::{
+    READY, Refused, begin_with, close, last_words, new_relay, only_reads, place_of, progress_of,
+};
+use crate::server::{Place, Shared};
+use crate::wire::{WireStream, failed_request, fatal};
+
+/// How long a transaction waits for a server session.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a slot stays unused after the server has refused a session at `max_connections`.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// How long a client reads from the primary after its replica has lagged.
+const LAG_BACKOFF: Duration = Duration::from_secs(10);
+/// How soon a stateful function that was created through another node is noticed.
+const CATALOG_TTL: Duration = Duration::from_secs(5);
+const READ_BYTES: usize = 4096;
+const AUTHENTICATION_OK: &[u8] = b"R\0\0\0\x08\0\0\0\0";
+const PARSE_COMPLETE: &[u8] = b"1\0\0\0\x04";
+
+/// What a node's pooled clients of one database share.
+#[derive(Default)]
+pub struct Pools {
+    primary: Arc<Pool>,
+    replica: Arc<Pool>,
+    profiles: Mutex<HashMap<Startup, Weak<Profile>>>,
+    catalog: Mutex<Catalog>,
+}
+
+#[derive(Default)]
+struct Catalog {
+    /// With the time of the last query.
+    names: Option<(StatefulNames, Instant)>,
+    /// Counts invalidations.
+    version: u64,
+}
+
+impl Pools {
+    fn profile(&self, mut startup: Startup) -> Arc<Profile> {
+        startup.settings.retain(|(name, _)| name != "application_name");
+        // Some drivers send them in random order.
+        startup.settings.sort_by_key(|(name, _)| name.to_ascii_lowercase());
+        let mut profiles = self.profiles.lock().unwrap_or_else(PoisonError::into_inner);
+        profiles.get(&startup).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let profile = Arc::new(Profile { startup: startup.clone(), greeting: OnceCell::new() });
+            profiles.retain(|_, profile| profile.strong_count() > 0);
+            profiles.insert(startup, Arc::downgrade(&profile));
+            profile
+        })
+    }
+
+    fn catalog(&self) -> MutexGuard<'_, Catalog> {
+        self.catalog.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Queries the session if the cached names have expired. Other clients use those meanwhile.
+    async fn stateful_names(&self, server: &mut PooledSession) -> Option<StatefulNames> {
+        let version = {
+            let mut catalog = self.catalog();
+            if let Some((names, queried)) = &mut catalog.names {
+                if queried.elapsed() < CATALOG_TTL {
+                    return Some(Arc::clone(names));
+                }
+                *queried = Instant::now();
+            }
+            catalog.version
+        };
+        let query = rung_postgres::stateful_names(&mut server.session.server);
+        let names = timeout(CATALOG_TTL, query).await.ok()?.ok()?;
+        let mut catalog = self.catalog();
+        if catalog.version == version {
+            catalog.names = Some((Arc::clone(&names), Instant::now()));
+        }
+        Some(names)
+    }
+}
+
+pub(crate) struct PooledClient {
+    shared: Arc<Shared>,
+    progress: Arc<Progress>,
+    profile: Arc<Profile>,
+    relay: Relay,
+    /// The pool size at login, which applies if pooling is turned off later.
+    size: usize,
+    lagged: Option<Instant>,
+}
+
+impl PooledClient {
+    /// Returns the client and the response to its login. Only a new profile needs the server.
+    pub async fn begin(
+        shared: &Arc<Shared>,
+        startup: Startup,
+        size: usize,
+        place: &Place,
+    ) -> Result<(Self, BytesMut), Refused> {
+        let progress = progress_of(shared, &startup.database);
+        let (profile, relay) =
+            (progress.pools.profile(startup.clone()), new_relay(shared, &startup));
+        let client =
+            Self { shared: Arc::clone(shared), progress, profile, relay, size, lagged: None };
+        // Outside the pool, so that a login never waits for other clients' transactions.
+        let deadline = Instant::now() + shared.config.limits.startup / 2;
+        let login = async {
+            let (pool, reads) = client.pool();
+            let wait = deadline.saturating_duration_since(Instant::now());
+            let (server, greeting) = client.open(reads, wait).await?;
+            pool.adopt(shared, server);
+            Ok::<_, Refused>(greeting)
+        };
+        let greeting = client.profile.greeting.get_or_try_init(|| login).await?;
+        let name = startup.settings.iter().rfind(|(name, _)| name == "application_name");
+        let name = name.map_or("", |(_, value)| value);
+        let mut response = BytesMut::from(AUTHENTICATION_OK);
+        response.extend_from_slice(&client.relay.memory().start_pooling(greeting, name));
+        place.cancel_key(None).encode(&mut response);
+        response.extend_from_slice(READY);
+        Ok((client, response))
+    }
+
+    /// The pool for the next transaction, and whether it is that of a replica.
+    fn pool(&self) -> (Arc<Pool>, bool) {
+        let (startup, pools) = (&self.profile.startup, &self.progress.pools);
+        let reads = only_reads(startup)
+            && self.lagged.is_none_or(|at| at.elapsed() > LAG_BACKOFF)
+            && place_of(&self.shared, &startup.database).is_ok_and(|it| it.reads_at.is_some());
+        (Arc::clone(if reads { &pools.replica } else { &pools.primary }), reads)
+    }
+
+    async fn open(
+        &self,
+        reads: bool,
+        wait: Duration,
+    ) -> Result<(Box<PooledSession>, BytesMut), Refused> {
+        let (profile, startup) = (Arc::clone(&self.profile), self.profile.startup.clone());
+        let login = begin_with(&self.shared, startup, Relay::default(), reads, wait);
+        let (session, greeting) = Box::pin(login).await?;
+        let (state, thread) = (ServerState::new(&greeting), std::thread::current().id());
+        let server = PooledSession { session, state, profile, opened: Instant::now(), thread };
+        Ok((Box::new(server), greeting))
+    }
+
+    /// Waits for a server session and attaches the client's state to it.
+    async fn acquire(
+        &self,
+        pool: &Arc<Pool>,
+        reads: bool,
+    ) -> Result<(Slot, Box<PooledSession>), Refused> {
+        let shared = &self.shared;
+        loop {
+            let size = shared.pool_size(&self.profile.startup.database).unwrap_or(self.size);
+            let granted =
+                pool.request(size, &self.profile, |it| self.relay.memory().was_last_on(it));
+            let Ok(mut slot) = granted.await else { continue };
+            let reused = slot.session.take().and_then(|mut it| {
+                // An idle server only sends something when it exits.
+                let is_silent = it.session.server.read(&mut [0]).now_or_never().is_none();
+                let suits = Arc::ptr_eq(&it.profile, &self.profile) && it.is_current(shared);
+                (is_silent && suits).then_some(it)
+            });
+            let opened = match reused {
+                Some(server) => Ok(server),
+                None => {
+                    pool.start_sweeper(shared);
+                    self.open(reads, shared.config.limits.primary_wait).await.map(|it| it.0)
+                }
+            };
+            match opened {
+                Ok(mut server) => {
+                    if let Some(names) = self.progress.pools.stateful_names(&mut server).await {
+                        self.relay.memory().attach(take(&mut server.state), names);
+                        return Ok((slot, server));
+                    }
+                }
+                Err(refused) if !refused.is_server_full() => return Err(refused),
+                Err(_) => {}
+            }
+            sleep(RETRY_DELAY).await;
+        }
+    }
+
+    pub async fn serve(mut self, wire: WireStream, place: &Place) {
+        let (mut client, mut input) = wire.into_parts();
+        let mut shutdown = self.shared.shutdown.subscribe();
+        let mut stops =
+            rung_postgres::when_woken(async { drop(shutdown.wait_for(|it| *it).await) });
+        let last_words = loop {
+            if input.is_empty() {
+                input.reserve(READ_BYTES);
+                tokio::select! {
+                    read = client.read_buf(&mut input) => if !matches!(read, Ok(1..)) { return },
+                    () = &mut stops => break last_words(End::Asked),
+                }
+            }
+            if input.starts_with(b"X") {
+                return;
+            }
+            if let Err(last_words) = self.transaction(&mut client, &mut input, place).await {
+                break last_words;
+            }
+        };
+        close(client, last_words).await;
+    }
+
+    /// Serves the client until it needs no session. An error is the connection's last message.
+    async fn transaction(
+        &mut self,
+        client: &mut (impl AsyncRead + AsyncWrite + Unpin),
+        input: &mut BytesMut,
+        place: &Place,
+    ) -> Result<(), Option<BytesMut>> {
+        let (pool, reads) = self.pool();
+        // A program that blocks in a prepare may hold all sessions through its other connections.
+        if input.starts_with(b"P") && pool.is_exhausted() && self.relay.memory().defer_parse(input)
+        {
+            return respond(client, input, &[PARSE_COMPLETE, READY].concat()).await;
+        }
+        let mut canceled = place.cancellation().listen();
+        let acquired = tokio::select! {
+            biased;
+            Ok(()) = canceled.changed() => {
+                let message = "canceling statement due to user request";
+                Err(Refused::ByNode(SqlError::new(SqlState::QUERY_CANCELED, message)))
+            }
+            acquired = timeout(WAIT_TIMEOUT, self.acquire(&pool, reads)) => {
+                acquired.unwrap_or_else(|_| Err(self.timed_out()))
+            }
+        };
+        let (mut slot, mut server) = match acquired {
+            Ok((slot, server)) => (Some(slot), server),
+            Err(Refused::ByNode(error)) if is_one_request(input) => {
+                return respond(client, input, &failed_request(&error)).await;
+            }
+            Err(Refused::ByNode(error)) => return Err(Some(fatal(&error))),
+            Err(Refused::ByServer(message)) => return Err(Some(message)),
+        };
+        server.state = loop {
+            let session = &mut server.session;
+            swap(&mut session.relay, &mut self.relay);
+            let end = Box::pin(super::relay(&self.shared, client, input, session, place)).await;
+            swap(&mut session.relay, &mut self.relay);
+            self.lagged = session.is_behind.then(Instant::now).or(self.lagged);
+            match end {
+                End::Idle => {}
+                End::Moves => return Ok(()),
+                end => return Err(last_words(end)),
+            }
+            let mut memory = self.relay.memory();
+            if memory.pooled.as_mut().is_some_and(|pooled| take(&mut pooled.has_created)) {
+                let mut catalog = self.progress.pools.catalog();
+                *catalog = Catalog { names: None, version: catalog.version + 1 };
+            }
+            let detached = memory.detach();
+            drop(memory);
+            match detached {
+                Some(state) => break state,
+                // A pinned session leaves the pool, so that it cannot starve other clients.
+                None => slot = None,
+            }
+        };
+        match &mut slot {
+            // A cancel request may still be on its way, and would hit the next client.
+            _ if canceled.has_changed().unwrap_or(true) => {}
+            Some(slot) => slot.session = Some(server),
+            None => pool.adopt(&self.shared, server),
+        }
+        Ok(())
+    }
+
+    fn timed_out(&self) -> Refused {
+        self.shared.sessions_refused.fetch_add(1, Ordering::Relaxed);
+        let message = format!("no server session became free within {WAIT_TIMEOUT:?}");
+        let hint = "look for long transactions in pg_stat_activity, or raise [db] pool_size";
+        Refused::ByNode(SqlError::new(SqlState::TOO_MANY_CONNECTIONS, message).hint(hint))
+    }
+}
+
+/// Responds to the request in `input` without a server.
+async fn respond(
+    client: &mut (impl AsyncWrite + Unpin),
+    input: &mut BytesMut,
+    response: &[u8],
+) -> Result<(), Option<BytesMut>> {
+    input.clear();
+    client.write_all(response).await.map_err(|_| None)?;
+    client.flush().await.map_err(|_| None)
+}
