@@ -170,6 +170,12 @@ pub(crate) struct Open {
 }
 
 impl PageStore {
+    /// Frees the pages that were cached while entries were applied.
+    pub fn release_cache(&self) {
+        // It fails only on a closed connection.
+        let _ = self.applier.release_memory();
+    }
+
     /// The position of what is settled: readers see exactly this.
     pub fn position(&self) -> Position {
         self.position

@@ -140,6 +140,8 @@ pub struct Limits {
     pub hand_over_patience: Duration,
     /// How many connections may read at once.
     pub readers: usize,
+    /// Connections and page caches are freed after one to two such periods without use.
+    pub trim_after: Duration,
     /// How many threads execute reads that take longer than `inline`.
     pub threads: usize,
     /// How many reads may wait for such a thread.
@@ -179,6 +181,7 @@ impl Default for Limits {
             draft_statements: 100,
             hand_over_patience: Duration::from_millis(75),
             readers: 64,
+            trim_after: Duration::from_secs(60),
             threads: 4,
             thread_queue: 256,
             inline: Duration::from_millis(5),

@@ -50,6 +50,7 @@ mod steps;
 mod take_over;
 mod token;
 mod transaction;
+mod trim;
 mod turn;
 mod write_lock;
 mod writer;

@@ -24,6 +24,8 @@ pub(crate) struct ReadConnection {
     /// What is changed, on a connection for drafts.
     pub changes: ChangeLog,
     number: u64,
+    /// Whether it was used since the last [`Readers::take_unused`].
+    was_used: bool,
 }
 
 /// A connection that nobody reads on. Its last snapshot is kept: the next read has it
@@ -167,7 +169,14 @@ impl Readers {
         changes.install(&mut reader.connection).map_err(failed)?;
         let executor = Executor::sharing(reader.connection, self.sequences.clone())
             .map_err(|error| PagesError::Broken(error.to_string()))?;
-        Ok(ReadConnection { executor, ticket: reader.ticket, meter, changes, number })
+        Ok(ReadConnection {
+            executor,
+            ticket: reader.ticket,
+            meter,
+            changes,
+            number,
+            was_used: true,
+        })
     }
 
     /// Leave for one more draft, if there are not too many.
@@ -220,7 +229,8 @@ impl Readers {
     }
 
     /// Takes a draft back. Its connection is kept for others.
-    pub fn end_draft(&self, sandbox: ReadConnection) {
+    pub fn end_draft(&self, mut sandbox: ReadConnection) {
+        sandbox.was_used = true;
         sandbox.meter.rest();
         let connection = sandbox.executor.connection();
         let ended = match connection.is_autocommit() {
@@ -271,7 +281,8 @@ impl Readers {
     }
 
     /// Nobody reads on a snapshot any more. It and its connection are kept for others.
-    pub fn end(&self, connection: ReadConnection, reading: Reading) {
+    pub fn end(&self, mut connection: ReadConnection, reading: Reading) {
+        connection.was_used = true;
         connection.meter.rest();
         // An error may have ended it.
         let has_ended = connection.executor.connection().is_autocommit();
@@ -296,6 +307,19 @@ impl Readers {
         } else {
             idle.push(ending);
         }
+    }
+
+    /// Removes the pooled connections that were not used since the last call. The caller must
+    /// pass each to [`Readers::forget`].
+    pub fn take_unused(&self) -> Vec<ReadConnection> {
+        let is_unused = |it: &mut ReadConnection| !std::mem::take(&mut it.was_used);
+        let mut unused: Vec<_> = lock(&self.idle_drafts).extract_if(.., is_unused).collect();
+        let mut pool = lock(&self.idle);
+        unused.extend(pool.extract_if(.., |it| is_unused(&mut it.connection)).map(|mut idle| {
+            idle.end();
+            idle.connection
+        }));
+        unused
     }
 
     /// Closes a connection.

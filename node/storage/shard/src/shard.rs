@@ -30,7 +30,7 @@ use crate::token::Token;
 use crate::turn::{Length, Turn};
 use crate::writer::Writer;
 use crate::writes::Writes;
-use crate::{hand_over, payload, propose, take_over, writer_thread};
+use crate::{hand_over, payload, propose, take_over, trim, writer_thread};
 
 /// One copy of one shard on this node. Clones are the same copy.
 #[derive(Clone)]
@@ -104,6 +104,7 @@ impl Shard {
             Err(error) => return Err(open_error(&core, error)),
         };
         writer_thread::enable(&core);
+        tokio::spawn(trim::run(Arc::downgrade(&core), core.config.limits.trim_after));
         tokio::spawn(propose::propose_all(Arc::clone(&core), group.clone()));
         tokio::spawn(take_over::follow_group(Arc::clone(&core), group.clone()));
         Ok(Shard(Arc::new(Inner {

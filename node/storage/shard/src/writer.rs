@@ -250,6 +250,13 @@ impl Writer {
         }
     }
 
+    pub fn release_cache(&self) {
+        if let Some(connected) = &self.connected {
+            // It fails only on a closed connection.
+            let _ = connected.executor.connection().release_memory();
+        }
+    }
+
     pub fn is_connected(&self) -> bool {
         self.connected.is_some()
     }

@@ -56,3 +56,23 @@ async fn concurrent_writes_wake_a_sleeping_group_in_order() {
     }
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_unused_read_connection_is_closed() {
+    let cluster =
+        Cluster::start_with(1, |config| config.limits.trim_after = Duration::from_millis(20)).await;
+    let (_, shard) = cluster.primary().await;
+    write(&shard, "CREATE TABLE t(x); INSERT INTO t VALUES (1)").await.unwrap();
+    // The connection owns the hook.
+    let mark = |executor: &mut rung_sql::Executor, _: &rung_shard::Turn| {
+        let owned = Arc::new(false);
+        let marker = Arc::downgrade(&owned);
+        executor.connection_mut().commit_hook(Some(move || *owned)).unwrap();
+        marker
+    };
+    let (marker, _) = shard.read(ReadLevel::Any, PATIENCE, &Cancel::new(), mark).await.unwrap();
+    eventually("the connection is closed", || marker.strong_count() == 0).await;
+    write(&shard, "INSERT INTO t VALUES (2)").await.unwrap();
+    assert_eq!(read(&shard, ReadLevel::Any, "SELECT sum(x) FROM t").await, Ok(3));
+    cluster.stop().await;
+}
