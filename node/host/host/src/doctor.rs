@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use rung_control_plane::links::CutLinks;
+use rung_control_plane::losses::FailureDomain;
 use rung_control_plane::operators::isolation_finding;
 use rung_control_plane::{State, View};
 use rung_proto::api::{Finding, NodeState, Severity};
@@ -73,6 +74,11 @@ pub fn examine(running: &Node, view: &View) -> Vec<Finding> {
         }
     }
     findings.extend(control(&state, view));
+    let lost = FailureDomain::ALL.into_iter().filter_map(|it| it.lost_tolerance(&state, view));
+    for lost in lost.filter(|it| !it.is_transient) {
+        let next = format!("`ctl can-lose {}`, then `ctl rebalance` or `ctl move`", lost.name);
+        findings.push(finding(Severity::Warning, "tolerance", lost.summary, &next));
+    }
     findings.extend(isolation_finding(&state, view));
     findings.extend(running.roles.iter().flat_map(|role| role.findings(&state, view)));
     let timing = node.settings.timing();

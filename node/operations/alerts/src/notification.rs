@@ -114,6 +114,8 @@ fn next_step(alert: &Alert, started_at: &str) -> String {
         AlertRule::CertificateExpiring => "ctl cert ls".to_owned(),
         AlertRule::CronFailed => format!("ctl cron ls; ctl logs {app}"),
         AlertRule::QueueGrowing => "ctl queue ls".to_owned(),
-        AlertRule::LimitReached | AlertRule::LinkDown => "ctl doctor".to_owned(),
+        AlertRule::LimitReached | AlertRule::LinkDown | AlertRule::ToleranceLost => {
+            "ctl doctor".to_owned()
+        }
     }
 }

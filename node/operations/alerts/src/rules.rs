@@ -69,6 +69,7 @@ pub(crate) fn evaluate(
         AlertRule::QueueGrowing => backlogs.evaluate(state, view, threshold),
         AlertRule::LimitReached => nodes::limits(state, view),
         AlertRule::LinkDown => nodes::links(state, view),
+        AlertRule::ToleranceLost => nodes::tolerance(state, view),
     }
 }
 
@@ -80,7 +81,10 @@ pub(crate) fn resolve_delay_ms(rule: AlertRule) -> u64 {
         | AlertRule::ErrorRate
         | AlertRule::LimitReached
         | AlertRule::LinkDown => 10_000,
-        AlertRule::DiskFilling | AlertRule::BackupBehind | AlertRule::QueueGrowing => 60_000,
+        AlertRule::DiskFilling
+        | AlertRule::BackupBehind
+        | AlertRule::QueueGrowing
+        | AlertRule::ToleranceLost => 60_000,
     }
 }
 
@@ -89,7 +93,7 @@ pub(crate) fn removal(alert: &Alert, state: &State) -> Option<&'static str> {
     let name = alert.app.as_deref().unwrap_or_default();
     let app = state.apps.get(name).filter(|app| !app.removing);
     let (exists, reason) = match alert.rule {
-        AlertRule::QuorumLost | AlertRule::LinkDown => return None,
+        AlertRule::QuorumLost | AlertRule::LinkDown | AlertRule::ToleranceLost => return None,
         AlertRule::NodeDown | AlertRule::DiskFilling | AlertRule::LimitReached => {
             let node = alert.node.as_ref().unwrap_or(&alert.subject);
             (state.node_named(node).is_some(), "the node was removed")

@@ -20,10 +20,11 @@ pub enum AlertRule {
     QueueGrowing,
     LimitReached,
     LinkDown,
+    ToleranceLost,
 }
 
 impl AlertRule {
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::NodeDown,
         Self::QuorumLost,
         Self::ErrorRate,
@@ -34,6 +35,7 @@ impl AlertRule {
         Self::QueueGrowing,
         Self::LimitReached,
         Self::LinkDown,
+        Self::ToleranceLost,
     ];
 
     pub fn name(self) -> &'static str {
@@ -48,13 +50,14 @@ impl AlertRule {
             Self::QueueGrowing => "queue-growing",
             Self::LimitReached => "limit-reached",
             Self::LinkDown => "link-down",
+            Self::ToleranceLost => "tolerance-lost",
         }
     }
 
     /// The cluster format that introduced the rule.
     pub fn format(self) -> u32 {
         match self {
-            Self::LinkDown => 15,
+            Self::LinkDown | Self::ToleranceLost => 15,
             Self::LimitReached => 14,
             _ => 12,
         }
@@ -70,6 +73,7 @@ impl AlertRule {
             Self::BackupBehind => (Some(Threshold::Ms(15 * MINUTE_MS)), MINUTE_MS),
             Self::CertificateExpiring => (Some(Threshold::Ms(14 * 24 * 60 * MINUTE_MS)), MINUTE_MS),
             Self::CronFailed => (None, 0),
+            Self::ToleranceLost => (None, 5 * MINUTE_MS),
             Self::QueueGrowing => (Some(Threshold::Ms(5 * MINUTE_MS)), MINUTE_MS),
         };
         RuleSettings { enabled: true, threshold, for_ms }

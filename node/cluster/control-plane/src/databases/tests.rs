@@ -78,7 +78,7 @@ pub(crate) fn copy(group: GroupId, kind: CopyKind, voters: &[NodeId]) -> CopySta
     }
 }
 
-pub(super) fn with_database(dcs: &[&str]) -> (Machine, View) {
+pub(crate) fn with_database(dcs: &[&str]) -> (Machine, View) {
     let mut machine = cluster(dcs);
     let mut view = view(&machine.state);
     create("photos", &mut machine, &mut view);

@@ -2,6 +2,7 @@
 //! `quorum-lost`.
 
 use rung_control_plane::links::CutLinks;
+use rung_control_plane::losses::FailureDomain;
 use rung_control_plane::state::NodeRecord;
 use rung_control_plane::{State, View};
 use rung_proto::api::{AlertRule, NodeState};
@@ -51,6 +52,19 @@ pub(super) fn quorum_restored(state: &State) -> Verdicts {
     let alerts = state.firing_alerts().filter(|alert| alert.rule == AlertRule::QuorumLost);
     let clear = || Verdict::Clear("a quorum of control voters is reachable again".to_owned());
     alerts.map(|alert| (alert.subject.clone(), clear())).collect()
+}
+
+/// A change in progress counts too: if it outlasts the rule's delay, it has stalled.
+pub(super) fn tolerance(state: &State, view: &View) -> Verdicts {
+    let judge = |domain: FailureDomain| {
+        let noun = domain.noun();
+        let verdict = match domain.lost_tolerance(state, view) {
+            Some(lost) => Verdict::Breached(Breach { summary: lost.summary, ..Breach::default() }),
+            None => Verdict::Clear(format!("no avoidable dependency on one {noun} remains")),
+        };
+        (noun.replace(' ', "-"), verdict)
+    };
+    FailureDomain::ALL.map(judge).into()
 }
 
 pub(super) fn disks(state: &State, view: &View, max_percent: u64) -> Verdicts {

@@ -164,6 +164,18 @@ fn a_cut_link_is_named_once_every_node_knows_the_rule() {
 }
 
 #[test]
+fn a_lost_tolerance_fires_only_if_it_lasts() {
+    let mut world = World::new();
+    world.machine.state.format = 15;
+    world.machine.state.roles.entry(rung_proto::Role::Control).or_default().want = 3;
+    let voter = world.view.voters.pop_last().unwrap();
+    assert_eq!(world.after(290), "");
+    assert!(world.after(20).starts_with("the node n1 cannot be lost: the control group"));
+    world.view.voters.insert(voter);
+    assert_eq!(world.after(70), "");
+}
+
+#[test]
 fn a_reached_limit_is_named_once_every_node_knows_the_rule() {
     let mut world = World::new();
     let (name, option) = ("lb-connections".to_owned(), "--max-connections".to_owned());
