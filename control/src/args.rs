@@ -79,6 +79,7 @@ Inspection:
   logs         Show the logs of an app or role
   trace        Trace a request from DNS to the database
   doctor       Check the cluster and suggest repairs
+  capacity     Show the use, headroom and bottleneck of each tier
   alert        List alerts, and manage their receivers, rules and silences
   explain      Explain an error code, operation, node or autoscaling decision
   audit        Show the audit log
@@ -263,6 +264,9 @@ pub enum Command {
     /// Check the cluster and suggest repairs; exit 1 if there is a problem
     #[command(after_help = "Examples:\n  ctl doctor\n  ctl doctor -o json")]
     Doctor,
+    /// Show the use, headroom and bottleneck of each tier
+    #[command(after_help = "Examples:\n  ctl capacity\n  ctl capacity -o json")]
+    Capacity,
     /// List alerts, and manage their receivers, rules and silences
     #[command(subcommand)]
     Alert(alerts::AlertCommand),

@@ -5,6 +5,7 @@ mod apps;
 mod archives;
 mod backup;
 mod cache;
+mod capacity;
 mod cdn;
 mod certificates;
 mod console;
@@ -83,6 +84,7 @@ pub async fn run_with(
         Command::Status { watch } => inspect::status(screen, &client()?, watch).await,
         Command::Top { watch } => inspect::top(screen, &client()?, watch).await,
         Command::Doctor => inspect::doctor(screen, &client()?).await,
+        Command::Capacity => capacity::run(screen, &client()?).await,
         Command::History(arguments) => history::run(screen, &client()?, &arguments).await,
         Command::Alert(command) => alerts::run(screen, &client()?, command).await,
         Command::Trace { what } => trace::run(screen, &client()?, &what).await,

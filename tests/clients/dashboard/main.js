@@ -25,6 +25,7 @@ const PAGES = {
   "apps/shop/releases": ["current"],
   "nodes": ["Memory used"],
   "nodes/n2": ["Free disk"],
+  "capacity": ["First bottleneck"],
   "databases": ["primary, epoch"],
   "databases/shop": ["replica, lag", "100% of the keys"],
   "queues": [QUEUE, "Throughput"],

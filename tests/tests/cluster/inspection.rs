@@ -130,6 +130,7 @@ fn events_top_audit_and_doctor_tell_what_there_is() {
     }
     let names = cluster.ctl(&["node", "ls", "-o", "name"]).expect(0).stdout;
     assert_eq!(names.lines().collect::<BTreeSet<_>>(), BTreeSet::from(["n1", "n2", "n3"]));
+    cluster.ctl(&["capacity"]).expect(0).saying("HEADROOM").saying("web");
     cluster.ctl(&["explain", "n2"]).expect(0).saying("n2");
     cluster.ctl(&["explain", "no-quorum"]).expect(0).saying("voters");
     cluster.ctl(&["completions", "bash"]).expect(0).saying("complete");

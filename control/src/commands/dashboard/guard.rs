@@ -77,6 +77,7 @@ pub fn is_relayed_path(path: &str) -> bool {
         path.split('/').collect::<Vec<_>>()[..],
         ["status" | "top" | "events" | "doctor" | "history" | "operations" | "login"]
             | ["operations" | "can-lose", _]
+            | ["capacity"]
             | ["logs", "search"]
             | ["roles", "db" | "queue" | "cache" | "redis" | "files"]
             | ["roles", "db", _, "shards"]

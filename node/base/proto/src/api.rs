@@ -13,6 +13,7 @@
 //! | `GET /api/v1/top` | [`Top`] |
 //! | `GET /api/v1/history?metrics=M,N&app=A&by=L&last=MS` | [`History`] |
 //! | `GET /api/v1/audit` | a list of [`AuditEntry`] |
+//! | `GET /api/v1/capacity` | a list of [`TierCapacity`], by ascending headroom |
 //! | `GET /api/v1/doctor` | a list of [`Finding`] |
 //! | `GET /api/v1/apps/A/env` | a list of [`EnvName`] |
 //! | `GET /api/v1/databases/D/url` | a [`DatabaseUrl`] |
@@ -84,6 +85,7 @@ mod alerts;
 mod archives;
 mod backups;
 mod cache;
+mod capacity;
 mod cdn;
 mod certificates;
 mod changes;
@@ -129,6 +131,7 @@ pub use backups::{
 pub use cache::{
     CacheEntry, CacheKey, CacheNode, CacheOverview, CacheTop, CacheTopKey, CacheUrl, CacheValue,
 };
+pub use capacity::TierCapacity;
 pub use cdn::{CdnAsset, CdnNode, CdnOrder, CdnStored, CdnWanted, Purge, without_port};
 pub use certificates::{
     CertificateAuthority, CertificateChange, CertificateFiles, CertificateSource, Certificates,

@@ -15,6 +15,7 @@
 pub mod apply;
 pub mod autoscale;
 pub mod bindings;
+pub mod capacity;
 pub mod certificates;
 pub mod clock;
 pub mod command;

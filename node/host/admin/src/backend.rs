@@ -10,7 +10,7 @@ use rung_proto::api::{
     EnvName, Event, FaultRequest, Finding, LogLine, LogRecord, LogSearch, Operation, Operators,
     RecoverRequest, Status, Token, TokenCreated, TokenRequest, Top, TraceStep,
 };
-use rung_proto::api::{History, HistoryQuery};
+use rung_proto::api::{History, HistoryQuery, TierCapacity};
 use rung_proto::trace::TraceId;
 use rung_proto::{Code, Failure, InstanceId, OperationId, Role};
 use serde::de::DeserializeOwned;
@@ -134,6 +134,7 @@ pub trait Backend: Send + Sync + 'static {
 
     fn top(&self) -> Answer<'_, Top>;
     fn audit(&self) -> Answer<'_, Vec<AuditEntry>>;
+    fn capacity(&self) -> Answer<'_, Vec<TierCapacity>>;
     fn doctor(&self) -> Answer<'_, Vec<Finding>>;
 
     /// Past values of metrics, for the whole cluster.

@@ -68,6 +68,7 @@ pub fn is_public(path: &[&str]) -> bool {
     matches!(
         path,
         ["can-lose", _]
+            | ["capacity"]
             | ["roles", "queue" | "cache" | "redis" | "files"]
             | ["roles", "lb", "certificates"]
             | ["roles", "web", "releases", _]

@@ -90,6 +90,7 @@ async fn route(
         ("PUT", ["bundles"]) => put_bundle(shared, body).await,
         ("GET", ["logs"]) => logs(shared, caller, query).await,
         ("GET", ["audit"]) => Ok(respond::json(&ask(shared, shared.backend.audit()).await?)),
+        ("GET", ["capacity"]) => Ok(respond::json(&ask(shared, shared.backend.capacity()).await?)),
         ("GET", ["doctor"]) => Ok(respond::json(&ask(shared, shared.backend.doctor()).await?)),
         ("GET", ["traces", id]) => {
             let unread = |why: String| Failure::new(Code::Usage, why);
@@ -155,7 +156,7 @@ fn allowed(path: &[&str]) -> Option<&'static str> {
         | ["archives" | "recover" | "chaos"] => "POST",
         ["can-lose", _, ..] | ["traces", _] | ["runs", _, "attach"] => "GET",
         ["databases", _, "tails", _] | ["databases", _, "shards", "advice" | "hot"] => "GET",
-        ["idempotency-key" | "operators" | "history"] => "GET",
+        ["idempotency-key" | "operators" | "history" | "capacity"] => "GET",
         ["logs", "search"] => "GET",
         ["dumps", _] => "POST, PUT",
         ["changes", _] | ["changes", _, "retry"] => "POST",

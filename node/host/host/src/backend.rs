@@ -1,6 +1,7 @@
 //! The cluster as this node's admin API serves it.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use bytes::Bytes;
 use rung_admin::{Answer, Backend, ChangeOutcome, Duplex, LogQuery, RoleRequest};
@@ -13,7 +14,7 @@ use rung_proto::api::{
     NodeTop, Operation, Operators, RecoverRequest, Status, Token, TokenCreated, TokenRequest, Top,
     TraceStep,
 };
-use rung_proto::api::{History, HistoryQuery};
+use rung_proto::api::{History, HistoryQuery, TierCapacity};
 use rung_proto::trace::TraceId;
 use rung_proto::{Code, Digest, Failure, InstanceId, OperationId, Role};
 use tokio::sync::{mpsc, watch};
@@ -21,6 +22,9 @@ use tokio::sync::{mpsc, watch};
 use crate::node::Node;
 use crate::protocol::{LeaderAnswer, LeaderRequest};
 use crate::{chaos, control_recovery, doctor, logs, metrics, top, traces};
+
+/// `ctl capacity` averages the CPU use over this time.
+const CPU_WINDOW: Duration = Duration::from_secs(300);
 
 /// A node as the admin API's backend.
 pub struct NodeBackend {
@@ -200,6 +204,22 @@ impl Backend for NodeBackend {
         let result = self.node.roles.iter().find_map(|role| role.history(&query));
         result.unwrap_or_else(|| {
             Box::pin(async { Err(Failure::new(Code::NotFound, "this node records no history")) })
+        })
+    }
+
+    fn capacity(&self) -> Answer<'_, Vec<TierCapacity>> {
+        Box::pin(async {
+            let query = HistoryQuery::recent(&["node_cpu"], &["node"], CPU_WINDOW);
+            // A node without history counts with its latest sample.
+            let history = self.history(query).await.unwrap_or_default();
+            let (state, mut view) = (self.node.host.control.state(), self.node.host.view());
+            for series in history.series {
+                let node = series.labels.get("node").and_then(|name| state.node_named(name));
+                if let Some(soft) = node.and_then(|node| view.soft.get_mut(&node.id)) {
+                    soft.host.cpu = series.overall.unwrap_or(soft.host.cpu);
+                }
+            }
+            Ok(rung_control_plane::capacity::tiers(&state, &view))
         })
     }
 

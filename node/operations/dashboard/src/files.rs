@@ -33,6 +33,7 @@ pub const FILES: &[(&str, &str)] = embed![
     "js/pages/backups.js",
     "js/pages/buckets.js",
     "js/pages/caches.js",
+    "js/pages/capacity.js",
     "js/pages/certificates.js",
     "js/pages/databases.js",
     "js/pages/logs.js",

@@ -52,6 +52,7 @@ pub const ROUTES: &[Route] = &[
     get("top", Status),
     get("events", Status),
     get("doctor", Status),
+    get("capacity", Status),
     get("can-lose/**", Status),
     get("operations", Status),
     get("operations/*", Status),

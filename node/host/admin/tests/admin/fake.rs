@@ -430,6 +430,10 @@ impl Backend for Fake {
         Box::pin(async { Ok(Vec::new()) })
     }
 
+    fn capacity(&self) -> Answer<'_, Vec<rung_proto::api::TierCapacity>> {
+        Box::pin(async { Ok(Vec::new()) })
+    }
+
     fn can_lose(&self, wanted: Vec<String>) -> Answer<'_, CanLose> {
         Box::pin(
             async move { Ok(CanLose { nodes: wanted, breaks: Vec::new(), costs: Vec::new() }) },

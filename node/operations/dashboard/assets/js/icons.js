@@ -6,6 +6,7 @@ const PATHS = {
   overview: "M3 9h5v6H3zM16 3h5v6h-5zM16 15h5v6h-5zM8 12h4M16 6h-4v12h4",
   apps: "M4 4h6v6H4zM14 4h6v6h-6zM4 14h6v6H4zM14 14h6v6h-6z",
   nodes: "M3 4h18v6H3zM3 14h18v6H3zM7 7h.01M7 17h.01",
+  capacity: "M5 19a9 9 0 1 1 14 0zM12 14l4-5",
   databases: "M4 6a8 3 0 1 0 16 0A8 3 0 1 0 4 6v12a8 3 0 0 0 16 0V6M4 12a8 3 0 0 0 16 0",
   queues: "M4 7v10M9 7v10M14 7v10M18 9l3 3-3 3",
   caches: "M13 3 5 14h6l-1 7 9-11h-6z",

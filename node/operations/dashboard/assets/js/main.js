@@ -9,6 +9,7 @@ import { appsPage } from "./pages/apps.js";
 import { backupsPage } from "./pages/backups.js";
 import { bucketsPage } from "./pages/buckets.js";
 import { cachesPage } from "./pages/caches.js";
+import { capacityPage } from "./pages/capacity.js";
 import { certificatesPage } from "./pages/certificates.js";
 import { databasesPage } from "./pages/databases.js";
 import { nodesPage } from "./pages/nodes.js";
@@ -27,6 +28,7 @@ const PAGES = [
   { name: "overview", title: "Overview", render: overviewPage },
   { name: "apps", title: "Apps", render: appsPage },
   { name: "nodes", title: "Nodes", render: nodesPage },
+  { name: "capacity", title: "Capacity", render: capacityPage },
   { name: "databases", title: "Databases", render: databasesPage },
   { name: "queues", title: "Queues", render: queuesPage },
   { name: "caches", title: "Caches", render: cachesPage },
