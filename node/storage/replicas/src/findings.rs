@@ -61,7 +61,7 @@ pub fn stores(kind: StoreKind, state: &State, view: &View) -> Vec<Finding> {
         findings.extend(shard.scrub.as_ref().and_then(|it| scrub(&name, it)));
         findings.extend(shard.archive.as_ref().and_then(|it| archive(&name, it)));
         let have = shard.replicas.len() + usize::from(shard.primary.is_some());
-        let want = state.role(kind.role()).want as usize;
+        let want = record.map_or(0, |record| state.replica_count(record));
         if have < want {
             findings.push(finding(
                 Severity::Warning,
