@@ -63,6 +63,14 @@ pub fn reconcile(me: NodeId, state: &State, view: &View) -> Vec<Action> {
     actions
 }
 
+/// Whether nothing urgent can become due before `until_ms` unless the state or the view changes.
+pub fn is_quiet(state: &State, view: &View, until_ms: u64) -> bool {
+    state.nodes.keys().all(|node| view.is_up(*node))
+        && state.operations.values().all(|operation| operation.finished_ms.is_some())
+        && state.instances.values().all(|instance| view.is_healthy(instance.node, instance.id))
+        && state.apps.values().all(|app| runs::due_jobs(app, until_ms).next().is_none())
+}
+
 fn voter_changes(me: NodeId, state: &State, view: &View) -> Option<Action> {
     let wanted = placement::voters(state, view);
     let can_lead =

@@ -60,7 +60,7 @@ fn demand(run: &RunRecord, state: &State) -> Load {
     Load::declared(limits.map(|it| it.resources).unwrap_or_default())
 }
 
-fn due_jobs(app: &AppRecord, now_ms: u64) -> impl Iterator<Item = RunCommand> {
+pub(crate) fn due_jobs(app: &AppRecord, now_ms: u64) -> impl Iterator<Item = RunCommand> {
     let jobs = app
         .current_manifest()
         .filter(|_| !app.removing && app.fires_cron_jobs())

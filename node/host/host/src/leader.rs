@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use rung_consensus::Group;
-use rung_control_plane::reconcile::{Action, reconcile};
+use rung_control_plane::reconcile::{Action, is_quiet, reconcile};
 use rung_control_plane::{Command, View};
 use rung_proto::Code;
 use rung_proto::api::NodeState;
@@ -22,6 +22,8 @@ use crate::observe;
 
 /// The longest time between two passes. Time budgets expire without any change of state.
 const INTERVAL: Duration = Duration::from_millis(500);
+/// The same while the cluster is healthy and has no work.
+const QUIET_INTERVAL_MS: u64 = 3000;
 /// Changes come in bursts; one pass serves them all.
 const DEBOUNCE: Duration = Duration::from_millis(20);
 
@@ -60,10 +62,15 @@ impl Actor for Leader {
             Message::Changed => self.timer.set_at_most(DEBOUNCE),
             Message::VoterChangeEnded => self.changing_voters = false,
             Message::Reconcile => {
-                if let Some(group) = self.host.control.led_group() {
-                    self.reconcile(&group, cx).await;
-                }
-                self.timer.set_at_most(INTERVAL);
+                let is_quiet = match self.host.control.led_group() {
+                    Some(group) => self.reconcile(&group, cx).await,
+                    None => false,
+                };
+                self.timer.set_at_most(if is_quiet {
+                    Duration::from_millis(QUIET_INTERVAL_MS)
+                } else {
+                    INTERVAL
+                });
             }
         }
         Ok(())
@@ -71,11 +78,12 @@ impl Actor for Leader {
 }
 
 impl Leader {
-    async fn reconcile(&mut self, group: &Group, cx: &Context<Message>) {
+    /// Returns whether the next pass can wait longer.
+    async fn reconcile(&mut self, group: &Group, cx: &Context<Message>) -> bool {
         let (me, control) = (self.host.id, &self.host.control);
         let state = control.state();
         if state.nodes.is_empty() {
-            return;
+            return false;
         }
         let (members, leadership) = (self.host.membership.view(), control.leadership());
         let mut view = observe::view(&state, &members, &self.host.soft, &leadership);
@@ -83,7 +91,8 @@ impl Leader {
         // The node that created the generation may have died before it was logged.
         let generation = control.generation();
         if generation > state.generation {
-            return propose(control, Command::BeginGeneration { generation, node: me }, None).await;
+            propose(control, Command::BeginGeneration { generation, node: me }, None).await;
+            return false;
         }
         let mut placements = Vec::new();
         let mut rest = Vec::new();
@@ -97,6 +106,9 @@ impl Leader {
             }
         }
         placements.extend(self.liveness_notes(&view));
+        if placements.is_empty() && rest.is_empty() {
+            return is_quiet(&state, &view, view.now_ms + QUIET_INTERVAL_MS);
+        }
         // They were computed from one state, so they are refused together if it has changed.
         match placements.len() {
             0 => {}
@@ -122,6 +134,7 @@ impl Leader {
                 }
             }
         }
+        false
     }
 
     /// Events for nodes whose liveness differs from what the last event about
