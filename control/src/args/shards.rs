@@ -2,7 +2,7 @@
 
 use clap::Subcommand;
 
-use super::ChangeOptions;
+use super::{ChangeOptions, Patience};
 
 #[derive(Subcommand, Debug)]
 pub enum ShardCommand {
@@ -37,7 +37,9 @@ pub enum ShardCommand {
     #[command(
         after_help = "Rows with the same key value are stored on the same shard, including rows of\n\
         other tables with the same key. To set the key in a migration, use\n  \
-        COMMENT ON TABLE orders IS 'shard key: customer_id'\n\n\
+        COMMENT ON TABLE orders IS 'shard key: customer_id'\n\
+        or, on PostgreSQL, create_distributed_table. There the key is one column, and\n\
+        tables whose foreign keys include it are distributed together.\n\n\
         Example:\n  \
         ctl shard key photos orders customer_id"
     )]
@@ -48,6 +50,8 @@ pub enum ShardCommand {
         table: String,
         /// Key columns, separated by commas; each must be a NOT NULL integer, string or UUID
         column: String,
+        #[command(flatten)]
+        patience: Patience,
     },
     /// Make a small table a reference table, which is replicated to every shard
     #[command(after_help = "Example:\n  ctl shard reference photos countries")]
@@ -56,6 +60,34 @@ pub enum ShardCommand {
         database: String,
         /// Table name
         table: String,
+        #[command(flatten)]
+        patience: Patience,
+    },
+    /// Distribute each schema of a PostgreSQL database, for apps with one per tenant
+    #[command(
+        after_help = "Every schema except public is stored as a whole on one shard. Sessions that\n\
+        start afterwards distribute new schemas automatically.\n\n\
+        Example:\n  \
+        ctl shard schemas shop"
+    )]
+    Schemas {
+        /// Database name
+        database: String,
+        #[command(flatten)]
+        options: ChangeOptions,
+    },
+    /// Enable or update Citus in a PostgreSQL database, with one rolling restart
+    #[command(
+        after_help = "Run this before migrations that call Citus's functions. The other commands\n\
+        enable Citus automatically.\n\n\
+        Example:\n  \
+        ctl shard enable shop"
+    )]
+    Enable {
+        /// Database name
+        database: String,
+        #[command(flatten)]
+        options: ChangeOptions,
     },
     /// Add a shard and move rows to it while the database stays online
     #[command(

@@ -2,11 +2,11 @@
 
 use http::Method;
 use rung_proto::api::{
-    Change, HotShardKeys, KeyPlace, KeyRequest, ShardAdvice, ShardChange, Shards, TableSpread,
-    TableSpreadRequest,
+    Change, Engine, HotShardKeys, KeyPlace, KeyRequest, ShardAdvice, ShardChange, Shards, Status,
+    TableSpread, TableSpreadRequest,
 };
 
-use crate::args::ShardCommand;
+use crate::args::{ChangeOptions, Patience, ShardCommand};
 use crate::client::Client;
 use crate::mutation;
 use crate::output::{Exit, Screen, Trouble};
@@ -40,19 +40,21 @@ pub async fn run(screen: &Screen, client: &Client, command: ShardCommand) -> Res
             screen.show(&hot, names, |hot| shards::hot(screen, hot));
             return Ok(Exit::Done);
         }
-        ShardCommand::Key { database, table, column } => {
+        ShardCommand::Key { database, table, column, patience } => {
             let request = TableSpreadRequest { table, spread: TableSpread::Key(column) };
-            return spread(screen, client, &database, &request).await;
+            return spread(screen, client, database, request, patience).await;
         }
-        ShardCommand::Reference { database, table } => {
+        ShardCommand::Reference { database, table, patience } => {
             let request = TableSpreadRequest { table, spread: TableSpread::Reference };
-            return spread(screen, client, &database, &request).await;
+            return spread(screen, client, database, request, patience).await;
         }
         ShardCommand::Locate { database, table, key } => {
             let place = locate(client, &database, table, key).await?;
             screen.show(&place, |place| vec![place.shard.to_string()], shards::place);
             return Ok(Exit::Done);
         }
+        ShardCommand::Schemas { database, options } => (database, ShardChange::Schemas, options),
+        ShardCommand::Enable { database, options } => (database, ShardChange::Enable, options),
         ShardCommand::Split { database, shard, options } => {
             (database, ShardChange::Split { shard }, options)
         }
@@ -60,11 +62,20 @@ pub async fn run(screen: &Screen, client: &Client, command: ShardCommand) -> Res
             (database, ShardChange::Merge { shard }, options)
         }
         ShardCommand::Isolate { database, table, key, options } => {
-            let slot = locate(client, &database, table, key).await?.slot;
-            (database, ShardChange::Isolate { slot }, options)
+            let slot = locate(client, &database, table.clone(), key.clone()).await?.slot;
+            let change = match is_postgres(client, &database).await? {
+                true => ShardChange::IsolateKey(KeyRequest { table, key }),
+                false => ShardChange::Isolate { slot },
+            };
+            (database, change, options)
         }
     };
     mutation::run(screen, client, Change::Shards { database, change }, &options).await
+}
+
+async fn is_postgres(client: &Client, database: &str) -> Result<bool, Trouble> {
+    let status: Status = client.get("/api/v1/status").await?;
+    Ok(status.db.iter().any(|it| it.database == database && it.engine == Engine::Postgres))
 }
 
 async fn locate(
@@ -80,10 +91,16 @@ async fn locate(
 async fn spread(
     screen: &Screen,
     client: &Client,
-    database: &str,
-    request: &TableSpreadRequest,
+    database: String,
+    request: TableSpreadRequest,
+    patience: Patience,
 ) -> Result<Exit, Trouble> {
-    show(screen, &client.change(Method::POST, &path(database, "/tables"), request).await?)
+    if is_postgres(client, &database).await? {
+        let change = Change::Shards { database, change: ShardChange::Distribute(request) };
+        let options = ChangeOptions { dry_run: false, if_index: None, patience };
+        return mutation::run(screen, client, change, &options).await;
+    }
+    show(screen, &client.change(Method::POST, &path(&database, "/tables"), &request).await?)
 }
 
 fn show(screen: &Screen, all: &Shards) -> Result<Exit, Trouble> {

@@ -39,6 +39,7 @@ pub fn tables(all: &[TableSpreadRequest]) -> Table {
         let spread: Cell = match &one.spread {
             TableSpread::Key(column) => column.as_str().into(),
             TableSpread::Reference => "on every shard".into(),
+            TableSpread::Schema => "with its schema".into(),
             TableSpread::First => Cell::toned("on shard 0", Tone::Soft),
         };
         table.row(vec![one.table.as_str().into(), spread]);
@@ -114,7 +115,7 @@ fn commands(database: &str, proposal: &ShardProposal) -> String {
             Some(format!("ctl shard key {database} {} {column}\n", table.table))
         }
         TableSpread::Reference => Some(format!("ctl shard reference {database} {}\n", table.table)),
-        TableSpread::First => None,
+        TableSpread::First | TableSpread::Schema => None,
     };
     let commands = proposal.tables.iter().filter_map(command);
     commands.chain([format!("ctl shard split {database}\n")]).collect()

@@ -10,6 +10,7 @@ use crate::format::{FORMAT, first_format};
 use crate::run::{RunStatus, Usage};
 use crate::{Digest, GroupId, Incarnation, InstanceId, NodeId, Role};
 
+mod citus;
 mod files;
 mod limits;
 pub mod patch;
@@ -17,6 +18,7 @@ mod placement;
 mod redis;
 mod shared;
 
+pub use citus::CitusVersion;
 pub use files::{BucketStatus, FailedWrite, RestoreStatus, UnsavedFiles};
 pub use limits::LimitStatus;
 pub use placement::ReplicaUse;
@@ -466,6 +468,9 @@ pub struct NodeSoftState {
     /// The major versions of PostgreSQL that the machine has, the oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub postgres: Vec<u32>,
+    /// The installed builds of Citus.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub citus: Vec<CitusVersion>,
     /// The PostgreSQL servers here that have a data directory.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub postgres_servers: Vec<PostgresServer>,
@@ -546,6 +551,7 @@ impl NodeSoftState {
             queues: Vec::new(),
             loads: Vec::new(),
             postgres: Vec::new(),
+            citus: Vec::new(),
             postgres_servers: Vec::new(),
             caches: Vec::new(),
             purged: 0,

@@ -437,6 +437,8 @@ pub enum DatabaseCommand {
     Configure { settings: BTreeMap<String, String> },
     /// A step of a major version upgrade of PostgreSQL.
     Upgrade(UpgradeCommand),
+    /// A step of enabling Citus.
+    Citus(crate::databases::postgres::citus::CitusCommand),
     /// A step of a physical restore.
     Staging(crate::databases::staging::StagingCommand),
     /// Brings a shard into being, without rows.

@@ -11,7 +11,8 @@ use rung_proto::format::FORMAT;
 use rung_proto::{Code, Failure, Role};
 
 use crate::command::{BackupCommand, Command, DatabaseCommand};
-use crate::databases::postgres::upgrade;
+use crate::databases::postgres::citus;
+use crate::databases::postgres::upgrade::{self, UpgradeJob, UpgradeWork};
 use crate::databases::staging;
 use crate::idempotency::{self, Decision};
 use crate::operation::{NewOperation, StepRecord, Work};
@@ -136,6 +137,7 @@ impl Command {
                 ..
             } => 5,
             Command::Database { change: DatabaseCommand::Upgrade(_), .. } => upgrade::FORMAT,
+            Command::Database { change: DatabaseCommand::Citus(_), .. } => citus::FORMAT,
             Command::Database { change: DatabaseCommand::Staging(_), .. } => staging::FORMAT,
             Command::Database { change: DatabaseCommand::Replace { .. }, .. } => 6,
             Command::Database {
@@ -230,6 +232,8 @@ impl StepRecord {
             Work::Balanced { .. } => Scheduling::FORMAT,
             Work::Purged => 4,
             Work::DatabaseConfigured { .. } => 8,
+            Work::DatabaseUpgrade(UpgradeWork::Job(UpgradeJob::Citus { .. })) => citus::FORMAT,
+            Work::ShardReplicated { .. } => citus::FORMAT,
             Work::DatabaseUpgrade(_) => upgrade::FORMAT,
             Work::Run { .. } | Work::RunsEnded { .. } | Work::Ended { .. } => 9,
             Work::Restore(_) => 10,

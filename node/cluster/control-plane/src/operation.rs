@@ -68,7 +68,9 @@ pub enum Work {
     DatabaseArchived { database: String },
     /// The database's PostgreSQL servers run with its current settings.
     DatabaseConfigured { database: String, restarts: bool },
-    /// A part of a major version upgrade of PostgreSQL is done.
+    /// All replicas of a PostgreSQL shard vote and serve.
+    ShardReplicated { database: String, shard: u32 },
+    /// A part of a major version upgrade of PostgreSQL, or of a change of its shards, is done.
     DatabaseUpgrade(UpgradeWork),
     /// No node that is up has a copy of the database, which was removed.
     DatabaseGone { database: String },

@@ -14,6 +14,7 @@ mod alerts;
 mod apps;
 mod backups;
 mod certificates;
+mod citus;
 mod data_centers;
 mod database_settings;
 mod database_upgrade;
@@ -167,7 +168,7 @@ pub fn plan(
         }
         Change::Dns { domain, change } => edges::records(domain, change, state),
         Change::Purge { purge } => edges::purge(purge, state),
-        Change::Shards { database, change } => shards::change(database, change, state),
+        Change::Shards { database, change } => shards::change(database, change, state, view),
         Change::Certificates { change } => certificates::change(change, prepared, state),
         Change::Alert { change } => alerts::change(change, prepared, state, view),
         Change::Operator { change } => operators::change(change, state, view),

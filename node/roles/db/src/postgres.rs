@@ -16,10 +16,8 @@ use rung_postgres::{
 };
 use rung_proto::{GroupId, NodeId};
 use rung_sql::{SqlError, SqlState};
-use rung_transport::{MeshStream, Traffic};
-use tokio::io::{
-    AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, copy, copy_bidirectional_with_sizes, split,
-};
+use rung_transport::Traffic;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, copy, split};
 use tokio::net::UnixStream;
 use tokio::time::{sleep, timeout};
 
@@ -33,12 +31,15 @@ mod pool;
 mod pooled;
 mod progress;
 mod shelf;
+mod streams;
 
 use cancel::{cancel, is_still_serving};
 use outlived::Outlived;
 pub(crate) use pooled::PooledClient;
 use progress::{Progress, Way};
 use shelf::AppShelf;
+pub(crate) use streams::serve_stream;
+pub use streams::shard_header;
 
 /// Opening a connection to a server takes no longer.
 const OPEN: Duration = Duration::from_secs(3);
@@ -61,6 +62,8 @@ const CLIENT: u64 = 0;
 const READER: u64 = u64::MAX;
 /// In the place of a term: a node's own query at the primary. Nodes before format 8 refuse it.
 const MONITOR: u64 = u64::MAX - 1;
+/// In the place of a term: the superuser of a sharded database, at a serving primary (format 15).
+const PEER: u64 = u64::MAX - 2;
 
 /// How far the servers of databases are, by the names of these.
 pub(crate) type ProgressOfAll = Mutex<HashMap<String, Arc<Progress>>>;
@@ -88,6 +91,8 @@ pub struct PostgresPlace {
     pub reads_at: Option<NodeId>,
     /// Where this node's copy takes connections, if it follows the primary.
     pub copy: Option<PathBuf>,
+    /// Whether the database runs Citus.
+    pub sharded: bool,
 }
 
 impl PostgresPlace {
@@ -383,6 +388,7 @@ async fn relay(
         };
         drop(places.wait_for(|places| !is_there(places)).await);
     };
+    relay.memory().is_sharded = place_of(shared, database).is_ok_and(|place| place.sharded);
     let mut canceled = place.cancellation().listen();
     let progress = progress_of(shared, database);
     let lags = AtomicBool::new(false);
@@ -490,40 +496,6 @@ fn parse_header(header: &[u8]) -> Option<(GroupId, u64)> {
     let (group, term) = header.split_at_checked(8)?;
     let number = |bytes: &[u8]| bytes.try_into().ok().map(u64::from_be_bytes);
     Some((GroupId(number(group)?), number(term)?))
-}
-
-/// Connects another node to a server here.
-pub(crate) async fn serve_stream(shared: Arc<Shared>, header: Bytes, mut stream: MeshStream) {
-    let places = shared.config.postgres.borrow().clone();
-    let way = parse_header(&header).and_then(|(group, term)| {
-        let place = places.values().find(|place| place.group == group)?;
-        let primary = place.socket.as_ref();
-        match term {
-            CLIENT => Some((primary.filter(|_| place.serves)?, place.lease.as_ref(), term)),
-            READER => Some((place.copy.as_ref()?, None, term)),
-            MONITOR => Some((primary?, None, term)),
-            _ => Some((primary.filter(|_| place.term == term)?, None, term)),
-        }
-    });
-    let Some((socket, lease, who)) = way else { return stream.abort(CODE_NOT_HERE) };
-    let Ok(mut server) = connect_here(socket, who).await else {
-        return stream.abort(CODE_NOT_HERE);
-    };
-    let group = parse_header(&header).filter(|_| who == CLIENT).map(|(group, _)| group);
-    let database = places.iter().find(|(_, place)| Some(place.group) == group);
-    let _counted = database.map(|(name, _)| Arc::clone(&progress_of(&shared, name).sessions));
-    let passed = match lease {
-        Some(lease) => {
-            let patience = shared.config.limits.primary_wait;
-            pass_on(&mut stream, &mut server, lease, patience).await
-        }
-        None => copy_bidirectional_with_sizes(&mut stream, &mut server, PIECE, 4 * PIECE)
-            .await
-            .map(drop),
-    };
-    if passed.is_err() {
-        stream.abort(CODE_NOT_HERE);
-    }
 }
 
 /// Passes on what a client and the primary say until the primary ends it. What the client says

@@ -15,6 +15,14 @@ pub enum ShardChange {
     Merge { shard: u32 },
     /// One more for the rows of a single slot.
     Isolate { slot: u16 },
+    /// On PostgreSQL: installs or updates Citus. The other changes install it when necessary.
+    Enable,
+    /// On PostgreSQL: distributes a table.
+    Distribute(TableSpreadRequest),
+    /// On PostgreSQL: distributes each schema as a whole.
+    Schemas,
+    /// On PostgreSQL: adds a shard for the rows of one key value.
+    IsolateKey(KeyRequest),
 }
 
 /// How a table is to be spread.
@@ -27,6 +35,8 @@ pub enum TableSpread {
     Reference,
     /// It is on shard 0 alone.
     First,
+    /// On PostgreSQL: it is on one shard with the other tables of its schema.
+    Schema,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

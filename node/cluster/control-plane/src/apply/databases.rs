@@ -70,6 +70,9 @@ impl Attempt<'_> {
                 record.shards.insert(*shard, ShardRecord::new(group));
                 record.next_shard = shard + 1;
             }
+            // The rollback of a split that failed before it added its shard.
+            DatabaseCommand::DropShard { shard }
+                if record.kind == StoreKind::Postgres && !record.shards.contains_key(shard) => {}
             DatabaseCommand::DropShard { shard } => {
                 let Some(gone) = record.shards.remove(shard).filter(|_| *shard != 0) else {
                     return refuse(Code::NotFound, format!("{name} has no shard {shard} to drop"));
@@ -95,6 +98,7 @@ impl Attempt<'_> {
                 record.postgres.revision += 1;
             }
             DatabaseCommand::Upgrade(command) => self.upgrade_database(&mut record, *command)?,
+            DatabaseCommand::Citus(command) => command.apply(&mut record.postgres),
             DatabaseCommand::Staging(command) => self.stage_restore(&mut record, command)?,
             DatabaseCommand::Prefer { shard, node } => find(&mut record, *shard)?.preferred = *node,
             DatabaseCommand::Place { shard: number, set } => {
@@ -112,6 +116,8 @@ impl Attempt<'_> {
             | DatabaseCommand::ChooseSurvivor { .. }
             | DatabaseCommand::Recovered { .. } => self.recovery(&mut record, change)?,
         }
+        let citus_major = record.postgres.citus.as_ref().map(|citus| citus.major);
+        record.shards.values_mut().for_each(|shard| shard.citus_major = citus_major);
         self.put(Update::Database(name.to_owned(), Some(Box::new(record))));
         Ok(())
     }

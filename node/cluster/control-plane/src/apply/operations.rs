@@ -183,6 +183,7 @@ impl Attempt<'_> {
             // What else can be undone is; both reasons are left to read.
             let first = record.failure.take().map_or_else(String::new, |f| f.to_string());
             record.failure = Some(failure.because(format!("while rolling back after: {first}")));
+            record.skip_shard_removal();
             return;
         }
         for step in &mut record.steps {

@@ -4,6 +4,7 @@
 //! group, so the group changes by one copy at a time, and only when the primary waits for
 //! those that vote by then: the majorities of before and after have a copy in common.
 
+pub mod citus;
 pub mod rollout;
 pub mod settings;
 pub mod upgrade;
@@ -48,6 +49,9 @@ pub fn major(group: GroupId, view: &View) -> Option<u32> {
 
 /// Whether a node can run a replica: physical replication needs the same major version.
 pub fn can_run(node: NodeId, shard: &ShardRecord, view: &View) -> bool {
+    if let Some(major) = shard.citus_major {
+        return citus::installed(node, major, view).is_some();
+    }
     let installed = versions(node, view);
     if let Some(major) = major(shard.group, view) {
         return installed.contains(&major);
@@ -140,6 +144,7 @@ pub(super) fn founding(
     }
     let nodes = able(state, view).into_iter().map(|node| node.id);
     let nodes = nodes.filter(|node| major.is_none_or(|it| versions(*node, view).contains(&it)));
+    let nodes = nodes.filter(|node| shard.citus_major.is_none() || can_run(*node, shard, view));
     if state.has_pool(Role::Db) {
         let node = founders.choose(Role::Db, nodes.filter(|node| shard.placement.keeps(*node)))?;
         return Some(DatabaseCommand::Found { shard: number, node });

@@ -5,7 +5,7 @@ use rung_proto::{Code, Failure};
 
 use crate::command::{Command, DatabaseCommand};
 use crate::operation::Progress;
-use crate::state::{SlotRanges, State};
+use crate::state::{SlotRanges, State, StoreKind};
 use crate::view::View;
 
 /// What the primaries of a database's shards say of their rows.
@@ -51,7 +51,9 @@ pub(crate) fn rows_that_would_go(
         else {
             return None;
         };
-        state.databases.get(database)?.shards.get(shard)?;
+        // On PostgreSQL, the step before has removed the shard from Citus, which needs it empty.
+        let record = state.databases.get(database).filter(|it| it.kind != StoreKind::Postgres)?;
+        record.shards.get(shard)?;
         match shards_told(database, view).find(|told| told.shard == *shard) {
             Some(told) if told.slots.is_empty() => None,
             Some(_) => Some(format!("shard {shard} still has rows")),

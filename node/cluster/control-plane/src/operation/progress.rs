@@ -90,6 +90,9 @@ pub(super) fn progress(work: &Work, undoing: bool, state: &State, view: &View) -
         Work::DatabaseConfigured { database, restarts } => {
             databases::postgres::rollout::progress(database, *restarts, state, view)
         }
+        Work::ShardReplicated { database, shard } => {
+            databases::postgres::citus::replicated(database, *shard, state, view)
+        }
         // `advance` handles it, because it needs the operation.
         Work::DatabaseUpgrade(_) => Progress::Waiting(String::new()),
         Work::DatabaseGone { database } => database_gone(database, state, view),

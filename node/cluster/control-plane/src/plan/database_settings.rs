@@ -1,5 +1,7 @@
 //! The plan for `ctl db set`.
 
+use std::collections::BTreeSet;
+
 use rung_proto::{Code, Failure};
 
 use super::databases::{database_subject, find_database};
@@ -31,13 +33,14 @@ pub(super) fn configure(
         return Ok(None);
     }
     let restarts = settings::needs_restart(old, &new);
-    let members = rollout::members(database, view);
-    if let Some(members) = members.as_ref().filter(|_| restarts) {
+    let members = database.shards.values().filter_map(|it| rollout::members(it.group, view));
+    let members: Vec<Members> = members.collect();
+    for members in members.iter().filter(|_| restarts) {
         check_memory(old, &new, members, state, view)?;
         check_majority(name, members, state, view)?;
     }
-    let voters = members.iter().flat_map(|members| &members.voters);
-    let nodes: Vec<String> = voters.map(|node| state.node_name(*node)).collect();
+    let voters: BTreeSet<_> = members.iter().flat_map(|members| &members.voters).collect();
+    let nodes: Vec<String> = voters.into_iter().map(|node| state.node_name(*node)).collect();
     let nodes = if nodes.is_empty() { "every node".to_owned() } else { nodes.join(", ") };
     let steps = |verb: &str, settings: &Settings| {
         let change = DatabaseCommand::Configure { settings: settings.clone() };
@@ -119,7 +122,7 @@ fn check_memory(
     Ok(())
 }
 
-fn check_majority(
+pub(super) fn check_majority(
     name: &str,
     members: &Members,
     state: &State,

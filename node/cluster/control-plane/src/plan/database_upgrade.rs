@@ -46,6 +46,11 @@ pub(super) fn plan(
         major.ok_or_else(|| planner.no_primary())
     };
     match change {
+        DatabaseUpgrade::To { .. } if database.postgres.citus.is_some() => {
+            Err(Failure::new(Code::Precondition, format!("{name} cannot be upgraded in place"))
+                .because("it is sharded with Citus")
+                .next("create a database on the new version, and copy the data with pg_dump"))
+        }
         DatabaseUpgrade::To { major, keep_ms, max_pause_ms } => {
             planner.upgrade(current()?, major, keep_ms, max_pause_ms)
         }

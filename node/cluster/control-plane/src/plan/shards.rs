@@ -10,13 +10,25 @@ use super::{Planned, STEP_MS};
 use crate::command::{Command, DatabaseCommand};
 use crate::operation::{NewOperation, StepRecord, Work};
 use crate::state::{DatabaseRecord, MAX_SHARDS, SLOTS, State, StoreKind, ranges};
+use crate::view::View;
 
-pub(super) fn change(name: &str, change: &ShardChange, state: &State) -> Result<Planned, Failure> {
+pub(super) fn change(
+    name: &str,
+    change: &ShardChange,
+    state: &State,
+    view: &View,
+) -> Result<Planned, Failure> {
     let database = find_database(Some(name), state)?;
-    if database.kind != StoreKind::Database {
-        let what = format!("{name} does not use the embedded engine");
-        return Err(Failure::new(Code::Precondition, what)
-            .next("to shard a PostgreSQL database, use a PostgreSQL extension"));
+    if !database.kind.is_sql() || database.is_inactive() {
+        return Err(Failure::new(Code::Precondition, format!("{name} is not a database in use"))
+            .next("`ctl db ls` lists the databases"));
+    }
+    if *change == (ShardChange::Merge { shard: 0 }) {
+        let what = "shard 0 holds the unsharded tables and cannot be removed";
+        return Err(Failure::new(Code::Precondition, what).next("specify another shard"));
+    }
+    if database.kind == StoreKind::Postgres {
+        return super::citus::change(database, change, state, view);
     }
     let owners = database.slot_owners();
     match change {
@@ -44,16 +56,20 @@ pub(super) fn change(name: &str, change: &ShardChange, state: &State) -> Result<
             Ok(Some(with_new(database, new, &owners, &wanted, summary)))
         }
         ShardChange::Merge { shard } => merge(database, *shard, owners),
+        ShardChange::Enable
+        | ShardChange::Distribute(_)
+        | ShardChange::Schemas
+        | ShardChange::IsolateKey(_) => {
+            Err(Failure::new(Code::Precondition, "this change needs a PostgreSQL database")
+                .because(format!("{name} uses the embedded engine"))
+                .next("set shard keys with `ctl shard key`, then run `ctl shard split`"))
+        }
     }
 }
 
 fn merge(database: &DatabaseRecord, shard: u32, owners: Vec<u32>) -> Result<Planned, Failure> {
     let name = &database.name;
     find_shard(database, shard)?;
-    if shard == 0 {
-        let what = "shard 0 holds the unsharded tables and cannot be removed";
-        return Err(Failure::new(Code::Precondition, what).next("specify another shard"));
-    }
     let left = numbers(database, None, Some(shard));
     let mut wanted = owners;
     let count = wanted.iter().filter(|owner| **owner == shard).count();
@@ -77,7 +93,7 @@ fn merge(database: &DatabaseRecord, shard: u32, owners: Vec<u32>) -> Result<Plan
     }))
 }
 
-fn next(database: &DatabaseRecord) -> Result<u32, Failure> {
+pub(super) fn next(database: &DatabaseRecord) -> Result<u32, Failure> {
     let new = database.next_shard.max(1);
     match new < MAX_SHARDS {
         true => Ok(new),

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rung_proto::api::{ArchiveSetting, Engine, Locale};
-use rung_proto::soft::{SealedCopy, first_generation};
+use rung_proto::soft::{CitusVersion, SealedCopy, first_generation};
 use rung_proto::{GroupId, NodeId, Role};
 use serde::{Deserialize, Serialize};
 
@@ -148,6 +148,12 @@ pub struct PostgresRecord {
     /// When a store that an upgrade has retained is deleted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expires_ms: Option<u64>,
+    /// The version of Citus that its servers load, once sharding is enabled.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub citus: Option<CitusVersion>,
+    /// Set once the extension may exist in the database, which then cannot run without Citus.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub citus_confirmed: bool,
 }
 
 impl PostgresRecord {
@@ -165,6 +171,11 @@ impl DatabaseRecord {
     /// The app that it belongs to, or the name of a database without one.
     pub fn owner(&self) -> &str {
         self.name.split_once('/').map_or(&self.name, |(_, app)| app)
+    }
+
+    /// The number of one of its shards.
+    pub fn shard_number(&self, shard: &ShardRecord) -> u32 {
+        self.shards.iter().find(|(_, it)| it.group == shard.group).map_or(0, |(number, _)| *number)
     }
 
     /// The shard that each slot should be on.
@@ -205,6 +216,9 @@ pub struct ShardRecord {
     pub group: GroupId,
     #[serde(default, skip_serializing_if = "ReplicaSet::is_default")]
     pub placement: ReplicaSet,
+    /// Its replicas need Citus for this major version. Derived from [`PostgresRecord::citus`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub citus_major: Option<u32>,
     /// The node that creates the group with itself as its only voter. The others
     /// are added by whoever leads the group.
     #[serde(default)]
@@ -242,6 +256,7 @@ impl ShardRecord {
         Self {
             group,
             placement: ReplicaSet::default(),
+            citus_major: None,
             founder: None,
             founded: false,
             witness: None,

@@ -1,13 +1,14 @@
 //! What `ctl` asks of databases on this node.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use bytes::Bytes;
 use rung_admin::{RoleRequest, Verb};
 use rung_control_plane::databases::postgres;
-use rung_control_plane::state::StoreKind;
+use rung_control_plane::state::{DatabaseRecord, StoreKind};
 use rung_host::role::{json, unknown_request};
-use rung_postgres_replicas::{archives, migrate, settings};
+use rung_postgres_replicas::{archives, citus, migrate, settings};
 use rung_proto::api::{
     ArchiveRequest, ArchiveRestore, BackupRequest, MoveRequest, ScrubRequested, TailRequest,
 };
@@ -16,6 +17,8 @@ use rung_storage::tails;
 
 use crate::{DbRole, app_metrics, dumps, shards, top, url};
 
+const SHARD_QUERY_TIMEOUT: Duration = Duration::from_secs(25);
+
 /// Answers a request; see `rung_proto::api` for what each is about.
 ///
 /// # Errors
@@ -23,6 +26,16 @@ use crate::{DbRole, app_metrics, dumps, shards, top, url};
 pub async fn answer(role: &DbRole, request: RoleRequest) -> Result<Bytes, Failure> {
     let (storage, replicas) = (&role.storage, &role.postgres);
     refuse_servers(role, &request)?;
+    let state = role.host.control.state();
+    if let [name, "shards", ..] = request.parts().1[..]
+        && let Some(database) = state.database(name).filter(|it| it.kind == StoreKind::Postgres)
+    {
+        let query = Box::pin(postgres_shards(role, database, &request));
+        return tokio::time::timeout(SHARD_QUERY_TIMEOUT, query).await.map_err(|_| {
+            Failure::new(Code::Unreachable, format!("{name} did not respond"))
+                .next("see `ctl doctor`")
+        })?;
+    }
     match request.parts() {
         (Verb::Get, path) => match path[..] {
             [] => json(&top::everywhere(role).await),
@@ -89,6 +102,28 @@ pub async fn answer(role: &DbRole, request: RoleRequest) -> Result<Bytes, Failur
     }
 }
 
+async fn postgres_shards(
+    role: &DbRole,
+    database: &DatabaseRecord,
+    request: &RoleRequest,
+) -> Result<Bytes, Failure> {
+    let (replicas, (verb, path)) = (&role.postgres, request.parts());
+    match (verb, &path[2..]) {
+        (Verb::Get, []) => json(&citus::list(replicas, database).await?),
+        (Verb::Get, ["advice"]) => json(&Box::pin(citus::advise(replicas, database)).await?),
+        (Verb::Get, ["hot"]) => json(&citus::hot(replicas, database).await?),
+        (Verb::Post, ["locate"]) => {
+            json(&citus::locate(replicas, database, request.json()?).await?)
+        }
+        (Verb::Post, ["tables"]) => Err(Failure::new(
+            Code::Precondition,
+            "on PostgreSQL, distributing a table is an operation",
+        )
+        .next("upgrade ctl, then run the command again")),
+        _ => Err(unknown_request(Role::Db, request)),
+    }
+}
+
 /// What is made for copies of the embedded engine does nothing for servers of PostgreSQL,
 /// which have tools of their own.
 fn refuse_servers(role: &DbRole, request: &RoleRequest) -> Result<(), Failure> {
@@ -100,8 +135,8 @@ fn refuse_servers(role: &DbRole, request: &RoleRequest) -> Result<(), Failure> {
             .because(format!("it belongs to an upgrade or a restore of {}", store.owner()))
             .next(format!("`ctl db backup {name}` exports its data")));
     }
-    let is_there =
-        ["url", "metrics", "settings", "backup", "restore", "restore-archive"].contains(&what);
+    let is_there = ["url", "metrics", "settings", "shards", "backup", "restore", "restore-archive"]
+        .contains(&what);
     let (Some(database), false) = (state.database(name), is_there) else { return Ok(()) };
     let next = "`ctl help db` lists the commands";
     postgres::refuse(database, &format!("no `ctl db {what}` in this version of Rung"), next)

@@ -333,6 +333,9 @@ pub async fn spread(
         TableSpread::Key(columns) => Some(Spread::Key(ShardKey::from_list(&columns))),
         TableSpread::Reference => Some(Spread::Reference),
         TableSpread::First => None,
+        TableSpread::Schema => {
+            return Err(Failure::new(Code::Usage, "only PostgreSQL distributes schemas"));
+        }
     };
     let is_spread = role.host.control.state().database(name).is_some_and(|it| it.shards.len() > 1);
     if is_spread {

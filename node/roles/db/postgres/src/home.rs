@@ -169,7 +169,12 @@ impl Home {
     /// The socket of the gate. The copy's programs may come there, and nobody else.
     pub(crate) fn listen(&self) -> Result<UnixListener, Problem> {
         self.prepare()?;
-        let (account, path) = (account()?, self.link().join(SOCKET));
+        self.listen_as(SOCKET)
+    }
+
+    /// Binds a socket that only the server's user can reach.
+    pub(crate) fn listen_as(&self, name: &str) -> Result<UnixListener, Problem> {
+        let (account, path) = (account()?, self.link().join(name));
         let listen = || {
             remove(&path)?;
             let listener = UnixListener::bind(&path)?;

@@ -54,21 +54,25 @@ fn find(root: &Path) -> Vec<Installation> {
 
 /// Whether servers of a version can load a module.
 pub(crate) fn has_module(major: u32, name: &str) -> bool {
-    has_file(major, &["lib", "lib/postgresql"], &format!("{name}.so"))
+    find_file(major, &["lib", "lib/postgresql"], &format!("{name}.so")).is_some()
 }
 
 /// Whether servers of a version can create an extension.
 pub(crate) fn has_extension(major: u32, name: &str) -> bool {
-    let debian = format!("../../../share/postgresql/{major}/extension");
-    let directories = [debian.as_str(), "share/extension", "share/postgresql/extension"];
-    has_file(major, &directories, &format!("{name}.control"))
+    shared_file(major, &format!("extension/{name}.control")).is_some()
+}
+
+/// A file below the `share` directory of a version.
+pub(crate) fn shared_file(major: u32, name: &str) -> Option<PathBuf> {
+    let debian = format!("../../../share/postgresql/{major}");
+    find_file(major, &[debian.as_str(), "share", "share/postgresql"], name)
 }
 
 /// `directories` are relative to the parent of the version's `bin`.
-fn has_file(major: u32, directories: &[&str], name: &str) -> bool {
+fn find_file(major: u32, directories: &[&str], name: &str) -> Option<PathBuf> {
     let versions = installed();
-    let prefix = version_of(major, &versions).ok().and_then(|version| version.bin.parent());
-    prefix.is_some_and(|prefix| directories.iter().any(|it| prefix.join(it).join(name).is_file()))
+    let prefix = version_of(major, &versions).ok()?.bin.parent()?;
+    directories.iter().map(|it| prefix.join(it).join(name)).find(|path| path.is_file())
 }
 
 /// The version that new databases are made with.

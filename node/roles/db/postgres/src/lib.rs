@@ -12,6 +12,7 @@ mod access;
 mod account;
 mod archive;
 mod backoff;
+pub mod citus;
 mod cluster;
 mod coordinator;
 mod dump;

@@ -75,6 +75,8 @@ pub struct Memory {
     /// The open transaction has settings that end with it.
     has_local_settings: bool,
     has_executed: bool,
+    /// A statement without a response may have committed on another shard, so none is repeated.
+    pub is_sharded: bool,
     /// What the server tells of settings.
     reported: BTreeMap<Box<[u8]>, Box<[u8]>>,
     ties: BTreeSet<Tie>,
@@ -115,6 +117,7 @@ impl Default for Memory {
             unsettled: Vec::new(),
             has_local_settings: false,
             has_executed: false,
+            is_sharded: false,
             reported: BTreeMap::new(),
             ties: BTreeSet::new(),
             status: b'I',

@@ -8,7 +8,7 @@ use std::path::Path;
 use rung_proto::NodeId;
 
 /// The default of `max_connections`.
-const MAX_CONNECTIONS: u32 = 200;
+pub const MAX_CONNECTIONS: u32 = 200;
 
 /// By which name a primary knows a copy.
 fn name(node: NodeId) -> String {

@@ -6,9 +6,9 @@ use crate::memory::Memory;
 use crate::memory::pooled::{ServerState, StatefulNames};
 
 /// Version 3.0 of the protocol.
-const PROTOCOL: i32 = 196_608;
+pub const PROTOCOL: i32 = 196_608;
 /// What a request to cancel begins with in place of a version.
-const CANCEL: i32 = 80_877_102;
+pub const CANCEL: i32 = 80_877_102;
 /// The kind of a message and its length.
 pub const HEADER: usize = 5;
 
@@ -159,12 +159,12 @@ pub enum Stop {
 }
 
 /// The routine that a server names in the warning that it did not wait for other copies.
-const UNSURE: &[u8] = b"RSyncRepWaitForLSN\0";
+pub const UNSURE: &[u8] = b"RSyncRepWaitForLSN\0";
 /// The codes of a server that ends: it was told to, another process of it crashed, or it
 /// takes no sessions.
 const ENDS: [&[u8]; 3] = [b"57P01", b"57P02", b"57P03"];
 /// What is looked into is shorter, in bytes.
-const MAX_READ: usize = 4096;
+pub const MAX_READ: usize = 4096;
 
 impl Answers {
     /// Whether part of a message has been taken and the rest has not.
@@ -194,7 +194,8 @@ impl Answers {
             }
             let ends = kind == b'E' && error_code(body).is_some_and(|code| ENDS.contains(&code));
             let is_skipped = kind == b'E' && memory.is_in_prelude();
-            if (ends || is_skipped) && (memory.may_move() || memory.may_ask_again()) {
+            let may_repeat = || (is_skipped || !memory.is_sharded) && memory.may_ask_again();
+            if (ends || is_skipped) && (memory.may_move() || may_repeat()) {
                 memory.was_terminated = !is_skipped && error_code(body) == Some(ENDS[0]);
                 return Ok(Taken { stop: Some(Stop::Moves), ..taken });
             }
@@ -213,6 +214,7 @@ impl Answers {
 /// matter.
 pub fn parse_any(bytes: &[u8]) {
     let _ = (CancelKey::decode(bytes), error_code(bytes));
+    crate::citus::parse_any(bytes);
     let answers = |size: usize| {
         let (mut answers, mut memory) = (Answers::default(), Memory::default());
         let (mut input, mut passed) = (Vec::new(), 0);
@@ -312,6 +314,9 @@ mod tests {
         let stopped = Taken { length: 0, stop: Some(Stop::Moves) };
         assert_eq!(take(Memory::default()), Ok(stopped));
         assert_eq!(take(asked()), Ok(stopped));
+        let mut sharded = asked();
+        sharded.is_sharded = true;
+        assert_eq!(take(sharded), Ok(Taken { length: ends.len(), stop: None }));
         let mut answered = asked();
         answered.note(b'T', b"");
         assert_eq!(take(answered), Ok(Taken { length: ends.len(), stop: None }));

@@ -5,6 +5,7 @@ mod lab;
 mod offsite;
 mod operations;
 mod repairs;
+mod sharding;
 mod upgrade;
 
 use std::sync::Arc;

@@ -27,6 +27,12 @@ impl Claims {
         }
         Claim { claims: self.clone(), group }
     }
+
+    /// Returns `None` if another actor holds the group.
+    pub fn try_claim(&self, group: GroupId) -> Option<Claim> {
+        let is_free = self.0.send_if_modified(|held| held.insert(group));
+        is_free.then(|| Claim { claims: self.clone(), group })
+    }
 }
 
 impl Drop for Claim {

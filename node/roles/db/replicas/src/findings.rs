@@ -15,6 +15,10 @@ pub fn findings(state: &State, view: &View) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (database, shard) in databases(state) {
         findings.extend(upgrade(database));
+        if database.postgres.citus.is_some() {
+            findings.extend(citus(database, state, view));
+            continue;
+        }
         let (name, major) = (&database.name, plan::major(shard.group, view));
         let version = major.map_or_else(String::new, |major| format!(" {major}"));
         let package = major.map_or_else(String::new, |major| format!("-{major}"));
@@ -37,6 +41,22 @@ pub fn findings(state: &State, view: &View) -> Vec<Finding> {
         }
     }
     findings
+}
+
+/// Nodes that have or could get a replica, and lack the database's version of Citus.
+fn citus(database: &DatabaseRecord, state: &State, view: &View) -> Option<Finding> {
+    let (name, wanted) = (&database.name, database.postgres.citus.as_ref()?);
+    let up = || state.nodes.keys().copied().filter(|node| view.is_up(*node));
+    let holders =
+        up().filter(|node| database.shards.values().any(|it| view.copy(*node, it.group).is_some()));
+    let pool = up().filter(|node| state.owns(*node, Role::Db));
+    let (severity, failure) = match plan::citus::require(wanted, holders, state, view) {
+        Err(failure) => (Severity::Problem, failure),
+        Ok(()) => (Severity::Warning, plan::citus::require(wanted, pool, state, view).err()?),
+    };
+    let what = format!("{name} runs Citus {}, but {}", wanted.version, failure.why);
+    let next = format!("{}, or update all nodes and run `ctl shard enable {name}`", failure.next);
+    Some(finding(severity, "shards", what, &next))
 }
 
 fn upgrade(store: &DatabaseRecord) -> Option<Finding> {

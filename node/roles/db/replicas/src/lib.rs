@@ -7,6 +7,7 @@
 mod archiver;
 pub mod archives;
 pub mod backup;
+pub mod citus;
 mod claims;
 mod error;
 mod findings;
@@ -59,7 +60,7 @@ pub struct Replicas {
     host: Arc<Host>,
     scratch: scratch::ScratchSpace,
     storage: Storage,
-    /// By database. Each entry is written by that database's actor. The map is also marked as
+    /// By [`replica_name`]. Each entry is written by that actor. The map is also marked as
     /// changed when a replica's report, ledger or lease changes.
     snapshots: watch::Sender<BTreeMap<String, Snapshot>>,
     places: watch::Sender<Arc<PostgresPlaces>>,
@@ -163,8 +164,20 @@ impl Replicas {
     }
 }
 
-/// Every PostgreSQL database with its only shard.
+/// Every PostgreSQL database with its shard 0.
 fn databases(state: &State) -> impl Iterator<Item = (&DatabaseRecord, &ShardRecord)> {
     let databases = state.stores(StoreKind::Postgres);
     databases.filter_map(|database| Some((database, database.shards.get(&0)?)))
+}
+
+/// Every shard of every PostgreSQL database, with its number.
+fn shards(state: &State) -> impl Iterator<Item = (&DatabaseRecord, u32, &ShardRecord)> {
+    state.stores(StoreKind::Postgres).flat_map(|database| {
+        database.shards.iter().map(move |(number, shard)| (database, *number, shard))
+    })
+}
+
+/// The name of a shard's actor, snapshot and place. No client can log in to a name with `#`.
+fn replica_name(database: &str, shard: u32) -> String {
+    if shard == 0 { database.to_owned() } else { format!("{database}#{shard}") }
 }

@@ -8,15 +8,16 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use rung_control_plane::{State, View};
-use rung_postgres::installed;
+use rung_postgres::{citus, installed};
 use rung_proto::GroupId;
+use rung_proto::soft::CitusVersion;
 use rung_runtime::{Actor, Child, ChildSpec, Context, TaskResult};
 use tokio::sync::watch;
 use tokio::task::{JoinError, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
 use crate::placement::{self, Action, is_current};
-use crate::{DIRECTORY, Replicas, databases, replica, status};
+use crate::{DIRECTORY, Replicas, replica, replica_name, shards, status};
 
 /// How soon a newly installed version of PostgreSQL is noticed.
 const SCAN_INTERVAL: Duration = Duration::from_secs(2);
@@ -58,6 +59,7 @@ enum ManagerMessage {
 /// What this machine has.
 struct Scan {
     majors: Vec<u32>,
+    citus: Vec<CitusVersion>,
     on_disk: BTreeSet<GroupId>,
 }
 
@@ -65,7 +67,7 @@ struct Manager {
     replicas: Replicas,
     observed: watch::Sender<Arc<Observed>>,
     on_disk: BTreeSet<GroupId>,
-    /// By database.
+    /// By [`replica_name`].
     children: BTreeMap<String, Child>,
 }
 
@@ -91,8 +93,8 @@ impl Actor for Manager {
     ) -> TaskResult {
         let host = &self.replicas.host;
         if let ManagerMessage::Scanned(scanned) = message {
-            let Scan { majors, on_disk } = scanned?;
-            host.soft.update(|mine| mine.postgres = majors);
+            let Scan { majors, citus, on_disk } = scanned?;
+            host.soft.update(|mine| (mine.postgres, mine.citus) = (majors, citus));
             self.on_disk = on_disk;
             let replicas = self.replicas.clone();
             cx.pipe(async move {
@@ -132,13 +134,13 @@ impl Manager {
         let host = &self.replicas.host;
         let exists = |group| now.on_disk.contains(&group) || host.consensus.has_replica(group);
         let mut needed: BTreeSet<_> = self.replicas.snapshots.borrow().keys().cloned().collect();
-        for (database, shard) in databases(&now.state) {
+        for (database, number, shard) in shards(&now.state) {
             let retired = shard.retired.iter().map(|retired| retired.group);
             let next = shard.recovery.as_ref().map(|recovery| recovery.group);
             if retired.chain(next).chain([shard.group]).any(exists)
                 || placement::action(host, shard, None, now) != Action::Nothing
             {
-                needed.insert(database.name.clone());
+                needed.insert(replica_name(&database.name, number));
             }
         }
         let dropped = now.state.dropped.iter().filter(|(group, _)| now.on_disk.contains(group));
@@ -152,8 +154,10 @@ async fn scan(replicas: Replicas) -> Result<Scan, JoinError> {
         replicas.scratch.remove_leftovers();
         let entries = std::fs::read_dir(replicas.host.data.join(DIRECTORY));
         let names = entries.into_iter().flatten().flatten().map(|entry| entry.file_name());
+        let majors: Vec<u32> = installed().iter().map(|version| version.major).collect();
         Scan {
-            majors: installed().iter().map(|version| version.major).collect(),
+            citus: majors.iter().copied().filter_map(citus::installed).collect(),
+            majors,
             on_disk: names.filter_map(|name| name.to_str()?.parse().ok().map(GroupId)).collect(),
         }
     })

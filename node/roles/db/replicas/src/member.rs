@@ -125,6 +125,8 @@ pub struct OpenReplica {
     archiver: Option<(ArchiveSetting, Child)>,
     uploader: Option<(Target, Child)>,
     coordinator: Child,
+    /// Present if the database runs Citus.
+    pub endpoints: Option<Child>,
     lease: Child,
     server: Child,
     /// Runs the server's actor and the archiver.
@@ -197,6 +199,7 @@ impl OpenReplica {
             uploader: None,
             backups: replicas.storage.backups.clone(),
             step: None,
+            endpoints: None,
             primary: primary.subscribe(),
             member,
             host,
@@ -215,7 +218,12 @@ impl OpenReplica {
         now: &Observed,
         cx: &Context<ReplicaMessage>,
     ) {
-        self.settings.send_replace(settings::wanted(self.host.id, database, &now.view));
+        self.settings.send_replace(settings::wanted(
+            self.host.id,
+            database,
+            shard.group,
+            &now.view,
+        ));
         let preferred = preferred_primary(shard, &now.state, &now.view);
         let preferred = self.change_members(shard, now, cx).or(preferred);
         self.preferred.send_replace(preferred);
@@ -306,6 +314,7 @@ impl OpenReplica {
         let others = [self.coordinator, self.lease].into_iter().chain(archiver).chain(uploader);
         join_all(others.map(|child| child.stop(CHILD_STOP_TIMEOUT))).await;
         self.server.stop(CHILD_STOP_TIMEOUT).await;
+        join_all(self.endpoints.map(|child| child.stop(CHILD_STOP_TIMEOUT))).await;
         self.host.consensus.close(self.member.group.id()).await;
         drop(self.thread);
     }

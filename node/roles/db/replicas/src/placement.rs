@@ -92,6 +92,7 @@ mod tests {
     fn shard(founder: u64, founded: bool) -> ShardRecord {
         ShardRecord {
             group: GroupId(7),
+            citus_major: None,
             founder: Some(NodeId(founder)),
             founded,
             witness: None,

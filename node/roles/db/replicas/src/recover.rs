@@ -158,7 +158,12 @@ async fn apply_rest(
 }
 
 /// The status of a replica that is sealed for the recovery in progress.
-pub fn status(database: &str, shard: &ShardRecord, accepted: &Acceptance) -> Option<CopyStatus> {
+pub fn status(
+    database: &str,
+    number: u32,
+    shard: &ShardRecord,
+    accepted: &Acceptance,
+) -> Option<CopyStatus> {
     shard.recovery.as_ref().filter(|recovery| recovery.generation == accepted.generation)?;
     let epoch = accepted.ledger.current().map_or(0, |term| term.number);
     let Place { timeline, position } = accepted.has;
@@ -172,7 +177,7 @@ pub fn status(database: &str, shard: &ShardRecord, accepted: &Acceptance) -> Opt
     let generation = accepted.generation;
     Some(CopyStatus {
         database: database.to_owned(),
-        shard: 0,
+        shard: number,
         group: shard.group,
         kind: CopyKind::Replica,
         state: CopyState::Stopped,

@@ -19,7 +19,7 @@ use crate::manager::Observed;
 use crate::member::{Begin, Member, OpenReplica, open_group};
 use crate::placement::{Action, action};
 use crate::thread::Thread;
-use crate::{Replicas, databases, settings, status};
+use crate::{Replicas, replica_name, settings, shards, status};
 
 /// Longer than a server takes to escalate from a fast shutdown to SIGKILL.
 pub const STOP_TIMEOUT: Duration = Duration::from_secs(60);
@@ -112,14 +112,16 @@ impl ReplicaActor {
         now: &Observed,
         cx: &Context<ReplicaMessage>,
     ) -> Result<(), ReplicaError> {
-        let current = databases(&now.state).find(|(database, _)| database.name == self.name);
+        let current = shards(&now.state)
+            .find(|(database, number, _)| replica_name(&database.name, *number) == self.name)
+            .map(|(database, _, shard)| (database, shard));
         let recovery = current.and_then(|(_, shard)| shard.recovery.as_ref());
         let live = [current.map(|(_, shard)| shard.group), recovery.map(|it| it.group)];
         if self.group.is_some() && !live.contains(&self.group) {
             self.close().await?;
             // After a rename, another actor takes the group over.
-            let is_renamed = |(_, shard): (_, &ShardRecord)| Some(shard.group) == self.group;
-            if databases(&now.state).any(is_renamed) {
+            let is_renamed = shards(&now.state).any(|(.., shard)| Some(shard.group) == self.group);
+            if is_renamed {
                 (self.group, self.claim) = (None, None);
             }
         }
@@ -159,6 +161,11 @@ impl ReplicaActor {
             }
             (Action::Leave, _) => self.delete(shard.group).await,
             (Action::TakePart, Some(open)) => {
+                if database.postgres.citus.is_some() && open.endpoints.is_none() {
+                    let spec =
+                        crate::citus::endpoints::spec(&self.replicas, database, &open.member);
+                    open.endpoints = Some(cx.child(spec));
+                }
                 open.follow(database, shard, now, cx);
                 Ok(())
             }
@@ -169,7 +176,12 @@ impl ReplicaActor {
     /// Deletes the replicas of removed databases that had this name.
     async fn delete_dropped(&mut self, now: &Observed) -> Result<(), ReplicaError> {
         for (group, database) in &now.state.dropped {
-            if *database == self.name && self.may_have_files(*group, now) {
+            if self.group == Some(*group) && self.name.split('#').next() == Some(database.as_str())
+            {
+                self.delete(*group).await?;
+            } else if *database == self.name && self.may_have_files(*group, now) {
+                // The actor of another shard may still be closing it.
+                let Some(_claim) = self.replicas.claims.try_claim(*group) else { continue };
                 self.delete(*group).await?;
             }
         }
@@ -200,7 +212,7 @@ impl ReplicaActor {
         self.group = Some(group);
         let opening = open_group(Arc::clone(host), self.name.clone(), group, begin.is_some());
         let opened = self.work.run(opening).await??;
-        let settings = settings::wanted(host.id, database, &host.view());
+        let settings = settings::wanted(host.id, database, group, &host.view());
         // Inside the server, both versions of an upgraded database have the same name.
         let name = database.owner();
         let open = OpenReplica::start(&self.replicas, name, opened, begin, settings, thread, cx);

@@ -5,17 +5,22 @@ use rung_control_plane::databases::postgres::{rollout, settings};
 use rung_control_plane::state::{DatabaseRecord, StoreKind};
 use rung_postgres::{ServerSettings, current_settings};
 use rung_proto::api::DatabaseSetting;
-use rung_proto::{Code, Failure, NodeId};
+use rung_proto::{Code, Failure, GroupId, NodeId};
 
 use crate::Replicas;
 use crate::backup::local_replica;
 
 /// The settings for this node's server. Only entries that pass this version's allow-list reach
 /// the configuration file.
-pub(crate) fn wanted(me: NodeId, database: &DatabaseRecord, view: &View) -> ServerSettings {
+pub(crate) fn wanted(
+    me: NodeId,
+    database: &DatabaseRecord,
+    group: GroupId,
+    view: &View,
+) -> ServerSettings {
     let mut wanted = ServerSettings {
         revision: database.postgres.revision,
-        may_restart: rollout::may_restart(me, database, view),
+        may_restart: rollout::may_restart(me, database, group, view),
         ..ServerSettings::default()
     };
     for (name, value) in &database.postgres.settings {
@@ -23,6 +28,9 @@ pub(crate) fn wanted(me: NodeId, database: &DatabaseRecord, view: &View) -> Serv
         let Some(setting) = setting else { continue };
         let values = if setting.needs_restart { &mut wanted.restart } else { &mut wanted.reload };
         values.insert(name.clone(), value.clone());
+    }
+    if let Some(citus) = &database.postgres.citus {
+        rung_postgres::citus::add_settings(&mut wanted.restart, &citus.version);
     }
     wanted
 }

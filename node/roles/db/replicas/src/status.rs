@@ -12,14 +12,16 @@ use rung_proto::soft::{CopyKind, CopyState, CopyStatus, LogPlace, PostgresServer
 use rung_proto::{GroupId, NodeId};
 
 use crate::member::{Member, set_if_different};
-use crate::{Replicas, databases, recover};
+use crate::{Replicas, recover, replica_name, shards};
 
 pub fn publish(replicas: &Replicas, state: &State) {
     let (mut servers, mut statuses) = (Vec::new(), Vec::new());
-    for (database, shard) in databases(state) {
-        let snapshot = replicas.snapshot(&database.name);
-        let sealed = snapshot.accepted.and_then(|it| recover::status(&database.name, shard, &it));
-        let open = snapshot.member.as_ref().and_then(|it| status(&database.name, shard, it));
+    for (database, number, shard) in shards(state) {
+        let snapshot = replicas.snapshot(&replica_name(&database.name, number));
+        let sealed =
+            snapshot.accepted.and_then(|it| recover::status(&database.name, number, shard, &it));
+        let open =
+            snapshot.member.as_ref().and_then(|it| status(&database.name, number, shard, it));
         let restarting = snapshot.restarting.filter(|it| generation(shard, it.group).is_some());
         statuses.extend(sealed.or(open).or(restarting));
         servers.extend(snapshot.member.filter(|it| it.group.id() == shard.group).and_then(server));
@@ -27,10 +29,11 @@ pub fn publish(replicas: &Replicas, state: &State) {
     replicas.host.soft.update(|mine| mine.postgres_servers = servers);
     replicas.storage.report_external(statuses);
     let view = replicas.host.view();
-    let places = databases(state).map(|(database, shard)| {
-        let place = place(replicas, &database.name, shard, state, &view);
+    let places = shards(state).map(|(database, number, shard)| {
+        let name = replica_name(&database.name, number);
+        let place = place(replicas, &name, shard, state, &view);
         let is_closed = database.postgres.paused || database.is_inactive();
-        (database.name.clone(), if is_closed { without_clients(place) } else { place })
+        (name, if is_closed { without_clients(place) } else { place })
     });
     set_if_different(&replicas.places, Arc::new(places.collect()));
 }
@@ -38,8 +41,8 @@ pub fn publish(replicas: &Replicas, state: &State) {
 /// The status of a replica whose actor is stopping. A recovery must still wait for it, so it is
 /// not simply omitted.
 pub fn restarting(state: &State, member: &Member) -> Option<CopyStatus> {
-    let last =
-        databases(state).find_map(|(database, shard)| status(&database.name, shard, member))?;
+    let last = shards(state)
+        .find_map(|(database, number, shard)| status(&database.name, number, shard, member))?;
     Some(CopyStatus {
         kind: CopyKind::Replica,
         state: CopyState::Stopped,
@@ -61,7 +64,7 @@ fn generation(shard: &ShardRecord, group: GroupId) -> Option<u64> {
     next.map(|next| next.generation).or((shard.group == group).then_some(shard.generation))
 }
 
-fn status(database: &str, shard: &ShardRecord, member: &Member) -> Option<CopyStatus> {
+fn status(database: &str, number: u32, shard: &ShardRecord, member: &Member) -> Option<CopyStatus> {
     let generation = generation(shard, member.group.id())?;
     let (report, raft) = (member.report(), member.group.status().borrow().clone());
     let (kind, state) = match (&report.doing, &report.problem) {
@@ -74,7 +77,7 @@ fn status(database: &str, shard: &ShardRecord, member: &Member) -> Option<CopySt
     let last = term.as_ref().filter(|_| member.files.borrow().is_complete);
     Some(CopyStatus {
         database: database.to_owned(),
-        shard: 0,
+        shard: number,
         group: member.group.id(),
         kind,
         state,
@@ -129,11 +132,14 @@ fn place(
         problem: problem.map(str::to_owned),
         // Sessions leave a replica that is moving away before its server stops.
         reads_at: match follows && assigned.contains(&me) {
+            // Only a primary can reach the other shards.
+            _ if shard.citus_major.is_some() => None,
             true => Some(me),
             false if leads => None,
             false => nearby_replica(me, shard.group, assigned, state, view),
         },
         copy: follows.then(socket),
+        sharded: shard.citus_major.is_some(),
     }
 }
 

@@ -1,4 +1,5 @@
-//! The actor that runs this node's jobs of major version upgrades, and reports their outcomes.
+//! The actor that runs this node's jobs of major version upgrades and of shard changes, and
+//! reports their outcomes.
 //!
 //! It stores nothing. After a crash or a failover, a job starts again on its executor.
 

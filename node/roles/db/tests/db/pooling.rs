@@ -43,6 +43,7 @@ fn clients_of_a_postgresql_server_are_isolated_with_and_without_pooling() {
     let postgres = Postgres::start();
     postgres.client("postgres").run("CREATE DATABASE app");
     let place = PostgresPlace {
+        sharded: false,
         group: GroupId(1),
         node: Some(NodeId(1)),
         socket: Some(postgres.socket()),

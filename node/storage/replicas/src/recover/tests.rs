@@ -33,6 +33,7 @@ fn state(edit: impl FnOnce(&mut ShardRecord)) -> State {
     let mut shard = ShardRecord {
         group: OLD,
         placement: Default::default(),
+        citus_major: None,
         founder: None,
         founded: true,
         witness: None,

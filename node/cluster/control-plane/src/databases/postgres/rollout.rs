@@ -1,9 +1,9 @@
 //! The order in which a database's servers restart for new settings.
 //!
 //! Each node evaluates [`may_restart`] on its own view, so a rollout survives failovers and needs
-//! no coordinator. One server restarts at a time, replicas before the primary. A replica must not
-//! have lower limits than its primary, so it reports [`Restart::AfterPrimary`] for a limit that is
-//! lowered and gets its turn later.
+//! no coordinator. One server of each shard restarts at a time, replicas before the primary. A
+//! replica must not have lower limits than its primary, so it reports [`Restart::AfterPrimary`] for
+//! a limit that is lowered and gets its turn later.
 
 use std::collections::BTreeSet;
 
@@ -14,9 +14,8 @@ use crate::operation::Progress;
 use crate::state::{DatabaseRecord, State};
 use crate::view::View;
 
-/// The primary and the voters of a database.
-pub(crate) fn members(database: &DatabaseRecord, view: &View) -> Option<Members> {
-    let group = database.shards.get(&0)?.group;
+/// The primary and the voters of a shard.
+pub(crate) fn members(group: GroupId, view: &View) -> Option<Members> {
     let (primary, status) = view.primary(group)?;
     let voters = status.voters.iter().copied().chain([primary]).collect();
     Some(Members { group, primary, voters })
@@ -43,8 +42,8 @@ impl Members {
 }
 
 /// Whether it is this node's turn to restart its server.
-pub fn may_restart(me: NodeId, database: &DatabaseRecord, view: &View) -> bool {
-    let Some(members) = members(database, view) else { return false };
+pub fn may_restart(me: NodeId, database: &DatabaseRecord, group: GroupId, view: &View) -> bool {
+    let Some(members) = members(group, view) else { return false };
     let mut ready = Vec::new();
     for node in members.voters.iter().copied().filter(|node| view.is_up(*node)) {
         let loaded = members.loaded(node, view);
@@ -66,7 +65,25 @@ pub(crate) fn progress(name: &str, restarts: bool, state: &State, view: &View) -
         let what = format!("the database {name} was removed during the operation");
         return Progress::Failed(Failure::new(Code::NotFound, what));
     };
-    let Some(members) = members(database, view) else {
+    let mut result = Progress::Reached;
+    for shard in database.shards.values() {
+        match shard_progress(database, shard.group, restarts, state, view) {
+            Progress::Reached => {}
+            failed @ Progress::Failed(_) => return failed,
+            waiting => result = waiting,
+        }
+    }
+    result
+}
+
+fn shard_progress(
+    database: &DatabaseRecord,
+    group: GroupId,
+    restarts: bool,
+    state: &State,
+    view: &View,
+) -> Progress {
+    let Some(members) = members(group, view) else {
         return Progress::Waiting("waiting for the primary".to_owned());
     };
     let mut waiting = Vec::new();

@@ -9,6 +9,7 @@ use crate::operation::{NewOperation, Progress};
 use crate::plan::{Planned, Prepared, Verifiers, plan};
 use crate::samples::{Applies, cluster, ids, kill, view};
 
+mod citus;
 mod upgrade;
 
 const N2: NodeId = NodeId(2);
@@ -341,7 +342,9 @@ fn servers_restart_one_at_a_time_and_the_primary_after_the_replicas_that_can() {
                 restart.map(|restart| LoadedSettings { restart, ..LoadedSettings::default() });
         }
         let database = &machine.state.databases["shop"];
-        let has_turn = |node: &u64| rollout::may_restart(NodeId(*node), database, &view);
+        let has_turn = |node: &u64| {
+            rollout::may_restart(NodeId(*node), database, database.shards[&0].group, &view)
+        };
         let is_done = rollout::progress("shop", true, &machine.state, &view) == Progress::Reached;
         ((1..=3).filter(has_turn).collect::<Vec<_>>(), is_done)
     };

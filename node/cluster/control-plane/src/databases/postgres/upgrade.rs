@@ -7,13 +7,13 @@
 use std::collections::BTreeSet;
 
 use rung_proto::api::StepState;
-use rung_proto::soft::{CopyState, RestoreStatus};
+use rung_proto::soft::{CopyState, CopyStatus, RestoreStatus};
 use rung_proto::{Code, Failure, GroupId, NodeId, OperationId};
 use serde::{Deserialize, Serialize};
 
 use crate::command::{Command, DatabaseCommand};
 use crate::operation::{OperationRecord, Progress, Work};
-use crate::state::{DatabaseRecord, State, StoreKind};
+use crate::state::{DatabaseRecord, ShardRecord, State, StoreKind};
 use crate::view::View;
 
 pub const FORMAT: u32 = 12;
@@ -81,6 +81,8 @@ pub enum UpgradeJob {
     VerifyUnchanged { store: String },
     /// Permits the app's logins, and stops jobs of earlier steps from taking effect.
     Unfence { store: String },
+    /// Changes the shards of a database.
+    Citus { store: String, job: super::citus::CitusJob },
 }
 
 /// Identifies a job, and orders it among all jobs of the cluster.
@@ -110,6 +112,7 @@ impl UpgradeJob {
             | Self::Fence { store }
             | Self::CopyData { store, .. }
             | Self::VerifyUnchanged { store }
+            | Self::Citus { store, .. }
             | Self::Unfence { store } => store,
         }
     }
@@ -210,6 +213,16 @@ pub(crate) fn progress(
     if matches!(work, UpgradeWork::Reopened { .. }) {
         return Progress::Reached;
     }
+    replicated(shard, primary, state, view)
+}
+
+/// Whether all replicas that a shard should have vote and serve.
+pub(super) fn replicated(
+    shard: &ShardRecord,
+    primary: &CopyStatus,
+    state: &State,
+    view: &View,
+) -> Progress {
     let voters: BTreeSet<NodeId> = primary.voters.iter().copied().collect();
     let missing = super::copies(shard, state, view).into_iter().find(|node| {
         let serves = view.copy(*node, shard.group).is_some_and(|it| it.state == CopyState::Serving);

@@ -19,7 +19,7 @@ const ENGINES = { embedded: "embedded", postgres: "PostgreSQL" };
 const badges = (shards) => [badge(ENGINES[shards[0].engine]), shards.length > 1 && badge(`${shards.length} shards`), storeBadge(shards)];
 
 function shardMap({ shards, tables }) {
-  const placement = ({ spread }) => (spread.key ? ["sharded by ", h("code", spread.key)] : spread === "reference" ? "on every shard" : "on shard 0");
+  const placement = ({ spread }) => (spread.key ? ["sharded by ", h("code", spread.key)] : { reference: "on every shard", schema: "with its schema" }[spread] ?? "on shard 0");
   return [
     h("div.card.stack",
       h("div.shard-map", shards.map(({ shard, slots, primary, bytes }) =>
@@ -82,7 +82,7 @@ function databasePage(name, shards) {
     h(shards.length > 1 ? "div.stack.wide" : "div.columns",
       section("Replicas", h("div.cards", shards.map((shard) => h("div.card.stack", { key: shard.shard },
         shards.length > 1 && h("h3", `Shard ${shard.shard}`), replicaSet(shard, (node) => promoteButton(shard, node)))))),
-      engine === "embedded" && can.inspect(name) && section("Shard map", loaded(read(encoded`roles/db/${name}/shards`, { everyMs: 10_000 }), shardMap))),
+      (engine === "embedded" || shards.length > 1) && can.inspect(name) && section("Shard map", loaded(read(encoded`roles/db/${name}/shards`, { everyMs: 10_000 }), shardMap))),
     history,
     statements(name, engine),
   ];

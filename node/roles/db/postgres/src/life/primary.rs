@@ -87,6 +87,9 @@ impl Life {
                 if applied.is_none() {
                     admin.provide(&config.database).await?;
                     admin.enable_statement_statistics().await;
+                    if started.loads_citus() {
+                        crate::citus::start_maintenance(&home, &config.database).await;
+                    }
                 }
                 applied = Some(wanted.clone());
                 let sample = async {

@@ -71,6 +71,9 @@ impl Life {
         // It accepts connections, so the data directory is consistent.
         home.has_joined()?;
         let (mut stall, started) = (StallTimer::default(), running.started_with().clone());
+        if started.loads_citus() {
+            admin.ask(crate::citus::DROP_LOGICAL_SLOTS).await?;
+        }
         let replays = async {
             loop {
                 let position = admin.replayed().await?;

@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use super::{MAX_CONNECTIONS, quoted};
 use crate::Problem;
 use crate::account::account;
+use crate::citus;
 use crate::home::Home;
 use crate::install::{has_module, installed, version_of};
 use crate::process::{command, output};
@@ -22,9 +23,10 @@ use crate::sql::Admin;
 pub const FILE: &str = "settings.conf";
 
 /// Each limit's name, its label in the output of `pg_controldata`, and its default.
-const LIMITS: [(&str, &str, u32); 3] = [
+const LIMITS: [(&str, &str, u32); 4] = [
     ("max_connections", "max_connections setting:", MAX_CONNECTIONS),
     ("max_locks_per_transaction", "max_locks_per_xact setting:", 64),
+    ("max_prepared_transactions", "max_prepared_xacts setting:", 0),
     ("max_worker_processes", "max_worker_processes setting:", 8),
 ];
 
@@ -49,6 +51,8 @@ pub struct StartupSettings {
     configured: Values,
     /// The same with the primary's limits, on a standby.
     effective: Values,
+    /// Further lines of the configuration, if the server loads Citus.
+    citus: Option<String>,
 }
 
 impl StartupSettings {
@@ -57,7 +61,13 @@ impl StartupSettings {
             Mode::Primary => configured.clone(),
             Mode::Standby => with_limits_of_primary(home, configured.clone()).await,
         };
-        Self { configured, effective }
+        let loads_citus = configured.contains_key(citus::VERSION_SETTING);
+        let citus = loads_citus.then(|| citus::configuration(home.major().unwrap_or_default()));
+        Self { configured, effective, citus }
+    }
+
+    pub fn loads_citus(&self) -> bool {
+        self.citus.is_some()
     }
 
     /// Whether a standby with these values cannot replay further.
@@ -154,6 +164,7 @@ fn write(home: &Home, startup: &StartupSettings, reload: &Values) -> Result<bool
         text += "shared_preload_libraries = 'pg_stat_statements'\n\
                  pg_stat_statements.track_utility = off\n";
     }
+    text += startup.citus.as_deref().unwrap_or_default();
     let values = startup.effective.iter().chain(reload);
     text.extend(values.map(|(name, value)| format!("{name} = {}\n", quoted(value))));
     if fs::read_to_string(home.path().join(FILE)).unwrap_or_default() == text {

@@ -53,6 +53,9 @@ fn servers(replicas: &Replicas, job: &UpgradeJob) -> Option<Servers> {
 /// Runs a job until it succeeds or fails for a reason other than a failover. The timeout of its
 /// step bounds the time.
 pub async fn run(replicas: Replicas, id: JobId, job: UpgradeJob) -> Result<(), Failure> {
+    if let UpgradeJob::Citus { store, job } = &job {
+        return Box::pin(crate::citus::jobs::run(&replicas, store, job)).await;
+    }
     let mut attempts = 0;
     loop {
         let Some(used) = servers(&replicas, &job) else {
@@ -96,6 +99,7 @@ async fn attempt(
     let (database, target) = (database_of(job), replicas.home(servers.target.group));
     let token = FenceToken { operation: id.operation.0, step: id.step };
     match job {
+        UpgradeJob::Citus { .. } => Err(Problem("it is not a job of an upgrade".to_owned()).into()),
         UpgradeJob::Fence { .. } => Ok(fence(&target, database, token).await?),
         UpgradeJob::Unfence { .. } => Ok(unfence(&target, database, token).await?),
         UpgradeJob::VerifyUnchanged { .. } => verify_unchanged(&target, database).await,

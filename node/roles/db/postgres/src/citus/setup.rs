@@ -1,0 +1,130 @@
+//! Creates the extension and registers shards. This needs the superuser.
+
+use rung_proto::{Code, Failure};
+
+use super::{FIRST_PORT, Session, address, literal};
+use crate::SUPERUSER;
+use crate::sql::quoted;
+
+/// Citus replays definitions on other shards as the superuser, and PostgreSQL evaluates these three
+/// kinds of expressions during DDL. The query returns those that could run the app's code.
+const UNSAFE_EXPRESSIONS: &str = "
+    SELECT format('%s calls %s', object, p.oid::regprocedure)
+    FROM (SELECT format('the generated column %s.%I', adrelid::regclass, attname), adbin::text
+          FROM pg_attrdef JOIN pg_attribute ON (attrelid, attnum) = (adrelid, adnum)
+          WHERE attgenerated <> ''
+          UNION ALL SELECT format('the partition key of %s', partrelid::regclass), partexprs::text
+          FROM pg_partitioned_table
+          UNION ALL SELECT format('the domain %s', contypid::regtype), conbin::text
+          FROM pg_constraint JOIN pg_type t ON t.oid = contypid
+          WHERE pg_get_userbyid(typowner) = current_database()) expressions (object, tree),
+        regexp_matches(tree, 'funcid ([0-9]+)', 'g') called, pg_proc p
+    WHERE p.oid = called[1]::oid
+      AND (pg_get_userbyid(proowner) = current_database() OR provolatile <> 'i')
+    LIMIT 1";
+const UNSAFE_DETAIL: &str = "Citus would run that function as the superuser";
+const UNSAFE_HINT: &str = "use only immutable built-in functions there, or a CHECK on the table";
+
+impl Session {
+    /// Refuses a database whose definitions would let the app act as the superuser.
+    pub async fn check_expressions(&self) -> Result<(), Failure> {
+        match self.first(UNSAFE_EXPRESSIONS).await? {
+            Some(what) => {
+                Err(Failure::new(Code::Precondition, what).because(UNSAFE_DETAIL).next(UNSAFE_HINT))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Creates or updates the extension on this shard, with its restrictions in one transaction.
+    pub async fn install(&self, database: &str, shard: u32) -> Result<(), Failure> {
+        let is_current = "SELECT installed_version = default_version FROM pg_available_extensions \
+                          WHERE name = 'citus' AND installed_version IS NOT NULL";
+        let app = quoted(database, '"');
+        let create = match self.first(is_current).await?.as_deref() {
+            Some("t") => return Ok(()),
+            Some(_) => "ALTER EXTENSION citus UPDATE".to_owned(),
+            None if shard == 0 => format!("CREATE EXTENSION citus; {}", expression_guard()),
+            // Copying a reference table writes to this catalog on workers, with the caller's role.
+            None => format!(
+                "CREATE EXTENSION citus; GRANT INSERT, UPDATE ON pg_dist_placement TO {app}"
+            ),
+        };
+        // The app can set the database's search path. Citus copies reference tables as the
+        // superuser. The revoked functions connect to any address as the servers' system user.
+        self.execute(&format!(
+            "SET LOCAL citus.enable_ddl_propagation = off;
+             {create};
+             ALTER ROLE {SUPERUSER} IN DATABASE {app} SET search_path = pg_catalog;
+             ALTER ROLE {SUPERUSER} IN DATABASE {app} SET standard_conforming_strings = on;
+             ALTER FUNCTION citus_copy_shard_placement(bigint, int, int, citus.shard_transfer_mode)
+                 SET role = {app};
+             REVOKE ALL ON FUNCTION master_run_on_worker, citus_check_connection_to_node
+                 FROM PUBLIC"
+        ))
+        .await
+    }
+
+    /// On the coordinator: makes a shard known to Citus.
+    pub async fn register(&self, shard: u32) -> Result<(), Failure> {
+        if self.is_registered(shard).await? {
+            return Ok(());
+        }
+        let add = if shard == 0 { "citus_set_coordinator_host" } else { "citus_add_node" };
+        let address = address(shard);
+        self.execute(&format!(
+            "SELECT {add}({address});
+             SELECT citus_set_node_property({address}, 'shouldhaveshards', true)"
+        ))
+        .await
+    }
+
+    /// On the coordinator: stops a shard from getting further rows.
+    pub async fn dedicate(&self, shard: u32) -> Result<(), Failure> {
+        let address = address(shard);
+        self.execute(&format!(
+            "SELECT citus_set_node_property({address}, 'shouldhaveshards', false)"
+        ))
+        .await
+    }
+
+    /// On the coordinator: removes a shard from Citus, which refuses if it has rows.
+    pub async fn unregister(&self, shard: u32) -> Result<(), Failure> {
+        if self.is_registered(shard).await? {
+            self.execute("CALL citus_cleanup_orphaned_resources()").await?;
+            self.execute(&format!("SELECT citus_remove_node({})", address(shard))).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns when everything that this session has read is on a majority of the replicas.
+    pub async fn wait_for_majority(&self) -> Result<(), Failure> {
+        self.execute("SELECT pg_logical_emit_message(true, 'rung', 'shards')").await?;
+        // A wait that a shutdown interrupts only warns, but the session then ends.
+        self.execute("SELECT 1").await
+    }
+
+    pub async fn is_registered(&self, shard: u32) -> Result<bool, Failure> {
+        let query = format!("SELECT 1 FROM pg_dist_node WHERE nodeport = {}", FIRST_PORT + shard);
+        Ok(self.first(&query).await?.is_some())
+    }
+}
+
+/// An event trigger that rejects [`UNSAFE_EXPRESSIONS`]. As a part of the extension, it is not
+/// dumped. The last statement fires it for the existing definitions.
+fn expression_guard() -> String {
+    let (detail, hint) = (literal(UNSAFE_DETAIL), literal(UNSAFE_HINT));
+    format!(
+        "CREATE FUNCTION citus.rung_guard() RETURNS event_trigger LANGUAGE plpgsql
+         SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+         DECLARE problem text := ({UNSAFE_EXPRESSIONS});
+         BEGIN
+             IF problem IS NOT NULL THEN
+                 RAISE feature_not_supported USING MESSAGE = problem, DETAIL = {detail}, HINT = {hint};
+             END IF;
+         END $$;
+         CREATE EVENT TRIGGER rung_guard ON ddl_command_end EXECUTE FUNCTION citus.rung_guard();
+         ALTER EXTENSION citus ADD FUNCTION citus.rung_guard();
+         ALTER EXTENSION citus ADD EVENT TRIGGER rung_guard"
+    )
+}

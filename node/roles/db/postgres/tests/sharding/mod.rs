@@ -1,0 +1,121 @@
+//! The parts of sharding that need no Citus: endpoints between two groups, refusals and advice.
+
+use std::future::pending;
+use std::io;
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use rung_postgres::citus::{Endpoint, Login, Route, Router, Schema, Session, advise};
+use rung_postgres::{Home, connect_as_app};
+use rung_proto::api::{StatementFate, TableSpread, TableSpreadRequest};
+use rung_runtime::Task;
+use tokio::net::UnixStream;
+use tokio::sync::watch;
+use tokio_postgres::{Client, Error, NoTls};
+
+use crate::lab::Lab;
+
+const DATABASE: &str = "my-app";
+
+struct ToWorker {
+    worker: Home,
+    failover: watch::Sender<()>,
+}
+
+impl Router for ToWorker {
+    fn connect(&self, _: u32, login: Login) -> BoxFuture<'_, io::Result<Route>> {
+        Box::pin(async move {
+            let server = Box::new(match login {
+                Login::App => connect_as_app(&self.worker.socket()).await?,
+                Login::Superuser => UnixStream::connect(self.worker.socket()).await?,
+            });
+            let mut failover = self.failover.subscribe();
+            let lost = Box::pin(async move { drop(failover.changed().await) });
+            Ok(Route { server, lease: None, draining: Box::pin(pending()), lost })
+        })
+    }
+
+    /// The endpoint must then confirm each request with its own server.
+    fn is_primary(&self) -> bool {
+        false
+    }
+}
+
+async fn log_in(home: &Home, user: &str, database: &str) -> Result<(Client, Task<()>), Error> {
+    let mut config = tokio_postgres::Config::new();
+    config.host_path(home.path().join("link")).port(6001).user(user).dbname(database);
+    let (client, connection) = config.connect(NoTls).await?;
+    Ok((client, rung_runtime::spawn(async { drop(connection.await) })))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_endpoint_admits_only_its_database_and_only_from_a_primary() {
+    let (coordinator, worker) = (Lab::found().await, Lab::found().await);
+    worker.ask("CREATE TABLE t (a int, b int)").await.unwrap();
+    let (home, failover) = (coordinator.home(1), watch::Sender::new(()));
+    let router = Arc::new(ToWorker { worker: worker.home(1), failover: failover.clone() });
+    let endpoint = Endpoint { home: home.clone(), database: DATABASE.to_owned(), shard: 1, router };
+    let listener = endpoint.listen().unwrap();
+    let _accepts = rung_runtime::spawn(async move {
+        let mut connections = Vec::new();
+        while let Ok((client, _)) = listener.accept().await {
+            connections.push(rung_runtime::spawn(Box::pin(endpoint.clone().serve(client))));
+        }
+    });
+    for (user, database) in [("other", "other"), ("other", DATABASE), ("rung_node", "postgres")] {
+        let error = log_in(&home, user, database).await.unwrap_err();
+        assert_eq!(error.as_db_error().unwrap().message(), "shard 1: permission denied");
+    }
+    let (app, _connection) = log_in(&home, DATABASE, DATABASE).await.unwrap();
+    app.batch_execute("INSERT INTO t VALUES (1, 1)").await.unwrap();
+    failover.send_replace(());
+    assert!(app.batch_execute("SELECT pg_sleep(60)").await.is_err());
+
+    let (superuser, _connection) = log_in(&home, "rung_node", DATABASE).await.unwrap();
+    superuser.batch_execute("INSERT INTO t VALUES (2, 2)").await.unwrap();
+    coordinator.stop_node(1).await;
+    assert!(superuser.batch_execute("INSERT INTO t VALUES (3, 3)").await.is_err());
+    assert_eq!(worker.ask("SELECT * FROM t ORDER BY a").await.unwrap(), [(1, 1), (2, 2)]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_refused_table_is_accepted_after_the_suggested_migration() {
+    let lab = Lab::found().await;
+    let server = Box::new(connect_as_app(&lab.home(1).socket()).await.unwrap());
+    let app = Session::open(server, DATABASE, Login::App).await.unwrap();
+    let tables = "CREATE TABLE customers (id bigint PRIMARY KEY, email text);
+        CREATE UNIQUE INDEX ON customers (lower(email));
+        CREATE TABLE orders (id int GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
+            customer_id int REFERENCES customers);
+        CREATE TABLE notes (order_id int REFERENCES orders)";
+    app.rows(tables).await.unwrap();
+    let spread = TableSpread::Key("customer_id".to_owned());
+    let request = TableSpreadRequest { table: "orders".to_owned(), spread };
+
+    let calls = [
+        (r#"SELECT * FROM "orders" WHERE "orders"."customer_id" = $1"#, 50),
+        ("SELECT * FROM customers WHERE id=$1", 20),
+        ("UPDATE orders SET customer_id = $1 WHERE id = $2", 30),
+    ];
+    let calls = calls.map(|(text, calls)| (text.to_owned(), calls)).into();
+    let best = advise(&Schema::read(&app).await.unwrap(), &calls).remove(0);
+    assert!(best.tables.contains(&request) && best.obstacle.is_some(), "{best:?}");
+    assert_eq!(best.calls(StatementFate::OneShard), 70);
+
+    let refusal = app.plan_table(&request).await.unwrap_err();
+    assert_eq!(refusal.why.split("; ").count(), 4, "{refusal}");
+    app.rows(refusal.next.strip_prefix("migrate first: ").unwrap()).await.unwrap();
+    assert_eq!(app.plan_table(&request).await.unwrap().matches("create_distributed").count(), 2);
+    for (change, reason) in [
+        (
+            "CREATE TABLE c (id int PRIMARY KEY); ALTER TABLE orders ADD c int REFERENCES c",
+            "not on every shard",
+        ),
+        ("CREATE DOMAIN d AS text CHECK (pg_read_file(VALUE) > '')", "as the superuser"),
+    ] {
+        app.rows(&format!("BEGIN; {change}")).await.unwrap();
+        let refusal = app.plan_table(&request).await.unwrap_err();
+        assert!(refusal.why.contains(reason), "{refusal}");
+        app.rows("ROLLBACK").await.unwrap();
+    }
+}

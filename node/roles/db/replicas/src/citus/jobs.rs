@@ -1,0 +1,128 @@
+//! Runs the jobs of `ctl shard` as a series of steps, each of which starts from Citus's catalog.
+
+use std::time::Duration;
+
+use rung_control_plane::databases::postgres::citus::CitusJob;
+use rung_control_plane::state::DatabaseRecord;
+use rung_postgres::citus::{Login, Session};
+use rung_proto::{Code, Failure};
+use tokio::time::{sleep, timeout};
+
+use super::session;
+use crate::Replicas;
+
+/// Below the default `deadlock_timeout`, so that a deadlock aborts the job and not a client.
+const LOCK_TIMEOUT: Duration = Duration::from_millis(400);
+/// After this many failures in a row the lock timeout doubles, to outlast long transactions.
+const FAILURES_PER_DOUBLING: u32 = 8;
+/// Failures in a row that end a job, and how many of them may be of an unknown kind.
+const MAX_FAILURES: u32 = 56;
+const MAX_UNKNOWN_FAILURES: u32 = 8;
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Lets reads that were planned before a move reach the source before it is dropped.
+const STEP_DELAY: Duration = Duration::from_millis(250);
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Runs on the coordinator's primary. The runner aborts it when that moves.
+pub async fn run(replicas: &Replicas, store: &str, job: &CitusJob) -> Result<(), Failure> {
+    let (mut failures, mut unknown) = (0, 0);
+    loop {
+        let state = replicas.host.control.state();
+        let database = state
+            .database(store)
+            .ok_or_else(|| Failure::new(Code::NotFound, format!("{store} was removed")))?;
+        let lock_timeout = LOCK_TIMEOUT * (1 << (failures / FAILURES_PER_DOUBLING));
+        let failure = match Box::pin(step(replicas, database, job, lock_timeout)).await {
+            Ok(true) => return Ok(()),
+            Ok(false) => {
+                (failures, unknown) = (0, 0);
+                sleep(STEP_DELAY).await;
+                continue;
+            }
+            Err(failure) => failure,
+        };
+        failures += 1;
+        unknown += u32::from(failure.code == Code::Internal);
+        match failure.code {
+            Code::Internal if unknown == MAX_UNKNOWN_FAILURES => {
+                return Err(Failure { code: Code::Precondition, ..failure });
+            }
+            Code::Internal | Code::Unreachable if failures < MAX_FAILURES => {}
+            _ => return Err(failure),
+        }
+        tracing::warn!(role = "db", database = store, %failure, "retrying a change of shards");
+        sleep(RETRY_DELAY * (1 + unknown)).await;
+    }
+}
+
+/// Returns whether the job is done.
+async fn step(
+    replicas: &Replicas,
+    database: &DatabaseRecord,
+    job: &CitusJob,
+    lock_timeout: Duration,
+) -> Result<bool, Failure> {
+    let app = session(replicas, database, 0, Login::App).await?;
+    app.begin_job(lock_timeout).await?;
+    let superuser = session(replicas, database, 0, Login::Superuser).await?;
+    superuser.rows(&format!("SET lock_timeout = {}", lock_timeout.as_millis())).await?;
+    let is_done = match job {
+        CitusJob::CheckTable(request) => app.plan_table(request).await.map(|_| true)?,
+        CitusJob::CheckSchemas => app.check_schemas().await.map(|()| true)?,
+        CitusJob::Install => {
+            for shard in database.shards.keys() {
+                install(replicas, database, *shard).await?;
+            }
+            superuser.register(0).await.map(|()| true)?
+        }
+        CitusJob::Distribute(request) => {
+            app.rows(&app.plan_table(request).await?).await.map(|_| true)?
+        }
+        CitusJob::DistributeSchemas => app.distribute_schemas(&database.name).await?,
+        CitusJob::Fill { shard, from } => {
+            join(replicas, database, &superuser, *shard).await?;
+            !app.copy_reference_tables(*shard).await? && app.fill(*shard, *from).await?
+        }
+        CitusJob::Isolate { shard, key } => {
+            join(replicas, database, &superuser, *shard).await?;
+            let has_moved = app.isolate(*shard, key).await?;
+            if has_moved {
+                superuser.dedicate(*shard).await?;
+            }
+            has_moved
+        }
+        CitusJob::Drain { shard } => {
+            let is_empty = app.drain(*shard).await?;
+            if is_empty && app.has_citus().await? {
+                superuser.unregister(*shard).await?;
+            }
+            is_empty
+        }
+    };
+    superuser.wait_for_majority().await?;
+    Ok(is_done)
+}
+
+async fn join(
+    replicas: &Replicas,
+    database: &DatabaseRecord,
+    coordinator: &Session,
+    shard: u32,
+) -> Result<(), Failure> {
+    if !coordinator.is_registered(shard).await? {
+        install(replicas, database, shard).await?;
+        coordinator.register(shard).await?;
+    }
+    Ok(())
+}
+
+async fn install(
+    replicas: &Replicas,
+    database: &DatabaseRecord,
+    shard: u32,
+) -> Result<(), Failure> {
+    let superuser = session(replicas, database, shard, Login::Superuser).await?;
+    timeout(INSTALL_TIMEOUT, superuser.install(&database.name, shard))
+        .await
+        .map_err(|_| Failure::new(Code::Unreachable, format!("shard {shard} does not respond")))?
+}

@@ -1,0 +1,87 @@
+//! Streams from other nodes to this node's servers, including those between shards.
+
+use std::future::pending;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use rung_postgres::citus::Login;
+use rung_postgres::when_woken;
+use rung_proto::{GroupId, NodeId};
+use rung_transport::MeshStream;
+use tokio::io::copy_bidirectional_with_sizes;
+use tokio::sync::watch;
+
+use super::{
+    CLIENT, CODE_NOT_HERE, MONITOR, PEER, PIECE, PostgresPlaces, READER, connect_here,
+    parse_header, pass_on, server_header,
+};
+use crate::server::Shared;
+
+/// The primary that opened a stream.
+type Source = Option<(GroupId, NodeId)>;
+
+/// The header of a stream to a shard's primary.
+pub fn shard_header(group: GroupId, login: Login, source: Source) -> Bytes {
+    let target = server_header(group, if login == Login::App { CLIENT } else { PEER });
+    let source = source.map(|(group, node)| server_header(group, node.0)).unwrap_or_default();
+    [target, source].concat().into()
+}
+
+fn split_header(header: &[u8]) -> (&[u8], Source) {
+    let (target, source) = header.split_at(header.len() / 2);
+    parse_header(source)
+        .map_or((header, None), |(group, node)| (target, Some((group, NodeId(node)))))
+}
+
+/// Returns when the source has a successor, whose transactions would wait for its row locks.
+async fn until_replaced(mut places: watch::Receiver<Arc<PostgresPlaces>>, source: Source) {
+    let Some((group, node)) = source else { return pending().await };
+    let primary = |all: &PostgresPlaces| all.values().find(|it| it.group == group)?.node;
+    // This node may still see the source's predecessor.
+    let mut previous = primary(&places.borrow());
+    let is_replaced = |all: &Arc<PostgresPlaces>| {
+        let current = primary(all);
+        std::mem::replace(&mut previous, current) != current && current.is_some_and(|it| it != node)
+    };
+    drop(places.wait_for(is_replaced).await);
+}
+
+/// Connects another node to a server here.
+pub(crate) async fn serve_stream(shared: Arc<Shared>, header: Bytes, mut stream: MeshStream) {
+    let places = shared.config.postgres.borrow().clone();
+    let (header, source) = split_header(&header);
+    let way = parse_header(header).and_then(|(group, term)| {
+        let place = places.values().find(|place| place.group == group)?;
+        let primary = place.socket.as_ref();
+        match term {
+            CLIENT | PEER => Some((primary.filter(|_| place.serves)?, place.lease.as_ref(), term)),
+            READER => Some((place.copy.as_ref()?, None, term)),
+            MONITOR => Some((primary?, None, term)),
+            _ => Some((primary.filter(|_| place.term == term)?, None, term)),
+        }
+    });
+    let Some((socket, lease, who)) = way else { return stream.abort(CODE_NOT_HERE) };
+    let Ok(mut server) = connect_here(socket, who).await else {
+        return stream.abort(CODE_NOT_HERE);
+    };
+    let group = parse_header(&header).filter(|_| who == CLIENT).map(|(group, _)| group);
+    let database = places.iter().find(|(_, place)| Some(place.group) == group);
+    let _counted =
+        database.map(|(name, _)| Arc::clone(&super::progress_of(&shared, name).sessions));
+    let passed = match lease {
+        Some(lease) => {
+            let patience = shared.config.limits.primary_wait;
+            let replaced = until_replaced(shared.config.postgres.clone(), source);
+            tokio::select! {
+                passed = pass_on(&mut stream, &mut server, lease, patience) => passed,
+                () = when_woken(replaced) => Err(std::io::ErrorKind::ConnectionAborted.into()),
+            }
+        }
+        None => copy_bidirectional_with_sizes(&mut stream, &mut server, PIECE, 4 * PIECE)
+            .await
+            .map(drop),
+    };
+    if passed.is_err() {
+        stream.abort(CODE_NOT_HERE);
+    }
+}
