@@ -3,7 +3,8 @@
 #
 #   scripts/test.sh                  the default tier, with fixed seeds
 #   scripts/test.sh clusters         only its multi-process tests and the journey
-#   scripts/test.sh long [PATTERN]   all tests, or the jobs that match, with larger sizes and a random seed
+#   scripts/test.sh citus            the tests that need the Citus extension, which must be installed
+#   scripts/test.sh long [PATTERN]   all other tests, or the jobs that match, with larger sizes and a random seed
 set -euo pipefail
 exec </dev/null
 [ -z "${RUNG_RELEASED:-}" ] || RUNG_RELEASED=$(realpath "$RUNG_RELEASED")
@@ -20,13 +21,14 @@ options=()
 case ${1:-} in
     '') ;;
     clusters) options=(--only '^(cluster |journey|quick start)') ;;
+    citus) options=(--citus --long --only '^cluster citus') ;;
     long)
         options=(--long --only "${2:-}")
         export RUNG_TEST_LONG=1
         export RUNG_TEST_SEED=${RUNG_TEST_SEED:-$((RANDOM << 15 | RANDOM))}
         export RUNG_ORACLE_SCALE=${RUNG_ORACLE_SCALE:-4} RUNG_ROUNDS=${RUNG_ROUNDS:-2}
         ;;
-    *) printf 'test: unknown argument %s; use none, clusters or long\n' "$1" >&2; exit 2 ;;
+    *) printf 'test: unknown argument %s; use none, clusters, citus or long\n' "$1" >&2; exit 2 ;;
 esac
 export RUNG_TEST_SEED=${RUNG_TEST_SEED:-0}
 export PROPTEST_RNG_SEED=${PROPTEST_RNG_SEED:-$RUNG_TEST_SEED}

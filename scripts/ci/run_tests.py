@@ -311,7 +311,7 @@ def summarize(runs: list[Run], omitted: int) -> bool:
     for name, reason in sorted(skips.items()):
         print(f"skipped: {name}: {reason}")
     if omitted:
-        print(f"{omitted} jobs did not run; `scripts/test.sh long` runs them")
+        print(f"{omitted} jobs did not run; `scripts/test.sh long` and `citus` run them")
     print(f"Rust tests: {count_passed(output)} passed; {len(skips)} skipped")
     results = [run.result for run in runs]
     omitted += results.count("not run")
@@ -324,6 +324,7 @@ def main() -> int:
     parser.add_argument("artifacts", type=Path, help="the JSON messages of cargo build")
     parser.add_argument("--only", default="", help="a regular expression for the jobs' names")
     parser.add_argument("--long", action="store_true", help="also run the ignored cluster tests")
+    parser.add_argument("--citus", action="store_true", help="include the tests that need Citus")
     options = parser.parse_args()
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
     LOGS.mkdir(exist_ok=True)
@@ -338,6 +339,8 @@ def main() -> int:
         if not jobs and not background:
             sys.exit(f"test: no job matches {options.only!r}")
         omitted = [job for job in jobs if job.is_ignored and not options.long]
+        if options.long and not options.citus:
+            omitted += [job for job in jobs if job.name.startswith("cluster citus")]
         for job in omitted:
             print(f"{'not run':16}  {job.name}", flush=True)
         jobs = [job for job in jobs if job not in omitted]

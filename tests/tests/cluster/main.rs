@@ -11,6 +11,7 @@ mod bucket_routes;
 mod caches;
 mod cdn;
 mod certificates;
+mod citus;
 mod clocks;
 mod core_threads;
 mod dashboard;

@@ -1,0 +1,183 @@
+//! Sharded PostgreSQL databases. These tests need Citus; `scripts/test.sh citus` runs them.
+
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+use std::{fs, thread};
+
+use rung_proto::api::Shards;
+use rung_tests::{Cluster, Run, eventually, http, run};
+
+const TIMEOUT: Duration = Duration::from_secs(600);
+const SOON: Duration = Duration::from_secs(60);
+
+fn start() -> (Cluster, String) {
+    let cluster = Cluster::builder().nodes(3).start();
+    cluster.database_on_with_others("postgres", "shop");
+    let url = cluster.url("n1", "shop");
+    (cluster, url)
+}
+
+fn ctl(cluster: &Cluster, line: &str) -> Run {
+    run(&mut cluster.ctl_command("n1", &line.split(' ').collect::<Vec<_>>()), TIMEOUT)
+}
+
+fn psql(url: &str, sql: &str) -> Run {
+    run(Command::new("psql").args(["-XAtq", "-c", sql, url]), SOON)
+}
+
+#[track_caller]
+fn query(url: &str, sql: &str) -> String {
+    psql(url, sql).expect(0).stdout.trim().to_owned()
+}
+
+fn slots(cluster: &Cluster) -> Vec<u32> {
+    let listed = ctl(cluster, "shard ls shop -o json").expect(0).json();
+    let listed: Shards = serde_json::from_value(listed).expect("shards");
+    listed.shards.iter().map(|shard| shard.slots).collect()
+}
+
+#[test]
+#[ignore = "citus"]
+fn balances_agree_through_splits_and_a_merge_under_load() {
+    let (cluster, url) = start();
+    let pgbench = |options: &str| {
+        run(Command::new("pgbench").args(options.split(' ')).arg(&url), TIMEOUT).expect(0)
+    };
+    pgbench("-i");
+    ctl(&cluster, "shard enable shop").expect(0);
+    let mut acknowledged = 0;
+    let mut under_load = |line: &str| {
+        let mut command = cluster.ctl_command("n1", &line.split(' ').collect::<Vec<_>>());
+        let change = thread::spawn(move || run(&mut command, TIMEOUT));
+        while !change.is_finished() {
+            pgbench("-n -c 4 -t 25 -R 25").saying("processed: 100/100");
+            acknowledged += 100;
+        }
+        change.join().expect("ctl exits").expect(0);
+    };
+    for table in ["accounts aid", "tellers tid", "branches bid", "history aid"] {
+        under_load(&format!("shard key shop pgbench_{table}"));
+    }
+    for _ in 0..3 {
+        under_load("shard split shop");
+    }
+    assert_eq!(slots(&cluster), [4096; 4]);
+    under_load("shard merge shop 2");
+    assert_eq!(slots(&cluster), [5120, 5632, 5632]);
+    let sums =
+        "SELECT count(*), sum(delta) = ALL (ARRAY[(SELECT sum(abalance) FROM pgbench_accounts),
+        (SELECT sum(tbalance) FROM pgbench_tellers), (SELECT sum(bbalance) FROM pgbench_branches)])
+        FROM pgbench_history";
+    assert_eq!(query(&url, sums), format!("{acknowledged}|t"));
+    eventually("the merged shard's files are deleted", SOON, || {
+        fs::read_dir(cluster.data("n1").join("pg")).expect("a directory").count() == 3
+    });
+}
+
+#[test]
+#[ignore = "citus"]
+fn related_tables_are_sharded_and_survive_a_failover() {
+    let (mut cluster, url) = start();
+    let tables = "CREATE TABLE countries (id int PRIMARY KEY CHECK (session_user = 'shop'));
+        CREATE TABLE customers (id int PRIMARY KEY, country int REFERENCES countries);
+        CREATE TABLE orders (id serial PRIMARY KEY CHECK (session_user = 'shop'),
+            customer_id int REFERENCES customers);
+        INSERT INTO countries VALUES (1);
+        INSERT INTO customers SELECT generate_series(1, 100), 1;
+        INSERT INTO orders (customer_id) SELECT id FROM customers";
+    query(&url, tables);
+    let of_one = "SELECT count(*) FROM orders WHERE customer_id = 42";
+    query(&url, of_one);
+    ctl(&cluster, "shard advise shop").expect(0).saying("orders_pkey does not include customer_id");
+    ctl(&cluster, "shard key shop orders customer_id").expect(1).saying("ADD CONSTRAINT");
+    assert_eq!(query(&url, "SHOW wal_level"), "replica", "a refusal changes nothing");
+    query(
+        &url,
+        "ALTER TABLE orders DROP CONSTRAINT orders_pkey, ADD PRIMARY KEY (customer_id, id)",
+    );
+    ctl(&cluster, "shard reference shop countries").expect(0);
+    query(&url, "ALTER DATABASE shop SET citus.shard_count = 4");
+    ctl(&cluster, "shard key shop orders customer_id").expect(0);
+    ctl(&cluster, "shard split shop").expect(0);
+    ctl(&cluster, "shard isolate shop orders 42").expect(0);
+    ctl(&cluster, "shard locate shop customers 42").expect(0).saying("shard 2");
+    assert_eq!(query(&url, of_one), "1");
+    let hot = ctl(&cluster, "shard hot shop -o json").expect(0).json();
+    assert!(hot["keys"][0]["key"] == "42" && hot["keys"][0]["shard"] == 2, "{hot}");
+    query(
+        &url,
+        "CREATE EXTENSION IF NOT EXISTS citus; CREATE TABLE notes (id int); SELECT create_distributed_table('notes', 'id')",
+    );
+    for (statement, error) in [
+        ("INSERT INTO orders (customer_id) VALUES (101)", "foreign key"),
+        ("SELECT run_command_on_workers('SELECT 1')", "permission denied"),
+        ("CREATE DOMAIN d AS text CHECK (pg_read_file(VALUE) > '')", "as the superuser"),
+        ("SET statement_timeout = 500; SELECT pg_sleep(50) FROM orders", "statement timeout"),
+    ] {
+        psql(&url, statement).expect(1).saying(error);
+    }
+
+    ctl(&cluster, "db set shop max_connections=120").expect(0);
+    assert_eq!(
+        query(&url, "SELECT DISTINCT current_setting('max_connections') FROM orders"),
+        "120"
+    );
+    for shard in [0, 2] {
+        ctl(&cluster, &format!("promote n2 --database shop --shard {shard}")).expect(0);
+    }
+    eventually("n2 can be lost", SOON, || ctl(&cluster, "can-lose n2").code == 0);
+    query(&url, "INSERT INTO orders (customer_id) SELECT id FROM customers");
+    cluster.kill("n2");
+    let all = "SELECT count(*) FROM orders JOIN customers c ON c.id = customer_id JOIN countries ON countries.id = country";
+    eventually("all rows are readable", SOON, || psql(&url, all).stdout == "200\n");
+    ctl(&cluster, "shard merge shop 2").expect(0);
+    assert_eq!(query(&format!("{url}?options=-c%20rung.role%3Dreplica"), all), "200");
+}
+
+#[test]
+#[ignore = "citus"]
+fn a_django_app_with_a_schema_per_tenant_migrates_and_serves_on_three_shards() {
+    let (cluster, url) = start();
+    let site = cluster.dir().join("site");
+    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("clients/tenants");
+    run(Command::new("cp").arg("-r").arg(source).arg(&site), SOON).expect(0);
+    let mut pip = Command::new(rung_tests::clients::installed("python/bin/python"));
+    pip.args(
+        "-m pip --python /usr/bin/python3 install --no-compile -t lib -r requirements.txt"
+            .split(' '),
+    );
+    run(pip.current_dir(&site), TIMEOUT).expect(0);
+    let mut django = Command::new("/usr/bin/python3");
+    django.args("-m django makemigrations customers --settings settings".split(' '));
+    run(django.current_dir(&site).env("PYTHONPATH", "lib").env("DATABASE_URL", &url), SOON)
+        .expect(0);
+    let deploy = || ctl(&cluster, &format!("deploy {}", site.display())).expect(0);
+    let get = |host: &str, path: &str| {
+        let response = http::get(cluster.http("n1"), host, path).expect("a response");
+        assert_eq!(response.status, 200, "{}", ctl(&cluster, "logs shop").stdout);
+        response.text()
+    };
+    let sign_up = |name: &str| {
+        ctl(&cluster, &format!("run shop -- /usr/bin/python3 -m django create_tenant --noinput --schema_name={name} --domain-domain={name}.shop.test --domain-is_primary=True")).expect(0);
+        assert_eq!(get(&format!("{name}.shop.test"), &format!("/hire/{name}")), name);
+    };
+    deploy();
+    for name in ["a", "b", "c"] {
+        sign_up(name);
+    }
+    for change in ["schemas", "split", "split"] {
+        ctl(&cluster, &format!("shard {change} shop")).expect(0);
+    }
+    assert_eq!(slots(&cluster), [5462; 3]);
+    sign_up("d");
+    let settings = fs::read_to_string(site.join("settings.py")).expect("the settings");
+    let settings = settings.replace(r#".auth""#, r#".auth", "django.contrib.sessions""#);
+    fs::write(site.join("settings.py"), settings).expect("the settings");
+    deploy();
+    let migrated = "SELECT count(*), count(DISTINCT nodeport) FROM citus_shards WHERE table_name::text LIKE '%.django_session'";
+    assert_eq!(query(&url, migrated), "4|3");
+    for name in ["a", "b", "c", "d"] {
+        assert_eq!(get(&format!("{name}.shop.test"), "/hire/z"), format!("{name} z"));
+    }
+}
