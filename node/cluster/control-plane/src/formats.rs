@@ -138,6 +138,10 @@ impl Command {
             } => 5,
             Command::Database { change: DatabaseCommand::Upgrade(_), .. } => upgrade::FORMAT,
             Command::Database { change: DatabaseCommand::Citus(_), .. } => citus::FORMAT,
+            Command::Database {
+                change: DatabaseCommand::Staging(staging::StagingCommand::Begin(begin)),
+                ..
+            } if begin.layout.is_some() => crate::databases::postgres::citus::FORMAT,
             Command::Database { change: DatabaseCommand::Staging(_), .. } => staging::FORMAT,
             Command::Database { change: DatabaseCommand::Replace { .. }, .. } => 6,
             Command::Database {

@@ -55,13 +55,14 @@ impl Attempt<'_> {
             staging: Some(staging.clone()),
             ..live.clone()
         };
+        staging.layout.iter().for_each(|layout| layout.apply(&mut staged));
         for shard in staged.shards.values_mut() {
             *shard = ShardRecord {
                 founder: Some(staging.node),
                 placement: shard.placement.clone(),
                 witness: shard.witness,
                 generation: shard.generation + 1,
-                origin: shard.origin.or(Some(shard.group)),
+                origin: shard.origin.or(Some(shard.group)).filter(|group| group.0 != 0),
                 ..ShardRecord::new(GroupId(self.next_id()))
             };
         }
@@ -72,6 +73,7 @@ impl Attempt<'_> {
     fn switch_to_staged(&mut self, live: &mut DatabaseRecord, staged: &DatabaseRecord) {
         self.drop_groups(live);
         self.put(Update::Database(staged.name.clone(), None));
+        staged.staging.iter().flat_map(|it| &it.layout).for_each(|layout| layout.apply(live));
         for (shard, new) in live.shards.values_mut().zip(staged.shards.values()) {
             *shard = ShardRecord { slots: std::mem::take(&mut shard.slots), ..new.clone() };
         }

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use rung_proto::soft::{CopyKind, CopyState};
+use rung_proto::soft::{CitusVersion, CopyKind, CopyState};
 use rung_proto::{GroupId, Incarnation, NodeId, Role};
 use serde::{Deserialize, Serialize};
 
@@ -30,6 +30,31 @@ pub struct Staging {
     pub attempt: u64,
     /// The database's groups when the attempt began. They fence a delayed attempt.
     pub replaces: Vec<GroupId>,
+    /// The default is that of the database.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub layout: Option<Box<Layout>>,
+}
+
+/// The shards of a restored PostgreSQL database. Citus's catalog refers to their numbers.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Layout {
+    pub shards: BTreeSet<u32>,
+    pub citus: Option<CitusVersion>,
+}
+
+impl Layout {
+    /// A missing shard gets a placeholder without a group.
+    pub(crate) fn apply(&self, store: &mut DatabaseRecord) {
+        store.shards.retain(|number, _| self.shards.contains(number));
+        for number in &self.shards {
+            store.shards.entry(*number).or_insert_with(|| ShardRecord::new(GroupId(0)));
+        }
+        store.postgres.citus.clone_from(&self.citus);
+        store.postgres.citus_confirmed = self.citus.is_some();
+        if let Some(citus) = &self.citus {
+            (store.postgres.major, store.archive) = (Some(citus.major), None);
+        }
+    }
 }
 
 /// A step of an attempt. Each one may be repeated.

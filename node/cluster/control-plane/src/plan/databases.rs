@@ -337,6 +337,11 @@ pub(super) fn archive(
     if database.archive == archive {
         return Ok(None);
     }
+    if archive.is_some() && database.postgres.citus.is_some() {
+        return Err(Failure::new(Code::Precondition, format!("{name} cannot be archived"))
+            .because("an archive has no consistent point across the shards of PostgreSQL")
+            .next("use off-site backups: `ctl backup setup`"));
+    }
     if archive.as_ref().is_some_and(|archive| !archive.dir.starts_with('/')) {
         return Err(Failure::new(Code::Usage, "the archive directory must be an absolute path"));
     }

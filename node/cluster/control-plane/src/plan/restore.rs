@@ -133,6 +133,18 @@ impl Planner<'_> {
                 .because("the backup needs that version")
                 .next(format!("as root on a node: {}-{major}", postgres::INSTALL)));
         }
+        for citus in self.request.stores.iter().filter_map(|it| it.postgres.citus.as_ref()) {
+            if state.format < postgres::citus::FORMAT {
+                return Err(formats::not_yet(
+                    "sharded PostgreSQL",
+                    &formats::waited_for(state, view),
+                ));
+            }
+            let has_major =
+                |node: &rung_proto::NodeId| postgres::versions(*node, view).contains(&citus.major);
+            let nodes = able.iter().map(|node| node.id).filter(has_major);
+            postgres::citus::require(citus, nodes, state, view)?;
+        }
         Ok(is_replacing)
     }
 

@@ -32,7 +32,7 @@ use crate::sql::Admin;
 
 /// libpq needs an absolute path, and a server's working directory is its data directory.
 const HOST: &str = "/proc/self/cwd/../link";
-const FIRST_PORT: u32 = 6000;
+pub(crate) const FIRST_PORT: u32 = 6000;
 /// A placeholder among the startup settings, so that a new version causes a rolling restart.
 pub(crate) const VERSION_SETTING: &str = "rung.citus_version";
 /// For a former primary, on which the slot of an interrupted move would retain WAL.

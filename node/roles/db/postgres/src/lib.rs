@@ -67,8 +67,9 @@ pub use memory::pooled::{ServerState, StatefulNames};
 pub use mistakes::{Mistake, mistake};
 pub use moment::{Moments, moments, replay_archive};
 pub use offsite::{
-    DownloadedBackup, OffsiteError, UploadOptions, UploadStatus, download, fuzz_backup_listing,
-    restorable_ranges, upload,
+    Cut, DownloadedBackup, OffsiteError, PositionProbe, SHARD_RETENTION_MARGIN_MS, ShardPoint,
+    UploadOptions, UploadStatus, download, expire_cuts, fuzz_backup_listing, restorable_ranges,
+    shard_folder, upload,
 };
 pub use probe::Probe;
 pub use protocol::{Answer, Doing, Question, Report, RequestError, Sealed};

@@ -136,7 +136,8 @@ pub async fn replay_archive(
         None => None,
     };
     let min_position = watermark.map(|watermark| watermark.position);
-    let recovery = Recovery { log: log.path.clone(), timeline: None, until, min_position };
+    let recovery =
+        Recovery { log: log.path.clone(), timeline: None, until, min_position, max_prepared: 0 };
     scratch.prepare()?;
     let account = account()?;
     let mut extract = command(Path::new("tar"), account, scratch.path());
@@ -173,6 +174,8 @@ pub(crate) struct Recovery {
     pub until: Option<String>,
     /// If the WAL is known to have every commit before the target, a position that it reaches.
     pub min_position: Option<u64>,
+    /// Above 0 for the WAL of a shard, which has prepared transactions.
+    pub max_prepared: u32,
 }
 
 /// Starts a server that replays to a target, and returns it with the result of its recovery.
@@ -184,6 +187,11 @@ async fn recover(
 ) -> Result<(Running, Result<u64, Problem>), Problem> {
     let mut text = settings(&recovery.log, target);
     text.extend(recovery.timeline.map(|it| format!("recovery_target_timeline = '{it}'\n")));
+    if recovery.max_prepared > 0 {
+        // The subscriptions of an interrupted move must not run here.
+        text += "max_logical_replication_workers = 0\nmax_replication_slots = 100\n";
+        text += &format!("max_prepared_transactions = {}\n", recovery.max_prepared);
+    }
     home.write("postgresql.conf", text)?;
     // Without hot standby the server accepts connections only as a primary.
     let defaults = StartupSettings::default();

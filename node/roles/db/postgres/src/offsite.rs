@@ -4,6 +4,7 @@
 //! confirmed, so there is no spool. `docs/design/backups.md` describes the design.
 
 mod base;
+mod cut;
 mod layout;
 mod plan;
 mod restore;
@@ -17,6 +18,9 @@ use std::ops::RangeInclusive;
 use rung_repository::{Repository, RepositoryError};
 use tokio::task::{JoinError, spawn_blocking};
 
+pub use cut::{
+    Cut, PositionProbe, SHARD_RETENTION_MARGIN_MS, ShardPoint, expire_cuts, shard_folder,
+};
 pub use restore::{DownloadedBackup, download, restorable_ranges};
 pub use upload::{UploadOptions, UploadStatus, upload};
 
@@ -78,6 +82,7 @@ async fn list_chains(folder: &Repository) -> Result<Vec<layout::Chain>, OffsiteE
 /// For the fuzzer: any listing yields an error, or a plan whose WAL has no gap.
 #[doc(hidden)]
 pub fn fuzz_backup_listing(names: &str) {
+    let _ = (cut::time(names), serde_json::from_str::<Cut>(names));
     let chains = layout::chains(names.lines().map(|name| (name, 1)));
     let times = plan::ranges(&chains).into_iter().map(|range| Some(*range.start()));
     for plan in times.chain([None]).filter_map(|at_ms| plan::restore(&chains, at_ms).ok()) {

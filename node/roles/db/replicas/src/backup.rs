@@ -121,6 +121,16 @@ pub async fn restore(
     database: &str,
     path: PathBuf,
 ) -> Result<RestoreReport, Failure> {
+    if replicas
+        .host
+        .control
+        .state()
+        .database(database)
+        .is_some_and(|it| it.postgres.citus.is_some())
+    {
+        return Err(failed(NOT_RESTORED, "a dump cannot replace a sharded PostgreSQL database")
+            .next("restore it into a new database, or use `ctl backup restore`"));
+    }
     let member = local_primary(replicas, database)?;
     let (host, database) = (replicas.host.clone(), database.to_owned());
     on_own_thread(async move {

@@ -9,6 +9,7 @@ pub mod archives;
 pub mod backup;
 pub mod citus;
 mod claims;
+mod cuts;
 mod error;
 mod findings;
 mod lease;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use rung_backup::{Backups, Target};
+use rung_backup::Target;
 use rung_consensus::{Group, GroupConfig, OpenError};
 use rung_control_plane::databases::{MemberStep, postgres as plan};
 use rung_control_plane::links::CutLinks;
@@ -13,15 +13,15 @@ use rung_control_plane::state::{DatabaseRecord, ShardRecord};
 use rung_control_plane::upgrade::preferred_primary;
 use rung_host::Host;
 use rung_postgres::{
-    CoordinatorConfig, Doing, Entry, Home, Lease, Ledger, NewDatabase, Place, Report, ServerConfig,
-    ServerHandle, ServerSettings, Term, coordinator,
+    CoordinatorConfig, Doing, Entry, Home, Lease, Ledger, NewDatabase, Place, PositionProbe,
+    Report, ServerConfig, ServerHandle, ServerSettings, Term, UploadStatus, coordinator,
 };
 use rung_proto::api::ArchiveSetting;
 use rung_proto::soft::{ArchiveStatus, CopyKind, CopyState, CopyStatus};
 use rung_proto::{GroupId, NodeId};
 use rung_runtime::{Child, Context};
 use tokio::runtime::Handle;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::task::{AbortHandle, spawn_blocking};
 use tokio::time::timeout;
 
@@ -67,6 +67,11 @@ pub struct Member {
     pub files: watch::Receiver<Files>,
     /// Present while this node writes the archive.
     pub archive: watch::Receiver<Option<ArchiveStatus>>,
+    /// The status of the latest uploader of the off-site backup.
+    pub uploads: watch::Sender<watch::Receiver<UploadStatus>>,
+    pub upload_now: Arc<Notify>,
+    /// Open between two requests of a cut.
+    pub probe: watch::Sender<Option<PositionProbe>>,
 }
 
 impl Member {
@@ -112,7 +117,7 @@ pub async fn open_group(
 pub struct OpenReplica {
     pub member: Member,
     host: Arc<Host>,
-    backups: Backups,
+    replicas: Replicas,
     settings: watch::Sender<ServerSettings>,
     /// The node that the coordinator should switch over to.
     preferred: watch::Sender<Option<NodeId>>,
@@ -123,7 +128,7 @@ pub struct OpenReplica {
     step: Option<AbortHandle>,
     forwarders: [AbortHandle; 3],
     archiver: Option<(ArchiveSetting, Child)>,
-    uploader: Option<(Target, Child)>,
+    uploader: Option<((Target, Option<u32>), Child)>,
     coordinator: Child,
     /// Present if the database runs Citus.
     pub endpoints: Option<Child>,
@@ -176,6 +181,9 @@ impl OpenReplica {
             lease: Arc::default(),
             files: files.subscribe(),
             archive: archive.subscribe(),
+            uploads: watch::Sender::new(watch::Sender::default().subscribe()),
+            upload_now: Arc::default(),
+            probe: watch::Sender::default(),
         };
         let (preferred, primary) = (watch::Sender::default(), watch::Sender::default());
         let coordinator = coordinator(CoordinatorConfig {
@@ -197,7 +205,7 @@ impl OpenReplica {
             coordinator: cx.child(coordinator),
             archiver: None,
             uploader: None,
-            backups: replicas.storage.backups.clone(),
+            replicas: replicas.clone(),
             step: None,
             endpoints: None,
             primary: primary.subscribe(),
@@ -238,11 +246,14 @@ impl OpenReplica {
                 (setting.clone(), cx.child(spec.on(self.thread.handle())))
             });
         }
-        let target = self.backups.target().borrow().clone();
+        let target = self.replicas.storage.backups.target().borrow().clone();
+        let number = database.postgres.citus.is_some().then(|| database.shard_number(shard));
+        let target = target.map(|target| (target, number));
         let target = target.filter(|_| self.may_read_wal(self.uploader.is_some()));
         if self.uploader.as_ref().map(|(running, _)| running) != target.as_ref() {
             self.uploader = target.map(|target| {
-                let spec = uploader::spec(&self.backups, &target, database, &self.member);
+                let spec =
+                    uploader::spec(&self.replicas, &target.0, database, number, &self.member);
                 (target, cx.child(spec))
             });
         }

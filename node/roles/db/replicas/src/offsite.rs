@@ -4,13 +4,17 @@ use std::ops::RangeInclusive;
 
 use futures_util::future::BoxFuture;
 use rung_backup::StoreRestore;
-use rung_postgres::{OffsiteError, download, restorable_ranges};
+use rung_control_plane::databases::postgres::citus;
+use rung_postgres::{
+    Cut, DataDirectory, Home, OffsiteError, download, restorable_ranges, shard_folder,
+};
 use rung_proto::{Code, Failure};
 use rung_repository::Repository;
 
 use crate::Replicas;
 use crate::backup::NOT_RESTORED;
-use crate::restore::{Destination, unusable};
+use crate::restore::{Destination, local_failure, unusable};
+use crate::scratch::Scratch;
 use crate::thread::on_own_thread;
 
 const NOT_VERIFIED: &str = "the backup of a PostgreSQL database cannot be restored";
@@ -27,6 +31,12 @@ impl StoreRestore for Restorer {
 
     fn verify(&self, folder: Repository, at: Option<u64>) -> BoxFuture<'_, Result<u64, Failure>> {
         Box::pin(async move {
+            if let Some(cut) = Cut::find(&folder, at).await.map_err(failure(NOT_VERIFIED))? {
+                for shard in cut.shards.keys() {
+                    Box::pin(replay_shard(&self.0, &folder, &cut, *shard, None)).await?;
+                }
+                return Ok(cut.ms);
+            }
             let scratch = self.0.scratch.allocate().await;
             let backup =
                 download(&folder, at, &scratch.home).await.map_err(failure(NOT_VERIFIED))?;
@@ -59,12 +69,46 @@ async fn restore(
     database: &str,
 ) -> Result<u64, Failure> {
     let destination = Destination::new(replicas, database)?;
+    if let Some(cut) = Cut::find(&folder, at).await.map_err(failure(NOT_RESTORED))? {
+        let mut shards = Vec::new();
+        for shard in cut.shards.keys() {
+            let successor = Some((destination.live.clone(), database.to_owned()));
+            shards.push(Box::pin(replay_shard(replicas, &folder, &cut, *shard, successor)).await?);
+        }
+        let (_scratches, shards): (Vec<_>, _) = shards.into_iter().unzip();
+        destination.restore_shards(&cut, shards).await?;
+        tracing::warn!(role = "db", point_ms = cut.ms, "restored a sharded database");
+        return Ok(cut.ms);
+    }
     let scratch = replicas.scratch.allocate().await;
     let backup = download(&folder, at, &scratch.home).await.map_err(failure(NOT_RESTORED))?;
     let point_ms = backup.point_ms;
     let skipped = destination.restore(async { backup.replay().await.map_err(unusable) }).await?;
     tracing::warn!(role = "db", point_ms, ?skipped, "restored a database from an off-site backup");
     Ok(point_ms)
+}
+
+/// Rebuilds one shard, as the successor of a live database if one is given.
+async fn replay_shard(
+    replicas: &Replicas,
+    folder: &Repository,
+    cut: &Cut,
+    shard: u32,
+    live: Option<(Home, String)>,
+) -> Result<(Scratch, DataDirectory), Failure> {
+    let host = &replicas.host;
+    citus::require(&cut.citus, [host.id], &host.control.state(), &host.view())?;
+    let (scratch, folder) = (replicas.scratch.allocate().await, shard_folder(folder, shard));
+    let backup = cut.shards[&shard].download(&folder, &scratch.home).await;
+    let backup = backup.map_err(failure(NOT_VERIFIED))?;
+    on_own_thread(Box::pin(async move {
+        let mut replayed = backup.replay().await.map_err(unusable)?;
+        if let Some((home, database)) = live {
+            replayed.succeed(&home, &database).await.map_err(local_failure)?;
+        }
+        Ok((scratch, replayed.finish().await.map_err(local_failure)?))
+    }))
+    .await
 }
 
 fn failure(what: &'static str) -> impl Fn(OffsiteError) -> Failure {

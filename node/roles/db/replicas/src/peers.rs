@@ -43,6 +43,9 @@ pub async fn serve(replicas: Replicas, call: IncomingCall) -> Result<Bytes, Call
     if let Ok(statements::Request { statements: limit }) = encoding::decode(&call.body) {
         return Ok(Bytes::from(encoding::encode(&statements::here(&replicas, limit).await)));
     }
+    if let Ok(request) = encoding::decode(&call.body) {
+        return Ok(Bytes::from(encoding::encode(&crate::cuts::serve(&replicas, request).await)));
+    }
     let Request { group, question } = encoding::decode(&call.body).map_err(|error| {
         Failure::new(Code::Usage, "a request from another node cannot be decoded").because(error)
     })?;

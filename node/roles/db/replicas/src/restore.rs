@@ -1,6 +1,7 @@
 //! The restore path that archives and off-site backups share.
 
-use rung_postgres::{DataDirectory, Home, Problem, Replayed};
+use rung_control_plane::databases::staging::Layout;
+use rung_postgres::{Cut, DataDirectory, Home, Problem, Replayed};
 use rung_proto::{Code, Failure};
 use rung_storage::Replacement;
 
@@ -41,6 +42,7 @@ impl Destination {
         let is_placeholder = replacement.as_ref().map(Replacement::live).is_some_and(|store| {
             store.postgres.major.is_none() && host.control.state().is_incomplete_restore(store)
         });
+        let has_citus = replacement.as_ref().is_some_and(|it| it.live().postgres.citus.is_some());
         let prepared = on_own_thread(Box::pin(async move {
             let mut replayed = replay.await?;
             let is_compatible = replayed.is_compatible_with(&live).await.map_err(local_failure)?;
@@ -48,6 +50,10 @@ impl Destination {
                 replayed.succeed(&live, &database).await.map_err(local_failure)?;
                 let data = replayed.finish().await.map_err(local_failure)?;
                 return Ok(Prepared::Physical(data, Box::new(replacement)));
+            }
+            if has_citus {
+                return Err(failed(NOT_RESTORED, "the backup has another version or locale")
+                    .next("restore it under an unused name"));
             }
             let files = [scratch_file(&host, NOT_RESTORED)?, scratch_file(&host, NOT_RESTORED)?];
             replayed
@@ -61,18 +67,47 @@ impl Destination {
             Prepared::Physical(data, replacement) => (data, replacement),
             Prepared::Loaded(skipped) => return Ok(skipped),
         };
-        let group = replacement.stage().await?.groups().pop();
-        let home = replicas.home(group.ok_or_else(|| failed(NOT_RESTORED, "it has no shard"))?);
-        let bytes = data.bytes;
+        if has_citus {
+            replacement.set_layout(Layout { shards: [0].into(), citus: None });
+        }
+        install(&replicas, *replacement, vec![data]).await.map(|()| Vec::new())
+    }
+
+    /// Replaces the database with the shards of a cut, in the order of their numbers.
+    pub async fn restore_shards(
+        self,
+        cut: &Cut,
+        shards: Vec<DataDirectory>,
+    ) -> Result<(), Failure> {
+        let too_old = || failed(NOT_RESTORED, "some nodes run an older version");
+        let mut replacement = self.replacement.ok_or_else(too_old)?;
+        let citus = Some(cut.citus.clone());
+        replacement.set_layout(Layout { shards: cut.shards.keys().copied().collect(), citus });
+        install(&self.replicas, replacement, shards).await
+    }
+}
+
+async fn install(
+    replicas: &Replicas,
+    mut replacement: Replacement,
+    shards: Vec<DataDirectory>,
+) -> Result<(), Failure> {
+    let groups = replacement.stage().await?.groups();
+    if groups.len() != shards.len() {
+        return Err(failed(NOT_RESTORED, "its shards do not match those of the backup"));
+    }
+    let bytes = shards.iter().map(|data| data.bytes).sum();
+    for (group, data) in groups.into_iter().zip(shards) {
+        let home = replicas.home(group);
         on_own_thread(async move { data.install(&home).await.map_err(local_failure) }).await?;
         replicas.mark_changed();
-        replacement.switch(bytes).await.map(|()| Vec::new())
     }
+    replacement.switch(bytes).await
 }
 
 /// A problem of this node, such as a missing package. It must not count as a damaged backup, which
 /// a restore skips for good.
-fn local_failure(problem: Problem) -> Failure {
+pub fn local_failure(problem: Problem) -> Failure {
     failed(NOT_RESTORED, problem).next("see `ctl logs db`, then try again")
 }
 

@@ -1,32 +1,47 @@
 //! The actor that uploads a primary's off-site backup and reports its progress.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use rung_backup::{Backups, Reporter, Target, UPLOAD_INTERVAL};
+use rung_backup::{Reporter, Target, UPLOAD_INTERVAL};
 use rung_control_plane::state::DatabaseRecord;
-use rung_postgres::{UploadOptions, UploadStatus, upload};
+use rung_postgres::{
+    SHARD_RETENTION_MARGIN_MS, UploadOptions, UploadStatus, expire_cuts, shard_folder, upload,
+};
+use rung_repository::Repository;
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult};
 use tokio::sync::watch;
 
+use crate::Replicas;
+use crate::cuts::Cutter;
 use crate::member::Member;
 
+const RETENTION_INTERVAL: Duration = Duration::from_secs(3600);
+
+/// `shard` is `None` unless the database uses Citus.
 pub fn spec(
-    backups: &Backups,
+    replicas: &Replicas,
     target: &Target,
     database: &DatabaseRecord,
+    shard: Option<u32>,
     member: &Member,
 ) -> ChildSpec {
+    let backups = &replicas.storage.backups;
+    let folder = target.repository.folder(&database.backup_folder());
     let options = UploadOptions {
         home: member.home.clone(),
         database: database.name.clone(),
         generation: member.group.id().0,
         lease: Arc::clone(&member.lease),
-        folder: target.repository.folder(&database.backup_folder()),
-        keep_ms: target.keep_ms,
-        interval: UPLOAD_INTERVAL,
+        folder: shard.map_or_else(|| folder.clone(), |shard| shard_folder(&folder, shard)),
+        keep_ms: target.keep_ms.saturating_add(shard.map_or(0, |_| SHARD_RETENTION_MARGIN_MS)),
+        // Cuts start the rounds of a busy shard.
+        interval: if shard.is_some() { UPLOAD_INTERVAL * 5 / 4 } else { UPLOAD_INTERVAL },
+        upload_now: Arc::clone(&member.upload_now),
         repairs: backups.repairs(&database.name),
     };
     let (backups, target) = (backups.clone(), target.clone());
+    let (replicas, uploads) = (replicas.clone(), member.uploads.clone());
     let create = move |cx: &Context<StatusChanged>| {
         let (sender, status) = watch::channel(UploadStatus::default());
         cx.watch(status.clone(), || StatusChanged);
@@ -34,16 +49,40 @@ pub fn spec(
         // A restart must not repeat earlier repairs.
         options.repairs.mark_unchanged();
         cx.spawn(upload(options.clone(), backups.flushes(), sender));
-        let reporter = backups.reporter(&options.database, 0, &target);
-        Uploader { status, reporter, reported: UploadStatus::default() }
+        uploads.send_replace(status.clone());
+        if shard.unwrap_or(0) == 0 {
+            cx.spawn(apply_retention(folder.clone(), target.keep_ms));
+        }
+        let cuts = (shard == Some(0)).then(|| {
+            let (sender, cuts) = watch::channel(UploadStatus::default());
+            let UploadOptions { database, home, .. } = options.clone();
+            let cutter =
+                Cutter { replicas: replicas.clone(), database, home, folder: folder.clone() };
+            cx.spawn(cutter.run(sender));
+            cx.watch(cuts.clone(), || StatusChanged);
+            cuts
+        });
+        let reporter = backups.reporter(&options.database, shard.unwrap_or(0), &target);
+        Uploader { status, cuts, reporter, reported: UploadStatus::default() }
     };
     ChildSpec::actor("uploader", create).never_give_up()
+}
+
+async fn apply_retention(folder: Repository, keep_ms: u64) {
+    loop {
+        if let Err(error) = expire_cuts(&folder, keep_ms).await {
+            tracing::debug!(role = "db", %error, "expired cuts were not deleted");
+        }
+        tokio::time::sleep(RETENTION_INTERVAL).await;
+    }
 }
 
 struct StatusChanged;
 
 struct Uploader {
     status: watch::Receiver<UploadStatus>,
+    /// On a coordinator. Only cuts can be restored, so they are its progress.
+    cuts: Option<watch::Receiver<UploadStatus>>,
     reporter: Reporter,
     reported: UploadStatus,
 }
@@ -52,7 +91,16 @@ impl Actor for Uploader {
     type Message = StatusChanged;
 
     async fn handle(&mut self, _: StatusChanged, _: &Context<StatusChanged>) -> TaskResult {
-        let status = self.status.borrow().clone();
+        let mut status = self.status.borrow().clone();
+        if let Some(cuts) = &self.cuts {
+            let UploadStatus { complete_ms, point_ms, problem, .. } = cuts.borrow().clone();
+            status = UploadStatus {
+                complete_ms,
+                point_ms,
+                problem: status.problem.or(problem),
+                ..status
+            };
+        }
         self.reporter.pending(status.pending_bytes);
         if (status.complete_ms, &status.problem)
             != (self.reported.complete_ms, &self.reported.problem)

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use rung_control_plane::databases::staging::{self, Replication, Staging, StagingCommand};
+use rung_control_plane::databases::staging::{self, Layout, Replication, Staging, StagingCommand};
 use rung_control_plane::state::DatabaseRecord;
 use rung_host::Host;
 use rung_host::protocol::{LeaderAnswer, LeaderRequest};
@@ -45,6 +45,7 @@ impl Replacement {
             incarnation: host.incarnation,
             attempt: NEXT_ATTEMPT.fetch_add(1, Ordering::Relaxed),
             replaces: live.groups(),
+            layout: None,
         };
         Some(Self { storage: storage.clone(), live, staging, needs_abort: false })
     }
@@ -52,6 +53,11 @@ impl Replacement {
     /// The database as of the start of the attempt.
     pub fn live(&self) -> &DatabaseRecord {
         &self.live
+    }
+
+    /// Gives the restored database other shards than it has now.
+    pub fn set_layout(&mut self, layout: Layout) {
+        self.staging.layout = Some(Box::new(layout));
     }
 
     /// Creates the staged store. The caller then installs the first replica of each of its groups.

@@ -13,10 +13,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
+
 use crate::timelines::SEGMENT;
 
 /// Orders chains by their start.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct ChainId {
     pub ms: u64,
     /// A forced recovery starts a new generation, which may lack WAL of the previous one.
@@ -31,7 +33,7 @@ impl fmt::Display for ChainId {
 
 /// A position in the history of a timeline. Every commit that was acknowledged before `ms` is at
 /// or before it. `ms` is 0 if there is no such time.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct Point {
     pub timeline: u32,
     pub position: u64,

@@ -156,6 +156,21 @@ pub fn restore(chains: &[Chain], at_ms: Option<u64>) -> Result<RestorePlan, Offs
     })
 }
 
+/// Plans the restore of a position that an authenticated object has named.
+pub fn restore_position(
+    chains: &[Chain],
+    id: ChainId,
+    end: Point,
+) -> Result<RestorePlan, OffsiteError> {
+    let missing = || OffsiteError::Missing(format!("the manifest in {id}/base"));
+    let chain = chains.iter().find(|chain| chain.id == id).ok_or_else(missing)?;
+    let precedes = |base: Point| base.timeline <= end.timeline && base.position <= end.position;
+    let base = *chain.bases.iter().rfind(|base| precedes(base.end)).ok_or_else(missing)?;
+    let base_bytes = chain.archives.get(&base.id).copied().unwrap_or_default();
+    let (pieces, end_object) = (chain.path(base, end)?, id.manifest(base));
+    Ok(RestorePlan { chain: id, base, base_bytes, pieces, end, end_object, stop_ms: None })
+}
+
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;

@@ -21,7 +21,7 @@ use crate::process::{command, run};
 use crate::replayed::Replayed;
 use crate::timelines::{PAGE, SEGMENT, places, segment_in_history};
 
-const MAX_METADATA_BYTES: u64 = 1 << 20;
+pub(super) const MAX_METADATA_BYTES: u64 = 1 << 20;
 /// The scratch server's own copy of the WAL, with PostgreSQL's default `max_wal_size`.
 const MAX_REPLAYED_WAL_BYTES: u64 = 1 << 30;
 /// Left free for the live databases on the same disk.
@@ -34,7 +34,10 @@ const RESERVED_BYTES: u64 = 256 << 20;
 pub async fn restorable_ranges(
     folder: &Repository,
 ) -> Result<Vec<RangeInclusive<u64>>, OffsiteError> {
-    Ok(plan::ranges(&list_chains(folder).await?))
+    let mut ranges = plan::ranges(&list_chains(folder).await?);
+    ranges.extend(super::cut::ranges(folder).await?);
+    ranges.sort_by_key(|range| *range.end());
+    Ok(ranges)
 }
 
 /// A base backup and its WAL in a scratch directory. Its methods block on file operations.
@@ -57,6 +60,15 @@ pub async fn download(
     scratch: &Home,
 ) -> Result<DownloadedBackup, OffsiteError> {
     let plan = plan::restore(&list_chains(folder).await?, at_ms)?;
+    download_plan(folder, plan, 0, scratch).await
+}
+
+pub(super) async fn download_plan(
+    folder: &Repository,
+    plan: RestorePlan,
+    max_prepared: u32,
+    scratch: &Home,
+) -> Result<DownloadedBackup, OffsiteError> {
     folder.get(&plan.end_object, 2 * SEGMENT).await?;
     let name = plan.chain.manifest(plan.base);
     let manifest = folder.get(&name, MAX_METADATA_BYTES).await?;
@@ -77,6 +89,7 @@ pub async fn download(
         timeline: Some(plan.end.timeline),
         until: plan.stop_ms.map(time),
         min_position: Some(min_position),
+        max_prepared,
     };
     let point_ms = plan.stop_ms.unwrap_or(plan.end.ms);
     Ok(DownloadedBackup { point_ms, scratch: scratch.clone(), database, recovery })

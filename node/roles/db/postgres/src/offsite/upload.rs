@@ -7,10 +7,11 @@ use std::time::Duration;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use rung_repository::Repository;
 use rung_runtime::Task;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until};
 
 use super::base::{self, Archive};
+use super::cut::Uploaded;
 use super::layout::{Base, ChainId, Chunk, Point, segment_start};
 use super::retention::{BaseAge, expired};
 use super::source::Source;
@@ -20,7 +21,7 @@ use crate::lease::Lease;
 use crate::timelines::SEGMENT;
 
 /// How often an idle database records that its last point still holds.
-const MARKER_INTERVAL_MS: u64 = 3_600_000;
+pub(super) const MARKER_INTERVAL_MS: u64 = 3_600_000;
 const RETENTION_INTERVAL: Duration = Duration::from_secs(3600);
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Each attempt at a base backup costs a checkpoint, so the delay doubles up to this.
@@ -40,6 +41,8 @@ pub struct UploadOptions {
     pub interval: Duration,
     /// A change starts a new chain, because the current one is damaged.
     pub repairs: watch::Receiver<()>,
+    /// Starts a round at once, without the marker of a flush.
+    pub upload_now: Arc<Notify>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -51,6 +54,8 @@ pub struct UploadStatus {
     /// WAL that has not been uploaded, before compression.
     pub pending_bytes: u64,
     pub problem: Option<String>,
+    /// `None` before the first base backup, and after a failed round.
+    pub uploaded: Option<Uploaded>,
 }
 
 /// Backs up the primary until the future is dropped. A change of `flushes` starts a round at once.
@@ -59,6 +64,7 @@ pub async fn upload(
     mut flushes: watch::Receiver<u64>,
     status: watch::Sender<UploadStatus>,
 ) {
+    let upload_now = Arc::clone(&options.upload_now);
     let mut uploader = Uploader { options, status, source: None, head: None };
     let mut is_flush = false;
     loop {
@@ -72,6 +78,7 @@ pub async fn upload(
         uploader.report(result);
         tokio::select! {
             () = sleep_until(next) => {}
+            () = upload_now.notified() => {}
             () = uploader.base_ended() => {}
             Ok(()) = flushes.changed() => is_flush = true,
         }
@@ -152,6 +159,11 @@ impl Uploader {
     }
 
     fn report(&mut self, result: Result<(), OffsiteError>) {
+        let head = self.head.as_ref().filter(|head| result.is_ok() && head.base.is_some());
+        let uploaded = head.map(|&Head { id, timeline, position, .. }| Uploaded {
+            chain: id,
+            end: Point { timeline, position, ms: 0 },
+        });
         let problem = match result {
             Ok(()) => self.head.as_ref().and_then(|head| head.base_problem.clone()),
             Err(error) => {
@@ -159,7 +171,7 @@ impl Uploader {
                 Some(error.to_string())
             }
         };
-        self.status.send_modify(|status| status.problem = problem);
+        self.status.send_modify(|status| (status.problem, status.uploaded) = (problem, uploaded));
     }
 
     /// Returns when the upload of a base backup ends. Cancel safe.

@@ -88,6 +88,7 @@ impl Uploader {
         let lease = Arc::new(Lease::default());
         lease.extend(Instant::now() + Duration::from_millis(HOUR_MS));
         let options = UploadOptions {
+            upload_now: Arc::default(),
             home: lab.home(node),
             database: DATABASE.to_owned(),
             generation: 1,
