@@ -3,16 +3,18 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use crate::check::list_append::Order;
 use crate::check::rows::Numbered;
 use crate::check::{Nanos, Outcome, Timed, list_append, registers, rows, session_reads};
 use crate::cluster::{Cluster, SOON};
+use crate::database::serves;
 use crate::namespaces::Cut;
 use crate::process::signal;
 use crate::small_disk::SmallDisk;
-use rung_proto::api::Shards;
+use rung_proto::api::{DatabaseShard, Shards};
 
 use crate::workload::{self, Doors, Mix, Workload, make_tables, read_rows};
 
@@ -29,6 +31,7 @@ pub struct Attack {
     replicas: usize,
     doors: Vec<Doors>,
     load: Workload,
+    has_transfers: bool,
     outages: Vec<Outage>,
     promotions: Vec<Promotion>,
 }
@@ -61,6 +64,8 @@ pub struct Findings {
     pub registers: (usize, Vec<registers::Fault>),
     pub lists: (usize, Vec<list_append::Fault>),
     pub sessions: (usize, Vec<session_reads::WentBack>),
+    /// With transfers: wrong balances, and prepared transactions or slots that were left behind.
+    pub transfers: Option<Vec<String>>,
     /// What writers were told when they were not served, and how often.
     pub told: BTreeMap<String, usize>,
 }
@@ -81,13 +86,39 @@ impl Attack {
         cluster.create_database_on(engine, DATABASE, replicas);
         let doors: Vec<Doors> = nodes.iter().map(|node| cluster.doors(node, DATABASE)).collect();
         make_tables(&doors[0].write, &mix);
+        if mix.has_transfers() {
+            workload::distribute_accounts(&cluster, &doors[0].write, DATABASE);
+        }
         let load = Workload::start(&doors, mix);
         load.go_on_for(20);
-        Self { cluster, replicas, doors, load, outages: Vec::new(), promotions: Vec::new() }
+        Self {
+            cluster,
+            replicas,
+            doors,
+            load,
+            has_transfers: mix.has_transfers(),
+            outages: Vec::new(),
+            promotions: Vec::new(),
+        }
     }
 
     pub fn primary(&self) -> String {
         self.cluster.primary(DATABASE, &[])
+    }
+
+    /// The node to attack. With transfers, the primaries of all shards take turns.
+    fn target(&self) -> String {
+        if !self.has_transfers {
+            return self.primary();
+        }
+        crate::until("the shard has a primary", SOON, || {
+            let shards = self.cluster.status_of(&self.primary())?.db;
+            let shard = &shards[self.outages.len() % shards.len()];
+            shard
+                .primary
+                .clone()
+                .inspect(|node| println!("target: shard {} on {node}", shard.shard))
+        })
     }
 
     /// The term that the primary leads in; the next one's is higher.
@@ -110,8 +141,17 @@ impl Attack {
         doors.for_each(|doors| doors.write.was_killed());
     }
 
-    fn outage(&mut self, what: &'static str, since: Nanos) {
-        let until_acknowledged = self.load.next_acknowledged(since);
+    fn outage(&mut self, what: &'static str, since: Nanos, target: &str) {
+        let mut until_acknowledged = Duration::ZERO;
+        // Transfers between the other shards may never have stopped.
+        let other = self.doors.iter().find(|doors| doors.write.node != target);
+        if let Some(doors) = other.filter(|_| self.has_transfers) {
+            crate::eventually("all shards commit", SOON, || {
+                workload::all_shards_commit(&doors.write)
+            });
+            until_acknowledged = Duration::from_nanos(self.load.now() - since);
+        }
+        let until_acknowledged = until_acknowledged.max(self.load.next_acknowledged(since));
         self.outages.push(Outage { what, until_acknowledged });
     }
 
@@ -119,6 +159,15 @@ impl Attack {
     #[track_caller]
     fn settle(&self) {
         self.cluster.wait_serving(DATABASE, self.replicas);
+        if self.has_transfers {
+            crate::eventually("all shards have their replicas", SOON, || {
+                let is_whole = |shard: &DatabaseShard| {
+                    let voters = shard.replicas.iter().filter(serves).filter(|it| it.votes);
+                    shard.primary.is_some() && voters.count() >= self.replicas / 2 * 2
+                };
+                self.cluster.status_of(&self.primary()).is_some_and(|it| it.db.iter().all(is_whole))
+            });
+        }
         self.load.go_on_for(10);
     }
 
@@ -150,11 +199,11 @@ impl Attack {
     /// kill -9 of the primary; the others go on, and it comes back.
     #[track_caller]
     pub fn kill_primary(&mut self) {
-        let primary = self.primary();
+        let primary = self.target();
         self.was_killed(&primary);
         let since = self.load.now();
         self.cluster.kill(&primary);
-        self.outage("kill -9", since);
+        self.outage("kill -9", since, &primary);
         self.cluster.restart(&primary);
         self.settle();
     }
@@ -175,11 +224,11 @@ impl Attack {
     /// as if nothing had happened.
     #[track_caller]
     pub fn pause_primary(&mut self, at_least: Duration) {
-        let primary = self.primary();
+        let primary = self.target();
         let since = self.load.now();
         let begun = Instant::now();
         signal(self.cluster.pid(&primary), "STOP");
-        self.outage("SIGSTOP", since);
+        self.outage("SIGSTOP", since, &primary);
         self.wait_for(begun, at_least);
         signal(self.cluster.pid(&primary), "CONT");
         self.settle();
@@ -191,7 +240,7 @@ impl Attack {
     /// When nodes have no machines of their own.
     #[track_caller]
     pub fn cut_primary(&mut self, cut: Cut, at_least: Duration) {
-        let primary = self.primary();
+        let primary = self.target();
         let what = match cut {
             Cut::Out => "cut off, outward",
             Cut::In => "cut off, inward",
@@ -202,7 +251,7 @@ impl Attack {
         machines.isolate(&primary, cut);
         // What was on its way before is no answer of those that go on.
         let since = self.load.now();
-        self.outage(what, since);
+        self.outage(what, since, &primary);
         self.wait_for(begun, at_least);
         self.cluster.machines().expect("a cluster on machines").heal(&primary);
         self.settle();
@@ -221,7 +270,7 @@ impl Attack {
         for node in &nodes {
             self.cluster.spawn(node, &[]);
         }
-        self.outage("all killed, started", since);
+        self.outage("all killed, started", since, "");
         self.settle();
     }
 
@@ -255,7 +304,7 @@ impl Attack {
         let since = self.load.now();
         disk.fill();
         crate::eventually("another copy is the primary", SOON, || self.primary() != full);
-        self.outage("full disk", since);
+        self.outage("full disk", since, &full);
         self.load.go_on_for(20);
         disk.free();
         self.settle();
@@ -279,6 +328,7 @@ impl Attack {
             let status = self.cluster.status_of(&self.cluster.leader());
             status.is_some_and(|it| it.operations.iter().all(|it| it.state.is_finished()))
         });
+        let transfers = self.has_transfers.then(|| check_transfers(&self.cluster, &self.doors[0]));
         let replicas = self.cluster.wait_level(DATABASE);
         let primary = self.cluster.primary(DATABASE, &[]);
         let writes = |node: &str| {
@@ -308,9 +358,35 @@ impl Attack {
             registers: (records.registers.len(), registers::check(&records.registers)),
             lists: (records.lists.len(), list_append::check(&records.lists, Order::RealTime)),
             sessions: (records.sessions.len(), session_reads::check(&records.sessions)),
+            transfers,
             told: told(&records.rows),
         }
     }
+}
+
+/// Gives Citus time to resolve transactions and to clean up after interrupted moves.
+fn check_transfers(cluster: &Cluster, doors: &Doors) -> Vec<String> {
+    let query = "SELECT gid FROM pg_prepared_xacts UNION ALL SELECT subname FROM pg_subscription \
+                 UNION ALL SELECT slot_name FROM pg_replication_slots WHERE NOT temporary";
+    let deadline = Instant::now() + SOON;
+    let mut faults = crate::until("the servers respond", SOON * 2, || {
+        let mut found = Vec::new();
+        for node in cluster.running() {
+            for home in std::fs::read_dir(cluster.data(&node).join("pg")).into_iter().flatten() {
+                let (sockets, mut psql) = (home.ok()?.path().join("run"), Command::new("psql"));
+                psql.arg("-h").arg(&sockets).args(["-XAt", "-Urung_node", "-c", query, "postgres"]);
+                let result = Some(crate::run(&mut psql, SOON)).filter(|it| it.code == 0)?;
+                found.extend(
+                    result.stdout.lines().map(|it| format!("{it} at {}", sockets.display())),
+                );
+            }
+        }
+        (found.is_empty() || Instant::now() > deadline).then_some(found)
+    });
+    if !workload::balances_agree(&doors.write) {
+        faults.push("the balances do not agree".to_owned());
+    }
+    faults
 }
 
 /// What was not acknowledged, by what was said of it.
@@ -334,6 +410,7 @@ impl Findings {
     pub fn is_sound(&self) -> bool {
         self.rows.iter().all(|(_, verdict)| verdict.faults.is_empty())
             && self.registers.1.is_empty()
+            && self.transfers.iter().all(Vec::is_empty)
             && self.lists.1.is_empty()
             && self.sessions.1.is_empty()
     }
@@ -399,6 +476,10 @@ impl fmt::Display for Findings {
         list(f, &self.lists.1, ToString::to_string)?;
         writeln!(f, "sessions: {} reads, {} faults", self.sessions.0, self.sessions.1.len())?;
         list(f, &self.sessions.1, ToString::to_string)?;
+        if let Some(faults) = &self.transfers {
+            writeln!(f, "balances, prepared transactions and slots: {} faults", faults.len())?;
+            list(f, faults, String::clone)?;
+        }
         let mut told: Vec<_> = self.told.iter().collect();
         told.sort_by_key(|(_, count)| std::cmp::Reverse(**count));
         for (text, count) in told.into_iter().take(SHOWN) {

@@ -131,6 +131,6 @@ impl Cluster {
     }
 }
 
-fn serves(replica: &&DatabaseReplica) -> bool {
+pub(crate) fn serves(replica: &&DatabaseReplica) -> bool {
     replica.state == "serving"
 }

@@ -23,8 +23,10 @@ use crate::sql::{Door, SqlClient};
 mod lists;
 mod registers;
 mod sessions;
+mod transfers;
 mod writers;
 
+pub use transfers::{all_shards_commit, balances_agree, distribute_accounts};
 pub use writers::{read_latest_rows, read_rows};
 
 /// Between two attempts of a client that was not served.
@@ -62,6 +64,8 @@ impl Mix {
         pause: Duration::from_millis(5),
         ..Mix::ALL
     };
+    /// Transfers between the shards of a PostgreSQL database.
+    pub const TRANSFERS: Mix = Mix { is_rung: false, is_spread: true, ..Mix::WRITERS };
     /// Only histories.
     pub const HISTORIES: Mix = Mix { writers: 1, registers: 3, lists: 3, sessions: 1, ..Mix::ALL };
     pub const ALL: Mix = Mix {
@@ -75,6 +79,10 @@ impl Mix {
         begin: "BEGIN ISOLATION LEVEL SERIALIZABLE",
         is_spread: false,
     };
+
+    pub fn has_transfers(&self) -> bool {
+        self.is_spread && !self.is_rung
+    }
 }
 
 /// How each table is spread.
@@ -170,7 +178,7 @@ pub fn make_tables(door: &Door, mix: &Mix) {
         registers::tables(mix),
         lists::tables(mix),
         sessions::tables(mix),
-        if mix.is_spread { SPREAD } else { "" }.to_owned(),
+        if mix.is_spread && mix.is_rung { SPREAD } else { "" }.to_owned(),
     ];
     let made = on_door(door, async |client| {
         for statement in statements.iter().flat_map(|text| text.split_inclusive(';')) {

@@ -50,8 +50,9 @@ struct Options {
     /// A database on PostgreSQL
     #[arg(long)]
     postgres: bool,
-    /// Shards of the database; with several, rows move all the time
-    #[arg(long, default_value_t = 1, conflicts_with = "postgres")]
+    /// Shards of the database; with several, rows move all the time. On PostgreSQL, clients
+    /// make transfers between shards, and the shards take turns as the target
+    #[arg(long, default_value_t = 1)]
     shards: u32,
 }
 
@@ -66,7 +67,11 @@ fn main() -> ExitCode {
         }
         _ => builder = if cuts > 0 { Builder::on_machines(builder) } else { builder },
     }
-    let mix = if options.rows_only { Mix::WRITERS } else { Mix::ALL };
+    let mix = if options.rows_only || options.postgres && options.shards > 1 {
+        Mix::WRITERS
+    } else {
+        Mix::ALL
+    };
     let is_spread = options.shards > 1;
     let lists = if is_spread { 0 } else { mix.lists };
     let mix = Mix { is_rung: !options.postgres, is_throttled: false, is_spread, lists, ..mix };

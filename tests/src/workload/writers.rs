@@ -4,13 +4,16 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::{Mix, Shared, on_door};
+use super::{Mix, Shared, on_door, transfers};
 use crate::check::rows::{Numbered, Row};
 use crate::check::{Outcome, Timed};
 use crate::sql::{Door, SqlClient};
 
 /// Nothing that a writer gives is unique, so that what is done twice shows.
 pub fn tables(mix: &Mix) -> String {
+    if mix.has_transfers() {
+        return transfers::TABLES.to_owned();
+    }
     // A table that is spread needs a key.
     let key = if mix.is_spread { "id bigserial PRIMARY KEY, " } else { "" };
     format!(
@@ -22,13 +25,15 @@ pub fn tables(mix: &Mix) -> String {
 pub async fn run(shared: Arc<Shared>, door: Door, index: u32) {
     let writer = shared.client();
     let mut client = SqlClient::new(door);
-    let mut number = 0;
+    let (mut number, mut rng) = (0, Shared::rng(writer));
     while shared.goes_on() {
         number += 1;
-        let parts = if index % 2 == 1 { 2 } else { 1 };
+        let parts = if index % 2 == 1 || shared.mix.has_transfers() { 2 } else { 1 };
         let what = Numbered { writer, number, parts };
         let invoked = shared.now();
-        let result = if parts == 1 {
+        let result = if shared.mix.has_transfers() {
+            transfers::transfer(&mut client, what, &mut rng).await
+        } else if parts == 1 {
             client.run(async |client| client.simple_query(&insert(what, 0)).await).await.map(drop)
         } else {
             let both = async |client: &tokio_postgres::Client| {

@@ -12,6 +12,7 @@ mod caches;
 mod cdn;
 mod certificates;
 mod citus;
+mod citus_faults;
 mod clocks;
 mod core_threads;
 mod dashboard;
