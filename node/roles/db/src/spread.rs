@@ -236,11 +236,15 @@ impl Hands {
         })
     }
 
-    /// Every shard that there is.
+    /// Every shard that exists. One whose group is still being created has no rows.
     fn shards(&self) -> Vec<u16> {
         let directory = self.directory.borrow();
         let database = directory.databases.get(&self.database);
-        database.map_or_else(|| vec![0], |it| it.slots.keys().copied().collect())
+        let others = database.into_iter().flat_map(|it| it.slots.keys().copied());
+        let exists = |shard: &u16| {
+            *shard != 0 && directory.databases.contains_key(&shard_name(&self.database, *shard))
+        };
+        std::iter::once(0).chain(others.filter(exists)).collect()
     }
 
     fn owner(&self, slot: u16) -> Option<u16> {

@@ -125,9 +125,25 @@ impl Hands {
                 self.note_read(*shard, &table.table)?;
             }
             let limit = deadline.saturating_duration_since(Instant::now());
-            let answers = self.read_each(&shards, query, Some(limit)).await?;
+            let (mut answers, mut failure) = (Vec::new(), None);
+            for result in self.read_each(&shards, query, Some(limit)).await? {
+                match result {
+                    Ok(answer) => answers.push(answer),
+                    Err(error) if !answers.is_empty() && may_be_empty(&error) => {
+                        failure = Some(error)
+                    }
+                    Err(error) => return Err(error),
+                }
+            }
             if !table.is_keyed || covers_all_slots(&answers) {
                 return Ok(answers);
+            }
+            // Early in the first split, shard 0 does not report its slots yet.
+            let has_begun = answers.first().is_some_and(|it| !it.complete.notices.is_empty());
+            if let Some(error) =
+                failure.filter(|it| has_begun && it.state != SqlState::UNDEFINED_DATABASE)
+            {
+                return Err(error);
             }
             if Instant::now() >= until {
                 return Err(elsewhere());
@@ -171,7 +187,7 @@ impl Hands {
         call: &Arc<Call>,
         limit: Option<Duration>,
     ) -> Result<Answer, SqlError> {
-        self.read_each(&[shard], call, limit).await?.pop().ok_or_else(elsewhere)
+        self.read_each(&[shard], call, limit).await?.pop().ok_or_else(elsewhere)?
     }
 
     /// Runs a read on each shard: in the transaction if it is open there, else on the shard's
@@ -181,7 +197,7 @@ impl Hands {
         shards: &[u16],
         call: &Arc<Call>,
         limit: Option<Duration>,
-    ) -> Result<Vec<Answer>, SqlError> {
+    ) -> Result<Vec<Result<Answer, SqlError>>, SqlError> {
         for shard in shards {
             // A shard that is younger than the snapshots.
             if !self.snapshots.held.is_empty() && !self.snapshots.held.contains_key(shard) {
@@ -207,7 +223,7 @@ impl Hands {
                 None => own.perform(Operation::Read { call, level: Level::Primary }, limit),
             });
         }
-        join_all(reads).await.into_iter().collect()
+        Ok(join_all(reads).await)
     }
 
     /// Loads the rows into an in-memory database and executes the statement there.
@@ -274,6 +290,17 @@ pub(super) fn covers_all_slots(answers: &[Answer]) -> bool {
         slots.ranges().iter().for_each(|(first, last)| seen.insert(*first, *last));
     }
     count == usize::from(SLOTS) && seen.len() == count
+}
+
+/// Whether the error may come from a shard that a split is preparing or a merge has emptied.
+fn may_be_empty(error: &SqlError) -> bool {
+    [
+        SqlState::UNDEFINED_DATABASE,
+        SqlState::UNDEFINED_TABLE,
+        SqlState::UNDEFINED_COLUMN,
+        SqlState::CANNOT_CONNECT_NOW,
+    ]
+    .contains(&error.state)
 }
 
 /// Whether an outdated schema can cause the error: an unknown name, a wrong type, a refusal.

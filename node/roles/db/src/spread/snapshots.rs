@@ -78,7 +78,11 @@ impl Hands {
             if let Some(barriers) = barriers {
                 let taken = self.try_snapshots(&shards, context).await;
                 release(barriers).await;
-                self.snapshots.held = taken?;
+                self.snapshots.held = match taken {
+                    // A merge has just removed a shard.
+                    Err(_) if self.shards() != shards => BTreeMap::new(),
+                    taken => taken?,
+                };
             }
             if self.snapshots.held.is_empty() && Instant::now() >= deadline {
                 return Err(conflict("no common snapshot of all shards could be taken"));

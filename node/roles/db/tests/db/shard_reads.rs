@@ -196,3 +196,15 @@ fn a_gathered_read_ends_at_the_statement_timeout() {
         orders f, orders g, orders h";
     assert_eq!(client.query(endless), Err("57014".into()));
 }
+
+#[test]
+fn reads_of_all_shards_do_not_need_one_that_is_being_added() {
+    let mut sharded = Sharded::with_three_shards(SETUP);
+    sharded.begin_splits();
+    let mut client = sharded.client();
+    for begin in ["BEGIN", "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY"] {
+        client.run(begin);
+        assert_eq!(client.value("SELECT count(*) FROM orders"), "30");
+        client.run("COMMIT");
+    }
+}

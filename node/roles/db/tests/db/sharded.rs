@@ -53,6 +53,15 @@ impl Sharded {
         self.run_keepers();
     }
 
+    /// Announces a shard without a schema, and another whose group does not exist yet.
+    pub fn begin_splits(&mut self) {
+        self.add_shard();
+        let mut slots = self.cluster.nodes[0].directory.borrow().databases["app"].slots.clone();
+        let added = u16::try_from(self.added.len()).unwrap();
+        slots.extend([added, added + 1].map(|shard| (shard, SlotSet::default())));
+        self.announce(&slots);
+    }
+
     /// The shard that has the rows of a key.
     pub fn shard_of(&self, table: &str, key: &str) -> u16 {
         let mut operator = Operator::new(self.cluster.nodes[0].server(), "app").unwrap();
