@@ -1,5 +1,6 @@
 //! What those who use stores are told of where they are.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
@@ -95,16 +96,22 @@ impl Storage {
     }
 }
 
-/// Which slots each shard has, as their primaries say. Before a first word all are on the
-/// first one.
+/// The slots of each shard, as its primary reports them. Between two primaries, its assigned slots
+/// are the best guess, and a shard rejects a statement that was routed wrongly.
 fn slots(record: &DatabaseRecord, view: &View) -> BTreeMap<u16, SlotSet> {
+    let assigned = LazyCell::new(|| record.slots_by_shard());
     let slots = |number: u32| {
-        let told = shards_told(&record.name, view).find(|told| told.shard == number);
-        match told {
-            Some(told) => told.slots.parse().unwrap_or_default(),
-            None if number == 0 => SlotSet::all(),
-            None => SlotSet::default(),
+        let mut reports = shards_told(&record.name, view).filter(|it| it.shard == number);
+        if let Some(report) = reports.find(|it| it.problem.is_none() || !it.slots.is_empty()) {
+            return report.slots.parse().unwrap_or_default();
         }
+        let mut slots = SlotSet::default();
+        assigned
+            .get(&number)
+            .into_iter()
+            .flatten()
+            .for_each(|(first, last)| slots.insert(*first, *last));
+        slots
     };
     let numbers = record.shards.keys().filter_map(|number| u16::try_from(*number).ok());
     numbers.map(|number| (number, slots(u32::from(number)))).collect()
