@@ -105,10 +105,8 @@ fn related_tables_are_sharded_and_survive_a_failover() {
     assert_eq!(query(&url, of_one), "1");
     let hot = ctl(&cluster, "shard hot shop -o json").expect(0).json();
     assert!(hot["keys"][0]["key"] == "42" && hot["keys"][0]["shard"] == 2, "{hot}");
-    query(
-        &url,
-        "CREATE EXTENSION IF NOT EXISTS citus; CREATE TABLE notes (id int); SELECT create_distributed_table('notes', 'id')",
-    );
+    query(&url, "CREATE EXTENSION IF NOT EXISTS citus");
+    query(&url, "CREATE TABLE notes (id int); SELECT create_distributed_table('notes', 'id')");
     for (statement, error) in [
         ("INSERT INTO orders (customer_id) VALUES (101)", "foreign key"),
         ("SELECT run_command_on_workers('SELECT 1')", "permission denied"),

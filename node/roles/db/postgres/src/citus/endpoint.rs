@@ -12,7 +12,7 @@ use bytes::{Buf, BytesMut};
 use futures_util::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, split};
 use tokio::net::{UnixListener, UnixStream};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{FIRST_PORT, Login};
 use crate::memory::put;
@@ -23,6 +23,7 @@ use crate::{
 };
 
 const TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// PostgreSQL's own limit.
 const MAX_STARTUP_BYTES: usize = 10_000;
 const BUFFER_BYTES: usize = 16 << 10;
@@ -82,7 +83,7 @@ impl Endpoint {
             return timeout(TIMEOUT, self.cancel(key)).await?;
         }
         match self.open(&packet).await {
-            Ok((route, login)) => self.relay(client, route, login).await,
+            Ok((route, login, first)) => self.relay(client, route, login, first).await,
             Err(error) => {
                 let mut message = BytesMut::new();
                 let fields = format!("SFATAL\0C08004\0Mshard {}: {error}\0\0", self.shard);
@@ -92,12 +93,28 @@ impl Endpoint {
         }
     }
 
-    async fn open(&self, packet: &[u8]) -> io::Result<(Route, Login)> {
+    /// Returns with the first byte of the response. Another node refuses a stream only after it was
+    /// opened, for example while its lease has lapsed.
+    async fn open(&self, packet: &[u8]) -> io::Result<(Route, Login, u8)> {
         let (startup, login) = admit(packet, &self.database).ok_or(ErrorKind::PermissionDenied)?;
-        let mut route = self.router.connect(self.shard, login).await?;
-        route.server.write_all(&startup.encode()).await?;
-        route.server.flush().await?;
-        Ok((route, login))
+        let deadline = Instant::now() + TIMEOUT;
+        loop {
+            let mut route = self.router.connect(self.shard, login).await?;
+            let Route { server, lost, .. } = &mut route;
+            let exchange = async {
+                server.write_all(&startup.encode()).await?;
+                server.flush().await?;
+                server.read_u8().await
+            };
+            let response = tokio::select! {
+                response = timeout(TIMEOUT, exchange) => response?,
+                () = lost => Err(ErrorKind::ConnectionAborted.into()),
+            };
+            if response.is_ok() || Instant::now() > deadline {
+                return Ok((route, login, response?));
+            }
+            sleep(RETRY_DELAY).await;
+        }
     }
 
     async fn cancel(&self, key: CancelKey) -> io::Result<()> {
@@ -118,11 +135,17 @@ impl Endpoint {
         admin.position().await.map(drop)
     }
 
-    async fn relay(&self, client: ServerSocket, route: Route, login: Login) -> io::Result<()> {
+    async fn relay(
+        &self,
+        client: ServerSocket,
+        route: Route,
+        login: Login,
+        first: u8,
+    ) -> io::Result<()> {
         let Route { server, lease, draining, lost } = route;
         let ((mut from_client, to_client), (from_server, mut to_server)) =
             (split(client), split(server));
-        let from_server = AsyncReadExt::chain(io::Cursor::new([first]), from_server);
+        let from_server = io::Cursor::new([first]).chain(from_server);
         let is_idle = AtomicBool::new(false);
         let requests = async {
             let mut buffer = BytesMut::with_capacity(BUFFER_BYTES);

@@ -56,7 +56,7 @@ impl Session {
         Ok(Self { client, _connection: rung_runtime::spawn(async { drop(connection.await) }) })
     }
 
-    /// Runs statements in one transaction. Returns all rows, with an empty string for NULL.
+    /// Runs a query. Returns all rows, with an empty string for NULL.
     pub async fn rows(&self, sql: &str) -> Result<Vec<Vec<String>>, Failure> {
         let messages = self.client.simple_query(sql).await.map_err(|error| failure(&error))?;
         let rows = messages.iter().filter_map(|message| match message {

@@ -20,14 +20,22 @@ const NEXT_SCHEMA: &str = "
 const SEQUENTIAL: &str = "SET LOCAL citus.multi_shard_modify_mode = sequential";
 
 impl Session {
-    /// Returns the SQL that distributes a table, which is empty if that has been done.
-    pub async fn plan_table(&self, request: &TableSpreadRequest) -> Result<String, Failure> {
+    /// Distributes a table. Citus cannot propagate DDL from a query with several statements.
+    pub async fn distribute(&self, request: &TableSpreadRequest) -> Result<(), Failure> {
+        for query in self.plan_table(request).await? {
+            self.execute(&query).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the queries that distribute a table, or none if that has been done.
+    pub async fn plan_table(&self, request: &TableSpreadRequest) -> Result<Vec<String>, Failure> {
         self.check_expressions().await?;
         let schema = Schema::read(self).await?;
         let table = schema.find(&request.table)?;
         let name = &table.name;
         match (&table.spread, &request.spread) {
-            (Some(current), wanted) if current == wanted => Ok(String::new()),
+            (Some(current), wanted) if current == wanted => Ok(Vec::new()),
             (Some(_), _) => Err(Failure::new(
                 Code::Precondition,
                 format!("{name} is already distributed differently"),
@@ -37,10 +45,10 @@ impl Session {
             (None, TableSpread::Reference) => {
                 refuse(name, table.obstacles.clone())?;
                 let name = literal(name);
-                Ok(format!(
+                Ok(vec![format!(
                     "{SEQUENTIAL}; SELECT create_reference_table({name}); {}",
                     truncate_local(&name)
-                ))
+                )])
             }
             (None, TableSpread::First | TableSpread::Schema) => {
                 Err(Failure::new(Code::Usage, "specify a shard key or a reference table"))
@@ -48,7 +56,12 @@ impl Session {
         }
     }
 
-    async fn plan_key(&self, schema: &Schema, table: &Table, key: &str) -> Result<String, Failure> {
+    async fn plan_key(
+        &self,
+        schema: &Schema,
+        table: &Table,
+        key: &str,
+    ) -> Result<Vec<String>, Failure> {
         let name = table.name.as_str();
         if table.type_of(key).is_none() {
             return Err(Failure::new(
@@ -74,11 +87,13 @@ impl Session {
         })?;
         if keys.len() == 1 && table.has_identity && schema.links().all(|(.., it)| !is_member(it)) {
             let (name, key) = (literal(name), literal(key));
-            return Ok(format!("SELECT create_distributed_table_concurrently({name}, {key})"));
+            return Ok(vec![format!(
+                "SELECT create_distributed_table_concurrently({name}, {key})"
+            )]);
         }
         // No foreign key is ever unenforced, at the price of locking the tables during the copy.
         let names: Vec<&str> = keys.keys().copied().collect();
-        let mut sql = vec![SEQUENTIAL.to_owned(), format!("LOCK {}", names.join(", "))];
+        let mut sql = vec![format!("BEGIN; {SEQUENTIAL}"), format!("LOCK {}", names.join(", "))];
         let links: Vec<_> = schema
             .links()
             .filter(|(table, _, target)| is_member(table) || is_member(target))
@@ -94,7 +109,8 @@ impl Session {
         sql.extend(links.iter().map(|(table, link, _)| {
             format!("ALTER TABLE {} ADD CONSTRAINT {} {}", table.name, link.name, link.definition)
         }));
-        Ok(sql.join("; "))
+        sql.push("COMMIT".to_owned());
+        Ok(sql)
     }
 
     /// Fails if Citus would refuse a table outside the schema `public`.

@@ -73,7 +73,7 @@ async fn an_endpoint_admits_only_its_database_and_only_from_a_primary() {
 
     let (superuser, _connection) = log_in(&home, "rung_node", DATABASE).await.unwrap();
     superuser.batch_execute("INSERT INTO t VALUES (2, 2)").await.unwrap();
-    coordinator.stop_node(1).await;
+    coordinator.stop_copy(1);
     assert!(superuser.batch_execute("INSERT INTO t VALUES (3, 3)").await.is_err());
     assert_eq!(worker.ask("SELECT * FROM t ORDER BY a").await.unwrap(), [(1, 1), (2, 2)]);
 }
@@ -105,7 +105,10 @@ async fn a_refused_table_is_accepted_after_the_suggested_migration() {
     let refusal = app.plan_table(&request).await.unwrap_err();
     assert_eq!(refusal.why.split("; ").count(), 4, "{refusal}");
     app.rows(refusal.next.strip_prefix("migrate first: ").unwrap()).await.unwrap();
-    assert_eq!(app.plan_table(&request).await.unwrap().matches("create_distributed").count(), 2);
+    assert_eq!(
+        app.plan_table(&request).await.unwrap().concat().matches("create_distributed").count(),
+        2
+    );
     for (change, reason) in [
         (
             "CREATE TABLE c (id int PRIMARY KEY); ALTER TABLE orders ADD c int REFERENCES c",

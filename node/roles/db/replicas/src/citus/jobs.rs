@@ -75,9 +75,7 @@ async fn step(
             }
             superuser.register(0).await.map(|()| true)?
         }
-        CitusJob::Distribute(request) => {
-            app.rows(&app.plan_table(request).await?).await.map(|_| true)?
-        }
+        CitusJob::Distribute(request) => app.distribute(request).await.map(|()| true)?,
         CitusJob::DistributeSchemas => app.distribute_schemas(&database.name).await?,
         CitusJob::Fill { shard, from } => {
             join(replicas, database, &superuser, *shard).await?;
