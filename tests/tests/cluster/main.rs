@@ -55,6 +55,7 @@ mod node_removal;
 mod nodes;
 mod operations;
 mod outages;
+mod pools;
 mod overload;
 mod partitions;
 mod photos;
