@@ -1,0 +1,48 @@
+//! Transaction pooling from the doctor's suggestion to a failover.
+
+use rung_tests::app::Hello;
+use rung_tests::check::rows;
+use rung_tests::cluster::SOON;
+use rung_tests::workload::{Mix, Workload, make_tables, on_door, read_rows};
+use rung_tests::{Cluster, eventually};
+
+const APP: &str = "hello";
+/// On three nodes, these are more clients than the server accepts.
+const MIX: Mix = Mix { writers: 7, is_rung: false, ..Mix::WRITERS };
+
+#[test]
+#[ignore = "long"]
+fn pooling_serves_more_clients_than_the_server_through_a_promotion_and_a_failover() {
+    let mut cluster = Cluster::builder().nodes(3).start();
+    let app = Hello { instances: 1, web: "[db]\nengine = 'postgres'", ..Hello::default() };
+    cluster.deploy_hello(&app);
+    cluster.wait_serving(APP, 2);
+    cluster.ctl(&["db", "set", APP, "max_connections=20"]).expect(0);
+    let nodes = cluster.running();
+    let doors: Vec<_> = nodes.iter().map(|node| cluster.doors(node, APP)).collect();
+    make_tables(&doors[0].write, &MIX);
+    let load = Workload::start(&doors, MIX);
+    eventually("doctor suggests pooling", SOON, || {
+        cluster.ctl(&["doctor"]).stdout.contains("pool = \"transaction\"")
+    });
+    let web = "[db]\nengine = 'postgres'\npool = 'transaction'\npool_size = 2";
+    load.stop();
+    cluster.deploy_hello(&Hello { web, ..app });
+    on_door(&doors[0].write, async |client| client.rows("TRUNCATE numbered").await).unwrap();
+
+    let load = Workload::start(&doors, MIX);
+    load.go_on_for(200);
+    assert_eq!(load.longest_stall(0, load.now()).1, 0, "clients were refused");
+    let primary = cluster.primary(APP, &[]);
+    let next = nodes.iter().find(|node| **node != primary).unwrap();
+    cluster.ctl(&["promote", next]).expect(0);
+    load.go_on_for(100);
+    cluster.wait_serving(APP, 2);
+    cluster.kill(next);
+    load.next_acknowledged(load.now());
+    let (records, survivor) = (load.stop().rows, cluster.doors(&primary, APP));
+    assert_eq!(rows::check(&records, &read_rows(&survivor.write).unwrap()).faults, []);
+    for doors in doors.iter().filter(|doors| doors.write.node != *next) {
+        assert!(read_rows(&doors.read).unwrap().len() >= 200);
+    }
+}
