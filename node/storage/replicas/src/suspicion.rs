@@ -31,6 +31,7 @@ const LOOK: Duration = Duration::from_millis(25);
 /// How often the ports of suspected members are probed, and of how many at once.
 const SUSPECT_PROBE_PERIOD: Duration = Duration::from_millis(200);
 const MAX_SUSPECT_PROBES: usize = 16;
+const RESAMPLE_PERIOD: Duration = Duration::from_secs(1);
 
 /// A group whose leader says nothing.
 struct Silent {
@@ -44,8 +45,13 @@ pub fn spec(storage: &Storage) -> ChildSpec {
     let storage = storage.clone();
     ChildSpec::actor("failure-detector", move |cx| {
         cx.every(LOOK, || DetectorMessage::Probe);
+        cx.every(RESAMPLE_PERIOD, || DetectorMessage::Resample);
+        cx.watch(storage.replicas.subscribe(), || DetectorMessage::Resample);
+        cx.watch(storage.external.subscribe(), || DetectorMessage::Resample);
+        cx.watch(storage.activity.subscribe(), || DetectorMessage::Resample);
+        cx.watch(storage.host.control.watch_leadership(), || DetectorMessage::Resample);
         cx.spawn(probe_suspects(storage.clone()));
-        FailureDetector { storage: storage.clone(), suspected: BTreeMap::new() }
+        FailureDetector { storage: storage.clone(), suspected: BTreeMap::new(), sample: None }
     })
 }
 
@@ -67,12 +73,36 @@ async fn probe_suspects(storage: Storage) {
 
 enum DetectorMessage {
     Probe,
+    /// A group may have another leader.
+    Resample,
 }
 
 struct FailureDetector {
     storage: Storage,
     /// For each group, the leader whose ports are refused, and since when.
     suspected: BTreeMap<GroupId, (NodeId, Instant)>,
+    /// One group for each leader and heartbeat period. An exit silences all groups of a leader.
+    sample: Option<BTreeMap<(NodeId, Duration), GroupId>>,
+}
+
+impl FailureDetector {
+    /// Whether every leader was heard recently. It reads all groups only if the sample is in doubt.
+    fn hears_all_leaders(&mut self) -> bool {
+        let consensus = &self.storage.host.consensus;
+        let is_heard = |((leader, period), group): (&(NodeId, Duration), &GroupId)| {
+            let current = consensus.group(*group).and_then(|group| group.silent_leader());
+            current.is_some_and(|(node, silence)| node == *leader && silence < *period * 2)
+        };
+        if !self.sample.as_ref().is_some_and(|sample| sample.iter().all(is_heard)) {
+            let entry = |group: Group| {
+                let ((leader, silence), period) =
+                    (group.silent_leader()?, group.config().heartbeat);
+                Some((silence < period * 2).then_some(((leader, period), group.id())))
+            };
+            self.sample = consensus.groups().into_iter().filter_map(entry).collect();
+        }
+        self.sample.is_some()
+    }
 }
 
 impl Actor for FailureDetector {
@@ -82,9 +112,17 @@ impl Actor for FailureDetector {
 
     async fn handle(
         &mut self,
-        DetectorMessage::Probe: DetectorMessage,
+        message: DetectorMessage,
         _: &Context<DetectorMessage>,
     ) -> TaskResult {
+        if let DetectorMessage::Resample = message {
+            self.sample = None;
+            return Ok(());
+        }
+        if self.hears_all_leaders() {
+            self.suspected.clear();
+            return Ok(());
+        }
         let (host, silent) = (&self.storage.host, silent_groups(&self.storage));
         let leaders: BTreeSet<NodeId> = silent.iter().map(|group| group.leader).collect();
         let probes = leaders.into_iter().map(|it| is_gone(host, it).map(move |is| (it, is)));
@@ -118,9 +156,6 @@ fn silent_leader(group: &Group) -> Option<NodeId> {
 
 /// The groups of this node that have not heard of their leader.
 fn silent_groups(storage: &Storage) -> Vec<Silent> {
-    if storage.host.consensus.groups().iter().all(|group| silent_leader(group).is_none()) {
-        return Vec::new();
-    }
     let copies = storage.replicas().into_iter().map(|copy| (copy.record.group, Some(copy.record)));
     let others = storage.external().into_iter().map(|copy| (copy.group, None));
     // Clients of a cache wait until it has given the slots of a dead node to others.
