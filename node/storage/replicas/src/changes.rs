@@ -31,6 +31,12 @@ pub fn affected_groups(before: &Observed, now: &Observed) -> Option<BTreeSet<Gro
     Some(groups)
 }
 
+/// Whether a replica or a directory may have to change.
+pub fn concerns_stores(before: &Observed, now: &Observed) -> bool {
+    affected_groups(before, now).is_none_or(|groups| !groups.is_empty())
+        || differing(&before.reports, &now.reports).any(|(old, new)| old.shards != new.shards)
+}
+
 fn changed_on_node(
     old: &NodeSoftState,
     new: &NodeSoftState,

@@ -15,7 +15,7 @@ use rung_runtime::{Actor, Child, ChildSpec, Context, TaskResult, Timer};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::changes::affected_groups;
+use crate::changes::{affected_groups, concerns_stores};
 use crate::reconcile::{Observed, placement};
 use crate::replicas::{LocalReplica, ReplicaRecord, Storage};
 use crate::tell::Told;
@@ -23,8 +23,8 @@ use crate::{recover, replica};
 
 /// The time between passes while replicas are active or unhealthy.
 pub const INTERVAL: Duration = Duration::from_millis(250);
-/// The time between passes otherwise, and how long they stay frequent after the last activity.
-const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+/// How long passes continue after the last activity. A primary reports a lost quorum within it.
+const ACTIVE_PERIOD: Duration = Duration::from_secs(3);
 /// How often every replica is reconciled, for inputs that are not urgent, such as backup progress.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a starting node waits for a current control state.
@@ -36,9 +36,11 @@ pub fn spec(storage: &Storage) -> ChildSpec {
         let host = &storage.host;
         cx.watch(host.control.watch_state(), || ManagerMessage::Reconcile);
         cx.watch(host.membership.watch(), || ManagerMessage::Reconcile);
-        cx.watch(host.soft.watch_others(), || ManagerMessage::Reconcile);
+        cx.watch(host.soft.watch_others(), || ManagerMessage::SoftStateChanged);
+        cx.watch(host.soft.watch_mine(), || ManagerMessage::SoftStateChanged);
         cx.watch(storage.replicas.subscribe(), || ManagerMessage::ReconcileAll);
         cx.watch(storage.external.subscribe(), || ManagerMessage::Reconcile);
+        cx.watch(storage.external.subscribe(), || ManagerMessage::Activity);
         cx.watch(storage.backups.target(), || ManagerMessage::ReconcileAll);
         cx.watch(storage.activity.subscribe(), || ManagerMessage::Activity);
         cx.watch(storage.archives.subscribe(), || ManagerMessage::Activity);
@@ -63,6 +65,7 @@ enum ManagerMessage {
     /// Also wakes the replicas whose observed inputs have not changed.
     ReconcileAll,
     Activity,
+    SoftStateChanged,
     /// The actor has finished, because its replica was deleted or is no longer wanted.
     ReplicaExited(GroupId),
 }
@@ -121,6 +124,12 @@ impl Actor for Manager {
         match message {
             ManagerMessage::Reconcile | ManagerMessage::ReconcileAll => {}
             ManagerMessage::ReplicaExited(group) => drop(self.children.remove(&group)),
+            ManagerMessage::SoftStateChanged => {
+                let before = Arc::clone(&self.observed.borrow());
+                if !concerns_stores(&before, &Observed::now(&self.storage.host)) {
+                    return Ok(());
+                }
+            }
             ManagerMessage::Activity => {
                 self.last_activity = Instant::now();
                 self.next_pass.set_at_most(INTERVAL.saturating_sub(self.last_pass.elapsed()));
@@ -130,7 +139,8 @@ impl Actor for Manager {
         let now = self.publish();
         self.schedule_pass(&now);
         let before = self.observed.send_replace(Arc::clone(&now));
-        if let (ManagerMessage::Reconcile, Some(groups)) = (message, affected_groups(&before, &now))
+        if let (ManagerMessage::Reconcile | ManagerMessage::SoftStateChanged, Some(groups)) =
+            (message, affected_groups(&before, &now))
         {
             let children = groups.iter().filter_map(|group| self.children.get(group));
             children.for_each(|child| child.wake.send_replace(()));
@@ -163,15 +173,13 @@ impl Manager {
     fn schedule_pass(&mut self, now: &Observed) {
         self.last_pass = Instant::now();
         let mine = self.storage.host.soft.mine();
-        let is_idle = self.last_activity.elapsed() > IDLE_INTERVAL
+        let is_idle = self.last_activity.elapsed() > ACTIVE_PERIOD
             && now.view.members.values().all(|member| member.state == NodeState::Alive)
             && mine
                 .databases
                 .iter()
                 .all(|it| it.state == CopyState::Serving && it.lag_ms <= Some(0));
-        if is_idle {
-            self.next_pass.set(IDLE_INTERVAL);
-        } else {
+        if !is_idle {
             self.next_pass.set_at_most(INTERVAL);
         }
     }

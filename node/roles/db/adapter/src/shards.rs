@@ -90,7 +90,9 @@ impl Actor for Rebalancer {
         let statuses = step(&self.role, &self.server, &mut self.keepers).await;
         let is_busy =
             statuses.iter().any(|status| status.misplaced > 0 && status.problem.is_none());
-        self.role.host.soft.update(|mine| mine.shards = statuses);
+        if self.role.host.soft.mine().shards != statuses {
+            self.role.host.soft.update(|mine| mine.shards = statuses);
+        }
         self.next_step.set(if is_busy { Duration::ZERO } else { LOOK });
         Ok(())
     }

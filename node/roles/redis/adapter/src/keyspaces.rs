@@ -62,8 +62,11 @@ impl Actor for Keyspaces {
         match message {
             Message::Reconcile => self.reconcile(cx)?,
             Message::ReportDue => {
-                let all = self.members.values().map(|(replica, _)| replica.status()).collect();
-                self.role.host.soft.update(|mine| mine.redis = all);
+                let all: Vec<_> =
+                    self.members.values().map(|(replica, _)| replica.status()).collect();
+                if self.role.host.soft.mine().redis != all {
+                    self.role.host.soft.update(|mine| mine.redis = all);
+                }
             }
             Message::HandOverEnded { app } => {
                 // After a failure, the next report tries again.

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use crate::procfs::{self, ListenerError, Socket};
 
 /// Delays only the detection of a `listen` on a socket that was open during the previous check.
-const MAX_AGE: Duration = Duration::from_secs(9);
+const MAX_AGE: Duration = Duration::from_secs(29);
 
 /// The listeners of the network namespace, and when they were read.
 static RECENT: Mutex<Option<(Instant, Vec<Socket>)>> = Mutex::new(None);
