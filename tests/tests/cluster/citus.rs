@@ -46,6 +46,9 @@ fn balances_agree_through_splits_and_a_merge_under_load() {
     };
     pgbench("-i");
     ctl(&cluster, "shard enable shop").expect(0);
+    query(&url, "ALTER DATABASE shop SET citus.shard_count = 8");
+    // With a primary key on every table, rows move by logical replication.
+    query(&url, "ALTER TABLE pgbench_history ADD id bigserial, ADD PRIMARY KEY (aid, id)");
     let mut acknowledged = 0;
     let mut under_load = |line: &str| {
         let mut command = cluster.ctl_command("n1", &line.split(' ').collect::<Vec<_>>());
@@ -64,14 +67,16 @@ fn balances_agree_through_splits_and_a_merge_under_load() {
     }
     assert_eq!(slots(&cluster), [4096; 4]);
     under_load("shard merge shop 2");
-    assert_eq!(slots(&cluster), [5120, 5632, 5632]);
-    let sums =
-        "SELECT count(*), sum(delta) = ALL (ARRAY[(SELECT sum(abalance) FROM pgbench_accounts),
-        (SELECT sum(tbalance) FROM pgbench_tellers), (SELECT sum(bbalance) FROM pgbench_branches)])
-        FROM pgbench_history";
-    assert_eq!(query(&url, sums), format!("{acknowledged}|t"));
+    assert_eq!(slots(&cluster), [4096, 6144, 6144]);
+    under_load("shard isolate shop pgbench_branches 1");
+    assert_eq!(query(&url, "SELECT count(*) FROM pgbench_history"), acknowledged.to_string());
+    let total = query(&url, "SELECT sum(delta) FROM pgbench_history");
+    for table in ["accounts", "tellers", "branches"] {
+        let sum = format!("SELECT sum({}balance) FROM pgbench_{table}", &table[..1]);
+        assert_eq!(query(&url, &sum), total, "{table}");
+    }
     eventually("the merged shard's files are deleted", SOON, || {
-        fs::read_dir(cluster.data("n1").join("pg")).expect("a directory").count() == 3
+        fs::read_dir(cluster.data("n1").join("pg")).expect("a directory").count() == 4
     });
 }
 

@@ -137,9 +137,10 @@ impl Session {
         if range.class == 0 || range.width == 1 {
             return self.move_range((range.shard != shard).then_some((&range, shard))).await;
         }
-        let (table, key, mode) = (literal(&table), literal(&key.key), range.mode);
+        // Logical replication within one server never catches up with updates.
+        let (table, key) = (literal(&table), literal(&key.key));
         let split = format!(
-            "SELECT isolate_tenant_to_new_shard({table}, {key}::text, 'CASCADE', '{mode}')"
+            "SELECT isolate_tenant_to_new_shard({table}, {key}::text, 'CASCADE', 'block_writes')"
         );
         self.execute(&split).await.map(|()| false)
     }

@@ -31,8 +31,6 @@ pub(super) struct Table {
     pub name: String,
     pub unqualified: String,
     pub schema: String,
-    /// Whether logical replication can carry its updates.
-    pub has_identity: bool,
     pub columns: Vec<Column>,
     unique_keys: Vec<UniqueKey>,
     pub foreign_keys: Vec<ForeignKey>,

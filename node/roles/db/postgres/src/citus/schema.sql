@@ -1,6 +1,5 @@
 -- The app's tables, as `Table` in schema.rs. This needs no Citus.
 SELECT c.oid::regclass::text AS name, relname AS unqualified, quote_ident(nspname) AS schema,
-    relreplident = 'f' OR pg_get_replica_identity_index(c.oid) IS NOT NULL AS has_identity,
     ARRAY(SELECT json_build_object('name', attname, 'type_name', atttypid::regtype::text)
           FROM pg_attribute
           WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND attgenerated = ''

@@ -28,14 +28,19 @@ impl Session {
         Ok(())
     }
 
-    /// Returns the queries that distribute a table, or none if that has been done.
+    /// Returns the queries that distribute a table.
     pub async fn plan_table(&self, request: &TableSpreadRequest) -> Result<Vec<String>, Failure> {
         self.check_expressions().await?;
         let schema = Schema::read(self).await?;
         let table = schema.find(&request.table)?;
         let name = &table.name;
         match (&table.spread, &request.spread) {
-            (Some(current), wanted) if current == wanted => Ok(Vec::new()),
+            (Some(current), wanted) if current == wanted => {
+                // An earlier attempt may have been interrupted before its last query.
+                Ok(Vec::from_iter(
+                    (!has_links(&schema, table)).then(|| truncate_local(&literal(name))),
+                ))
+            }
             (Some(_), _) => Err(Failure::new(
                 Code::Precondition,
                 format!("{name} is already distributed differently"),
@@ -85,11 +90,12 @@ impl Session {
         require_references(schema, |table, target| {
             is_member(table) && !is_member(target) && target.spread.is_none()
         })?;
-        if keys.len() == 1 && table.has_identity && schema.links().all(|(.., it)| !is_member(it)) {
+        if !has_links(schema, table) {
+            // Writes wait. `create_distributed_table_concurrently` never catches up with updates
+            // of rows that stay on the coordinator: their new tables get a primary key too late.
             let (name, key) = (literal(name), literal(key));
-            return Ok(vec![format!(
-                "SELECT create_distributed_table_concurrently({name}, {key})"
-            )]);
+            let create = format!("SELECT create_distributed_table({name}, {key})");
+            return Ok(vec![create, truncate_local(&name)]);
         }
         // No foreign key is ever unenforced, at the price of locking the tables during the copy.
         let names: Vec<&str> = keys.keys().copied().collect();
@@ -157,6 +163,10 @@ impl Session {
         .await?;
         Ok(false)
     }
+}
+
+fn has_links(schema: &Schema, table: &Table) -> bool {
+    schema.links().any(|(from, _, to)| from.name == table.name || to.name == table.name)
 }
 
 /// Citus leaves the original rows on the coordinator, where they would violate later constraints.
