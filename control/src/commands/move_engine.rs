@@ -41,12 +41,8 @@ pub async fn run(
     let next = format!("{database}-next");
     let create = Change::CreateDatabaseOn { name: next.clone(), engine: Engine::Postgres };
     mutation::run(screen, client, create, &options()).await?;
-    // The rows are loaded through a local replica, which a pool does not guarantee.
-    let Status { cluster, db, .. } = client.get("/api/v1/status").await?;
-    let mut replicas = db.iter().filter(|it| it.database == next).flat_map(|it| &it.replicas);
-    if !replicas.any(|it| it.node == cluster.answered_by) {
-        archives::lead_here(screen, client, &next).await?;
-    }
+    // The rows are loaded through a local server, and the first one may be on another node.
+    archives::lead_here(screen, client, &next).await?;
     archives::lead_here(screen, client, database).await?;
     let backup = databases::back_up(client, database, None).await?;
     screen.note(&format!("the final backup is {}", backup.path));
