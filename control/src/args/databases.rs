@@ -79,8 +79,8 @@ pub enum DbCommand {
     },
     /// Restore a database from a backup, or to a point in time from an archive
     #[command(
-        after_help = "A restore replaces the database's contents, so back it up first. The connected\n\
-        node must be the primary. A remote ctl uploads the file; --archive is local. The\n\
+        after_help = "A restore replaces the database's contents, so back it up first. A remote ctl\n\
+        uploads the file. --archive is local, and makes this node the primary. The\n\
         database is created if it does not exist. Point-in-time recovery includes\n\
         everything committed up to the target time, by the primary's clock.\n\n\
         Examples:\n  \

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use rung_proto::api::{ArchiveContent, ArchiveRequest, ArchiveSetting, Change, Consent, Status};
-use rung_proto::{Code, Failure};
+use rung_proto::{Code, Failure, Role};
 use tokio::time::sleep;
 
 use crate::args::{ArchiveArguments, ChangeOptions, Patience};
@@ -84,6 +84,21 @@ pub async fn ensure(screen: &Screen, client: &Client, database: &str) -> Result<
         lead_here(screen, client, database).await?;
     }
     Ok(())
+}
+
+/// Like [`lead_here`], but only on a node of the pool, and while the database has a primary.
+/// Otherwise the restore reports what it needs.
+pub async fn lead_here_if_possible(
+    screen: &Screen,
+    client: &Client,
+    database: &str,
+) -> Result<(), Trouble> {
+    let Status { cluster, nodes, db, .. } = client.get("/api/v1/status").await?;
+    let is_in_pool =
+        nodes.iter().any(|it| it.name == cluster.answered_by && it.roles.contains(&Role::Db));
+    let has_primary =
+        db.iter().any(|it| it.database == database && it.shard == 0 && it.primary.is_some());
+    if is_in_pool && has_primary { lead_here(screen, client, database).await } else { Ok(()) }
 }
 
 /// Makes the node that is asked the primary of a new database: a restore begins there.

@@ -193,6 +193,7 @@ async fn restore(
     Ok(match archive {
         Some(dir) => {
             let request = ArchiveRestore { dir: absolute(&dir)?, at };
+            archives::lead_here_if_possible(screen, client, database).await?;
             client.long_change(&format!("{path}restore-archive"), &request).await?
         }
         None => {

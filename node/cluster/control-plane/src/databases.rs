@@ -89,7 +89,10 @@ fn shard_change(
         None
     } else if database.kind == StoreKind::Postgres {
         let major = database.postgres.major;
-        (!shard.founded).then(|| postgres::founding(number, shard, major, founders)).flatten()
+        let active = state.databases.get(database.owner()).and_then(|it| it.shards.get(&number));
+        (!shard.founded)
+            .then(|| postgres::founding(number, shard, major, active, founders))
+            .flatten()
     } else if shard.founded {
         let node = witnesses.choose(shard, database.kind.role());
         (node != shard.witness).then_some(DatabaseCommand::SetWitness { shard: number, node })

@@ -129,6 +129,7 @@ pub(super) fn founding(
     number: u32,
     shard: &ShardRecord,
     major: Option<u32>,
+    active: Option<&ShardRecord>,
     founders: &mut Founders,
 ) -> Option<DatabaseCommand> {
     let Founders { state, view, .. } = *founders;
@@ -146,7 +147,11 @@ pub(super) fn founding(
     let nodes = nodes.filter(|node| major.is_none_or(|it| versions(*node, view).contains(&it)));
     let nodes = nodes.filter(|node| shard.citus_major.is_none() || can_run(*node, shard, view));
     if state.has_pool(Role::Db) {
-        let node = founders.choose(Role::Db, nodes.filter(|node| shard.placement.keeps(*node)))?;
+        let nodes: Vec<NodeId> = nodes.filter(|node| shard.placement.keeps(*node)).collect();
+        // A major version upgrade leaves the primary on its node.
+        let present = active.and_then(|it| view.primary(it.group)).map(|(node, _)| node);
+        let present = present.filter(|node| nodes.contains(node));
+        let node = present.or_else(|| founders.choose(Role::Db, nodes.into_iter()))?;
         return Some(DatabaseCommand::Found { shard: number, node });
     }
     let replicas = |node: &NodeId| best_major(*node, state, view).map(|(count, _)| count);
