@@ -28,7 +28,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 const MAX_STARTUP_BYTES: usize = 10_000;
 const BUFFER_BYTES: usize = 16 << 10;
 /// The coordinator enforces a client's timeouts. On a shard they would abort moves.
-const FORCED_SETTINGS: [(&str, &str); 3] = [
+const FORCED_SETTINGS: [(&str, &str); 4] = [
+    // A commit without a majority is recognized by its warning.
+    ("client_min_messages", "notice"),
     ("synchronous_commit", "on"),
     ("statement_timeout", "0"),
     ("idle_in_transaction_session_timeout", "0"),
