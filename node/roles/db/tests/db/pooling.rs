@@ -105,6 +105,11 @@ fn hidden_state_is_reset(cluster: &Cluster) {
          CREATE FUNCTION hidden(text) RETURNS void LANGUAGE plpgsql AS 'BEGIN EXECUTE $1; END'",
     );
     let (clean, pid) = (second.value(STATE), second.value(PID));
+    let draws = [(); 2].map(|()| {
+        first.run("SELECT setseed(0.5)");
+        second.value("SELECT random()")
+    });
+    assert_ne!(draws[0], draws[1]);
     for statement in PINNING.into_iter().chain(["SET ROLE pg_monitor", "SELECT nextval('ids')"]) {
         first.run(&format!("SELECT hidden($${statement}$$)"));
         assert_eq!((&second.value(STATE), &second.value(PID)), (&clean, &pid), "{statement}");

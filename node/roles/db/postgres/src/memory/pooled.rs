@@ -22,6 +22,7 @@ use crate::traces::{REPORTED, Tie, Trace, traces};
 use crate::wire::{Answers, HEADER, header};
 
 /// `DISCARD ALL` without the loss of prepared statements and plans, and the statements' names.
+/// It also replaces the seed of `random()`, which a client can set.
 const RESET: [(&str, &str); 8] = [
     ("rung.begin", "BEGIN ISOLATION LEVEL READ COMMITTED"),
     ("rung.settings", "RESET ALL"),
@@ -30,7 +31,11 @@ const RESET: [(&str, &str); 8] = [
     ("rung.channels", "UNLISTEN *"),
     ("rung.tables", "DISCARD TEMP"),
     ("rung.sequences", "DISCARD SEQUENCES"),
-    ("rung.locks", "SELECT pg_catalog.pg_advisory_unlock_all() AS rung_reset"),
+    (
+        "rung.locks",
+        "SELECT pg_catalog.pg_advisory_unlock_all() AS rung_reset, pg_catalog.setseed(\
+         pg_catalog.uuid_hash_extended(pg_catalog.gen_random_uuid(), 0) / 2 ^ 63)",
+    ),
 ];
 
 type Name = Box<[u8]>;
@@ -246,7 +251,9 @@ impl Memory {
     /// The statements that restore the client's settings after a reset, except its name.
     fn settings_to_restore(&self) -> Vec<Vec<u8>> {
         let Some(pooled) = &self.pooled else { return Vec::new() };
-        let lasts = |name: &[u8]| !name.starts_with(b"transaction_") && name != b"seed";
+        let lasts = |name: &[u8]| {
+            name == b"transaction_timeout" || !name.starts_with(b"transaction_") && name != b"seed"
+        };
         let lasting = self.settings.iter().filter(|(name, _)| lasts(name));
         let mut all: Vec<_> = lasting.map(|(_, statement)| statement.to_vec()).collect();
         for name in REPORTED.into_iter().filter(|name| *name != "application_name") {
