@@ -247,7 +247,6 @@ fn the_number_of_replicas_goes_up_and_down_while_clients_write() {
 }
 
 #[test]
-#[ignore = "long"]
 fn copies_move_between_nodes_while_clients_write() {
     let busy = Busy::begin(Cluster::builder().alone().start(), 2);
     let (from, to) = (busy.replicas().remove(0), busy.spare());
