@@ -8,7 +8,7 @@ use rung_proto::api::{DatabaseReplica, NodeState};
 use rung_tests::check::rows;
 use rung_tests::cluster::SOON;
 use rung_tests::workload::{Doors, Mix, Workload, make_tables, on_door, read_rows};
-use rung_tests::{Cluster, eventually, http};
+use rung_tests::{Cluster, Run, eventually, http};
 use tokio_postgres::Client;
 use tokio_postgres::error::SqlState;
 
@@ -23,7 +23,12 @@ const MIX: Mix = Mix { writers: 1, ..Mix::WRITERS };
 #[track_caller]
 pub fn wait_promotable(cluster: &Cluster, node: &str, database: &str) {
     let dry_run = ["promote", node, "--database", database, "--dry-run"];
-    eventually("the replica can be promoted", SOON, || matches!(cluster.ctl(&dry_run).code, 0 | 3));
+    eventually("the replica can be promoted", SOON, || is_immediate(&cluster.ctl(&dry_run)));
+}
+
+/// Whether a planned promotion need not wait for the replica's vote.
+fn is_immediate(plan: &Run) -> bool {
+    matches!(plan.code, 0 | 3) && !plan.stdout.contains("voting replica")
 }
 
 /// A cluster whose database is written to through every node.
@@ -39,7 +44,7 @@ impl Busy {
         cluster.create_database(DATABASE, replicas);
         eventually("every replica votes", SOON, || {
             let shard = cluster.shard(DATABASE, &[]).expect("somebody knows it");
-            let would = |node: &str| cluster.ctl(&["promote", node, "--dry-run"]).code == 3;
+            let would = |node: &str| is_immediate(&cluster.ctl(&["promote", node, "--dry-run"]));
             shard.replicas.iter().all(|replica| would(&replica.node))
         });
         let nodes = cluster.running();

@@ -184,7 +184,8 @@ pub(super) fn add_role(
         // Nobody else is to lose the role because one more gets it.
         Owners::Asked if !is_complete => {
             let max = if state.has_pool(role) { had.want } else { u32::MAX };
-            let want = had.want.max((had.owners.len() as u32).min(max) + 1);
+            let others = had.owners.keys().filter(|owner| **owner != node.id).count() as u32;
+            let want = had.want.max(others.min(max) + 1);
             if want != had.want {
                 initial.push(Command::SetRoleWant { role, want });
                 back.push(Command::SetRoleWant { role, want: had.want });

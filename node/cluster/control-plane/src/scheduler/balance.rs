@@ -1,5 +1,7 @@
 //! Moves of replicas from full and heavily loaded nodes.
 
+use rung_proto::NodeId;
+
 use super::model::{Pool, Reason, Shard};
 
 /// A node sheds replicas when less than this part of its disk is free.
@@ -103,13 +105,15 @@ impl Pool<'_, '_> {
         if shard.is_locked || is_pinned || set.replicas.contains(&to.record.id) {
             return false;
         }
-        let in_dc = |dc: usize| {
-            let members = set.staying().chain(shard.record.witness);
-            let members = members.filter_map(|node| self.cluster.index(node));
+        let in_dc = |dc: usize, witness: Option<NodeId>| {
+            let members = set.staying().chain(witness).filter_map(|node| self.cluster.index(node));
             members.filter(|node| nodes[*node].dc == dc).count()
         };
-        let leaves_home = || set.home.as_ref() == Some(&from.record.dc) && in_dc(from.dc) == 1;
-        (from.dc == to.dc || in_dc(to.dc) < in_dc(from.dc) && !leaves_home())
+        let is_spread = |witness| in_dc(to.dc, witness) < in_dc(from.dc, witness);
+        let leaves_home =
+            || set.home.as_ref() == Some(&from.record.dc) && in_dc(from.dc, None) == 1;
+        (from.dc == to.dc || is_spread(None) && is_spread(shard.record.witness) && !leaves_home())
+            && !shard.has_failed(to.record.id)
             && shard.can_run(to.record.id, self.cluster)
     }
 

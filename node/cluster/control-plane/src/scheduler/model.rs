@@ -427,7 +427,7 @@ impl<'a, 'c> Pool<'a, 'c> {
         let is_changing = |shard: &&Shard| {
             !shard.store.is_inactive()
                 && (shard.set.handover.is_some() || !shard.is_settled)
-                && !self.waits_for_idle_primary(shard)
+                && !self.is_parked(shard)
         };
         self.shards.iter().find(is_changing).map(|shard| match shard.primary {
             Some(_) => format!("the replicas of {shard} are changing"),

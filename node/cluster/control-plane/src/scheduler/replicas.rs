@@ -131,12 +131,21 @@ impl Pool<'_, '_> {
     }
 
     /// Whether an optional move cannot finish, because the leaving primary has become busy.
-    pub(super) fn waits_for_idle_primary(&self, shard: &Shard) -> bool {
+    fn waits_for_idle_primary(&self, shard: &Shard) -> bool {
         let leaving = shard.leader().filter(|it| shard.is_busy && shard.set.leaving.contains(it));
         leaving.and_then(|node| self.cluster.index(node)).is_some_and(|node| {
             let has_space = self.cluster.nodes[node].free_share(shard.bytes) >= FULL;
             self.shares[node].is_member && has_space
         })
+    }
+
+    /// Whether all possible replicas are ready, and the shard waits only for its primary to become
+    /// idle, or for a node to replace a lost one.
+    pub(super) fn is_parked(&self, shard: &Shard) -> bool {
+        let lacks_node = !shard.is_moving() && shard.set.staying().any(|node| self.is_lost(node));
+        shard.primary.is_some()
+            && shard.set.staying().all(|node| shard.is_ready(node) || self.is_lost(node))
+            && (lacks_node || self.waits_for_idle_primary(shard))
     }
 
     fn is_lost(&self, node: NodeId) -> bool {
@@ -196,7 +205,10 @@ impl Pool<'_, '_> {
         // Every PostgreSQL replica votes, and an even number tolerates no more failures.
         let is_growing = chosen.len() > set.staying().count();
         if shard.is_postgres() && is_growing && chosen.len().is_multiple_of(2) {
-            chosen.pop();
+            // A pin alone does not displace the only replica.
+            let keeps_old =
+                matches!(chosen[..], [new, old] if set.keeps(old) && set.primary != Some(new));
+            chosen.remove(if keeps_old { 0 } else { chosen.len() - 1 });
         }
         chosen.into_iter().collect()
     }

@@ -248,3 +248,28 @@ fn postgresql_uses_an_odd_number_of_nodes_with_its_version() {
     world.settle();
     assert_eq!(world.replicas(), [1, 0, 0, 1, 1]);
 }
+
+#[test]
+fn a_second_node_does_not_take_the_only_postgresql_replica() {
+    let mut world = World::new(1, 2, 1);
+    world.view.soft.values_mut().for_each(|soft| soft.postgres = vec![15]);
+    world.apply(World::store("shop", StoreKind::Postgres, 1));
+    world.settle();
+    let before = world.replicas();
+    let spare = if before[0] == 0 { "n1" } else { "n2" };
+    world.run(Change::AddRole { node: spare.to_owned(), role: DB });
+    world.settle();
+    assert_eq!(world.replicas(), before);
+}
+
+#[test]
+fn every_replica_count_converges_in_unequal_data_centers() {
+    for (dcs, want) in [(2, 1), (2, 2), (2, 3), (2, 4), (3, 2), (3, 4)] {
+        let mut world = with_shards(5, dcs, 12);
+        world.checks_redundancy = false;
+        world.apply(vec![Command::SetRoleWant { role: DB, want }]);
+        world.settle();
+        let shards = &world.machine.state.databases["shop"].shards;
+        assert!(shards.values().all(|shard| shard.placement.replicas.len() == want as usize));
+    }
+}
