@@ -147,7 +147,7 @@ impl Endpoint {
         let Route { server, lease, draining, lost } = route;
         let ((mut from_client, to_client), (from_server, mut to_server)) =
             (split(client), split(server));
-        let from_server = io::Cursor::new([first]).chain(from_server);
+        let from_server = AsyncReadExt::chain(io::Cursor::new([first]), from_server);
         let is_idle = AtomicBool::new(false);
         let requests = async {
             let mut buffer = BytesMut::with_capacity(BUFFER_BYTES);
