@@ -64,7 +64,7 @@ pub(crate) async fn serve_stream(shared: Arc<Shared>, header: Bytes, mut stream:
     let Ok(mut server) = connect_here(socket, who).await else {
         return stream.abort(CODE_NOT_HERE);
     };
-    let group = parse_header(&header).filter(|_| who == CLIENT).map(|(group, _)| group);
+    let group = parse_header(header).filter(|_| who == CLIENT).map(|(group, _)| group);
     let database = places.iter().find(|(_, place)| Some(place.group) == group);
     let _counted =
         database.map(|(name, _)| Arc::clone(&super::progress_of(&shared, name).sessions));
