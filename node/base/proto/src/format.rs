@@ -19,7 +19,7 @@
 //! | 12 | 0.3 | metric history, alerts, log search, rolling upgrades, PostgreSQL upgrades, durable Redis, streams |
 //! | 13 | 0.3 | queue segments |
 //! | 14 | 0.4 | physical restores, file locks and appends, password rotation, limit alerts, connection limits per IP, shared cache links |
-//! | 15 | 0.4 | replica sets, pools, rebalancing, transaction pooling |
+//! | 15 | 0.4 | replica sets, pools, rebalancing, homes of public roles, cut links, shared heartbeats, soft state changes, transaction pooling, Citus |
 
 /// The newest format that this program understands.
 pub const FORMAT: u32 = 15;
