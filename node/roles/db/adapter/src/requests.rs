@@ -108,14 +108,16 @@ async fn postgres_shards(
     request: &RoleRequest,
 ) -> Result<Bytes, Failure> {
     let (replicas, (verb, path)) = (&role.postgres, request.parts());
-    match (verb, &path[2..]) {
-        (Verb::Get, []) => json(&citus::list(replicas, database).await?),
-        (Verb::Get, ["advice"]) => json(&Box::pin(citus::advise(replicas, database)).await?),
-        (Verb::Get, ["hot"]) => json(&citus::hot(replicas, database).await?),
-        (Verb::Post, ["locate"]) => {
+    match (verb, &path[..]) {
+        (Verb::Get, [_, "shards"]) => json(&citus::list(replicas, database).await?),
+        (Verb::Get, [_, "shards", "advice"]) => {
+            json(&Box::pin(citus::advise(replicas, database)).await?)
+        }
+        (Verb::Get, [_, "shards", "hot"]) => json(&citus::hot(replicas, database).await?),
+        (Verb::Post, [_, "shards", "locate"]) => {
             json(&citus::locate(replicas, database, request.json()?).await?)
         }
-        (Verb::Post, ["tables"]) => Err(Failure::new(
+        (Verb::Post, [_, "shards", "tables"]) => Err(Failure::new(
             Code::Precondition,
             "on PostgreSQL, distributing a table is an operation",
         )
