@@ -73,7 +73,9 @@ async fn listen(
 ) -> Result<(), Error> {
     let listener = TcpListener::bind(address).await.map_err(cannot("listen on HOST:PORT"))?;
     let local = listener.local_addr().map_err(cannot("listen on HOST:PORT"))?;
-    eprintln!("rung: serving {} with php-fpm on {local}", gateway.site.root.display());
+    // One write, because php-fpm logs to the same pipe.
+    let line = format!("rung: serving {} with php-fpm on {local}\n", gateway.site.root.display());
+    eprint!("{line}");
     loop {
         tokio::select! {
             Some(_) = connections.join_next() => {}
