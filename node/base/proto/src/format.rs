@@ -20,9 +20,10 @@
 //! | 13 | 0.3 | queue segments |
 //! | 14 | 0.4 | physical restores, file locks and appends, password rotation, limit alerts, connection limits per IP, shared cache links |
 //! | 15 | 0.4 | replica sets, pools, rebalancing, homes of public roles, cut links, shared heartbeats, soft state changes, transaction pooling, Citus |
+//! | 16 | 0.4 | language runtimes, release checks, private services, volumes, expiring apps, process alerts, heartbeats |
 
 /// The newest format that this program understands.
-pub const FORMAT: u32 = 15;
+pub const FORMAT: u32 = 16;
 
 /// The HTTP header in which `ctl` announces the newest format that it understands.
 pub const FORMAT_HEADER: &str = "rung-format";
