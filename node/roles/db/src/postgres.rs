@@ -388,7 +388,10 @@ async fn relay(
         };
         drop(places.wait_for(|places| !is_there(places)).await);
     };
-    relay.memory().is_sharded = place_of(shared, database).is_ok_and(|place| place.sharded);
+    let found =
+        shared.config.postgres.borrow().get(database).map(|it| (it.sharded, it.lease.clone()));
+    let (is_sharded, lease) = found.unwrap_or_default();
+    relay.memory().is_sharded = is_sharded;
     let mut canceled = place.cancellation().listen();
     let progress = progress_of(shared, database);
     let lags = AtomicBool::new(false);
@@ -402,7 +405,6 @@ async fn relay(
             is_there
         })
     };
-    let lease = place_of(shared, database).ok().and_then(|place| place.lease);
     let lease = lease.filter(|_| node == me);
     // Whoever finds that it is over waits, or is told by `leaves` that another one leads.
     let held = || -> BoxFuture<'_, bool> {

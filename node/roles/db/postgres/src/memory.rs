@@ -14,6 +14,7 @@ use crate::told::Told;
 use crate::traces::{REPORTED, Tie, Trace, traces};
 use crate::wire::{HEADER, Malformed, header};
 
+mod parameters;
 pub mod pooled;
 mod statements;
 
@@ -78,7 +79,7 @@ pub struct Memory {
     /// A statement without a response may have committed on another shard, so none is repeated.
     pub is_sharded: bool,
     /// What the server tells of settings.
-    reported: BTreeMap<Box<[u8]>, Box<[u8]>>,
+    reported: parameters::Parameters,
     ties: BTreeSet<Tie>,
     /// As the last ReadyForQuery says.
     status: u8,
@@ -118,7 +119,7 @@ impl Default for Memory {
             has_local_settings: false,
             has_executed: false,
             is_sharded: false,
-            reported: BTreeMap::new(),
+            reported: parameters::Parameters::default(),
             ties: BTreeSet::new(),
             status: b'I',
             asked: VecDeque::new(),
@@ -335,7 +336,7 @@ impl Memory {
         match kind {
             b'S' => {
                 let (name, value) = split(body);
-                self.reported.insert(name.into(), split(value).0.into());
+                self.reported.insert(name, split(value).0);
             }
             b'C' => {
                 self.writes |= !only_reads(body);

@@ -209,7 +209,8 @@ impl Relay {
         mut server: impl AsyncRead + Unpin,
         mut client: impl AsyncWrite + Unpin,
     ) -> End {
-        let (mut followed, mut input) = (Answers::default(), BytesMut::with_capacity(PIECE));
+        let reused = self.memory().pooled.as_mut().map(|it| std::mem::take(it.buffer()));
+        let (mut followed, mut input) = (Answers::default(), reused.unwrap_or_default());
         let mut cached = pin!(self.spared.next());
         loop {
             input.reserve(PIECE);
@@ -270,7 +271,13 @@ impl Relay {
                 Some(Stop::Unsure) => return End::Unsure,
                 Some(Stop::Moves) => return End::Moves,
                 Some(Stop::NotRestored) => return End::Tied(Tie::Setting),
-                None if is_idle => return End::Idle,
+                None if is_idle => {
+                    let mut memory = self.memory();
+                    if let Some(pooled) = &mut memory.pooled {
+                        *pooled.buffer() = input;
+                    }
+                    return End::Idle;
+                }
                 None => self.told.notify_one(),
             }
         }

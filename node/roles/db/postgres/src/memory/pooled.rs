@@ -9,37 +9,38 @@
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashSet, VecDeque};
+use std::hash::{BuildHasher, RandomState};
 use std::mem::take;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Instant;
 
-use bytes::{Bytes, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 
+use super::parameters::Parameters;
 use super::{Memory, Request, put, split};
 use crate::sql::quoted;
 use crate::traces::{REPORTED, Tie, Trace, traces};
 use crate::wire::{Answers, HEADER, header};
 
 /// `DISCARD ALL` without the loss of prepared statements and plans, and the statements' names.
-/// It also replaces the seed of `random()`, which a client can set.
-const RESET: [(&str, &str); 8] = [
+const RESET: [(&str, &str); 6] = [
     ("rung.begin", "BEGIN ISOLATION LEVEL READ COMMITTED"),
     ("rung.settings", "RESET ALL"),
-    ("rung.role", "RESET ROLE"),
     ("rung.cursors", "CLOSE ALL"),
     ("rung.channels", "UNLISTEN *"),
     ("rung.tables", "DISCARD TEMP"),
     ("rung.sequences", "DISCARD SEQUENCES"),
-    (
-        "rung.locks",
-        "SELECT pg_catalog.pg_advisory_unlock_all() AS rung_reset, pg_catalog.setseed(\
-         pg_catalog.uuid_hash_extended(pg_catalog.gen_random_uuid(), 0) / 2 ^ 63)",
-    ),
 ];
+/// The rest of the reset, in one statement because each has a fixed cost. The parameters are the
+/// next client's name and a new seed for `random()`, which a client can set.
+const RESET_FUNCTIONS: &[u8] = b"SELECT pg_catalog.set_config('role', NULL, false) AS rung_reset, \
+    pg_catalog.set_config('application_name', $1, false), pg_catalog.setseed($2), \
+    pg_catalog.pg_advisory_unlock_all()";
+/// Fits a prelude without settings.
+const PRELUDE_BYTES: usize = 512;
 
 type Name = Box<[u8]>;
-type Parameters = BTreeMap<Name, Box<[u8]>>;
 
 /// Lowercase names of the functions and tables whose use may change a session's state.
 pub type StatefulNames = Arc<HashSet<Vec<u8>>>;
@@ -58,6 +59,8 @@ pub struct ServerState {
     is_prepared: bool,
     /// Shared with the last client, until that uses another session.
     last_use: Arc<()>,
+    /// The empty read buffer of the previous transaction.
+    buffer: BytesMut,
 }
 
 impl ServerState {
@@ -114,6 +117,10 @@ pub struct Pooled {
 }
 
 impl Pooled {
+    pub(crate) fn buffer(&mut self) -> &mut BytesMut {
+        &mut self.server.buffer
+    }
+
     /// Follows SQL statements that drop prepared statements.
     pub(super) fn settle(&mut self, trace: &Trace, has_failed: bool) {
         match trace {
@@ -159,9 +166,9 @@ impl Memory {
         let printable = |byte: u8| if (32..127).contains(&byte) { byte } else { b'?' };
         let application_name: Name = application_name.bytes().take(63).map(printable).collect();
         self.reported = ServerState::new(greeting).reported;
-        self.reported.insert(b"application_name"[..].into(), application_name.clone());
+        self.reported.insert(b"application_name", &application_name);
         self.pooled = Some(Box::new(Pooled { application_name, ..Pooled::default() }));
-        changes(&Parameters::new(), &self.reported)
+        changes(&Parameters::default(), &self.reported)
     }
 
     /// Whether this client was the last to use that session, and has used no other since.
@@ -238,7 +245,8 @@ impl Memory {
         let Some(pooled) = self.pooled.as_mut().filter(|it| !it.edits.is_empty()) else {
             return Cow::Borrowed(bytes);
         };
-        let (mut out, mut copied) = (Vec::with_capacity(bytes.len()), 0);
+        let inserted: usize = pooled.edits.iter().map(|(_, it)| it.len()).sum();
+        let (mut out, mut copied) = (Vec::with_capacity(bytes.len() + inserted), 0);
         for (range, replacement) in pooled.edits.drain(..) {
             out.extend_from_slice(&bytes[copied..range.start]);
             out.extend_from_slice(&replacement);
@@ -251,8 +259,12 @@ impl Memory {
     /// The statements that restore the client's settings after a reset, except its name.
     fn settings_to_restore(&self) -> Vec<Vec<u8>> {
         let Some(pooled) = &self.pooled else { return Vec::new() };
-        let lasts = |name: &[u8]| {
-            name == b"transaction_timeout" || !name.starts_with(b"transaction_") && name != b"seed"
+        if self.settings.is_empty() && self.reported.eq_ignoring_name(&pooled.server.defaults) {
+            return Vec::new();
+        }
+        let lasts = |name: &[u8]| match name {
+            b"seed" | b"application_name" => false,
+            _ => name == b"transaction_timeout" || !name.starts_with(b"transaction_"),
         };
         let lasting = self.settings.iter().filter(|(name, _)| lasts(name));
         let mut all: Vec<_> = lasting.map(|(_, statement)| statement.to_vec()).collect();
@@ -279,28 +291,29 @@ impl Memory {
         let Some(pooled) = self.pooled.as_deref_mut() else { return };
         let server = &mut pooled.server;
         let must_parse = !std::mem::replace(&mut server.is_prepared, true);
-        let mut run = |name: &str, text: &[u8]| {
+        out.reserve(PRELUDE_BYTES);
+        let mut run = |name: &str, text: &[u8], parameters: &[&[u8]]| {
             if must_parse || name.is_empty() {
                 parse(out, name.as_bytes(), text);
             }
-            put(out, b'B', &[&b"\0"[..], name.as_bytes(), &[0; 7]].concat());
-            put(out, b'E', &[0; 5]);
+            execute(out, name, parameters);
             pooled.prelude += 1;
         };
         if must_parse {
             server.statements.clear();
             for text in [RESET[0].1, "DEALLOCATE ALL", "COMMIT"] {
-                run("", text.as_bytes());
+                run("", text.as_bytes(), &[]);
             }
         }
-        RESET.iter().for_each(|(name, text)| run(name, text.as_bytes()));
-        settings.iter().for_each(|statement| run("", statement));
-        let name = self.reported.get(&b"application_name"[..]).filter(|it| !it.is_empty());
-        let name = name.unwrap_or(&pooled.application_name);
-        if !name.is_empty() {
-            run("", &set("application_name", name));
-        }
-        run("rung.commit", b"COMMIT");
+        RESET.iter().for_each(|(name, text)| run(name, text.as_bytes(), &[]));
+        let name = match self.reported.application_name() {
+            [] => &pooled.application_name[..],
+            name => name,
+        };
+        let seed = (RandomState::new().hash_one(0_u8) as f64 / u64::MAX as f64).to_be_bytes();
+        run("rung.functions", RESET_FUNCTIONS, &[name, &seed[..]]);
+        settings.iter().for_each(|statement| run("", statement, &[]));
+        run("rung.commit", b"COMMIT", &[]);
         // Names and literals are resolved when a statement is parsed.
         let has_same_settings = server.settings.as_ref() == Some(&settings);
         let mut discard = |name: &[u8]| {
@@ -420,7 +433,7 @@ impl Memory {
         let is_hidden = match kind {
             b'S' if !body.is_empty() => {
                 let (name, value) = (split(body).0, split(split(body).1).0);
-                pooled.server.reported.insert(name.into(), value.into());
+                pooled.server.reported.insert(name, value);
                 self.reported.get(name).is_some_and(|known| **known == *value)
             }
             b'E' => false,
@@ -487,6 +500,23 @@ fn set(name: &str, value: &[u8]) -> Vec<u8> {
 
 fn parse(out: &mut BytesMut, name: &[u8], text: &[u8]) {
     put(out, b'P', &[name, b"\0", text, &[0; 3]].concat());
+}
+
+/// Bind and Execute for the unnamed portal, with parameters in binary format.
+fn execute(out: &mut BytesMut, statement: &str, parameters: &[&[u8]]) {
+    let values: usize = parameters.iter().map(|value| 4 + value.len()).sum();
+    out.put_u8(b'B');
+    out.put_u32((14 + statement.len() + values) as u32);
+    out.put_u8(0);
+    out.put_slice(statement.as_bytes());
+    out.put_slice(&[0, 0, 1, 0, 1]);
+    out.put_u16(parameters.len() as u16);
+    for value in parameters {
+        out.put_u32(value.len() as u32);
+        out.put_slice(value);
+    }
+    out.put_u16(0);
+    put(out, b'E', &[0; 5]);
 }
 
 fn close(out: &mut BytesMut, name: &[u8]) {
