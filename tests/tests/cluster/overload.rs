@@ -126,3 +126,18 @@ fn a_storm_of_requests_is_refused_by_the_leader_beyond_its_inbox_and_harms_no_no
     });
     assert!(names.iter().all(|name| cluster.is_up(name)));
 }
+
+#[test]
+#[ignore = "long"]
+fn concurrent_changes_of_different_resources_all_succeed() {
+    let cluster = Cluster::builder().nodes(1).start();
+    std::thread::scope(|scope| {
+        for number in 0..AT_ONCE {
+            let mut create = cluster.ctl_command("n1", &["db", "create", &format!("d{number}")]);
+            scope.spawn(move || {
+                rung_tests::run(&mut create, 4 * SOON).expect(0);
+            });
+        }
+    });
+    assert_eq!(cluster.status().db.len() as u64, AT_ONCE);
+}

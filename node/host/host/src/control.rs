@@ -26,6 +26,7 @@ use crate::protocol::{
 };
 use crate::request_actors;
 
+mod contention;
 mod generation;
 
 pub use generation::Generations;
@@ -54,6 +55,7 @@ pub struct Control {
     /// Held while the replica is opened or given up.
     replica: Arc<Mutex<()>>,
     generations: watch::Sender<Generations>,
+    pub(crate) contention: contention::Contention,
     tasks: TaskSet,
 }
 
@@ -107,6 +109,7 @@ impl Control {
             key,
             replica: Arc::default(),
             generations: watch::Sender::new(generations),
+            contention: contention::Contention::default(),
             tasks: TaskSet::new(),
         })
     }
@@ -308,6 +311,11 @@ impl Control {
         if command.format() > self.state().format {
             return Err(ProposeFailure::Refused(formats::not_yet("this", &[])));
         }
+        let _admitted = match if_index {
+            None => self.contention.admit().await,
+            // Waiting for another change would guarantee its refusal.
+            Some(_) => None,
+        };
         let proposal = Proposal { at_ms: now_ms(), if_index, by: by.to_owned(), command };
         let payload = Bytes::from(encoding::encode(&proposal));
         match group.propose(payload, PROPOSE).await {

@@ -46,8 +46,6 @@ use crate::{access, observe};
 pub const MAX_CLOCK_SKEW_MS: u64 = 60_000;
 const MAX_VERSION: usize = 64;
 const MAX_TOKEN_TTL_S: u64 = 30 * 86_400;
-/// How often a change is planned when others keep coming between.
-const PLANS: u32 = 20;
 const BARRIER: Duration = Duration::from_secs(5);
 
 /// SHA-256, by which tokens and keys are known.
@@ -195,16 +193,9 @@ impl LeaderRequests {
         request: &ChangeRequest,
         key: Option<IdempotencyKey>,
     ) -> Result<LeaderAnswer, ProposeFailure> {
-        let mut attempts = PLANS;
-        loop {
-            attempts -= 1;
-            match self.plan_once(request, key).await {
-                Err(ProposeFailure::Refused(failure))
-                    if failure.code == Code::IndexChanged
-                        && request.if_index.is_none()
-                        && attempts > 0 => {}
-                other => return other,
-            }
+        match request.if_index {
+            Some(_) => self.plan_once(request, key).await,
+            None => self.control.contention.retry(|| self.plan_once(request, key)).await,
         }
     }
 

@@ -10,7 +10,7 @@ use rung_control_plane::{Answer, Command, bindings};
 use rung_proto::api::ChangeAnswer;
 use rung_proto::{Code, Failure, OperationId, encoding};
 
-use super::{LeaderRequests, PLANS, internal};
+use super::{LeaderRequests, internal};
 use crate::control::ProposeFailure;
 use crate::observe;
 use crate::protocol::{BackupSource, LeaderAnswer, RestoreRequest};
@@ -21,13 +21,7 @@ impl LeaderRequests {
         &self,
         request: &RestoreRequest,
     ) -> Result<LeaderAnswer, ProposeFailure> {
-        for _ in 1..PLANS {
-            match self.restore_once(request).await {
-                Err(ProposeFailure::Refused(failure)) if failure.code == Code::IndexChanged => {}
-                other => return other.map(LeaderAnswer::Change),
-            }
-        }
-        self.restore_once(request).await.map(LeaderAnswer::Change)
+        self.control.contention.retry(|| self.restore_once(request)).await.map(LeaderAnswer::Change)
     }
 
     async fn restore_once(&self, request: &RestoreRequest) -> Result<ChangeAnswer, ProposeFailure> {
