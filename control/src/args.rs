@@ -89,6 +89,7 @@ Apps:
   deploy       Deploy an app from a directory
   releases     List an app's releases
   rollback     Roll back an app to an earlier release
+  restart      Restart an app's web and worker processes
   run          Run a command in an app's release and environment
   cron         List and run cron jobs
   env          Manage an app's environment variables and secrets
@@ -311,6 +312,15 @@ pub enum Command {
         /// Release to roll back to [default: the one that the current release replaced]
         #[arg(long, value_name = "RELEASE")]
         to: Option<u32>,
+        #[command(flatten)]
+        options: ChangeOptions,
+    },
+    /// Restart an app's web and worker processes
+    #[command(after_help = "Instances are replaced as in a deploy, with the same release and\n\
+        variables.\n\nExamples:\n  ctl restart photos")]
+    Restart {
+        /// App name
+        app: String,
         #[command(flatten)]
         options: ChangeOptions,
     },

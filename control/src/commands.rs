@@ -99,6 +99,9 @@ pub async fn run_with(
             let change = Change::Rollback { app: app.clone(), release: to };
             supersede::run(screen, &client()?, &app, change, None, &options).await
         }
+        Command::Restart { app, options } => {
+            mutation::run(screen, &client()?, Change::Restart { app }, &options).await
+        }
         Command::Releases { app } => releases::list(screen, &client()?, &app).await,
         Command::Run(arguments) => console::run(screen, &client()?, arguments).await,
         Command::Cron(command) => cron::run(screen, &client()?, command).await,

@@ -20,7 +20,7 @@ use crate::watch::Watch;
 const MAX_SUPERSEDED: usize = 3;
 const MAX_CANCEL_ATTEMPTS: usize = 10;
 const RETRY_INTERVAL: Duration = Duration::from_millis(300);
-const SUPERSEDED_KINDS: [&str; 3] = ["deploy", "rollback", "env"];
+const SUPERSEDED_KINDS: [&str; 4] = ["deploy", "rollback", "env", "restart"];
 const RELEASE_STEP: &str = "run the release command";
 
 /// Like [`mutation::run`], for a deploy or a rollback of `app`.

@@ -208,6 +208,7 @@ async fn each_command_asks_for_its_change() {
             vec!["app", "maintenance", "photos", "on"],
             Change::SetMaintenance { app: photos(), on: true },
         ),
+        (vec!["restart", "photos"], Change::Restart { app: photos() }),
         (vec!["app", "rm", "photos"], Change::RemoveApp { app: photos() }),
         (vec!["rollback", "photos"], Change::Rollback { app: photos(), release: None }),
         (

@@ -55,7 +55,7 @@ impl State {
     pub fn app_of_operation(&self, id: OperationId) -> Option<&str> {
         let record = self.operations.get(&id)?;
         match record.kind.as_str() {
-            "deploy" | "rollback" | "env" | "rotate" => {
+            "deploy" | "rollback" | "env" | "restart" | "rotate" => {
                 record.subjects.iter().find_map(|subject| subject.strip_prefix("app/"))
             }
             "run" | "cron-run" => record.steps.iter().find_map(|step| match &step.work {

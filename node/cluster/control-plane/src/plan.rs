@@ -27,6 +27,7 @@ mod nodes;
 mod operators;
 mod recovery;
 mod registrar;
+mod restart;
 mod restore;
 mod roles;
 mod rotation;
@@ -40,6 +41,7 @@ mod upgrade;
 pub use backups::not_set_up as no_backups;
 pub(crate) use databases::cannot_promote;
 pub(crate) use recovery::missing_consent;
+pub use restart::RESTART_FORMAT;
 pub use restore::restore;
 
 /// A change that, as planned, makes the operation; or there is nothing to do.
@@ -84,6 +86,7 @@ pub fn plan(
         Change::CancelOperation { id } => runs::cancel(*id, state),
         Change::Rollback { app, release } => apps::rollback(app, *release, state, view),
         Change::SetEnv { app, .. } => apps::set_env(app, prepared, state, view),
+        Change::Restart { app } => restart::restart(app, prepared, state, view),
         Change::RotatePasswords { app } => rotation::rotate(app, prepared, state, view),
         Change::RemoveApp { app } => apps::remove_app(app, state),
         Change::SetMaintenance { app, on } => maintenance::set(app, *on, state),

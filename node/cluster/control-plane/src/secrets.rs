@@ -101,7 +101,9 @@ impl Secrets {
     pub(crate) fn retain_former_env(&mut self, before: &Self) {
         for (app, record) in before.active_env() {
             let staged = self.staged_env.get(app).and_then(|it| it.record.as_ref());
-            if ![self.env.get(app), staged].contains(&Some(record)) {
+            // A restart changes only the version, and must not evict values that need masking.
+            let mut active = self.env.get(app).into_iter().chain(staged);
+            if !active.any(|it| it.sealed == record.sealed) {
                 self.former_env.push_back((app.clone(), record.sealed.clone()));
             }
         }

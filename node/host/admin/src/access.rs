@@ -72,6 +72,7 @@ pub fn of_change(change: &Change) -> Right<'_> {
         | Change::RunCron { app, .. }
         | Change::Rollback { app, .. }
         | Change::SetEnv { app, .. }
+        | Change::Restart { app }
         | Change::RotatePasswords { app }
         | Change::SetMaintenance { app, .. }
         | Change::ScaleWeb { app: Some(app), .. }

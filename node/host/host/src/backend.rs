@@ -7,7 +7,7 @@ use bytes::Bytes;
 use rung_admin::{Answer, Backend, ChangeOutcome, Duplex, LogQuery, RoleRequest};
 use rung_control_plane::idempotency::IdempotencyKey;
 use rung_control_plane::losses::{Loss, costs, think_through};
-use rung_control_plane::{formats, passwords};
+use rung_control_plane::{formats, passwords, plan};
 use rung_proto::api::{
     AuditEntry, BundleStored, CanLose, Change, ChangeAnswer, ChangeRequest, ChaosDone,
     ClusterRecovered, EnvName, Event, FaultRequest, Finding, LogLine, LogRecord, LogSearch,
@@ -73,11 +73,11 @@ impl NodeBackend {
         let (host, state) = (&self.node.host, self.node.host.control.state());
         // An older leader cannot decode this change, which would be reported as a lost quorum.
         if let LeaderRequest::Change(request) | LeaderRequest::KeyedChange { request, .. } = &change
-            && matches!(request.change, Change::RotatePasswords { .. })
-            && state.format < passwords::FORMAT
+            && let Some((what, format)) = required_format(&request.change)
+            && state.format < format
         {
             let outdated = formats::waited_for(&state, &host.view());
-            return Err(formats::not_yet("rotating passwords", &outdated));
+            return Err(formats::not_yet(what, &outdated));
         }
         let answer = match self.ask(change).await? {
             LeaderAnswer::Change(answer) => answer,
@@ -91,6 +91,14 @@ impl NodeBackend {
             let _ = tokio::time::timeout(std::time::Duration::from_secs(2), seen).await;
         }
         Ok(Ok(answer))
+    }
+}
+
+fn required_format(change: &Change) -> Option<(&'static str, u32)> {
+    match change {
+        Change::RotatePasswords { .. } => Some(("rotating passwords", passwords::FORMAT)),
+        Change::Restart { .. } => Some(("restarting an app", plan::RESTART_FORMAT)),
+        _ => None,
     }
 }
 

@@ -258,6 +258,7 @@ impl LeaderRequests {
             Change::SetEnv { app, set, unset } => {
                 Ok(Prepared { env: self.seal_env(app, set, unset)?, ..Prepared::default() })
             }
+            Change::Restart { app } => self.prepare_restart(app),
             Change::RotatePasswords { app } => self.prepare_rotation(app),
             Change::SetGeoDatabase { database: Some(database) } => self.prepare_geo(database).await,
             Change::Secondary { change } => self.prepare_secondary(change),

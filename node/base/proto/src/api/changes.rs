@@ -51,6 +51,10 @@ pub enum Change {
         set: BTreeMap<String, String>,
         unset: Vec<String>,
     },
+    /// Replaces the app's processes, with the same release and variables.
+    Restart {
+        app: String,
+    },
     RemoveApp {
         app: String,
     },

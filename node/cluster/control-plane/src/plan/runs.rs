@@ -11,10 +11,11 @@ use crate::state::State;
 use crate::view::View;
 
 /// The kinds of operations that have a rollback, or need none.
-const CANCELABLE: [&str; 12] = [
+const CANCELABLE: &[&str] = &[
     "deploy",
     "rollback",
     "env",
+    "restart",
     "rotate",
     "run",
     "cron-run",
@@ -106,8 +107,8 @@ pub(super) fn cancel(id: OperationId, state: &State) -> Result<Planned, Failure>
     if !CANCELABLE.contains(&record.kind.as_str()) {
         return Err(Failure::new(Code::Precondition, format!("operation {id} cannot be canceled"))
             .because(
-                "only deploys, rollbacks, changes of variables or passwords, runs, restores, \
-                 upgrades, drains and node removals can",
+                "only deploys, rollbacks, restarts, changes of variables or passwords, runs, \
+                 restores, upgrades, drains and node removals can",
             )
             .next(format!("wait for it with `ctl op watch {id}`")));
     }

@@ -45,3 +45,22 @@ fn variables_can_be_changed_before_every_node_is_upgraded() {
     let id = run(&mut world, set_env("notes"), false);
     assert_eq!(world.operation(id).state, OperationState::Done);
 }
+
+#[test]
+fn a_restart_replaces_every_instance_unless_the_new_ones_fail() {
+    let mut world = World::five(1);
+    run(&mut world, deploy("notes", 1, 4), false);
+    world.floors.insert("notes".to_owned(), 4);
+    let restart = (Change::Restart { app: "notes".to_owned() }, set_env("notes").1);
+    for (crashes, outcome, survivors) in
+        [(false, OperationState::Done, 0), (true, OperationState::RolledBack, 4)]
+    {
+        let before = world.state().instances.clone();
+        let id = run(&mut world, restart.clone(), crashes);
+        assert_eq!(world.operation(id).state, outcome);
+        let after = &world.state().instances;
+        assert_eq!(after.len(), 4);
+        assert_eq!(after.keys().filter(|id| before.contains_key(*id)).count(), survivors);
+    }
+    assert!(world.machine.secrets.former_env.is_empty());
+}

@@ -41,6 +41,15 @@ impl LeaderRequests {
         Ok(Prepared { release, env, verifiers, secret: None })
     }
 
+    pub(super) fn prepare_restart(&self, app: &str) -> Result<Prepared, Failure> {
+        let (_, variables) = self.variables(app, false)?;
+        let sealed = match self.secrets().env.remove(app) {
+            Some(record) => record.sealed,
+            None => self.key()?.seal(&env_purpose(app), &encoding::encode(&variables)),
+        };
+        Ok(Prepared { env: Some((sealed, variables.into_keys().collect())), ..Prepared::default() })
+    }
+
     /// The app's variables after a change, with their names, or `None` if it changes nothing.
     pub(super) fn seal_env(
         &self,
