@@ -39,6 +39,7 @@ mod shards;
 mod streams;
 mod tokens;
 mod trace;
+mod typos;
 mod upgrade;
 
 use std::time::Duration;

@@ -35,6 +35,9 @@ pub async fn run(screen: &Screen, client: &Client, command: AlertCommand) -> Res
         }
         AlertCommand::Silence { matcher, duration, comment, options } => {
             let (matcher, comment) = (to_matcher(matcher), comment.unwrap_or_default());
+            if let Some(subject) = &matcher.subject {
+                super::typos::warn_if_unknown_subject(screen, client, subject).await;
+            }
             (AlertChange::Silence { matcher, for_ms: millis(duration), comment }, options)
         }
         AlertCommand::Unsilence { matcher, options } => {

@@ -8,7 +8,7 @@ use rung_proto::{Code, Failure};
 use crate::args::{AppCommand, ChangeOptions, EnvCommand};
 use crate::client::Client;
 use crate::commands::backup::flush_before_removal;
-use crate::commands::databases;
+use crate::commands::{databases, typos};
 use crate::output::{Exit, Screen, Trouble};
 use crate::render::table::Table;
 use crate::render::{metrics, overview, time};
@@ -30,7 +30,13 @@ pub async fn env(screen: &Screen, client: &Client, command: EnvCommand) -> Resul
             (Change::SetEnv { app, set: BTreeMap::new(), unset: names }, options)
         }
     };
-    mutation::run(screen, client, change, &options).await
+    let exit = mutation::run(screen, client, change.clone(), &options).await?;
+    if let Change::SetEnv { app, .. } = &change
+        && exit != Exit::NotConverged
+    {
+        typos::warn_if_not_deployed(screen, client, app).await;
+    }
+    Ok(exit)
 }
 
 /// Adds `NAME=VALUE` pairs. The value is everything after the first `=`, as it

@@ -100,14 +100,18 @@ pub fn apps(apps: &[App]) -> Table {
     }
     let mut table = Table::new(&headings);
     for app in apps {
-        let mut row = vec![
-            app.name.as_str().into(),
-            app.release.to_string().into(),
-            healthy(app.web.healthy, app.web.want),
-        ];
+        let release = match app.release {
+            0 => Cell::toned("not deployed", Tone::Warning),
+            release => release.to_string().into(),
+        };
+        let count = |have, want| match (app.release, want) {
+            (0, 0) => Cell::from("-"),
+            _ => healthy(have, want),
+        };
+        let mut row = vec![app.name.as_str().into(), release, count(app.web.healthy, app.web.want)];
         if have_workers {
             let sum = |count: fn(&Workers) -> u32| app.workers.iter().map(count).sum();
-            row.push(healthy(sum(|workers| workers.healthy), sum(|workers| workers.want)));
+            row.push(count(sum(|workers| workers.healthy), sum(|workers| workers.want)));
         }
         row.push(app.domain.as_deref().unwrap_or("-").into());
         if has_traffic {

@@ -67,3 +67,14 @@ async fn incomplete_or_contradictory_arguments_are_refused() {
     }
     assert!(world.fake.state().changes.is_empty());
 }
+
+#[tokio::test]
+async fn a_silence_of_an_unknown_subject_succeeds_with_a_warning() {
+    let world = World::new().await;
+    let known = ["n2", "photos", "cluster", "east/west", "n1/lb-connections"];
+    for subject in known.into_iter().chain(["n22", "east", "east/wset", "fotos/web"]) {
+        let ran = world.ctl(&["alert", "silence", "--subject", subject, "--for", "1h"]).await;
+        let expected = (0, !known.contains(&subject));
+        assert_eq!((ran.code, ran.err.contains("warning:")), expected, "{subject}: {ran:?}");
+    }
+}

@@ -115,3 +115,22 @@ fn variables_that_crash_the_app_are_rolled_back() {
         assert_eq!(variable_of(instance.pid.unwrap(), "COLOR").as_deref(), Some("blue"));
     }
 }
+
+#[test]
+#[ignore = "long"]
+fn a_restart_keeps_the_variables_and_a_mistyped_name_does_no_harm() {
+    let mut cluster = Cluster::builder().nodes(1).start();
+    cluster.deploy_hello(&Hello { instances: 1, ..Hello::default() });
+    assert!(!cluster.ctl(&["env", "set", "hello", "COLOR=blue"]).expect(0).says("no app named"));
+    let before = cluster.healthy("hello")[0].pid.unwrap();
+    cluster.ctl(&["restart", "hello"]).expect(0).saying("hello was restarted");
+    let after = cluster.healthy("hello")[0].pid.unwrap();
+    assert_ne!(after, before);
+    assert_eq!(variable_of(after, "COLOR").as_deref(), Some("blue"));
+
+    cluster.ctl(&["env", "set", "helo", "COLOR=red"]).expect(0).saying("no app named helo");
+    cluster.ctl(&["app", "ls"]).expect(0).saying("not deployed");
+    cluster.ctl(&["restart", "helo"]).expect(5);
+    cluster.ctl(&["scale", "web", "2"]).expect(0);
+    cluster.ctl(&["app", "rm", "helo"]).expect(0);
+}

@@ -51,6 +51,11 @@ impl State {
             })
     }
 
+    /// The apps that a command without a name can mean. Others have only variables.
+    pub fn deployed_apps(&self) -> impl Iterator<Item = &str> {
+        self.apps.values().filter(|app| !app.releases.is_empty()).map(|app| app.name.as_str())
+    }
+
     /// The app of a deploy, a rollback, a change of variables or a run.
     pub fn app_of_operation(&self, id: OperationId) -> Option<&str> {
         let record = self.operations.get(&id)?;

@@ -23,7 +23,7 @@ pub(super) struct Asked<'a> {
 
 /// The app that is meant: the only one when none is named.
 fn app_of<'a>(name: Option<&str>, state: &'a State) -> Result<&'a AppRecord, Failure> {
-    let mut names = state.apps.keys();
+    let mut names = state.deployed_apps();
     match (name, names.next(), names.next()) {
         (Some(name), ..) => find_app(name, state),
         (None, Some(only), None) => find_app(only, state),

@@ -36,7 +36,8 @@ impl LeaderRequests {
             }
             // The planner chooses the only app, and refuses if there are several.
             Change::ScaleWeb { .. } | Change::ScaleProcesses { .. } => {
-                let all = state.apps.keys().try_for_each(|app| Right::Operate(app).check(operator));
+                let all =
+                    state.deployed_apps().try_for_each(|app| Right::Operate(app).check(operator));
                 all.map_err(|failure| failure.next("name your app with --app"))
             }
             Change::Purge { purge: Purge::Url { host, .. } } => {
