@@ -73,7 +73,7 @@ const TEMPLATE: &str = "\
 Inspection:
   status       Show nodes, apps, operations and warnings
   dashboard    Serve the dashboard to a browser on this machine
-  top          Show CPU, memory, disk usage and actors of every node
+  top          Show the resource usage of nodes and instances
   history      Show past request rates, errors, latency and other metrics
   events       Show events of nodes, instances, roles and operations
   logs         Show the logs of an app or role
@@ -226,9 +226,12 @@ pub enum Command {
         #[arg(short, long)]
         watch: bool,
     },
-    /// Show CPU, memory, disk usage and actors of every node
-    #[command(after_help = "Examples:\n  ctl top\n  ctl top -w")]
+    /// Show the resource usage of nodes and instances
+    #[command(after_help = "Examples:\n  ctl top\n  ctl top -w\n  ctl top --tree")]
     Top {
+        /// Also list the supervision tree of every node
+        #[arg(long)]
+        tree: bool,
         /// Refresh every second
         #[arg(short, long)]
         watch: bool,

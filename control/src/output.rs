@@ -95,9 +95,29 @@ impl Screen {
         }
     }
 
-    /// Writes to standard output. A reader that is gone ends the program, like
-    /// any other filter.
+    /// Writes to standard output. Control characters are escaped, since apps choose many names.
     pub fn print(&self, text: &str) {
+        self.write(&text::escape_controls(text, self.color && self.format != Format::Name));
+    }
+
+    /// Writes a value or a log line of an app: unchanged, unless the output is a terminal.
+    pub fn data(&self, line: &str) {
+        let line = format!("{line}\n");
+        self.write(&if self.terminal { text::escape_controls(&line, false) } else { line });
+    }
+
+    pub fn clear(&self) {
+        self.write("\u{1b}[H\u{1b}[J");
+    }
+
+    /// The height of the terminal, if the output should fit it.
+    pub fn rows(&self) -> Option<usize> {
+        let size = rustix::termios::tcgetwinsize(io::stdout()).ok()?;
+        (!self.is_wide()).then_some(if size.ws_row > 0 { usize::from(size.ws_row) } else { 24 })
+    }
+
+    /// A closed pipe ends the program, like any other filter.
+    fn write(&self, text: &str) {
         let mut out = io::stdout().lock();
         if let Err(error) = out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
             if error.kind() == io::ErrorKind::BrokenPipe {
@@ -114,6 +134,7 @@ impl Screen {
 
     /// A line of progress on standard error. Nobody may be reading there.
     pub fn note(&self, text: &str) {
+        let text = text::escape_controls(text, self.error_color);
         let _ = writeln!(io::stderr().lock(), "{text}");
     }
 

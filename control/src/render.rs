@@ -19,4 +19,5 @@ pub mod shards;
 pub mod table;
 pub mod text;
 pub mod time;
+pub mod top;
 pub mod trace;

@@ -166,7 +166,7 @@ pub enum ChaosCommand {
         lasts: Duration,
     },
     /// Make an actor panic, so that its supervisor restarts it
-    #[command(after_help = "`ctl top` lists the actors.\n\nExamples:\n  \
+    #[command(after_help = "`ctl top --tree` lists the actors.\n\nExamples:\n  \
         ctl chaos crash n2 leader\n  ctl chaos crash n2 role:control/leader")]
     Crash {
         /// The node's name

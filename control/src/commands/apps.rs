@@ -11,7 +11,7 @@ use crate::commands::backup::flush_before_removal;
 use crate::commands::{databases, typos};
 use crate::output::{Exit, Screen, Trouble};
 use crate::render::table::Table;
-use crate::render::{metrics, overview, time};
+use crate::render::{metrics, overview, text, time};
 use crate::wire::encode;
 use crate::{env_file, mutation};
 
@@ -167,7 +167,7 @@ async fn show_metrics(screen: &Screen, client: &Client, app: &str) -> Result<Exi
     );
     let failed = || metrics.iter().filter_map(|it| Some((&it.name, it.problem.as_ref()?)));
     for (name, why) in failed() {
-        screen.note(&format!("{name}: {why}"));
+        screen.note(&text::clean(&format!("{name}: {why}")));
     }
     Ok(Exit::failed_if(failed().next().is_some()))
 }

@@ -37,11 +37,10 @@ pub async fn run(
         }
         Some(CacheCommand::Get { app, key }) => {
             let found: CacheValue = client.get(&path("keys", &app, &key)).await?;
-            if found.value.is_none() {
+            let Some(value) = &found.value else {
                 return Err(Failure::new(Code::NotFound, format!("there is no key {key}")).into());
-            }
-            let text = |found: &CacheValue| found.value.clone().unwrap_or_default();
-            screen.show(&found, |found| vec![text(found)], |found| format!("{}\n", text(found)));
+            };
+            if screen.is_json() { screen.json(&found) } else { screen.data(value) }
         }
         Some(CacheCommand::Set { app, key, value, ttl }) => {
             let ttl_ms = ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX));

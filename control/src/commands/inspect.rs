@@ -19,9 +19,16 @@ pub async fn status(screen: &Screen, client: &Client, watch: bool) -> Result<Exi
     look(screen, client, "/api/v1/status", watch, names, people).await
 }
 
-pub async fn top(screen: &Screen, client: &Client, watch: bool) -> Result<Exit, Trouble> {
+pub async fn top(
+    screen: &Screen,
+    client: &Client,
+    watch: bool,
+    tree: bool,
+) -> Result<Exit, Trouble> {
     let names = |top: &Top| top.nodes.iter().map(|node| node.name.clone()).collect();
-    let people = |top: &Top| overview::top(top, screen.columns(), screen.color);
+    let people = |top: &Top| {
+        crate::render::top::page(top, tree, screen.rows(), screen.columns(), screen.color)
+    };
     look(screen, client, "/api/v1/top", watch, names, people).await
 }
 
@@ -42,8 +49,7 @@ async fn look<T: Serialize + DeserializeOwned + PartialEq>(
                 screen.json_line(&now);
             } else {
                 if watch && screen.terminal {
-                    // Home, then clear what is below.
-                    screen.print("\u{1b}[H\u{1b}[J");
+                    screen.clear();
                 }
                 screen.show(&now, &names, &people);
             }

@@ -60,11 +60,12 @@ fn print(screen: &Screen, line: LogMatch) {
     match screen.format {
         Format::Json => screen.json_line(&line),
         // The bare line, for another program.
-        Format::Name => screen.line(&line.line),
+        Format::Name => screen.data(&line.line),
         Format::Table | Format::Wide => {
             let LogMatch { at_ms, node, source, instance, line, .. } = line;
             let (line, wide) = (LogLine { at_ms, node, source, instance, line }, screen.is_wide());
-            screen.line(&overview::log_line(&line, wide, screen.color, screen.terminal));
+            let text = overview::log_line(&line, wide, screen.color, screen.terminal);
+            if screen.terminal { screen.line(&text) } else { screen.data(&text) }
         }
     }
 }

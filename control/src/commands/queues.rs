@@ -8,8 +8,9 @@ use rung_proto::{Code, Failure};
 
 use crate::args::QueueCommand;
 use crate::client::Client;
-use crate::output::{Exit, Screen, Trouble, now_ms};
-use crate::render::text::counted;
+use crate::output::{Exit, Format, Screen, Trouble, now_ms};
+use crate::render::table::Table;
+use crate::render::text::{clean, counted};
 use crate::render::{databases, queues};
 use crate::wire::encode;
 
@@ -40,14 +41,12 @@ pub async fn run(screen: &Screen, client: &Client, command: QueueCommand) -> Res
         }
         QueueCommand::Peek { queue, jobs } => {
             let found = waiting(client, &queue, jobs).await?;
-            screen.show(&found, bodies, |found| screen.table(&queues::jobs(&found.jobs, now_ms())));
+            show_jobs(screen, &found, &queues::jobs(&found.jobs, now_ms()));
         }
         QueueCommand::Dlq { queue, jobs } => {
             let mut found = waiting(client, &queue, jobs).await?;
             found.jobs.retain(|job| job.died.is_some());
-            screen.show(&found, bodies, |found| {
-                screen.table(&queues::dead_letters(&found.jobs, now_ms()))
-            });
+            show_jobs(screen, &found, &queues::dead_letters(&found.jobs, now_ms()));
         }
         QueueCommand::Purge { queue } => {
             let queue = find(client, &queue).await?;
@@ -83,11 +82,15 @@ pub async fn run(screen: &Screen, client: &Client, command: QueueCommand) -> Res
 }
 
 fn told<T: serde::Serialize>(screen: &Screen, done: &T, text: String) {
-    screen.show(done, |_| vec![text.clone()], |_| format!("{text}\n"));
+    screen.show(done, |_| vec![text.clone()], |_| format!("{}\n", clean(&text)));
 }
 
-fn bodies(found: &WaitingJobs) -> Vec<String> {
-    found.jobs.iter().map(|job| job.body.clone()).collect()
+fn show_jobs(screen: &Screen, found: &WaitingJobs, table: &Table) {
+    match screen.format {
+        Format::Json => screen.json(found),
+        Format::Name => found.jobs.iter().for_each(|job| screen.data(&job.body)),
+        Format::Table | Format::Wide => screen.print(&screen.table(table)),
+    }
 }
 
 fn full_name(queue: &Queue) -> String {

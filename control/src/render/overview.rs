@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use rung_proto::api::{
     App, ControlRole, Event, Instance, LogLine, Node, NodeState, OperationState, RoleCount, Status,
-    Top, Workers,
+    Workers,
 };
 use rung_proto::run::Usage;
 use rung_proto::soft::InstanceState;
 use rung_proto::{InstanceId, Role};
 
 use super::table::{Cell, Table, Tone};
-use super::text::{bytes, clean, percent, words};
+use super::text::{bytes, clean, words};
 use super::{databases, history, operation, time};
 
 pub fn node_state(node: &Node) -> Cell {
@@ -142,7 +142,7 @@ fn usage_cells(usage: Usage) -> [Cell; 3] {
 }
 
 /// One row for each instance that has reported its usage.
-fn usage<'a>(
+pub fn usage<'a>(
     instances: impl Iterator<Item = (InstanceId, String, &'a str, Option<Usage>)>,
 ) -> Table {
     let mut table = Table::new(&["INSTANCE", "APP", "NODE", "MEMORY", "CPU", "PROCESSES"]);
@@ -264,76 +264,7 @@ pub fn app(app: &App, columns: Option<usize>, color: bool) -> String {
         out.push('\n');
         out.push_str(&table.render(columns, color));
     }
-    let workers = app.workers.iter().flat_map(|workers| &workers.instances);
-    for instance in app.web.instances.iter().chain(workers) {
-        if let Some(problem) = &instance.problem {
-            out.push_str(&format!("\ninstance {} on {}\n", instance.id, clean(&instance.node)));
-            for line in problem.lines() {
-                out.push_str(&format!("  {}\n", clean(line)));
-            }
-        }
-    }
     out + &warnings(&history::traffic_warnings(std::slice::from_ref(app)), color)
-}
-
-fn node_usage(top: &Top) -> Table {
-    usage(top.nodes.iter().flat_map(|node| {
-        node.instances.iter().map(|instance| {
-            let name = match &instance.process {
-                Some(worker) => format!("{}/{worker}", instance.app),
-                None => instance.app.clone(),
-            };
-            (instance.id, name, node.name.as_str(), instance.usage)
-        })
-    }))
-}
-
-/// The page of `ctl top`.
-pub fn top(top: &Top, columns: Option<usize>, color: bool) -> String {
-    let mut nodes =
-        Table::new(&["NODE", "CPU", "CORES", "MEMORY", "DISK FREE", "RECEIVED", "SENT", "RUNGD"]);
-    let mut actors =
-        Table::new(&["NODE", "ACTOR", "ROLE", "WAITING", "CAPACITY", "HANDLED", "RESTARTS"]);
-    for node in &top.nodes {
-        let host = &node.host;
-        let used = host.memory_total.saturating_sub(host.memory_available);
-        let cpu_tone = if host.cpu > 0.9 { Tone::Bad } else { Tone::Plain };
-        let disk_low = host.disk_available < host.disk_total / 10;
-        let disk_tone = if disk_low { Tone::Bad } else { Tone::Plain };
-        nodes.row(vec![
-            node.name.as_str().into(),
-            Cell::toned(percent(host.cpu), cpu_tone),
-            host.cores.to_string().into(),
-            format!("{} of {}", bytes(used), bytes(host.memory_total)).into(),
-            Cell::toned(bytes(host.disk_available), disk_tone),
-            bytes(host.network_received).into(),
-            bytes(host.network_sent).into(),
-            bytes(host.process_memory).into(),
-        ]);
-        for actor in &node.actors {
-            // A task has no inbox, so its numbers would say nothing.
-            let inbox = |count: u64| match actor.capacity {
-                0 => Cell::from("-"),
-                _ => count.to_string().into(),
-            };
-            let restarted = if actor.restarts > 0 { Tone::Warning } else { Tone::Plain };
-            actors.row(vec![
-                node.name.as_str().into(),
-                format!("{}{}", "  ".repeat(actor.path.matches('/').count()), actor.name).into(),
-                actor.role.map_or("-", Role::name).into(),
-                inbox(actor.depth),
-                inbox(actor.capacity),
-                inbox(actor.handled),
-                Cell::toned(actor.restarts.to_string(), restarted),
-            ]);
-        }
-    }
-    let mut out = nodes.render(columns, color);
-    for table in [node_usage(top), actors].iter().filter(|table| !table.is_empty()) {
-        out.push('\n');
-        out.push_str(&table.render(columns, color));
-    }
-    out
 }
 
 /// One event on a line.

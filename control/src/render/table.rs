@@ -14,6 +14,13 @@ pub enum Tone {
 }
 
 impl Tone {
+    /// Whether the text starts with a sequence that [`Tone::paint`] writes.
+    pub fn starts(text: &str) -> bool {
+        text.strip_prefix("\u{1b}[").is_some_and(|rest| {
+            ["0m", "31m", "32m", "33m", "90m"].iter().any(|code| rest.starts_with(code))
+        })
+    }
+
     /// Wraps text in the colour.
     pub fn paint(self, text: &str, color: bool) -> String {
         let code = match self {
@@ -35,8 +42,8 @@ pub struct Cell {
 
 impl Cell {
     pub fn toned(text: impl Into<String>, tone: Tone) -> Self {
-        // A cell is one line, whatever an app or a peer put in it.
-        let text = clean(&text.into().replace('\n', " "));
+        let text: String = text.into();
+        let text = Vec::from_iter(text.lines().map(clean)).join("\n");
         Self { text, tone }
     }
 
@@ -57,6 +64,7 @@ pub struct Table {
     rows: Vec<Vec<Cell>>,
 }
 
+const PROBLEM: &str = "PROBLEM";
 const GAP: usize = 2;
 /// No column is made narrower than this to save room.
 const NARROWEST: usize = 6;
@@ -71,12 +79,18 @@ impl Table {
         self.rows.push(cells);
     }
 
+    /// Keeps the first rows, and returns the number of removed ones.
+    pub fn truncate(&mut self, max_rows: usize) -> usize {
+        self.rows.drain(max_rows.min(self.rows.len())..).count()
+    }
+
     pub fn is_empty(&self) -> bool {
         self.rows.is_empty()
     }
 
     /// The table as lines. Where it is wider than `columns`, its widest columns
-    /// are cut and end in `…`.
+    /// are cut and end in `…`. A last column `PROBLEM` is never cut: a cause that does not fit
+    /// follows its row.
     pub fn render(&self, columns: Option<usize>, color: bool) -> String {
         let mut widths: Vec<usize> = self.headings.iter().map(|h| h.chars().count()).collect();
         for row in &self.rows {
@@ -84,14 +98,28 @@ impl Table {
                 *width = (*width).max(cell.width());
             }
         }
+        let problem = (self.headings.last() == Some(&PROBLEM)).then(|| widths.len() - 1);
         if let Some(columns) = columns {
+            if let Some(at) = problem {
+                let used = widths[..at].iter().sum::<usize>() + GAP * at;
+                widths[at] = columns.saturating_sub(used).max(PROBLEM.len());
+            }
             shrink(&mut widths, columns);
         }
         let headings: Vec<Cell> =
             self.headings.iter().map(|h| Cell::toned(*h, Tone::Soft)).collect();
         let mut out = String::new();
-        for row in std::iter::once(&headings).chain(&self.rows) {
-            render_row(&mut out, row, &widths, color);
+        render_row(&mut out, &headings, &widths, color);
+        for row in &self.rows {
+            let overflows = |at: &usize| row.get(*at).is_some_and(|it| it.width() > widths[*at]);
+            let Some(at) = problem.filter(overflows) else {
+                render_row(&mut out, row, &widths, color);
+                continue;
+            };
+            render_row(&mut out, &row[..at], &widths, color);
+            for line in row[at].text.lines() {
+                out.push_str(&format!("  {}\n", row[at].tone.paint(line, color)));
+            }
         }
         out
     }
@@ -113,7 +141,7 @@ fn render_row(out: &mut String, row: &[Cell], widths: &[usize], color: bool) {
     let mut owed = 0;
     for (cell, width) in row.iter().zip(widths) {
         line.extend(std::iter::repeat_n(' ', owed));
-        let shown = cut(&cell.text, *width);
+        let shown = cut(&cell.text.replace('\n', " "), *width);
         owed = width - shown.chars().count() + GAP;
         line.push_str(&cell.tone.paint(&shown, color && !shown.is_empty()));
     }

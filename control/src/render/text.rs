@@ -29,6 +29,21 @@ fn skip_sequence(characters: &mut std::iter::Peekable<std::str::Chars<'_>>) {
     let _ = characters.next_if(|c| ('\u{40}'..='\u{7e}').contains(c));
 }
 
+/// Writes control characters other than newlines and tabs as JSON escapes, so JSON keeps its value.
+/// With `color`, the sequences of [`Tone`] pass.
+pub fn escape_controls(text: &str, color: bool) -> String {
+    let mut out = String::with_capacity(text.len());
+    for (at, character) in text.char_indices() {
+        let is_plain = !character.is_control() || matches!(character, '\n' | '\t');
+        if is_plain || (color && Tone::starts(&text[at..])) {
+            out.push(character);
+        } else {
+            out.push_str(&format!("\\u{:04x}", u32::from(character)));
+        }
+    }
+    out
+}
+
 /// An error as a person reads it.
 pub fn failure(failure: &Failure, color: bool) -> String {
     let mut out = format!("{} {}\n", Tone::Bad.paint("error:", color), clean(&failure.what));
@@ -129,6 +144,16 @@ mod tests {
              \x20 next: fix it and deploy again\n\
              \x20 code: app-failed (see `ctl explain app-failed`)\n"
         );
+    }
+
+    #[test]
+    fn only_the_colors_of_ctl_pass_the_output_filter() {
+        for tone in [Tone::Good, Tone::Warning, Tone::Bad, Tone::Soft] {
+            let painted = tone.paint("é\t\n", true);
+            assert_eq!(escape_controls(&painted, true), painted);
+            assert!(!escape_controls(&painted, false).contains('\u{1b}'));
+        }
+        assert_eq!(escape_controls("\u{1b}[8m\u{9b}2J\r", true), r"\u001b[8m\u009b2J\u000d");
     }
 
     #[test]

@@ -54,8 +54,10 @@ async fn names_are_one_a_line() {
 #[tokio::test]
 async fn tables_look_like_this() {
     let world = World::new().await;
+    let top = world.ctl(&["top"]).await.out;
+    assert!(top.ends_with("31 MB\n\n1 actor restarted; see `ctl top --tree`\n"), "{top}");
     assert_eq!(
-        world.ctl(&["top"]).await.out,
+        world.ctl(&["top", "--tree"]).await.out,
         "\
 NODE  CPU  CORES  MEMORY            DISK FREE  RECEIVED  SENT   RUNGD
 n1    25%  4      2.0 GB of 8.0 GB  40 GB      1.2 MB    98 kB  31 MB
@@ -195,5 +197,19 @@ async fn help_and_completions_need_no_node() {
     for shell in ["bash", "zsh", "fish"] {
         let ran = finish(start(None, &["completions", shell])).await;
         assert!(ran.code == 0 && ran.out.contains("rollback"), "{shell}");
+    }
+}
+
+#[tokio::test]
+async fn no_format_passes_on_terminal_escapes_and_json_keeps_the_name() {
+    let (world, name) = (World::new().await, "a\u{1b}]0;title\u{7}\u{9b}2J\u{7f}");
+    world.fake.state().status.apps[0].name = name.to_owned();
+    for format in ["table", "wide", "name", "json"] {
+        let out = world.ctl(&["app", "ls", "-o", format]).await.out;
+        assert!(out.contains("title"), "{out:?}");
+        assert!(out.chars().all(|it| it == '\n' || !it.is_control()), "{out:?}");
+        if format == "json" {
+            assert_eq!(serde_json::from_str::<serde_json::Value>(&out).unwrap()[0]["name"], name);
+        }
     }
 }

@@ -1,8 +1,9 @@
-use rung_proto::api::{NodeTop, OperationState};
+use rung_proto::api::{NodeTop, OperationState, Top};
 use rung_proto::soft::{ActorStatus, InstanceStatus};
 
 use super::*;
 use crate::fake;
+use crate::render::top;
 
 fn plain(status: &Status) -> String {
     super::status(status, Some(80), false, fake::NOW_MS)
@@ -48,7 +49,7 @@ fn a_table_stays_within_eighty_columns_and_a_wide_one_shows_all() {
     assert!(
         plain(&status)
             .lines()
-            .filter(|l| !l.starts_with("warning"))
+            .filter(|l| !l.starts_with("warning") && !l.starts_with("  x"))
             .all(|line| { line.chars().count() <= 80 })
     );
     let wide = super::status(&status, None, false, fake::NOW_MS);
@@ -142,7 +143,7 @@ INSTANCE  APP     NODE  MEMORY  CPU   PROCESSES
     let status = |id| InstanceStatus::new(InstanceId(id), "photos", 4, InstanceState::Healthy);
     let instances = vec![InstanceStatus { usage, ..status(11) }, status(12)];
     let node = NodeTop { name: "n1".into(), host: Default::default(), actors: vec![], instances };
-    let page = top(&Top { nodes: vec![node] }, Some(80), false);
+    let page = top::page(&Top { nodes: vec![node] }, false, None, Some(80), false);
     assert!(page.ends_with(table), "{page}");
 }
 
@@ -160,7 +161,7 @@ fn top_shows_the_inboxes_of_actors_and_none_for_tasks() {
     let actors = vec![actor("leader-requests", 3, 64, 0), actor("peers", 0, 0, 0)];
     let node =
         NodeTop { name: "n1".to_owned(), host: Default::default(), actors, instances: Vec::new() };
-    let page = super::top(&Top { nodes: vec![node] }, Some(80), false);
+    let page = top::page(&Top { nodes: vec![node] }, true, None, Some(80), false);
     let words = |name: &str| -> Vec<String> {
         let line = page.lines().find(|line| line.contains(name)).expect("a line of the actor");
         line.split_whitespace().map(str::to_owned).collect()
@@ -168,4 +169,38 @@ fn top_shows_the_inboxes_of_actors_and_none_for_tasks() {
     assert_eq!(words("leader-requests"), ["n1", "leader-requests", "-", "3", "64", "0", "0"]);
     assert_eq!(words("peers"), ["n1", "peers", "-", "-", "-", "-", "0"]);
     assert!(page.contains("n1      leader-requests") && page.contains("n1    peers"), "{page}");
+}
+
+#[test]
+fn a_cause_is_never_cut_off() {
+    let mut status = fake::status();
+    let cause = "exit status 1\n| ModuleNotFoundError: No module named 'flask'";
+    status.apps[0].web.instances[0].problem = Some("killed by signal 9".to_owned());
+    status.apps[0].web.instances[1].problem = Some(cause.to_owned());
+    let expected = "\
+11        photos  n1    healthy   4        0         killed by signal 9
+12        photos  n2    starting  4        0
+  exit status 1
+  | ModuleNotFoundError: No module named 'flask'
+";
+    assert!(plain(&status).contains(expected), "{}", plain(&status));
+}
+
+#[test]
+fn top_fits_the_screen_and_keeps_the_busiest_node_and_instance() {
+    let node = |number: u32| {
+        let usage = Some(Usage { memory_bytes: 1, millicpus: number, processes: 1 });
+        let status = InstanceStatus::new(InstanceId(1), "photos", 4, InstanceState::Healthy);
+        let (name, instances) = (format!("n{number}"), vec![InstanceStatus { usage, ..status }]);
+        let mut node = NodeTop { name, host: Default::default(), actors: vec![], instances };
+        node.host.cpu = f64::from(number) / 100.0;
+        node
+    };
+    for count in [1, 8, 9, 60] {
+        let all = Top { nodes: (1..=count).map(node).collect() };
+        let page = top::page(&all, false, Some(24), Some(80), false);
+        assert!(page.lines().count() < 24, "{page}");
+        assert_eq!(page.matches(&format!("n{count} ")).count(), 2, "{page}");
+        assert_eq!(page.contains("omitted"), count > 8, "{page}");
+    }
 }

@@ -78,7 +78,9 @@ impl Chaos {
             Fault::Pause { .. } => pause(lasts),
             Fault::Crash { actor, .. } => host.actors.crash(actor).map_err(|error| {
                 let (code, next) = match error {
-                    CrashError::NotFound(_) => (Code::NotFound, "`ctl top` lists the actors"),
+                    CrashError::NotFound(_) => {
+                        (Code::NotFound, "`ctl top --tree` lists the actors")
+                    }
                     CrashError::Ambiguous { .. } => (Code::Usage, "specify one of these paths"),
                     CrashError::Restarting(_) => (Code::Precondition, "try again in a moment"),
                 };
