@@ -3,12 +3,13 @@
 const assert = require("node:assert/strict");
 const { execFileSync, spawn } = require("node:child_process");
 const { once } = require("node:events");
+const { readFileSync } = require("node:fs");
 const http = require("node:http");
 const { eventually, launch, load, open } = require("./browser.js");
 
 const { CTL, NODE_IP, BALANCER, VIEWER_TOKEN, DEPLOYER_TOKEN, N2_PID } = process.env;
 const OPERATOR_PORT = `https://${NODE_IP}:7443/`;
-const CHANGE_BUTTONS = /^(Scale|Roll back|Promote|Drain|Cordon|Run) /;
+const CHANGE_BUTTONS = /^(Scale|Roll back|Promote|Drain|Cordon|Run|Restart|Add|Edit|Remove) /;
 const QUEUE = "<img src=//outside.test/queue>";
 /** A plan is submitted again if the index has moved. */
 const INDEX_MOVED = /status of 409 .*\/operations$/;
@@ -18,7 +19,7 @@ const status = () => JSON.parse(ctl("status", "-o", "json"));
 
 /** Each page, and what it shows to every role. */
 const PAGES = {
-  "": ["Load balancers", "east", "west", /cannot be lost/],
+  "": ["Load balancers", "east", "west", /^single point of failure$/],
   "apps": ["shop.test"],
   "apps/shop": ["Error rate", "p99"],
   "apps/shop/instances": ["Restarts"],
@@ -38,6 +39,7 @@ const PAGES = {
 const PRIVATE_PAGES = {
   "apps/shop/logs": ["checkout failed: <img src=//outside.test/log onerror=alert(1)></span><script>"],
   "apps/shop/runs": ["echo '<img src=//outside.test/cron>'", "exit status 3"],
+  "apps/shop/variables": ["No variables are set"],
   "backups": ["Off-site backups are not set up"],
   "alerts": ["Receivers", /checks? passed/],
 };
@@ -165,10 +167,15 @@ async function deployerScalesByKeyboard({ browser }) {
   await page.close();
 }
 
-/** Shows the plan of a change, and applies it if `verb` is given. */
-async function change(tab, title, verb) {
+/** Shows the plan of a change, and applies it if `verb` is given. `fields` fills its form. */
+async function change(tab, title, verb, fields) {
   const before = JSON.parse(ctl("op", "ls", "-o", "json")).length;
   await tab.button(title).click();
+  if (fields) {
+    for (const [name, value] of Object.entries(fields)) await tab.page.locator(`dialog [name=${name}]`).fill(value);
+    await tab.save(`form ${title}`);
+    await tab.button("Show plan").click();
+  }
   await tab.page.locator("dialog .plan li").first().waitFor();
   await tab.save(`plan ${title}`);
   assert.equal(JSON.parse(ctl("op", "ls", "-o", "json")).length, before);
@@ -182,6 +189,8 @@ async function change(tab, title, verb) {
 
 async function failureIsExplainedAfterRollback({ admin: tab }) {
   await tab.visit("", /shop has been failing since .* in release 2/);
+  await tab.see(/Web: \d+% of the requests to shop fail/);
+  assert.deepEqual(await tab.page.locator(".tier.bad").evaluateAll((all) => all.map((it) => it.dataset.tier)), ["web"]);
   await tab.visit("apps/shop/releases");
   await change(tab, "Roll back shop to release 1", "Roll back");
   assert.equal(status().apps[0].release, 1);
@@ -194,6 +203,32 @@ async function failureIsExplainedAfterRollback({ admin: tab }) {
   assert.match(tab.page.url(), /logs\?since=\d+&until=\d+/);
   await tab.visit(`apps/shop/logs?grep=${encodeURIComponent("is rea+dy")}`, "shop is ready");
   assert.equal(await tab.page.getByText("checkout failed").count(), 0);
+  tab.check();
+}
+
+async function restartAndEditVariables({ admin: tab }) {
+  const pids = () => status().apps[0].web.instances.filter((it) => it.state === "healthy").map((it) => it.pid);
+  const stored = () => readFileSync(`/proc/${pids()[0]}/environ`, "utf8").split("\0").find((it) => it.startsWith("KEY="));
+  await tab.visit("apps/shop/variables");
+  await change(tab, "Add variable to shop", "Save", { name: "KEY", value: "first" });
+  await change(tab, "Edit KEY", "Save", { value: '"a=<b>"\nü' });
+  const before = pids();
+  await change(tab, "Restart shop", "Restart");
+  assert.ok(pids().every((pid) => !before.includes(pid)));
+  assert.equal(stored(), 'KEY="a=<b>"\nü');
+  await change(tab, "Remove KEY", "Remove");
+  assert.equal(stored(), undefined);
+}
+
+async function graphsFitAYoungCluster({ admin: tab }) {
+  await tab.visit("apps/shop?range=7d", "Error rate");
+  const chart = tab.page.locator("rung-chart").first();
+  await eventually("the middle of the graph has a value", async () => {
+    await tab.page.mouse.move(0, 0);
+    await chart.locator(".u-over").hover();
+    return /\d\d:\d\d:\d\d.*all\s*\d/s.test(await chart.innerText());
+  });
+  await tab.save("young cluster");
   tab.check();
 }
 
@@ -229,6 +264,8 @@ const STEPS = [
   viewerOnAPhone,
   readOnlyPort,
   failureIsExplainedAfterRollback,
+  restartAndEditVariables,
+  graphsFitAYoungCluster,
   promoteAndPlanDrain,
   lossesAreReported,
 ];

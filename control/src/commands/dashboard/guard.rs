@@ -78,6 +78,7 @@ pub fn is_relayed_path(path: &str) -> bool {
         ["status" | "top" | "events" | "doctor" | "history" | "operations" | "login"]
             | ["operations" | "can-lose", _]
             | ["capacity"]
+            | ["apps", _, "env"]
             | ["logs", "search"]
             | ["roles", "db" | "queue" | "cache" | "redis" | "files"]
             | ["roles", "db", _, "shards"]
@@ -89,13 +90,15 @@ pub fn is_relayed_path(path: &str) -> bool {
     )
 }
 
-/// Whether a page makes this change. None of them deletes data.
+/// Whether a page makes this change. None of them deletes a store.
 pub fn is_relayed_change(change: &Change) -> bool {
     match change {
         Change::Promote { consent, .. } => !consent.data_loss,
         Change::ScaleWeb { .. }
         | Change::ScaleProcesses { .. }
         | Change::Rollback { .. }
+        | Change::Restart { .. }
+        | Change::SetEnv { .. }
         | Change::RunCron { .. }
         | Change::Drain { .. }
         | Change::Cordon { .. } => true,

@@ -18,6 +18,7 @@ pub const FILES: &[(&str, &str)] = embed![
     "js/change.js",
     "js/chart.js",
     "js/dom.js",
+    "js/faults.js",
     "js/flow.js",
     "js/format.js",
     "js/history.js",

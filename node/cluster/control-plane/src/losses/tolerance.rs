@@ -66,7 +66,8 @@ impl FailureDomain {
         let lasting = exposed.iter().find(|(_, service)| !is_changing(service, state, view));
         let (name, service) = lasting.or(exposed.first())?;
         let outage = service.outage(|node| domain(node) == Some(*name), state, view);
-        let mut summary = format!("the {} {name} cannot be lost: {outage}", self.noun());
+        let mut summary =
+            format!("the {} {name} is a single point of failure: {outage}", self.noun());
         if exposed.len() > 1 {
             summary += &format!(" ({} services depend on one {})", exposed.len(), self.noun());
         }

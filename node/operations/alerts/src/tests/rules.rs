@@ -170,7 +170,9 @@ fn a_lost_tolerance_fires_only_if_it_lasts() {
     world.machine.state.roles.entry(rung_proto::Role::Control).or_default().want = 3;
     let voter = world.view.voters.pop_last().unwrap();
     assert_eq!(world.after(290), "");
-    assert!(world.after(20).starts_with("the node n1 cannot be lost: the control group"));
+    assert!(
+        world.after(20).starts_with("the node n1 is a single point of failure: the control group")
+    );
     world.view.voters.insert(voter);
     assert_eq!(world.after(70), "");
 }

@@ -28,6 +28,32 @@ export function rollbackButton(app, release) {
   return offer(can.operate(app), "Roll back", { title, change: () => ({ kind: "rollback", app, release }) });
 }
 
+const RESTART_NOTE = "The app's instances are replaced. Files that they wrote outside a volume or a bucket are discarded.";
+
+export function restartButton(app) {
+  return offer(can.operate(app), "Restart", { title: `Restart ${app}`, note: RESTART_NOTE, change: () => ({ kind: "restart", app }) });
+}
+
+/** Without a `name`, the form has a field for it. */
+export function setVariableButton(app, name) {
+  return offer(can.operate(app), name ? "Edit" : "Add variable", {
+    title: name ? `Edit ${name}` : `Add variable to ${app}`,
+    verb: "Save",
+    note: RESTART_NOTE,
+    fields: [
+      ...(name ? [] : [{ name: "name", label: "Name", type: "text", required: true }]),
+      // The stored value is not shown, so an untouched form must not erase it.
+      { name: "value", label: name ? "New value" : "Value", type: "textarea", required: Boolean(name), hint: "Stored exactly as entered, including quotes and line breaks." },
+    ],
+    change: (values) => ({ kind: "set-env", app, set: { [name ?? values.name.trim()]: values.value }, unset: [] }),
+  });
+}
+
+export function unsetVariableButton(app, name) {
+  const change = () => ({ kind: "set-env", app, set: {}, unset: [name] });
+  return offer(can.operate(app), "Remove", { title: `Remove ${name}`, note: RESTART_NOTE, change });
+}
+
 export function runCronButton({ app, name }) {
   const title = `Run ${name} of ${app} now`;
   return offer(can.operate(app), "Run", { title, change: () => ({ kind: "run-cron", app, name }) });

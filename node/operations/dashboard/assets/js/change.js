@@ -14,7 +14,11 @@ const dialog = document.getElementById("dialog");
 let current = null;
 
 dialog.addEventListener("close", () => {
-  if (!dialog.open) current = null;
+  if (!dialog.open) {
+    current = null;
+    // The next form must not inherit what was typed into this one.
+    patch(dialog, []);
+  }
   refresh();
 });
 
@@ -78,6 +82,13 @@ async function submit(change, index, mayRetry) {
   }
 }
 
+function control({ type = "number", value, ...input }) {
+  if (type === "number") return h("input", { type, min: 0, max: 1000, value, ...input });
+  // A browser must neither remember a secret nor send it to a spell checker.
+  const verbatim = { autocomplete: "off", autocapitalize: "off", autocorrect: "off", spellcheck: "false", ...input };
+  return type === "textarea" ? h("textarea", { rows: 3, ...verbatim }, value) : h("input", { type, value, ...verbatim });
+}
+
 function form(state) {
   const onsubmit = (event) => {
     event.preventDefault();
@@ -86,7 +97,7 @@ function form(state) {
   };
   return h("form.stack", { onsubmit },
     state.action.fields.map(({ label, hint, ...input }) => h("label.field", label,
-      h("input", { type: "number", min: 0, max: 1000, ...input, value: state.values?.[input.name] ?? input.value }),
+      control({ ...input, value: state.values?.[input.name] ?? input.value }),
       hint && h("span.muted", hint))),
     footer("Cancel", h("button.button.primary", "Show plan")));
 }
@@ -124,5 +135,5 @@ export function renderDialog() {
   patch(dialog, [h("h2", { id: "dialog-title" }, current.action.title), h("div.stack", { key: current.stage }, STAGES[current.stage](current))]);
   if (!dialog.open) dialog.showModal();
   // The first button never applies the change, so a held Enter key cannot skip the plan.
-  if (!dialog.contains(document.activeElement)) dialog.querySelector("input, button").focus();
+  if (!dialog.contains(document.activeElement)) dialog.querySelector("input, textarea, button").focus();
 }

@@ -1,6 +1,7 @@
 // The picture of how requests flow through the tiers, with their current rates.
 
 import { h } from "./dom.js";
+import { FAILING_RATIO, faults } from "./faults.js";
 import * as format from "./format.js";
 import { latest, readHistory, seriesOf, sparkPaths, total } from "./history.js";
 import { link } from "./route.js";
@@ -11,6 +12,7 @@ const SPARK_MS = 10 * 60_000;
 const MIN_WIDTH_FOR_COLUMNS = 760;
 const TILE_HEIGHT = 70;
 const MAX_NODE_DOTS = 6;
+const MAX_REASONS = 3;
 
 // Each tier follows the first of those that it gets requests `from`.
 const TIERS = [
@@ -30,13 +32,15 @@ const METRICS = [...new Set(TIERS.map((tier) => tier.metric)), "errors"];
 function measure(status, history) {
   // The history of a new cluster is shorter than the graphs.
   const first = Math.max(0, total(history?.series ?? []).findIndex((value) => value != null));
+  const found = faults(status);
   const tiers = TIERS.map((tier) => {
     const values = (metric) => total(seriesOf(history, metric).filter((it) => !tier.label || it.labels.tier === tier.label));
     const nodes = status.nodes.filter((node) => node.roles.includes(tier.id));
-    const errors = tier.metric === "requests" ? latest(values("errors")) : 0;
-    return { ...tier, nodes, errors, values: values(tier.metric).slice(first), rate: latest(values(tier.metric)) };
+    const errors = tier.id === "clients" ? latest(values("errors")) : 0;
+    const reasons = found.filter((fault) => fault.tier === tier.id).map((fault) => fault.reason);
+    return { ...tier, nodes, errors, reasons, values: values(tier.metric).slice(first), rate: latest(values(tier.metric)) };
   });
-  return tiers.filter((tier) => tier.nodes.length || ["clients", "lb", "web"].includes(tier.id));
+  return tiers.filter((tier) => tier.nodes.length || tier.reasons.length || ["clients", "lb", "web"].includes(tier.id));
 }
 
 /** One column for each depth. */
@@ -75,11 +79,16 @@ function edges(tiers, layout) {
   }));
 }
 
-const isFailing = (tier) => tier.errors > 0 && tier.errors >= 0.05 * tier.rate;
+const isFailing = (tier) => tier.reasons.length > 0;
+
+function explanation({ title, reasons }) {
+  const more = reasons.length > MAX_REASONS && `; and ${reasons.length - MAX_REASONS} more`;
+  return h("p", h("strong", `${title}: `), reasons.slice(0, MAX_REASONS).join("; "), more, ".");
+}
 
 function tile(tier) {
   const { id, title, x, y, width, nodes, rate, noun } = tier;
-  const isDown = id !== "clients" && !nodes.some((node) => node.state === "alive");
+  const isDown = nodes.length > 0 && !nodes.some((node) => node.state === "alive");
   const shown = [...nodes].sort((a, b) => (a.state === "alive") - (b.state === "alive")).slice(0, width < 160 ? 3 : MAX_NODE_DOTS);
   const where = nodes.map((node) => `${node.name} (${node.state})`).join(", ");
   return h("a.tier", { key: id, href: link([tier.page]), class: (isDown || isFailing(tier)) && "bad", "data-tier": id },
@@ -89,7 +98,7 @@ function tile(tier) {
       h("g", { transform: `translate(8 ${TILE_HEIGHT - 22})` }, sparkPaths(tier.values, width - 16, 16)),
       h("text.tier-name", { x: 12, y: 20 }, title),
       h("text.tier-rate", { x: 12, y: 41 }, format.number(rate), h("tspan", ` ${noun}/s`),
-        isFailing(tier) && h("tspan.bad", ` ${format.percent(tier.errors / rate)} 5xx`)),
+        tier.errors > 0 && tier.errors >= FAILING_RATIO * rate && h("tspan.bad", ` ${format.percent(tier.errors / rate)} 5xx`)),
       shown.map((node, index) => h("circle", { class: toneOf(node.state), r: 3, cy: 16, cx: width - 13 - index * 9 }))));
 }
 
@@ -101,6 +110,7 @@ export function flow(status) {
   const silent = resource.value?.gaps.filter((gap) => gap.to_ms >= resource.value.end_ms).map((gap) => gap.node) ?? [];
   return h("div.card.flow",
     h("svg", { viewBox: `-2 -2 ${width + 4} ${layout.height + 4}`, role: "group", "aria-label": "Request flow" }, edges(tiers, layout), tiers.map(tile)),
+    tiers.filter(isFailing).map(explanation),
     !can.inspect() && h("p.muted", "Your role does not permit reading the rates of the whole cluster."),
     resource.failure && h("p.muted", `The rates are unknown: ${resource.failure.what}.`),
     silent.length > 0 && h("p.muted", `The rates lack the share of ${silent.join(", ")}.`));

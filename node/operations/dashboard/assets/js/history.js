@@ -3,19 +3,44 @@
 import { queryString } from "./api.js";
 import "./chart.js";
 import { h } from "./dom.js";
-import { period } from "./route.js";
+import { RANGES, period } from "./route.js";
 import { can } from "./session.js";
 import { read } from "./store.js";
 import { forbidden, loaded } from "./ui.js";
 
 const MAX_LINES = 8;
+const MIN_STEPS = 6;
+/** Charts compare histories by identity. */
+const trimmed = new WeakMap();
 
 /** The history of the selected period, or of the `last` milliseconds. */
 export function readHistory(metrics, { app, node, by, last } = {}) {
   const selected = last ? { last } : period();
-  const range = { last: selected.last, since: selected.since, until: selected.until };
-  const everyMs = range.last <= 3_600_000 ? 10_000 : 60_000;
-  return read(`history${queryString({ metrics: metrics.join(), app, node, by, ...range })}`, { everyMs });
+  const readRange = (range) => {
+    const everyMs = range.last <= 3_600_000 ? 10_000 : 60_000;
+    return read(`history${queryString({ metrics: metrics.join(), app, node, by, ...range })}`, { everyMs });
+  };
+  if (!selected.last) return readRange(selected);
+  const whole = trim(readRange({ last: selected.last }));
+  // A shorter range has a finer resolution, so a young cluster gets more than a few points.
+  const shorter = whole.value && Object.values(RANGES).find((it) => it >= Math.max(RANGES["1h"], whole.value.age_ms));
+  const finer = shorter < selected.last && trim(readRange({ last: shorter }));
+  return finer.value ? finer : whole;
+}
+
+/** Removes the steps before the first sample, gap or marker. `age_ms` is the time since then. */
+function trim(resource) {
+  const history = resource.value;
+  if (!history?.series.length) return resource;
+  if (!trimmed.has(history)) {
+    const { start_ms, end_ms, step_ms, series, gaps, markers } = history;
+    const samples = series.map((it) => it.values.findIndex((value) => value != null)).filter((index) => index >= 0);
+    const first = Math.min(end_ms, start_ms + Math.min(...samples) * step_ms, ...gaps.map((it) => it.from_ms), ...markers.map((it) => it.at_ms));
+    const steps = Math.max(0, Math.floor((Math.min(first, end_ms - MIN_STEPS * step_ms) - start_ms) / step_ms));
+    const rest = series.map((it) => ({ ...it, values: it.values.slice(steps) }));
+    trimmed.set(history, { ...history, start_ms: start_ms + steps * step_ms, age_ms: end_ms - first, series: rest });
+  }
+  return { ...resource, value: trimmed.get(history) };
 }
 
 export const seriesOf = (history, metric) => history?.series.filter((series) => series.metric === metric) ?? [];

@@ -45,7 +45,7 @@ export function lossVerdict(name) {
   const reasons = [...value.breaks, ...value.costs];
   const summary = value.breaks.length ? format.plural(value.breaks.length, "consequence") : format.plural(reasons.length, "temporary effect");
   return [
-    value.breaks.length ? badge("cannot be lost", "warn") : badge("can be lost", "good"),
+    value.breaks.length ? badge("single point of failure", "warn") : badge("redundant", "good"),
     reasons.length > 0 && h("details.reasons", h("summary", `If ${name} fails: ${summary}`), h("ul", reasons.map((reason) => h("li", prose(reason))))),
   ];
 }

@@ -1,8 +1,9 @@
 // One app: its graphs, instances and releases.
 
-import { rollbackButton, scaleButton } from "../actions.js";
+import { restartButton, rollbackButton, scaleButton, setVariableButton, unsetVariableButton } from "../actions.js";
 import { encoded } from "../api.js";
 import { h } from "../dom.js";
+import { FAILING_RATIO, errorRatio } from "../faults.js";
 import * as format from "../format.js";
 import { graph, graphs, readHistory, seriesOf } from "../history.js";
 import { incidentNotice, newestIncidents } from "../incidents.js";
@@ -13,16 +14,14 @@ import { ago, badge, choices, dots, empty, forbidden, heading, loaded, muted, pe
 import { logsTab } from "./logs.js";
 import { runsTab } from "./runs.js";
 
-const FAILING_RATIO = 0.05;
-const errorRatio = ({ traffic }) => (traffic?.requests ? traffic.errors / traffic.requests : null);
-
 export function appBadges(app) {
+  if (!app.release) return [badge("not deployed", "warn")];
   const { healthy, want } = app.web;
   const health = () => {
     if (app.maintenance) return badge("maintenance", "warn");
     if (want > 0 && healthy === 0) return badge("down", "bad");
     if (errorRatio(app) >= FAILING_RATIO) return badge("failing", "bad");
-    return healthy < want ? badge("degraded", "warn") : badge("healthy", "good");
+    return [app.web, ...(app.workers ?? [])].some((it) => it.healthy < it.want) ? badge("degraded", "warn") : badge("healthy", "good");
   };
   return [badge(`release ${app.release}`), health()];
 }
@@ -102,10 +101,23 @@ function releasesTab(app) {
   }));
 }
 
+function variablesTab({ name: app }) {
+  const list = (variables) => table(variables, (it) => it.name, {
+    Name: (it) => h("code", it.name),
+    Added: (it) => ago(it.set_at_ms),
+    Actions: can.operate(app) && ((it) => [setVariableButton(app, it.name), " ", unsetVariableButton(app, it.name)]),
+  });
+  return section("Variables", [
+    h("p.muted", "Values are never shown. These variables override those in rung.toml."),
+    loaded(read(encoded`apps/${app}/env`), (variables) => (variables.length ? list(variables) : empty("No variables are set."))),
+  ], setVariableButton(app));
+}
+
 const TABS = {
   graphs: { title: "Graphs", render: graphsTab, hasPeriod: true },
   instances: { title: "Instances", render: instancesTab },
   releases: { title: "Releases", render: releasesTab },
+  variables: { title: "Variables", render: variablesTab, isPrivate: true },
   logs: { title: "Logs", render: logsTab, hasPeriod: true, isPrivate: true },
   runs: { title: "Runs and cron jobs", render: runsTab, isPrivate: true },
 };
@@ -117,7 +129,7 @@ export function appPage(status, name, selected = "graphs") {
   const tabs = Object.entries(TABS).filter(([, tab]) => !tab.isPrivate || can.readPrivate(name));
   const tab = tabs.find(([id]) => id === selected)?.[1];
   return [
-    heading(name, { parent, badges: appBadges(app), subtitle: app.domain, controls: tab?.hasPeriod && periodPicker() }),
+    heading(name, { parent, badges: appBadges(app), subtitle: app.domain, controls: [tab?.hasPeriod && periodPicker(), app.release > 0 && restartButton(name)] }),
     choices("Sections", tabs.map(([id, { title }]) => [title, link(["apps", name, id]), id === selected]), "nav.tabs"),
     h("div.stack.wide", { key: selected }, tab ? tab.render(app) : empty("There is no such section, or your role may not open it.")),
   ];

@@ -1,0 +1,27 @@
+// Attributes failures to tiers. Load balancers count the 5xx responses, but rarely cause them.
+
+export const FAILING_RATIO = 0.05;
+export const errorRatio = ({ traffic }) => (traffic?.requests ? traffic.errors / traffic.requests : null);
+
+/** By the first word of a limit's name. Other limits start with the name of their tier. */
+const TIER_OF_LIMIT = { http: "lb", postgres: "db", s3: "files" };
+const isDown = ({ want, healthy }) => want > 0 && healthy === 0;
+
+/** Returns `{ tier, reason }` for each failure in the cluster's status. */
+export function faults(status) {
+  const found = [];
+  const add = (tier, reason) => found.push({ tier, reason });
+  const unavailable = new Set(status.db.filter((shard) => !shard.primary).map((shard) => shard.database));
+  for (const name of unavailable) add("db", `${name} has no primary`);
+  for (const { subject, summary } of (status.alerts ?? []).filter((alert) => alert.rule === "limit-reached")) {
+    const [word] = subject.split("/").at(-1).split("-");
+    add(TIER_OF_LIMIT[word] ?? word, summary);
+  }
+  // An app that has lost its database is a victim.
+  for (const app of status.apps.filter((it) => it.release && !it.maintenance && !unavailable.has(it.name))) {
+    if (isDown(app.web)) add("web", `${app.name} has no healthy instance`);
+    else if (errorRatio(app) >= FAILING_RATIO) add("web", `${Math.round(100 * errorRatio(app))}% of the requests to ${app.name} fail`);
+    for (const worker of (app.workers ?? []).filter(isDown)) add("worker", `${app.name}/${worker.name} has no healthy instance`);
+  }
+  return found;
+}
