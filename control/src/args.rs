@@ -46,7 +46,7 @@ pub use self::dashboard::DashboardArguments;
 pub use self::data_centers::{ChaosCommand, DcCommand, LinkArguments};
 pub use self::databases::DbCommand;
 pub use self::db_upgrade::DbUpgradeArguments;
-pub use self::deploy::DeployArguments;
+pub use self::deploy::{DeployArguments, Variant};
 pub use self::dns::{DnsCommand, DnsImport};
 pub use self::files::{CopyArguments, FilesCommand};
 pub use self::history::HistoryArguments;

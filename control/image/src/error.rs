@@ -25,6 +25,8 @@ pub enum ImageError {
     Unsupported(&'static str),
     #[error("there is no image for linux/{wanted}, only for {available:?}")]
     Platform { wanted: String, available: Vec<String> },
+    #[error("the nodes that run apps have different architectures: {0}")]
+    MixedNodes(String),
     #[error("the archive or index contains {0} images for this platform; export only one")]
     Ambiguous(usize),
     #[error("the image is damaged: expected the digest {expected}, got {actual}")]
@@ -92,6 +94,10 @@ impl From<ImageError> for Failure {
             ImageError::Platform { .. } => {
                 (Code::InvalidBundle, "build the image for the platform of the nodes")
             }
+            ImageError::MixedNodes(_) => (
+                Code::Precondition,
+                "limit the roles web and worker to one architecture, with `ctl role rm NODE ROLE`",
+            ),
             ImageError::TooLarge { .. } => (Code::InvalidBundle, "build a smaller image"),
             _ => (Code::InvalidBundle, "export the image again with `docker save`"),
         };

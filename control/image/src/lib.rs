@@ -26,7 +26,7 @@ use rung_proto::Digest;
 
 pub use error::ImageError;
 pub use manifest::Template;
-pub use oci::{Config, local_architecture};
+pub use oci::{Config, architecture};
 pub use reference::Reference;
 pub use registry::{Challenge, RegistryError, RegistryOptions};
 pub use tree::Tree;

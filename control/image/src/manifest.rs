@@ -1,5 +1,7 @@
 //! Combines the user's `rung.toml` with an image's configuration.
 
+use std::path::Path;
+
 use rung_bundle::manifest::MAX_BYTES;
 use rung_bundle::{Manifest, ManifestError, check_variable, parse_manifest, text};
 use rung_proto::Digest;
@@ -12,8 +14,8 @@ use crate::{Config, ImageError};
 #[derive(Clone, Debug)]
 pub struct Template {
     table: Table,
-    /// The file as parsed, with a placeholder for a missing command.
-    manifest: Manifest,
+    /// The file as parsed, with placeholders for the image and a missing command.
+    pub manifest: Manifest,
     needs_command: bool,
 }
 
@@ -44,6 +46,8 @@ impl Template {
         let (offset, addition) = placeholder.unwrap_or((0, ""));
         let mut complete = text.clone();
         complete.insert_str(offset, addition);
+        // Directories are absolute only in a manifest with an image.
+        complete += &format!("\n[image]\nlayer = '{}'", Digest([0; 32]));
         let manifest = parse_manifest(&complete).map_err(|mut error| {
             let added = addition.matches('\n').count();
             error.line =
@@ -104,14 +108,20 @@ impl Template {
                 config.tcp_ports
             ));
         }
-        if !config.volumes.is_empty() {
+        let lost: Vec<_> = config.volumes.iter().filter(|path| !self.stores(path)).collect();
+        if !lost.is_empty() {
             warnings.push(format!(
-                "the image declares the volumes {:?}; files written there are lost when the \
-                 process exits",
-                config.volumes
+                "the image declares the volumes {lost:?}; files written there are lost when the \
+                 process exits, unless `dirs` in [volume] or [files] lists them"
             ));
         }
         warnings
+    }
+
+    fn stores(&self, path: &str) -> bool {
+        let sections = ["files", "volume"].into_iter();
+        let dirs = sections.filter_map(|name| self.table.get(name)?.get("dirs")?.as_array());
+        dirs.flatten().filter_map(Value::as_str).any(|dir| Path::new(path).starts_with(dir))
     }
 
     fn takes_port(&self) -> bool {
@@ -194,6 +204,21 @@ mod tests {
         assert_eq!((manifest.web.command.as_str(), manifest.web.port), ("own", None));
         assert!(!manifest.env.contains_key("A"));
         assert!(!completed("name = 'a'\n[worker.w]\ncommand = 'x'").has_web());
+    }
+
+    #[test]
+    fn only_volumes_outside_the_stored_directories_are_lost() {
+        let text = format!("{HEAD}[files]\ndirs = ['/data/']");
+        assert_eq!(completed(&text).bucket.unwrap().dirs, ["/data"]);
+        let config = Config {
+            argv: Vec::new(),
+            env: Default::default(),
+            workdir: "/".to_owned(),
+            tcp_ports: Default::default(),
+            volumes: ["/data", "/data/a", "/database"].map(String::from).into(),
+        };
+        let warnings = Template::read(text.as_bytes()).unwrap().warnings(&config);
+        assert!(warnings[0].contains(r#"["/database"]"#), "{warnings:?}");
     }
 
     #[test]

@@ -91,16 +91,25 @@ struct RootFs {
     diff_ids: Option<Vec<OciDigest>>,
 }
 
-/// This machine's architecture, as images name it.
-pub fn local_architecture() -> &'static str {
-    match std::env::consts::ARCH {
+/// The OCI name of the architecture of the nodes' `platforms`. Older nodes report none, and are
+/// assumed to match this machine.
+///
+/// # Errors
+/// When the nodes have several architectures.
+pub fn architecture(platforms: &[String]) -> Result<&str, ImageError> {
+    let mut all = platforms.iter().filter_map(|platform| platform.split('-').next());
+    let first = all.next().unwrap_or(std::env::consts::ARCH);
+    if all.any(|other| other != first) {
+        return Err(ImageError::MixedNodes(platforms.join(", ")));
+    }
+    Ok(match first {
         "x86_64" => "amd64",
         "aarch64" => "arm64",
         "x86" => "386",
         "powerpc64" => "ppc64le",
         "loongarch64" => "loong64",
         other => other,
-    }
+    })
 }
 
 impl Platform {

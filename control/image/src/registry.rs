@@ -2,18 +2,20 @@
 
 mod auth;
 mod client;
+mod download;
 
 use std::env;
 use std::io::Read;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use http::header::{LOCATION, WWW_AUTHENTICATE};
+use http::header::{LOCATION, RETRY_AFTER, WWW_AUTHENTICATE};
 use http::{HeaderValue, StatusCode, Uri};
 use serde::Deserialize;
 
 pub use auth::Challenge;
 use client::{Client, Response};
+use download::Download;
 
 use crate::oci::{self, Store};
 use crate::reference::is_loopback;
@@ -37,7 +39,7 @@ pub enum RegistryError {
     #[error("the registry does not have {0}")]
     NotFound(String),
     #[error("the registry responded with {status}: {body:?}")]
-    Status { status: StatusCode, body: String },
+    Status { status: StatusCode, body: String, retry_after: Option<Duration> },
     #[error("the registry refers to {0} without HTTPS")]
     Insecure(String),
     #[error("the registry sent {0}")]
@@ -55,6 +57,8 @@ pub struct RegistryOptions {
     pub ca_file: Option<PathBuf>,
     /// The timeout for a response's headers, and for each part of its body.
     pub timeout: Duration,
+    /// The pause before the first retry. Each further retry doubles it.
+    pub retry_delay: Duration,
 }
 
 impl RegistryOptions {
@@ -66,12 +70,14 @@ impl RegistryOptions {
             docker_config: docker.map(|directory| directory.join("config.json")),
             ca_file: path("SSL_CERT_FILE"),
             timeout: Duration::from_secs(60),
+            retry_delay: Duration::from_millis(500),
         }
     }
 }
 
 pub(crate) struct Registry {
     client: Client,
+    retry_delay: Duration,
     reference: Reference,
     credentials: Option<HeaderValue>,
     authorization: Option<HeaderValue>,
@@ -89,6 +95,7 @@ impl Registry {
         let credentials = config.map(|path| auth::credentials(path, &reference.registry));
         Ok(Self {
             client: Client::new(options)?,
+            retry_delay: options.retry_delay,
             reference: reference.clone(),
             credentials: credentials.transpose()?.flatten(),
             authorization: None,
@@ -99,34 +106,38 @@ impl Registry {
     pub fn root(&mut self) -> Result<Vec<u8>, ImageError> {
         let Reference { tag, digest, .. } = self.reference.clone();
         let version = digest.as_ref().map_or(tag, ToString::to_string);
-        let bytes = oci::read_document(self.get(&format!("manifests/{version}"))?)?;
+        let bytes = oci::read_document(Download::new(self, format!("manifests/{version}")))?;
         digest.map_or(Ok(()), |digest| digest.verify(&bytes))?;
         Ok(bytes)
     }
 
     /// Authenticates whenever the registry demands it: tokens expire during long pulls.
-    fn get(&mut self, path: &str) -> Result<Response, RegistryError> {
+    fn get(&mut self, path: &str, offset: u64) -> Result<Response, RegistryError> {
         let Reference { registry, repository, tls, .. } = &self.reference;
         let scheme = if *tls { "https" } else { "http" };
         let url = parse_url(&format!("{scheme}://{registry}/v2/{repository}/{path}"))?;
-        let (mut response, is_same_origin) = self.follow(&url, self.authorization.as_ref())?;
+        let (mut response, is_same_origin) =
+            self.follow(&url, self.authorization.as_ref(), offset)?;
         if response.status == StatusCode::UNAUTHORIZED && is_same_origin {
             self.authorization = Some(self.authenticate(&response)?);
-            response = self.follow(&url, self.authorization.as_ref())?.0;
+            response = self.follow(&url, self.authorization.as_ref(), offset)?.0;
         }
         self.check(response)
     }
 
     fn check(&self, response: Response) -> Result<Response, RegistryError> {
         match response.status {
-            StatusCode::OK => Ok(response),
+            StatusCode::OK | StatusCode::PARTIAL_CONTENT => Ok(response),
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Err(self.denied()),
             StatusCode::NOT_FOUND => Err(RegistryError::NotFound(self.reference.to_string())),
             status => {
+                let seconds = response.headers.get(RETRY_AFTER).and_then(|it| it.to_str().ok());
+                let retry_after = seconds.and_then(|it| it.parse().ok()).map(Duration::from_secs);
                 // The status is the error. The body only adds detail.
                 let mut body = Vec::new();
                 let _ = response.take(300).read_to_end(&mut body);
-                Err(RegistryError::Status { status, body: String::from_utf8_lossy(&body).into() })
+                let body = String::from_utf8_lossy(&body).into();
+                Err(RegistryError::Status { status, body, retry_after })
             }
         }
     }
@@ -140,11 +151,14 @@ impl Registry {
     fn authenticate(&self, response: &Response) -> Result<HeaderValue, RegistryError> {
         let mut headers = response.headers.get_all(WWW_AUTHENTICATE).iter();
         let challenge = headers.find_map(|header| Challenge::parse(header.to_str().ok()?));
-        let Some(Challenge::Bearer { realm, service }) = challenge else {
+        let Some(Challenge::Bearer { realm, service, scope }) = challenge else {
             return self.credentials.clone().ok_or_else(|| self.denied());
         };
-        let url = auth::token_url(&realm, service.as_deref(), &self.reference.repository);
-        let response = self.check(self.follow(&parse_url(&url)?, self.credentials.as_ref())?.0)?;
+        let scope =
+            scope.unwrap_or_else(|| format!("repository:{}:pull", self.reference.repository));
+        let url = auth::token_url(&realm, service.as_deref(), &scope);
+        let response =
+            self.check(self.follow(&parse_url(&url)?, self.credentials.as_ref(), 0)?.0)?;
         let token = oci::read_document(response).ok().and_then(|json| {
             let Token { token, access_token } = serde_json::from_slice(&json).ok()?;
             auth::header("Bearer", &token.filter(|token| !token.is_empty()).or(access_token)?)
@@ -158,6 +172,7 @@ impl Registry {
         &self,
         first: &Uri,
         authorization: Option<&HeaderValue>,
+        offset: u64,
     ) -> Result<(Response, bool), RegistryError> {
         let mut url = first.clone();
         for _ in 0..=MAX_REDIRECTS {
@@ -170,7 +185,7 @@ impl Registry {
                 return Err(RegistryError::Insecure(host.to_owned()));
             }
             let is_same = (url.scheme(), url.authority()) == (first.scheme(), first.authority());
-            let response = self.client.get(&url, authorization.filter(|_| is_same))?;
+            let response = self.client.get(&url, authorization.filter(|_| is_same), offset)?;
             let location = response.headers.get(LOCATION).and_then(|value| value.to_str().ok());
             match location.filter(|_| response.status.is_redirection()) {
                 Some(location) => url = redirect(&url, location)?,
@@ -183,11 +198,11 @@ impl Registry {
 
 impl Store for Registry {
     fn blob(&mut self, name: &str) -> Result<Box<dyn Read + '_>, ImageError> {
-        Ok(Box::new(self.get(&format!("blobs/{name}"))?))
+        Ok(Box::new(Download::new(self, format!("blobs/{name}"))))
     }
 
     fn manifest(&mut self, digest: &OciDigest) -> Result<Box<dyn Read + '_>, ImageError> {
-        Ok(Box::new(self.get(&format!("manifests/{digest}"))?))
+        Ok(Box::new(Download::new(self, format!("manifests/{digest}"))))
     }
 }
 

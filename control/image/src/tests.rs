@@ -206,7 +206,12 @@ fn archive_of(files: impl IntoIterator<Item = (String, Vec<u8>)>) -> Vec<u8> {
 }
 
 fn options() -> RegistryOptions {
-    RegistryOptions { docker_config: None, ca_file: None, timeout: Duration::from_secs(30) }
+    RegistryOptions {
+        docker_config: None,
+        ca_file: None,
+        timeout: Duration::from_secs(30),
+        retry_delay: Duration::ZERO,
+    }
 }
 
 fn load(
@@ -243,4 +248,12 @@ fn all_archive_formats_give_the_same_files_and_are_verified() {
     for other in [Vec::new(), vec![b'x'; 2000], layer(&["bin/sh*1"])] {
         assert!(matches!(load_archive(&other, "amd64"), Err(ImageError::NotAnImage(_))));
     }
+}
+
+#[test]
+fn the_nodes_select_the_architecture() {
+    let platforms = ["aarch64-debian-12", "aarch64-arch", "x86_64-debian-12"].map(String::from);
+    assert_eq!(crate::architecture(&platforms[..2]).unwrap(), "arm64");
+    assert_eq!(crate::architecture(&platforms[2..]).unwrap(), "amd64");
+    assert!(matches!(crate::architecture(&platforms), Err(ImageError::MixedNodes(_))));
 }

@@ -16,10 +16,12 @@ use super::ChangeOptions;
     ctl deploy\n  \
     ctl deploy --env-file .env\n  \
     ctl deploy --image ghcr.io/acme/shop:1.4\n  \
+    ctl deploy --as shop-pr-7 --domain pr-7.example.org --expires 7d\n  \
+    ctl deploy rung.staging.toml\n  \
     ctl deploy --dry-run ."
 )]
 pub struct DeployArguments {
-    /// The app's directory
+    /// The app's directory, or a manifest in it to use instead of rung.toml
     #[arg(default_value = ".")]
     pub folder: PathBuf,
     /// Set the NAME=VALUE lines of this file, or of standard input with -, together with the new
@@ -30,5 +32,24 @@ pub struct DeployArguments {
     #[arg(long, value_name = "FILE|REFERENCE")]
     pub image: Option<String>,
     #[command(flatten)]
+    pub variant: Variant,
+    #[command(flatten)]
     pub options: ChangeOptions,
+}
+
+#[derive(Args, Debug, Default)]
+pub struct Variant {
+    /// Deploy as a separate app, with its own stores and secrets
+    #[arg(long = "as", value_name = "APP")]
+    pub name: Option<String>,
+    /// The domain of that app; can be repeated
+    #[arg(long, requires = "name")]
+    pub domain: Vec<String>,
+    /// The private service that it calls for an entry of `[services]`; can be repeated
+    #[arg(long, value_name = "VARIABLE=APP", requires = "name")]
+    pub service: Vec<String>,
+    /// Remove the app and its data this long after the deploy, such as 7d; only for a new app or a
+    /// preview
+    #[arg(long, value_name = "TIME")]
+    pub expires: Option<String>,
 }

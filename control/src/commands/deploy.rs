@@ -1,5 +1,7 @@
 //! `ctl deploy`: packs a folder, uploads the bundle, and deploys it.
 
+mod variant;
+
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Seek};
@@ -24,16 +26,20 @@ pub async fn run(
     client: &Client,
     arguments: DeployArguments,
 ) -> Result<Exit, Trouble> {
-    let DeployArguments { folder, env_file, image, options } = arguments;
+    let DeployArguments { folder: path, env_file, image, variant, options } = arguments;
+    let variant::Selected { folder, rung_toml, notes } =
+        variant::select(&path, &variant, image.is_some())?;
+    notes.iter().for_each(|note| screen.note(&clean(note)));
     let set = env_file.as_deref().map(|path| read_variables(screen, path)).transpose()?;
     // Standard input may be redirected from a file in the folder.
     let excluded =
         env_file.map(|path| if path == Path::new("-") { "/dev/stdin".into() } else { path });
+    let excluded = excluded.into_iter().chain(path.is_file().then_some(path));
     let source =
         ReleaseSource { commit: super::releases::commit(&folder).await, image: image.clone() };
     let (packed, file) = match image {
-        Some(image) => super::image::pack(screen, client, &folder, &image).await?,
-        None => pack(screen, folder.clone(), excluded.into_iter().collect()).await?,
+        Some(image) => super::image::pack(screen, client, &folder, &rung_toml, &image).await?,
+        None => pack(screen, folder.clone(), rung_toml, excluded.collect()).await?,
     };
     describe(screen, &packed);
     if let Some(build) = &packed.manifest.build {
@@ -59,14 +65,21 @@ fn read_variables(screen: &Screen, path: &Path) -> Result<BTreeMap<String, Strin
 async fn pack(
     screen: &Screen,
     folder: PathBuf,
+    rung_toml: Vec<u8>,
     excluded: Vec<PathBuf>,
 ) -> Result<(Packed, File), Trouble> {
     let (report, progress) = watch::channel((0, 0));
     let packing = tokio::task::spawn_blocking(move || {
         let mut file = tempfile::tempfile().map_err(disk_failed)?;
         let mut report = |done, total| report.send_modify(|it| *it = (done, total));
-        let packed =
-            rung_bundle::pack_with(&folder, &mut file, &Limits::default(), &excluded, &mut report)?;
+        let packed = rung_bundle::pack_with(
+            &folder,
+            &rung_toml,
+            &mut file,
+            &Limits::default(),
+            &excluded,
+            &mut report,
+        )?;
         Ok::<_, Failure>((packed, file))
     });
     let status = || {
@@ -82,6 +95,10 @@ fn describe(screen: &Screen, packed: &Packed) {
     let short: String = packed.digest.to_string().chars().take(12).collect();
     let noun = if entries == 1 { "entry" } else { "entries" };
     screen.note(&format!("packed {name}: {entries} {noun}, {size}, bundle {short}"));
+    if let Some(ttl_ms) = packed.manifest.ttl_ms {
+        let time = rung_duration::format(std::time::Duration::from_millis(ttl_ms));
+        screen.note(&format!("{name} is a preview: it expires with its data in {time}"));
+    }
     for warning in &packed.warnings {
         screen.note(&format!("warning: {}", clean(warning)));
     }

@@ -5,10 +5,11 @@ use std::io::Read;
 use std::path::Path;
 
 use rung_bundle::error_pages::MAX_PAGE_BYTES;
-use rung_bundle::manifest::{FILE_NAME, MAX_BYTES};
+use rung_bundle::manifest::FILE_NAME;
 use rung_bundle::{Limits, PackError, Packed};
 use rung_image::{Flattened, Image, ImageError, Progress, RegistryOptions, Source, Template};
 use rung_proto::Failure;
+use rung_proto::api::Status;
 use tokio::sync::watch;
 
 use crate::client::Client;
@@ -21,23 +22,26 @@ struct Converted {
     bundle: (Packed, File),
 }
 
-/// Uploads the image's layer and returns the bundle to deploy. Only `rung.toml` and its error
-/// pages are read from `folder`.
+/// Uploads the image's layer and returns the bundle to deploy. Only error pages are read
+/// from `folder`.
 pub async fn pack(
     screen: &Screen,
     client: &Client,
     folder: &Path,
+    rung_toml: &[u8],
     image: &str,
 ) -> Result<(Packed, File), Trouble> {
     let source = Source::parse(image).map_err(Failure::from)?;
-    let template = read_template(folder).map_err(Failure::from)?;
+    let template = Template::read(rung_toml).map_err(Failure::from)?;
+    let platforms = client.get::<Status>("/api/v1/status").await?.cluster.platforms;
+    let architecture = rung_image::architecture(&platforms).map_err(Failure::from)?.to_owned();
     let bundle_folder = copy_error_pages(folder, &template).map_err(Failure::from)?;
     if let Source::Registry(reference) = &source {
         screen.note(&format!("pulling {reference}"));
     }
     let (report, status) = watch::channel("reading the image".to_owned());
     let converting = tokio::task::spawn_blocking(move || {
-        convert(&source, &template, bundle_folder.path(), &mut |progress| {
+        convert(&source, &architecture, &template, bundle_folder.path(), &mut |progress| {
             report.send_replace(match progress {
                 Progress::Reading { layer, layers, size } => {
                     format!("reading layer {layer} of {layers}, {}", bytes(size))
@@ -52,16 +56,6 @@ pub async fn pack(
     screen.note(&format!("flattened the image: {} entries, {}", layer.entries, bytes(layer.bytes)));
     super::deploy::upload(screen, client, file, layer.bytes).await?;
     Ok(bundle)
-}
-
-fn read_template(folder: &Path) -> Result<Template, PackError> {
-    let (path, mut text) = (folder.join(FILE_NAME), Vec::new());
-    match File::open(&path).and_then(|file| file.take(MAX_BYTES as u64 + 1).read_to_end(&mut text))
-    {
-        Ok(_) => Ok(Template::read(&text)?),
-        Err(_) if !path.exists() => Err(PackError::NoManifest(folder.to_owned())),
-        Err(source) => Err(PackError::Read { path, source }),
-    }
 }
 
 /// Creates the folder that becomes the bundle, with the app's error pages in it.
@@ -86,12 +80,13 @@ fn copy_error_pages(folder: &Path, template: &Template) -> Result<tempfile::Temp
 
 fn convert(
     source: &Source,
+    architecture: &str,
     template: &Template,
     folder: &Path,
     progress: &mut dyn FnMut(Progress),
 ) -> Result<Converted, Failure> {
     let (limits, options) = (Limits::default(), RegistryOptions::from_env());
-    let mut image = Image::open(source, rung_image::local_architecture(), &options, &limits)?;
+    let mut image = Image::open(source, architecture, &options, &limits)?;
     // Reports unusable settings before the layers are downloaded.
     template.complete(&image.config, rung_proto::Digest([0; 32]))?;
     let mut layer_file = tempfile::tempfile().map_err(ImageError::Spool)?;

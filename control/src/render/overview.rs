@@ -98,6 +98,8 @@ pub fn apps(apps: &[App]) -> Table {
     if has_maintenance {
         headings.push("MAINTENANCE");
     }
+    let has_previews = apps.iter().any(|app| app.expires_ms.is_some());
+    headings.extend(has_previews.then_some("EXPIRES"));
     let mut table = Table::new(&headings);
     for app in apps {
         let release = match app.release {
@@ -113,12 +115,17 @@ pub fn apps(apps: &[App]) -> Table {
             let sum = |count: fn(&Workers) -> u32| app.workers.iter().map(count).sum();
             row.push(count(sum(|workers| workers.healthy), sum(|workers| workers.want)));
         }
-        row.push(app.domain.as_deref().unwrap_or("-").into());
+        row.push(
+            app.domain.as_deref().unwrap_or(if app.private { "(private)" } else { "-" }).into(),
+        );
         if has_traffic {
             row.extend(history::traffic_cells(app.traffic.as_ref()));
         }
         if has_maintenance {
             row.push(if app.maintenance { Cell::toned("on", Tone::Warning) } else { "off".into() });
+        }
+        if has_previews {
+            row.push(app.expires_ms.map_or_else(|| "-".to_owned(), super::time::short).into());
         }
         table.row(row);
     }

@@ -150,3 +150,17 @@ async fn a_rollback_during_a_deploy_only_cancels_it() {
     assert_eq!(world.ctl(&["rollback", "photos", "--to", "2"]).await.code, 0);
     assert_eq!(changes(&world), [rollback(Some(2)), CANCEL, rollback(Some(2))]);
 }
+
+#[tokio::test]
+async fn a_manifest_file_is_never_replaced_by_the_one_beside_it() {
+    let world = World::new().await;
+    let file = world.app_folder().join("staging.toml");
+    let deploy = ["deploy", file.to_str().unwrap()];
+    assert_eq!(world.ctl(&deploy).await.code, 2);
+    fs::write(&file, "name = 'staging'\ntypo = 1").unwrap();
+    let ran = world.ctl(&deploy).await;
+    assert!(ran.err.contains("staging.toml") && changes(&world).is_empty(), "{ran:?}");
+    fs::write(&file, "name = 'staging'\n[web]\ncommand = 'x'\nprivate = true").unwrap();
+    let ran = world.ctl(&deploy).await;
+    assert!(ran.code == 0 && ran.err.contains("packed staging:"), "{ran:?}");
+}

@@ -23,6 +23,8 @@ pub enum Challenge {
     Bearer {
         realm: String,
         service: Option<String>,
+        /// The scopes to request, separated by spaces.
+        scope: Option<String>,
     },
 }
 
@@ -44,13 +46,14 @@ impl Challenge {
             rest = after;
         }
         let service = parameters.remove("service");
-        Some(Challenge::Bearer { realm: parameters.remove("realm")?, service })
+        let scope = parameters.remove("scope").filter(|scope| !scope.is_empty());
+        Some(Challenge::Bearer { realm: parameters.remove("realm")?, service, scope })
     }
 }
 
-pub(super) fn token_url(realm: &str, service: Option<&str>, repository: &str) -> String {
+pub(super) fn token_url(realm: &str, service: Option<&str>, scope: &str) -> String {
     let separator = if realm.contains('?') { '&' } else { '?' };
-    let scope = percent_encode(&format!("repository:{repository}:pull"));
+    let scope = scope.split_whitespace().map(percent_encode).collect::<Vec<_>>().join("&scope=");
     let service = service.map(|service| format!("&service={}", percent_encode(service)));
     format!("{realm}{separator}scope={scope}{}", service.unwrap_or_default())
 }

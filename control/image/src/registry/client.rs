@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use http::header::{ACCEPT, AUTHORIZATION, HOST, USER_AGENT};
+use http::header::{ACCEPT, AUTHORIZATION, HOST, RANGE, USER_AGENT};
 use http::{HeaderMap, HeaderValue, Request, StatusCode, Uri};
 use http_body_util::{BodyExt, Empty};
 use hyper::body::Incoming;
@@ -68,7 +68,13 @@ impl Client {
         Ok(Self { driver: Rc::new(driver), tls })
     }
 
-    pub fn get(&self, url: &Uri, auth: Option<&HeaderValue>) -> Result<Response, RegistryError> {
+    /// Requests the body from `offset` on. The server may send all of it instead.
+    pub fn get(
+        &self,
+        url: &Uri,
+        auth: Option<&HeaderValue>,
+        offset: u64,
+    ) -> Result<Response, RegistryError> {
         let name = url.host().unwrap_or_default();
         let host = url.port().map_or_else(|| name.to_owned(), |port| format!("{name}:{port}"));
         let response = self.driver.run(&host, async {
@@ -78,6 +84,9 @@ impl Client {
                 .header(USER_AGENT, concat!("rung/", env!("CARGO_PKG_VERSION")))
                 .body(Empty::new())?;
             request.headers_mut().extend(auth.map(|value| (AUTHORIZATION, value.clone())));
+            if offset > 0 {
+                request.headers_mut().insert(RANGE, format!("bytes={offset}-").parse()?);
+            }
             let name = name.trim_matches(['[', ']']);
             if url.scheme_str() == Some("http") {
                 let stream = TcpStream::connect((name, url.port_u16().unwrap_or(80))).await?;

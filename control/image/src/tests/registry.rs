@@ -20,7 +20,8 @@ fn serve(
         let Some(path) = head.split(' ').nth(1) else { return };
         let (status, body) = handler(path, &head.to_lowercase());
         let head = format!("HTTP/1.1 {status}\r\nContent-Length: {}\r\n\r\n", body.len());
-        let _ = stream.write_all(&[head.as_bytes(), &body].concat());
+        let sent = if status.ends_with("Cut") { body.len() / 2 } else { body.len() };
+        let _ = stream.write_all(&[head.as_bytes(), &body[..sent]].concat());
     }
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -137,4 +138,40 @@ fn a_faulty_registry_is_an_error() {
     let impatient = RegistryOptions { timeout: Duration::from_millis(50), ..options() };
     let error = failure(&format!("{}/a", silent.local_addr().unwrap()), &impatient);
     assert!(error.contains("timed out"), "{error}");
+}
+
+#[test]
+fn the_scopes_of_the_challenge_are_requested() {
+    let tokens = serve(None, |path, _| match path {
+        "/?scope=a%3Apull&scope=b" => ("200 OK".into(), br#"{"access_token":"t"}"#.into()),
+        _ => status("403 Forbidden"),
+    });
+    let image = Fixture::new();
+    let challenge = format!("Bearer realm=\"http://{tokens}/\",scope=\"a:pull b\"");
+    let registry = serve(None, move |path, head| match head.contains("bearer t") {
+        true => content(&image, path),
+        false => status(&format!("401 Unauthorized\r\nWWW-Authenticate: {challenge}")),
+    });
+    assert_eq!(pull(&format!("{registry}/a:1"), &options()).unwrap(), FILES);
+}
+
+#[test]
+fn downloads_are_retried_and_resumed_with_or_without_ranges() {
+    for has_ranges in [true, false] {
+        let (image, requests) = (Fixture::new(), std::cell::Cell::new(0));
+        let registry = serve(None, move |path, head| {
+            let body = content(&image, path).1;
+            let range = head.lines().find_map(|line| line.strip_prefix("range: bytes="));
+            match requests.replace(requests.get() + 1) % 3 {
+                0 => status("503 Busy\r\nRetry-After: 0"),
+                1 => ("200 Cut".to_owned(), body),
+                _ if has_ranges => {
+                    let start: usize = range.unwrap().trim_end_matches('-').parse().unwrap();
+                    ("206 Partial".to_owned(), body[start..].to_vec())
+                }
+                _ => ("200 OK".to_owned(), body),
+            }
+        });
+        assert_eq!(pull(&format!("{registry}/a:1"), &options()).unwrap(), FILES);
+    }
 }

@@ -219,6 +219,9 @@ pub struct Cluster {
     /// How new clients are shared out over data centers, if they are.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub shares: BTreeMap<String, u32>,
+    /// The platforms of the nodes that can run apps, such as `x86_64-debian-12`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub platforms: Vec<String>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -280,6 +283,12 @@ pub struct App {
     /// Whether load balancers respond with 503 instead of forwarding its requests.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub maintenance: bool,
+    /// Whether it is a private service.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub private: bool,
+    /// When a preview is removed with its data.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expires_ms: Option<u64>,
     pub web: Web,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub workers: Vec<Workers>,

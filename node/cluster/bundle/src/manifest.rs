@@ -26,6 +26,7 @@ mod reader;
 mod redis;
 mod routing;
 mod runs;
+mod services;
 mod web;
 mod workers;
 
@@ -40,6 +41,7 @@ pub use proxy::Proxy;
 pub use redis::Redis;
 pub use routing::{Balance, Rate, Routing};
 pub use runs::{Build, CronJob, RunLimits, Task};
+pub use services::{Service, ServiceLink};
 pub use web::{Strategy, Web};
 pub use workers::{MAX_WORKERS, Queue, Worker};
 
@@ -107,6 +109,12 @@ pub struct Manifest {
     /// Variables that take their value from another variable.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub env_refs: BTreeMap<String, EnvRef>,
+    /// The private services that it calls, by variable.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub services: Option<BTreeMap<String, ServiceLink>>,
+    /// How long after this deploy the app and its data are removed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ttl_ms: Option<u64>,
     /// How the cluster builds the source. Without it, the bundle runs as it is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub build: Option<Build>,
@@ -197,6 +205,7 @@ impl Manifest {
             self.cache.is_some() || on_postgres || self.cdn.is_some() || self.files.is_some();
         let is_new_cache = |cache: Cache| cache.scope == CacheScope::Cluster || cache.headroom > 0;
         match (is_newest, is_new) {
+            _ if web.service.is_some() || self.services.is_some() || self.ttl_ms.is_some() => 16,
             _ if self.db.is_some_and(|db| db.pool.is_some()) => 15,
             _ if self.bucket.as_ref().is_some_and(|it| it.honor_private_acl.is_some()) => 14,
             _ if web.routing.as_ref().is_some_and(|it| it.connections_per_ip.is_some()) => 14,
@@ -321,6 +330,8 @@ struct RawManifest {
     web: Option<Spanned<web::RawWeb>>,
     #[serde(default)]
     env: env::RawEnv,
+    services: Option<services::RawServices>,
+    expires: Option<Spanned<String>>,
     build: Option<runs::RawBuild>,
     release: Option<runs::RawRelease>,
     #[serde(default)]
@@ -403,10 +414,12 @@ pub fn parse_manifest(text: &str) -> Result<Manifest, ManifestError> {
     let whole = |message: &str| ManifestError { line: None, message: message.to_owned() };
     let has_background = !raw.worker.is_empty() || !raw.cron.is_empty();
     let has_static = raw.files.is_some();
+    let is_private = raw.web.as_ref().is_some_and(|web| web.get_ref().private == Some(true));
     let (domain, aliases) = match &raw.domain {
         Some(domain) => routing::domains(text, domain)?,
+        None if is_private => Default::default(),
         None if raw.web.is_some() || (has_static && !has_background) => {
-            return Err(whole("missing field `domain`"));
+            return Err(whole("missing field `domain`, or [web] private = true"));
         }
         None => Default::default(),
     };
@@ -439,6 +452,8 @@ pub fn parse_manifest(text: &str) -> Result<Manifest, ManifestError> {
         web,
         env,
         env_refs,
+        services: raw.services.map(|raw| services::links(reader, &raw)).transpose()?,
+        ttl_ms: reader.lifetime(&raw.expires)?,
         db: db.transpose()?,
         cache: raw.cache.map(|raw| cache::cache(text, raw)).transpose()?,
         redis: raw.redis.map(|raw| redis::redis(reader, &raw)).transpose()?,
@@ -458,6 +473,7 @@ pub fn parse_manifest(text: &str) -> Result<Manifest, ManifestError> {
         manifest.bucket = Some(bucket::bucket(reader, raw, &hosts, has_image)?);
     }
     manifest.check_shared_static()?;
+    manifest.check_service()?;
     Ok(manifest)
 }
 

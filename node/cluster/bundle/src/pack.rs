@@ -106,22 +106,23 @@ pub fn pack_to_vec(folder: &Path, limits: &Limits) -> Result<(Packed, Vec<u8>), 
 /// When the folder has no usable manifest, holds what a bundle cannot, or is
 /// larger than the limits.
 pub fn pack<W: Write>(folder: &Path, out: W, limits: &Limits) -> Result<Packed, PackError> {
-    pack_with(folder, out, limits, &[], &mut |_, _| {})
+    pack_with(folder, &manifest_file(folder)?, out, limits, &[], &mut |_, _| {})
 }
 
-/// Like [`pack`], but leaves out the `excluded` files and reports the bytes that have been read
-/// and their total to `progress`.
+/// Like [`pack`], but packs `rung_toml` instead of the folder's manifest, leaves out the `excluded`
+/// files, and reports the bytes that have been read and their total to `progress`.
 ///
 /// # Errors
 /// See [`pack`].
 pub fn pack_with<W: Write>(
     folder: &Path,
+    rung_toml: &[u8],
     out: W,
     limits: &Limits,
     excluded: &[PathBuf],
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<Packed, PackError> {
-    let manifest = manifest_of(folder)?;
+    let manifest = manifest_of(folder, rung_toml)?;
     let ignore = read_ignore_list(folder)?;
     let mut found = Vec::new();
     collect(folder, "", &ignore, limits, &mut found)?;
@@ -133,11 +134,12 @@ pub fn pack_with<W: Write>(
     }
     check_error_pages(&manifest, &found)?;
     check_static_site(&manifest, &found)?;
-    // The manifest comes first, so that the leader need not read a large bundle to its end.
-    let is_later = |entry: &Found| entry.path != manifest::FILE_NAME;
-    found.sort_by(|a, b| (is_later(a), &a.path).cmp(&(is_later(b), &b.path)));
+    found.retain(|entry| entry.path != manifest::FILE_NAME);
+    found.sort_by(|a, b| a.path.cmp(&b.path));
     let total = found.iter().map(|entry| entry.size).sum();
     let (mut writer, mut done) = (Writer::new(out, limits)?, 0);
+    // The manifest comes first, so that the leader need not read a large bundle to its end.
+    writer.file(manifest::FILE_NAME, false, rung_toml.len() as u64, rung_toml)?;
     for entry in &found {
         match &entry.kind {
             FoundKind::Directory => writer.directory(&entry.path)?,
@@ -157,7 +159,7 @@ pub fn pack_with<W: Write>(
         _ => foreign_environment(folder, entry),
     });
     let warnings = warnings.collect();
-    Ok(Packed { digest, bytes, entries: found.len(), manifest, warnings })
+    Ok(Packed { digest, bytes, entries: found.len() + 1, manifest, warnings })
 }
 
 fn check_error_pages(manifest: &Manifest, found: &[Found]) -> Result<(), PackError> {
@@ -203,10 +205,17 @@ fn foreign_environment(folder: &Path, entry: &Found) -> Option<String> {
     ))
 }
 
-fn manifest_of(folder: &Path) -> Result<Manifest, PackError> {
-    let path = folder.join(manifest::FILE_NAME);
-    let bytes = read_small(&path, manifest::MAX_BYTES)?;
-    let manifest = read_manifest(&bytes.ok_or_else(|| PackError::NoManifest(folder.to_owned()))?)?;
+/// The bytes of the folder's `rung.toml`.
+///
+/// # Errors
+/// When the file is missing or unreadable.
+pub fn manifest_file(folder: &Path) -> Result<Vec<u8>, PackError> {
+    let bytes = read_small(&folder.join(manifest::FILE_NAME), manifest::MAX_BYTES)?;
+    bytes.ok_or_else(|| PackError::NoManifest(folder.to_owned()))
+}
+
+fn manifest_of(folder: &Path, rung_toml: &[u8]) -> Result<Manifest, PackError> {
+    let manifest = read_manifest(rung_toml)?;
     let release = manifest.release.as_ref().map(|task| &task.command);
     let build = manifest.build.as_ref().and_then(|build| build.command.as_ref());
     let commands = [Some(&manifest.web.command), manifest.web.test.as_ref(), release, build];

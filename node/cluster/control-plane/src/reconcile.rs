@@ -50,6 +50,7 @@ pub fn reconcile(me: NodeId, state: &State, view: &View) -> Vec<Action> {
     commands.extend(state.omission_change(view));
     commands.extend(runs::changes(&layout, state, view));
     commands.extend(orphans(state));
+    commands.extend(crate::previews::removal(state, view));
     commands.truncate(MAX_COMMANDS);
     commands.extend(crate::scheduler::changes(state, view));
     actions.extend(commands.into_iter().map(Action::Propose));

@@ -38,6 +38,13 @@ pub fn record_source(operation: &mut NewOperation, source: &ReleaseSource) {
             ReleaseSource { commit: bounded(&source.commit), image: bounded(&source.image) };
         Some(Command::SetReleaseSource { app: app.clone(), release: *release, source })
     });
+    if let Some(Command::SetReleaseSource { app, release, source }) = &command
+        && let Some(image) = &source.image
+    {
+        let message = format!("{app} release {release} is the image {image}");
+        let (kind, app) = ("image".to_owned(), Some(app.clone()));
+        operation.initial.push(Command::Note { kind, message, node: None, app });
+    }
     operation.initial.extend(command);
 }
 

@@ -182,7 +182,7 @@ pub(crate) fn candidates<'a>(state: &'a State, view: &View) -> Vec<&'a NodeRecor
 }
 
 /// The platforms that a release must be built for.
-pub(crate) fn platforms(state: &State, view: &View) -> BTreeSet<String> {
+pub fn platforms(state: &State, view: &View) -> BTreeSet<String> {
     let nodes = candidates(state, view).into_iter();
     nodes.filter_map(|node| view.platform(node.id)).map(str::to_owned).collect()
 }

@@ -140,12 +140,16 @@ impl Host {
             }
             secrets = Some(fetched).filter(is_current);
         }
-        let secrets = secrets.ok_or_else(|| {
+        let mut secrets = secrets.ok_or_else(|| {
             Failure::new(Code::Unreachable, format!("the variables of {app} are not available"))
                 .because("no voter returned their current version")
                 .next("check the control group with `ctl status`")
         })?;
         let manifest = record.releases.get(&release).map(|release| &release.manifest);
+        for (variable, link) in manifest.into_iter().flat_map(Manifest::links) {
+            // As with `[env]`, a variable of `ctl env` takes precedence.
+            secrets.variables.entry(variable.clone()).or_insert(self.service_url(link)?);
+        }
         Ok(AppEnvironment { bindings: &self.bindings, app, manifest, secrets })
     }
 

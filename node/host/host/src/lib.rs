@@ -47,6 +47,7 @@ mod role_actor;
 pub mod role_log;
 mod scaling;
 mod seed;
+mod service_ports;
 mod services;
 pub mod settings;
 pub mod soft_state;

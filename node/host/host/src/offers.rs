@@ -40,6 +40,7 @@ pub struct Offers {
     stop_deliveries: OnceLock<StopDeliveries>,
     serve_directory: OnceLock<ServeDirectory>,
     s3_address: OnceLock<SocketAddr>,
+    pub(crate) service_ports: crate::service_ports::ServicePorts,
 }
 
 impl Offers {

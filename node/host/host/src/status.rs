@@ -58,6 +58,7 @@ fn cluster(me: NodeId, state: &State, view: &View) -> Cluster {
         leader: leader(view).map(|leader| state.node_name(leader)),
         roles,
         shares: state.shares.clone(),
+        platforms: rung_control_plane::platforms(state, view).into_iter().collect(),
     }
 }
 

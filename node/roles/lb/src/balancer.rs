@@ -52,7 +52,12 @@ impl Balancer {
         let cores = || std::thread::available_parallelism().map_or(1, |cores| cores.get());
         let threads = if config.threads == 0 { cores() } else { config.threads };
         let mut doors = Doors::new(threads);
-        let http_address = doors.open(config.http, false)?;
+        let http_address = match &config.listener {
+            Some(listener) => doors
+                .adopt(listener)
+                .map_err(|source| LbError::Listen { address: config.http, source })?,
+            None => doors.open(config.http, false)?,
+        };
         let open_https = |address| doors.open(address, true);
         let https_address = config.https.map(open_https).transpose()?;
         let mut closed = Vec::new();

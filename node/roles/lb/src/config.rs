@@ -21,6 +21,10 @@ pub struct LbConfig {
     /// The data center of this node; instances there are preferred.
     pub dc: String,
     pub http: SocketAddr,
+    /// A socket that already listens on `http`.
+    pub listener: Option<Arc<std::net::TcpListener>>,
+    /// Forwards each connection as bytes to the table's first app, instead of parsing HTTP.
+    pub is_tcp: bool,
     pub https: Option<SocketAddr>,
     /// Ports that are open beside these, and whether clients speak TLS there. One that
     /// cannot be opened stays closed.
@@ -51,6 +55,8 @@ impl LbConfig {
             node,
             dc: dc.into(),
             http,
+            listener: None,
+            is_tcp: false,
             https: None,
             others: Vec::new(),
             proxy_protocol: Networks::default(),

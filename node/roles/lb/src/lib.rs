@@ -68,6 +68,7 @@ mod slow_clients;
 mod spool;
 mod sticky;
 mod table;
+mod tcp_front;
 mod tls;
 mod tracer;
 mod trusted_proxy;

@@ -23,7 +23,7 @@ use crate::proxy_protocol::{self, ProxyHeader, ProxyHeaderError};
 use crate::rewrite::ForwardedBy;
 use crate::shared::{Shared, Worker};
 use crate::upstream::Connection;
-use crate::{http1_front, http2_front};
+use crate::{http1_front, http2_front, tcp_front};
 
 /// Upkeep: lines of the log are handed over, idle connections looked after.
 const UPKEEP: Duration = Duration::from_millis(500);
@@ -70,6 +70,16 @@ impl Doors {
             doors.push(Door { listener, tls });
         }
         Ok(bound.unwrap_or(address))
+    }
+
+    /// Makes every thread accept from an existing listener, and returns its address.
+    pub fn adopt(&mut self, listener: &std::net::TcpListener) -> std::io::Result<SocketAddr> {
+        listener.set_nonblocking(true)?;
+        socket2::SockRef::from(listener).listen(BACKLOG)?;
+        for doors in &mut self.0 {
+            doors.push(Door { listener: listener.try_clone()?, tls: false });
+        }
+        listener.local_addr()
     }
 
     pub fn any_tls(&self) -> bool {
@@ -219,6 +229,12 @@ async fn serve_connection(
     tls: Option<TlsAcceptor>,
     slot: Arc<ConnectionSlot>,
 ) {
+    if worker.shared.config.is_tcp {
+        if slot.refusal.is_none() {
+            Box::pin(tcp_front::run(&worker.shared, stream)).await;
+        }
+        return;
+    }
     let (mut client, mut https) = (peer.ip(), tls.is_some());
     if worker.shared.config.proxy_protocol.contains(client) {
         let header = Box::pin(read_proxy_header(&worker.shared, &mut stream, peer)).await;

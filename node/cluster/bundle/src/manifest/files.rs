@@ -36,7 +36,7 @@ pub(super) struct RawFiles {
 impl Manifest {
     /// Whether load balancers route requests to the app: it has web processes or static files.
     pub fn has_site(&self) -> bool {
-        self.has_web() || (self.files.is_some() && !self.domain.is_empty())
+        (self.has_web() && !self.is_private()) || (self.files.is_some() && !self.domain.is_empty())
     }
 
     /// Whether the app uses settings for static sites or compression, which need format 11.

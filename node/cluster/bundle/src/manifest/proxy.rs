@@ -45,7 +45,7 @@ enum Invalid {
     Everyone(Prefix),
     #[error("an app can have at most {MAX_TRUSTED_PROXIES} trusted proxies")]
     TooManyProxies,
-    #[error("expected \"http1\" or \"h2c\"; gRPC servers need \"h2c\"")]
+    #[error("expected \"http1\", \"h2c\" or \"tcp\"; gRPC servers need \"h2c\"")]
     Protocol,
     #[error("a gRPC health check needs protocol = \"h2c\"")]
     HealthWithoutH2c,
@@ -72,7 +72,7 @@ pub(super) fn proxy(reader: Reader<'_>, raw: &RawWeb) -> Result<Option<Proxy>, M
     }
     if let Some(protocol) = &raw.protocol {
         proxy.h2c = read(reader, protocol, |text| match text {
-            "http1" => Ok(false),
+            "http1" | "tcp" => Ok(false),
             "h2c" => Ok(true),
             _ => Err(Invalid::Protocol),
         })?;

@@ -28,6 +28,14 @@ impl Reader<'_> {
         value.as_ref().map(|value| self.read(value, read)).transpose()
     }
 
+    /// A duration from one second to one year, in milliseconds.
+    pub fn lifetime(self, value: &Option<Spanned<String>>) -> Result<Option<u64>, ManifestError> {
+        self.optional(value, |text| {
+            let range = Duration::from_secs(1)..=rung_duration::YEAR;
+            rung_duration::parse_in(text, range).map(milliseconds).map_err(|why| why.to_string())
+        })
+    }
+
     /// A duration of at most one hour, in milliseconds.
     pub fn duration(
         self,

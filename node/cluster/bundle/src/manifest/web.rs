@@ -7,6 +7,7 @@ use toml::Spanned;
 
 use super::limits::{ResourceLimits, limits};
 use super::proxy::{self, Proxy};
+use super::services::{self, Service};
 use super::{
     Instances, ManifestError, RawInstances, Reader, Routing, check_command, instances_of,
     milliseconds, parse_duration, parse_size, routing,
@@ -15,6 +16,8 @@ use crate::archive::check_path;
 
 const MAX_HEALTH_BYTES: usize = 1024;
 const DEFAULT_DRAIN: Duration = Duration::from_secs(30);
+/// Pooled connections stay open while idle, so a drain usually takes the whole timeout.
+const DEFAULT_TCP_DRAIN: Duration = Duration::from_secs(5);
 const DEFAULT_START: Duration = Duration::from_secs(120);
 const MIN_IDLE: Duration = Duration::from_secs(1);
 
@@ -76,6 +79,8 @@ pub struct Web {
     pub routing: Option<Routing>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proxy: Option<Proxy>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub service: Option<Service>,
     /// Whether load balancers compress its responses. Older nodes reject the key even if false.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compress: Option<bool>,
@@ -107,6 +112,7 @@ impl Web {
             https_only: false,
             routing: None,
             proxy: None,
+            service: None,
             compress: None,
             document_root: None,
             port: None,
@@ -157,6 +163,8 @@ pub(super) struct RawWeb {
     instances: Option<Spanned<RawInstances>>,
     pub health: Option<Spanned<String>>,
     pub protocol: Option<Spanned<String>>,
+    pub private: Option<bool>,
+    pub callers: Option<Spanned<Vec<String>>>,
     pub trusted_proxies: Option<Vec<Spanned<String>>>,
     pub error_pages: Option<proxy::RawErrorPages>,
     #[serde(default)]
@@ -235,13 +243,17 @@ pub(super) fn web(
         None => health_path(text).map(Some),
     });
     let default_instances = Instances::fixed(u32::from(!is_static_site));
+    let service = services::service(reader, &raw)?;
+    let is_tcp = service.as_ref().is_some_and(|service| service.is_tcp);
+    let default_drain = if is_tcp { DEFAULT_TCP_DRAIN } else { DEFAULT_DRAIN };
     Ok(Web {
+        service,
         command: reader.optional(&raw.command, command)?.unwrap_or_default(),
         health: health?.flatten(),
         test: reader.optional(&raw.test, command)?,
         instances: reader.optional(&raw.instances, instances_of)?.unwrap_or(default_instances),
         allow_public_listen: raw.allow_public_listen,
-        drain_timeout_ms: reader.duration(raw.drain_timeout.as_ref(), DEFAULT_DRAIN)?,
+        drain_timeout_ms: reader.duration(raw.drain_timeout.as_ref(), default_drain)?,
         start_timeout_ms: reader.optional(&raw.start_timeout, duration)?.map(milliseconds),
         idle_timeout_ms: idle?,
         buffer_bytes: reader.optional(&raw.buffer, |text| parse_size(text))?,

@@ -110,7 +110,7 @@ impl Attempt<'_> {
             }
             Command::CreateApp { app } => self.app_or_new(app).map(|app| self.put_app(app)),
             Command::ResetApp { app } => {
-                let AppRecord { name, env_version, env_names, last_release, .. } =
+                let AppRecord { name, env_version, env_names, last_release, expires_ms, .. } =
                     self.stopped_app(app)?;
                 self.remove_runs_of(app);
                 self.put_app_and_settle_env(AppRecord {
@@ -118,6 +118,7 @@ impl Attempt<'_> {
                     env_version,
                     env_names,
                     last_release,
+                    expires_ms,
                     ..AppRecord::default()
                 });
                 Ok(())
@@ -193,6 +194,9 @@ impl Attempt<'_> {
         for (name, worker) in &release.manifest.workers {
             app.workers.entry(name.clone()).or_insert_with(|| processes::wanted(worker));
         }
+        if let Some(ttl_ms) = manifest.ttl_ms {
+            app.expires_ms = Some(self.proposal.at_ms.saturating_add(ttl_ms));
+        }
         app.releases.insert(number, release);
         app.last_release = number;
         if state.format >= crate::release_history::FORMAT {
@@ -224,6 +228,7 @@ impl Attempt<'_> {
         processes::follow(&mut app, &manifest, self.machine.state.format);
         runs::follow_cron_jobs(&mut app, &manifest, self.proposal.at_ms);
         app.current = Some(release);
+        app.expires_ms = app.expires_ms.filter(|_| manifest.ttl_ms.is_some());
         app.record_outcomes();
         app.targets.clear();
         self.put_app_and_settle_env(app);

@@ -194,3 +194,24 @@ fn repeated_access_notes_are_merged_for_each_operator_and_action() {
     assert_eq!(added_entries("operator ci", "read jobs", ACCESS_MERGE_MS - 1), 0);
     assert_eq!(added_entries("operator ci", "read jobs", ACCESS_MERGE_MS), 1);
 }
+
+#[test]
+fn a_deployer_calls_only_its_own_services_and_those_that_list_the_caller() {
+    let parse = |name: &str, rest: &str| {
+        let text = format!("name = '{name}'\n[web]\ncommand = 'x'\nprivate = true\n{rest}");
+        rung_bundle::parse_manifest(&text).unwrap()
+    };
+    let mut machine = cluster(&["east"]);
+    let change = add("ci", grant(OperatorRole::Admin, &[], &[]));
+    start(&mut machine, &change, Prepared::default()).unwrap();
+    let mut deployer = machine.state.operators.values().next().unwrap().clone();
+    deployer.grant = grant(OperatorRole::Deployer, &["shop", "own"], &[]);
+    for (name, caller) in [("own", "blog"), ("shared", "shop"), ("foreign", "blog")] {
+        let manifest = Box::new(parse(name, &format!("callers = ['{caller}']")));
+        let app = name.to_owned();
+        machine.done(Command::PutRelease { app, release: 1, digest: HASH, size: 1, manifest });
+        let shop = parse("shop", &format!("[services]\nURL = '{name}'"));
+        let result = crate::services::authorize(&deployer, &shop, &machine.state);
+        assert_eq!(result.is_ok(), name != "foreign", "{name}");
+    }
+}

@@ -157,6 +157,7 @@ pub(super) fn rollback(
             .next("choose another release with --to"));
     }
     refuse_covered_domains(name, &record.manifest, state)?;
+    crate::services::check_callers(&record.manifest, state)?;
     refuse_without_hosts(&record.manifest, state, view)?;
     let drain = drain_ms(app);
     let mut steps = roll_out(name, Some(release), ("start", Order::Forth), drain, state);

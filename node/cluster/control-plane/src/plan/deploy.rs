@@ -19,8 +19,9 @@ use crate::view::View;
 
 pub(super) fn deploy(prepared: Prepared, state: &State, view: &View) -> Result<Planned, Failure> {
     let Prepared { release, env, verifiers, .. } = prepared;
-    let release =
+    let mut release =
         release.ok_or_else(|| Failure::new(Code::Internal, "the bundle was not prepared"))?;
+    crate::services::resolve_links(&mut release.manifest, state)?;
     let (manifest, app) = (&release.manifest, release.manifest.name.clone());
     let existing = state.apps.get(&app);
     if existing.is_some_and(|app| app.removing) {
@@ -28,6 +29,8 @@ pub(super) fn deploy(prepared: Prepared, state: &State, view: &View) -> Result<P
             .next("try again when the removal has finished"));
     }
     refuse_covered_domains(&app, manifest, state)?;
+    crate::services::check_callers(manifest, state)?;
+    crate::previews::check(manifest, state)?;
     if env.is_none() && existing.is_some_and(|app| is_deployed(app, &release, state, view)) {
         return Ok(None);
     }
@@ -52,7 +55,7 @@ pub(super) fn deploy(prepared: Prepared, state: &State, view: &View) -> Result<P
     }
     steps.extend(roll_out(&app, Some(number), ("start", Order::Forth), drain, state));
     steps.push(make_current(&app, number, state));
-    let mut compensation = compensation(existing, &app, number, drain, state);
+    let mut compensation = compensation(existing, manifest, number, drain, state);
     let has_runs = manifest.build.is_some() || manifest.release.is_some();
 
     let (orphaned, mut renewed) =
@@ -85,7 +88,10 @@ fn is_deployed(app: &AppRecord, new: &ReleaseRecord, state: &State, view: &View)
     let Some(current) = app.current else { return false };
     let is_same = |old: &ReleaseRecord| {
         let platforms = crate::runs::platforms(state, view);
-        old.digest == new.digest && platforms.iter().all(|it| !old.layers(it).is_empty())
+        // Each deploy of a preview postpones its expiry.
+        new.manifest.ttl_ms.is_none()
+            && old.digest == new.digest
+            && platforms.iter().all(|it| !old.layers(it).is_empty())
     };
     app.releases.get(&current).is_some_and(is_same)
         && app.targets.values().all(|target| *target == current)
@@ -168,16 +174,17 @@ fn put_release(
 /// The steps that restore what was there before release `number`.
 fn compensation(
     existing: Option<&AppRecord>,
-    app: &str,
+    manifest: &Manifest,
     number: u32,
     drain: u64,
     state: &State,
 ) -> Vec<StepRecord> {
+    let app = manifest.name.as_str();
     let forget = |command| apply(format!("discard release {number}"), vec![command]);
     let Some(current) = existing.and_then(|app| app.current) else {
         let mut steps = removal_steps(app, drain);
-        if existing.is_some_and(|app| app.releases.is_empty()) {
-            // The variables that were set before the first deploy stay.
+        if manifest.ttl_ms.is_some() || existing.is_some_and(|app| app.releases.is_empty()) {
+            // The variables that were set before the first deploy stay, and so does an expiry.
             steps.pop();
             steps.push(forget(Command::ResetApp { app: app.to_owned() }));
         }

@@ -123,6 +123,9 @@ pub struct AppRecord {
     /// Being taken down: wants no instance any more.
     #[serde(default)]
     pub removing: bool,
+    /// Set for a preview: when it is removed with its data.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expires_ms: Option<u64>,
     /// The highest number that a release had, also one that was forgotten.
     #[serde(default)]
     pub last_release: u32,

@@ -237,6 +237,7 @@ pub fn status() -> Status {
     Status {
         version: rung_proto::api::VERSION,
         cluster: Cluster {
+            platforms: Vec::new(),
             name: "shop".to_owned(),
             id: ClusterId(0xabc),
             index: 42,
@@ -274,6 +275,8 @@ pub fn status() -> Status {
             release: 4,
             domain: Some("photos.test".to_owned()),
             maintenance: false,
+            private: false,
+            expires_ms: None,
             traffic: None,
             workers: Vec::new(),
             web: Web {

@@ -59,6 +59,7 @@ impl LeaderRequests {
     ) -> Result<(), Failure> {
         let (manifest, _) = self.bundles.manifest(bundle).await?;
         Right::Operate(&manifest.name).check(operator)?;
+        rung_control_plane::services::authorize(operator, &manifest, state)?;
         let Some(domain) = forbidden_domain(&operator.grant, &manifest, state) else {
             return Ok(());
         };

@@ -212,6 +212,13 @@ pub(super) fn rename(restore: &mut Restore, name: &str) {
             manifest.domain = format!("{name}.localhost");
         }
         manifest.aliases.clear();
+        // The copy has the original's secrets, and must not write to its services.
+        for (variable, link) in manifest.services.iter_mut().flatten() {
+            let is_own = link.app == restore.original;
+            let copy = if is_own { name.to_owned() } else { format!("{name}-{}", link.app) };
+            restore.notes.push(format!("{variable} leads to {copy} instead of {}", link.app));
+            link.app = copy;
+        }
         if let Some(bucket) = &mut manifest.bucket {
             bucket.domain = None;
             // The copy must not write to the original's bucket on an outside service.

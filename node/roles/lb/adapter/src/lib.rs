@@ -12,6 +12,7 @@ mod load;
 mod metrics;
 mod orders;
 mod routes;
+mod services;
 mod site_ports;
 mod table;
 mod visit;
@@ -64,6 +65,9 @@ struct Shared {
     site_ports: site_ports::SitePorts,
     /// Signaled when the files of the cluster's certificates have changed.
     certificate_files: watch::Sender<()>,
+    loads: load::Reports,
+    /// `None` while no process here calls a private service.
+    services_routed: watch::Sender<Option<Routed>>,
 }
 
 impl NodeRole for LbRole {
@@ -77,7 +81,8 @@ impl NodeRole for LbRole {
 
     fn everywhere(self: Arc<Self>) -> Vec<ChildSpec> {
         let files = kept::spec(Arc::clone(&self.host), self.shared.certificate_files.clone());
-        vec![orders::spec(Arc::clone(&self.host)).role(Role::Lb), files.role(Role::Lb)]
+        let specs = [orders::spec(Arc::clone(&self.host)), files, services::spec(self)];
+        specs.map(|spec| spec.role(Role::Lb)).into()
     }
 
     fn request(&self, request: RoleRequest) -> Answer<'_, Bytes> {
@@ -95,15 +100,17 @@ impl NodeRole for LbRole {
         incarnation: Incarnation,
         version: u64,
     ) -> BoxFuture<'_, bool> {
-        let mut routed = self.routed.subscribe();
+        let is_reached = move |routed: &Option<Routed>| match routed {
+            None => true,
+            Some(routed) => routed.get(&node).is_some_and(|known| *known >= (incarnation, version)),
+        };
         async move {
-            let reached = routed.wait_for(|routed| match routed {
-                None => true,
-                Some(routed) => {
-                    routed.get(&node).is_some_and(|known| *known >= (incarnation, version))
+            for mut routed in [self.routed.subscribe(), self.shared.services_routed.subscribe()] {
+                if !matches!(timeout(ACKNOWLEDGE, routed.wait_for(is_reached)).await, Ok(Ok(_))) {
+                    return false;
                 }
-            });
-            matches!(timeout(ACKNOWLEDGE, reached).await, Ok(Ok(_)))
+            }
+            true
         }
         .boxed()
     }
@@ -121,6 +128,7 @@ impl NodeRole for LbRole {
         }
         if self.role == Role::Lb {
             findings.extend(listing::findings(state));
+            findings.extend(rung_control_plane::services::findings(state));
         }
         findings
     }
@@ -167,6 +175,8 @@ impl LbRole {
             tracer,
             site_ports: Default::default(),
             certificate_files: Default::default(),
+            loads: Default::default(),
+            services_routed: Default::default(),
         };
         Self::of(Role::Lb, host, cache, Arc::new(shared))
     }

@@ -98,7 +98,8 @@ impl Actor for Listener {
                 let state = self.role.host.control.state();
                 let balancer = self.role.port.server().filter(|_| load::is_asked_for(&state));
                 let loads = balancer.map(|it| load::loads(&it.metrics(), self.since_ms, &state));
-                self.role.host.soft.update(|mine| mine.loads = loads.unwrap_or_default());
+                let LbRole { host, shared, .. } = &*self.role;
+                shared.loads.publish(host, load::Source::Sites, loads.unwrap_or_default());
             }
         }
         Ok(())
@@ -136,7 +137,7 @@ impl Drop for Listener {
         host.soft.acknowledge_here(*role, None);
         if *role == Role::Lb {
             shared.site_ports.set_lb_runs(false);
-            host.soft.update(|mine| mine.loads.clear());
+            shared.loads.publish(host, load::Source::Sites, Vec::new());
         }
     }
 }

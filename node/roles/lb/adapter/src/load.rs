@@ -1,8 +1,29 @@
 //! What the balancer has to do for each app, for whoever chooses how many instances it has.
 
+use std::sync::{Mutex, PoisonError};
+
 use rung_control_plane::State;
+use rung_host::Host;
 use rung_lb::LbMetrics;
 use rung_proto::soft::AppLoad;
+
+#[derive(Clone, Copy)]
+pub enum Source {
+    Sites,
+    Services,
+}
+
+/// The latest report of each [`Source`]. The soft state has one list for both.
+#[derive(Default)]
+pub struct Reports(Mutex<[Vec<AppLoad>; 2]>);
+
+impl Reports {
+    pub fn publish(&self, host: &Host, source: Source, loads: Vec<AppLoad>) {
+        let mut reports = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        reports[source as usize] = loads;
+        host.soft.update(|mine| mine.loads = reports.concat());
+    }
+}
 
 /// Whether the cluster chooses the number of instances of any app.
 pub fn is_asked_for(state: &State) -> bool {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rung_control_plane::State;
+use rung_host::Host;
 use rung_host::clock::now_ms;
 use rung_lb::Balancer;
 use rung_membership::{MemberState, MembershipView};
@@ -95,7 +96,7 @@ impl Routes {
         let (host, role) = (Arc::clone(&self.role.host), self.role.role);
         let (state, members, soft) =
             (host.control.state(), host.membership.view(), host.soft.all());
-        self.avoid_suspects(&members);
+        avoid_suspects(&host, &members, &self.balancer, &mut self.avoided);
         let local = |id| host.offers.instance_address(id);
         let mut table = table::routing_table(host.id, &state, &members, &soft, local);
         if role == Role::Cdn {
@@ -125,17 +126,6 @@ impl Routes {
         self.role.routed.send_replace(Some(routed));
     }
 
-    fn avoid_suspects(&mut self, members: &MembershipView) {
-        let mine = self.role.host.soft.mine();
-        for member in members.members.values() {
-            let avoid =
-                member.state != MemberState::Alive || mine.unreachable.contains(&member.node);
-            if self.avoided.insert(member.node, avoid) != Some(avoid) {
-                self.balancer.avoid_node(member.node, avoid);
-            }
-        }
-    }
-
     /// Installs the responses to ACME challenges, and reports that to the control leader.
     fn serve_challenges(&self, state: &State) {
         let responses = state.proofs.iter().map(|(token, it)| (token.clone(), it.answer.clone()));
@@ -155,6 +145,22 @@ impl Routes {
         if is_outdated || self.installed.as_ref() != Some(&wanted) {
             report.send_replace(certificates::install(host, &wanted.0, &self.balancer).await);
             self.installed = Some(wanted);
+        }
+    }
+}
+
+/// Makes a balancer avoid suspected and unreachable nodes. `avoided` is its current setting.
+pub fn avoid_suspects(
+    host: &Host,
+    members: &MembershipView,
+    balancer: &Balancer,
+    avoided: &mut BTreeMap<NodeId, bool>,
+) {
+    let mine = host.soft.mine();
+    for member in members.members.values() {
+        let avoid = member.state != MemberState::Alive || mine.unreachable.contains(&member.node);
+        if avoided.insert(member.node, avoid) != Some(avoid) {
+            balancer.avoid_node(member.node, avoid);
         }
     }
 }

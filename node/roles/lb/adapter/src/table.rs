@@ -29,6 +29,19 @@ pub fn routing_table(
     soft: &BTreeMap<NodeId, Shared>,
     local: impl Fn(InstanceId) -> Option<SocketAddr>,
 ) -> RoutingTable {
+    let sites = state.apps.values().filter(|app| app.manifest().is_some_and(|it| it.has_site()));
+    RoutingTable { version: state.index, apps: routes(sites, me, state, members, soft, local) }
+}
+
+/// The routes to the `selected` apps.
+pub fn routes<'a>(
+    selected: impl Iterator<Item = &'a AppRecord>,
+    me: NodeId,
+    state: &State,
+    members: &MembershipView,
+    soft: &BTreeMap<NodeId, Shared>,
+    local: impl Fn(InstanceId) -> Option<SocketAddr>,
+) -> Vec<AppRoute> {
     let mut by_app: BTreeMap<&str, Vec<Reported<'_>>> = BTreeMap::new();
     for node in soft.values() {
         for status in &node.instances {
@@ -36,9 +49,15 @@ pub fn routing_table(
         }
     }
     let mut apps = Vec::new();
-    for app in state.apps.values().filter(|app| app.manifest().is_some_and(|it| it.has_site())) {
+    for app in selected {
         let mut targets = Vec::new();
-        let instances = by_app.remove(app.name.as_str()).unwrap_or_default();
+        let mut instances = by_app.remove(app.name.as_str()).unwrap_or_default();
+        // While a site becomes private, its new instances get no public requests.
+        let is_private = state.service(&app.name).is_some();
+        instances.retain(|(_, status)| {
+            is_private
+                || app.releases.get(&status.release).is_none_or(|it| !it.manifest.is_private())
+        });
         for (told, status) in instances.iter().filter(|(_, status)| status.process.is_none()) {
             let node = &told.node;
             // What a node said before it started again is of instances that are gone.
@@ -82,7 +101,7 @@ pub fn routing_table(
             ..AppRoute::new(app.name.clone(), domains, targets)
         });
     }
-    RoutingTable { version: state.index, apps }
+    apps
 }
 
 /// The routes to the buckets that are public in some way. They all lead to `s3`, the S3 server of

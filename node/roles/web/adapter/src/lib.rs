@@ -193,10 +193,11 @@ impl WebRole {
         let drained: rung_web::Drained = Arc::new(move |spec| {
             let (here, instance) = (Weak::clone(&here), spec.id);
             let is_worker = spec.process.is_some();
+            let service = spec.manifest.is_private().then(|| spec.app.clone());
             Box::pin(async move {
                 match here.upgrade() {
                     Some(host) if is_worker => host.offers.stop_deliveries(instance),
-                    Some(host) => drained(&host, instance).await,
+                    Some(host) => drained(&host, instance, service.as_deref()).await,
                     None => {}
                 }
             })
@@ -282,9 +283,18 @@ fn balancers(node: &Host) -> Vec<NodeId> {
         .collect()
 }
 
+/// The live nodes that run a load balancer for a private service.
+fn callers(host: &Host, service: &str) -> Vec<NodeId> {
+    let (state, members) = (host.control.state(), host.membership.view());
+    let nodes = state.service_uses().filter(|(_, used)| *used == service).map(|(node, _)| node);
+    let is_live = |node: &NodeId| members.state(*node).is_some_and(MemberState::is_active);
+    nodes.filter(|node| *node == host.id || is_live(node)).collect()
+}
+
 /// Waits until every balancer has let go of an instance, or was silent too long.
-async fn drained(node: &Host, instance: InstanceId) {
-    let silent = node.soft.drain_acknowledged(instance, || balancers(node), SILENT_BALANCER).await;
+async fn drained(node: &Host, instance: InstanceId, service: Option<&str>) {
+    let peers = || service.map_or_else(|| balancers(node), |service| callers(node, service));
+    let silent = node.soft.drain_acknowledged(instance, peers, SILENT_BALANCER).await;
     if !silent.is_empty() {
         tracing::warn!(%instance, ?silent, "load balancers did not acknowledge a removal");
     }

@@ -21,6 +21,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
 
 pub use fastcgi::parse_any;
+pub use htaccess::denies;
 
 type Env = BTreeMap<String, String>;
 

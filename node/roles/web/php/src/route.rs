@@ -87,43 +87,46 @@ fn route(root: &Path, request_path: &str) -> Result<Route, StatusCode> {
             continue;
         }
         return match (path.is_file(), name.ends_with(b".php")) {
-            _ if access.denied => Err(StatusCode::FORBIDDEN),
-            (true, true) => script(relative, rest, access),
+            (true, _) if access.denies_file(name) => Err(StatusCode::FORBIDDEN),
+            (false, _) if access.denies_directory() => Err(StatusCode::FORBIDDEN),
+            (true, true) => Ok(script(relative, rest)),
             (false, true) => Err(StatusCode::NOT_FOUND),
             (true, false) if is_source(name) => Err(StatusCode::NOT_FOUND),
             (true, false) if rest.is_empty() => Ok(Route::File(path)),
             _ => front_controller(root),
         };
     }
-    let index = ["index.php", "index.html"].into_iter();
-    match index.map(|name| relative.join(name)).find(|index| root.join(index).is_file()) {
-        _ if access.denied => Err(StatusCode::FORBIDDEN),
+    let mut index = ["index.php", "index.html"].into_iter();
+    match index.find(|name| root.join(&relative).join(name).is_file()) {
+        Some(name) if access.denies_file(name.as_bytes()) => Err(StatusCode::FORBIDDEN),
+        None if access.denies_directory() => Err(StatusCode::FORBIDDEN),
         None => front_controller(root),
         Some(_) if !decoded.ends_with(b"/") => Ok(Route::AddSlash),
-        Some(index) if index.ends_with("index.php") => script(index, b"", access),
-        Some(index) => Ok(Route::File(root.join(index))),
+        Some(name @ "index.php") => Ok(script(relative.join(name), b"")),
+        Some(name) => Ok(Route::File(root.join(relative).join(name))),
     }
 }
 
-fn script(path: PathBuf, path_info: &[u8], access: Access) -> Result<Route, StatusCode> {
-    if access.denied || access.no_scripts {
-        return Err(StatusCode::FORBIDDEN);
-    }
-    Ok(Route::Script(Script { path, path_info: path_info.to_vec() }))
+fn script(path: PathBuf, path_info: &[u8]) -> Route {
+    Route::Script(Script { path, path_info: path_info.to_vec() })
 }
 
 fn front_controller(root: &Path) -> Result<Route, StatusCode> {
     if !root.join("index.php").is_file() {
         return Err(StatusCode::NOT_FOUND);
     }
-    script("index.php".into(), b"", Access::default().enter(root))
+    if Access::default().enter(root).denies_file(b"index.php") {
+        return Err(StatusCode::FORBIDDEN);
+    }
+    Ok(script("index.php".into(), b""))
 }
 
 /// Dotfiles, and the project files that are exposed when the app's folder is the document root.
 fn is_private(path: &Path, name: &[u8]) -> bool {
     match name {
         b".well-known" => false,
-        b"rung.toml" | b"Procfile" | b"composer.json" | b"composer.lock" => true,
+        _ if name.starts_with(b"rung.") && name.ends_with(b".toml") => true,
+        b"Procfile" | b"composer.json" | b"composer.lock" => true,
         // Composer's credentials and packages. Elsewhere these are ordinary names.
         b"auth.json" => path.with_file_name("composer.json").exists(),
         b"vendor" => path.join("autoload.php").exists(),

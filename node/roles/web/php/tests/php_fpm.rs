@@ -358,3 +358,18 @@ fn files_in_a_shared_directory_are_never_executed() {
     assert_eq!(server.expect("/media/large.html", &[], 200, &[]).len(), 200_000);
     assert!(!server.expect("/a.txt", &["-i"], 200, &[]).contains("sandbox"));
 }
+
+#[test]
+fn file_sections_apply_to_subdirectories_scripts_and_index_files() {
+    let rules = "<FilesMatch \"\\.sqlite$|^cron|html$\">\r\nRequire all denied\r\n</FilesMatch>";
+    let files =
+        [("index.php", "front"), (".htaccess", rules), ("a/.htaccess", "Require all granted")];
+    let Some(server) = Server::start(&files, &[]) else { return };
+    for name in ["data.sqlite", "a/data.sqlite", "cron.php", "a/index.html", "a/b.css"] {
+        write(server.dir.path(), name, "content");
+    }
+    for path in ["/data.sqlite", "/a//data.sqlit%65", "/cron.php/x.css", "/a/"] {
+        server.expect(path, &[], 403, &[]);
+    }
+    assert_eq!(server.expect("/a/b.css", &[], 200, &[]), "content");
+}

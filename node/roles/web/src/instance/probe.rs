@@ -104,7 +104,8 @@ impl Check {
 
 /// Checks the instance in the protocol that it speaks.
 async fn check_health(address: SocketAddr, manifest: &Manifest) -> Result<(), CheckError> {
-    let (host, web) = (&manifest.domain, &manifest.web);
+    let host = &if manifest.is_private() { address.to_string() } else { manifest.domain.clone() };
+    let web = &manifest.web;
     let service = web.proxy.as_ref().and_then(|proxy| proxy.grpc_health.as_deref());
     let probe = match (service, web.health.as_deref()) {
         (Some(service), _) => Probe::Grpc(service),

@@ -43,6 +43,7 @@ fn state() -> State {
     let app = AppRecord {
         history: Default::default(),
         password_change: None,
+        expires_ms: None,
         name: "photos".to_owned(),
         releases: BTreeMap::from([(1, release)]),
         current: Some(1),
