@@ -45,7 +45,10 @@ impl Schedule {
         if expression.len() > MAX_BYTES {
             return Err(syntax(format!("it is longer than {MAX_BYTES} bytes")));
         }
+        // In Vixie cron a day must match both day fields if either begins with `*`, as `*/2` does.
+        let mut day_fields = expression.split_whitespace().skip(2).step_by(2);
         let parser = CronParser::builder()
+            .dom_and_dow(day_fields.any(|field| field.starts_with('*')))
             .seconds(Seconds::Disallowed)
             .year(Year::Disallowed)
             .fixed_time_rule(FixedTimeRule::NoWildcard)
@@ -143,6 +146,21 @@ mod tests {
         assert_eq!(minutes, ["01-01 00:01", "01-01 00:02", "01-01 00:03"]);
         let mondays = due("0 9 * * mon", "Asia/Kolkata", "2026-01-01T00:00Z");
         assert_eq!(mondays, ["01-05 03:30", "01-12 03:30", "01-19 03:30"]);
+    }
+
+    #[test]
+    fn the_day_fields_combine_as_in_vixie_cron() {
+        for (expression, days) in [
+            ("0 0 13 * fri", ["01-02", "01-09", "01-13"]),
+            ("0 0 1-31/2 * mon", ["01-03", "01-05", "01-07"]),
+            ("0 0 */2 * mon", ["01-05", "01-19", "02-09"]),
+            ("0 0 1-7 * */7", ["01-04", "02-01", "03-01"]),
+            ("0 0 */10 * */7", ["01-11", "02-01", "03-01"]),
+            ("0 0 */10 * *", ["01-11", "01-21", "01-31"]),
+        ] {
+            let expected = days.map(|day| format!("{day} 00:00"));
+            assert_eq!(due(expression, "UTC", "2026-01-01T00:00Z"), expected, "{expression}");
+        }
     }
 
     #[test]
