@@ -33,6 +33,7 @@ mod placement;
 mod processes;
 mod recovery;
 mod restores;
+mod retention;
 mod runs;
 mod scheduler;
 mod staging;

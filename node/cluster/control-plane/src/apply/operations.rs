@@ -3,7 +3,7 @@
 use rung_proto::api::{OperationState, StepState};
 use rung_proto::{Code, Failure, OperationId};
 
-use super::{Attempt, refuse};
+use super::{Attempt, refuse, retention};
 use crate::command::{Answer, Command, Outcome};
 use crate::idempotency::{Decision, DecisionRecord, IdempotencyKey, KeyStatus};
 use crate::operation::{NewOperation, OperationRecord, StepUpdate, Work};
@@ -84,16 +84,11 @@ impl Attempt<'_> {
 
     /// Forgets the oldest finished operations.
     pub(super) fn trim_operations(&mut self) {
-        let finished: Vec<OperationId> = self
-            .machine
-            .state
-            .operations
-            .values()
-            .filter(|operation| operation.state.is_finished())
-            .map(|operation| operation.id)
-            .collect();
-        let excess = finished.len().saturating_sub(MAX_FINISHED_OPERATIONS);
-        for id in finished.into_iter().take(excess) {
+        let state = &self.machine.state;
+        let finished = state.operations.values().rev().filter(|it| it.state.is_finished());
+        let finished = finished.map(|it| (it.id, retention::app_of(it, state)));
+        let expired = retention::expired(finished, MAX_FINISHED_OPERATIONS, state);
+        for id in expired.into_iter().rev() {
             self.put(Update::Operation(id, None));
         }
     }

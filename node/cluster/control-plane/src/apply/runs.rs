@@ -5,7 +5,7 @@ use rung_proto::api::FinishedRun;
 use rung_proto::run::{RunKind, RunResult};
 use rung_proto::{Code, Failure, InstanceId, OperationId};
 
-use super::{Attempt, refuse};
+use super::{Attempt, refuse, retention};
 use crate::command::RunCommand;
 use crate::state::{
     AppRecord, BuildRecord, MAX_ACTIVE_RUNS, MAX_FINISHED_RUNS, RunRecord, RunStart, Update,
@@ -163,7 +163,8 @@ impl Attempt<'_> {
             operation.is_some_and(|operation| !operation.state.is_finished())
         };
         let finished = state.runs.values().filter(|run| run.result.is_some() && !is_awaited(run));
-        let old: Vec<_> = finished.rev().skip(MAX_FINISHED_RUNS - 1).map(|run| run.id).collect();
+        let finished = finished.rev().map(|run| (run.id, Some(run.app.as_str())));
+        let old = retention::expired(finished, MAX_FINISHED_RUNS - 1, state);
         old.into_iter().for_each(|id| self.put(Update::Run(id, None)));
     }
 

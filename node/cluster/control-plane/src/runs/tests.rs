@@ -9,7 +9,7 @@ use super::*;
 use crate::plan::{Prepared, plan};
 use crate::samples::{Random, cluster, proposal, view};
 use crate::sealed::ClusterKey;
-use crate::state::{MAX_FINISHED_RUNS, Pin, ReleaseRecord};
+use crate::state::{MAX_FINISHED_OPERATIONS, MAX_FINISHED_RUNS, Pin, ReleaseRecord};
 use crate::view::Liveness;
 use crate::{Action, Answer, Machine, reconcile};
 
@@ -207,6 +207,36 @@ fn a_run_moves_before_its_start_and_is_lost_after_it() {
     let failure = world.machine.state.operations[&deploy].failure.clone().unwrap();
     assert_eq!(failure.what, "the release command of shop was lost with its node");
     assert_eq!(world.started(|_| true), 1);
+}
+
+#[test]
+fn a_busy_app_does_not_evict_the_history_of_another() {
+    for (format, retained) in [(15, 0), (16, 1)] {
+        let mut world = World::new();
+        let deploy = world.deploy("", None);
+        world.finish(deploy);
+        (0..70).for_each(|_| world.tick());
+        // The first run and operation become those of a quiet app, and shop gets many newer ones.
+        let state = &mut world.machine.state;
+        state.format = format;
+        state.apps.insert("blog".into(), AppRecord { name: "blog".into(), ..AppRecord::default() });
+        let mut run = state.runs.values().next().unwrap().clone();
+        let mut operation = state.operations[&deploy].clone();
+        state.runs.get_mut(&run.id).unwrap().app = "blog".into();
+        state.operations.get_mut(&deploy).unwrap().subjects = vec!["app/blog".into()];
+        for id in 1000..1300 {
+            (run.id, operation.id) = (InstanceId(id), OperationId(id));
+            state.runs.insert(run.id, run.clone());
+            state.operations.insert(operation.id, operation.clone());
+        }
+        world.deploy("", None);
+        (0..70).for_each(|_| world.tick());
+        let state = &world.machine.state;
+        assert_eq!(state.runs.values().filter(|run| run.app == "blog").count(), retained);
+        assert_eq!(usize::from(state.operations.contains_key(&deploy)), retained);
+        assert_eq!(state.runs.len(), MAX_FINISHED_RUNS + retained);
+        assert_eq!(state.operations.len(), MAX_FINISHED_OPERATIONS + retained);
+    }
 }
 
 #[test]
