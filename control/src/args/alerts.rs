@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
-use clap::{ArgGroup, Args, Subcommand};
+use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 use rung_proto::api::{AlertRule, MailTls, Threshold};
 
 use super::ChangeOptions;
@@ -19,9 +19,10 @@ pub enum AlertCommand {
         #[arg(long)]
         all: bool,
     },
-    /// Add a receiver: a webhook, or mail recipients
+    /// Add a receiver: a webhook, a chat, a pager, a heartbeat monitor, or mail recipients
     #[command(after_help = "Examples:\n  \
         ctl alert add chat --webhook-file slack-url.txt\n  \
+        ctl alert add monitor --type heartbeat --webhook-file ping-url.txt\n  \
         ctl alert add ops --smtp mail.example.org --from rung@example.org \\\n    \
         --to ops@example.org --user rung --password-file password.txt")]
     Add(Box<AddReceiver>),
@@ -83,6 +84,12 @@ pub struct AddReceiver {
     /// File with the webhook's URL; - for standard input
     #[arg(long, value_name = "FILE", group = "endpoint")]
     pub webhook_file: Option<PathBuf>,
+    /// The service behind the webhook's URL [default: webhook]
+    #[arg(long = "type", value_name = "TYPE", conflicts_with = "smtp")]
+    pub kind: Option<WebhookKind>,
+    /// File with the integration key for --type pagerduty; - for standard input
+    #[arg(long, value_name = "FILE", conflicts_with = "smtp")]
+    pub routing_key_file: Option<PathBuf>,
     /// SMTP server [default port: 587, or 465 with --tls implicit, or 25 with --tls none]
     #[arg(long, value_name = "HOST[:PORT]", group = "endpoint", requires_all = ["from", "to"])]
     pub smtp: Option<String>,
@@ -106,6 +113,21 @@ pub struct AddReceiver {
     pub replace: bool,
     #[command(flatten)]
     pub options: ChangeOptions,
+}
+
+#[derive(ValueEnum, Clone, Copy, Debug)]
+pub enum WebhookKind {
+    /// JSON for Slack or your own endpoint
+    #[value(alias = "slack")]
+    Webhook,
+    /// A Discord channel's webhook
+    Discord,
+    /// A Microsoft Teams workflow
+    Teams,
+    /// PagerDuty's Events API v2
+    Pagerduty,
+    /// A monitor that gets a GET request every 30 s, and no alerts
+    Heartbeat,
 }
 
 const WEBHOOK: [&str; 2] = ["webhook", "webhook_file"];

@@ -9,7 +9,7 @@ use rung_proto::api::{
 };
 use rung_proto::{Code, Failure};
 
-use crate::args::alerts::{AddReceiver, AlertCommand, Matcher, SetRule};
+use crate::args::alerts::{AddReceiver, AlertCommand, Matcher, SetRule, WebhookKind};
 use crate::client::Client;
 use crate::files::read_text;
 use crate::output::{Exit, Screen, Trouble, now_ms};
@@ -80,12 +80,27 @@ fn to_matcher(Matcher { rule, subject }: Matcher) -> AlertMatcher {
     AlertMatcher { rule, subject }
 }
 
+fn webhook(arguments: &AddReceiver) -> Result<AlertEndpoint, Failure> {
+    let from_file = arguments.webhook_file.as_deref().map(read_text).transpose()?;
+    let url = from_file.as_deref().or(arguments.webhook.as_deref()).unwrap_or_default();
+    let url = url.trim().to_owned();
+    Ok(match (arguments.kind.unwrap_or(WebhookKind::Webhook), &arguments.routing_key_file) {
+        (WebhookKind::Webhook, None) => AlertEndpoint::Webhook { url },
+        (WebhookKind::Discord, None) => AlertEndpoint::Discord { url },
+        (WebhookKind::Teams, None) => AlertEndpoint::Teams { url },
+        (WebhookKind::Heartbeat, None) => AlertEndpoint::Heartbeat { url },
+        (WebhookKind::Pagerduty, Some(file)) => {
+            AlertEndpoint::PagerDuty { url, routing_key: read_text(file)?.trim().to_owned() }
+        }
+        (WebhookKind::Pagerduty, None) | (_, Some(_)) => {
+            let what = "--type pagerduty and --routing-key-file must be used together";
+            return Err(Failure::new(Code::Usage, what));
+        }
+    })
+}
+
 fn endpoint(arguments: &AddReceiver) -> Result<AlertEndpoint, Failure> {
-    let Some(server) = &arguments.smtp else {
-        let from_file = arguments.webhook_file.as_deref().map(read_text).transpose()?;
-        let url = from_file.as_deref().or(arguments.webhook.as_deref()).unwrap_or_default();
-        return Ok(AlertEndpoint::Webhook { url: url.trim().to_owned() });
-    };
+    let Some(server) = &arguments.smtp else { return webhook(arguments) };
     let (host, port) = split_server(server).ok_or_else(|| {
         Failure::new(Code::Usage, "--smtp is invalid").because("expected HOST or HOST:PORT")
     })?;

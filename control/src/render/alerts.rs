@@ -39,8 +39,8 @@ pub fn page(
         let (label, error) = (Tone::Bad.paint("problem:", color), clean(&failure.error));
         notes += &format!("{label} deliveries to {name} have failed for {since}: {error}\n");
     }
-    if all.receivers.is_empty() {
-        notes += "there are no receivers, so nothing is sent; `ctl alert add` adds one\n";
+    if all.receivers.iter().all(|receiver| receiver.kind == ReceiverKind::Heartbeat) {
+        notes += "no receiver gets alerts; `ctl alert add` adds one\n";
     }
     parts.extend((!notes.is_empty()).then_some(notes));
     parts.join("\n")
@@ -77,6 +77,10 @@ fn receivers(all: &Alerts) -> Table {
     for receiver in &all.receivers {
         let (kind, to) = match &receiver.kind {
             ReceiverKind::Webhook => ("webhook", "-".to_owned()),
+            ReceiverKind::Discord => ("discord", "-".to_owned()),
+            ReceiverKind::Teams => ("teams", "-".to_owned()),
+            ReceiverKind::PagerDuty => ("pagerduty", "-".to_owned()),
+            ReceiverKind::Heartbeat => ("heartbeat", "-".to_owned()),
             ReceiverKind::Mail { to } => ("mail", to.join(" ")),
         };
         let state = match receiver.failure {

@@ -55,6 +55,8 @@ async fn incomplete_or_contradictory_arguments_are_refused() {
     let world = World::new().await;
     for line in [
         "alert add chat",
+        "alert add pager --webhook http://h.test --type pagerduty",
+        "alert add chat --webhook http://h.test --routing-key-file key",
         "alert add chat --webhook http://h.test --to a@b.test",
         "alert add ops --smtp mail.test --to a@b.test",
         "alert add ops --smtp mail.test:x --from a@b.test --to a@b.test",

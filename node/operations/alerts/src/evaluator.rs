@@ -101,7 +101,7 @@ impl Pass<'_> {
         if let Some(reason) = self.resolution(alert, verdict) {
             return Some(AlertCommand::Resolve { id, reason: one_line(&reason) });
         }
-        let lacks_mark = settings.receivers.keys().any(|it| !alert.deliveries.contains_key(it));
+        let lacks_mark = settings.notified_receivers().any(|it| !alert.deliveries.contains_key(it));
         let is_recovering = matches!(verdict, Some(Verdict::Clear(_)));
         (lacks_mark && !is_recovering && !settings.is_silenced(alert, self.now_ms))
             .then_some(AlertCommand::Announce { id })

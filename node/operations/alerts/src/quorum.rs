@@ -86,7 +86,7 @@ fn raise(me: NodeId, started_ms: u64, state: &State, view: &View) -> Alert {
         true => format!("{name} sees no control leader"),
         false => format!("{name} reaches {up} of {voters} control voters"),
     };
-    let receivers = state.alerting.receivers.keys();
+    let receivers = state.alerting.notified_receivers();
     // The state does not advance without a quorum, so other senders compute the same ID.
     let key = format!("{} quorum {} {}", state.cluster.id, state.generation, state.index);
     Alert {

@@ -2,6 +2,7 @@
 
 mod mail;
 pub(crate) mod reply;
+mod services;
 mod smtp;
 mod webhook;
 
@@ -41,10 +42,19 @@ pub enum SendError {
     Reply(#[from] ReplyError),
     #[error("the SMTP server does not offer {0}")]
     Unsupported(&'static str),
-    #[error("the SMTP server refused the login with code {0}; check the user and the password")]
-    Login(u16),
+    #[error("the SMTP server refused the login with code {code}: {text}")]
+    Login { code: u16, text: String },
+    #[error("the SMTP server refused {refused}; {accepted} of the recipients got the mail")]
+    Recipients { refused: String, accepted: usize },
     #[error("the SMTP server refused {step}: {code} {text}")]
     Refused { step: &'static str, code: u16, text: String },
+}
+
+impl SendError {
+    /// Whether some recipients have the notification, so that it must not be sent again.
+    pub fn is_partial(&self) -> bool {
+        matches!(self, Self::Recipients { accepted: 1.., .. })
+    }
 }
 
 impl From<ConnectError> for SendError {
@@ -75,12 +85,22 @@ pub async fn send(
     environment: &Environment,
 ) -> Result<(), SendError> {
     let attempt = async {
-        match endpoint {
-            AlertEndpoint::Webhook { url } => webhook::post(url, notification, environment).await,
+        let json = |value: serde_json::Value| Some(value.to_string().into_bytes());
+        let (url, body) = match endpoint {
             AlertEndpoint::Mail(mail) => {
-                smtp::submit(mail, &mail::compose(mail, notification)?, environment).await
+                return smtp::submit(mail, &mail::compose(mail, notification)?, environment).await;
             }
-        }
+            AlertEndpoint::Webhook { url } => {
+                (url, Some(notification.to_json().map_err(io::Error::other)?))
+            }
+            AlertEndpoint::Discord { url } => (url, json(services::discord(notification))),
+            AlertEndpoint::Teams { url } => (url, json(services::teams(notification))),
+            AlertEndpoint::PagerDuty { url, routing_key } => {
+                (url, json(services::pagerduty(notification, routing_key)))
+            }
+            AlertEndpoint::Heartbeat { url } => (url, None),
+        };
+        webhook::call(url, &notification.id, body, environment).await
     };
     timeout(SEND_TIMEOUT, Box::pin(attempt)).await.map_err(|_| SendError::Timeout)?
 }

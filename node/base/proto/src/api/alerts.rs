@@ -188,8 +188,24 @@ pub struct Silence {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AlertEndpoint {
-    Webhook { url: String },
+    Webhook {
+        url: String,
+    },
     Mail(Box<MailEndpoint>),
+    Discord {
+        url: String,
+    },
+    Teams {
+        url: String,
+    },
+    PagerDuty {
+        url: String,
+        routing_key: String,
+    },
+    /// An external monitor, which gets a periodic request instead of alerts.
+    Heartbeat {
+        url: String,
+    },
 }
 
 impl fmt::Debug for AlertEndpoint {
@@ -230,6 +246,17 @@ pub enum MailTls {
 pub enum ReceiverKind {
     Webhook,
     Mail { to: Vec<String> },
+    Discord,
+    Teams,
+    PagerDuty,
+    Heartbeat,
+}
+
+impl ReceiverKind {
+    /// The cluster format that introduced the kind.
+    pub fn format(&self) -> u32 {
+        if matches!(self, Self::Webhook | Self::Mail { .. }) { 12 } else { 16 }
+    }
 }
 
 impl AlertEndpoint {
@@ -237,6 +264,10 @@ impl AlertEndpoint {
         match self {
             Self::Webhook { .. } => ReceiverKind::Webhook,
             Self::Mail(mail) => ReceiverKind::Mail { to: mail.to.clone() },
+            Self::Discord { .. } => ReceiverKind::Discord,
+            Self::Teams { .. } => ReceiverKind::Teams,
+            Self::PagerDuty { .. } => ReceiverKind::PagerDuty,
+            Self::Heartbeat { .. } => ReceiverKind::Heartbeat,
         }
     }
 }
@@ -289,12 +320,16 @@ pub struct Alerts {
 }
 
 impl Alerts {
-    /// Removes the rules that are newer than `format`, with their alerts and silences.
+    /// Removes the rules that are newer than `format`, with their alerts and silences. Newer kinds
+    /// of receivers are shown as webhooks.
     pub fn limit_to(&mut self, format: u32) {
         let is_known = |rule: AlertRule| rule.format() <= format;
         self.alerts.retain(|listed| is_known(listed.alert.rule));
         self.rules.retain(|rule, _| is_known(*rule));
         self.silences.retain(|silence| silence.matcher.rule.is_none_or(is_known));
+        for receiver in self.receivers.iter_mut().filter(|it| it.kind.format() > format) {
+            receiver.kind = ReceiverKind::Webhook;
+        }
     }
 }
 

@@ -1,6 +1,6 @@
 //! Commands about alerts.
 
-use rung_proto::api::{Alert, AlertResolution, Delivered, ReceiverFailure};
+use rung_proto::api::{Alert, AlertResolution, Delivered, ReceiverFailure, ReceiverKind};
 use rung_proto::{Code, Failure};
 
 use super::{Attempt, refuse};
@@ -19,6 +19,9 @@ impl Attempt<'_> {
                     ReceiverRecord { kind: kind.clone(), version: self.index, failure: None };
                 settings.receivers.insert(name.clone(), record);
                 self.machine.secrets.alert_endpoints.insert(name.clone(), endpoint.clone());
+                if *kind == ReceiverKind::Heartbeat {
+                    self.remove_delivery_marks(name);
+                }
             }
             AlertCommand::RemoveReceiver { name } => {
                 settings.receivers.remove(name);
@@ -79,7 +82,7 @@ impl Attempt<'_> {
             return;
         }
         let mut alert = Alert { resolved: None, ..alert.clone() };
-        alert.deliveries.retain(|name, _| state.alerting.receivers.contains_key(name));
+        alert.deliveries.retain(|name, _| state.alerting.notified_receivers().any(|it| it == name));
         let (id, message) = (alert.id.clone(), format!("{}: {}", alert.rule, alert.summary));
         self.event("alert-firing", message, alert.node.clone(), alert.app.clone());
         self.put_alert(alert);
@@ -92,7 +95,7 @@ impl Attempt<'_> {
         if !alert.is_firing() || state.alerting.is_silenced(&alert, self.proposal.at_ms) {
             return;
         }
-        for name in state.alerting.receivers.keys() {
+        for name in state.alerting.notified_receivers() {
             alert.deliveries.entry(name.clone()).or_insert(Delivered::Nothing);
         }
         self.put_alert(alert);

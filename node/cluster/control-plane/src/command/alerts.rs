@@ -55,6 +55,7 @@ impl AlertCommand {
     /// The oldest cluster format in which every node can decode the command.
     pub(crate) fn format(&self) -> u32 {
         let rule = match self {
+            Self::PutReceiver { kind, .. } => return kind.format(),
             Self::SetRule { rule, .. } => Some(*rule),
             Self::Silence(Silence { matcher, .. }) | Self::Unsilence(matcher) => matcher.rule,
             Self::Fire(alert) => Some(alert.rule),

@@ -105,7 +105,17 @@ fn add_receiver(
             .next("use lowercase letters, digits and hyphens, as in `ops-chat`"));
     }
     match endpoint {
-        AlertEndpoint::Webhook { url } => check_url(url)?,
+        AlertEndpoint::Webhook { url }
+        | AlertEndpoint::Discord { url }
+        | AlertEndpoint::Teams { url }
+        | AlertEndpoint::Heartbeat { url } => check_url(url)?,
+        AlertEndpoint::PagerDuty { url, routing_key } => {
+            check_url(url)?;
+            if routing_key.is_empty() || !is_line(routing_key) {
+                return Err(usage("the routing key is invalid")
+                    .because("expected one line with the key of an Events API v2 integration"));
+            }
+        }
         AlertEndpoint::Mail(mail) => check_mail(mail)?,
     }
     if known.receivers.contains_key(name) && !replace {

@@ -47,6 +47,12 @@ impl AlertSettings {
         self.rules.get(&rule).copied().unwrap_or_else(|| rule.defaults())
     }
 
+    /// The receivers that get alerts, which heartbeat monitors do not.
+    pub fn notified_receivers(&self) -> impl Iterator<Item = &String> {
+        let notified = self.receivers.iter().filter(|(_, it)| it.kind != ReceiverKind::Heartbeat);
+        notified.map(|(name, _)| name)
+    }
+
     pub fn active_silences(&self, now_ms: u64) -> impl Iterator<Item = &Silence> {
         self.silences.iter().filter(move |silence| silence.until_ms > now_ms)
     }

@@ -135,7 +135,8 @@ async fn attempt(alerting: &Alerting, receiver: &str, id: String, stage: Deliver
     };
     let endpoint = alerting.endpoints.get(&state, receiver).filter(|_| host.leads())?;
     let notification = Notification::new(&state.cluster, alert, stage);
-    if let Err(error) = send(&endpoint, &notification, &alerting.environment).await {
+    let error = send(&endpoint, &notification, &alerting.environment).await.err();
+    if let Some(error) = error.as_ref().filter(|error| !error.is_partial()) {
         tracing::warn!(%error, "the notification was not delivered and will be retried");
         record_failure(alerting, &state, receiver, Some(error.to_string())).await;
         return None;
@@ -145,6 +146,10 @@ async fn attempt(alerting: &Alerting, receiver: &str, id: String, stage: Deliver
     let mark = AlertCommand::MarkDelivered { id, receiver: receiver.to_owned(), delivered: stage };
     while alerting.submit(mark.clone()).await.is_err() {
         sleep(POLL_INTERVAL).await;
+    }
+    // The mark has cleared the receiver's failure, but a refused recipient still needs attention.
+    if let Some(error) = error {
+        record_failure(alerting, &host.control.state(), receiver, Some(error.to_string())).await;
     }
     Some(())
 }

@@ -13,6 +13,7 @@ use rung_proto::api::{AlertRule, History};
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult};
 
 use crate::Alerting;
+use crate::heartbeat::{self, Heartbeats};
 
 const INTERVAL: Duration = Duration::from_secs(5);
 
@@ -20,7 +21,12 @@ pub(crate) fn spec(alerting: &Arc<Alerting>) -> ChildSpec {
     let alerting = Arc::clone(alerting);
     ChildSpec::actor("alert-rules", move |cx| {
         cx.every(INTERVAL, || Evaluate);
-        Evaluation { alerting: Arc::clone(&alerting), evaluator: Evaluator::default(), term: 0 }
+        Evaluation {
+            alerting: Arc::clone(&alerting),
+            evaluator: Evaluator::default(),
+            heartbeats: Heartbeats::default(),
+            term: 0,
+        }
     })
 }
 
@@ -29,6 +35,7 @@ struct Evaluate;
 struct Evaluation {
     alerting: Arc<Alerting>,
     evaluator: Evaluator,
+    heartbeats: Heartbeats,
     /// The term in which the evaluator's timers have run without interruption, or 0.
     term: u64,
 }
@@ -37,7 +44,7 @@ impl Actor for Evaluation {
     type Message = Evaluate;
     const INTERRUPTIBLE: bool = true;
 
-    async fn handle(&mut self, _: Evaluate, _: &Context<Evaluate>) -> TaskResult {
+    async fn handle(&mut self, _: Evaluate, cx: &Context<Evaluate>) -> TaskResult {
         let host = &self.alerting.host;
         let previous_term = std::mem::take(&mut self.term);
         if !host.leads() || host.control.state().format < AlertSettings::FORMAT {
@@ -60,6 +67,9 @@ impl Actor for Evaluation {
         let inputs = Inputs { state: &state, view: &view, traffic: &traffic };
         let commands: Vec<_> =
             self.evaluator.evaluate(inputs).into_iter().map(Command::Alert).collect();
+        for receiver in self.heartbeats.take_due(&state) {
+            cx.spawn(heartbeat::attempt(Arc::clone(&self.alerting), receiver));
+        }
         if commands.is_empty() {
             return Ok(());
         }

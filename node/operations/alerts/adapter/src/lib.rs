@@ -6,6 +6,7 @@
 mod delivery;
 mod endpoints;
 mod evaluation;
+mod heartbeat;
 mod quorum;
 mod requests;
 

@@ -126,7 +126,8 @@ impl Quorum {
                     Ok(()) => tracing::info!(receiver, "delivered the alert quorum-lost"),
                     Err(error) => tracing::warn!(receiver, %error, "quorum-lost was not delivered"),
                 }
-                let (id, succeeded) = (notification.alert_id, outcome.is_ok());
+                let succeeded = outcome.err().is_none_or(|error| error.is_partial());
+                let id = notification.alert_id;
                 Message::Attempted { receiver, id, succeeded }
             });
         }

@@ -64,22 +64,24 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Session<'_, S> {
     ) -> Result<(), SendError> {
         let extensions = self.command("EHLO", hello, 2).await?;
         if let Some(login) = login {
-            // The text of a refusal could quote the credentials.
             self.log_in(login, &extensions).await.map_err(|error| match error {
-                SendError::Refused { code, .. } => SendError::Login(code),
+                SendError::Refused { code, text, .. } => SendError::Login { code, text },
                 other => other,
             })?;
         }
         let mail = self.mail;
         self.command("the sender", &format!("MAIL FROM:<{}>", mail.from), 2).await?;
-        self.add_recipients().await?;
+        let outcome = match self.add_recipients().await {
+            Err(error) if !error.is_partial() => return Err(error),
+            outcome => outcome,
+        };
         self.command("DATA", "DATA", 3).await?;
         self.write(&dot_stuffed(message)).await?;
         self.expect("the message", 2).await?;
         // The message has been accepted, whatever happens now.
         let _ = self.write(b"QUIT\r\n").await;
         let _ = self.stream.shutdown().await;
-        Ok(())
+        outcome
     }
 
     /// One mailbox that no longer exists must not keep alerts from the other recipients.
@@ -88,12 +90,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Session<'_, S> {
         for address in &mail.to {
             match self.command("a recipient", &format!("RCPT TO:<{address}>"), 2).await {
                 Ok(_) => {}
-                Err(refusal @ SendError::Refused { code: 500.., .. }) => refusals.push(refusal),
+                Err(SendError::Refused { code: code @ 500.., text, .. }) => {
+                    refusals.push(format!("{address} ({code} {text})"));
+                }
                 Err(error) => return Err(error),
             }
         }
-        let all_refused = refusals.len() == mail.to.len();
-        refusals.pop().filter(|_| all_refused).map_or(Ok(()), Err)
+        if refusals.is_empty() {
+            return Ok(());
+        }
+        let accepted = mail.to.len() - refusals.len();
+        Err(SendError::Recipients { refused: refusals.join(", "), accepted })
     }
 
     async fn log_in(&mut self, login: &MailLogin, extensions: &Reply) -> Result<(), SendError> {
@@ -140,10 +147,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Session<'_, S> {
         if reply.code / 100 == class {
             return Ok(reply);
         }
-        let secrets = self.mail.login.iter().flat_map(|login| [&login.password, &login.user]);
+        let secrets = self.mail.login.iter().flat_map(secrets);
         let text = secrets.fold(reply.lines.join(" "), |text, it| text.replace(it.as_str(), "***"));
         Err(SendError::Refused { step, code: reply.code, text: one_line(&text) })
     }
+}
+
+/// Every form in which a reply could quote the credentials.
+fn secrets(MailLogin { user, password }: &MailLogin) -> [String; 5] {
+    let plain = STANDARD.encode(format!("\0{user}\0{password}"));
+    [plain, STANDARD.encode(password), STANDARD.encode(user), password.clone(), user.clone()]
 }
 
 /// The message with leading dots doubled, and the line that ends it (RFC 5321, 4.5.2).

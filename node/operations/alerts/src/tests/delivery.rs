@@ -74,6 +74,53 @@ async fn a_webhook_receives_json_with_a_text_for_chats() {
     }
 }
 
+async fn posted(endpoint: fn(String) -> AlertEndpoint, stage: Delivered) -> serde_json::Value {
+    let server = Server::new(HOST).await;
+    let endpoint = endpoint(format!("http://{HOST}:{}/", server.port()));
+    let (outcome, request) =
+        tokio::join!(attempt(&endpoint, stage, &server), server.http(false, 202));
+    assert_eq!(outcome, "ok");
+    request.unwrap().1
+}
+
+#[tokio::test]
+async fn each_service_gets_the_fields_that_it_requires() {
+    let discord = posted(|url| AlertEndpoint::Discord { url }, Delivered::Firing).await;
+    assert!(discord["content"].as_str().unwrap().starts_with("```\n[FIRING] prod"), "{discord}");
+    assert_eq!(discord["allowed_mentions"]["parse"], serde_json::json!([]));
+
+    let teams = posted(|url| AlertEndpoint::Teams { url }, Delivered::Resolved).await;
+    let card = &teams["attachments"][0]["content"];
+    assert_eq!([&teams["type"], &card["type"]], ["message", "AdaptiveCard"]);
+    assert_eq!(card["body"][1]["inlines"][0]["text"], "n3 is up");
+
+    for (stage, action) in [(Delivered::Firing, "trigger"), (Delivered::Resolved, "resolve")] {
+        let event =
+            posted(|url| AlertEndpoint::PagerDuty { url, routing_key: "key".into() }, stage).await;
+        assert_eq!(
+            ["routing_key", "event_action", "dedup_key"].map(|it| &event[it]),
+            ["key", action, "1f"]
+        );
+        assert_eq!(["source", "severity"].map(|it| &event["payload"][it]), ["prod", "critical"]);
+    }
+}
+
+#[test]
+fn a_heartbeat_monitor_needs_format_16_and_gets_no_alerts() {
+    let mut world = World::new();
+    let endpoint = AlertEndpoint::Heartbeat { url: "https://monitor.test/".into() };
+    let change = AlertChange::AddReceiver { name: "chat".into(), endpoint, replace: true };
+    world.set(3, NodeState::Down);
+    world.run(30);
+    assert!(world.change(change.clone()).is_err());
+    world.machine.state.format = 16;
+    world.change(change).unwrap();
+    world.set(2, NodeState::Down);
+    world.run(60);
+    assert_eq!(world.deliver("chat"), [""; 0]);
+    assert!(world.evaluate().is_empty());
+}
+
 #[tokio::test]
 async fn the_errors_of_a_webhook_do_not_reveal_its_url() {
     for (name, status, expected) in [
@@ -121,7 +168,7 @@ async fn mail_works_with_auth_login_and_one_unknown_recipient() {
         ("RCPT TO:<a@", "550 unknown"),
     ];
     let (outcome, transcript) = mail(MailTls::Implicit, Delivered::Resolved, &replies).await;
-    assert_eq!(outcome, "ok");
+    assert!(outcome.contains("refused a@shop.test (550 unknown); 1 of the"), "{outcome}");
     assert!(transcript.contains("AUTH LOGIN\r\nb3Bz\r\nczNjcmV0\r\nMAIL FROM"), "{transcript}");
     assert!(transcript.contains("In-Reply-To: <1f-firing@shop.test>\r\n"), "{transcript}");
 }
@@ -131,9 +178,9 @@ async fn refusals_are_errors_and_the_password_never_travels_without_tls() {
     for (reply, expected, logs_in) in [
         (("EHLO", "250-mail.test\r\n250 AUTH PLAIN"), "does not offer STARTTLS", false),
         (("STARTTLS", "220 ok\r\n250 injected"), "unexpected data follows it", false),
-        (("AUTH", "535 bad: AG9wcwBzM2NyZXQ="), "refused the login with code 535; check", true),
+        (("AUTH", "535 bad: AG9wcwBzM2NyZXQ="), "refused the login with code 535: bad: ***", true),
         (("MAIL", "553 ops may not send"), "refused the sender: 553 *** may not send", true),
-        (("RCPT", "550 unknown"), "refused a recipient: 550 unknown", true),
+        (("RCPT", "550 unknown"), "b@shop.test (550 unknown); 0 of the", true),
         (("RCPT TO:<b@", "451 later"), "refused a recipient: 451 later", true),
         (("From:", "552 full"), "refused the message: 552 full", true),
     ] {
