@@ -5,7 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::api::BackupProgress;
+use crate::api::{BackupProgress, Finding};
 use crate::format::{FORMAT, first_format};
 use crate::run::{RunStatus, Usage};
 use crate::{Digest, GroupId, Incarnation, InstanceId, NodeId, Role};
@@ -60,6 +60,9 @@ pub struct InstanceStatus {
     /// How often it was started again after a crash.
     #[serde(default)]
     pub restarts: u32,
+    /// Whether it keeps crashing, even if it is healthy between the crashes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_crash_looping: bool,
     /// When it reached this state, milliseconds since 1970 on its node's clock.
     #[serde(default)]
     pub since_ms: u64,
@@ -89,6 +92,7 @@ impl InstanceStatus {
             pid: None,
             port: None,
             restarts: 0,
+            is_crash_looping: false,
             since_ms: 0,
             problem: None,
             held: 0,
@@ -520,6 +524,9 @@ pub struct NodeSoftState {
     pub database_upgrades: Vec<RestoreStatus>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub limits: Vec<LimitStatus>,
+    /// The ports that roles cannot open here.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub closed_ports: Vec<(Role, Finding)>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub replica_use: Vec<ReplicaUse>,
     /// The PostgreSQL databases whose switchover would close a session of this node. Only the
@@ -569,6 +576,7 @@ impl NodeSoftState {
             restores: Vec::new(),
             database_upgrades: Vec::new(),
             limits: Vec::new(),
+            closed_ports: Vec::new(),
             replica_use: Vec::new(),
             busy_databases: Vec::new(),
             unreachable: Vec::new(),
@@ -583,6 +591,10 @@ impl NodeSoftState {
         self.serving.retain(|role| known(*role));
         for actor in &mut self.actors {
             actor.role = actor.role.filter(|role| known(*role));
+        }
+        if format < 16 {
+            self.closed_ports.clear();
+            self.instances.iter_mut().for_each(|instance| instance.is_crash_looping = false);
         }
         if format < 15 {
             self.instances.iter_mut().for_each(|instance| instance.average_usage = None);

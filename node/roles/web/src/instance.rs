@@ -50,7 +50,7 @@ enum Outcome {
     Event(Event),
     Prepared(Vec<PathBuf>),
     Launched(Box<Running>),
-    Exited(String, LimitEvents),
+    Exited { how: String, is_clean: bool, events: LimitEvents },
     Sampled(Option<Sample>, LimitEvents),
     Checked(Result<(), CheckError>),
 }
@@ -243,11 +243,11 @@ impl Instance {
                 self.on_sample(sample, events, cx);
                 return None;
             }
-            Outcome::Exited(how, events) => {
+            Outcome::Exited { how, is_clean, events } => {
                 let how = self.stop_sampling(how, events);
                 self.note(how.clone());
                 self.await_remaining_processes(cx);
-                Event::Exited(how)
+                if is_clean { Event::ExitedCleanly(how) } else { Event::Exited(how) }
             }
             Outcome::Checked(result) => {
                 self.has_forbidden_listener = matches!(result, Err(CheckError::Listener(_)));
@@ -273,14 +273,16 @@ impl Instance {
         if is_gone || matches!(event, Event::Launched(Err(_))) {
             self.last.end();
         }
+        let is_recycling = self.lifecycle.is_recycling();
         let actions = self.lifecycle.on(event, now);
         let state = self.lifecycle.state();
         if is_gone {
             (self.running, self.check) = (None, None);
-            let crashed = matches!(state, InstanceState::Starting | InstanceState::Failed);
+            let crashed =
+                !is_recycling && matches!(state, InstanceState::Starting | InstanceState::Failed);
             self.shared.counters.crashes.fetch_add(u64::from(crashed), Ordering::Relaxed);
         }
-        if state == InstanceState::Healthy {
+        if state == InstanceState::Healthy && !self.lifecycle.is_crash_looping() {
             self.last.forget_failure();
         }
         if actions.contains(&Action::Terminate) {
@@ -348,6 +350,7 @@ impl Instance {
             pid: self.running.as_ref().map(|running| running.family.pid),
             port: address.map(|address| address.port()),
             restarts: self.restarts(),
+            is_crash_looping: self.lifecycle.is_crash_looping(),
             since_ms,
             problem: self.resources.with_warnings(problem),
             usage: self.resources.usage(),

@@ -8,6 +8,7 @@
 //!     +------- Waiting <-------+-----------+  (crash, never healthy)             +-> Failed
 //! ```
 
+mod exits;
 mod fail_fast;
 
 use std::time::Duration;
@@ -92,6 +93,8 @@ pub enum Event {
     Launched(Result<(), String>),
     /// The first process ended; others of its session may remain.
     Exited(String),
+    /// Like `Exited`, with status 0 and no process left behind.
+    ExitedCleanly(String),
     /// Nothing of its session is left.
     Gone,
     /// The answer to [`Action::Check`].
@@ -138,6 +141,8 @@ pub enum Action {
 enum Then {
     Stop,
     Restart,
+    /// Restart without counting a crash.
+    Recycle,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -171,6 +176,9 @@ pub struct Lifecycle {
     /// Whether the instance fails after this start, because another would end the same way.
     is_last_start: bool,
     was_healthy: bool,
+    crash_loop: exits::CrashLoop,
+    /// Whether a worker that recycled itself counts as healthy until its next process has a problem.
+    stays_healthy: bool,
     /// The first of the consecutive checks that found it only on wrong addresses.
     wrong_address_since: Option<Millis>,
     /// What the last check of a start saw. The crash of the start before it explains more,
@@ -198,6 +206,8 @@ impl Lifecycle {
             problem: None,
             is_last_start: false,
             was_healthy: false,
+            crash_loop: exits::CrashLoop::default(),
+            stays_healthy: false,
             wrong_address_since: None,
             seen: None,
             exit_by: None,
@@ -213,7 +223,13 @@ impl Lifecycle {
             | Phase::Launching { .. }
             | Phase::Checking { .. }
             | Phase::Waiting { .. }
-            | Phase::Terminating { then: Then::Restart, .. } => InstanceState::Starting,
+            | Phase::Terminating { then: Then::Restart | Then::Recycle, .. } => {
+                if self.stays_healthy && self.problem.is_none() {
+                    InstanceState::Healthy
+                } else {
+                    InstanceState::Starting
+                }
+            }
             Phase::Serving { .. } => InstanceState::Healthy,
             Phase::LettingGo { .. }
             | Phase::Finishing { .. }
@@ -230,7 +246,7 @@ impl Lifecycle {
 
     /// Why it is not healthy, or why it last was not.
     pub fn problem(&self) -> Option<&str> {
-        self.problem.as_deref()
+        self.problem.as_deref().or(self.crash_loop.cause.as_deref())
     }
 
     /// When [`Event::Tick`] is due.
@@ -253,6 +269,7 @@ impl Lifecycle {
             Event::Prepared(result) => self.on_prepared(result, now),
             Event::Launched(result) => self.on_launched(result, now),
             Event::Exited(how) => self.on_exited(how, now),
+            Event::ExitedCleanly(how) => self.on_clean_exit(how, now),
             Event::Gone => self.on_gone(now),
             Event::Checked(result) => self.on_checked(result, now),
             Event::ForbiddenListener(problem) => self.on_forbidden_listener(problem, now),
@@ -335,6 +352,7 @@ impl Lifecycle {
         match self.phase {
             Phase::Terminating { then: Then::Stop, .. } => self.phase = Phase::Stopped,
             Phase::Terminating { then: Then::Restart, .. } => self.crashed(now),
+            Phase::Terminating { then: Then::Recycle, .. } => self.recycle(now),
             _ => {}
         }
         Vec::new()
@@ -360,6 +378,7 @@ impl Lifecycle {
                 self.phase = Phase::Checking { good, until, gap, next };
             }
             (Phase::Serving { since, .. }, Ok(())) => {
+                self.crash_loop.record_health(now.saturating_sub(since));
                 self.problem = None;
                 let next = Some(now + millis(self.policy.health_interval));
                 self.phase = Phase::Serving { bad: 0, since, next };
@@ -381,6 +400,7 @@ impl Lifecycle {
     }
 
     fn on_drain(&mut self, work_timeout: Option<Duration>, now: Millis) -> Vec<Action> {
+        self.stays_healthy = false;
         if let Some(timeout) = work_timeout {
             let at = now + millis(timeout.max(self.policy.term_grace));
             self.exit_by = Some(self.exit_by.map_or(at, |earlier| earlier.min(at)));
@@ -473,11 +493,13 @@ impl Lifecycle {
     }
 
     fn remember_service(&mut self, since: Millis, now: Millis) {
+        self.crash_loop.record_uptime(now.saturating_sub(since));
         self.proven = now.saturating_sub(since) >= millis(self.policy.proven_after);
     }
 
     fn crashed(&mut self, now: Millis) {
         self.crashes += 1;
+        self.crash_loop.record_crash(self.problem.clone());
         (self.seen, self.wrong_address_since) = (None, None);
         if self.is_last_start {
             self.phase = Phase::Failed;

@@ -98,8 +98,7 @@ impl Instance {
         if let (Some(mut child), Some(log)) = (running.child.take(), &self.log) {
             self.captures = capture(&self.shared, &mut child, self.spec.id, log, &self.last);
             let exit = probe::exit(child, Arc::clone(&running.family));
-            self.exit =
-                Some(Operation::start(cx, exit.map(|(how, events)| Outcome::Exited(how, events))));
+            self.exit = Some(Operation::start(cx, exit));
         }
         self.start_sampling(&running, cx);
         self.running = Some(running);

@@ -118,22 +118,24 @@ async fn check_health(address: SocketAddr, manifest: &Manifest) -> Result<(), Ch
 }
 
 /// Waits for the first process to exit, and describes how it did.
-pub(super) async fn exit(mut child: Child, family: Arc<Family>) -> (String, LimitEvents) {
+pub(super) async fn exit(mut child: Child, family: Arc<Family>) -> super::Outcome {
     let (pid, status) = (family.pid, child.wait().await);
     let events = off_thread({
         let family = Arc::clone(&family);
         move || LimitEvents::read(&family)
     })
     .await;
+    let succeeded = status.as_ref().is_ok_and(|status| status.success());
+    let is_clean = succeeded && !off_thread(move || family.runs()).await;
     let how = match status {
-        Ok(status) if status.success() && off_thread(move || family.runs()).await => format!(
+        Ok(_) if succeeded && !is_clean => format!(
             "process {pid} exited and left others in the background; the command must stay in the \
              foreground (no `&`, no --daemon)"
         ),
         Ok(status) => format!("process {pid} exited: {status}"),
         Err(error) => format!("cannot wait for process {pid}: {error}"),
     };
-    (how, events)
+    super::Outcome::Exited { how, is_clean, events }
 }
 
 /// Waits until there is no stream from the mesh and no direct connection, which balancers on

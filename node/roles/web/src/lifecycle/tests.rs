@@ -254,6 +254,52 @@ fn a_drain_asks_the_balancers_then_waits_then_ends() {
     assert_eq!(life.state(), InstanceState::Stopped);
 }
 
+/// Restarts an instance and makes it healthy. Returns the time.
+fn recover(life: &mut Lifecycle) -> Millis {
+    let now = restart(life);
+    life.on(ok(), now);
+    life.on(ok(), now);
+    now
+}
+
+#[test]
+fn a_crash_loop_lasts_until_a_process_outlives_the_crashed_ones() {
+    let (mut life, mut now) = (serving(0), 0);
+    for is_loop in [false, false, true] {
+        crash(&mut life, now + 20_000);
+        now = recover(&mut life);
+        assert_eq!(life.is_crash_looping(), is_loop);
+    }
+    life.on(ok(), now + 49_000);
+    assert_eq!((life.state(), life.problem()), (InstanceState::Healthy, Some("exit status: 1")));
+    life.on(ok(), now + 50_000);
+    assert_eq!((life.is_crash_looping(), life.problem()), (false, None));
+    life.on(ok(), now + 120_000);
+    crash(&mut life, now + 121_000);
+    assert!(!life.is_crash_looping());
+}
+
+#[test]
+fn only_a_worker_that_has_been_healthy_recycles_itself() {
+    let exit = |life: &mut Lifecycle, now: Millis| {
+        life.on(Event::ExitedCleanly("exit status: 0".into()), now);
+        life.on(Event::Gone, now);
+        (life.state(), life.restarts(), life.deadline().unwrap() - now)
+    };
+    let (mut life, mut now) = (Lifecycle { policy: worker(), ..serving(0) }, 0);
+    for _ in 0..10 {
+        assert_eq!(exit(&mut life, now + 2000), (InstanceState::Healthy, 0, 50));
+        now = recover(&mut life);
+    }
+    exit(&mut life, now);
+    for _ in 0..10 {
+        now = restart(&mut life);
+        assert_eq!(exit(&mut life, now), (InstanceState::Starting, 0, 1000));
+    }
+    assert_eq!(exit(&mut serving(0), 100).1, 1);
+    assert_eq!(exit(&mut Lifecycle { policy: worker(), ..checking(0) }, 100).1, 1);
+}
+
 fn worker() -> Policy {
     Policy { work_timeout: Some(Duration::from_secs(20)), ..Policy::default() }
 }
