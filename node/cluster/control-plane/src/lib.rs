@@ -23,7 +23,7 @@ pub mod databases;
 pub mod formats;
 pub mod generation;
 pub mod idempotency;
-mod instances;
+pub mod instances;
 pub mod links;
 pub mod losses;
 pub mod name_servers;

@@ -33,6 +33,11 @@ pub fn closed_ports(closed: &[Failure]) -> Vec<Finding> {
     closed.iter().map(of).collect()
 }
 
+pub(crate) fn local_closed_ports(node: &Node) -> Vec<(Role, Finding)> {
+    let roles = node.roles.iter();
+    roles.flat_map(|role| role.closed_ports().into_iter().map(|it| (role.role(), it))).collect()
+}
+
 /// Every check, the worst first.
 pub fn examine(running: &Node, view: &View) -> Vec<Finding> {
     let node = &running.host;
@@ -61,6 +66,15 @@ pub fn examine(running: &Node, view: &View) -> Vec<Finding> {
             ));
         }
         let Some(soft) = view.soft.get(&record.id) else { continue };
+        let closed = if record.id == node.id {
+            local_closed_ports(running)
+        } else {
+            soft.closed_ports.clone()
+        };
+        for (role, port) in closed.into_iter().filter(|_| view.is_up(record.id)) {
+            findings
+                .push(Finding { message: format!("{role} on {name}: {}", port.message), ..port });
+        }
         for (role, why) in &soft.broken_roles {
             let next =
                 if *role == Role::Control { "`ctl explain data-corrupt`" } else { "`ctl logs`" };

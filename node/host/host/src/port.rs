@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use rung_proto::Role;
+use rung_proto::api::{Finding, Severity};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -42,6 +43,13 @@ impl<S> Port<S> {
         self.problem.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
+    /// The problem as a result of [`NodeRole::closed_ports`](crate::NodeRole::closed_ports).
+    pub fn findings(&self) -> Vec<Finding> {
+        let next = "stop the program that listens there; the node retries automatically";
+        let finding = |why| crate::doctor::finding(Severity::Problem, "ports", why, next);
+        Vec::from_iter(self.problem().map(finding))
+    }
+
     /// Gives back the server that was there.
     pub fn keep(&self, server: Option<Arc<S>>) -> Option<Arc<S>> {
         *self.problem.lock().unwrap_or_else(PoisonError::into_inner) = None;
@@ -51,7 +59,7 @@ impl<S> Port<S> {
     /// Withdraws the server and returns it, so that the caller can stop it. `None` if there is
     /// none, or if a request still holds it after a timeout; then it stops when that ends.
     pub async fn take(&self) -> Option<S> {
-        let server = self.keep(None)?;
+        let server = self.server.send_replace(None)?;
         let released = async {
             while Arc::strong_count(&server) > 1 {
                 sleep(Duration::from_millis(1)).await;

@@ -93,6 +93,11 @@ pub trait NodeRole: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// The ports that it cannot open on this node, for `ctl doctor` and the alert `role-down`.
+    fn closed_ports(&self) -> Vec<Finding> {
+        Vec::new()
+    }
+
     /// Appends its metrics in the Prometheus text format, see `rung_admin::prometheus`.
     fn metrics(&self, _out: &mut String) {}
 

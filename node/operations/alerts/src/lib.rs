@@ -23,7 +23,7 @@ pub use evaluator::Evaluator;
 pub use notification::Notification;
 pub use outbox::{Due, Outbox, due};
 pub use quorum::{QuorumWatch, has_quorum};
-pub use report::{findings, list};
+pub use report::{findings, list, outages};
 pub use rules::Inputs;
 pub use rules::error_rate::{apps_to_examine, errors_query, traffic_query};
 pub use send::reply::{Reply, ReplyError};

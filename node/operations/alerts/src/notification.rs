@@ -114,8 +114,11 @@ fn next_step(alert: &Alert, started_at: &str) -> String {
         AlertRule::CertificateExpiring => "ctl cert ls".to_owned(),
         AlertRule::CronFailed => format!("ctl cron ls; ctl logs {app}"),
         AlertRule::QueueGrowing => "ctl queue ls".to_owned(),
-        AlertRule::LimitReached | AlertRule::LinkDown | AlertRule::ToleranceLost => {
-            "ctl doctor".to_owned()
-        }
+        AlertRule::ProcessDown => format!("ctl doctor; ctl logs {app}"),
+        AlertRule::StoreDown
+        | AlertRule::RoleDown
+        | AlertRule::LimitReached
+        | AlertRule::LinkDown
+        | AlertRule::ToleranceLost => "ctl doctor".to_owned(),
     }
 }

@@ -2,10 +2,12 @@
 
 use std::cmp::Reverse;
 
-use rung_control_plane::State;
+use rung_control_plane::{State, View};
+use rung_proto::Role;
 use rung_proto::api::{AlertRule, Alerts, Finding, ListedAlert, ListedReceiver, Severity};
 
 use crate::outbox::due;
+use crate::rules::{Verdict, processes, tiers};
 use crate::text::span;
 
 pub fn list(state: &State, now_ms: u64) -> Alerts {
@@ -46,4 +48,41 @@ pub fn findings(state: &State, now_ms: u64) -> Vec<Finding> {
         })
     });
     failing.collect()
+}
+
+/// The failures that only the rules detect. Those that can be transient count once their alert fires.
+pub fn outages(state: &State, view: &View) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    let mut add = |check: &str, message: String, next: String| {
+        findings.push(Finding { severity: Severity::Problem, check: check.into(), message, next });
+    };
+    let fires = |rule: AlertRule, subject: &str| {
+        state.firing_alerts().any(|it| it.rule == rule && it.subject == subject)
+    };
+    for (subject, verdict) in processes::evaluate(state, view) {
+        let Verdict::Breached(breach) = verdict else { continue };
+        if breach.extra_delay_ms == 0 || fires(AlertRule::ProcessDown, &subject) {
+            let (mut message, app) = (breach.summary, breach.app.unwrap_or_default());
+            // The admin API redacts what follows the first colon.
+            message.extend(breach.last_error.map(|error| format!(": {error}")));
+            add(
+                "processes",
+                message,
+                format!("see `ctl logs {app}`; after the repair, `ctl restart {app}`"),
+            );
+        }
+    }
+    let roles = Role::ALL.into_iter().filter(|role| fires(AlertRule::RoleDown, role.name()));
+    for message in roles.filter_map(|role| tiers::unserved(role, state, view)) {
+        add("roles", message, "start or uncordon a node; see `ctl status`".to_owned());
+    }
+    for alert in state.firing_alerts() {
+        let (check, next) = match alert.rule {
+            AlertRule::ErrorRate => ("errors", format!("`ctl logs {}`", alert.subject)),
+            AlertRule::QueueGrowing => ("backlog", "`ctl queue ls`".to_owned()),
+            _ => continue,
+        };
+        add(check, alert.summary.clone(), next);
+    }
+    findings
 }

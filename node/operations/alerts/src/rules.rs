@@ -5,7 +5,9 @@ mod certificates;
 mod cron;
 pub(crate) mod error_rate;
 mod nodes;
+pub(crate) mod processes;
 mod queues;
+pub(crate) mod tiers;
 
 use std::collections::BTreeMap;
 
@@ -37,6 +39,8 @@ pub(crate) enum Verdict {
 #[derive(Default)]
 pub(crate) struct Breach {
     pub summary: String,
+    /// For `ctl doctor` only, because it can quote the output of an app.
+    pub last_error: Option<String>,
     /// When it began, if the data shows that. A new leader then need not wait again.
     pub since_ms: Option<u64>,
     /// How long it must last in addition to the rule's delay.
@@ -70,6 +74,9 @@ pub(crate) fn evaluate(
         AlertRule::LimitReached => nodes::limits(state, view),
         AlertRule::LinkDown => nodes::links(state, view),
         AlertRule::ToleranceLost => nodes::tolerance(state, view),
+        AlertRule::ProcessDown => processes::evaluate(state, view),
+        AlertRule::StoreDown => tiers::stores(state, view),
+        AlertRule::RoleDown => tiers::roles(state, view),
     }
 }
 
@@ -80,6 +87,9 @@ pub(crate) fn resolve_delay_ms(rule: AlertRule) -> u64 {
         AlertRule::NodeDown
         | AlertRule::ErrorRate
         | AlertRule::LimitReached
+        | AlertRule::ProcessDown
+        | AlertRule::StoreDown
+        | AlertRule::RoleDown
         | AlertRule::LinkDown => 10_000,
         AlertRule::DiskFilling
         | AlertRule::BackupBehind
@@ -93,7 +103,17 @@ pub(crate) fn removal(alert: &Alert, state: &State) -> Option<&'static str> {
     let name = alert.app.as_deref().unwrap_or_default();
     let app = state.apps.get(name).filter(|app| !app.removing);
     let (exists, reason) = match alert.rule {
-        AlertRule::QuorumLost | AlertRule::LinkDown | AlertRule::ToleranceLost => return None,
+        AlertRule::QuorumLost
+        | AlertRule::LinkDown
+        | AlertRule::RoleDown
+        | AlertRule::ToleranceLost => return None,
+        AlertRule::ProcessDown => {
+            let worker = alert.subject.split_once('/').map(|(_, worker)| worker);
+            (app.is_some_and(|app| app.want(worker) > 0), "the process was stopped or removed")
+        }
+        AlertRule::StoreDown => {
+            (state.databases.contains_key(&alert.subject), "the store was removed")
+        }
         AlertRule::NodeDown | AlertRule::DiskFilling | AlertRule::LimitReached => {
             let node = alert.node.as_ref().unwrap_or(&alert.subject);
             (state.node_named(node).is_some(), "the node was removed")

@@ -21,10 +21,13 @@ pub enum AlertRule {
     LimitReached,
     LinkDown,
     ToleranceLost,
+    ProcessDown,
+    StoreDown,
+    RoleDown,
 }
 
 impl AlertRule {
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 14] = [
         Self::NodeDown,
         Self::QuorumLost,
         Self::ErrorRate,
@@ -36,6 +39,9 @@ impl AlertRule {
         Self::LimitReached,
         Self::LinkDown,
         Self::ToleranceLost,
+        Self::ProcessDown,
+        Self::StoreDown,
+        Self::RoleDown,
     ];
 
     pub fn name(self) -> &'static str {
@@ -51,12 +57,16 @@ impl AlertRule {
             Self::LimitReached => "limit-reached",
             Self::LinkDown => "link-down",
             Self::ToleranceLost => "tolerance-lost",
+            Self::ProcessDown => "process-down",
+            Self::StoreDown => "store-down",
+            Self::RoleDown => "role-down",
         }
     }
 
     /// The cluster format that introduced the rule.
     pub fn format(self) -> u32 {
         match self {
+            Self::ProcessDown | Self::StoreDown | Self::RoleDown => 16,
             Self::LinkDown | Self::ToleranceLost => 15,
             Self::LimitReached => 14,
             _ => 12,
@@ -65,9 +75,13 @@ impl AlertRule {
 
     pub fn defaults(self) -> RuleSettings {
         let (threshold, for_ms) = match self {
-            Self::NodeDown | Self::QuorumLost | Self::LimitReached | Self::LinkDown => {
-                (None, 30_000)
-            }
+            Self::NodeDown
+            | Self::QuorumLost
+            | Self::LimitReached
+            | Self::LinkDown
+            | Self::ProcessDown
+            | Self::StoreDown
+            | Self::RoleDown => (None, 30_000),
             Self::ErrorRate => (Some(Threshold::Percent(5)), 15_000),
             Self::DiskFilling => (Some(Threshold::Percent(90)), MINUTE_MS),
             Self::BackupBehind => (Some(Threshold::Ms(15 * MINUTE_MS)), MINUTE_MS),
@@ -106,7 +120,8 @@ pub struct RuleSettings {
 pub struct Alert {
     pub id: String,
     pub rule: AlertRule,
-    /// A node, an app, a domain, `APP/JOB`, `APP/QUEUE`, `NODE/LIMIT`, `DC/DC` or `cluster`.
+    /// A node, app, domain, store or role, `APP/JOB`, `APP/QUEUE`, `APP/WORKER`,
+    /// `NODE/LIMIT`, `DC/DC` or `cluster`.
     pub subject: String,
     pub app: Option<String>,
     pub node: Option<String>,

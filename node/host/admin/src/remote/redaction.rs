@@ -148,14 +148,20 @@ impl Redactor {
         .await
     }
 
-    /// A failed cron job is reported as "the cron job NAME of APP ...: OUTPUT".
+    /// These findings have the form "the PROCESS of APP ...: OUTPUT".
     async fn rewrite_findings(&self, json: &[u8]) -> Result<Bytes, Failure> {
-        const SEPARATOR: &str = " in its last run: ";
         let mut findings: Vec<Finding> = parse(json)?;
-        for finding in findings.iter_mut().filter(|finding| finding.check == "cron") {
-            if let Some((what, output)) = finding.message.split_once(SEPARATOR) {
-                let output = self.visible(what.split(' ').nth(5).unwrap_or_default(), output).await;
-                finding.message = format!("{what}{SEPARATOR}{output}");
+        for finding in &mut findings {
+            let (separator, app_position) = match finding.check.as_str() {
+                "cron" => (" in its last run: ", 5),
+                "processes" => (": ", 4),
+                "limits" if finding.message.starts_with("instance ") => ("; ", 3),
+                _ => continue,
+            };
+            if let Some((what, output)) = finding.message.split_once(separator) {
+                let app = what.split(' ').nth(app_position).unwrap_or_default();
+                let output = self.visible(app, output).await;
+                finding.message = format!("{what}{separator}{output}");
             }
         }
         Ok(respond::json_line(&findings).into())

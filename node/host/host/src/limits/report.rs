@@ -1,4 +1,5 @@
 //! Reports the node's limits as metrics, and as soft state for `ctl doctor` and alerts.
+//! Closed ports are published with them.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -58,7 +59,8 @@ impl Actor for LimitMonitor {
     async fn handle(&mut self, _: Sample, _: &Context<Sample>) -> TaskResult {
         let (usages, now) = (usages(&self.node), Instant::now());
         let limits = usages.iter().filter_map(|usage| self.refusals.status(usage, now)).collect();
-        self.node.host.soft.update(|mine| mine.limits = limits);
+        let closed = crate::doctor::local_closed_ports(&self.node);
+        self.node.host.soft.update(|mine| (mine.limits, mine.closed_ports) = (limits, closed));
         Ok(())
     }
 }

@@ -69,6 +69,6 @@ impl NodeRole for Alerting {
     }
 
     fn findings(&self, state: &State, view: &View) -> Vec<Finding> {
-        rung_alerts::findings(state, view.now_ms)
+        [rung_alerts::outages(state, view), rung_alerts::findings(state, view.now_ms)].concat()
     }
 }

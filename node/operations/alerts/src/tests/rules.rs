@@ -5,7 +5,7 @@ use rung_control_plane::state::{
 };
 use rung_proto::api::{AlertRule, BackupProgress, FinishedRun, IssuedCertificate};
 use rung_proto::run::{RunOutcome, RunResult};
-use rung_proto::soft::{LimitStatus, QueueStatus};
+use rung_proto::soft::{InstanceState, InstanceStatus, LimitStatus, QueueStatus};
 use rung_proto::{Digest, InstanceId};
 
 use super::*;
@@ -196,4 +196,45 @@ fn a_reached_limit_is_named_once_every_node_knows_the_rule() {
     assert!(!serde_json::to_string(&listed).unwrap().contains(rule.name()));
     world.soft(2).limits.clear();
     assert_eq!(world.after(20), "");
+}
+
+#[test]
+fn a_crash_loop_fires_without_the_output_that_doctor_shows() {
+    let mut world = World::new();
+    (world.shop().current, world.shop().web) = (Some(1), 1);
+    assert_eq!(world.after(120), "", "the rule needs format 16");
+    world.machine.state.format = 16;
+    assert_eq!(world.after(60), "");
+    assert_eq!(crate::outages(world.state(), &world.view), []);
+
+    let id = InstanceId(7);
+    let record = serde_json::json!({
+        "id": id, "app": "shop", "release": 1, "env_version": 0, "node": NodeId(2), "placed_ms": 0,
+    });
+    world.machine.state.instances.insert(id, serde_json::from_value(record).unwrap());
+    let healthy = InstanceStatus::new(id, "shop", 1, InstanceState::Healthy);
+    let problem = Some("KeyError: s3cret\n  more output".to_owned());
+    world.soft(2).instances =
+        vec![InstanceStatus { is_crash_looping: true, problem, ..healthy.clone() }];
+    let summary = "the web process of shop keeps failing on n2 (0 of 1 healthy)";
+    assert_eq!(world.after(5), summary);
+    let findings = crate::outages(world.state(), &world.view);
+    assert_eq!(findings[0].message, format!("{summary}: KeyError: s3cret"));
+
+    world.soft(2).instances = vec![healthy];
+    assert_eq!(world.after(15), "");
+    world.soft(2).instances.clear();
+    assert_eq!(world.after(65), "the web process of shop has no healthy instance");
+    world.shop().web = 0;
+    assert_eq!(world.after(5), "");
+}
+
+#[test]
+fn a_broken_role_fires_until_it_runs_again() {
+    let mut world = World::new();
+    world.machine.state.format = 16;
+    world.soft(2).broken_roles = vec![(rung_proto::Role::Cache, "it panicked".to_owned())];
+    assert_eq!(world.after(35), "cache is failing on n2: it panicked");
+    world.soft(2).broken_roles.clear();
+    assert_eq!(world.after(15), "");
 }

@@ -95,12 +95,12 @@ impl NodeRole for CacheRole {
         Box::pin(requests::answer(self, request))
     }
 
+    fn closed_ports(&self) -> Vec<Finding> {
+        self.port.findings()
+    }
+
     fn findings(&self, state: &State, view: &View) -> Vec<Finding> {
         let mut findings = Vec::new();
-        if let Some(why) = self.port.problem() {
-            let next = "stop the program that listens there; the node retries every two seconds";
-            findings.push(finding(Severity::Problem, "cache", why, next));
-        }
         if state.apps.values().any(|app| app.cache().is_some())
             && state.role(Role::Cache).owners.is_empty()
         {

@@ -152,15 +152,15 @@ impl NodeRole for DbRole {
         status.warnings.extend(rung_storage::status::warnings(state, view));
     }
 
+    fn closed_ports(&self) -> Vec<Finding> {
+        self.port.findings()
+    }
+
     fn findings(&self, state: &State, view: &View) -> Vec<Finding> {
         let mut findings = rung_storage::findings::stores(StoreKind::Database, state, view);
         findings.extend(rung_storage::findings::stores(StoreKind::Postgres, state, view));
         findings.extend(rung_postgres_replicas::findings(state, view));
         findings.extend(shard_findings::findings(state, view));
-        if let Some(why) = self.port.problem() {
-            let next = "stop the process that uses the port; the node retries every two seconds";
-            findings.push(finding(Severity::Problem, "databases", why, next));
-        }
         findings.extend(few_files(self.host.name(), open_files::limit()));
         findings
     }

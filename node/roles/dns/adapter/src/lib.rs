@@ -55,9 +55,18 @@ impl NodeRole for DnsRole {
             .into()
     }
 
+    fn closed_ports(&self) -> Vec<Finding> {
+        match self.port.server() {
+            Some(server) => closed_ports(server.closed()),
+            None if self.host.control.state().owns(self.host.id, self.role()) => {
+                self.port.findings()
+            }
+            None => Vec::new(),
+        }
+    }
+
     fn findings(&self, state: &State, _view: &View) -> Vec<Finding> {
-        let server = self.port.server();
-        let mut findings = server.map_or_else(Vec::new, |server| closed_ports(server.closed()));
+        let mut findings = Vec::new();
         findings.extend(registrar::findings(state));
         findings.extend(checks::of_cluster(&self.host, state));
         findings.extend(self.geo.borrow().finding());

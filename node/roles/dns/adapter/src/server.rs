@@ -43,7 +43,8 @@ impl Actor for NameServer {
     type Message = DnsMessage;
 
     async fn started(&mut self, cx: &Context<DnsMessage>) -> TaskResult {
-        let server = Arc::new(DnsServer::start(self.role.config())?);
+        let started = DnsServer::start(self.role.config());
+        let server = Arc::new(started.inspect_err(|it| self.role.port.complain(it.to_string()))?);
         self.role.port.keep(Some(Arc::clone(&server)));
         self.failure = Some(cx.pipe(async move { DnsMessage::Failed(server.failed().await) }));
         self.update_zones();

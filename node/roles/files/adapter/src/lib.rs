@@ -19,13 +19,12 @@ use rung_admin::{Answer, RoleRequest};
 use rung_control_plane::state::StoreKind;
 use rung_control_plane::{State, View};
 use rung_files::{Files, FilesConfig, Limits};
-use rung_host::doctor::finding;
 use rung_host::limits::{Usage, store_usage};
 use rung_host::offers::SharedDirectory;
 use rung_host::protocol::{STREAM_FILES, service};
 use rung_host::role_log::LogTargets;
 use rung_host::{Host, NodeRole, Port, PortSpec};
-use rung_proto::api::{Finding, Severity};
+use rung_proto::api::Finding;
 use rung_proto::{Code, Failure, Role};
 use rung_runtime::ChildSpec;
 use rung_s3::Server;
@@ -158,14 +157,14 @@ impl NodeRole for FilesRole {
         Box::pin(requests::answer(self, request))
     }
 
+    fn closed_ports(&self) -> Vec<Finding> {
+        self.port.findings()
+    }
+
     fn findings(&self, state: &State, view: &View) -> Vec<Finding> {
         let mut all = rung_storage::findings::stores(StoreKind::Files, state, view);
         all.extend(findings::buckets(state, view));
         all.extend(failed_writes::findings(state, view));
-        let next = "stop the program that listens there; the node retries every two seconds";
-        all.extend(
-            self.port.problem().map(|why| finding(Severity::Problem, findings::CHECK, why, next)),
-        );
         all
     }
 

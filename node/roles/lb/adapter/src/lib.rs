@@ -115,11 +115,18 @@ impl NodeRole for LbRole {
         .boxed()
     }
 
-    fn findings(&self, state: &State, _view: &View) -> Vec<Finding> {
-        let mut findings = match self.port.server() {
-            Some(balancer) => closed_ports(balancer.closed()),
+    fn closed_ports(&self) -> Vec<Finding> {
+        match self.port.server() {
+            Some(server) => closed_ports(server.closed()),
+            None if self.host.control.state().owns(self.host.id, self.role()) => {
+                self.port.findings()
+            }
             None => Vec::new(),
-        };
+        }
+    }
+
+    fn findings(&self, state: &State, _view: &View) -> Vec<Finding> {
+        let mut findings = Vec::new();
         // On a node with both roles, the load balancer reports the files.
         if state.owns(self.host.id, self.role)
             && (self.role == Role::Lb || !state.owns(self.host.id, Role::Lb))

@@ -67,7 +67,8 @@ impl Actor for Listener {
         // Without its routes and certificates, the balancer would respond with 404.
         config.starts_paused = true;
         let started = tokio::task::spawn_blocking(move || Balancer::start(config, Some(mesh)));
-        let balancer = Arc::new(started.await?.map_err(|error| error.failure())?);
+        let started = started.await?.map_err(|error| error.failure());
+        let balancer = Arc::new(started.inspect_err(|it| role.port.complain(it.to_string()))?);
         role.port.keep(Some(Arc::clone(&balancer)));
         host.soft.set_serving(role.role, true);
         let files = role.shared.certificate_files.subscribe();

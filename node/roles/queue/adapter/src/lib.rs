@@ -92,12 +92,12 @@ impl NodeRole for QueueRole {
         Box::pin(requests::answer(self, request))
     }
 
+    fn closed_ports(&self) -> Vec<Finding> {
+        self.port.findings()
+    }
+
     fn findings(&self, state: &State, view: &View) -> Vec<Finding> {
         let mut findings = rung_storage::findings::stores(StoreKind::Queue, state, view);
-        if let Some(why) = self.port.problem() {
-            let next = "stop the program that listens there; the node retries every two seconds";
-            findings.push(finding(Severity::Problem, "queues", why, next));
-        }
         for (app, why) in self.brokers.blocked() {
             let what = format!("nothing can be published to the queues of {app}: {why}");
             let next = "free space on that disk, or let workers catch up";

@@ -12,12 +12,11 @@ use bytes::Bytes;
 use rung_admin::{Answer, RoleRequest};
 use rung_control_plane::state::StoreKind;
 use rung_control_plane::{State, View};
-use rung_host::doctor::finding;
 use rung_host::limits::Usage;
 use rung_host::protocol::STREAM_REDIS;
 use rung_host::role_log::LogTargets;
 use rung_host::{Host, NodeRole, Port, PortSpec};
-use rung_proto::api::{Finding, Severity};
+use rung_proto::api::Finding;
 use rung_proto::{Failure, Role};
 use rung_redis::Server;
 use rung_runtime::ChildSpec;
@@ -82,13 +81,13 @@ impl NodeRole for RedisRole {
         Box::pin(requests::answer(self, request))
     }
 
+    fn closed_ports(&self) -> Vec<Finding> {
+        self.port.findings()
+    }
+
     fn findings(&self, state: &State, view: &View) -> Vec<Finding> {
         let mut findings = rung_storage::findings::stores(StoreKind::Redis, state, view);
         findings.extend(reports::findings(state, view));
-        if let Some(why) = self.port.problem() {
-            let next = "stop the program that listens there; the node retries every two seconds";
-            findings.push(finding(Severity::Problem, reports::CHECK, why, next));
-        }
         findings
     }
 

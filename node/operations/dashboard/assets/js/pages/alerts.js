@@ -11,10 +11,11 @@ const MAX_RESOLVED = 20;
 
 function pageOf({ rule, subject, app }) {
   switch (rule) {
-    case "error-rate": return ["apps", app ?? subject];
+    case "error-rate": case "process-down": return ["apps", app ?? subject];
     case "cron-failed": return ["apps", app ?? subject.split("/")[0], "runs"];
     case "node-down": case "disk-filling": return ["nodes", subject];
     case "limit-reached": return ["nodes", subject.split("/")[0]];
+    case "store-down": return app ? ["apps", app] : ["nodes"];
     case "backup-behind": return ["backups"];
     case "certificate-expiring": return ["certificates"];
     case "queue-growing": return ["queues"];
