@@ -7,6 +7,7 @@ pub mod cdn;
 pub mod certificates;
 pub mod databases;
 pub mod dns;
+pub mod doctor;
 pub mod files;
 pub mod history;
 pub mod metrics;

@@ -8,9 +8,8 @@ use serde::de::DeserializeOwned;
 use super::AGAIN;
 use crate::client::Client;
 use crate::output::{Exit, Screen, Trouble, now_ms};
-use crate::render::table::{Cell, Table, Tone};
-use crate::render::text::clean;
-use crate::render::{overview, time};
+use crate::render::table::{Cell, Table};
+use crate::render::{doctor, overview, time};
 
 pub async fn status(screen: &Screen, client: &Client, watch: bool) -> Result<Exit, Trouble> {
     let names = |status: &Status| status.nodes.iter().map(|node| node.name.clone()).collect();
@@ -67,23 +66,9 @@ pub async fn doctor(screen: &Screen, client: &Client) -> Result<Exit, Trouble> {
     screen.show(
         &findings,
         |findings| findings.iter().map(|finding| finding.check.clone()).collect(),
-        |findings| findings.iter().map(|finding| shown(finding, screen.color)).collect(),
+        |findings| doctor::report(findings, screen.is_wide(), screen.color),
     );
     Ok(Exit::failed_if(findings.iter().any(|finding| finding.severity == Severity::Problem)))
-}
-
-fn shown(finding: &Finding, color: bool) -> String {
-    let (word, tone) = match finding.severity {
-        Severity::Ok => ("ok", Tone::Good),
-        Severity::Warning => ("warning", Tone::Warning),
-        Severity::Problem => ("problem", Tone::Bad),
-    };
-    let word = tone.paint(&format!("{word:<7}"), color);
-    let mut text = format!("{word}  {:<12}  {}\n", clean(&finding.check), clean(&finding.message));
-    if !finding.next.is_empty() {
-        text.push_str(&format!("{:23}next: {}\n", "", clean(&finding.next)));
-    }
-    text
 }
 
 pub async fn audit(screen: &Screen, client: &Client) -> Result<Exit, Trouble> {

@@ -136,7 +136,26 @@ async fn the_doctor_fails_when_there_is_a_problem() {
     world.fake.state().findings.push(problem);
     let ran = world.ctl(&["doctor"]).await;
     assert_eq!(ran.code, 1);
-    assert!(ran.out.ends_with("next: make room on n2\n"), "{}", ran.out);
+    assert!(ran.out.starts_with("problem  disk"), "{}", ran.out);
+    assert!(ran.out.contains("next: make room on n2\n"), "{}", ran.out);
+}
+
+#[tokio::test]
+async fn the_doctor_merges_repeats_only_in_its_default_output() {
+    let world = World::new().await;
+    let messages = ["a has 1 replica", "b has 1 replica", "c has 2 replicas", "d has 1 replica"];
+    let findings = messages.map(|it| finding(Severity::Warning, "databases", it, "add nodes"));
+    world.fake.state().findings = findings.to_vec();
+    let out = world.ctl(&["doctor"]).await.out;
+    let merged = "warning  databases     a has 1 replica (also b, d)";
+    assert_eq!(
+        Vec::from_iter(out.lines().map(str::trim)),
+        [merged, messages[2], "next: add nodes"]
+    );
+    for format in ["wide", "json"] {
+        let out = world.ctl(&["doctor", "-o", format]).await.out;
+        assert!(messages.iter().all(|message| out.contains(message)), "{out}");
+    }
 }
 
 #[tokio::test]

@@ -201,7 +201,7 @@ impl Backend for NodeBackend {
     }
 
     fn doctor(&self) -> Answer<'_, Vec<Finding>> {
-        Box::pin(async { Ok(doctor::examine(&self.node, &self.node.host.view())) })
+        Box::pin(async { Ok(doctor::examine(&self.node, &self.node.host.view()).await) })
     }
 
     fn trace(&self, id: TraceId) -> Answer<'_, Vec<TraceStep>> {

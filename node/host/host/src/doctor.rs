@@ -1,5 +1,7 @@
 //! `ctl doctor`: what could be wrong, looked at from this node.
 
+mod clocks;
+
 use std::time::Duration;
 
 use rung_control_plane::links::CutLinks;
@@ -39,10 +41,10 @@ pub(crate) fn local_closed_ports(node: &Node) -> Vec<(Role, Finding)> {
 }
 
 /// Every check, the worst first.
-pub fn examine(running: &Node, view: &View) -> Vec<Finding> {
+pub async fn examine(running: &Node, view: &View) -> Vec<Finding> {
     let node = &running.host;
     let state = node.control.state();
-    let mut findings = Vec::new();
+    let mut findings = clocks::findings(node, &state, view).await;
     let mut warnings = running.status(view).warnings;
     for outage in CutLinks::of(view).outages(&state) {
         warnings.retain(|warning| *warning != outage.summary);
@@ -107,8 +109,23 @@ pub fn examine(running: &Node, view: &View) -> Vec<Finding> {
         let message = format!("{} {noun}, no problems found", state.nodes.len());
         findings.push(finding(Severity::Ok, "cluster", message, ""));
     }
-    findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
+    findings.sort_by_key(|it| (std::cmp::Reverse(it.severity), causal_order(&it.check)));
     findings
+}
+
+/// Sorts causes before their effects: a full disk stops a database, which crashes a worker.
+fn causal_order(check: &str) -> u8 {
+    match check {
+        "nodes" => 0,
+        "control" | "links" | "clock" | "certificate" | "disk" | "memory" => 1,
+        "ports" | "addresses" | "limits" => 2,
+        "roles" => 3,
+        "databases" | "shards" | "queues" | "redis" | "files" | "cache" => 4,
+        "processes" => 5,
+        "errors" | "backlog" | "cron" => 6,
+        "tolerance" | "redundancy" => 8,
+        _ => 7,
+    }
 }
 
 /// A control group that has lost its majority.

@@ -54,6 +54,8 @@ pub mod service {
     pub const BACKUPS: u16 = 19;
     /// Replication of the history of metrics.
     pub const HISTORY: u16 = 24;
+    /// A node's wall clock, from format 16 on.
+    pub const CLOCK: u16 = 44;
 }
 
 /// Names of the actors that other nodes may call; both have the role control.

@@ -118,6 +118,11 @@ pub fn register(running: &Node) -> Result<(), Failure> {
         "actor-tree",
         handler(move |_| std::future::ready(Ok(encode(&actors.status())))),
     )?;
+    node.serve_calls(
+        service::CLOCK,
+        "clock",
+        handler(|_| std::future::ready(Ok(encode(&crate::clock::now_ms())))),
+    )?;
     register_streams(running)
 }
 

@@ -25,7 +25,12 @@ pub fn stores(kind: StoreKind, state: &State, view: &View) -> Vec<Finding> {
         if primary.is_none_or(|(_, copy)| !is_well(copy)) {
             let serves = primary.is_some_and(|(_, copy)| copy.state == CopyState::Serving);
             let why = primary.and_then(|(_, copy)| copy.problem.clone());
-            let why = why.unwrap_or_else(|| "it has no primary".to_owned());
+            let why = why.unwrap_or_else(|| {
+                let mut up = shard.replicas.iter().filter(|replica| replica.state != "down");
+                let cause =
+                    up.find_map(|it| Some(format!("; on {}, {}", it.node, it.problem.as_ref()?)));
+                format!("it has no primary{}", cause.unwrap_or_default())
+            });
             let message = format!("nothing can be written to {name}: {why}");
             let next = match group {
                 Some(record) if !serves && recovery::needs_operator(record, state, view) => {

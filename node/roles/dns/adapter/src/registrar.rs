@@ -1,5 +1,6 @@
 //! What `ctl doctor` reports when the name servers differ from those at the registrars.
 
+use rung_control_plane::certificates::is_public;
 use rung_control_plane::{State, name_servers};
 use rung_host::doctor::finding;
 use rung_proto::api::{Finding, Severity};
@@ -11,7 +12,8 @@ const MAX_LISTED_DOMAINS: usize = 5;
 /// A warning for each change that no operator has confirmed.
 pub fn findings(state: &State) -> Vec<Finding> {
     let changes = name_servers::unconfirmed(state);
-    let domains: Vec<String> = zones::domains(state).into_keys().collect();
+    let domains: Vec<String> =
+        zones::domains(state).into_keys().filter(|domain| is_public(domain)).collect();
     if domains.is_empty() {
         return Vec::new();
     }
