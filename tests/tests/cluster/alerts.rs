@@ -1,5 +1,7 @@
 //! An incident from its alert to its logs, with default settings and a leader that dies.
 
+mod faults;
+
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};

@@ -53,6 +53,7 @@ fn a_viewer_reads_no_secrets_and_a_deployer_no_output_of_other_apps() {
         eventually("the token works", SOON, || ctl(&token, "status").code == 0);
         token
     });
+    eventually("doctor quotes the crash", SOON, || ctl(&owner, "doctor").says("keeps failing"));
     let (show, watch) = (format!("op show {operation}"), format!("op watch {operation}"));
     let lists = ["app show shop", "status", "top", "doctor", "cron ls", "op ls", "logs shop"];
     for line in lists.into_iter().chain([&*show, &*watch, "logs shop --grep rejected"]) {

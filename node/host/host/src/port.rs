@@ -56,10 +56,15 @@ impl<S> Port<S> {
         self.server.send_replace(server)
     }
 
+    /// Withdraws the server. The problem remains, so that it outlives an actor that it crashed.
+    pub fn withdraw(&self) -> Option<Arc<S>> {
+        self.server.send_replace(None)
+    }
+
     /// Withdraws the server and returns it, so that the caller can stop it. `None` if there is
     /// none, or if a request still holds it after a timeout; then it stops when that ends.
     pub async fn take(&self) -> Option<S> {
-        let server = self.server.send_replace(None)?;
+        let server = self.withdraw()?;
         let released = async {
             while Arc::strong_count(&server) > 1 {
                 sleep(Duration::from_millis(1)).await;

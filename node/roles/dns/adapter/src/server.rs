@@ -100,7 +100,7 @@ impl NameServer {
 /// Also runs when the actor is killed.
 impl Drop for NameServer {
     fn drop(&mut self) {
-        self.role.port.keep(None);
+        self.role.port.withdraw();
         self.role.host.soft.set_serving(Role::Dns, false);
     }
 }

@@ -133,7 +133,7 @@ impl Drop for Listener {
     fn drop(&mut self) {
         let LbRole { host, role, routed, port, shared, .. } = &*self.role;
         routed.send_replace(None);
-        port.keep(None);
+        port.withdraw();
         host.soft.set_serving(*role, false);
         host.soft.acknowledge_here(*role, None);
         if *role == Role::Lb {
