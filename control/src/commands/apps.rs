@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use rung_bundle::build::is_public_variable;
 use rung_proto::api::{App, AppMetric, Change, EnvName, Status};
 use rung_proto::{Code, Failure};
 
@@ -35,6 +36,13 @@ pub async fn env(screen: &Screen, client: &Client, command: EnvCommand) -> Resul
         && exit != Exit::NotConverged
     {
         typos::warn_if_not_deployed(screen, client, app).await;
+    }
+    if let Change::SetEnv { set, unset, .. } = &change
+        && let Some(name) = set.keys().chain(unset).find(|name| is_public_variable(name))
+    {
+        screen.note(&format!(
+            "if the build writes {name} into pages, run `ctl deploy` to update them"
+        ));
     }
     Ok(exit)
 }

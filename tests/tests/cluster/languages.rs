@@ -1,4 +1,5 @@
-//! From source to a response with `ctl init` and `ctl deploy`. All dependencies are local.
+//! From source to a response with `ctl init` and `ctl deploy`. Only the test of runtimes downloads
+//! packages.
 
 use std::fs;
 use std::path::Path;
@@ -164,4 +165,39 @@ fn a_node_app_is_built_and_keeps_serving_after_deploys_with_bad_input() {
     }
     assert_eq!(instances(), before);
     expect_greeting(&cluster, "node");
+}
+
+#[test]
+#[ignore = "installs from conda-forge, PyPI and npm: scripts/test.sh long"]
+fn a_release_brings_its_runtime_package_manager_and_public_variables() {
+    let mut cluster = Cluster::builder().nodes(1).start();
+    let package = r#"{"packageManager": "yarn@1.22.22", "engines": {"node": "16.x"}, "scripts": {
+        "build": "echo hello from node $VITE_TITLE/$SECRET/ >page", "start": "node server.js"}}"#;
+    let files = [("package.json", package), ("Procfile", "web: yarn start"), NODE[3]];
+    let folder = init(&mut cluster, "node", &files);
+    deploy(&cluster, &folder).expect(0).saying("Using node 16.");
+    expect_greeting(&cluster, "node");
+
+    cluster.ctl(&["env", "set", "node", "VITE_TITLE=shop", "SECRET=hidden"]).expect(0);
+    // The release provides the runtime to a builder that has no cache.
+    let cache = cluster.dir().join("n1/web/cache/node");
+    let layer = || {
+        let record = fs::read_to_string(cache.join("runtime-layer")).unwrap();
+        record.split_once(' ').unwrap().1.to_owned()
+    };
+    let first = layer();
+    fs::remove_dir_all(&cache).unwrap();
+    deploy(&cluster, &folder).expect(0).saying("from conda-forge, cached");
+    assert_eq!(layer(), first);
+    let console = cluster.ctl(&["run", "node", "--", "sh", "-c", "cat page; node --version"]);
+    console.expect(0).saying("shop//").saying("v16.");
+
+    let script = "<?php echo 'hello from php ', PHP_VERSION, ' ', ini_get('post_max_size');";
+    let files = [PHP[0], PHP[1], PHP[2], ("public/index.php", script), (".php-version", "8.1")];
+    let folder = init(&mut cluster, "php", &files);
+    deploy(&cluster, &folder).expect(0);
+    expect_greeting(&cluster, "php");
+    let response = http::get(cluster.http("n1"), "php.test", "/").unwrap();
+    let page = response.text();
+    assert!(page.contains(" 8.1.") && page.ends_with(" 67108864"), "{page}");
 }

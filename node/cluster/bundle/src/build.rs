@@ -7,11 +7,14 @@
 use std::path::Path;
 
 use rung_proto::{Code, Failure};
+use serde_json::Value;
 
 use crate::Build;
 use crate::layer::DEPENDENCY_DIRS;
 
+mod app;
 mod compiled;
+mod java;
 mod node;
 mod php;
 mod python;
@@ -25,6 +28,16 @@ pub use python::django_settings;
 pub use source::{Folder, Source};
 
 const COMMON: &str = include_str!("build/common.sh");
+const RUNTIME: &str = include_str!("build/runtime.sh");
+
+/// Front-end tools write variables with these prefixes into the pages that they build.
+const PUBLIC_PREFIXES: &str =
+    "EXPO_PUBLIC_ GATSBY_ MIX_ NEXT_PUBLIC_ NUXT_PUBLIC_ PUBLIC_ REACT_APP_ VITE_ VUE_APP_";
+
+/// Whether a build reads this variable even if `[build] env` does not list it.
+pub fn is_public_variable(name: &str) -> bool {
+    PUBLIC_PREFIXES.split(' ').any(|prefix| name.starts_with(prefix))
+}
 
 /// Linux limits one argument to 128 KiB.
 const MAX_SCRIPT_BYTES: usize = 120 * 1024;
@@ -33,7 +46,7 @@ const MAX_SCRIPT_BYTES: usize = 120 * 1024;
 pub enum PlanError {
     #[error(
         "no build steps were detected: the folder has no requirements.txt, pyproject.toml, \
-         package.json, Gemfile, composer.json, go.mod or Cargo.toml"
+         Pipfile, package.json, Gemfile, composer.json, pom.xml, build.gradle, go.mod or Cargo.toml"
     )]
     NothingDetected,
     #[error("cannot read {path}: {reason}")]
@@ -129,20 +142,22 @@ impl Step {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Plan {
     pub steps: Vec<Step>,
+    is_custom: bool,
 }
 
 impl Plan {
     /// A POSIX script for `/bin/sh -c`. It runs in the app's folder and needs `$RUNG_CACHE`.
     pub fn script(&self) -> String {
-        let mut parts = vec![COMMON];
+        let mut parts = vec![COMMON, RUNTIME];
         for step in &self.steps {
             if !parts.contains(&step.library) {
                 parts.push(step.library);
             }
         }
         let mut script = parts.join("\n");
-        // A custom command has no checks, and manages the dependency directories itself.
-        if self.steps.iter().any(|step| step.phase == Phase::Check) {
+        script += "steps() {\n";
+        // A custom command manages the dependency directories itself.
+        if !self.is_custom {
             for directory in DEPENDENCY_DIRS {
                 if self.steps.iter().all(|step| step.directory != Some(directory)) {
                     script += &format!("remove_cached {directory}\n");
@@ -152,7 +167,7 @@ impl Plan {
         for step in &self.steps {
             script += &format!("step {}\n{}\n", quote(&step.name), step.command);
         }
-        script
+        script + "remove_unused_tools\n}\n" + if self.is_custom { "steps\n" } else { "run_steps\n" }
     }
 }
 
@@ -170,22 +185,48 @@ pub fn plan(folder: &Path, build: &Build) -> Result<Plan, PlanError> {
 /// When nothing is detected, or a project, lock or version file is invalid.
 pub fn plan_source(source: &dyn Source, command: Option<&str>) -> Result<Plan, PlanError> {
     let mut steps = Vec::new();
+    let app = app::App::read(source);
+    let languages = [
+        python::steps,
+        ruby::steps,
+        php::steps,
+        node::steps,
+        java::steps,
+        compiled::go,
+        compiled::rust,
+    ];
     if let Some(command) = command {
+        // The command may not use a project file at all, so its errors do not count.
+        steps.extend(languages.iter().flat_map(|detect| detect(source).unwrap_or_default()));
+        steps.retain(|step| step.phase == Phase::Check);
+        steps.iter_mut().for_each(|step| step.command.insert_str(0, "offer "));
         let words = ["/bin/sh", "-ec", command];
         steps.push(Step::call(Phase::Compile, "run the build command", "", words));
     } else {
-        let languages =
-            [python::steps, ruby::steps, php::steps, node::steps, compiled::go, compiled::rust];
         for detect in languages {
             steps.extend(detect(source)?);
         }
-    }
-    if steps.is_empty() {
-        return Err(PlanError::NothingDetected);
+        if steps.is_empty() {
+            steps = without_project_file(source, &app)?;
+        }
+        steps.extend(app.steps());
     }
     steps.sort_by_key(|step| step.phase);
-    let plan = Plan { steps };
+    let plan = Plan { steps, is_custom: command.is_some() };
     if plan.script().len() > MAX_SCRIPT_BYTES { Err(PlanError::TooLarge) } else { Ok(plan) }
+}
+
+/// The steps for an app that needs nothing but its runtime.
+fn without_project_file(source: &dyn Source, app: &app::App) -> Result<Vec<Step>, PlanError> {
+    if app.has_document_root() {
+        Ok(vec![php::check(source, &Value::Null)?])
+    } else if app.runs("python") || app.runs("python3") {
+        python::script_steps(source)
+    } else if app.runs("node") || app.runs("bun") {
+        Ok(vec![node::check(source, &Value::Null)?])
+    } else {
+        Err(PlanError::NothingDetected)
+    }
 }
 
 /// One shell word with the value `text`.

@@ -1,7 +1,7 @@
 //! Layers: archives of build results and images.
 //!
-//! A build result has two layers. The dependencies rarely change, so their layer usually keeps
-//! its digest and is neither transferred nor unpacked again.
+//! A build result has up to three layers. Dependencies and runtimes rarely change, so their layers
+//! usually keep their digests and are neither transferred nor unpacked again.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -22,21 +22,33 @@ pub const MARKER: &str = ".rung-layer";
 /// are not part of the source.
 pub const DEPENDENCY_DIRS: [&str; 4] = [".gems", ".venv", "node_modules", "vendor"];
 
+/// The top-level directory with the language runtimes and package managers that a build installs.
+pub const RUNTIME_DIR: &str = ".rung-runtime";
+
+/// The first cluster format in which every node puts [`RUNTIME_DIR`] on an app's `PATH`.
+pub const RUNTIME_FORMAT: u32 = 16;
+
 /// One layer of a build result. Each top-level entry belongs to exactly one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Part {
     App,
     Dependencies,
+    /// Absent if the build has installed none.
+    Runtime,
 }
 
 impl Part {
     /// In the order in which a release lists them.
-    pub const ALL: [Part; 2] = [Part::App, Part::Dependencies];
+    pub const ALL: [Part; 3] = [Part::App, Part::Dependencies, Part::Runtime];
 
     /// The layer that contains a relative path.
     pub fn of(path: &str) -> Part {
         let top = path.split('/').next().unwrap_or(path);
-        if DEPENDENCY_DIRS.contains(&top) { Part::Dependencies } else { Part::App }
+        match top {
+            RUNTIME_DIR => Part::Runtime,
+            _ if DEPENDENCY_DIRS.contains(&top) => Part::Dependencies,
+            _ => Part::App,
+        }
     }
 }
 
@@ -77,14 +89,14 @@ pub fn pack<W: Write>(
     Ok(writer.finish()?.0)
 }
 
-/// A hash of the names, inodes and change times in the dependency directories. While it stays the
+/// A hash of the names, inodes and change times in the directories of a part. While it stays the
 /// same, so does their layer. It reads no content and follows no link.
 ///
 /// # Errors
 /// When a directory cannot be read, or has more than `limits.entries` entries below it.
-pub fn dependency_fingerprint(folder: &Path, limits: &Limits) -> Result<Digest, PackError> {
+pub fn fingerprint(folder: &Path, part: Part, limits: &Limits) -> Result<Digest, PackError> {
     let mut pending = sorted_names(folder)?;
-    pending.retain(|name| Part::of(name) == Part::Dependencies);
+    pending.retain(|name| Part::of(name) == part);
     let mut hasher = blake3::Hasher::new();
     for _ in 0..limits.entries {
         let Some(path) = pending.pop() else { return Ok(Digest(*hasher.finalize().as_bytes())) };
@@ -171,7 +183,8 @@ mod tests {
     fn the_fingerprint_follows_only_the_dependencies() {
         let root = tempfile::tempdir().unwrap();
         let path = |name: &str| root.path().join(name);
-        let fingerprint = || dependency_fingerprint(root.path(), &Limits::default()).unwrap();
+        let fingerprint =
+            || fingerprint(root.path(), Part::Dependencies, &Limits::default()).unwrap();
         fs::create_dir_all(path("node_modules/a")).unwrap();
         fs::write(path("node_modules/a/index.js"), "one").unwrap();
         let first = fingerprint();

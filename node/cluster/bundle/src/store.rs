@@ -147,6 +147,19 @@ impl Store {
         if got == digest { Ok(bytes) } else { Err(StoreError::WrongDigest { wanted: digest, got }) }
     }
 
+    /// Verifies a stored bundle and resets its age, as if it had been stored again.
+    ///
+    /// # Errors
+    /// When it is missing or damaged, or the disk fails.
+    pub fn renew(&self, digest: Digest) -> Result<(), StoreError> {
+        let (file, path) = (self.open_bundle(digest)?, self.path(digest));
+        file.set_modified(SystemTime::now()).map_err(disk(&path))?;
+        let mut hasher = blake3::Hasher::new();
+        hasher.update_reader(file).map_err(disk(&path))?;
+        let got = Digest(*hasher.finalize().as_bytes());
+        if got == digest { Ok(()) } else { Err(StoreError::WrongDigest { wanted: digest, got }) }
+    }
+
     /// Removes a damaged bundle, so that it is fetched again.
     ///
     /// # Errors

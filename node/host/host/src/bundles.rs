@@ -169,12 +169,19 @@ impl Bundles {
         let stored = taken.map_err(|error| {
             Failure::new(Code::Internal, "storing the bundle failed").because(error)
         })??;
-        let digest = stored.digest;
+        self.replicate(stored.digest, leader).await?;
+        Ok(stored)
+    }
+
+    /// Replicates a stored bundle. Peers that have it transfer nothing.
+    ///
+    /// # Errors
+    /// When too few nodes have stored it.
+    pub async fn replicate(&self, digest: Digest, leader: Option<NodeId>) -> Result<(), Failure> {
         let mut peers = self.peers();
         peers.sort_by_key(|peer| Some(*peer) != leader);
         let others = spread(peers, COPIES - 1, |peer| self.hand_to(peer, digest)).await;
-        enough_copies(others.copies + 1, others.asked)?;
-        Ok(stored)
+        enough_copies(others.copies + 1, others.asked)
     }
 
     /// Has a peer pull a bundle; whether it has it now.

@@ -3,27 +3,35 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use rung_bundle::build::is_public_variable;
+use rung_bundle::layer::{RUNTIME_DIR, RUNTIME_FORMAT};
 use rung_bundle::manifest::ResolveError;
 
 use crate::{InstanceSpec, WebConfig, family, procfs, view};
 
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// Where builds install programs, relative to the app's folder.
-const APP_PATH: [&str; 4] = [".venv/bin", "node_modules/.bin", "vendor/bin", "bin"];
+const APP_PATH: [&str; 5] =
+    [".venv/bin", "node_modules/.bin", "vendor/bin", "bin", ".rung-runtime/bin"];
 
 /// The node's own variables that builds inherit, in any case: proxies, CA certificates, package
 /// mirrors and the location of toolchains.
-const BUILD_SETTINGS: [&str; 24] = [
+const BUILD_SETTINGS: [&str; 29] = [
     "ALL_PROXY",
     "BUNDLE_MIRROR__ALL",
     "COMPOSER_CAFILE",
+    "CONDARC",
+    "CONDA_CHANNEL_ALIAS",
+    "CONDA_SSL_VERIFY",
     "COREPACK_NPM_REGISTRY",
     "CURL_CA_BUNDLE",
     "GIT_SSL_CAINFO",
     "GOPROXY",
     "GOSUMDB",
+    "GRADLE_OPTS",
     "HTTPS_PROXY",
     "HTTP_PROXY",
+    "MAVEN_OPTS",
     "NODE_EXTRA_CA_CERTS",
     "NO_PROXY",
     "NPM_CONFIG_REGISTRY",
@@ -66,8 +74,11 @@ pub(crate) fn environment(
     let mut env = defaults(spec, paths, user_name);
     env.extend(spec.manifest.env.clone());
     let build = spec.manifest.build.as_ref();
-    let is_visible =
-        |name: &String| !spec.is_build() || build.is_some_and(|it| it.env.contains(name));
+    let is_visible = |name: &String| {
+        !spec.is_build()
+            || is_public_variable(name)
+            || build.is_some_and(|it| it.env.contains(name))
+    };
     env.extend(spec.env.clone().into_iter().filter(|(name, _)| is_visible(name)));
     let mut set = |name: &str, value: String| env.insert(name.to_owned(), value);
     set("RUNG_NODE", config.node_name.clone());
@@ -76,8 +87,14 @@ pub(crate) fn environment(
     set("RUNG_RELEASE", spec.release.to_string());
     set("RUNG_INSTANCE", spec.id.to_string());
     set(family::MARK, procfs::unique_id());
-    if spec.is_build() {
+    if let Some(run) = spec.run.as_ref().filter(|_| spec.is_build()) {
         set("RUNG_CACHE", view::CACHE.to_owned());
+        if run.build.format >= RUNTIME_FORMAT {
+            set("RUNG_RUNTIME", paths.app.join(RUNTIME_DIR).display().to_string());
+        }
+        if run.build.current.is_none() {
+            set("RUNG_FIRST_BUILD", "1".to_owned());
+        }
     }
     if let Some(port) = port {
         set("PORT", port.to_string());

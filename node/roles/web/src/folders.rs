@@ -57,7 +57,7 @@ pub(crate) fn make_own(path: &Path, user: Option<(u32, u32)>) -> io::Result<()> 
 
 /// Copies a folder with its owners and modes; links are copied, never followed. Where the
 /// file system can, files share their blocks until they are changed.
-fn copy(from: &Path, to: &Path) -> io::Result<()> {
+pub(crate) fn copy(from: &Path, to: &Path) -> io::Result<()> {
     let metadata = fs::symlink_metadata(from)?;
     if metadata.is_dir() {
         fs::DirBuilder::new().mode(0o700).create(to)?;

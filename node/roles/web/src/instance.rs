@@ -33,7 +33,7 @@ use operation::{Operation, OperationId};
 use probe::CheckError;
 use resources::{LimitEvents, Resources};
 pub(crate) use spec::Goal;
-pub use spec::{InstanceSpec, RunSpec};
+pub use spec::{BuildContext, InstanceSpec, RunSpec};
 
 /// A worker does not listen. It counts as healthy when it has run for this long.
 const WORKER_WARM_UP: Duration = Duration::from_secs(1);

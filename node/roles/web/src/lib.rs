@@ -61,7 +61,7 @@ use rung_proto::{Digest, Failure, NodeId};
 
 pub use directories::{MountedDirectory, ServeDirectory};
 pub use exec::{EXEC_ARGUMENT, exec_app};
-pub use instance::{InstanceSpec, RunSpec};
+pub use instance::{BuildContext, InstanceSpec, RunSpec};
 pub use lifecycle::Policy;
 pub use logs::{AppLog, Follow, Followed, LogLine};
 pub use role::{Metrics, WebError, WebRole, make_room};
@@ -72,9 +72,15 @@ pub use warnings::limit_warnings;
 /// Makes sure that a bundle is in the local store, pulling it from a peer.
 pub type Fetch = Arc<dyn Fn(Digest) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
 
-/// Stores and replicates the layer in a file.
-pub type Publish =
-    Arc<dyn Fn(PathBuf) -> BoxFuture<'static, Result<Digest, Failure>> + Send + Sync>;
+/// A layer of a build result.
+pub enum Layer {
+    Packed(PathBuf),
+    /// Unchanged since an earlier build, and in this node's store.
+    Stored(Digest),
+}
+
+/// Stores and replicates a layer.
+pub type Publish = Arc<dyn Fn(Layer) -> BoxFuture<'static, Result<Digest, Failure>> + Send + Sync>;
 
 /// Resolves when nothing new comes to an instance that drains: every balancer acknowledged
 /// that it is removed, or the silent ones were waited for long enough. For a worker, when no

@@ -106,7 +106,8 @@ fn shell_line(command: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || " -_./=:,@%+$\"'{}".contains(c);
     let first = command.split_whitespace().next().unwrap_or_default();
     let is_path = first.contains('/') && !first.contains('=');
-    let words = "python3 python node ruby java php deno bun npm bundle gunicorn uvicorn celery";
+    let words = "python3 python node ruby java php deno bun npm pnpm yarn uv poetry pipenv bundle \
+                 gunicorn uvicorn celery";
     if command.chars().all(plain) && (is_path || words.split(' ').any(|word| word == first)) {
         format!("exec {command}")
     } else {

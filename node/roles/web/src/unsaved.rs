@@ -33,7 +33,8 @@ const DISPOSABLE_WORDS: [&str; 22] = [
     "tmp",
     "views",
 ];
-const DISPOSABLE_NAMES: [&str; 5] = [".git", ".next", ".venv", "node_modules", "nohup.out"];
+const DISPOSABLE_NAMES: [&str; 6] =
+    [".git", ".next", ".rung-runtime", ".venv", "node_modules", "nohup.out"];
 /// The node and the image's entry point write to these at every start.
 const IMAGE_SYSTEM_PATHS: [&str; 3] = ["/etc", "/run", "/var/run"];
 

@@ -8,8 +8,12 @@ current_step=
 step() {
     current_step=$1
     printf '==> %s\n' "$1"
+    trap '[ $? = 0 ] || printf "The build step \"%s\" failed.\n" "$current_step" >&2' EXIT
 }
-trap '[ $? = 0 ] || printf "The build step \"%s\" failed.\n" "$current_step" >&2' EXIT
+
+warn() {
+    printf 'warning: %s\n' "$1" >&2
+}
 
 fail() {
     printf 'error: %s\n' "$1" >&2
@@ -23,7 +27,7 @@ find_tool() (
     IFS=:
     set -f
     for directory in $PATH; do
-        case $directory in "$PWD"/* | [!/]* | '') continue ;; esac
+        case $directory in "$PWD"/* | "$HOME"/.rung-build/* | "$RUNG_CACHE"/* | [!/]* | '') continue ;; esac
         if [ -f "$directory/$1" ] && [ -x "$directory/$1" ]; then
             printf '%s\n' "$directory/$1"
             exit 0
@@ -38,10 +42,13 @@ require_tool() {
         "Install it on the web and worker nodes (Debian: apt-get install $2), or set [build] command."
 }
 
-# Prints the first version number in a command's output.
-version_of() {
-    "$@" 2>/dev/null | sed -n 's/^[^0-9]*\([0-9][0-9]*\.[0-9][0-9.]*\).*/\1/p' | head -n 1
-}
+# Prints the first version number in a command's output. Java 8 calls itself 1.8, on stderr.
+version_of() (
+    output=$("$@" 2>/dev/null) || exit 0
+    printf '%s\n' "${output:-$("$@" 2>&1)}" | sed -n -e 's/\x1b\[[0-9;]*m//g' \
+        -e 's/^javac 1\.//; s/^javac [0-9]*$/&.0/' \
+        -e 's/^[^0-9]*\([0-9][0-9]*\.[0-9][0-9.]*\).*/\1/p' | head -n 1
+)
 
 # satisfies VERSION RANGES, where each range is START:END and 3.11.2 counts as 3011002.
 satisfies() (
@@ -56,27 +63,22 @@ END
     exit 1
 )
 
-# wrong_version WANTED FOUND
-wrong_version() {
-    fail "the app needs $1, but this node has $2" \
-        "Install that version on the web and worker nodes, on rungd's PATH, or change the app's requirement."
+create_directories() {
+    for directory; do [ -L "$directory" ] || mkdir -p "./$directory"; done
 }
 
-# check_version WANTED RANGES PROGRAM ARGUMENT: sets $version.
-check_version() {
-    version=$(version_of "$3" "$4")
-    [ -n "$version" ] || fail "$3 does not run as the app's user: $("$3" "$4" 2>&1 | head -n 3)" \
-        "Install it for all users, outside any home directory."
-    satisfies "$version" "$2" || wrong_version "$1" "$version ($3)"
-    printf 'Using %s %s\n' "$3" "$version"
+# expect_page PATH fail|warn
+expect_page() {
+    [ -f "./$1" ] || "$2" "the build did not create $1" \
+        "Set [static] dir to the build's output. Pages: $(find_source . -name index.html -print | head -n 5 | tr '\n' ' ')"
 }
 
 # find_source PATH ACTION...: runs find on the files below PATH, except installed dependencies.
 find_source() (
     root=$1
     shift
-    find -H "$root" \( -name .venv -o -name node_modules -o -name .gems -o -path ./vendor \) -prune \
-        -o -type f "$@"
+    find -H "$root" \( -name .venv -o -name node_modules -o -name .gems -o -path ./vendor \
+        -o -name .rung-runtime \) -prune -o -type f "$@"
 )
 
 # hash_inputs STEP_HASH PATH...: sets $inputs. Paths may be directories, or missing.

@@ -1,8 +1,14 @@
 # shellcheck shell=sh
+probe_go() { probe "$1" go version; }
+
 go_check() {
-    go=$(require_tool go golang-go)
     export GOTOOLCHAIN="${GOTOOLCHAIN:-local}"
-    check_version "$1" "$2" "$go" version
+    select_runtime go-nocgo go probe_go "$@"
+    go=${program:?}
+    # conda-forge's build disables cgo by default.
+    if [ -n "${prefix:-}" ] && find_tool cc >/dev/null; then
+        export CGO_ENABLED="${CGO_ENABLED:-1}" CC="${CC:-cc}" CXX="${CXX:-c++}"
+    fi
 }
 
 go_build() {
@@ -12,8 +18,9 @@ go_build() {
 
 rust_check() {
     cargo=$(require_tool cargo cargo)
-    rustc=$(require_tool rustc rustc)
-    check_version "$1" "$2" "$rustc" --version
+    found=
+    probe "$2" rustc --version || fail "the app needs $1, but this node has ${found:-none}" \
+        "Install that version for all users of the web and worker nodes, or change the app's requirement."
 }
 
 rust_build() {

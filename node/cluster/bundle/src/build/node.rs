@@ -2,29 +2,44 @@
 
 use serde_json::Value;
 
+use super::app::{App, mentions};
 use super::source::{broken_lock, resolve};
-use super::version::{Dialect, Wanted, directive, version_file};
+use super::version::{Dialect, Wanted, directive, matches, version_file};
 use super::{Phase, PlanError, Source, Step};
 
 const LIBRARY: &str = include_str!("node.sh");
 
 /// Lock files with their package managers, in order of precedence.
-const LOCKS: [(&str, &str); 4] = [
+const LOCKS: [(&str, &str); 6] = [
     ("pnpm-lock.yaml", "pnpm"),
     ("yarn.lock", "yarn"),
     ("npm-shrinkwrap.json", "npm"),
     ("package-lock.json", "npm"),
+    ("bun.lock", "bun"),
+    ("bun.lockb", "bun"),
 ];
 
-/// The code names of the long-term support releases 14, 16 and so on.
-const LTS_NAMES: [&str; 6] = ["fermium", "gallium", "hydrogen", "iron", "jod", "krypton"];
+/// The code names of the long-term support releases 4, 6 and so on.
+const LTS_NAMES: &str =
+    "argon boron carbon dubnium erbium fermium gallium hydrogen iron jod krypton";
+
+/// Packages and their versions, with the Node.js versions on which they work.
+const LIMITS: &[(&str, &str, &str)] = &[
+    ("node-sass", "<5", "<15"),
+    ("node-sass", "<8", "<17"),
+    ("react-scripts", "2 - 4", "<17"),
+    ("@angular/cli", "6 - 11", "<15"),
+    ("next", "7 - 10", "<17"),
+    ("next", ">=16", ">=20.9"),
+    ("vite", ">=7", "^20.19 || >=22.12"),
+];
 
 pub(super) fn steps(source: &dyn Source) -> Result<Vec<Step>, PlanError> {
     let Some(package) = source.json("package.json")? else { return Ok(Vec::new()) };
     let manager = Manager::detect(source, &package)?;
     let mut inputs = ["package.json", ".npmrc", ".yarnrc", ".yarnrc.yml", "pnpm-workspace.yaml"]
         .into_iter()
-        .chain(["patches"])
+        .chain(["patches", "bunfig.toml"])
         .chain(manager.lock)
         .map(str::to_owned)
         .collect::<Vec<_>>();
@@ -34,7 +49,7 @@ pub(super) fn steps(source: &dyn Source) -> Result<Vec<Step>, PlanError> {
         || source.text("pnpm-workspace.yaml")?.is_some_and(|text| text.contains("packages:"))
         || manager.function == "with_yarn_berry";
     let has_script = |name: &&str| package["scripts"][*name].is_string();
-    let mut words = vec!["node_install", manager.name, &manager.package, manager.function];
+    let mut words = vec!["node_install", manager.name, manager.function];
     words.push(if scattered { "always" } else { "once" });
     // Running `install` runs its pre- and post-scripts too.
     let hooks: &[&str] =
@@ -42,7 +57,7 @@ pub(super) fn steps(source: &dyn Source) -> Result<Vec<Step>, PlanError> {
     words.extend(hooks.iter().copied().chain(["prepare"]).filter(has_script));
     let name = format!("install Node.js dependencies with {}", manager.name);
     let mut steps = vec![
-        wanted(source, &package)?.check(LIBRARY, "node_check"),
+        check(source, &package)?,
         Step::call(Phase::Install, name, LIBRARY, words).installing("node_modules", &inputs),
     ];
     if source.has("prisma/schema.prisma") {
@@ -54,6 +69,24 @@ pub(super) fn steps(source: &dyn Source) -> Result<Vec<Step>, PlanError> {
         steps.push(Step::call(Phase::Frontend, name, LIBRARY, ["node_build", script]));
     }
     Ok(steps)
+}
+
+/// Selects Node.js, the app's package manager, and any other that its commands call.
+pub(super) fn check(source: &dyn Source, package: &Value) -> Result<Step, PlanError> {
+    let (app, manager) = (App::read(source), Manager::detect(source, package)?);
+    let scripts = ["start", "prestart", "build", "prebuild", "heroku-postbuild", "postinstall"];
+    let mut packages = vec![manager.package.as_str()];
+    for (name, default) in [("pnpm", "pnpm@10"), ("yarn", "yarn@1"), ("bun", "bun@1")] {
+        let is_called = scripts.iter().any(|script| mentions(&package["scripts"][*script], name));
+        if name != manager.name && (is_called || app.runs(name)) {
+            packages.push(default);
+        }
+    }
+    let mut wanted = wanted(source, package)?;
+    if manager.package.strip_prefix("pnpm@").is_some_and(|version| matches(version, ">=11")) {
+        wanted.prefer("pnpm", ">=22.13");
+    }
+    Ok(wanted.check_with(LIBRARY, &["node_check", packages.join(" ").trim()]))
 }
 
 struct Manager {
@@ -80,7 +113,12 @@ impl Manager {
         };
         let lock = found.map(|(lock, _)| lock);
         let pinned = declared.and_then(|(_, version)| version.split('+').next());
+        let is_plain = |c: char| c.is_ascii_alphanumeric() || ".-^~".contains(c);
+        if pinned.is_some_and(|version| name != "npm" && !version.chars().all(is_plain)) {
+            return Err(PlanError::invalid("package.json", "packageManager has no valid version"));
+        }
         let (package, function) = match name {
+            "bun" => (format!("bun@{}", pinned.unwrap_or("1")), "with_bun"),
             "pnpm" => {
                 let major = pnpm_major(source).map_err(broken_lock("pnpm install"))?;
                 (format!("pnpm@{}", pinned.unwrap_or(major)), "with_pnpm")
@@ -126,17 +164,38 @@ fn local_dependencies(package: &Value) -> impl Iterator<Item = String> {
 }
 
 fn wanted(source: &dyn Source, package: &Value) -> Result<Wanted, PlanError> {
-    let mut wanted = Wanted::any("Node.js");
+    let mut wanted =
+        Wanted::any("Node.js").defaulting_to(&["22", "24", "20", "18", "16", "14", "12", "10"]);
     let path = if source.has(".nvmrc") { ".nvmrc" } else { ".node-version" };
     match version_file(source, path)?.map(|text| text.to_ascii_lowercase()).as_deref() {
         None => wanted.pin_from_tool_versions(source, "nodejs", 1)?,
         Some("node" | "stable" | "latest" | "system" | "lts" | "lts/*") => {}
         Some(text) => {
-            let named = LTS_NAMES.iter().position(|name| text.strip_prefix("lts/") == Some(name));
-            let version = named.map_or(text.to_owned(), |index| (14 + 2 * index).to_string());
+            let named =
+                LTS_NAMES.split(' ').position(|name| text.strip_prefix("lts/") == Some(name));
+            let version = named.map_or(text.to_owned(), |index| (4 + 2 * index).to_string());
             wanted.pin(path, &version, 1)?;
         }
     }
-    wanted.constrain("package.json", package["engines"]["node"].as_str(), Dialect::Npm)?;
+    // npm only warns about `engines`, so it often contradicts the pin or is no range at all.
+    if let Some(range) = package["engines"]["node"].as_str() {
+        let mut constrained = wanted.clone();
+        if constrained.constrain("package.json", Some(range), Dialect::Npm).is_ok() {
+            wanted = constrained;
+        }
+    }
+    wanted.accept_series(1);
+    wanted.accept_next_lts();
+    let options = package["scripts"].to_string() + &source.text(".npmrc")?.unwrap_or_default();
+    if options.contains("openssl-legacy-provider") {
+        wanted.prefer("--openssl-legacy-provider", ">=17");
+    }
+    for (name, versions, node) in LIMITS {
+        let range = package["dependencies"][*name].as_str();
+        let range = range.or(package["devDependencies"][*name].as_str()).unwrap_or_default();
+        if matches(range.trim_start_matches(['^', '~']), versions) {
+            wanted.prefer(name, node);
+        }
+    }
     Ok(wanted)
 }

@@ -1,45 +1,100 @@
 # shellcheck shell=sh
 export npm_config_audit=false npm_config_fund=false npm_config_update_notifier=false
 
+probe_node() {
+    probe "$1" node --version || return 1
+    # Debian packages npm separately.
+    for name in npm ${managers%%@*}; do find_tool "$name" >/dev/null && return; done
+    found="$found without npm"
+    return 1
+}
+
+# node_check MANAGERS REQUIREMENT...: MANAGERS are npm packages with versions.
 node_check() {
-    node=$(require_tool node nodejs)
-    check_version "$1" "$2" "$node" --version
+    managers=$1
+    shift
+    # Node.js 16 rejects this option, so an app that sets it has no use for an old version.
+    case ${NODE_OPTIONS:-} in *openssl-legacy-provider*)
+        wanted=$1 ranges=$2
+        while [ "$3" != "$ranges" ]; do shift; done
+        shift 2
+        set -- "$wanted" "$ranges" "$@"
+        ;;
+    esac
+    select_runtime nodejs "node npm npx" probe_node "$@"
     node_version=${version:?}
+    if [ -n "${prefix:-}" ]; then
+        npm=$prefix/bin/npm
+        # node-gyp would download the headers.
+        export npm_config_nodedir="$prefix"
+    else
+        npm=$(find_tool npm) || npm=npm
+    fi
+    for package in $managers; do node_manager "$package"; done
+}
+
+node_retry() {
+    retry_with nodejs newer 'requires Node\.js|Node\.js version .* required|minimum Node\.js version|is not supported by|ERR_REQUIRE_ESM|ERR_UNKNOWN_BUILTIN_MODULE|required: \{ node: .(>= ?|\^)2[0-9]' 22 24 ||
+        retry_with nodejs older 'ERR_OSSL_EVP_UNSUPPORTED|envelope routines::unsupported|ERR_PACKAGE_PATH_NOT_EXPORTED|gyp ERR! build error|Node Sass does not yet support' 16 12 ||
+        retry_with nodejs older 'primordials is not defined' 10
 }
 
 has_version() {
     case $(version_of "$1" --version). in "$2".*) ;; *) return 1 ;; esac
 }
 
-# node_manager NAME PACKAGE@VERSION: sets $manager, installing it into the cache if the node lacks
-# that version. Any version of npm will do.
+# node_manager PACKAGE@VERSION: puts it on PATH, and installs it if the node lacks that version.
 node_manager() {
-    if [ "$1" = npm ]; then
-        manager=$(require_tool npm npm)
-    elif ! manager=$(find_tool "$1") || ! has_version "$manager" "${2##*@}"; then
-        prefix=$RUNG_CACHE/tools/$1
-        manager=$prefix/node_modules/.bin/$1
-        if ! has_version "$manager" "${2##*@}"; then
-            printf 'This node has no %s; installing it into the build cache\n' "$2"
-            npm=$(require_tool npm npm)
-            rm -rf "$prefix"
-            "$npm" install --silent --no-save --prefix "$prefix" -- "$2"
+    name=${1%@*} settings=
+    case $name in
+    yarn) settings=YARN_IGNORE_ENGINES=true ;;
+    # Plug'n'Play would need Yarn's cache at run time.
+    @yarnpkg/*) name=yarn settings=YARN_NODE_LINKER=node-modules ;;
+    pnpm) settings=pnpm_config_verify_deps_before_run=false ;;
+    esac
+    prefix=${runtime:?}/$name
+    tool=$prefix/node_modules/.bin/$name
+    if [ "$(cat "$prefix/.rung-key" 2>/dev/null)" != "$1" ]; then
+        remove_tool "$name"
+        if path=$(find_tool "$name") && has_version "$path" "${1##*@}"; then
+            tool=$path
+        else
+            printf 'Installing %s\n' "$1"
+            create_runtime_directory
+            "$npm" install --loglevel error --no-save --prefix "$prefix" -- "$1"
+            write_file "$prefix/.rung-key" "$1"
         fi
-        # Scripts call their package manager by name.
-        PATH=$prefix/node_modules/.bin:$PATH
     fi
+    launcher "$name" "$name" "$tool" "$settings"
+    [ "$name" != bun ] || launcher bun bunx "${tool}x"
 }
 
 # `npm ci` would delete node_modules with its key file, so it only validates the lock file, and
 # does so only for a directory that is not part of the source.
-with_npm() {
+npm_install() {
     if [ ! -f node_modules/.rung-key ]; then
-        "$manager" rebuild
+        "$manager" rebuild || return
     elif [ -f package-lock.json ] || [ -f npm-shrinkwrap.json ]; then
-        "$manager" ci --dry-run --ignore-scripts --include=dev >/dev/null
+        "$manager" ci --dry-run --ignore-scripts --include=dev "$@" >/dev/null || return
         echo incomplete >node_modules/.rung-key
     fi
-    "$manager" install --no-save --include=dev
+    "$manager" install --no-save --include=dev "$@"
+}
+
+with_npm() {
+    if satisfies "$manager_version" 0:7000000; then
+        "$manager" install --no-save --production=false
+    elif ! npm_install; then
+        # Before version 7, npm neither installed nor locked peer dependencies.
+        grep -Eq 'code (ERESOLVE|EUSAGE)' "${work:?}/log"
+        warn "retrying with --legacy-peer-deps"
+        npm_install --legacy-peer-deps
+    fi
+}
+
+with_bun() {
+    if [ -f bun.lock ] || [ -f bun.lockb ]; then set -- --frozen-lockfile; fi
+    NODE_ENV=development BUN_INSTALL_CACHE_DIR=$RUNG_CACHE/bun "$manager" install --backend copyfile "$@"
 }
 
 # Hard links into the cache would let a build script change the cached files.
@@ -53,29 +108,29 @@ with_yarn() {
     "$manager" install --frozen-lockfile --production=false --non-interactive
 }
 
-# Plug'n'Play would need Yarn and its cache at run time.
 with_yarn_berry() {
     unset YARN_CACHE_FOLDER
-    export YARN_NODE_LINKER=node-modules
     if [ -f yarn.lock ]; then set -- --immutable; fi
     "$manager" install "$@"
 }
 
-# node_install NAME PACKAGE FUNCTION once|always SCRIPT...: the scripts are the app's install
+# node_install NAME FUNCTION once|always SCRIPT...: the scripts are the app's install
 # hooks. They may read the source, so they also run when the dependencies are reused.
 node_install() {
-    node_manager "$1" "$2"
-    if ! is_current node_modules "$node_version $(version_of "$manager" --version)"; then
+    # The app's own node_modules/.bin may have another version, and is about to be replaced.
+    manager=$(PATH=$work/bin:$runtime/bin command -v "$1") || manager=$npm
+    manager_version=$(version_of "$manager" --version)
+    if ! is_current node_modules "$node_version $manager_version"; then
         begin_install node_modules
-    elif [ "$4" = once ]; then
+    elif [ "$3" = once ]; then
         report_reuse node_modules
-        shift 4
+        shift 3
         for script; do "$manager" run "$script"; done
         return
     else
         echo incomplete >node_modules/.rung-key
     fi
-    "$3"
+    "$2"
     finish_install node_modules
 }
 

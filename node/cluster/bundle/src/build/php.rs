@@ -11,19 +11,23 @@ const LIBRARY: &str = include_str!("php.sh");
 pub(super) fn steps(source: &dyn Source) -> Result<Vec<Step>, PlanError> {
     let Some(composer) = source.json("composer.json")? else { return Ok(Vec::new()) };
     check_lock(source).map_err(broken_lock("composer update"))?;
+    let mut inputs = vec!["composer.json".to_owned(), "composer.lock".to_owned()];
+    inputs.extend(local_repositories(&composer["repositories"]));
+    Ok(vec![
+        check(source, &composer)?,
+        Step::call(Phase::Install, "install PHP packages with Composer", LIBRARY, ["php_install"])
+            .installing("vendor", &inputs),
+    ])
+}
+
+pub(super) fn check(source: &dyn Source, composer: &Value) -> Result<Step, PlanError> {
     let mut wanted = Wanted::any("PHP");
     match version_file(source, ".php-version")? {
         Some(text) => wanted.pin(".php-version", &text, 2)?,
         None => wanted.pin_from_tool_versions(source, "php", 2)?,
     }
     wanted.constrain("composer.json", composer["require"]["php"].as_str(), Dialect::Other)?;
-    let mut inputs = vec!["composer.json".to_owned(), "composer.lock".to_owned()];
-    inputs.extend(local_repositories(&composer["repositories"]));
-    Ok(vec![
-        wanted.check(LIBRARY, "php_check"),
-        Step::call(Phase::Install, "install PHP packages with Composer", LIBRARY, ["php_install"])
-            .installing("vendor", &inputs),
-    ])
+    Ok(wanted.check(LIBRARY, "php_check"))
 }
 
 fn check_lock(source: &dyn Source) -> Result<(), PlanError> {

@@ -1,9 +1,24 @@
 # shellcheck shell=sh
+probe_php() { probe "$1" php --version; }
+
 php_check() {
-    php=$(require_tool php php-cli)
-    check_version "$1" "$2" "$php" --version
-    php_version=${version:?}
-    composer=$(require_tool composer composer)
+    select_runtime php php probe_php "$@"
+    php=${program:?} php_version=${version:?}
+    [ -n "${prefix:-}" ] || return 0
+    # conda-forge has no php-fpm, so `[web] document_root` uses this FastCGI server.
+    launcher php rung-php-cgi "$prefix/bin/php-cgi"
+    write_file "$prefix/lib/php.ini" 'error_reporting = E_ALL & ~E_DEPRECATED' 'memory_limit = 512M' \
+        'expose_php = Off' 'zend.assertions = -1' 'output_buffering = 4096'
+}
+
+# Debian's Composer names the node's PHP in its first line, and finds its libraries by include_path.
+run_composer() {
+    composer=$(find_tool composer || ls composer.phar 2>/dev/null || require_tool composer composer)
+    if head -n 1 "$composer" | grep -q php; then
+        "$php" -d include_path=.:/usr/share/php "$composer" "$@"
+    else
+        "$composer" "$@"
+    fi
 }
 
 # Composer runs even when vendor is current. It then downloads nothing, but updates the class map
@@ -21,7 +36,7 @@ php_install() {
     fi
     (
         placeholder_database
-        "$composer" install --no-dev --no-interaction --no-progress --optimize-autoloader
+        run_composer install --no-dev --no-interaction --no-progress --optimize-autoloader
     )
     if [ -f composer.lock ]; then cp composer.lock vendor/.rung-lock; fi
     finish_install vendor

@@ -6,51 +6,93 @@ if [ -n "${PIP_INDEX_URL:-}" ] && [ -z "${UV_DEFAULT_INDEX:-}${UV_INDEX_URL:-}" 
     export UV_DEFAULT_INDEX="$PIP_INDEX_URL"
 fi
 
-# python_check WANTED RANGES: selects python3 if it fits, or else the newest python3.N that does.
-python_check() {
-    found=
+# Selects python3 if it fits, or else the newest python3.N that does.
+probe_python() {
     for name in python3 $(seq -f python3.%g 30 -1 7); do
-        python=$(find_tool "$name") || continue
-        python_version=$(version_of "$python" --version)
-        [ -n "$python_version" ] || continue
-        if satisfies "$python_version" "$2"; then
-            printf 'Using %s %s\n' "$python" "$python_version"
-            uv=$(find_tool uv) || uv=
-            return
-        fi
-        case $found in *"$python_version ("*) continue ;; esac
-        found="${found:+$found, }$python_version ($python)"
+        probe "$1" "$name" --version || continue
+        if find_tool uv >/dev/null || "${program:?}" -I -c 'import ensurepip' 2>/dev/null; then return; fi
+        found="${found% without*} without venv (Debian: apt-get install python3-venv)"
     done
-    require_tool python3 python3-venv >/dev/null
-    wrong_version "$1" "${found:-no Python that runs as the user of the app}"
+    return 1
+}
+
+# Packing drops the file times by which the standard library's bytecode is validated.
+prepare_python() {
+    if [ -x "${prefix:?}/bin/python2" ]; then "$prefix/bin/python" -m pip install --quiet virtualenv; fi
+    "$prefix/bin/python" -I -m compileall -qq -f -j 4 --invalidation-mode checked-hash \
+        -x '/(site-packages|tests?|idlelib|lib2to3|tkinter|turtledemo)/' \
+        "$prefix/lib/$(basename "$(readlink -f "$prefix/bin/python")")" 2>/dev/null || true
+}
+
+# python_check TOOLS REQUIREMENT...
+python_check() {
+    tools=$1
+    shift
+    select_runtime python "python python3" probe_python "$@"
+    python=$program python_version=${version:?}
+    uv=$(find_tool uv) || uv=
+    # Packages for old versions of Python often need the setuptools that comes with them.
+    if satisfies "$version" 0:3008000; then legacy=true uv=''; else legacy=''; fi
+    for name in $tools; do python_tool "$name"; done
+}
+
+python_retry() {
+    retry_with python newer 'requires a different [Pp]ython|require a different python|does not satisfy Python|requires Python >' 3.12 3.14 && return
+    ! grep -Eq '(pg|mysql|mariadb)_config.* not found|valid pkg-config name' "${work:?}/log" &&
+        retry_with python older "Failed (to build|building)|subprocess-exited-with-error|Cannot import 'setuptools|from 'collections'|module '(collections|inspect)' has no|No module named '(distutils|imp|cgi|pkg_resources)'" 3.8 3.6
 }
 
 create_venv() {
-    "$python" -c 'import ensurepip' 2>/dev/null || fail "$python cannot create virtual environments" \
-        "Install its venv module on the web and worker nodes (Debian: apt-get install python3-venv)."
-    "$python" -m venv "$1"
+    case $python_version in
+    2.*) "$python" -m virtualenv --quiet .venv ;;
+    *) "$python" -m venv ${uv:+--without-pip} .venv ;;
+    esac
+    # An old pip does not recognize current wheels.
+    [ -z "$legacy" ] || .venv/bin/python -m pip install --quiet --upgrade 'pip<23' wheel
 }
 
-# python_tool NAME: sets $tool to the node's program, or else installs it into the cache.
+# python_tool NAME: puts a package manager on PATH, and installs it if the node lacks it. At run
+# time it uses .venv as it is.
 python_tool() {
-    if tool=$(find_tool "$1"); then return; fi
-    tool=$RUNG_CACHE/tools/$1/bin/$1
-    if ! "$tool" --version >/dev/null 2>&1; then
-        printf 'This node has no %s; installing it into the build cache\n' "$1"
-        rm -rf "$RUNG_CACHE/tools/$1"
-        create_venv "$RUNG_CACHE/tools/$1"
-        "$RUNG_CACHE/tools/$1/bin/python" -m pip install --quiet "$1"
+    prefix=${runtime:?}/$1
+    if ! tool=$(find_tool "$1"); then
+        tool=$prefix/bin/$1
+        if [ "$(cat "$prefix/.rung-key" 2>/dev/null)" != "$python $python_version" ]; then
+            printf 'Installing %s\n' "$1"
+            remove_tool "$1"
+            create_runtime_directory
+            # The versions that read current lock files need a recent Python.
+            { satisfies "$python_version" 0:3010000 && "$(find_tool python3)" -m venv "$prefix"; } >/dev/null 2>&1 ||
+                "$python" -m venv --clear "$prefix"
+            "$prefix/bin/python" -m pip install --quiet "$1"
+            write_file "$prefix/.rung-key" "$python $python_version"
+        fi
     fi
+    case $1 in
+    uv) uv=$tool settings="UV_NO_SYNC=1 UV_PYTHON_DOWNLOADS=never" ;;
+    poetry) poetry=$tool settings=POETRY_VIRTUALENVS_IN_PROJECT=true ;;
+    *) settings=PIPENV_VENV_IN_PROJECT=1 ;;
+    esac
+    launcher "$1" "$1" "$tool" "$settings"
 }
 
 pip_install() {
     if [ -n "$uv" ]; then
         "$uv" pip install --python .venv/bin/python "$@"
+    elif [ -n "$legacy" ]; then
+        .venv/bin/python -m pip install --progress-bar off --prefer-binary "$@"
     else
         # Without PEP 517, an editable install keeps its metadata outside .venv.
         PIP_USE_PEP517=1 .venv/bin/python -m pip install --no-compile --progress-bar off "$@"
     fi || fail "the packages cannot be installed; the installer's output is above" \
         "This build used Python $python_version. To use another, name it in .python-version."
+}
+
+# from_text PATH REQUIREMENTS: installs a converted copy of the file at PATH.
+from_text() {
+    printf '%s\n' "$2" >"$1.rung"
+    pip_install -r "$1.rung"
+    rm "$1.rung"
 }
 
 from_list() {
@@ -64,9 +106,8 @@ from_uv_lock() {
     pip_install -r "$HOME/requirements.txt"
 }
 
-from_poetry_lock() {
-    python_tool poetry
-    VIRTUAL_ENV=$PWD/.venv "$tool" install --no-interaction --no-root --only main
+from_poetry() {
+    VIRTUAL_ENV=$PWD/.venv "$poetry" install --no-interaction --no-root --only main
 }
 
 # install_project MODE OPTION...
@@ -81,17 +122,15 @@ install_project() {
 # Compiles the files whose names arrive on stdin. Packages contain templates that are not valid
 # Python, so errors are ignored, as pip does.
 compile_bytecode() {
+    if satisfies "$python_version" 0:3007000; then return; fi
     xargs -0 -r -n 500 -P 4 .venv/bin/python -W ignore -m compileall -qq "$@" || true
 }
 
-# python_install MODE COMMAND...: COMMAND installs the dependencies, MODE the project itself.
+# python_install MODE SERVERS COMMAND...: COMMAND installs the dependencies, MODE the project
+# itself. SERVERS are programs that the app starts, but may not list as dependencies.
 python_install() {
-    mode=$1
-    shift
-    if [ "$1" = from_uv_lock ]; then
-        python_tool uv
-        uv=$tool
-    fi
+    mode=$1 servers=$2
+    shift 2
     if is_current .venv "$python $python_version ${uv:+uv}"; then
         report_reuse .venv
         case $mode in none | editable) return ;; esac
@@ -99,7 +138,7 @@ python_install() {
         install_project "$mode" --no-deps --force-reinstall
     else
         begin_install .venv
-        if [ -n "$uv" ]; then "$python" -m venv --without-pip .venv; else create_venv .venv; fi
+        create_venv
         if [ "$1" = from_package ]; then
             install_project "$mode"
         else
@@ -107,6 +146,9 @@ python_install() {
             install_project "$mode" --no-deps
         fi
     fi
+    for server in $servers; do
+        [ -x ".venv/bin/$server" ] || pip_install "${server%-serve}"
+    done
     find .venv/lib -name '*.py' -print0 | compile_bytecode --invalidation-mode checked-hash
     finish_install .venv
 }
@@ -115,9 +157,15 @@ python_compile() {
     find_source . -name '*.py' -print0 | compile_bytecode -f --invalidation-mode checked-hash
 }
 
+# django_collectstatic MANAGE_PY [compress]
 django_collectstatic() (
     placeholder_database
     export SECRET_KEY="${SECRET_KEY:-placeholder}" DJANGO_SECRET_KEY="${DJANGO_SECRET_KEY:-placeholder}"
     .venv/bin/python "$1" collectstatic --noinput || fail "collectstatic failed" \
         "A build has no database, and reads only the secrets that [build] env lists."
+    [ -z "${2:-}" ] || .venv/bin/python "$1" shell -c '
+from django.conf import settings
+from django.core.management import call_command, get_commands
+if "compress" in get_commands() and settings.COMPRESS_OFFLINE:
+    call_command("compress", force=True)'
 )

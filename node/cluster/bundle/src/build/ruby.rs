@@ -41,7 +41,7 @@ fn lock(source: &dyn Source) -> Result<String, PlanError> {
 }
 
 fn wanted(source: &dyn Source, gemfile: &str) -> Result<Wanted, PlanError> {
-    let mut wanted = Wanted::any("Ruby");
+    let mut wanted = Wanted::any("Ruby").defaulting_to(&["3.3", "3.4"]);
     match version_file(source, ".ruby-version")?.as_deref() {
         None => wanted.pin_from_tool_versions(source, "ruby", 2)?,
         Some("system") => {}
@@ -53,6 +53,7 @@ fn wanted(source: &dyn Source, gemfile: &str) -> Result<Wanted, PlanError> {
         let versions: Vec<_> = quoted(line.split([':', '#']).next().unwrap_or(line)).collect();
         wanted.constrain("Gemfile", Some(&versions.join(", ")), Dialect::Other)?;
     }
+    wanted.accept_series(2);
     Ok(wanted)
 }
 

@@ -1,9 +1,30 @@
 # shellcheck shell=sh
+probe_ruby() {
+    probe "$1" ruby --version || return 1
+    bundle=$(find_tool bundle) || { found="$found without Bundler" && return 1; }
+}
+
 ruby_check() {
-    ruby=$(require_tool ruby ruby)
-    check_version "$1" "$2" "$ruby" --version
-    ruby_version=${version:?}
-    bundle=$(require_tool bundle ruby-bundler)
+    select_runtime ruby "ruby bundle bundler gem irb rake" probe_ruby "$@"
+    ruby=${program:?} ruby_version=${version:?}
+    [ -n "${prefix:-}" ] || return 0
+    bundle=$prefix/bin/bundle
+    [ -x "$bundle" ] || "$prefix/bin/gem" install --no-document --bindir "$prefix/bin" bundler -v '~> 2.3.0'
+    launcher ruby bundle "$bundle"
+    # Native extensions call the compiler by the name that it had when Ruby was built.
+    for name in cc c++ cpp gcc g++ ar as ld nm ranlib strip pkg-config; do
+        path=$(find_tool "$name") || continue
+        for vendor in conda conda_cos6; do ln -sf "$path" "${work:?}/bin/$(uname -m)-$vendor-linux-gnu-$name"; done
+    done
+}
+
+# Bundler insists on the Gemfile's patch level, but Debian and conda-forge have only a few.
+accept_patch_level() {
+    grep -q '^ruby[ (]' Gemfile || return 0
+    "$bundle" platform 2>&1 | grep -q "but your Gemfile specified [~>= ]*${ruby_version%.*}\." || return 0
+    warn "ignoring the patch level of Ruby in the Gemfile; using $ruby_version"
+    sed -i 's/^ruby[ (]/# &/' Gemfile
+    [ ! -f Gemfile.lock ] || sed -i '/^RUBY VERSION/,+2d' Gemfile.lock
 }
 
 # bundler_setting NAME [VALUE]: sets or removes a setting in the file that Bundler also reads at
@@ -32,6 +53,7 @@ use_system_gems() {
 }
 
 ruby_install() {
+    accept_patch_level
     bundler_setting BUNDLE_PATH .gems
     grep -q '^BUNDLE_WITHOUT:' .bundle/config || bundler_setting BUNDLE_WITHOUT development:test
     locked=

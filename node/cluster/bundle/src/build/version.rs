@@ -22,16 +22,63 @@ pub(super) enum Dialect {
 }
 
 /// All requirements on one tool.
+#[derive(Clone)]
 pub(super) struct Wanted {
     tool: &'static str,
     ranges: Ranges,
     /// Each requirement with its file, for messages.
     origins: Vec<String>,
+    /// The part of `ranges` that suits the app's dependencies.
+    preferred: Option<Ranges>,
+    /// The series to download, best first. Otherwise the newest version that fits is downloaded.
+    defaults: &'static [&'static str],
+    /// What is accepted, with a warning, if no version in `ranges` is available.
+    substitutes: Vec<Range<u64>>,
 }
 
 impl Wanted {
     pub(super) fn any(tool: &'static str) -> Self {
-        Self { tool, ranges: vec![ANY], origins: Vec::new() }
+        Self {
+            tool,
+            ranges: vec![ANY],
+            origins: Vec::new(),
+            preferred: None,
+            defaults: &[],
+            substitutes: Vec::new(),
+        }
+    }
+
+    pub(super) fn defaulting_to(self, defaults: &'static [&'static str]) -> Self {
+        Self { defaults, ..self }
+    }
+
+    /// Adds a constraint that yields to all earlier ones. Call it after the requirements.
+    pub(super) fn prefer(&mut self, origin: &str, text: &str) {
+        let current = self.preferred.as_ref().unwrap_or(&self.ranges);
+        let narrowed = constraint(text, Dialect::Npm).and_then(|it| intersect(current, &it));
+        if let Some(ranges) = narrowed.filter(|it| !it.is_empty() && it != current) {
+            self.preferred = Some(ranges);
+            self.origins.push(format!("preferably {text} ({origin})"));
+        }
+    }
+
+    /// If the requirement names one release, such as 3.2.1, accepts others that share its first
+    /// `significant` numbers.
+    pub(super) fn accept_series(&mut self, significant: usize) {
+        let weight = WEIGHTS[significant - 1];
+        if let Some(last) = self.ranges.last().filter(|it| it.end - it.start < weight) {
+            let start = last.start - last.start % weight;
+            self.substitutes.push(start..start + weight);
+        }
+    }
+
+    /// Accepts the next even major version of Node.js. conda-forge lacks some odd ones, and all
+    /// before 4.
+    pub(super) fn accept_next_lts(&mut self) {
+        let major = self.ranges.last().map_or(0, |it| (it.end - 1) / WEIGHTS[0]);
+        if major < 4 || (major % 2 == 1 && major < 999) {
+            self.substitutes.push(series(&[(major + 1).max(6)], 1));
+        }
     }
 
     /// Adds a constraint such as `>=3.10,<4` or `^18 || ^20`.
@@ -85,13 +132,50 @@ impl Wanted {
         Ok(())
     }
 
-    /// The step that calls `function` with a description and the ranges.
+    /// The step that calls `function` with the arguments of `select_runtime` in runtime.sh.
     pub(super) fn check(&self, library: &'static str, function: &str) -> Step {
+        self.check_with(library, &[function])
+    }
+
+    pub(super) fn check_with(&self, library: &'static str, call: &[&str]) -> Step {
         let wanted = format!("{} {}", self.tool, self.origins.join(" and "));
-        let ranges: Vec<_> = self.ranges.iter().map(|r| format!("{}:{}", r.start, r.end)).collect();
-        let words = [function, wanted.trim_end(), &ranges.join(" ")];
+        let mut words: Vec<_> = call.iter().map(|word| (*word).to_owned()).collect();
+        words.extend([wanted.trim_end().to_owned(), shell_ranges(&self.ranges)]);
+        let tiers = self.preferred.iter().chain([&self.ranges]).map(Vec::as_slice);
+        for ranges in tiers.chain(self.substitutes.chunks(1)) {
+            let default = self.defaults.iter().find_map(|series| {
+                intersect(ranges, &constraint(series, Dialect::Npm)?).filter(|it| !it.is_empty())
+            });
+            words.push(shell_ranges(ranges));
+            words.extend(
+                default
+                    .iter()
+                    .flatten()
+                    .filter(|it| !ranges.ends_with(std::slice::from_ref(*it)))
+                    .map(conda_spec),
+            );
+            words.extend(ranges.iter().rev().map(conda_spec));
+        }
         Step::call(Phase::Check, format!("check {}", self.tool), library, words)
     }
+}
+
+fn shell_ranges(ranges: &[Range<u64>]) -> String {
+    ranges.iter().map(|it| format!("{}:{}", it.start, it.end)).collect::<Vec<_>>().join(" ")
+}
+
+/// `a0` excludes the prereleases of the upper bound.
+fn conda_spec(range: &Range<u64>) -> String {
+    let dotted = |n: u64| format!("{}.{}.{}", n / WEIGHTS[0], n / WEIGHTS[1] % 1000, n % 1000);
+    format!(">={},<{}a0", dotted(range.start), dotted(range.end))
+}
+
+/// Whether `version` is in `range`. A wildcard stands for the newest release.
+pub(super) fn matches(version: &str, range: &str) -> bool {
+    let Some(numbers) = numbers(version).filter(|it| !it.is_empty()) else { return false };
+    let releases = series(&numbers, 3);
+    let release = if version.contains('*') { releases.end - 1 } else { releases.start };
+    constraint(range, Dialect::Npm).is_some_and(|all| all.iter().any(|it| it.contains(&release)))
 }
 
 /// The first word of a file such as `.nvmrc`, ignoring comments.
@@ -112,7 +196,7 @@ pub(super) fn directive<'a>(text: &'a str, name: &str) -> Option<&'a str> {
 /// Up to three leading numbers. A wildcard or a suffix such as `rc1` ends them.
 fn numbers(text: &str) -> Option<Vec<u64>> {
     let mut numbers = Vec::new();
-    for part in text.strip_prefix('v').unwrap_or(text).split('.').take(WEIGHTS.len()) {
+    for part in text.strip_prefix(['v', 'V']).unwrap_or(text).split('.').take(WEIGHTS.len()) {
         if matches!(part, "*" | "x" | "X") {
             break;
         }

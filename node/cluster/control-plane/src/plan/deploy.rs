@@ -86,6 +86,11 @@ pub(super) fn deploy(prepared: Prepared, state: &State, view: &View) -> Result<P
 /// Whether the same bundle is current everywhere, and can run on every node.
 fn is_deployed(app: &AppRecord, new: &ReleaseRecord, state: &State, view: &View) -> bool {
     let Some(current) = app.current else { return false };
+    // Their values are part of the build result, and may have changed since.
+    let is_public = |name: &String| rung_bundle::build::is_public_variable(name);
+    if new.manifest.build.is_some() && app.env_names.keys().any(is_public) {
+        return false;
+    }
     let is_same = |old: &ReleaseRecord| {
         let platforms = crate::runs::platforms(state, view);
         // Each deploy of a preview postpones its expiry.

@@ -185,9 +185,16 @@ impl WebRole {
             Box::pin(async move { bundles.fetch(digest).await })
         });
         let (bundles, control) = (host.bundles.clone(), host.control.clone());
-        let publish: rung_web::Publish = Arc::new(move |file| {
+        let publish: rung_web::Publish = Arc::new(move |layer| {
             let (bundles, leader) = (bundles.clone(), control.leadership().leader);
-            Box::pin(async move { Ok(bundles.accept(file, leader).await?.digest) })
+            Box::pin(async move {
+                match layer {
+                    rung_web::Layer::Packed(file) => Ok(bundles.accept(file, leader).await?.digest),
+                    rung_web::Layer::Stored(digest) => {
+                        bundles.replicate(digest, leader).await.map(|()| digest)
+                    }
+                }
+            })
         });
         let here = Arc::downgrade(host);
         let drained: rung_web::Drained = Arc::new(move |spec| {

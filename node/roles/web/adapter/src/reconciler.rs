@@ -10,7 +10,7 @@ use rung_control_plane::command::Environment;
 use rung_proto::Digest;
 use rung_proto::run::RunKind;
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
-use rung_web::{InstanceSpec, RunSpec};
+use rung_web::{BuildContext, InstanceSpec, RunSpec};
 
 use crate::WebRole;
 
@@ -125,6 +125,9 @@ impl Reconciler {
                 };
                 env = environment.for_process(run.id);
             }
+            let current = state.apps.get(&run.app).and_then(|app| app.releases.get(&app.current?));
+            let current = current.map(|release| release.layers(&self.role.platform));
+            let build = BuildContext { format: state.format, current };
             specs.push(InstanceSpec {
                 id: run.id,
                 app: run.app.clone(),
@@ -139,7 +142,11 @@ impl Reconciler {
                 env,
                 drain: run.is_canceled,
                 retiring: false,
-                run: Some(RunSpec { kind: run.kind.clone(), is_started: run.start.is_some() }),
+                run: Some(RunSpec {
+                    kind: run.kind.clone(),
+                    is_started: run.start.is_some(),
+                    build,
+                }),
             });
         }
         specs

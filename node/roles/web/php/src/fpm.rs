@@ -20,6 +20,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 const STOP_TIMEOUT: Duration = Duration::from_secs(4);
 /// Leaves room for the socket's name within the 108 bytes of a Unix socket address.
 const MAX_TMPDIR_BYTES: usize = 80;
+/// The launcher of php-cgi in a release that brings its own PHP, which has no php-fpm.
+const CGI: &str = "rung-php-cgi";
 
 /// A running php-fpm master process.
 pub(crate) struct Fpm {
@@ -51,6 +53,9 @@ pub(crate) fn find(env: &Env) -> Option<PathBuf> {
     let php = dirs.iter().find_map(|dir| dir.join("php").canonicalize().ok());
     let preferred = php.and_then(|php| version(&php, "php"));
     dirs.iter().find_map(|dir| {
+        if is_executable(&dir.join(CGI)) {
+            return Some(dir.join(CGI));
+        }
         let programs = fs::read_dir(dir).ok()?.flatten().map(|entry| entry.path());
         let versions = programs.filter_map(|path| Some((version(&path, "php-fpm")?, path)));
         let ranked = versions
@@ -74,14 +79,18 @@ impl Fpm {
         })?;
         let upload_limit = variable(env, "PHP_UPLOAD_LIMIT", "64M", "a size such as 512M", size)?;
         let dir = private_dir(env).map_err(cannot("create a folder for php-fpm in TMPDIR"))?;
-        let config = dir.path().join("fpm.conf");
-        fs::write(&config, configuration(dir.path(), workers, upload_limit))
-            .map_err(cannot("write the configuration of php-fpm"))?;
-        let child = bound_to_parent(Command::new(program))
-            .args(["--nodaemonize", "--force-stderr", "--allow-to-run-as-root", "--fpm-config"])
-            .arg(config)
-            .env_clear()
-            .envs(env)
+        let mut command = bound_to_parent(Command::new(program));
+        command.env_clear().envs(env);
+        if program.ends_with(CGI) {
+            configure_cgi(&mut command, dir.path(), workers, upload_limit);
+        } else {
+            let config = dir.path().join("fpm.conf");
+            fs::write(&config, configuration(dir.path(), workers, upload_limit))
+                .map_err(cannot("write the configuration of php-fpm"))?;
+            command.args(["--nodaemonize", "--force-stderr", "--allow-to-run-as-root"]);
+            command.arg("--fpm-config").arg(config);
+        }
+        let child = command
             .stdin(Stdio::null())
             .kill_on_drop(true)
             .spawn()
@@ -144,6 +153,18 @@ fn bound_to_parent(mut command: Command) -> Command {
     // SAFETY: between fork and exec, the closure makes one system call and allocates nothing.
     unsafe { command.pre_exec(bind) };
     command
+}
+
+/// Makes php-cgi a FastCGI server with a fixed pool, and the PHP settings of [`configuration`].
+fn configure_cgi(command: &mut Command, dir: &Path, workers: u32, upload_limit: u64) {
+    command.arg("-b").arg(dir.join("fpm.sock")).args(["-d", "fastcgi.logging=0"]);
+    for line in configuration(dir, workers, upload_limit).lines() {
+        if let Some(setting) = line.strip_prefix("php_value[") {
+            command.arg("-d").arg(setting.replacen("] = ", "=", 1));
+        }
+    }
+    command.env("PHP_FCGI_CHILDREN", workers.to_string());
+    command.envs([("PHP_FCGI_MAX_REQUESTS", "10000"), ("PHP_FCGI_BACKLOG", "1024")]);
 }
 
 /// `php_value` sets defaults, which `.user.ini` and `ini_set()` override.

@@ -39,6 +39,16 @@ pub struct RunSpec {
     pub kind: RunKind,
     /// Whether the leader has committed its start on this node.
     pub is_started: bool,
+    pub build: BuildContext,
+}
+
+/// What a build needs from the control state.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct BuildContext {
+    /// The cluster format.
+    pub format: u32,
+    /// The layers of the app's current release on this platform, if it has a current release.
+    pub current: Option<Vec<Digest>>,
 }
 
 /// What the cluster wants of an instance, in the order of urgency. It never decreases.

@@ -1,22 +1,22 @@
 //! Builds: one at a time, each with the cache of its app.
 //!
 //! `cache/APP/files` belongs to the app and holds downloads and compiler output.
-//! `cache/APP/dependencies` holds the dependency directories of the last build, and
-//! `cache/APP/layer` their fingerprint and the digest of their layer.
+//! `cache/APP/dependencies` holds the dependency and runtime directories of the last build.
+//! `cache/APP/layer` and `cache/APP/runtime-layer` hold their fingerprints and digests.
 
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use rung_bundle::Owner;
-use rung_bundle::layer::{self, DEPENDENCY_DIRS, Part};
+use rung_bundle::layer::{self, DEPENDENCY_DIRS, Part, RUNTIME_DIR};
 use rung_proto::Digest;
 use tokio::sync::{Mutex, MutexGuard};
 
 use super::execution::{Execution, Step, failed};
 use crate::launch::Process;
 use crate::program::Program;
-use crate::{Publish, disk, folders};
+use crate::{Layer, Publish, disk, folders};
 
 /// A larger cache is deleted after the build.
 const MAX_CACHE_BYTES: u64 = 8 << 30;
@@ -60,11 +60,17 @@ impl Builder {
         let restore = move || cache.restore(user).map(|installed| (cache, installed));
         let (cache, installed) = on_disk(restore).await?;
         let layers = async {
+            restore_runtime(execution, &cache, user).await?;
             execution.logged(Process { program, cache: files, ..Process::default() }).await?;
             execution.report("==> store the result\n");
             let archive = private.join("layer");
             let app = self.pack(execution, Part::App, archive.clone()).await?;
-            Ok(vec![app, self.store_dependencies(execution, cache.clone(), archive).await?])
+            let dependencies = self.store(execution, &cache, Part::Dependencies, &archive).await?;
+            let mut layers = vec![app, dependencies];
+            if cache.has_runtime().await {
+                layers.push(self.store(execution, &cache, Part::Runtime, &archive).await?);
+            }
+            Ok(layers)
         };
         let layers = layers.await;
         // A build does not fail for its cache. The warning is in the node's log.
@@ -74,31 +80,29 @@ impl Builder {
 
     /// Packing takes most of the time of a small change, so an unchanged layer is reused. It is
     /// still published, which replicates it where it is missing.
-    async fn store_dependencies(
+    async fn store(
         &self,
         execution: &Execution,
-        cache: Cache,
-        path: PathBuf,
+        cache: &Cache,
+        part: Part,
+        archive: &Path,
     ) -> Step<Digest> {
-        let (store, record) = (execution.launch.shared.releases.store(), cache.dir.join("layer"));
-        let (known, copy) = (record.clone(), path.clone());
-        let (fingerprint, is_reused) = on_disk(move || {
-            let fingerprint = layer::dependency_fingerprint(&cache.folder, store.limits()).ok();
+        let store = execution.launch.shared.releases.store();
+        let record = cache.dir.join(if part == Part::Runtime { "runtime-layer" } else { "layer" });
+        let (known, folder) = (record.clone(), cache.folder.clone());
+        let (fingerprint, stored) = on_disk(move || {
+            let fingerprint = layer::fingerprint(&folder, part, store.limits()).ok();
             let known = fs::read_to_string(known).unwrap_or_default();
-            let digest =
+            let digest: Option<Digest> =
                 fingerprint.and_then(|it| known.strip_prefix(&format!("{it} "))?.parse().ok());
-            match digest.and_then(|digest| store.open_bundle(digest).ok()) {
-                Some(mut stored) => io::copy(&mut stored, &mut archive_options().open(copy)?)
-                    .map(|_| (fingerprint, true)),
-                None => Ok((fingerprint, false)),
-            }
+            // A missing or damaged layer is packed again.
+            Ok((fingerprint, digest.filter(|digest| store.renew(*digest).is_ok())))
         })
         .await?;
-        // If the stored layer is damaged, it is refused and packed again.
-        if is_reused && let Ok(digest) = (self.publish)(path.clone()).await {
-            return Ok(digest);
+        if let Some(digest) = stored {
+            return (self.publish)(Layer::Stored(digest)).await.map_err(failed);
         }
-        let digest = self.pack(execution, Part::Dependencies, path).await?;
+        let digest = self.pack(execution, part, archive.to_owned()).await?;
         if let Some(fingerprint) = fingerprint {
             on_disk(move || fs::write(record, format!("{fingerprint} {digest}"))).await?;
         }
@@ -120,8 +124,35 @@ impl Builder {
         let (written, packed) = tokio::join!(written, execution.finish_logged(family, child));
         written.map_err(unwritten)?;
         packed?;
-        (self.publish)(path).await.map_err(failed)
+        (self.publish)(Layer::Packed(path)).await.map_err(failed)
     }
+}
+
+/// Gives a builder without a cache the runtimes of the current release, so that their versions do
+/// not depend on which node builds.
+async fn restore_runtime(execution: &Execution, cache: &Cache, user: Owner) -> Step<()> {
+    let current = execution.launch.spec.run.as_ref().and_then(|run| run.build.current.as_ref());
+    let layer = current.and_then(|layers| layers.get(Part::Runtime as usize));
+    let Some(&digest) = layer else { return Ok(()) };
+    if cache.has_runtime().await {
+        return Ok(());
+    }
+    let unpacked = match execution.launch.shared.releases.ready(digest, user).await {
+        Ok(directory) => directory.join(RUNTIME_DIR),
+        Err(error) => {
+            tracing::warn!(%error, "the build cannot reuse the runtimes of the current release");
+            return Ok(());
+        }
+    };
+    let (staging, target) = (cache.dir.join("staging"), cache.folder.join(RUNTIME_DIR));
+    on_disk(move || {
+        // The app's processes must not reach the copy while the node writes it.
+        folders::remove(&staging);
+        folders::make_own(&staging, None)?;
+        folders::copy(&unpacked, &staging.join(RUNTIME_DIR))?;
+        move_directory(&staging.join(RUNTIME_DIR), &target)
+    })
+    .await
 }
 
 /// Only the node may read an archive: other apps can enter the run's folder if it has no overlay.
@@ -155,6 +186,10 @@ impl Cache {
         self.dir.join("files")
     }
 
+    async fn has_runtime(&self) -> bool {
+        tokio::fs::symlink_metadata(self.folder.join(RUNTIME_DIR)).await.is_ok()
+    }
+
     fn saved(&self, name: &str) -> PathBuf {
         self.dir.join("dependencies").join(name)
     }
@@ -169,6 +204,7 @@ impl Cache {
             folders::make_own(&self.files(), user)?;
         }
         let mut installed = DEPENDENCY_DIRS.to_vec();
+        installed.push(RUNTIME_DIR);
         installed.retain(|name| fs::symlink_metadata(self.folder.join(name)).is_err());
         for name in &installed {
             move_directory(&self.saved(name), &self.folder.join(name))?;

@@ -24,7 +24,7 @@ fn release(bench: &Bench, id: u64, dir: &str, command: &str, prepare: fn(&Path))
     let image = dir.starts_with('/').then(|| format!("[image]\nlayer = '{}'\n", packed.digest));
     let image = image.unwrap_or_default();
     let text = format!("{plain}{image}[release]\ncommand = {command:?}\n[files]\ndirs = [{dir:?}]");
-    let run = Some(RunSpec { kind: RunKind::Release, is_started: true });
+    let run = Some(RunSpec { kind: RunKind::Release, is_started: true, build: Default::default() });
     InstanceSpec { run, ..bench.spec_for(id, packed.digest, &text) }
 }
 

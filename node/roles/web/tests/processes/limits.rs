@@ -74,7 +74,8 @@ async fn a_run_whose_child_is_killed_ends_as_out_of_memory() {
         command = "python3 -c 'bytearray(b\"x\") * (200 << 20)' || exit 1"
         memory = "48MB""#;
     let mut spec = bench.spec_with(1, &[], release);
-    spec.run = Some(RunSpec { kind: RunKind::Release, is_started: true });
+    spec.run =
+        Some(RunSpec { kind: RunKind::Release, is_started: true, build: Default::default() });
     bench.reconcile(&[&spec]);
     let mut runs = bench.role.runs();
     let has_ended =

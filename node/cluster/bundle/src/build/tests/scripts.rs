@@ -1,5 +1,7 @@
 //! Runs build scripts as a node does, with the real package managers and local packages only.
 
+mod runtimes;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -10,7 +12,7 @@ use rung_test_support::skip;
 use super::Files;
 use crate::Limits;
 use crate::build::{Folder, plan_source};
-use crate::layer::{self, DEPENDENCY_DIRS, Part};
+use crate::layer::{self, DEPENDENCY_DIRS, Part, RUNTIME_DIR};
 
 /// Writes a wheel. It is also a build backend that installs `src` as an editable package.
 const WHEEL: &str = r#"
@@ -32,13 +34,19 @@ def build_editable(directory, config_settings=None, metadata_directory=None):
 struct Builder {
     root: tempfile::TempDir,
     app: PathBuf,
+    /// Shell commands that precede every script.
+    prelude: String,
 }
 
 impl Builder {
     /// `None` if a tool is not installed.
     fn with(tools: &[&str]) -> Option<Self> {
         let root = tempfile::tempdir().unwrap();
-        let builder = Self { app: root.path().canonicalize().unwrap().join("app"), root };
+        let builder = Self {
+            app: root.path().canonicalize().unwrap().join("app"),
+            root,
+            prelude: String::new(),
+        };
         for directory in ["app", "home", "cache", "wheels"] {
             fs::create_dir(builder.root.path().join(directory)).unwrap();
         }
@@ -56,7 +64,7 @@ impl Builder {
         let toolchain = Path::new(env!("CARGO")).parent().unwrap().display();
         let path = format!("{app}/.venv/bin:{app}/bin:/usr/local/bin:/usr/bin:/bin:{toolchain}");
         let output = Command::new("/bin/sh")
-            .args(["-c", script])
+            .args(["-c", &format!("{}\n{script}", self.prelude)])
             .current_dir(&self.app)
             .env_clear()
             .envs([("PATH", path.as_str()), ("PIP_NO_INDEX", "1"), ("UV_OFFLINE", "1")])
@@ -82,7 +90,7 @@ impl Builder {
             fs::write(&path, text).unwrap();
             fs::File::open(path).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
         }
-        for name in DEPENDENCY_DIRS {
+        for name in DEPENDENCY_DIRS.into_iter().chain([RUNTIME_DIR]) {
             if previous.join(name).exists() && !self.app.join(name).exists() {
                 fs::rename(previous.join(name), self.app.join(name)).unwrap();
             }
@@ -237,7 +245,7 @@ fn go_and_rust_leave_only_current_binaries() {
 }
 
 #[test]
-fn a_wrong_version_or_a_missing_tool_stops_the_build_before_any_install() {
+fn without_the_runtime_layer_a_wrong_version_stops_the_build_before_any_install() {
     let Some(builder) = Builder::with(&["python3", "node"]) else { return };
     let app = [("requirements.txt", ""), ("package.json", "{}")];
     for (file, expected) in [
@@ -249,10 +257,8 @@ fn a_wrong_version_or_a_missing_tool_stops_the_build_before_any_install() {
     ] {
         let output = builder.build(&app, &[file]).unwrap_err();
         assert!(output.contains(expected) && !output.contains("==> install"), "{output}");
+        assert!(output.contains("after all nodes are upgraded"), "{output}");
     }
-    let script = plan_source(&Folder(&builder.app), None).unwrap().script();
-    let output = builder.run(&format!("PATH=/nonexistent\n{script}")).unwrap_err();
-    assert!(output.contains("needs python3, which is not on this node's PATH"), "{output}");
 }
 
 #[test]

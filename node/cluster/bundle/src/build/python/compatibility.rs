@@ -1,0 +1,60 @@
+//! Infers a Python version from pinned dependencies, whose metadata rarely has an upper bound.
+
+use crate::build::version::{Wanted, matches};
+
+/// Packages and their versions, with the Python versions on which they install and import.
+/// Earlier rows win a conflict.
+const LIMITS: &[(&str, &str, &str)] = &[
+    ("django", ">=6", ">=3.12"),
+    ("django", "5", ">=3.10"),
+    ("django", "4", ">=3.8"),
+    ("django", "<1.11.17", "<3.7"),
+    ("django", "<2.1", "<3.8"),
+    ("django", "<4", "<3.12"),
+    ("markupsafe", "1.0", "<3.7"),
+    ("markupsafe", "<1", "<3.10"),
+    ("werkzeug", "<0.15.5", "<3.8"),
+    ("jinja2", "<2.11", "<3.10"),
+    ("urllib3", "<1.23", "<3.10"),
+    ("requests", "<2.19", "<3.10"),
+    ("pytz", "<2018.5", "<3.10"),
+    ("six", "<1.16", "<3.12"),
+    ("gunicorn", "<21", "<3.12"),
+    ("psycopg2", "<2.7.5", "<3.7"),
+    ("psycopg2", "<2.8.4", "<3.8"),
+    ("psycopg2", "<2.9", "<3.11"),
+    ("psycopg2-binary", "<2.7.5", "<3.7"),
+    ("psycopg2-binary", "<2.8.4", "<3.8"),
+    ("psycopg2-binary", "<2.9", "<3.9"),
+    ("psycopg2-binary", "<2.9.5", "<3.11"),
+    ("pillow", "<5.2", "<3.7"),
+    ("pillow", "<6.2.1", "<3.8"),
+    ("pillow", "<8.3.2", "<3.9"),
+    ("numpy", "<1.14.5", "<3.7"),
+    ("numpy", "<1.17.3", "<3.8"),
+    ("numpy", "<1.21.2", "<3.9"),
+    ("numpy", "<1.23.2", "<3.11"),
+    ("pandas", "<0.25.2", "<3.8"),
+    ("pandas", "<1.3.4", "<3.9"),
+    ("pandas", "<1.5", "<3.11"),
+    ("scikit-learn", "<0.22", "<3.8"),
+    ("scikit-learn", "<1.0.2", "<3.9"),
+    ("scikit-learn", "<1.1.3", "<3.11"),
+    ("greenlet", "<1.1.3", "<3.11"),
+    ("pydantic", "<1.9.1", "<3.11"),
+    ("pyyaml", "5.4", "<3.10"),
+];
+
+/// Adds the preferences that follow from the `name==version` lines of `requirements`.
+pub(super) fn infer(wanted: &mut Wanted, requirements: &str) {
+    let pins = requirements.lines().filter_map(|line| {
+        let (name, version) = line.split(';').next()?.split_once("==")?;
+        Some((super::normalize(name), version.trim()))
+    });
+    let pins: std::collections::BTreeMap<_, _> = pins.collect();
+    for (package, versions, python) in LIMITS {
+        if pins.get(*package).is_some_and(|version| matches(version, versions)) {
+            wanted.prefer(package, python);
+        }
+    }
+}
