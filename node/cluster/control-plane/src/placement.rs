@@ -86,18 +86,26 @@ fn spread<'a, R: Ord>(
     }
     let mut rest: Vec<&NodeRecord> = pool.iter().copied().filter(|node| !pinned(node)).collect();
     rest.sort_by_cached_key(|node| (rank(node), node.joined, node.id));
-    let mut in_dc: BTreeMap<&str, usize> = BTreeMap::new();
-    let mut turns = Vec::with_capacity(pool.len());
-    for node in chosen.iter().chain(&rest).copied() {
-        let turn = in_dc.entry(&node.dc).or_default();
-        *turn += 1;
-        turns.push((*turn, node));
-    }
-    let mut turns = turns.split_off(chosen.len());
-    turns.sort_by_key(|(turn, _)| *turn);
-    turns.truncate(want - chosen.len());
-    chosen.extend(turns.into_iter().map(|(_, node)| node));
+    let mut rest = alternate_data_centers(&rest, &chosen);
+    rest.truncate(want - chosen.len());
+    chosen.extend(rest);
     chosen
+}
+
+/// Orders `nodes` so that each prefix, together with `chosen`, is spread over the data centers.
+pub(crate) fn alternate_data_centers<'a>(
+    nodes: &[&'a NodeRecord],
+    chosen: &[&'a NodeRecord],
+) -> Vec<&'a NodeRecord> {
+    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+    let numbered = chosen.iter().chain(nodes).map(|node| {
+        let count = counts.entry(&node.dc).or_default();
+        *count += 1;
+        (*count, *node)
+    });
+    let mut numbered = numbered.collect::<Vec<_>>().split_off(chosen.len());
+    numbered.sort_by_key(|(turn, _)| *turn);
+    numbered.into_iter().map(|(_, node)| node).collect()
 }
 
 /// The nodes that should own a role other than control.

@@ -49,7 +49,9 @@ pub(super) fn scale_pool(
     }
     refuse_too_few_nodes(role, size, state, view)?;
     let record = PoolRecord { size, fixed: true, ..before };
-    if record == before && scheduler::balanced(Some(role), state, view) == Progress::Reached {
+    // Busy queues count as movable only once the operation runs.
+    let is_unchanged = record == before && role != Role::Queue;
+    if is_unchanged && scheduler::balanced(Some(role), state, view) == Progress::Reached {
         return Ok(None);
     }
     Ok(Some(NewOperation {

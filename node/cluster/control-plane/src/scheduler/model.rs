@@ -294,7 +294,11 @@ impl<'a, 'c> Pool<'a, 'c> {
     /// `None` if the role has no stores.
     pub fn new(role: Role, cluster: &'c mut Cluster<'a>) -> Option<Self> {
         let (state, view) = (cluster.state, cluster.view);
-        let shards = cluster.shards.remove(&role)?;
+        let mut shards = cluster.shards.remove(&role)?;
+        // A queue under load is never idle. Its handover redelivers jobs, but closes no session.
+        if role == Role::Queue && is_awaited(Some(role), state) {
+            shards.iter_mut().for_each(|shard| shard.is_busy = false);
+        }
         let data = scales(&cluster.nodes, |host| match role {
             Role::Redis => host.memory_total,
             _ => host.disk_total,

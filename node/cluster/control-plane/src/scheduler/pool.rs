@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rung_proto::{NodeId, Role};
 
+use crate::placement::alternate_data_centers;
 use crate::state::{NodeRecord, State};
 
 /// Extends `chosen`, the nodes for one replica set, to the size of the role's pool. Present
@@ -35,20 +36,4 @@ pub(crate) fn widen<'a>(
         nodes.truncate(size - chosen.len());
         chosen.extend(nodes);
     }
-}
-
-/// Orders `nodes` so that each prefix, together with `chosen`, is spread over the data centers.
-fn alternate_data_centers<'a>(
-    nodes: &[&'a NodeRecord],
-    chosen: &[&'a NodeRecord],
-) -> Vec<&'a NodeRecord> {
-    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
-    let numbered = chosen.iter().chain(nodes).map(|node| {
-        let count = counts.entry(&node.dc).or_default();
-        *count += 1;
-        (*count, *node)
-    });
-    let mut numbered = numbered.collect::<Vec<_>>().split_off(chosen.len());
-    numbered.sort_by_key(|(turn, _)| *turn);
-    numbered.into_iter().map(|(_, node)| node).collect()
 }

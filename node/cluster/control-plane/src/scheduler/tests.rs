@@ -181,6 +181,21 @@ fn optional_moves_wait_for_the_delay_the_setting_and_idle_primaries() {
 }
 
 #[test]
+fn busy_queue_leaders_move_only_when_their_pool_is_scaled() {
+    let mut world = World::new(1, 3, 1);
+    for app in 0..6 {
+        world.apply(World::store(&format!("app{app}"), StoreKind::Queue, 1));
+    }
+    world.settle();
+    world.groups.values_mut().for_each(|group| group.is_busy = true);
+    world.grow(6, 1);
+    world.settle();
+    assert_eq!(world.primaries(), [2, 2, 2, 0, 0, 0]);
+    world.run(Change::ScalePool { role: Role::Queue, size: Some(6) });
+    assert_eq!((world.replicas(), world.primaries()), (vec![3; 6], vec![1; 6]));
+}
+
+#[test]
 fn a_filling_disk_sheds_only_as_much_as_it_must() {
     let mut world = with_shards(3, 1, 4);
     world.run(rebalance(Rebalance::Off));
