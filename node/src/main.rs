@@ -68,7 +68,7 @@ async fn roles(
         rung_cache_role::CacheRole::new(host)?,
         rung_redis_role::RedisRole::new(host, storage)?,
         rung_files_role::FilesRole::new(host, storage)?,
-        rung_web_role::WebRole::start(host).await?,
+        rung_web_role::WebRole::start(host, backups).await?,
         rung_web_role::WorkerRole::new(host),
         Arc::new(backups.clone()),
         telemetry,

@@ -2,19 +2,21 @@
 
 use std::path::Path;
 
-use rung_backup::{ListRanges, Recovery, RecoveryOptions};
-use rung_proto::api::Engine;
+use rung_backup::{ListRanges, Recovery, RecoveryOptions, StoreKind};
 use rung_proto::{Code, Failure};
 
 use crate::options::RestoreOptions;
 
-const LIST_RANGES: ListRanges = |engine, folder| {
+const LIST_RANGES: ListRanges = |kind, folder| {
     Box::pin(async move {
-        match engine {
-            Engine::Embedded => rung_storage::offsite::ranges(&folder).await,
-            Engine::Postgres => rung_postgres::restorable_ranges(&folder).await.map_err(|error| {
-                Failure::new(Code::Unreachable, "cannot list the backup").because(error)
-            }),
+        match kind {
+            StoreKind::Volume => rung_web_role::volume_ranges(&folder).await,
+            StoreKind::Postgres => {
+                rung_postgres::restorable_ranges(&folder).await.map_err(|error| {
+                    Failure::new(Code::Unreachable, "cannot list the backup").because(error)
+                })
+            }
+            _ => rung_storage::offsite::ranges(&folder).await,
         }
     })
 };

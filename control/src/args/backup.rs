@@ -114,6 +114,9 @@ pub struct RestoreArguments {
     /// Replace the data, variables and current release of an existing app or database
     #[arg(long)]
     pub accept_data_loss: bool,
+    /// Confirm that the unreachable node with the app's volume is shut down or isolated
+    #[arg(long)]
+    pub confirm_fenced: bool,
     /// Show the plan without applying it; exit 3
     #[arg(long)]
     pub dry_run: bool,

@@ -32,6 +32,7 @@ pub async fn run(
         at_ms,
         name: args.name,
         accept_data_loss: args.accept_data_loss,
+        confirm_fenced: args.confirm_fenced,
         dry_run: args.dry_run,
         requested_by: mutation::requested_by(),
     };

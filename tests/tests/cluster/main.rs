@@ -92,5 +92,6 @@ mod under_load;
 mod unleash;
 mod upgrades;
 mod variables;
+mod volumes;
 mod voters;
 mod wagtail;

@@ -17,6 +17,7 @@ pub mod patch;
 mod placement;
 mod redis;
 mod shared;
+mod volumes;
 
 pub use citus::CitusVersion;
 pub use files::{BucketStatus, FailedWrite, RestoreStatus, UnsavedFiles};
@@ -24,6 +25,7 @@ pub use limits::LimitStatus;
 pub use placement::ReplicaUse;
 pub use redis::RedisStatus;
 pub use shared::Shared;
+pub use volumes::VolumeStatus;
 
 /// How far an instance is.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
@@ -519,6 +521,8 @@ pub struct NodeSoftState {
     pub backups: Vec<BackupProgress>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub restores: Vec<RestoreStatus>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub volumes: Vec<VolumeStatus>,
     /// The jobs of PostgreSQL upgrades here. `store` is the number of the operation's step.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub database_upgrades: Vec<RestoreStatus>,
@@ -574,6 +578,7 @@ impl NodeSoftState {
             failed_writes: Vec::new(),
             backups: Vec::new(),
             restores: Vec::new(),
+            volumes: Vec::new(),
             database_upgrades: Vec::new(),
             limits: Vec::new(),
             closed_ports: Vec::new(),

@@ -27,6 +27,7 @@ mod redis;
 mod routing;
 mod runs;
 mod services;
+mod volume;
 mod web;
 mod workers;
 
@@ -42,6 +43,7 @@ pub use redis::Redis;
 pub use routing::{Balance, Rate, Routing};
 pub use runs::{Build, CronJob, RunLimits, Task};
 pub use services::{Service, ServiceLink};
+pub use volume::Volume;
 pub use web::{Strategy, Web};
 pub use workers::{MAX_WORKERS, Queue, Worker};
 
@@ -129,6 +131,8 @@ pub struct Manifest {
     /// The root file system that processes see instead of the node's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<Image>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub volume: Option<Volume>,
     /// The section `[files]`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bucket: Option<Bucket>,
@@ -143,6 +147,7 @@ impl Manifest {
     /// How a deploy replaces the web processes (`None`) or the workers of a name.
     pub fn strategy(&self, process: Option<&str>) -> Strategy {
         match process {
+            _ if self.volume.is_some() => Strategy::Replace,
             None => self.web.strategy,
             Some(name) => self.workers.get(name).map(|it| it.strategy).unwrap_or_default(),
         }
@@ -206,6 +211,7 @@ impl Manifest {
         let is_new_cache = |cache: Cache| cache.scope == CacheScope::Cluster || cache.headroom > 0;
         match (is_newest, is_new) {
             _ if web.service.is_some() || self.services.is_some() || self.ttl_ms.is_some() => 16,
+            _ if self.volume.is_some() => Volume::FORMAT,
             _ if self.db.is_some_and(|db| db.pool.is_some()) => 15,
             _ if self.bucket.as_ref().is_some_and(|it| it.honor_private_acl.is_some()) => 14,
             _ if web.routing.as_ref().is_some_and(|it| it.connections_per_ip.is_some()) => 14,
@@ -338,6 +344,7 @@ struct RawManifest {
     cron: runs::RawCronJobs,
     run: Option<runs::RawRun>,
     image: Option<image::RawImage>,
+    volume: Option<volume::RawVolume>,
     db: Option<RawDb>,
     cache: Option<cache::RawCache>,
     redis: Option<redis::RawRedis>,
@@ -444,6 +451,7 @@ pub fn parse_manifest(text: &str) -> Result<Manifest, ManifestError> {
     let db = raw.db.map(|db| db_of(&db).map_err(|(offset, message)| at(offset, message)));
     let mut manifest = Manifest {
         bucket: None,
+        volume: None,
         has_new_units,
         has_strategy_key,
         name: raw.name.into_inner(),
@@ -472,6 +480,7 @@ pub fn parse_manifest(text: &str) -> Result<Manifest, ManifestError> {
         let (hosts, has_image) = (manifest.hosts(), manifest.image.is_some());
         manifest.bucket = Some(bucket::bucket(reader, raw, &hosts, has_image)?);
     }
+    manifest.volume = raw.volume.map(|raw| volume::volume(reader, &raw, &manifest)).transpose()?;
     manifest.check_shared_static()?;
     manifest.check_service()?;
     Ok(manifest)

@@ -37,6 +37,7 @@ mod retention;
 mod runs;
 mod scheduler;
 mod staging;
+mod volumes;
 
 /// Commands within commands that are followed.
 const MAX_DEPTH: usize = 4;
@@ -217,6 +218,7 @@ impl Attempt<'_> {
             }
             Command::Scheduler(command) => self.scheduler(command),
             Command::Placement(command) => self.placement(command)?,
+            Command::Volume { app, change } => self.volume(app, *change)?,
             Command::Geo(command) => self.geo(command),
             Command::Secondary(command) => self.secondary(command)?,
             Command::Alert(command) => self.alert(command)?,

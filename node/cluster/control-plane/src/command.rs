@@ -159,6 +159,10 @@ pub enum Command {
         networks: Vec<Prefix>,
     },
     Placement(PlacementCommand),
+    Volume {
+        app: String,
+        change: crate::state::VolumeCommand,
+    },
     Geo(GeoCommand),
     Scheduler(SchedulerCommand),
     Secondary(SecondaryCommand),

@@ -60,8 +60,12 @@ fn forgotten(state: &State, view: &View) -> Option<Command> {
         return None;
     }
     let is_left = |group: &GroupId| state.nodes.keys().any(|it| view.copy(*it, *group).is_some());
-    let groups: Vec<GroupId> =
-        state.dropped.keys().copied().filter(|group| !is_left(group)).collect();
+    let groups: Vec<GroupId> = state
+        .dropped
+        .keys()
+        .copied()
+        .filter(|group| !is_left(group) && !crate::volumes::is_reported(group.0, view))
+        .collect();
     let change = DatabaseCommand::Forget { groups: groups.clone() };
     (!groups.is_empty()).then(|| Command::Database { database: String::new(), change })
 }

@@ -173,6 +173,7 @@ impl Command {
             | Command::Run(_)
             | Command::CancelOperation { .. } => 9,
             Command::Placement(_) => crate::state::Scheduling::FORMAT,
+            Command::Volume { .. } => rung_bundle::manifest::Volume::FORMAT,
             Command::SetShares { .. } => 3,
             Command::SetNear { .. } | Command::LimitCaches { .. } => 7,
             Command::Geo(_) | Command::Secondary(_) => 11,

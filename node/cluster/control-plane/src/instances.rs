@@ -156,8 +156,9 @@ fn changes_of(group: &Group, layout: &Layout, state: &State, view: &View) -> Vec
         }
     }
     if group.is_exclusive && (is_stopping || !surplus.is_empty()) {
-        // They stay while no node could take their replacements.
-        commands.extend(surplus.iter().filter(|_| unplaced == 0).map(Seen::stop));
+        // They stay while no node could take their replacements, unless they hold a volume.
+        let may_stop = unplaced == 0 || app.uses_volume();
+        commands.extend(surplus.iter().filter(|_| may_stop).map(Seen::stop));
         return commands;
     }
     commands.extend(placements(app, process, &wanted, &kept_on, state));

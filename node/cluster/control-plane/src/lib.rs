@@ -45,6 +45,7 @@ pub mod services;
 pub mod state;
 pub mod upgrade;
 pub mod view;
+pub mod volumes;
 
 #[cfg(test)]
 mod samples;

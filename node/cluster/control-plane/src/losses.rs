@@ -98,7 +98,7 @@ fn breaks(lost: &BTreeSet<NodeId>, state: &State, view: &View) -> Vec<String> {
 pub(crate) fn restart_outages(node: NodeId, state: &State, view: &View) -> Vec<String> {
     let mut services = services(state, view);
     if crate::placement::has_substitute(node, Role::Web, state, view) {
-        services.retain(|service| !matches!(service.kind, Kind::App(_)));
+        services.retain(|service| !matches!(service.kind, Kind::App(_) | Kind::Volume(_)));
     }
     outages(&services, &BTreeSet::from([node]), state, view)
 }

@@ -20,6 +20,7 @@ use crate::runs;
 use crate::state::State;
 use crate::upgrade::{self, UpgradeTask};
 use crate::view::View;
+use crate::volumes;
 
 pub(crate) use progress::Progress;
 pub use progress::is_empty;
@@ -305,7 +306,13 @@ fn next_update(operation: &OperationRecord, state: &State, view: &View) -> Optio
             }
         }
         Work::Restore(job) => match restore::outcome(operation.id, &job.task, state, view) {
-            Ok(note) => return Some(update(StepState::Done, note)),
+            Ok(note) => match volumes::commit_restore(&job.task, state, view) {
+                Ok(command) => {
+                    let commands = Vec::from_iter(command);
+                    return Some(StepUpdate { commands, ..update(StepState::Done, note) });
+                }
+                Err(failure) => Progress::Failed(failure),
+            },
             Err(progress) => progress,
         },
         Work::RestoreComplete { missing } => restore::partial::result(operation, missing),
@@ -326,7 +333,10 @@ fn next_update(operation: &OperationRecord, state: &State, view: &View) -> Optio
             let since = step.started_ms.max(step.reached_ms);
             let waited = view.now_ms.saturating_sub(since);
             let got_further = reached(&step.work, state, view) > step.reached;
-            if !got_further && waited > step.budget_ms {
+            if !got_further
+                && waited > step.budget_ms
+                && !volumes::is_moving(&step.work, state, view)
+            {
                 let failure = match step.work {
                     Work::Upgrade(_) => upgrade::explain_timeout(step, &note, state),
                     _ => {

@@ -37,6 +37,7 @@ mod scheduling;
 mod secondaries;
 mod shards;
 mod upgrade;
+mod volumes;
 
 pub use backups::not_set_up as no_backups;
 pub(crate) use databases::cannot_promote;
@@ -184,6 +185,7 @@ pub fn plan(
             return Err(formats::not_yet(&format!("to {}", operation.summary), &waited_for));
         }
         refuse_if_busy(operation, state)?;
+        volumes::refuse_outage(operation, state, view)?;
     }
     Ok(planned)
 }

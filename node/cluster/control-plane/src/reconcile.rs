@@ -49,6 +49,7 @@ pub fn reconcile(me: NodeId, state: &State, view: &View) -> Vec<Action> {
     commands.extend(databases::changes(state, view));
     commands.extend(state.omission_change(view));
     commands.extend(runs::changes(&layout, state, view));
+    commands.extend(crate::volumes::change(state, view));
     commands.extend(orphans(state));
     commands.extend(crate::previews::removal(state, view));
     commands.truncate(MAX_COMMANDS);

@@ -20,6 +20,7 @@ use crate::state::{
     AppRecord, DatabaseRecord, PostgresRecord, ReleaseRecord, Scale, State, StoreKind, WorkerRecord,
 };
 use crate::view::View;
+use crate::volumes;
 
 /// The kind of the operations that restore an app.
 pub const OPERATION: &str = "restore";
@@ -43,6 +44,8 @@ pub struct Restore {
     /// The bundles and layers that are not in the cluster yet.
     pub bundles: BTreeSet<Digest>,
     pub accept_data_loss: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub confirm_fenced: bool,
     /// Without `at_ms`: the times that make the stores consistent with each other, by folder.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub points: BTreeMap<String, u64>,
@@ -136,6 +139,10 @@ impl RestoreTask {
             (copy.state == CopyState::Serving).then_some(node)
         };
         match self {
+            Self::Store(point) if point.kind == StoreKind::Volume => {
+                Some(volumes::restore_target(&point.store, state)?.node)
+                    .filter(|it| view.is_up(*it))
+            }
             Self::Store(point) => primary(point),
             Self::Verify(point) if point.kind == StoreKind::Postgres => {
                 primary(point).or_else(|| Some(postgres::able(state, view).first()?.id))
@@ -197,20 +204,27 @@ impl AppRecord {
 impl State {
     /// Whether a restore under this name would replace something.
     pub fn has_app_or_store(&self, name: &str) -> bool {
-        self.apps.contains_key(name) || self.databases.values().any(|store| store.owner() == name)
+        self.apps.contains_key(name)
+            || self.volumes.contains_key(name)
+            || self.databases.values().any(|store| store.owner() == name)
     }
 
     /// Whether a running restore has created the store, and may still remove it again.
     pub fn is_incomplete_restore(&self, store: &DatabaseRecord) -> bool {
+        self.is_being_restored(&store.name, store.created_ms)
+    }
+
+    /// The same by name, which also suits a volume.
+    pub fn is_being_restored(&self, store: &str, created_ms: u64) -> bool {
         let fills = |work: &Work| match work {
             Work::Restore(job) => {
-                matches!(&job.task, RestoreTask::Store(it) if it.store == store.name)
+                matches!(&job.task, RestoreTask::Store(it) if it.store == store)
             }
             _ => false,
         };
         self.operations.values().any(|it| {
             !it.state.is_finished()
-                && it.created_ms <= store.created_ms
+                && it.created_ms <= created_ms
                 && it.steps.iter().any(|step| fills(&step.work))
                 && !it.has_restored_app()
         })
@@ -241,7 +255,10 @@ pub(crate) fn outcome(
         (Some(Err(failure)), _) => Err(Progress::Failed(failure.clone())),
         (Some(Ok(_)), RestoreTask::Bundles(_)) => Ok(String::new()),
         (Some(Ok(at_ms)), _) => Ok(format!("as of {}", utc(*at_ms))),
-        (None, RestoreTask::Store(point)) if !state.databases.contains_key(&point.store) => {
+        (None, RestoreTask::Store(point))
+            if !state.databases.contains_key(&point.store)
+                && volumes::restore_target(&point.store, state).is_none() =>
+        {
             let what = format!("{} was removed during the operation", point.store);
             Err(Progress::Failed(Failure::new(Code::NotFound, what)))
         }

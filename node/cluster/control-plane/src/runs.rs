@@ -16,6 +16,7 @@ use crate::placement;
 use crate::scheduler::processes::{Host, Layout, Load};
 use crate::state::{AppRecord, NodeRecord, RunRecord, RunStart, State};
 use crate::view::View;
+use crate::volumes::Affinity;
 
 /// How long a node may be down before its runs count as lost. It is longer than for instances: a
 /// node that returns kills a lost run, which may be a migration.
@@ -83,7 +84,7 @@ fn next(run: &RunRecord, placer: &mut Placer, state: &State, view: &View) -> Opt
     match (run.node, run.start) {
         (Some(node), Some(start)) => finish(run, result_of_started(run, node, start, state, view)?),
         _ if run.is_canceled => finish(run, RunResult::new(RunOutcome::Canceled, "")),
-        (Some(node), None) if may_keep(node, state, view) => start(run, node, state, view),
+        (Some(node), None) if may_keep(run, node, state, view) => start(run, node, state, view),
         // Its client is attached to that node.
         (Some(node), None) if run.kind == RunKind::Console => {
             let why = format!("{} became unavailable before it started", state.node_name(node));
@@ -97,7 +98,12 @@ fn next(run: &RunRecord, placer: &mut Placer, state: &State, view: &View) -> Opt
                 Some(RunCommand::Assign { id: run.id, node })
             }
             None if age_ms > PLACEMENT_TIMEOUT_MS => {
-                let why = "no web or worker node with the release's platform is available";
+                let why = match Affinity::of_run(run, state) {
+                    Affinity::Volume(_) => "the app's volume is unavailable",
+                    Affinity::Anywhere => {
+                        "no web or worker node with the release's platform is available"
+                    }
+                };
                 finish(run, RunResult::new(RunOutcome::Failed, why))
             }
             None => None,
@@ -113,8 +119,8 @@ fn phase(id: InstanceId, node: NodeId, view: &View) -> Option<&RunPhase> {
     view.soft.get(&node)?.runs.iter().find(|run| run.id == id).map(|run| &run.phase)
 }
 
-fn may_keep(node: NodeId, state: &State, view: &View) -> bool {
-    state.nodes.get(&node).is_some_and(|node| !node.draining)
+fn may_keep(run: &RunRecord, node: NodeId, state: &State, view: &View) -> bool {
+    state.nodes.get(&node).is_some_and(|it| Affinity::of_run(run, state).allows(node, !it.draining))
         && !view.is_gone(node, 0)
         && !view.is_broken(node, Role::Web)
 }
@@ -219,8 +225,11 @@ fn choose_node(run: &RunRecord, placer: &Placer, state: &State, view: &View) -> 
         let preference = (is_avoided, !has_release, is_leader, !runs_apps);
         (!is_alive(*node, view), crowding, preference, runs.processes, host.share_of(load))
     };
+    let affinity = Affinity::of_run(run, state).if_up(view);
     let hosts = placer.layout.hosts.iter().filter(|host| {
-        host.accepts_processes() && !view.is_broken(host.node.id, Role::Web) && fits(&host.node.id)
+        affinity.allows(host.node.id, host.accepts_processes())
+            && !view.is_broken(host.node.id, Role::Web)
+            && fits(&host.node.id)
     });
     hosts.min_by_key(rank).map(|host| host.node.id)
 }

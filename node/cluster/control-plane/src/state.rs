@@ -35,6 +35,7 @@ mod runs;
 mod scheduling;
 mod stores;
 mod transfers;
+mod volumes;
 
 pub use addresses::PublicAddress;
 pub use alerts::{
@@ -57,6 +58,7 @@ pub use stores::{
     ShardRecord, SlotRanges, StoreKind, ranges,
 };
 pub use transfers::{MAX_SECONDARIES, SecondaryRecord, ZoneTransfers};
+pub use volumes::{Generation, VolumeCommand, VolumePhase, VolumeRecord};
 
 /// Events and audit entries that are kept.
 pub const MAX_EVENTS: usize = 1000;
@@ -175,6 +177,9 @@ pub struct State {
     pub runs: BTreeMap<InstanceId, RunRecord>,
     #[serde(default)]
     pub databases: BTreeMap<String, DatabaseRecord>,
+    /// By app.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub volumes: BTreeMap<String, VolumeRecord>,
     /// The groups of stores that were removed, with the names of these: whoever has a copy
     /// deletes it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -248,6 +253,7 @@ impl Default for State {
             instances: BTreeMap::new(),
             runs: BTreeMap::new(),
             databases: BTreeMap::new(),
+            volumes: BTreeMap::new(),
             dropped: BTreeMap::new(),
             shares: BTreeMap::new(),
             near: BTreeMap::new(),
@@ -288,6 +294,7 @@ pub enum Update {
     Instance(InstanceId, Option<Box<InstanceRecord>>),
     Run(InstanceId, Option<Box<RunRecord>>),
     Database(String, Option<Box<DatabaseRecord>>),
+    Volume(String, Option<Box<VolumeRecord>>),
     Dropped(GroupId, Option<Box<String>>),
     Shares(BTreeMap<String, u32>),
     Near(String, Option<Box<Vec<Prefix>>>),
@@ -364,6 +371,7 @@ impl State {
             Update::Instance(id, record) => put_or_delete(&mut self.instances, id, record),
             Update::Run(id, record) => put_or_delete(&mut self.runs, id, record),
             Update::Database(name, record) => put_or_delete(&mut self.databases, name, record),
+            Update::Volume(app, record) => put_or_delete(&mut self.volumes, app, record),
             Update::Dropped(group, name) => {
                 put_or_delete(&mut self.dropped, group, name);
                 while self.dropped.len() > MAX_DROPPED {

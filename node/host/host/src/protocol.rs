@@ -92,6 +92,8 @@ pub const STREAM_CACHE: StreamKind = StreamKind(9);
 pub const STREAM_REDIS: StreamKind = StreamKind(16);
 /// A client that attaches to the run whose id is the header.
 pub const STREAM_RUN: StreamKind = StreamKind(10);
+/// A volume that moves to the calling node, since format 16.
+pub const STREAM_VOLUME: StreamKind = StreamKind(30);
 /// A blob of a bucket.
 pub const STREAM_FILES: StreamKind = StreamKind(11);
 

@@ -71,6 +71,17 @@ impl Catalog {
             };
             (store.name.clone(), entry)
         });
+        let volumes = state.created_volumes().filter_map(|volume| {
+            let entry = CatalogStore {
+                owner: volume.app.clone(),
+                kind: StoreKind::Volume,
+                folder: volume.backup_folder(),
+                shards: 1,
+                postgres: PostgresRecord::default(),
+            };
+            let name = volume.store_name();
+            (!state.is_being_restored(&name, volume.created_ms)).then_some((name, entry))
+        });
         let issued = state.certificates.iter().filter(|(_, record)| record.issued.is_some());
         let certificates = issued.map(|(domain, record)| {
             (domain.clone(), CertificateRecord { wanted: false, trouble: None, ..record.clone() })
@@ -79,7 +90,7 @@ impl Catalog {
             format: state.format,
             cluster: state.cluster.name.clone(),
             apps,
-            stores: stores.collect(),
+            stores: stores.chain(volumes).collect(),
             domains: state.domains.clone(),
             near: state.near.clone(),
             geo: state.geo.clone(),

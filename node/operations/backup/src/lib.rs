@@ -27,7 +27,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rung_admin::{Answer, RoleRequest};
-use rung_control_plane::state::StoreKind;
 use rung_control_plane::{State, View};
 use rung_host::clock::now_ms;
 use rung_host::protocol::service;
@@ -41,6 +40,7 @@ use tokio::sync::watch;
 pub use catalog::{Catalog, CatalogStore};
 pub use progress::Reporter;
 pub use restore::{ListRanges, Recovery, RecoveryOptions};
+pub use rung_control_plane::state::StoreKind;
 pub use stores::StoreRestore;
 
 /// How often a store's new data is uploaded. With the time of an upload, it bounds what a

@@ -70,6 +70,10 @@ pub(crate) async fn serve(backups: Backups, call: IncomingCall) -> Result<Bytes,
                     .next("try again in a few seconds")
             })?;
         }
+        PeerRequest::Verify { kind: kind @ StoreKind::Volume, folder } => {
+            let target = backups.target.borrow().clone().ok_or_else(no_backups)?;
+            backups.restorer(kind)?.verify(target.repository.folder(&folder), None).await?;
+        }
         PeerRequest::Verify { kind, folder } => {
             let target = backups.target.borrow().clone().ok_or_else(no_backups)?;
             let state = backups.host.control.state();

@@ -34,7 +34,15 @@ pub(crate) async fn request(
     backups: &Backups,
     request: AppRestoreRequest,
 ) -> Result<ChangeAnswer, Failure> {
-    let AppRestoreRequest { app, at_ms, name, accept_data_loss, dry_run, requested_by } = request;
+    let AppRestoreRequest {
+        app,
+        at_ms,
+        name,
+        accept_data_loss,
+        confirm_fenced,
+        dry_run,
+        requested_by,
+    } = request;
     let (host, repository) = (&backups.host, own_target(backups)?);
     freshness::flush(backups, &app, at_ms).await?;
     let mut catalogs = selection::Catalogs::list(&repository, at_ms).await?;
@@ -48,6 +56,7 @@ pub(crate) async fn request(
     };
     let restore = &mut request.restore;
     restore.accept_data_loss = accept_data_loss;
+    restore.confirm_fenced = confirm_fenced;
     let copy = name.filter(|name| *name != app);
     if let Some(name) = &copy {
         selection::rename(restore, name);

@@ -65,6 +65,7 @@ impl Pruner {
         let mut needed = references(&Catalog::of(&state, secrets));
         // A catalog omits the stores that a restore is filling.
         needed.extend(state.databases.values().map(DatabaseRecord::backup_folder));
+        needed.extend(state.volumes.values().map(|volume| volume.backup_folder()));
         needed.extend(backlog.borrow().catalogs.iter().flat_map(|it| &it.references).cloned());
 
         let times = Catalog::times(repository).await?;

@@ -36,6 +36,9 @@ pub(crate) fn status(state: &State, view: &View, now_ms: u64) -> BackupStatus {
         let shards = store.shards.keys().map(|shard| progress(&store.name, *shard));
         apps.entry(store.owner()).or_default().extend(shards);
     }
+    for volume in state.created_volumes() {
+        apps.entry(&volume.app).or_default().push(progress(&volume.store_name(), 0));
+    }
     let app = |(name, stores): (&str, Vec<BackupProgress>)| {
         // `None` is the smallest value.
         let newest_ms =
@@ -61,7 +64,10 @@ pub(crate) fn findings(state: &State, view: &View, now_ms: u64) -> Vec<Finding> 
     // Without a confirmed upload, the target may lack everything since the store or setup began.
     let behind = |progress: &BackupProgress| {
         let created_ms = state.databases.get(&progress.store).map_or(0, |store| store.created_ms);
-        now_ms.saturating_sub(progress.complete_ms.unwrap_or(record.since_ms.max(created_ms)))
+        let created_ms =
+            state.volume_of_store(&progress.store).map_or(created_ms, |it| it.created_ms);
+        let due_ms = progress.complete_ms.map(|ms| ms + state.backup_interval_ms(&progress.store));
+        now_ms.saturating_sub(due_ms.unwrap_or(record.since_ms.max(created_ms)))
     };
     let all: Vec<_> =
         status.configuration.iter().chain(stores).map(|it| (it, behind(it))).collect();

@@ -6,10 +6,10 @@ use std::time::Duration;
 use rung_control_plane::Command;
 use rung_control_plane::command::BackupCommand;
 use rung_control_plane::restore::{PARTIAL_FORMAT, is_damage};
-use rung_control_plane::state::{BackupRecord, DatabaseRecord};
+use rung_control_plane::state::{BackupRecord, DatabaseRecord, StoreKind};
 use rung_host::clock::now_ms;
 use rung_proto::api::TrialRestore;
-use rung_proto::{Code, Failure};
+use rung_proto::{Code, Failure, NodeId};
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult};
 use tokio::sync::watch;
 
@@ -89,6 +89,16 @@ impl Trial {
                 trial.problems.push(format!("{}: {failure}", store.name));
             }
         }
+        for volume in state.created_volumes() {
+            trial.stores += 1;
+            let (name, host) = (volume.store_name(), &self.backups.host);
+            let node = volume.node().filter(|it| host.view().is_up(*it)).unwrap_or(host.id);
+            let request =
+                PeerRequest::Verify { kind: StoreKind::Volume, folder: volume.backup_folder() };
+            if let Err(failure) = self.verify_on(node, &name, &request).await {
+                trial.problems.push(format!("{name}: {failure}"));
+            }
+        }
         trial.problems.truncate(MAX_PROBLEMS);
         trial.took_ms = now_ms().saturating_sub(trial.at_ms);
         trial
@@ -138,14 +148,23 @@ impl Trial {
         let node = store.shards.values().next().and_then(|shard| view.archiver(shard.group));
         let node = node.ok_or_else(|| Failure::new(Code::Unreachable, "no replica is serving"))?;
         let request = PeerRequest::Verify { kind: store.kind, folder: store.backup_folder() };
+        self.verify_on(node, &store.name, &request).await
+    }
+
+    async fn verify_on(
+        &self,
+        node: NodeId,
+        store: &str,
+        request: &PeerRequest,
+    ) -> Result<(), Failure> {
         let host = &self.backups.host;
-        let Err(failure) = peers::call(host, node, &request, STORE_TIMEOUT).await else {
+        let Err(failure) = peers::call(host, node, request, STORE_TIMEOUT).await else {
             return Ok(());
         };
         let repair = if failure.code == Code::DataLoss {
             "the files that the bucket can read were uploaded again"
         } else if is_damage(&failure) && host.control.state().format >= PARTIAL_FORMAT {
-            peers::broadcast(host, &PeerRequest::Repair { store: store.name.clone() }).await;
+            peers::broadcast(host, &PeerRequest::Repair { store: store.to_owned() }).await;
             "a new base backup was requested"
         } else {
             return Err(failure);

@@ -44,8 +44,7 @@ pub(crate) async fn upload(
     let (state, mut current) = (backups.host.control.state(), Watermarks::new());
     for app in requests::current(backups).apps {
         for shards in app.stores.chunk_by(|a, b| a.store == b.store) {
-            let Some(store) = state.databases.get(&shards[0].store) else { continue };
-            let folder = store.backup_folder();
+            let Some(folder) = state.backup_folder(&shards[0].store) else { continue };
             let point_ms = shards.iter().map(|it| it.point_ms).min().flatten();
             let complete_ms = match app.stores.len() {
                 // No other store has to match it, so it causes no uploads while it is idle.

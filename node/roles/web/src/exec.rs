@@ -49,6 +49,9 @@ pub(crate) struct ExecSpec {
     /// Its shared directories; only with a view.
     #[serde(default)]
     pub mounts: Option<MountSpec>,
+    /// Its volume; only with a view.
+    #[serde(default)]
+    pub volume: Option<crate::volume::Mount>,
     /// A host name of its own; only with a view.
     #[serde(default)]
     pub hostname: Option<Hostname>,
@@ -150,6 +153,7 @@ fn enter_surroundings(spec: &ExecSpec) -> Result<(), String> {
         user_namespace::enter().map_err(|error| error.to_string())?;
     }
     view::enter(view, user)?;
+    spec.volume.iter().try_for_each(|it| it.bind(user)).map_err(|error| error.to_string())?;
     let mounted = spec.mounts.as_ref().map(|it| directories::mount(it, user, spec.parent));
     let mounted = mounted.transpose().map_err(|error| error.to_string())?;
     // Most workers run well without it.

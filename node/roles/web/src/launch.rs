@@ -158,12 +158,16 @@ impl Launch {
         let listening = Receiver::listen(spec, user)
             .map_err(|error| format!("its shared directories cannot be prepared: {error}"))?;
         let (mounts, receiver) = listening.unzip();
+        // Held until the process is recorded, so that a freeze cannot miss it.
+        let volume = crate::volume::attach(self, user).await.map_err(|error| error.to_string())?;
+        let (volume, _barrier) = volume.unzip();
         let exec = ExecSpec {
             parent: std::process::id(),
             user,
             dir: paths.app,
             view,
             mounts,
+            volume,
             hostname,
             groups: self.make_groups(process.port).await,
             below_node: rung_sched::is_prioritized(),
@@ -238,7 +242,8 @@ impl Launch {
         let manifest = &self.spec.manifest;
         // A build result contains the path at which it was built.
         let is_built = manifest.build.is_some() || manifest.image.is_some();
-        if means == Means::Path && !is_built && self.spec.shared_directories().is_empty() {
+        let has_mounts = manifest.volume.is_some() || !self.spec.shared_directories().is_empty();
+        if means == Means::Path && !is_built && !has_mounts {
             return (None, Paths { app: private.join("app"), home: private.join("home") });
         }
         let base = &self.shared.config.data_dir;

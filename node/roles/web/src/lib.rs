@@ -49,6 +49,7 @@ mod usage;
 mod user_namespace;
 mod users;
 mod view;
+pub mod volume;
 mod warnings;
 
 use std::net::IpAddr;

@@ -98,6 +98,7 @@ pub(crate) struct Shared {
     pub spawner: Spawner,
     pub cgroups: Cgroups,
     pub directories: Directories,
+    pub volumes: crate::volume::Barriers,
     /// How apps see their folders.
     pub means: Means,
     pub counters: Counters,
@@ -195,7 +196,7 @@ impl Shared {
 /// [`WebRole::actor`] runs.
 #[derive(Clone)]
 pub struct WebRole {
-    shared: Arc<Shared>,
+    pub(crate) shared: Arc<Shared>,
     desired: watch::Sender<Desired>,
     relays: TaskSet,
     runtime: tokio::runtime::Handle,
@@ -225,6 +226,7 @@ impl WebRole {
         let shared = Shared {
             ports: Arc::new(Mutex::new(Ports::new(config.port_range.clone(), config.node.0))),
             logs: Logs::new(config.data_dir.join("logs")),
+            volumes: crate::volume::Barriers::default(),
             runs: Runs::default(),
             builder: Builder::new(config.data_dir.join("cache"), publish),
             directories: Directories::new(serve_directory, config.data_dir.join("scratch")),
@@ -408,6 +410,7 @@ fn open(config: WebConfig, store: Store, fetch: Fetch) -> Result<Opened, WebErro
     make_dir(&dir.join("logs"), 0o700)?;
     make_dir(&dir.join("cache"), 0o700)?;
     make_dir(&dir.join("scratch"), 0o700)?;
+    make_dir(&dir.join("volumes"), 0o700)?;
     let path = dir.join("sessions.json");
     let sessions = SessionFile::open(path.clone()).map_err(web_error("cannot use", &path))?;
     let path = dir.join("run");
@@ -423,6 +426,7 @@ fn open(config: WebConfig, store: Store, fetch: Fetch) -> Result<Opened, WebErro
         // Apps pass through here to their private folder.
         make_dir(dir, 0o711)?;
         make_dir(&dir.join("run"), 0o711)?;
+        make_dir(&dir.join("volumes"), 0o711)?;
     }
     Ok(Opened { config, releases, users, sessions, means })
 }

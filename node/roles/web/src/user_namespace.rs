@@ -19,7 +19,7 @@ use crate::{mounts, view};
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NamespaceError {
     #[error(
-        "apps with [build], an image or [files] dirs need root or a user namespace, which this \
+        "apps with [build], [volume], an image or [files] dirs need root or a user namespace, which this \
          node cannot use: {0}. Run rungd as root, or allow unprivileged user namespaces: check the \
          sysctls user.max_user_namespaces, kernel.unprivileged_userns_clone and \
          kernel.apparmor_restrict_unprivileged_userns, and systemd's RestrictNamespaces"

@@ -27,7 +27,7 @@ impl Directories {
     pub fn of(&self, kind: StoreKind) -> &watch::Sender<Arc<Directory>> {
         match kind {
             // Those on PostgreSQL are in neither.
-            StoreKind::Database | StoreKind::Postgres => &self.databases,
+            StoreKind::Database | StoreKind::Postgres | StoreKind::Volume => &self.databases,
             StoreKind::Queue => &self.queues,
             StoreKind::Files => &self.buckets,
             StoreKind::Redis => &self.redis,

@@ -148,6 +148,9 @@ pub struct AppRestoreRequest {
     pub name: Option<String>,
     /// Whether existing data of that name may be replaced.
     pub accept_data_loss: bool,
+    /// Whether the unreachable node that has the app's volume is shut down or isolated.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub confirm_fenced: bool,
     pub dry_run: bool,
     pub requested_by: String,
 }

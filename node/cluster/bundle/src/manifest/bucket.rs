@@ -50,7 +50,7 @@ impl Bucket {
     }
 }
 
-fn is_within(path: &str, dir: &str) -> bool {
+pub(super) fn is_within(path: &str, dir: &str) -> bool {
     path.strip_prefix(dir).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
@@ -164,9 +164,9 @@ fn prefixes(list: &[String]) -> Result<Vec<String>, String> {
     }
 }
 
-fn dirs(list: &[String], has_image: bool) -> Result<Vec<String>, String> {
+pub(super) fn dirs(list: &[String], has_image: bool) -> Result<Vec<String>, String> {
     if list.len() > MAX_ENTRIES {
-        return Err(format!("an app can have at most {MAX_ENTRIES} shared directories"));
+        return Err(format!("`dirs` can have at most {MAX_ENTRIES} directories"));
     }
     let mut dirs: Vec<String> = Vec::new();
     for written in list {

@@ -160,6 +160,7 @@ impl Attempt<'_> {
                 StoreKind::Files => {
                     format!("the limit of {limit} apps with buckets has been reached")
                 }
+                StoreKind::Volume => format!("the limit of {limit} volumes has been reached"),
                 StoreKind::Redis => {
                     format!("the limit of {limit} apps with [redis] has been reached")
                 }

@@ -52,6 +52,13 @@ pub(crate) fn check_step(
     }
 }
 
+/// Whether a running removal of the node may lose data.
+pub(crate) fn accepts_loss(node: NodeId, state: &State) -> bool {
+    let running = state.operations.values().filter(|it| !it.state.is_finished());
+    let mut steps = running.filter(|it| it.summary.ends_with(ACCEPTED)).flat_map(|it| &it.steps);
+    steps.any(|step| removed_by(step) == Some(node))
+}
+
 fn removed_by(step: &StepRecord) -> Option<NodeId> {
     let Work::Apply(commands) = &step.work else { return None };
     commands.iter().find_map(|command| match command {
@@ -79,6 +86,9 @@ fn loss(node: NodeId, state: &State, view: &View) -> Option<Failure> {
                 reasons.push(format!("{name} would have {left} of {all} voting replicas left"));
             }
         }
+    }
+    for volume in state.volumes.values().filter(|it| it.node() == Some(node)) {
+        reasons.push(format!("it has the volume of {}, which is not replicated", volume.app));
     }
     let what = format!("removing {} may lose data", state.node_name(node));
     (!reasons.is_empty()).then(|| Failure::new(Code::DataLoss, what).because(reasons.join("; ")))

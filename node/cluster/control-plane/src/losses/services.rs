@@ -20,6 +20,8 @@ pub(super) enum Kind<'a> {
     /// The blobs of a bucket, which are replicated outside its log.
     Blobs(&'a DatabaseRecord),
     App(&'a AppRecord),
+    /// The volume of this app.
+    Volume(&'a str),
 }
 
 /// Something that is available while enough of its nodes are.
@@ -68,9 +70,13 @@ pub(super) fn services<'a>(state: &'a State, view: &View) -> Vec<Service<'a>> {
         }
     }
     for (app, nodes) in hosts {
-        all.extend(state.apps.get(app).map(|app| service(Kind::App(app), 1, nodes)));
+        let app = state.apps.get(app).filter(|app| !app.uses_volume());
+        all.extend(app.map(|app| service(Kind::App(app), 1, nodes)));
     }
-    all.retain(|it| !(it.nodes.is_empty() && matches!(it.kind, Kind::Public(_))));
+    for volume in state.volumes.values() {
+        all.push(service(Kind::Volume(&volume.app), 1, volume.node().into_iter().collect()));
+    }
+    all.retain(|it| !(it.nodes.is_empty() && matches!(it.kind, Kind::Public(_) | Kind::Volume(_))));
     all
 }
 
@@ -136,6 +142,10 @@ impl Service<'_> {
                 let name = shard_name(store, 0);
                 format!("{name} could lose files: no other replica has all of them yet")
             }
+            Kind::Volume(app) => format!(
+                "{app} would be unavailable until {} returns: its volume is not replicated",
+                names(&self.nodes)
+            ),
             Kind::App(app) => {
                 format!("{} would be unavailable until it starts on another node", app.name)
             }
@@ -151,5 +161,6 @@ fn shard_name(store: &DatabaseRecord, number: u32) -> String {
         StoreKind::Queue => format!("{name} (its jobs)"),
         StoreKind::Files => format!("{name} (its bucket)"),
         StoreKind::Redis => format!("{name} (its Redis)"),
+        StoreKind::Volume => format!("{name} (its volume)"),
     }
 }

@@ -91,6 +91,7 @@ fn configured(service: &Service<'_>, state: &State) -> (Role, usize, bool) {
     match service.kind {
         Kind::Control => (Role::Control, state.role(Role::Control).want as usize, false),
         Kind::Public(role) => (role, state.role(role).want as usize, false),
+        Kind::Volume(_) => (Role::Web, 1, false),
         Kind::App(app) => (Role::Web, app.want(None) as usize, false),
         Kind::Shard(store, ..) | Kind::Blobs(store) => {
             let count = match state.replica_count(store) {
@@ -123,7 +124,7 @@ fn is_changing(service: &Service<'_>, state: &State, view: &View) -> bool {
     match service.kind {
         // While a vote moves, both its old and its new holder are listed.
         Kind::Control | Kind::Shard(..) => matches!(service.votes, 4 | 6),
-        Kind::Blobs(_) => false,
+        Kind::Blobs(_) | Kind::Volume(_) => false,
         Kind::Public(role) => has_joiner(state.role(role).owners.into_keys().collect()),
         Kind::App(app) => {
             has_joiner(state.processes_of(&app.name, None).map(|it| it.node).collect())

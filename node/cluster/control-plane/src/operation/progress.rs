@@ -435,6 +435,9 @@ fn role_count(role: Role, state: &State, view: &View) -> Progress {
 }
 
 fn node_empty(node: NodeId, state: &State, view: &View) -> Progress {
+    if let Some(progress) = crate::volumes::drain_progress(node, state, view) {
+        return progress;
+    }
     let roles: Vec<&str> = Role::ALL
         .into_iter()
         .filter(|role| has_role(node, *role, state, view))

@@ -255,7 +255,10 @@ pub(super) fn remove_app(name: &str, state: &State) -> Result<Planned, Failure> 
     Ok(Some(NewOperation {
         kind: "app-remove".to_owned(),
         summary: format!("remove {name}"),
-        result: format!("{name} was removed"),
+        result: match state.volumes.contains_key(name) {
+            true => format!("{name} was removed; only --with-data deletes its volume"),
+            false => format!("{name} was removed"),
+        },
         subjects: vec![app_subject(name)],
         initial: Vec::from_iter((state.format >= orphan.format()).then_some(orphan)),
         steps: removal_steps(name, drain_ms(app)),
@@ -271,7 +274,8 @@ pub(super) fn remove_app_and_data(
 ) -> Result<Planned, Failure> {
     let mut stores = StoreKind::EMBEDDED.map(|kind| kind.name_for(name)).to_vec();
     stores.retain(|store| state.databases.contains_key(store));
-    let planned = match state.apps.contains_key(name) || stores.is_empty() {
+    let has_volume = state.volumes.contains_key(name);
+    let planned = match state.apps.contains_key(name) || (stores.is_empty() && !has_volume) {
         true => remove_app(name, state)?,
         false => Some(NewOperation {
             kind: "app-remove".to_owned(),
@@ -288,6 +292,7 @@ pub(super) fn remove_app_and_data(
         removal.steps.extend(databases::removal_steps(store));
         removal.subjects.push(databases::database_subject(store));
     }
+    removal.steps.extend(has_volume.then(|| super::volumes::removal_step(name)));
     let has_bucket = stores.contains(&StoreKind::Files.name_for(name));
     let bucket = if has_bucket { ", including all files in its bucket" } else { "" };
     removal.summary =

@@ -104,6 +104,7 @@ pub(super) fn creation(
         StoreKind::Queue => format!("the queues of {app}"),
         StoreKind::Files => format!("the bucket of {app}"),
         StoreKind::Redis => format!("the Redis of {app}"),
+        StoreKind::Volume => format!("the volume of {app}"),
     };
     let change = DatabaseCommand::Create { verifier, kind };
     commands.push(Command::Database { database: name.clone(), change });

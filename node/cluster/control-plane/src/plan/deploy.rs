@@ -45,6 +45,7 @@ pub(super) fn deploy(prepared: Prepared, state: &State, view: &View) -> Result<P
         steps.push(apply("create the app's stores", std::mem::take(&mut initial)));
     }
     steps.extend(waits);
+    steps.extend(super::volumes::deploy_steps(manifest, state, view)?);
     if manifest.release.is_some() {
         steps.push(runs::step("run the release command", &app, number, RunKind::Release));
     }
@@ -99,6 +100,7 @@ fn is_deployed(app: &AppRecord, new: &ReleaseRecord, state: &State, view: &View)
             && platforms.iter().all(|it| !old.layers(it).is_empty())
     };
     app.releases.get(&current).is_some_and(is_same)
+        && !super::volumes::is_missing(&new.manifest, state)
         && app.targets.values().all(|target| *target == current)
 }
 

@@ -7,7 +7,7 @@ use rung_proto::{Code, Failure};
 
 use super::apps::{self, Order};
 use super::databases::{self, DEFAULT_COPIES, database_subject};
-use super::{Prepared, STEP_MS, runs};
+use super::{Prepared, STEP_MS, runs, volumes};
 use crate::command::{BackupCommand, Command, DatabaseCommand};
 use crate::databases::postgres;
 use crate::databases::postgres::upgrade::UpgradeCommand;
@@ -18,7 +18,7 @@ use crate::restore::{
     self, BackedUpStore, ForeignTarget, Restore, RestoreJob, RestoreTask, RestoredApp, StorePoint,
 };
 use crate::rules::{Credential, rules};
-use crate::state::{AppRecord, DatabaseRecord, State, StoreKind};
+use crate::state::{AppRecord, DatabaseRecord, State, StoreKind, VolumePhase};
 use crate::view::View;
 
 /// Plans a restore. `prepared` has the app's variables and the verifiers of its passwords.
@@ -90,6 +90,7 @@ impl Planner<'_> {
             StoreKind::Queue => format!("the queues of {name}"),
             StoreKind::Files => format!("the bucket of {name}"),
             StoreKind::Redis => format!("the Redis of {name}"),
+            StoreKind::Volume => format!("the volume of {name}"),
         }
     }
 
@@ -191,6 +192,11 @@ impl Planner<'_> {
     /// partial data.
     fn create(&self, operation: &mut NewOperation) -> Result<(), Failure> {
         for store in &self.request.stores {
+            if store.kind == StoreKind::Volume {
+                operation.steps.push(self.new_volume()?);
+                operation.compensation.push(volumes::removal_step(&self.request.name));
+                continue;
+            }
             operation.initial.extend(self.creation(store)?);
             operation.steps.push(self.wait_for(store));
             operation.compensation.extend(databases::removal_steps(&self.store_name(store)));
@@ -214,6 +220,10 @@ impl Planner<'_> {
             steps.push(StepRecord::new(format!("wait for {name} to stop"), gone, budget_ms));
         }
         for store in stores {
+            if store.kind == StoreKind::Volume {
+                steps.push(self.new_volume()?);
+                continue;
+            }
             let (store_name, what) = (self.store_name(store), self.describe(store));
             let existing = self.state.databases.get(&store_name);
             match existing.filter(|existing| can_hold(existing, store)) {
@@ -229,6 +239,15 @@ impl Planner<'_> {
             steps.push(self.wait_for(store));
         }
         Ok(())
+    }
+
+    fn new_volume(&self) -> Result<StepRecord, Failure> {
+        let (name, is_fenced) = (&self.request.name, self.request.confirm_fenced);
+        if !is_fenced {
+            crate::volumes::require_fence(name, self.state, self.view)?;
+        }
+        let phase = VolumePhase::Restore { is_fenced };
+        volumes::begin(name, self.manifest(), phase, self.state, self.view)
     }
 
     fn wait_for(&self, store: &BackedUpStore) -> StepRecord {
@@ -255,6 +274,7 @@ impl Planner<'_> {
             StoreKind::Queue => manifest.queues().map(|queue| queue.replicas),
             StoreKind::Files => manifest.local_bucket().map(|bucket| bucket.replicas),
             StoreKind::Redis => manifest.redis.map(|redis| redis.replicas),
+            StoreKind::Volume => None,
         });
         let want = replicas.map_or(DEFAULT_COPIES, |replicas| replicas + 1);
         let mut commands = Vec::new();

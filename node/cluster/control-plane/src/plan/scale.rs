@@ -88,6 +88,11 @@ pub(super) fn processes(asked: &Asked, state: &State, view: &View) -> Result<Pla
             format!("an app has at most {MAX_INSTANCES} instances, not {max}"),
         ));
     }
+    if max > 1 && process.is_none() && app.uses_volume() {
+        return Err(Failure::new(Code::Precondition, format!("{} has a volume", app.name))
+            .because("only one web process can use it")
+            .next("to run more, move its data to [db] or `[files] dirs`, and remove [volume]"));
+    }
     if min > max {
         return Err(Failure::new(Code::Usage, format!("{min}..{max} is not a valid range")));
     }

@@ -47,6 +47,7 @@ fn backup() -> Restore {
         stores: [StoreKind::Database, StoreKind::Queue].map(store).into(),
         bundles: [Digest([7; 32])].into(),
         accept_data_loss: false,
+        confirm_fenced: false,
         points: BTreeMap::new(),
         notes: Vec::new(),
         missing: Vec::new(),

@@ -184,6 +184,7 @@ impl AppRecord {
     pub fn want(&self, process: Option<&str>) -> u32 {
         match process {
             _ if self.removing || self.is_held(process) => 0,
+            None if self.uses_volume() => self.web.min(1),
             None => self.web,
             Some(name) => self.workers.get(name).map_or(0, |worker| worker.want),
         }

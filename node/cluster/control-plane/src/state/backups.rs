@@ -3,7 +3,7 @@
 use rung_proto::api::{BackupTarget, PendingRetention, TrialRestore};
 use serde::{Deserialize, Serialize};
 
-use super::DatabaseRecord;
+use super::{DatabaseRecord, State, VolumeRecord};
 
 /// The target's credentials and the recovery key are in [`crate::secrets::Secrets`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -27,5 +27,13 @@ impl DatabaseRecord {
     pub fn backup_folder(&self) -> String {
         let kind = format!("{:?}", self.kind).to_lowercase();
         format!("stores/{}.{kind}.{}", self.owner(), self.created_ms)
+    }
+}
+
+impl State {
+    /// The backup folder of a store or a volume.
+    pub fn backup_folder(&self, store: &str) -> Option<String> {
+        let volume = self.volume_of_store(store).map(VolumeRecord::backup_folder);
+        volume.or_else(|| self.databases.get(store).map(DatabaseRecord::backup_folder))
     }
 }

@@ -36,6 +36,8 @@ pub enum StoreKind {
     Files,
     /// The log of an app's durable Redis.
     Redis,
+    /// An app's volume. It is a store only in backups, and has no [`DatabaseRecord`].
+    Volume,
 }
 
 impl StoreKind {
@@ -49,6 +51,7 @@ impl StoreKind {
             StoreKind::Queue => Role::Queue,
             StoreKind::Files => Role::Files,
             StoreKind::Redis => Role::Redis,
+            StoreKind::Volume => Role::Web,
         }
     }
 
@@ -56,6 +59,7 @@ impl StoreKind {
     pub fn format(self) -> u32 {
         match self {
             StoreKind::Postgres => 4,
+            StoreKind::Volume => rung_bundle::manifest::Volume::FORMAT,
             StoreKind::Database | StoreKind::Queue | StoreKind::Files | StoreKind::Redis => {
                 self.role().format()
             }
@@ -66,9 +70,7 @@ impl StoreKind {
     pub fn engine(self) -> Engine {
         match self {
             StoreKind::Postgres => Engine::Postgres,
-            StoreKind::Database | StoreKind::Queue | StoreKind::Files | StoreKind::Redis => {
-                Engine::Embedded
-            }
+            _ => Engine::Embedded,
         }
     }
 
@@ -88,6 +90,7 @@ impl StoreKind {
             StoreKind::Queue => format!("queue/{app}"),
             StoreKind::Files => format!("files/{app}"),
             StoreKind::Redis => format!("redis/{app}"),
+            StoreKind::Volume => format!("volume/{app}"),
         }
     }
 

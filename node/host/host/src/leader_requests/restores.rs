@@ -58,6 +58,8 @@ impl LeaderRequests {
         let releases = restore.app.iter().flat_map(|app| app.releases.values());
         let mut roles: Vec<_> = restore.stores.iter().map(|store| store.kind.role()).collect();
         roles.extend(releases.flat_map(|release| bindings::requested_by(&release.manifest)));
+        // A volume has no password.
+        roles.retain(|role| *role != rung_proto::Role::Web);
         roles.sort_unstable();
         roles.dedup();
         let mut verifiers = self.verifiers(roles.into_iter().map(|role| (role, &*restore.name)))?;

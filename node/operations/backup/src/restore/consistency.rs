@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use rung_control_plane::restore::utc;
+use rung_control_plane::state::StoreKind;
 use rung_proto::Failure;
 
 use crate::CatalogStore;
@@ -48,7 +49,14 @@ pub(super) fn choose(
     watermarks: &Watermarks,
     at_ms: Option<u64>,
 ) -> Choice {
-    let choice = if at_ms.is_none() { common_point(stores, watermarks) } else { Choice::default() };
+    let continuous =
+        Vec::from_iter(stores.iter().filter(|it| it.0.kind != StoreKind::Volume).cloned());
+    let mut choice =
+        if at_ms.is_none() { common_point(&continuous, watermarks) } else { Choice::default() };
+    if (1..stores.len()).contains(&continuous.len()) {
+        let warning = "warning: the volume's snapshot may be older than the other stores";
+        choice.note = Some(choice.note.map_or(warning.to_owned(), |it| format!("{it}; {warning}")));
+    }
     let missing = stores.iter().filter_map(|it| loss(it, watermarks, at_ms)).collect();
     Choice { missing, ..choice }
 }
@@ -108,8 +116,6 @@ fn common_point(stores: &[Coverage<'_>], watermarks: &Watermarks) -> Choice {
 
 #[cfg(test)]
 mod tests {
-    use rung_control_plane::state::StoreKind;
-
     use super::*;
     use crate::watermarks::Watermark;
 

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use rung_control_plane::restore::utc;
-use rung_proto::api::{BackupProgress, BackupStatus};
+use rung_control_plane::volumes::outage;
+use rung_proto::api::BackupProgress;
 use rung_proto::{Code, Failure};
 use rung_repository::Repository;
 use tokio::time::{Instant, sleep};
@@ -18,7 +19,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Waits until the target has the app up to a time, by default the present. A timeout is no
 /// error, since a store that cannot upload may be the reason for the restore.
 pub(super) async fn flush(backups: &Backups, app: &str, at_ms: Option<u64>) -> Result<(), Failure> {
-    let has_reached = |wanted_ms| newest_ms(&requests::current(backups), app) >= Some(wanted_ms);
+    let has_reached = |wanted_ms| newest_ms(backups, app) >= Some(wanted_ms);
     if at_ms.is_some_and(has_reached) {
         return Ok(());
     }
@@ -34,11 +35,15 @@ pub(super) async fn flush(backups: &Backups, app: &str, at_ms: Option<u64>) -> R
     Ok(())
 }
 
-fn newest_ms(status: &BackupStatus, app: &str) -> Option<u64> {
-    match status.apps.iter().find(|it| it.name == app) {
-        Some(app) => app.newest_ms,
-        None => status.configuration.as_ref()?.complete_ms,
-    }
+/// Ignores a volume that is unavailable, because it will not upload.
+fn newest_ms(backups: &Backups, app: &str) -> Option<u64> {
+    let (state, view) = (backups.host.control.state(), backups.host.view());
+    let status = requests::current(backups);
+    let stores = status.apps.iter().filter(|it| it.name == app).flat_map(|it| &it.stores);
+    let stores = stores.filter(|it| {
+        state.volume_of_store(&it.store).is_none_or(|it| outage(it, &state, &view).is_none())
+    });
+    stores.chain(&status.configuration).map(|it| it.complete_ms).min().flatten()
 }
 
 /// Refuses a time after the newest point of a store that still exists, since the store may have
@@ -52,7 +57,7 @@ pub(super) async fn check(
     let Some(at_ms) = at_ms else { return Ok(()) };
     let (state, status) = (backups.host.control.state(), requests::current(backups));
     for (name, store) in catalog.stores.iter().filter(|(_, store)| store.owner == app) {
-        if state.databases.get(name).is_none_or(|live| live.backup_folder() != store.folder) {
+        if state.backup_folder(name).is_none_or(|live| live != store.folder) {
             continue;
         }
         let reports = status.apps.iter().flat_map(|app| &app.stores);

@@ -8,9 +8,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+use rung_control_plane::state::StoreKind;
 use rung_host::data_dir::{DataDir, NodeFile, disk_failure};
 use rung_host::protocol::BackupSource;
-use rung_proto::api::{BackupTarget, Engine};
+use rung_proto::api::BackupTarget;
 use rung_proto::{Code, Digest, Failure};
 use rung_repository::{RecoveryKey, Repository, parse_credentials, parse_target};
 use rung_runtime::ChildSpec;
@@ -26,7 +27,7 @@ pub(super) const JOURNAL_FILE: &str = "restore.json";
 /// Lists the restorable periods in a store's folder, as [`crate::StoreRestore::ranges`] does on a
 /// running node.
 pub type ListRanges =
-    fn(Engine, Repository) -> BoxFuture<'static, Result<Vec<RangeInclusive<u64>>, Failure>>;
+    fn(StoreKind, Repository) -> BoxFuture<'static, Result<Vec<RangeInclusive<u64>>, Failure>>;
 
 /// The flags of `rungd --restore`.
 #[derive(Clone, Debug)]
@@ -178,8 +179,7 @@ async fn choose_points(
     for name in selection::names(catalog) {
         let mut coverage = Vec::new();
         for store in selection::stores_of(catalog, &name) {
-            let list =
-                || (options.list_ranges)(store.kind.engine(), repository.folder(&store.folder));
+            let list = || (options.list_ranges)(store.kind, repository.folder(&store.folder));
             coverage.push(consistency::coverage(store, &watermarks, list).await?);
         }
         points.insert(name.clone(), consistency::choose(&coverage, &watermarks, options.at_ms));
@@ -197,7 +197,7 @@ async fn check_time(
     let mut by_owner: BTreeMap<&str, Result<(), Failure>> = BTreeMap::new();
     for (name, store) in catalog.stores.iter().filter(|_| options.at_ms.is_some()) {
         let folder = repository.folder(&store.folder);
-        let ranges = (options.list_ranges)(store.kind.engine(), folder).await;
+        let ranges = (options.list_ranges)(store.kind, folder).await;
         let checked = ranges.and_then(|it| selection::check_time(name, &it, options.at_ms));
         let result = by_owner.entry(&store.owner).or_insert(Ok(()));
         if result.is_ok() {

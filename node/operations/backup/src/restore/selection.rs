@@ -171,6 +171,7 @@ pub(super) fn request(
         stores: stores_of(catalog, name).map(store).collect(),
         bundles: BTreeSet::new(),
         accept_data_loss: false,
+        confirm_fenced: false,
         points: BTreeMap::new(),
         notes: Vec::new(),
         missing: Vec::new(),

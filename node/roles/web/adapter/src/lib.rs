@@ -9,6 +9,7 @@ mod reconciler;
 mod releases;
 mod status;
 mod unsaved;
+mod volumes;
 mod worker;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,6 +36,7 @@ use rung_proto::{Code, Failure, InstanceId, NodeId, Role};
 use rung_runtime::{ChildSpec, TaskResult};
 use rung_web::{Followed, MountedDirectory, UserPolicy, WebConfig};
 
+pub use crate::volumes::ranges as volume_ranges;
 pub use crate::worker::WorkerRole;
 
 /// Whose log lines are those of the role.
@@ -50,6 +52,7 @@ pub struct WebRole {
     host: Arc<Host>,
     web: rung_web::WebRole,
     platform: String,
+    volumes: Arc<volumes::Volumes>,
 }
 
 impl NodeRole for WebRole {
@@ -64,6 +67,7 @@ impl NodeRole for WebRole {
             endless("web-status", move || Arc::clone(&publisher).publish()),
             endless("web-unsaved", move || unsaved::publish(Arc::clone(&scanner))),
             self.web.actor().role(Role::Web),
+            volumes::spec(Arc::clone(&self.volumes)),
             reconciler::spec(self).role(Role::Web),
         ]
     }
@@ -138,8 +142,13 @@ impl NodeRole for WebRole {
     }
 
     fn findings(&self, state: &State, view: &View) -> Vec<Finding> {
-        [status::limit_findings(state, view), unsaved::findings(state, view), cron::findings(state)]
-            .concat()
+        [
+            status::limit_findings(state, view),
+            unsaved::findings(state, view),
+            cron::findings(state),
+            volumes::findings(state, view),
+        ]
+        .concat()
     }
 
     fn metrics(&self, out: &mut String) {
@@ -157,7 +166,10 @@ impl WebRole {
     ///
     /// # Errors
     /// When the disk fails.
-    pub async fn start(host: &Arc<Host>) -> Result<Arc<Self>, Failure> {
+    pub async fn start(
+        host: &Arc<Host>,
+        backups: &rung_backup::Backups,
+    ) -> Result<Arc<Self>, Failure> {
         let settings = &host.settings;
         let exec_helper = std::env::current_exe().map_err(|error| {
             Failure::new(Code::Internal, "cannot determine the path of this executable")
@@ -220,7 +232,8 @@ impl WebRole {
             mine.platform.clone_from(&platform);
             mine.apps_share_user = apps_share_user;
         });
-        let role = Arc::new(Self { host: Arc::clone(host), web, platform });
+        let volumes = volumes::Volumes::start(host, &web, backups)?;
+        let role = Arc::new(Self { host: Arc::clone(host), web, platform, volumes });
         let here = Arc::clone(&role);
         host.serve_streams(STREAM_RUN, move |_, header, stream| {
             if let Ok(id) = <[u8; 8]>::try_from(header.as_ref()) {

@@ -73,6 +73,12 @@ impl Reconciler {
             // Only a new instance needs variables: a listed one keeps its first specification.
             let mut env = Environment::new();
             if !record.drain && !web.is_listed(record.id) {
+                if release.manifest.volume.is_some()
+                    && !self.role.volumes.may_start(state, &app.name)
+                {
+                    self.retry.set(RETRY_DELAY);
+                    continue;
+                }
                 // A rollback makes an older version current again. So an instance starts with
                 // its own version of the variables or not at all, and the leader replaces it.
                 if record.env_version != app.env_version_of(record.release) {
@@ -102,6 +108,7 @@ impl Reconciler {
                 drain: record.drain,
                 retiring: record.retiring,
                 run: None,
+                volume: self.role.volumes.usable(state, &record.app),
             });
         }
         specs
@@ -118,6 +125,12 @@ impl Reconciler {
             let Some(release) = release else { continue };
             let mut env = Environment::new();
             if !run.is_canceled && !web.is_listed(run.id) {
+                let needs_volume =
+                    release.manifest.volume.is_some() && !matches!(run.kind, RunKind::Build { .. });
+                if needs_volume && !self.role.volumes.may_start(state, &run.app) {
+                    self.retry.set(RETRY_DELAY);
+                    continue;
+                }
                 let Ok(environment) = host.app_environment(state, &run.app, run.release).await
                 else {
                     self.retry.set(RETRY_DELAY);
@@ -147,6 +160,7 @@ impl Reconciler {
                     is_started: run.start.is_some(),
                     build,
                 }),
+                volume: self.role.volumes.usable(state, &run.app),
             });
         }
         specs

@@ -27,7 +27,7 @@ pub(crate) struct MountError {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Cause {
+pub(crate) enum Cause {
     #[error(
         "cannot open /dev/fuse: {0}. Load the kernel module fuse and give rungd access to the \
          device (in a container: --device /dev/fuse), or use the bucket through its S3 API"
@@ -38,11 +38,11 @@ pub(super) enum Cause {
          AppArmor or SELinux policy"
     )]
     Refused(io::Error),
-    #[error("{0:?} is a symbolic link; list the directory that it points to in `[files] dirs`")]
+    #[error("{0:?} is a symbolic link; list the directory that it points to in `dirs`")]
     Link(String),
-    #[error("{0:?} is a file of the release; remove it, or change `[files] dirs`")]
+    #[error("{0:?} is a file of the release; remove it, or change `dirs`")]
     NotDirectory(String),
-    #[error("/proc, /dev and /sys belong to the node; change `[files] dirs`")]
+    #[error("/proc, /dev and /sys belong to the node; change `dirs`")]
     System,
     #[error("cannot create its mount point: {0}")]
     MountPoint(#[from] Errno),
@@ -77,7 +77,7 @@ pub(crate) fn mount(
     let (mut connection, mut mounted) = (None, Vec::new());
     for dir in &spec.dirs {
         let mut attempt = || {
-            let covered = open_mount_point(dir, user)?;
+            let covered = create_path(Path::new(view::APP), dir, user)?;
             let device = File::options().read(true).write(true).open("/dev/fuse");
             let device = device.map_err(Cause::Device)?;
             mounts::mount_fuse(&device, &path_of(&covered), user).map_err(Cause::Refused)?;
@@ -105,17 +105,21 @@ impl Mounted {
     }
 }
 
-fn path_of(directory: &OwnedFd) -> PathBuf {
+pub(crate) fn path_of(directory: &impl AsRawFd) -> PathBuf {
     format!("/proc/self/fd/{}", directory.as_raw_fd()).into()
 }
 
 /// Creates what is missing of the path. The release is untrusted, so no link is followed.
-fn open_mount_point(dir: &str, (uid, gid): (u32, u32)) -> Result<OwnedFd, Cause> {
+pub(crate) fn create_path(
+    root: &Path,
+    dir: &str,
+    (uid, gid): (u32, u32),
+) -> Result<OwnedFd, Cause> {
     if SYSTEM_DIRECTORIES.iter().any(|system| Path::new(dir).starts_with(system)) {
         return Err(Cause::System);
     }
     let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let mut parent = rustix::fs::open(view::APP, flags, Mode::empty())?;
+    let mut parent = rustix::fs::open(root, flags, Mode::empty())?;
     for name in dir.split('/').filter(|name| !matches!(*name, "" | "." | "..")) {
         if rustix::fs::statat(&parent, name, AtFlags::SYMLINK_NOFOLLOW).is_err() {
             rustix::fs::mkdirat(&parent, name, Mode::from_raw_mode(0o755))?;

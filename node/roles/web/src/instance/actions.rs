@@ -6,10 +6,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use futures_util::future::join_all;
+use futures_util::future::{OptionFuture, join_all};
 use rung_proto::soft::InstanceState;
 use rung_runtime::Context;
 use rustix::process::Signal;
+use tokio::sync::RwLock;
 
 use super::operation::Operation;
 use super::probe::{self, Check};
@@ -90,7 +91,12 @@ impl Instance {
             private_dir: self.shared.private_dir(self.spec.id),
             copied_layers: (self.shared.means != Means::Overlay).then(|| self.layer_dirs.clone()),
         };
-        Some(Operation::start(cx, check.run().map(Outcome::Checked)))
+        let barrier = self.spec.volume.map(|_| self.shared.volumes.of(&self.spec.app));
+        Some(Operation::start(cx, async move {
+            // A process that a backup has frozen would fail the check.
+            let _thawed = OptionFuture::from(barrier.map(RwLock::read_owned)).await;
+            Outcome::Checked(check.run().await)
+        }))
     }
 
     /// Captures the output of a new process, and waits for its exit.

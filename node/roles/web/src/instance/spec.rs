@@ -32,6 +32,8 @@ pub struct InstanceSpec {
     pub retiring: bool,
     /// Set for a process that exits and is not restarted. `drain` cancels it.
     pub run: Option<RunSpec>,
+    /// The generation of the app's volume. A release with `[volume]` cannot start without it.
+    pub volume: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -127,6 +127,7 @@ impl Bench {
             digest,
             layers: vec![digest],
             run: None,
+            volume: None,
             manifest: parse_manifest(manifest).unwrap(),
             process: None,
             env: BTreeMap::from([("SECRET".into(), "s3cret".into())]),

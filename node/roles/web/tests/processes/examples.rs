@@ -19,6 +19,7 @@ fn deploy(bench: &Bench, id: u64, folder: &Path) -> InstanceSpec {
         digest: packed.digest,
         layers: vec![packed.digest],
         run: None,
+        volume: None,
         manifest: packed.manifest,
         process: None,
         env: Default::default(),

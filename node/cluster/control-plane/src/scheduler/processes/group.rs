@@ -7,8 +7,10 @@ use rung_proto::soft::InstanceState;
 
 use super::host::{FULL, Host, Load};
 use crate::instances;
+use crate::rules::NODE_GRACE_MS;
 use crate::state::{AppRecord, InstanceRecord, State};
 use crate::view::View;
+use crate::volumes::Affinity;
 
 /// The instances of a group on one node.
 #[derive(Clone, Copy, Default)]
@@ -30,6 +32,7 @@ pub(crate) struct Group<'a> {
     pub instances: Vec<&'a InstanceRecord>,
     /// Whether old processes must exit before new ones start.
     pub is_exclusive: bool,
+    pub affinity: Affinity,
     pub want: u32,
     /// The number of processes without a node.
     pub unplaced: u32,
@@ -71,6 +74,7 @@ impl<'a> Group<'a> {
             process,
             is_exclusive: instances::is_exclusive(app, process, instances.iter().copied()),
             instances,
+            affinity: Affinity::Anywhere,
             want: app.want(process),
             unplaced: 0,
             tier: usize::from(process.is_some()),
@@ -91,6 +95,8 @@ impl<'a> Group<'a> {
         state: &State,
         view: &View,
     ) {
+        let affinity = Affinity::of_app(self.app, state);
+        self.affinity = affinity.if_up(view);
         for record in &self.instances {
             let Some(&index) = indexes.get(&record.node) else { continue };
             let (host, here) = (&mut hosts[index], self.present.entry(index).or_default());
@@ -113,7 +119,8 @@ impl<'a> Group<'a> {
         let mut present = std::mem::take(&mut self.present);
         for (index, here) in &mut present {
             let host = &hosts[*index];
-            if host.tiers[self.tier].may_keep {
+            let is_gone = || view.is_gone(host.node.id, NODE_GRACE_MS);
+            if affinity.allows(host.node.id, host.tiers[self.tier].may_keep) && !is_gone() {
                 let may_replace = here.outdated > 0 && !here.has_failed && self.can_run_on(host);
                 here.places = here.current.max(if may_replace { here.outdated } else { 0 });
                 self.plan(hosts, *index, here.places);
@@ -143,7 +150,8 @@ impl<'a> Group<'a> {
             let release = self.app.target(&host.node.dc).and_then(|it| self.app.releases.get(&it));
             release.is_some_and(|it| it.layers(platform).is_empty())
         };
-        host.tiers[self.tier].accepts && !host.platform.is_some_and(lacks_build)
+        self.affinity.allows(host.node.id, host.tiers[self.tier].accepts)
+            && !host.platform.is_some_and(lacks_build)
     }
 
     pub(super) fn may_start_on(&self, hosts: &[Host], host: usize) -> bool {

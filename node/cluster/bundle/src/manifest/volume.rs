@@ -1,0 +1,106 @@
+//! `[volume]`: directories on the disk of one node.
+
+use std::time::Duration;
+
+use rung_duration::HOUR;
+use serde::{Deserialize, Serialize};
+use toml::Spanned;
+
+use super::bucket::{self, is_within};
+use super::{Manifest, ManifestError, Reader, milliseconds};
+
+/// The persistent directories of an app. They are not replicated.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Volume {
+    /// Without a final slash: relative to the app's folder, or absolute in an image.
+    pub dirs: Vec<String>,
+    pub backup_interval_ms: u64,
+}
+
+impl Volume {
+    /// The cluster format that adds volumes.
+    pub const FORMAT: u32 = 16;
+    pub const DEFAULT_BACKUP_INTERVAL_MS: u64 = 3_600_000;
+}
+
+impl Manifest {
+    /// Its `[volume] dirs`.
+    pub fn volume_dirs(&self) -> &[String] {
+        self.volume.as_ref().map_or(&[], |volume| &volume.dirs)
+    }
+
+    /// Whether a path is a directory of the volume or inside one.
+    pub fn is_on_volume(&self, path: &str) -> bool {
+        self.volume_dirs().iter().any(|dir| is_within(path, dir))
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct RawVolume {
+    dirs: Spanned<Vec<String>>,
+    backup_interval: Option<Spanned<String>>,
+}
+
+pub(super) fn volume(
+    reader: Reader<'_>,
+    raw: &RawVolume,
+    manifest: &Manifest,
+) -> Result<Volume, ManifestError> {
+    let interval = reader.optional(&raw.backup_interval, |text| {
+        let allowed = Duration::from_secs(60)..=HOUR * 24;
+        rung_duration::parse_in(text, allowed).map_err(|why| why.to_string())
+    })?;
+    Ok(Volume {
+        dirs: reader.read(&raw.dirs, |list| dirs(list, manifest))?,
+        backup_interval_ms: interval.map_or(Volume::DEFAULT_BACKUP_INTERVAL_MS, milliseconds),
+    })
+}
+
+fn dirs(list: &[String], manifest: &Manifest) -> Result<Vec<String>, String> {
+    let dirs = bucket::dirs(list, manifest.image.is_some())?;
+    if dirs.is_empty() {
+        return Err("list at least one directory, or remove [volume]".to_owned());
+    }
+    if manifest.web.instances.max > 1 || manifest.web.instances.is_range() {
+        return Err("an app with a volume has one web process; remove `[web] instances`".to_owned());
+    }
+    for dir in &dirs {
+        let mut shared = manifest.bucket.iter().flat_map(|bucket| &bucket.dirs);
+        if let Some(other) = shared.find(|it| is_within(dir, it) || is_within(it, dir)) {
+            return Err(format!("{dir:?} overlaps {other:?} in `[files] dirs`; remove one"));
+        }
+        if manifest.files.as_ref().is_some_and(|files| is_within(&files.dir, dir)) {
+            return Err(format!("[static] cannot serve a volume; move {dir:?} to `[files] dirs`"));
+        }
+    }
+    Ok(dirs)
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{Strategy, parse_manifest};
+
+    const HEAD: &str = "name='a'\ndomain='a.test'\n[web]\ncommand='x'\n";
+
+    #[test]
+    fn a_volume_implies_the_replace_strategy_and_format_16() {
+        let manifest = parse_manifest(&format!("{HEAD}[volume]\ndirs=['./data/']")).unwrap();
+        assert_eq!((manifest.strategy(None), manifest.format()), (Strategy::Replace, 16));
+        assert!(manifest.is_on_volume("data/db") && !manifest.is_on_volume("database"));
+    }
+
+    #[test]
+    fn conflicting_settings_are_refused() {
+        for (rest, cause) in [
+            ("[volume]\ndirs=[]", "at least one"),
+            ("[volume]\ndirs=['../x']", "app's folder"),
+            ("instances=2\n[volume]\ndirs=['a']", "one web process"),
+            ("[files]\ndirs=['a/b']\n[volume]\ndirs=['a']", "overlaps"),
+            ("[static]\ndir='a/b'\n[volume]\ndirs=['a']", "cannot serve"),
+        ] {
+            let error = parse_manifest(&format!("{HEAD}{rest}")).unwrap_err();
+            assert!(error.message.contains(cause), "{error}");
+        }
+    }
+}

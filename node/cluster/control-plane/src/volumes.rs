@@ -1,0 +1,263 @@
+//! The leader's decisions on volumes.
+//!
+//! A creation, a move and a restore each fill a new generation, which becomes current only after
+//! its node has reported it durable. `docs/design/volumes.md` lists the effect of each failure.
+
+use std::cmp::Reverse;
+
+use rung_bundle::Manifest;
+use rung_proto::run::RunKind;
+use rung_proto::soft::VolumeStatus;
+use rung_proto::{Code, Failure, NodeId, Role};
+
+use crate::command::Command;
+use crate::databases::node_removal;
+use crate::operation::{Progress, Work};
+use crate::placement;
+use crate::reconcile::app_subject;
+use crate::restore::RestoreTask;
+use crate::state::{
+    AppRecord, Generation, NodeRecord, Pin, RunRecord, State, VolumeCommand, VolumePhase,
+    VolumeRecord,
+};
+use crate::view::View;
+
+/// How long a drain waits for a node that is down and has a volume.
+const DOWN_MS: u64 = 30_000;
+
+/// Where processes may run.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Affinity {
+    Anywhere,
+    /// Only with the volume, even if its node is cordoned or draining. `None` while it is unusable.
+    Volume(Option<NodeId>),
+}
+
+impl Affinity {
+    pub fn of_app(app: &AppRecord, state: &State) -> Self {
+        if app.uses_volume() { Self::pinned(app, state) } else { Self::Anywhere }
+    }
+
+    pub fn of_run(run: &RunRecord, state: &State) -> Self {
+        let needs_volume = |app: &&AppRecord| {
+            !matches!(run.kind, RunKind::Build { .. })
+                && app.releases.get(&run.release).is_some_and(|it| it.manifest.volume.is_some())
+        };
+        let app = state.apps.get(&run.app).filter(needs_volume);
+        app.map_or(Self::Anywhere, |app| Self::pinned(app, state))
+    }
+
+    fn pinned(app: &AppRecord, state: &State) -> Self {
+        let volume = state.volumes.get(&app.name).filter(|_| !app.restoring);
+        Self::Volume(volume.and_then(VolumeRecord::usable).map(|it| it.node))
+    }
+
+    /// `is_eligible` decides for processes without a volume.
+    pub fn allows(self, node: NodeId, is_eligible: bool) -> bool {
+        match self {
+            Self::Anywhere => is_eligible,
+            Self::Volume(home) => home == Some(node),
+        }
+    }
+
+    /// Excludes a volume's node while it is down.
+    pub fn if_up(self, view: &View) -> Self {
+        match self {
+            Self::Anywhere => self,
+            Self::Volume(home) => Self::Volume(home.filter(|node| view.is_up(*node))),
+        }
+    }
+}
+
+/// The report on a generation, if its node is up.
+pub fn status(generation: Generation, view: &View) -> Option<&VolumeStatus> {
+    let soft = view.soft.get(&generation.node).filter(|_| view.is_up(generation.node))?;
+    soft.volumes.iter().find(|it| it.generation == generation.id)
+}
+
+/// Whether any node still has a generation.
+pub(crate) fn is_reported(id: u64, view: &View) -> bool {
+    view.soft.values().flat_map(|soft| &soft.volumes).any(|it| it.generation == id)
+}
+
+/// Why a volume cannot be used until its node returns or an operator acts.
+pub fn outage(volume: &VolumeRecord, state: &State, view: &View) -> Option<Failure> {
+    let (app, current) = (&volume.app, volume.current?);
+    let restore = format!("`ctl backup restore {app} --accept-data-loss");
+    let lost = format!("{restore}` restores it; `ctl app rm {app} --with-data` discards it");
+    let (why, next) = match state.nodes.get(&current.node).map(|node| &node.name) {
+        None => ("its node was removed".to_owned(), lost),
+        Some(node) if !view.is_up(current.node) => (
+            format!("{node} is down, and volumes are not replicated"),
+            format!(
+                "start {node}; if it is lost, shut it down and run {restore} --confirm-fenced`"
+            ),
+        ),
+        Some(node) if !status(current, view)?.is_complete => {
+            (format!("web/volumes/{app}.{} is missing on {node}", current.id), lost)
+        }
+        Some(_) => return None,
+    };
+    let failure = Failure::new(Code::Precondition, format!("the volume of {app} is unavailable"));
+    Some(failure.because(why).next(next))
+}
+
+fn roles(manifest: Option<&Manifest>) -> &'static [Role] {
+    match manifest.filter(|it| !it.workers.is_empty()) {
+        Some(manifest) if manifest.has_web() => &[Role::Web, Role::Worker],
+        Some(_) => &[Role::Worker],
+        None => &[Role::Web],
+    }
+}
+
+/// The nodes that can take a volume and all processes of its app, the best one first.
+pub(crate) fn candidates(
+    app: &str,
+    manifest: Option<&Manifest>,
+    state: &State,
+    view: &View,
+) -> Vec<NodeId> {
+    let roles = roles(manifest);
+    let mut nodes = placement::candidates(roles[0], state, view);
+    nodes.retain(|node| roles.iter().all(|role| placement::may_keep(node, *role, view)));
+    let home = state.volumes.get(app).and_then(|it| state.nodes.get(&it.node()?));
+    nodes.sort_by_cached_key(|node| {
+        let planned = |it: &VolumeRecord| it.incoming.map(|(new, _)| new.node).or(it.node());
+        let count = state.volumes.values().filter(|it| planned(it) == Some(node.id)).count() as u64;
+        let free_gib = view.soft.get(&node.id).map_or(0, |soft| soft.host.disk_available >> 30);
+        let distance = home.map(|home| (home.dc != node.dc, home.id != node.id));
+        (distance, Reverse(free_gib / (count + 1)), count)
+    });
+    nodes.into_iter().map(|node| node.id).collect()
+}
+
+/// The nodes that a volume should move to. Empty if it can stay.
+fn destinations(volume: &VolumeRecord, state: &State, view: &View) -> Vec<NodeId> {
+    let app = state.apps.get(&volume.app);
+    let manifest = app.and_then(AppRecord::manifest);
+    let must_leave = |node: &NodeRecord| {
+        node.draining || roles(manifest).iter().any(|it| node.pins.get(it) == Some(&Pin::Exclude))
+    };
+    if !volume.node().and_then(|node| state.nodes.get(&node)).is_some_and(must_leave) {
+        return Vec::new();
+    }
+    let release = app.and_then(|app| app.releases.get(&app.current?));
+    let mut nodes = candidates(&volume.app, manifest, state, view);
+    nodes.retain(|node| {
+        release.is_none_or(|it| !it.layers(view.platform(*node).unwrap_or_default()).is_empty())
+    });
+    nodes
+}
+
+/// The next change of one volume, so that each choice of a node accounts for the previous one.
+pub(crate) fn change(state: &State, view: &View) -> Option<Command> {
+    state.volumes.values().find_map(|volume| {
+        Some(Command::Volume { change: next(volume, state, view)?, app: volume.app.clone() })
+    })
+}
+
+fn next(volume: &VolumeRecord, state: &State, view: &View) -> Option<VolumeCommand> {
+    use VolumePhase::{Copy, Create, Finish, Restore, Stop};
+    let Some((new, phase)) = volume.incoming else {
+        let node = *destinations(volume, state, view).first()?;
+        let is_readable = status(volume.current?, view)?.is_complete;
+        return is_readable.then_some(VolumeCommand::Begin { node, phase: Copy });
+    };
+    let (id, app, report) = (new.id, &volume.app, status(new, view).cloned().unwrap_or_default());
+    let mut operations = state.operations.values().filter(|it| !it.state.is_finished());
+    let has_operation = operations.any(|it| it.subjects.contains(&app_subject(app)));
+    let has_runs = state.active_runs_of(app).any(|run| run.start.is_some());
+    let is_mounted = state.instances_of(app).any(|instance| {
+        let release = state.apps.get(app).and_then(|it| it.releases.get(&instance.release));
+        release.is_none_or(|it| it.manifest.volume.is_some())
+    });
+    let abort = VolumeCommand::Abort { id };
+    match phase {
+        _ if !state.nodes.contains_key(&new.node) => Some(abort),
+        Restore { .. } => (!has_operation).then_some(abort),
+        Create | Finish if report.is_complete => Some(VolumeCommand::Commit { id }),
+        Create => view.is_gone(new.node, DOWN_MS).then_some(abort),
+        _ if !destinations(volume, state, view).contains(&new.node) => Some(abort),
+        Copy => (report.has_caught_up && !has_runs && !has_operation)
+            .then_some(VolumeCommand::Advance { id, phase: Stop }),
+        Stop => (!is_mounted && !has_runs).then_some(VolumeCommand::Advance { id, phase: Finish }),
+        // The app must not stay stopped for a copy that keeps failing.
+        Finish => report.problem.map(|_| abort),
+    }
+}
+
+/// Whether a step waits for a move that is working. Its duration depends on the volume's size.
+pub(crate) fn is_moving(work: &Work, state: &State, view: &View) -> bool {
+    let (Work::NodeEmpty { node } | Work::RoleOff { node, .. }) = work else { return false };
+    let here = state.volumes.values().filter(|it| it.node() == Some(*node) && view.is_up(*node));
+    here.filter_map(|it| status(it.incoming?.0, view)).any(|it| it.problem.is_none())
+}
+
+/// The progress of a drain, while the node has a volume.
+pub(crate) fn drain_progress(node: NodeId, state: &State, view: &View) -> Option<Progress> {
+    let is_arriving = |it: &VolumeRecord| it.incoming.is_some_and(|(new, _)| new.node == node);
+    let volume = state
+        .volumes
+        .values()
+        .find(|it| it.node() == Some(node) || (is_arriving(it) && view.is_up(node)))?;
+    if !view.is_up(node) && node_removal::accepts_loss(node, state) {
+        return None;
+    }
+    let app = &volume.app;
+    let note = match (outage(volume, state, view).filter(|_| !is_arriving(volume)), volume.incoming)
+    {
+        (Some(failure), _) if view.is_since(node, DOWN_MS) => {
+            return Some(Progress::Failed(failure));
+        }
+        (Some(failure), _) => failure.why,
+        (None, None) => format!("the volume of {app} needs a node that can run all its processes"),
+        (None, Some((new, phase))) => {
+            let problem = status(new, view).and_then(|it| it.problem.as_deref());
+            let usual =
+                if phase == VolumePhase::Copy { "the app runs" } else { "the app is stopped" };
+            let (to, detail) = (state.node_name(new.node), problem.unwrap_or(usual));
+            format!("copying the volume of {app} to {to}: {detail}")
+        }
+    };
+    Some(Progress::Waiting(note))
+}
+
+/// The generation that a task of a restore fills.
+pub fn restore_target(store: &str, state: &State) -> Option<Generation> {
+    let (new, phase) = state.volume_of_store(store)?.incoming?;
+    matches!(phase, VolumePhase::Restore { .. }).then_some(new)
+}
+
+/// Refuses to replace a volume on which a partitioned process may still be running.
+pub(crate) fn require_fence(app: &str, state: &State, view: &View) -> Result<(), Failure> {
+    let home = state.volumes.get(app).and_then(|it| state.nodes.get(&it.node()?));
+    let Some(NodeRecord { name, .. }) = home.filter(|node| !view.is_up(node.id)) else {
+        return Ok(());
+    };
+    Err(Failure::new(Code::DataLoss, format!("the volume of {app} is on {name}, which is down"))
+        .because("the app may still be running there, with data that no backup has")
+        .next(
+            "start that node; if it is lost, shut it down or isolate it, and add --confirm-fenced",
+        ))
+}
+
+/// The command that makes a restored volume current, once its task has succeeded.
+pub(crate) fn commit_restore(
+    task: &RestoreTask,
+    state: &State,
+    view: &View,
+) -> Result<Option<Command>, Failure> {
+    let RestoreTask::Store(point) = task else { return Ok(None) };
+    let Some(app) = point.store.strip_prefix("volume/") else { return Ok(None) };
+    let incoming = state.volumes.get(app).and_then(|volume| volume.incoming);
+    let Some((new, VolumePhase::Restore { is_fenced })) = incoming else {
+        return Err(Failure::new(Code::NotFound, "the node of the restored volume was removed"));
+    };
+    if !is_fenced {
+        require_fence(app, state, view)?;
+    }
+    Ok(Some(Command::Volume { app: app.to_owned(), change: VolumeCommand::Commit { id: new.id } }))
+}
+
+#[cfg(test)]
+mod tests;
