@@ -114,7 +114,7 @@ pub enum AppCommand {
     Rm {
         /// App name
         app: String,
-        /// Also delete the app's database, its jobs, and its bucket with all files
+        /// Also delete the app's database, its jobs, its volume, and its bucket with all files
         #[arg(long)]
         with_data: bool,
         #[command(flatten)]
