@@ -13,7 +13,7 @@ from sqlalchemy.orm import (
     selectinload,
 )
 
-URL = sa.make_url(os.environ["DATABASE_URL"]).set(drivername="postgresql+psycopg")
+URL = os.environ["DATABASE_URL"]
 
 
 class Base(DeclarativeBase):

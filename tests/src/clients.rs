@@ -95,9 +95,7 @@ impl Cluster {
     /// Runs one of them on a database that is there, as a program on a node.
     #[track_caller]
     pub fn run_client_at(&self, node: &str, database: &str, script: &str) -> Run {
-        let mut command = client(script);
-        command.env("DATABASE_URL", self.url(node, database));
-        run(&mut command, PATIENCE).expect(0)
+        run_on_database(&self.url(node, database), script)
     }
 
     /// Runs it again if the primary changed by itself, as it may on a busy machine, and
@@ -119,6 +117,12 @@ impl Cluster {
         }
         panic!("{script}: the primary changed by itself {ATTEMPTS} times");
     }
+}
+
+/// Runs a program of `tests/clients` with this `DATABASE_URL`, and expects it to succeed.
+#[track_caller]
+pub fn run_on_database(url: &str, script: &str) -> Run {
+    run(client(script).env("DATABASE_URL", url), PATIENCE).expect(0)
 }
 
 /// Runs one of them with the cache that this is the URL of.

@@ -139,9 +139,30 @@ fn pgjdbc_prepares_batches_copies_and_describes(cluster: &Cluster) {
 
 fn mappers_create_reflect_and_store(cluster: &Cluster) {
     if !skipped(missing()) {
-        cluster.run_client("sqlalchemy_client.py", "SQLAlchemy 2");
         cluster.run_client("sequelize_client.js", "Sequelize 6");
         cluster.run_client("typeorm_client.js", "TypeORM 0");
+    }
+}
+
+/// SQLAlchemy rejects `postgres://`, so its URL is the one that an app with `scheme` receives.
+#[test]
+#[ignore = "long"]
+fn sqlalchemy_works_with_the_url_of_an_app() {
+    if skipped(missing()) {
+        return;
+    }
+    let cluster = Cluster::builder().nodes(1).start();
+    for engine in ["embedded", "postgres"] {
+        let (app, folder) = (format!("orm-{engine}"), tempfile::tempdir().unwrap());
+        let manifest = format!(
+            "name = '{app}'\n[cron.idle]\ncommand = 'true'\nschedule = '@yearly'\n\
+             [db]\nengine = '{engine}'\n\
+             [env]\nDATABASE_URL = {{ from = 'DATABASE_URL', scheme = 'postgresql+psycopg' }}"
+        );
+        fs::write(folder.path().join("rung.toml"), manifest).unwrap();
+        cluster.ctl(&["deploy", folder.path().to_str().unwrap()]).expect(0);
+        let url = cluster.ctl(&["run", &app, "--", "printenv", "DATABASE_URL"]).expect(0).stdout;
+        clients::run_on_database(url.trim(), "sqlalchemy_client.py").saying("SQLAlchemy 2");
     }
 }
 

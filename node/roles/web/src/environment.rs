@@ -141,13 +141,15 @@ fn resolve_references(
 ) -> Result<Variables, EnvError> {
     let mut resolved = Variables::new();
     for (name, reference) in &spec.manifest.env_refs {
-        if spec.env.contains_key(name) && is_visible(name) {
+        let changes_own_scheme = reference.from == *name;
+        if spec.env.contains_key(name) && is_visible(name) && !changes_own_scheme {
             continue;
         }
         match reference.resolve(env) {
             Ok(value) => drop(resolved.insert(name.clone(), value)),
             // Only web processes have these.
             Err(ResolveError::Unset(from)) if from == "PORT" || from == "HOST" => {}
+            Err(ResolveError::Unset(_)) if spec.is_build() && changes_own_scheme => {}
             // Settings modules that a build imports expect the name to exist.
             Err(ResolveError::Unset(_)) if spec.is_build() => {
                 let listed = reference.resolve(&spec.env).ok().filter(|_| is_visible(name));

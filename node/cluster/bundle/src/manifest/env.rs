@@ -21,6 +21,9 @@ pub struct EnvRef {
     /// `None` for the whole value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub part: Option<UrlPart>,
+    /// Replaces the scheme of the URL.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scheme: Option<String>,
 }
 
 /// A part of `scheme://user:password@host:port/name?query`.
@@ -56,6 +59,10 @@ impl EnvRef {
     pub fn resolve(&self, variables: &BTreeMap<String, String>) -> Result<String, ResolveError> {
         let value = variables.get(&self.from);
         let value = value.ok_or_else(|| ResolveError::Unset(self.from.clone()))?;
+        if let Some(scheme) = &self.scheme {
+            let url = value.split_once("://").map(|(_, rest)| format!("{scheme}://{rest}"));
+            return url.ok_or_else(|| ResolveError::NotUrl(self.from.clone()));
+        }
         let Some(part) = self.part else { return Ok(value.clone()) };
         part.of(value).ok_or_else(|| ResolveError::NotUrl(self.from.clone()))
     }
@@ -121,10 +128,30 @@ pub(super) fn env(reader: Reader<'_>, raw: RawEnv) -> Result<Variables, Manifest
 fn reference(table: &Value, all: &RawEnv) -> Result<EnvRef, String> {
     let reference = EnvRef::deserialize(table.clone()).map_err(|it| it.message().to_owned())?;
     check_variable_name(&reference.from)?;
-    if all.get(reference.from.as_str()).is_some_and(Value::is_table) {
+    if let Some(scheme) = &reference.scheme {
+        check_scheme(scheme)?;
+        if reference.part.is_some() {
+            return Err("`scheme` applies to the whole URL; remove it or `part`".to_owned());
+        }
+    }
+    let changes_own_scheme = |source: &Value| {
+        let from = source.get("from").and_then(Value::as_str);
+        from == Some(reference.from.as_str()) && source.get("scheme").is_some()
+    };
+    if all.get(reference.from.as_str()).is_some_and(|it| it.is_table() && !changes_own_scheme(it)) {
         return Err(format!("{} also uses `from`; name its source instead", reference.from));
     }
     Ok(reference)
+}
+
+/// RFC 3986, plus the underscore of SQLAlchemy's driver names.
+fn check_scheme(scheme: &str) -> Result<(), String> {
+    let allowed = |b: u8| b.is_ascii_alphanumeric() || b"+-._".contains(&b);
+    let starts_well = scheme.starts_with(|first: char| first.is_ascii_alphabetic());
+    if starts_well && scheme.len() <= MAX_NAME_BYTES && scheme.bytes().all(allowed) {
+        return Ok(());
+    }
+    Err("expected a scheme such as \"postgresql+psycopg\", without \"://\"".to_owned())
 }
 
 pub(super) fn check_variable_name(name: &str) -> Result<(), String> {
@@ -196,6 +223,10 @@ mod tests {
             ("H = { from = 'URL', part = 'hots' }", "unknown variant `hots`"),
             ("H = { form = 'URL' }", "unknown field `form`"),
             ("H = { from = 'H' }", "also uses `from`"),
+            ("H = { from = 'URL', scheme = 'a://' }", "expected a scheme"),
+            ("H = { from = 'URL', scheme = '' }", "expected a scheme"),
+            ("H = { from = 'URL', scheme = 'a', part = 'host' }", "the whole URL"),
+            ("H = { from = 'G' }\nG = { from = 'URL', scheme = 'a' }", "also uses `from`"),
             ("H = { from = '$URL' }", "a variable's name"),
             ("PORT = { from = 'URL' }", "is set by Rung"),
         ] {
