@@ -101,7 +101,9 @@ pub async fn run_with(
             supersede::run(screen, &client()?, &app, change, None, &options).await
         }
         Command::Restart { app, options } => {
-            mutation::run(screen, &client()?, Change::Restart { app }, &options).await
+            let client = client()?;
+            crate::unsaved::warn(screen, &client, &app).await;
+            mutation::run(screen, &client, Change::Restart { app }, &options).await
         }
         Command::Releases { app } => releases::list(screen, &client()?, &app).await,
         Command::Run(arguments) => console::run(screen, &client()?, arguments).await,

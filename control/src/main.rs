@@ -40,6 +40,7 @@ mod submit;
 mod supersede;
 mod target;
 mod tunnel;
+mod unsaved;
 mod watch;
 mod wire;
 

@@ -35,6 +35,7 @@ pub async fn run(
     source: Option<ReleaseSource>,
     options: &ChangeOptions,
 ) -> Result<Exit, Trouble> {
+    crate::unsaved::warn(screen, client, app).await;
     let undoes_last_deploy = matches!(change, Change::Rollback { release: None, .. });
     let (dry_run, if_index, source) = (options.dry_run, options.if_index, source.map(Box::new));
     let request = ChangeRequest { dry_run, if_index, source, ..mutation::request(change) };

@@ -31,6 +31,9 @@ pub async fn env(screen: &Screen, client: &Client, command: EnvCommand) -> Resul
             (Change::SetEnv { app, set: BTreeMap::new(), unset: names }, options)
         }
     };
+    if let Change::SetEnv { app, .. } = &change {
+        crate::unsaved::warn(screen, client, app).await;
+    }
     let exit = mutation::run(screen, client, change.clone(), &options).await?;
     if let Change::SetEnv { app, .. } = &change
         && exit != Exit::NotConverged
@@ -139,6 +142,7 @@ pub async fn app(screen: &Screen, client: &Client, command: AppCommand) -> Resul
         }
         AppCommand::Metrics { app } => return show_metrics(screen, client, &app).await,
         AppCommand::Rotate { app, options } => {
+            crate::unsaved::warn(screen, client, &app).await;
             return mutation::run(screen, client, Change::RotatePasswords { app }, &options).await;
         }
         AppCommand::Maintenance { app, mode, options } => {

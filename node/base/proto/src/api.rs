@@ -47,6 +47,7 @@
 //! | `GET /api/v1/roles/web/releases/APP` | a list of [`AppRelease`], newest first |
 //! | `GET /api/v1/roles/web/releases/APP/history` | a list of [`ReleaseSummary`], newest first |
 //! | `GET /api/v1/roles/web/runs/APP` | a list of [`AppRun`], newest first |
+//! | `GET /api/v1/roles/web/unsaved/APP` | a list of [`Finding`] about files that a restart discards |
 //! | `GET /api/v1/roles/files` | a list of [`BucketInfo`] |
 //! | `GET /api/v1/roles/files/APP/access` | a [`BucketAccess`] |
 //! | `GET /api/v1/roles/redis` | a list of [`RedisInfo`] |

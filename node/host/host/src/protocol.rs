@@ -56,6 +56,8 @@ pub mod service {
     pub const HISTORY: u16 = 24;
     /// A node's wall clock, from format 16 on.
     pub const CLOCK: u16 = 44;
+    /// The files that an app has written into its own folder. From format 16 on.
+    pub const UNSAVED_FILES: u16 = 41;
 }
 
 /// Names of the actors that other nodes may call; both have the role control.

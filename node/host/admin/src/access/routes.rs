@@ -137,6 +137,7 @@ pub const ROUTES: &[Route] = &[
     get("roles/web/releases/{}", Inspect),
     get("roles/web/releases/{}/history", Inspect),
     get("roles/web/runs/{}", Inspect),
+    get("roles/web/unsaved/{}", Inspect),
     get("roles/worker/scaling", Status),
     // The roles lb and cdn.
     get("roles/lb/certificates", Status),

@@ -67,7 +67,7 @@ impl Redactor {
             "top" => Body::Top,
             "operations" => Body::Operations,
             "operations/*" => Body::Operation,
-            "doctor" => Body::Findings,
+            "doctor" | "roles/web/unsaved/{}" => Body::Findings,
             "roles/web/cron" => Body::CronJobs,
             "roles/web/runs/{}" => Body::Runs,
             "logs" => Body::LogLine,

@@ -124,6 +124,10 @@ impl NodeRole for WebRole {
         let ((verb, path), state) = (request.parts(), self.host.control.state());
         let response = match (verb, &path[..]) {
             (Verb::Get, ["cron"]) => json(&cron::jobs(&state)),
+            (Verb::Get, ["unsaved", app]) => {
+                let app = (*app).to_owned();
+                return async move { json(&unsaved::current_findings(self, &app).await) }.boxed();
+            }
             (Verb::Get, ["releases", app]) => {
                 releases::releases(&state, app).and_then(|releases| json(&releases))
             }
@@ -240,6 +244,7 @@ impl WebRole {
                 here.web.attach(InstanceId(u64::from_be_bytes(id)), stream);
             }
         })?;
+        unsaved::serve(&role)?;
         let here = Arc::clone(&role);
         host.serve_streams(STREAM_HTTP, move |_, header, stream| {
             here.web.serve_stream(&header, stream);
