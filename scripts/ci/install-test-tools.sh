@@ -182,4 +182,7 @@ else
     [ "${RUNG_TEST_LONG:-}" != 1 ] || install_mediawiki
     [ "${RUNG_TEST_LONG:-}" != 1 ] || install_postgres_17
     [ "${RUNG_TEST_LONG:-}" != 1 ] || have sidekiq || install_packages ruby-sidekiq
+    frameworks=(ruby-rails ruby-sqlite3 php-laravel-framework)
+    [ "${RUNG_TEST_LONG:-}" != 1 ] || dpkg -s "${frameworks[@]}" &>/dev/null ||
+        install_packages "${frameworks[@]}"
 fi

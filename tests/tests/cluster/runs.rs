@@ -1,5 +1,6 @@
 //! Builds, release commands, cron jobs and `ctl run`, and deploys that are canceled.
 
+mod checks;
 mod console;
 mod failover;
 

@@ -157,7 +157,7 @@ impl Manifest {
     pub fn run_limits(&self, kind: &RunKind) -> Option<RunLimits> {
         Some(match kind {
             RunKind::Build { .. } => self.build.as_ref()?.limits,
-            RunKind::Release => self.release.as_ref()?.limits,
+            RunKind::Release => self.release.as_ref().map_or(runs::RELEASE_DEFAULTS, |t| t.limits),
             RunKind::Cron { name } => self.cron.get(name)?.task.limits,
             RunKind::Console => self.run.unwrap_or(runs::CONSOLE_DEFAULTS),
         })
@@ -212,6 +212,7 @@ impl Manifest {
         match (is_newest, is_new) {
             _ if web.service.is_some() || self.services.is_some() || self.ttl_ms.is_some() => 16,
             _ if self.volume.is_some() => Volume::FORMAT,
+            _ if self.has_check_or_scheme() => 16,
             _ if self.db.is_some_and(|db| db.pool.is_some()) => 15,
             _ if self.bucket.as_ref().is_some_and(|it| it.honor_private_acl.is_some()) => 14,
             _ if web.routing.as_ref().is_some_and(|it| it.connections_per_ip.is_some()) => 14,

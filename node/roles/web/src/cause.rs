@@ -103,6 +103,10 @@ impl LastWords {
         starts.failed = Some(std::mem::take(&mut starts.present));
     }
 
+    pub fn clear(&self) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Starts::default();
+    }
+
     /// The instance is healthy: failures of before explain nothing any more.
     pub fn forget_failure(&self) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).failed = None;

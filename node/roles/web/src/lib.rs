@@ -13,6 +13,7 @@
 mod bind_hook;
 mod cause;
 mod cgroups;
+mod check;
 mod command;
 mod descriptors;
 mod directories;

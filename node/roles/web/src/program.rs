@@ -10,6 +10,7 @@ use rung_bundle::{Build, Limits, build};
 use rung_proto::Failure;
 use serde::{Deserialize, Serialize};
 
+use crate::check::Check;
 use crate::exec::ExecSpec;
 use crate::shell_words;
 
@@ -31,6 +32,7 @@ pub(crate) enum Program {
     },
     /// The server for `[web] document_root`.
     Php(String),
+    Check(Box<Check>),
 }
 
 /// Returns the exit status, unless the program has replaced this process.
@@ -51,6 +53,7 @@ pub(crate) fn execute(spec: &ExecSpec) -> i32 {
             let packed = layer::pack(folder, app, *part, out, &Limits::default());
             packed.map_or_else(|error| fail(&error), |_| 0)
         }
+        Some(Program::Check(check)) => check.run(&spec.env).unwrap_or_else(|error| fail(&error)),
         Some(Program::Php(document_root)) => {
             let shared = spec.mounts.iter().flat_map(|mounts| &mounts.dirs);
             let shared: Vec<_> = shared.map(|dir| spec.dir.join(dir)).collect();

@@ -6,6 +6,7 @@
 mod attach;
 mod build;
 mod execution;
+mod release;
 mod slots;
 
 use std::sync::Arc;

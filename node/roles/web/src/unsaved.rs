@@ -1,5 +1,6 @@
 //! Finds files that an instance has written into its own folder, which a restart discards.
 
+use std::ffi::CStr;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::path::Path;
 
@@ -43,6 +44,8 @@ const IMAGE_SYSTEM_PATHS: [&str; 3] = ["/etc", "/run", "/var/run"];
 pub struct UnsavedScan {
     /// Printable paths, relative to the app's folder or absolute in an image.
     pub paths: Vec<String>,
+    /// Those of the paths that are SQLite databases.
+    pub databases: Vec<String>,
     /// How many directory entries were read.
     pub visited: usize,
 }
@@ -85,12 +88,23 @@ impl UnsavedScan {
                     self.visit(directory.as_fd(), entry.file_name(), &(path + "/"), since_ms);
                 }
                 FileType::RegularFile if stat.st_size > 0 && modified_ms >= since_ms.into() => {
-                    self.paths.push(path.chars().take(MAX_PATH_CHARS).collect());
+                    let path: String = path.chars().take(MAX_PATH_CHARS).collect();
+                    // A database consists of whole pages.
+                    if stat.st_size % 512 == 0 && is_sqlite(directory.as_fd(), entry.file_name()) {
+                        self.databases.push(path.clone());
+                    }
+                    self.paths.push(path);
                 }
                 _ => {}
             }
         }
     }
+}
+
+fn is_sqlite(directory: BorrowedFd<'_>, name: &CStr) -> bool {
+    let (flags, mut header) = (OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC, [0_u8; 16]);
+    let Ok(file) = rustix::fs::openat(directory, name, flags, Mode::empty()) else { return false };
+    rustix::io::read(file, &mut header).is_ok() && header == *b"SQLite format 3\0"
 }
 
 fn is_disposable(name: &str) -> bool {

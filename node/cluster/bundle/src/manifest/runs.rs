@@ -9,7 +9,7 @@ use toml::Spanned;
 
 use super::env::check_variable_name;
 use super::limits::{ResourceLimits, limits};
-use super::{ManifestError, Reader, check_command, check_name, milliseconds};
+use super::{Manifest, ManifestError, Reader, check_command, check_name, milliseconds};
 use crate::schedule::{self, Schedule, ScheduleError};
 
 const MAX_CRON_JOBS: usize = 64;
@@ -19,6 +19,8 @@ const MIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) const CONSOLE_DEFAULTS: RunLimits =
     RunLimits { timeout_ms: DAY.as_secs() * 1000, resources: ResourceLimits::NONE };
+pub(super) const RELEASE_DEFAULTS: RunLimits =
+    RunLimits { timeout_ms: HOUR.as_secs() * 1000, resources: ResourceLimits::NONE };
 
 /// The time and the resources that a run may use.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -31,8 +33,35 @@ pub struct RunLimits {
 /// A shell command that runs to completion in a release.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Task {
+    /// Empty in a `[release]` that only checks.
     pub command: String,
     pub limits: RunLimits,
+    /// `[release] check`: findings stop the deploy (`true`), or the check is off (`false`). By
+    /// default, findings are warnings.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub check: Option<bool>,
+}
+
+impl Manifest {
+    pub fn release_command(&self) -> Option<&str> {
+        self.release.as_ref().map(|task| task.command.as_str()).filter(|it| !it.is_empty())
+    }
+
+    /// Whether a deploy runs the release check. Without `[release]`, only apps that may use a
+    /// supported framework pay for the additional run.
+    pub fn wants_release_check(&self) -> bool {
+        if let Some(task) = &self.release {
+            return task.check != Some(false);
+        }
+        let hints = ["wsgi", "asgi", "manage.py", "rails", "puma", "artisan"];
+        let has_hint = hints.iter().any(|hint| self.web.command.contains(hint));
+        self.image.is_none() && (has_hint || self.web.document_root.as_deref() == Some("public"))
+    }
+
+    pub(super) fn has_check_or_scheme(&self) -> bool {
+        self.release.as_ref().is_some_and(|task| task.check.is_some() || task.command.is_empty())
+            || self.env_refs.values().any(|reference| reference.scheme.is_some())
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -97,7 +126,7 @@ run_section!(RawBuild {
     #[serde(default)]
     packages: Vec<Spanned<String>>,
 });
-run_section!(RawRelease { command: Spanned<String> });
+run_section!(RawRelease { command: Option<Spanned<String>>, check: Option<bool> });
 run_section!(RawCronJob {
     command: Spanned<String>,
     schedule: Spanned<String>,
@@ -144,8 +173,8 @@ fn check_package(name: &str) -> Result<(), String> {
 }
 
 pub(super) fn release(reader: Reader<'_>, raw: RawRelease) -> Result<Task, ManifestError> {
-    let command = reader.read(&raw.command, |text| command(text))?;
-    Ok(Task { command, limits: raw.limits(reader, HOUR)? })
+    let command = reader.optional(&raw.command, |text| command(text))?.unwrap_or_default();
+    Ok(Task { command, limits: raw.limits(reader, HOUR)?, check: raw.check })
 }
 
 pub(super) fn run(reader: Reader<'_>, raw: &RawRun) -> Result<RunLimits, ManifestError> {
@@ -168,7 +197,7 @@ pub(super) fn cron_jobs(
         let timezone = raw.timezone.as_ref().map_or("UTC", |zone| zone.get_ref()).to_owned();
         reader.read(&raw.schedule, |text| Schedule::new(text, &timezone).map_err(describe))?;
         let command = reader.read(&raw.command, |text| command(text))?;
-        let task = Task { command, limits: raw.limits(reader, HOUR)? };
+        let task = Task { command, limits: raw.limits(reader, HOUR)?, check: None };
         let job = CronJob { schedule: raw.schedule.into_inner(), timezone, task };
         jobs.insert(name.into_inner(), job);
     }
@@ -204,6 +233,17 @@ mod tests {
             assert_eq!(with(lines).unwrap().format(), 9, "{lines}");
         }
         assert_eq!(with("").unwrap().format(), 1);
+    }
+
+    #[test]
+    fn checks_and_schemes_need_format_16() {
+        for lines in [
+            "[release]",
+            "[release]\ncommand = 'm'\ncheck = false",
+            "[env]\nA = { from = 'A', scheme = 'b' }\nB = { from = 'A', part = 'host' }",
+        ] {
+            assert_eq!(with(lines).unwrap().format(), 16, "{lines}");
+        }
     }
 
     #[test]

@@ -46,8 +46,11 @@ pub(super) fn deploy(prepared: Prepared, state: &State, view: &View) -> Result<P
     }
     steps.extend(waits);
     steps.extend(super::volumes::deploy_steps(manifest, state, view)?);
-    if manifest.release.is_some() {
+    let is_checked = state.format >= 16 && manifest.wants_release_check();
+    if manifest.release_command().is_some() {
         steps.push(runs::step("run the release command", &app, number, RunKind::Release));
+    } else if is_checked {
+        steps.push(runs::step("check the release", &app, number, RunKind::Release));
     }
     for message in processes::after_deploy(&release, number, state, view) {
         let (name, kind) = (format!("warning: {message}"), "shortage".to_owned());
@@ -57,7 +60,7 @@ pub(super) fn deploy(prepared: Prepared, state: &State, view: &View) -> Result<P
     steps.extend(roll_out(&app, Some(number), ("start", Order::Forth), drain, state));
     steps.push(make_current(&app, number, state));
     let mut compensation = compensation(existing, manifest, number, drain, state);
-    let has_runs = manifest.build.is_some() || manifest.release.is_some();
+    let has_runs = manifest.build.is_some() || manifest.release.is_some() || is_checked;
 
     let (orphaned, mut renewed) =
         (crate::passwords::orphaned_roles(state, &app), verifiers.clone());

@@ -9,7 +9,7 @@ use std::time::Duration;
 use std::{future, io};
 
 use futures_util::future::join_all;
-use rung_proto::run::{RunOutcome, RunPhase, RunResult};
+use rung_proto::run::{RunKind, RunOutcome, RunPhase, RunResult};
 use rustix::process::Signal;
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::process::Child;
@@ -108,6 +108,9 @@ impl Execution {
         self.launch.note(format!("starting {kind} in release {}", spec.release)).await;
         let layers = match (client, spec.task()) {
             (Some(client), _) => self.console(client).await.map(|()| Vec::new()),
+            (None, _) if spec.run_kind() == Some(&RunKind::Release) => {
+                Box::pin(super::release::run(self)).await.map(|()| Vec::new())
+            }
             (None, Some(task)) => {
                 let process = Process { command: task.command.clone(), ..Process::default() };
                 self.logged(process).await.map(|()| Vec::new())

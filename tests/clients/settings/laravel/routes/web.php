@@ -1,0 +1,2 @@
+<?php
+Route::post('/photos', fn () => request()->file('photo')->store('photos', 'public'));

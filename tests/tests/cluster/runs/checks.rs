@@ -1,0 +1,129 @@
+//! The release check, `[env] scheme`, and the warning about discarded files.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use rung_test_support::skipped;
+use rung_tests::cluster::SOON;
+use rung_tests::{Cluster, Run, clients, http, run, until};
+
+use super::{SERVE, shell, shop};
+
+const MIGRATE_SQLITE: &str = r#"[release]
+command = """mkdir var; /usr/bin/python3 -c \
+    'import sqlite3; sqlite3.connect("var/store").execute("CREATE TABLE t (n)")'"""
+"#;
+const WRITER: &str = "
+import http.server, os, pathlib
+class Handler(http.server.SimpleHTTPRequestHandler):
+    def do_GET(self):
+        if self.path == '/write':
+            os.makedirs('var/db', exist_ok=True)
+            for name in ['a', 'b', 'c', 'var/db/shop.sqlite3']:
+                pathlib.Path(name).write_text('rows')
+        self.path = '/'
+        super().do_GET()
+http.server.ThreadingHTTPServer((os.environ['HOST'], int(os.environ['PORT'])), Handler).serve_forever()
+";
+
+fn deploy(cluster: &mut Cluster, sections: &str) -> Run {
+    let folder = shop(cluster, SERVE, sections);
+    cluster.ctl(&["deploy", &folder])
+}
+
+#[track_caller]
+fn assert_clean(deployed: Run) {
+    let deployed = deployed.expect(0);
+    assert!(!deployed.says("fix:") && !deployed.says("not checked"), "{deployed}");
+}
+
+#[test]
+fn a_migration_that_misses_the_database_is_reported() {
+    let mut cluster = Cluster::builder().nodes(1).start();
+    let finding = "the release command uses the SQLite database \"var/store\"";
+    deploy(&mut cluster, MIGRATE_SQLITE).expect(0).saying(&format!("warning: {finding}"));
+    let stopped = deploy(&mut cluster, &format!("{MIGRATE_SQLITE}check = true")).expect(1);
+    stopped.saying(&format!("error: {finding}")).saying("add \"var\" to [volume] dirs");
+    assert_eq!(cluster.app("shop").release, 1);
+    assert_clean(deploy(&mut cluster, &format!("{MIGRATE_SQLITE}check = false")));
+
+    let sections = "[db]\n[env]\nPLAIN = { from = 'DATABASE_URL' }\n\
+        DATABASE_URL = { from = 'DATABASE_URL', scheme = 'postgresql+psycopg' }\n\
+        [release]\ncheck = true\ncommand = ";
+    deploy(&mut cluster, &format!("{sections}'true'")).expect(1).saying("[db] has no tables");
+    let migrate = r#"'psql "$PLAIN" -c "CREATE TABLE t (n int)"'"#;
+    assert_clean(deploy(&mut cluster, &format!("{sections}{migrate}")));
+    let schemes = shell(&cluster, "shop", "echo ${DATABASE_URL%%:*} ${PLAIN%%:*}");
+    assert_eq!(schemes, "postgresql+psycopg postgres\n");
+}
+
+#[test]
+#[ignore = "long"]
+fn every_node_warns_about_files_that_were_just_written() {
+    let mut cluster = Cluster::builder().nodes(2).start();
+    let folder = shop(&mut cluster, "/usr/bin/python3 app.py", "instances = 1");
+    fs::write(format!("{folder}/app.py"), WRITER).unwrap();
+    assert_clean(cluster.ctl(&["deploy", &folder]));
+    until("the app has written", SOON, || {
+        http::get(cluster.http("n1"), "shop.test", "/write").ok().filter(|it| it.status == 200)
+    });
+    for node in ["n1", "n2"] {
+        let planned = cluster.ctl_of(node, &["env", "set", "shop", "A=1", "--dry-run"]);
+        planned.saying("var/db/shop.sqlite3, a, b").saying("[volume] dirs = [\"var/db\"]");
+    }
+    fs::write(format!("{folder}/new"), "").unwrap();
+    cluster.ctl(&["deploy", &folder]).expect(0).saying("warning: shop has written 4 files");
+    assert_clean(cluster.ctl(&["env", "set", "shop", "A=1"]));
+}
+
+/// Deploys a project in `tests/clients/settings`. Its defaults are all wrong for production.
+fn deploy_project(cluster: &mut Cluster, project: &str, sections: &str) -> Run {
+    let folder = shop(cluster, &format!("{SERVE} # shop.wsgi"), sections);
+    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("clients/settings").join(project);
+    run(Command::new("cp").arg("-rT").arg(source).arg(&folder), SOON).expect(0);
+    cluster.ctl(&["deploy", &folder])
+}
+
+#[test]
+#[ignore = "long"]
+fn django_rails_and_laravel_report_their_effective_settings() {
+    let packages = ["/var/lib/dpkg/info/ruby-rails.list", "/usr/share/php/Illuminate/Foundation"];
+    let absent = packages.into_iter().find(|path| !Path::new(path).exists());
+    if skipped(clients::missing()) || skipped(absent.map(|path| format!("{path} is missing"))) {
+        return;
+    }
+    // The app's user may be unable to reach the repository.
+    let libraries = tempfile::tempdir().unwrap();
+    let copy = r#"cd "$0"/lib/*/site-packages && cp -a django asgiref sqlparse "$1" &&
+        chmod -R a+rX "$1""#;
+    let (mut sh, python) = (Command::new("sh"), clients::installed("python"));
+    run(sh.args(["-c", copy]).arg(python).arg(libraries.path()), SOON).expect(0);
+    let env = format!("[env]\nPYTHONPATH = {:?}\nRAILS_ENV = 'production'\n", libraries.path());
+
+    let mut cluster = Cluster::builder().nodes(1).start();
+    let projects = [
+        ("django", "shop/settings.py", "environment variables: SHOP_DEBUG"),
+        ("rails", "config/application.rb", "config.hosts"),
+        ("laravel", "config/app.php", "APP_DEBUG"),
+    ];
+    for (project, source, advice) in projects {
+        deploy_project(&mut cluster, project, &env)
+            .expect(0)
+            .saying("warning: the app uses the SQLite database \"data/shop.db\"")
+            .saying("warning: debug mode is on")
+            .saying(&format!("warning: the secret key is in {source:?}"))
+            .saying("warning: the app rejects requests for shop.test")
+            .saying("add \"data/uploads\" to [files] dirs")
+            .saying(advice);
+    }
+    let corrected = format!(
+        "[release]\ncheck = true\n[volume]\ndirs = ['data']\n\
+         {env}SHOP_DEBUG = 'no'\nSHOP_HOSTS = 'shop.test'\nSHOP_SECRET_KEY = "
+    );
+    for (project, ..) in projects {
+        assert_clean(deploy_project(&mut cluster, project, &format!("{corrected}'private'")));
+    }
+    let random = deploy_project(&mut cluster, "django", &format!("{corrected}''"));
+    random.expect(1).saying("error: the secret key differs in each process");
+}
