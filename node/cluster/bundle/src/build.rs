@@ -51,11 +51,11 @@ pub enum PlanError {
     NothingDetected,
     #[error("cannot read {path}: {reason}")]
     Unreadable { path: String, reason: String },
-    #[error("{path} is invalid: {reason}")]
+    #[error("{path} is invalid: {reason:.400}")]
     Invalid { path: String, reason: String },
-    #[error("the lock file {path} is broken: {reason}")]
+    #[error("the lock file {path} is broken: {reason:.400}")]
     BrokenLock { path: String, reason: String, regenerate: &'static str },
-    #[error("{path} specifies the unknown {tool} version {text:?}")]
+    #[error("{path} specifies the unknown {tool} version \"{text:.100}\"")]
     UnknownVersion { path: String, tool: &'static str, text: String },
     #[error("no {tool} version satisfies {wanted}")]
     ConflictingVersions { tool: &'static str, wanted: String },

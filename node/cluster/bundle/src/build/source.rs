@@ -11,6 +11,10 @@ use super::PlanError;
 use crate::text;
 
 const MAX_FILE_BYTES: u64 = 32 * 1024 * 1024;
+/// The TOML parser stores every token before it builds the values.
+const MAX_TOML_BYTES: usize = 12 * 1024 * 1024;
+/// Bounds the parsed values of a file, each of which can take over a kilobyte of memory.
+const MAX_DELIMITERS: usize = 500_000;
 const MAX_ENTRIES: usize = 2000;
 
 /// A tree of files. Paths are relative to its root, which is `""`.
@@ -92,6 +96,7 @@ impl dyn Source + '_ {
     /// When the file is unreadable or malformed.
     pub fn json(&self, path: &str) -> Result<Option<Value>, PlanError> {
         let Some(text) = self.text(path)? else { return Ok(None) };
+        check_complexity(path, &text, b"{[,")?;
         let object = serde_json::from_str(&text).map_err(|e| PlanError::invalid(path, e))?;
         Ok(Some(Value::Object(object)))
     }
@@ -102,6 +107,11 @@ impl dyn Source + '_ {
     /// When the file is unreadable or malformed.
     pub fn toml(&self, path: &str) -> Result<Option<Value>, PlanError> {
         let Some(text) = self.text(path)? else { return Ok(None) };
+        if text.len() > MAX_TOML_BYTES {
+            let reason = format!("it exceeds {} MiB", MAX_TOML_BYTES >> 20);
+            return Err(PlanError::Unreadable { path: path.to_owned(), reason });
+        }
+        check_complexity(path, &text, b"{[,.\n")?;
         toml::from_str(&text).map(Some).map_err(|error: toml::de::Error| {
             let offset = error.span().map_or(0, |span| span.start);
             let line = 1 + text.bytes().take(offset).filter(|byte| *byte == b'\n').count();
@@ -117,6 +127,15 @@ impl dyn Source + '_ {
             None => Ok(Some(text)),
         }
     }
+}
+
+fn check_complexity(path: &str, text: &str, delimiters: &[u8]) -> Result<(), PlanError> {
+    let count = |delimiter: &u8| text.matches(char::from(*delimiter)).take(MAX_DELIMITERS).count();
+    if delimiters.iter().map(count).sum::<usize>() < MAX_DELIMITERS {
+        return Ok(());
+    }
+    let reason = format!("it is too large, with {MAX_DELIMITERS} or more delimiters");
+    Err(PlanError::Unreadable { path: path.to_owned(), reason })
 }
 
 /// Reports an invalid file as a lock file that the command `regenerate` rewrites.
@@ -146,4 +165,24 @@ pub(super) fn resolve(directory: &str, path: &str) -> Option<String> {
         }
     }
     Some(parts.join("/"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn oversized_files_get_a_short_refusal() {
+        let values = "{},".repeat(MAX_DELIMITERS / 2);
+        for (path, text) in [
+            ("package.json", format!("{{\"a\": [{values} 0]}}")),
+            ("pyproject.toml", format!("a = [{values}]")),
+            ("package.json", format!("\"{}\"", "a".repeat(5000))),
+        ] {
+            let source = BTreeMap::from([(path, text.as_bytes())]);
+            let error = crate::build::plan_source(&source, None).unwrap_err().to_string();
+            assert!(error.contains(path) && error.len() < 500, "{error}");
+            assert_eq!(error.contains("too large"), text.len() > MAX_DELIMITERS, "{error}");
+        }
+    }
 }
