@@ -15,6 +15,7 @@ mod data_centers;
 mod databases;
 mod db_recover;
 mod deploy;
+mod deploy_env;
 mod dns;
 mod explain;
 mod files;

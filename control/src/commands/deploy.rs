@@ -12,14 +12,12 @@ use rung_proto::api::{Change, ReleaseSource};
 use rung_proto::{Code, Digest, Failure};
 use tokio::sync::watch;
 
+use super::deploy_env::{self, SKIPPED_VARIABLES};
 use crate::args::DeployArguments;
 use crate::client::Client;
 use crate::output::{Exit, Screen, Trouble};
 use crate::render::text::{bytes, clean};
 use crate::{env_file, meter, supersede};
-
-/// Variables that `.env` files often set for development, and that Rung sets for each instance.
-const SKIPPED_VARIABLES: &[&str] = &["PORT", "HOST"];
 
 pub async fn run(
     screen: &Screen,
@@ -46,9 +44,11 @@ pub async fn run(
         show_build_plan(screen, &folder, build)?;
     }
     let bundle = upload(screen, client, file, packed.bytes).await?;
-    let change = match set.filter(|set| !set.is_empty()) {
-        Some(set) => Change::DeployWithEnv { bundle, set },
-        None => Change::Deploy { bundle },
+    let set =
+        deploy_env::complete(screen, client, &packed.manifest, set.unwrap_or_default()).await?;
+    let change = match set.is_empty() {
+        false => Change::DeployWithEnv { bundle, set },
+        true => Change::Deploy { bundle },
     };
     supersede::run(screen, client, &packed.manifest.name, change, Some(source), &options).await
 }

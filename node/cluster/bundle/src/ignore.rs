@@ -11,6 +11,14 @@
 
 use crate::manifest;
 
+mod git;
+
+pub use git::GitIgnore;
+
+/// The line of a `.rungignore` that also excludes what Git ignores.
+pub const INCLUDE_GITIGNORE: &str = "#!include:.gitignore";
+const NAMED_CLASS: &str = "named character classes are not supported";
+
 /// Its name in an app's folder.
 pub const FILE_NAME: &str = ".rungignore";
 const MAX_BYTES: usize = 64 * 1024;
@@ -64,6 +72,7 @@ struct Pattern {
 pub struct IgnoreList {
     always: Vec<Vec<Token>>,
     patterns: Vec<Pattern>,
+    pub(crate) includes_gitignore: bool,
 }
 
 impl IgnoreList {
@@ -72,7 +81,7 @@ impl IgnoreList {
         let simple = |letter| if letter == '*' { Token::Any } else { Token::Letter(letter) };
         let always = ALWAYS.iter().map(|name| name.chars().map(simple).collect()).collect();
         let patterns = DEFAULTS.iter().filter_map(|line| parse_line(line).ok().flatten());
-        Self { always, patterns: patterns.collect() }
+        Self { always, patterns: patterns.collect(), includes_gitignore: false }
     }
 
     /// Adds the patterns of a `.rungignore`.
@@ -89,6 +98,7 @@ impl IgnoreList {
                 return Err(format!("it has more than {MAX_PATTERNS} patterns"));
             }
             self.patterns.extend(parsed);
+            self.includes_gitignore |= line.trim() == INCLUDE_GITIGNORE;
         }
         Ok(self)
     }
@@ -96,24 +106,36 @@ impl IgnoreList {
     /// Whether the entry at this relative path is left out. Parents are asked
     /// about before their children.
     pub fn matches(&self, path: &str, is_directory: bool) -> bool {
+        self.verdict(path, is_directory) == Some(true)
+    }
+
+    /// Like [`Self::matches`], but `None` if no pattern applies.
+    pub(crate) fn verdict(&self, path: &str, is_directory: bool) -> Option<bool> {
         let components: Vec<&str> = path.split('/').collect();
         let name = components[components.len() - 1];
         if self.always.iter().any(|pattern| matches_name(pattern, name)) {
-            return true;
+            return Some(true);
         }
         // Without it there is no app; `*` is not meant for it.
         if path == manifest::FILE_NAME {
-            return false;
+            return Some(false);
         }
-        let last = self.patterns.iter().rev().find(|pattern| {
-            (is_directory || !pattern.directory_only)
-                && match pattern.anchored {
-                    true => matches_path(&pattern.components, &components),
-                    false => matches_path(&pattern.components, &[name]),
-                }
-        });
-        last.is_some_and(|pattern| !pattern.negated)
+        last_match(&self.patterns, &components, is_directory)
     }
+}
+
+/// Whether the last pattern that matches a path excludes it.
+fn last_match(patterns: &[Pattern], path: &[&str], is_directory: bool) -> Option<bool> {
+    let last = patterns.iter().rev().find(|pattern| {
+        (is_directory || !pattern.directory_only)
+            && match (pattern.components.as_slice(), path) {
+                ([Component::Name(tokens)], [.., name]) if !pattern.anchored => {
+                    matches_name(tokens, name)
+                }
+                (components, _) => matches_path(components, path),
+            }
+    });
+    last.map(|pattern| !pattern.negated)
 }
 
 /// Reads a line; `None` if there is no pattern on it.
@@ -157,7 +179,7 @@ fn without_comment(line: &str) -> &str {
     let line = comment.map_or(line, |at| &line[..at]);
     let trimmed = line.trim_end();
     // A blank behind a backslash belongs to the name.
-    let escaped = trimmed.ends_with('\\') && trimmed.len() < line.len();
+    let escaped = trimmed.ends_with('\\') && line[trimmed.len()..].starts_with([' ', '\t']);
     if escaped { &line[..=trimmed.len()] } else { trimmed }
 }
 
@@ -199,7 +221,7 @@ fn class(letters: &mut std::iter::Peekable<std::str::Chars<'_>>) -> Result<Token
         match from {
             ']' if !ranges.is_empty() => return Ok(Token::Class { negated, ranges }),
             '[' if letters.peek() == Some(&':') => {
-                return Err("named character classes are not supported");
+                return Err(NAMED_CLASS);
             }
             '\\' => from = letters.next().ok_or(OPEN)?,
             _ => {}

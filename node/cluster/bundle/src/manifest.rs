@@ -22,6 +22,7 @@ mod image;
 mod limits;
 mod metrics;
 mod proxy;
+mod random;
 mod reader;
 mod redis;
 mod routing;
@@ -108,6 +109,9 @@ pub struct Manifest {
     /// Whether a section has the key `strategy`, which nodes older than format 9 reject.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_strategy_key: bool,
+    /// The lengths of the secrets that `ctl deploy` generates if they are unset.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub env_random: BTreeMap<String, u8>,
     /// Variables that take their value from another variable.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub env_refs: BTreeMap<String, EnvRef>,
@@ -213,6 +217,8 @@ impl Manifest {
             _ if web.service.is_some() || self.services.is_some() || self.ttl_ms.is_some() => 16,
             _ if self.volume.is_some() => Volume::FORMAT,
             _ if self.has_check_or_scheme() => 16,
+            _ if !self.env_random.is_empty() => 16,
+            _ if self.files.as_ref().is_some_and(Files::is_whole_folder) => 16,
             _ if self.db.is_some_and(|db| db.pool.is_some()) => 15,
             _ if self.bucket.as_ref().is_some_and(|it| it.honor_private_acl.is_some()) => 14,
             _ if web.routing.as_ref().is_some_and(|it| it.connections_per_ip.is_some()) => 14,
@@ -409,7 +415,7 @@ fn check_length(length: usize) -> Result<(), ManifestError> {
 /// start without one.
 pub fn parse_manifest(text: &str) -> Result<Manifest, ManifestError> {
     check_length(text.len())?;
-    let raw: RawManifest = toml::from_str(text).map_err(|error| ManifestError {
+    let mut raw: RawManifest = toml::from_str(text).map_err(|error| ManifestError {
         line: error.span().map(|span| line_of(text, span.start)),
         message: error.message().to_owned(),
     })?;
@@ -447,6 +453,7 @@ pub fn parse_manifest(text: &str) -> Result<Manifest, ManifestError> {
         || raw.worker.values().any(|worker| worker.strategy.is_some());
     let web = raw.web.map_or_else(|| Ok(Web::absent()), |web| web::web(reader, web, has_static))?;
     let has_processes = has_background || web.has_processes();
+    let env_random = random::take(reader, &mut raw.env)?;
     let (env, env_refs) = env::env(reader, raw.env)?;
     let metrics = metrics::metrics(text, raw.metrics, raw.db.is_some())?;
     let db = raw.db.map(|db| db_of(&db).map_err(|(offset, message)| at(offset, message)));
@@ -460,6 +467,7 @@ pub fn parse_manifest(text: &str) -> Result<Manifest, ManifestError> {
         aliases,
         web,
         env,
+        env_random,
         env_refs,
         services: raw.services.map(|raw| services::links(reader, &raw)).transpose()?,
         ttl_ms: reader.lifetime(&raw.expires)?,

@@ -11,7 +11,7 @@ use rung_proto::{Code, Digest, Failure};
 
 use crate::archive::{self, ArchiveError, Limits};
 use crate::error_pages::MAX_PAGE_BYTES;
-use crate::ignore::{self, IgnoreList};
+use crate::ignore::{self, GitIgnore, IgnoreList};
 use crate::manifest::{self, Manifest, ManifestError, read_manifest};
 use crate::writer::Writer;
 use crate::{scripts, text};
@@ -125,7 +125,8 @@ pub fn pack_with<W: Write>(
     let manifest = manifest_of(folder, rung_toml)?;
     let ignore = read_ignore_list(folder)?;
     let mut found = Vec::new();
-    collect(folder, "", &ignore, limits, &mut found)?;
+    let mut git = ignore.includes_gitignore.then(|| GitIgnore::open(folder)).transpose()?;
+    collect(folder, "", &ignore, &mut git, limits, &mut found)?;
     for file in excluded {
         // By inode, so that no other name of the file is packed either.
         let Ok(file) = fs::metadata(file) else { continue };
@@ -182,6 +183,8 @@ fn check_static_site(manifest: &Manifest, found: &[Found]) -> Result<(), PackErr
         return Ok(());
     };
     let required = match &files.fallback {
+        Some(page) if files.is_whole_folder() => page.clone(),
+        None if files.is_whole_folder() => return Ok(()),
         Some(page) => format!("{}/{page}", files.dir),
         None if files.path.is_empty() => files.dir.clone(),
         None => return Ok(()),
@@ -240,7 +243,7 @@ fn read_ignore_list(folder: &Path) -> Result<IgnoreList, PackError> {
 }
 
 /// A small file, one byte more than `max` at most; `None` if it is not there.
-fn read_small(path: &Path, max: usize) -> Result<Option<Vec<u8>>, PackError> {
+pub(crate) fn read_small(path: &Path, max: usize) -> Result<Option<Vec<u8>>, PackError> {
     let error = |source| PackError::Read { path: path.to_owned(), source };
     let file = match File::open(path) {
         Ok(file) => file,
@@ -269,6 +272,7 @@ fn collect(
     folder: &Path,
     prefix: &str,
     ignore: &IgnoreList,
+    git: &mut Option<GitIgnore>,
     limits: &Limits,
     found: &mut Vec<Found>,
 ) -> Result<(), PackError> {
@@ -283,7 +287,11 @@ fn collect(
         let path = if prefix.is_empty() { name } else { format!("{prefix}/{name}") };
         let metadata = fs::symlink_metadata(&full).map_err(|e| error(&full, e))?;
         let is_directory = metadata.is_dir();
-        if ignore.matches(&path, is_directory) || (is_directory && is_build_output(&full)) {
+        let is_ignored = match (ignore.verdict(&path, is_directory), git.as_mut()) {
+            (None, Some(git)) => git.excludes(&path, is_directory)?,
+            (verdict, _) => verdict == Some(true),
+        };
+        if is_ignored || (is_directory && is_build_output(&full)) {
             continue;
         }
         archive::check_path(&path)?;
@@ -293,7 +301,7 @@ fn collect(
         let (kind, size) = classify(&path, &full, &metadata)?;
         found.push(Found { path: path.clone(), kind, size });
         if is_directory {
-            collect(folder, &path, ignore, limits, found)?;
+            collect(folder, &path, ignore, git, limits, found)?;
         }
     }
     Ok(())

@@ -33,6 +33,13 @@ pub(super) struct RawFiles {
     fallback_except: Option<Spanned<Vec<String>>>,
 }
 
+impl Files {
+    /// Whether `dir` is the app's folder itself, which needs format 16.
+    pub fn is_whole_folder(&self) -> bool {
+        self.dir == "."
+    }
+}
+
 impl Manifest {
     /// Whether load balancers route requests to the app: it has web processes or static files.
     pub fn has_site(&self) -> bool {
@@ -68,7 +75,8 @@ pub(super) fn files(
     has_processes: bool,
 ) -> Result<Files, ManifestError> {
     let dir = reader.read(&raw.dir, |dir| match dir.trim_end_matches('/') {
-        dir if is_relative(dir) => Ok(dir.to_owned()),
+        "." if has_processes => Err("\".\" would publish the app's code; name a subfolder".into()),
+        dir if dir == "." || is_relative(dir) => Ok(dir.to_owned()),
         _ => Err("expected a folder of the app, such as \"static\" or \"web/public\"".to_owned()),
     })?;
     let path = reader.optional(&raw.path, |path| match path.as_str() {
@@ -153,6 +161,12 @@ mod tests {
             assert_eq!(files(bad).unwrap_err().line, Some(7), "{bad}");
         }
         assert!(files("path = '/'\n[files]\ndirs = ['dist']").is_err());
+    }
+
+    #[test]
+    fn only_a_site_without_processes_may_publish_its_whole_folder() {
+        assert_eq!(read("[static]\ndir = '.'").unwrap().format(), 16);
+        assert!(read(&format!("{WEB}[static]\ndir = '.'")).is_err());
     }
 
     #[test]

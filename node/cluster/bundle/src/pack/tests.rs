@@ -25,7 +25,8 @@ fn names(folder: &Path) -> Vec<String> {
     let target = dir.path().join("x");
     unpack(bytes.as_slice(), &target, &Limits::default()).unwrap();
     let mut found = Vec::new();
-    collect(&target, "", &IgnoreList::standard(), &Limits::default(), &mut found).unwrap();
+    collect(&target, "", &IgnoreList::standard(), &mut None, &Limits::default(), &mut found)
+        .unwrap();
     let mut names: Vec<String> = found.into_iter().map(|found| found.path).collect();
     names.sort();
     names
@@ -157,4 +158,42 @@ fn limits_hold_when_packing() {
     assert!(error.contains("100 bytes"), "{error}");
     let error = pack(Limits { compressed: 10, ..Limits::default() }).to_string();
     assert!(error.contains("10 compressed bytes"), "{error}");
+}
+
+#[test]
+fn an_included_gitignore_packs_what_git_lists() {
+    let repository = tempfile::tempdir().unwrap();
+    let app = repository.path().join("app");
+    let write = |path: &str, text: &str| {
+        fs::create_dir_all(app.join(path).parent().unwrap()).unwrap();
+        fs::write(app.join(path), text).unwrap();
+    };
+    let git = |arguments: &str| {
+        let mut git = std::process::Command::new("git");
+        git.env_clear().env("PATH", std::env::var_os("PATH").unwrap());
+        let output = git.args(arguments.split(' ')).current_dir(&app).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let files = || names(&app).into_iter().filter(|it| app.join(it).is_file()).collect::<Vec<_>>();
+    for path in
+        "dump.sql key db/schema.sql db/old.sql db/key dist/a/kept dist/a/new dist/b".split(' ')
+    {
+        write(path, "");
+    }
+    write("rung.toml", MANIFEST);
+    write("../.gitignore", "*.sql\n/app/key\n.rungignore\n");
+    write(".gitignore", "\u{feff}dist/\r\n[\r\n../x\r\n");
+    write("db/.gitignore", "!/schema.sql\n");
+    git("init -q ..");
+    git("add -f dist/a/kept");
+    assert!(files().contains(&"dump.sql".into()), "existing apps are packed as before");
+
+    write(".rungignore", ignore::INCLUDE_GITIGNORE);
+    let listed = git("ls-files --cached --others --exclude-standard");
+    let mut listed: Vec<_> = listed.lines().collect();
+    listed.sort_unstable();
+    assert_eq!(files(), listed);
+    write(".rungignore", &format!("{}\n!/dist", ignore::INCLUDE_GITIGNORE));
+    assert!(files().contains(&"dist/a/new".into()));
 }

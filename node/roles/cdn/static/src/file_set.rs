@@ -64,6 +64,10 @@ fn list(dir: &Path) -> io::Result<Vec<String>> {
             if name.starts_with('.') && !(depth == 0 && name == WELL_KNOWN && kind.is_dir()) {
                 continue;
             }
+            // A site may be the app's whole folder, whose manifest can contain variables.
+            if depth == 0 && name.starts_with("rung.") && name.ends_with(".toml") {
+                continue;
+            }
             if kind.is_dir() && depth < MAX_DEPTH {
                 folders.push_back((format!("{prefix}{name}/"), depth + 1));
             } else if kind.is_file() && names.len() == MAX_FILES {

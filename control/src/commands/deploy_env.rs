@@ -1,0 +1,80 @@
+//! The variables that a deploy sets: those of `--env-file`, and generated secrets.
+
+use std::collections::BTreeMap;
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use ring::rand::{SecureRandom, SystemRandom};
+use rung_bundle::Manifest;
+use rung_proto::Code;
+use rung_proto::api::EnvName;
+
+use crate::client::Client;
+use crate::output::{Screen, Trouble};
+
+/// Variables that `.env` files often set for development, and that Rung sets for each instance.
+pub const SKIPPED_VARIABLES: &[&str] = &["PORT", "HOST"];
+
+type Variables = BTreeMap<String, String>;
+
+/// Warns about the file's variables, and adds the random ones that the app does not have yet.
+pub async fn complete(
+    screen: &Screen,
+    client: &Client,
+    manifest: &Manifest,
+    mut set: Variables,
+) -> Result<Variables, Trouble> {
+    for (problem, names) in [
+        ("overrides [env] in rung.toml", overriding(manifest, &set)),
+        ("has development values", for_development(&set)),
+    ] {
+        if !names.is_empty() {
+            screen.note(&format!(
+                "warning: --env-file {problem}. To undo that, remove them from the file and run \
+                 `ctl env unset {} {}`",
+                manifest.name,
+                names.join(" ")
+            ));
+        }
+    }
+    if manifest.env_random.keys().all(|name| set.contains_key(name)) {
+        return Ok(set);
+    }
+    let path = format!("/api/v1/apps/{}/env", manifest.name);
+    let stored: Vec<EnvName> = match client.get(&path).await {
+        Err(failure) if failure.code == Code::NotFound => Vec::new(),
+        result => result?,
+    };
+    for (name, length) in &manifest.env_random {
+        if !set.contains_key(name) && stored.iter().all(|it| it.name != *name) {
+            let mut bytes = vec![0; usize::from(*length)];
+            let filled = SystemRandom::new().fill(&mut bytes);
+            filled.map_err(|error| Trouble::internal("cannot generate a secret", error))?;
+            set.insert(name.clone(), URL_SAFE_NO_PAD.encode(&bytes)[..bytes.len()].to_owned());
+            screen.note(&format!("{name} is not set, so it gets a random value"));
+        }
+    }
+    Ok(set)
+}
+
+fn overriding<'a>(manifest: &Manifest, set: &'a Variables) -> Vec<&'a str> {
+    let differs = |(name, value): &(&String, &String)| {
+        manifest.env.get(*name).is_some_and(|own| own != *value)
+            || manifest.env_refs.get(*name).is_some_and(|own| own.from != **name)
+    };
+    set.iter().filter(differs).map(|(name, _)| name.as_str()).collect()
+}
+
+/// The variables that select a development mode, or a server on the developer's machine.
+pub fn for_development(set: &Variables) -> Vec<&str> {
+    let is_for_development = |(name, value): &(&String, &String)| {
+        let value = value.to_ascii_lowercase();
+        let has = |words: &[&str]| value.split(['/', ':', '@']).any(|it| words.contains(&it));
+        match name.rsplit('_').next() {
+            Some("ENV" | "ENVIRONMENT") => has(&["dev", "development", "local", "test"]),
+            Some("DEBUG") => has(&["1", "true", "on", "yes"]),
+            _ => has(&["localhost", "127.0.0.1"]),
+        }
+    };
+    set.iter().filter(is_for_development).map(|(name, _)| name.as_str()).collect()
+}

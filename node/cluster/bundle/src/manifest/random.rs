@@ -1,0 +1,42 @@
+//! `[env] NAME = { random = 64 }`: secrets that the first deploy generates.
+
+use std::collections::BTreeMap;
+
+use super::env::{RawEnv, check_variable};
+use super::{ManifestError, Reader};
+
+/// Removes these variables from `[env]`, and returns their lengths.
+pub(super) fn take(
+    reader: Reader<'_>,
+    raw: &mut RawEnv,
+) -> Result<BTreeMap<String, u8>, ManifestError> {
+    let mut lengths = BTreeMap::new();
+    for (name, value) in raw.iter() {
+        let Some(table) = value.as_table().filter(|it| it.contains_key("random")) else { continue };
+        let length = reader.read(name, |name| {
+            check_variable(name, "")?;
+            match table["random"].as_integer().map(u8::try_from) {
+                Some(Ok(length @ 16..)) if table.len() == 1 => Ok(length),
+                _ => Err("expected only a length from 16 to 255, as in { random = 64 }".to_owned()),
+            }
+        })?;
+        lengths.insert(name.get_ref().clone(), length);
+    }
+    raw.retain(|name, _| !lengths.contains_key(name.get_ref()));
+    Ok(lengths)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_random_variable_needs_a_safe_length_and_format_16() {
+        let read = |line: &str| {
+            crate::parse_manifest(&format!("name = 'a'\n[worker.a]\ncommand = 'a'\n[env]\n{line}"))
+        };
+        let manifest = read("A = { random = 32 }\nB = { from = 'A' }").unwrap();
+        assert_eq!((manifest.env_random["A"], manifest.format()), (32, 16));
+        for bad in ["A = { random = 8 }", "A = { random = 32, from = 'B' }", "PORT.random = 32"] {
+            assert_eq!(read(bad).unwrap_err().line, Some(5), "{bad}");
+        }
+    }
+}
