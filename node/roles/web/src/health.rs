@@ -23,7 +23,10 @@ pub async fn check(address: SocketAddr, host: &str, path: Option<&str>) -> Resul
             .await
             .map_err(|error| format!("cannot connect to {address}: {error}"))?;
         match path {
-            Some(path) => get(stream, host, path).await,
+            Some(path) => match get(stream, host, path).await? {
+                200..=399 => Ok(()),
+                other => Err(format!("GET {path} returned {other}")),
+            },
             None => Ok(()),
         }
     };
@@ -33,7 +36,13 @@ pub async fn check(address: SocketAddr, host: &str, path: Option<&str>) -> Resul
         .unwrap_or_else(|_| Err(format!("no response from {address} within {} s", limit.as_secs())))
 }
 
-async fn get(mut stream: TcpStream, host: &str, path: &str) -> Result<(), String> {
+/// The status of `GET /`, if it arrives in time.
+pub(crate) async fn home_page(address: SocketAddr, host: &str) -> Option<u16> {
+    let status = async { get(TcpStream::connect(address).await.ok()?, host, "/").await.ok() };
+    timeout(rung_sched::stretch(TIMEOUT), status).await.ok()?
+}
+
+async fn get(mut stream: TcpStream, host: &str, path: &str) -> Result<u16, String> {
     let request = format!(
         "GET {path} HTTP/1.1\r\nHost: {host}\r\nUser-Agent: rung-health\r\nAccept: */*\r\nConnection: close\r\n\r\n"
     );
@@ -56,11 +65,7 @@ async fn get(mut stream: TcpStream, host: &str, path: &str) -> Result<(), String
             break;
         }
     }
-    match status {
-        Some(200..=399) => Ok(()),
-        Some(other) => Err(format!("GET {path} returned {other}")),
-        None => Err(format!("GET {path}: the connection closed without a response")),
-    }
+    status.ok_or_else(|| format!("GET {path}: the connection closed without a response"))
 }
 
 /// Reads the final status from the start of an HTTP/1 answer; `None` if more

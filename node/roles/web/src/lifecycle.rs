@@ -101,7 +101,7 @@ pub enum Event {
     Checked(Result<(), String>),
     /// A failed check: it listens on an address that it must not use.
     ForbiddenListener(String),
-    /// A failed check: it listens, but not on its own address.
+    /// A failed check: it listens, but not on its own address, or its home page is broken.
     WrongAddress(String),
     /// The instance is not wanted any longer.
     Drain,

@@ -103,6 +103,9 @@ impl Reconciler {
                 digest: release.digest,
                 layers: release.layers(&self.role.platform),
                 manifest: release.manifest.clone(),
+                // A broken home page stops a deploy, but never a restart or a rollback.
+                checks_home_page: app.current < Some(record.release)
+                    && release.manifest.release.as_ref().is_some_and(|it| it.check == Some(true)),
                 process: record.process.clone(),
                 env,
                 drain: record.drain,
@@ -151,6 +154,7 @@ impl Reconciler {
                     _ => release.layers(&self.role.platform),
                 },
                 manifest: release.manifest.clone(),
+                checks_home_page: false,
                 process: None,
                 env,
                 drain: run.is_canceled,

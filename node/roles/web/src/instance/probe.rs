@@ -28,6 +28,10 @@ pub(super) enum CheckError {
     Http2(#[from] health_h2c::Unhealthy),
     #[error("{0}")]
     Listener(ListenerError),
+    #[error("GET / returned {0}; fix the app, or name another path in `[web] health`")]
+    HomePage(u16),
+    #[error("GET / got no response; fix the app, or name another path in `[web] health`")]
+    NoHomePage,
     /// It is filling the disk, and is killed at once.
     #[error("{0}")]
     DiskUsage(String),
@@ -50,6 +54,7 @@ impl CheckError {
             Self::Listener(problem @ ListenerError::Elsewhere { .. }) => {
                 Event::WrongAddress(explain(problem))
             }
+            Self::HomePage(_) => Event::WrongAddress(self.to_string()),
             _ => Event::Checked(Err(self.to_string())),
         }
     }
@@ -62,6 +67,8 @@ pub(super) struct Check {
     /// `None` for a worker.
     pub address: Option<SocketAddr>,
     pub is_serving: bool,
+    /// Whether to request the home page too.
+    pub home_page: bool,
     /// Whether to inspect its listeners and its disk usage too.
     pub inspect: bool,
     pub listeners: Arc<Listeners>,
@@ -83,7 +90,11 @@ impl Check {
         let web = &spec.manifest.web;
         let public = web.allow_public_listen;
         let own_sockets = move || procfs::socket_inodes(&family.processes());
-        match check_health(address, &spec.manifest).await {
+        let health = check_health(address, &spec.manifest).await;
+        if health.is_ok() && self.home_page {
+            check_home_page(address, &spec.manifest).await?;
+        }
+        match health {
             Ok(()) if self.inspect => {
                 let error =
                     off_thread(move || listeners.check(own_sockets(), address, public).err());
@@ -115,6 +126,18 @@ async fn check_health(address: SocketAddr, manifest: &Manifest) -> Result<(), Ch
         }
     };
     Ok(Box::pin(health_h2c::check(address, host, probe)).await?)
+}
+
+/// An open port proves little: many servers bind it before they load the app.
+async fn check_home_page(address: SocketAddr, manifest: &Manifest) -> Result<(), CheckError> {
+    if manifest.web.health.is_some() || manifest.web.is_h2c() || manifest.domain.is_empty() {
+        return Ok(());
+    }
+    match health::home_page(address, &manifest.domain).await {
+        Some(status @ 500..) => Err(CheckError::HomePage(status)),
+        Some(_) => Ok(()),
+        None => Err(CheckError::NoHomePage),
+    }
 }
 
 /// Waits for the first process to exit, and describes how it did.

@@ -21,6 +21,8 @@ pub struct InstanceSpec {
     /// node's platform.
     pub layers: Vec<Digest>,
     pub manifest: Manifest,
+    /// Whether `GET /` must return no server error before the instance first serves.
+    pub checks_home_page: bool,
     /// The name of the worker; `None` for a web process.
     pub process: Option<String>,
     /// The app's variables and secrets. They override those in the manifest.

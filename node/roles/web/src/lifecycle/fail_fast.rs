@@ -7,7 +7,7 @@ use super::{Action, Lifecycle, Millis, Phase, Then, millis};
 const MAX_CRASHES: u32 = 2;
 
 impl Lifecycle {
-    fn fails_fast(&self) -> bool {
+    pub(crate) fn fails_fast(&self) -> bool {
         self.policy.fail_fast && !self.was_healthy
     }
 

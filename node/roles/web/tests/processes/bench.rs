@@ -129,6 +129,7 @@ impl Bench {
             run: None,
             volume: None,
             manifest: parse_manifest(manifest).unwrap(),
+            checks_home_page: false,
             process: None,
             env: BTreeMap::from([("SECRET".into(), "s3cret".into())]),
             drain: false,

@@ -21,6 +21,7 @@ fn deploy(bench: &Bench, id: u64, folder: &Path) -> InstanceSpec {
         run: None,
         volume: None,
         manifest: packed.manifest,
+        checks_home_page: false,
         process: None,
         env: Default::default(),
         drain: false,
