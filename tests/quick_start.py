@@ -122,15 +122,12 @@ class Pages(unittest.TestCase):
         self.terminal.run("ctl top 2>&1 | grep unreachable")
 
     def init_django_project(self, command):
-        """Runs `ctl init` in a new project, and makes the change that it asks for."""
+        """Runs `ctl init` in a new project, and makes its build work offline."""
         project, wheels = self.folder / "shop", self.folder / "wheels"
         shutil.copytree(CLIENTS / "wheels", wheels)
         self.terminal.run(f"{CLIENTS}/python/bin/python -m django startproject shop && cd shop")
-        (project / "requirements.txt").write_text("Django\ngunicorn\npsycopg[binary]\ndj-database-url")
+        (project / "requirements.txt").write_text("Django\ngunicorn\npsycopg[binary]")
         (project / ".env").write_text("SECRET_KEY=only-for-tests\n")
-        with (project / "shop/settings.py").open("a") as file:
-            file.write("import dj_database_url\nDATABASES = {'default': dj_database_url.config()}\n")
-            file.write("ALLOWED_HOSTS = ['*']\nSTATIC_ROOT = BASE_DIR / 'static'\n")
         self.terminal.run(command)
         manifest = project / "rung.toml"
         before, _, after = manifest.read_text().partition("\n[env]\n")

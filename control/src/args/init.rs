@@ -6,8 +6,8 @@ use clap::Args;
 
 #[derive(Args, Debug)]
 #[command(
-    after_help = "Reads a Procfile and recognizes Django, Flask, FastAPI, Rails, Node.js, PHP, Go and\n\
-    Rust. Needs no node, and never overwrites a file.\n\n\
+    after_help = "Reads a Procfile and recognizes Django, Flask, FastAPI, Rails, Node.js, PHP, Java,\n\
+    Go, Rust, front ends and static sites. Needs no node, and never overwrites a file.\n\n\
     Examples:\n  \
     ctl init\n  \
     ctl init ~/src/shop --name shop --domain shop.example.org"

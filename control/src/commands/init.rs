@@ -1,11 +1,17 @@
 //! `ctl init`: writes `rung.toml` and `.rungignore` from what a folder contains.
 
 mod config;
+mod django;
 mod frameworks;
+mod node;
 mod procfile;
+mod project;
 mod python;
+mod sites;
+mod storage;
 #[cfg(test)]
 mod tests;
+mod variables;
 
 use std::fs::OpenOptions;
 use std::io::{self, Write};
@@ -16,7 +22,9 @@ use rung_bundle::{check_name, ignore, parse_manifest};
 use rung_proto::{Code, Failure};
 use serde::Serialize;
 
-use self::config::Config;
+use self::config::{Build, Config};
+use self::project::{JAVASCRIPT, PYTHON, Pattern, Project, split};
+use super::deploy_env;
 use crate::args::InitArguments;
 use crate::output::{Exit, Screen, Trouble};
 
@@ -26,9 +34,9 @@ const MANIFEST: &str = "rung.toml";
 struct Report {
     name: String,
     detected: Vec<&'static str>,
-    created: Vec<&'static str>,
+    created: Vec<String>,
     /// Files that already existed.
-    unchanged: Vec<&'static str>,
+    unchanged: Vec<String>,
     /// What the user must decide or change before deploying.
     notes: Vec<String>,
     next: Vec<String>,
@@ -52,11 +60,25 @@ fn init(arguments: &InitArguments) -> Result<Report, Failure> {
     check_name(&name).map_err(|why| {
         Failure::new(Code::Usage, "the app's name is invalid").because(why).next("set --name")
     })?;
-    let mut config = detect(source, &domain).map_err(|error| {
+    let project = Project::read(&folder, source)?;
+    let mut config = detect(&project, &domain).map_err(|error| {
         let advice = "correct that file and run `ctl init` again";
         Failure::new(Code::Usage, "the app cannot be inspected").because(error).next(advice)
     })?;
-    let manifest = config.manifest(&name, &domain);
+    if !config.is_runnable() {
+        let apps = nested_apps(&project);
+        if let ([directory], false) = (apps.as_slice(), source.has(MANIFEST)) {
+            let folder = arguments.folder.join(directory);
+            let mut report =
+                init(&InitArguments { folder, name: Some(name), domain: Some(domain) })?;
+            for path in report.created.iter_mut().chain(&mut report.unchanged) {
+                *path = format!("{directory}/{path}");
+            }
+            return Ok(report);
+        }
+        explain_missing_command(&project, &apps, &mut config);
+    }
+    let manifest = config.manifest(&name);
     parse_manifest(&manifest).map_err(|error| {
         Failure::new(Code::Usage, "the generated rung.toml would be invalid")
             .because(error.message)
@@ -64,17 +86,35 @@ fn init(arguments: &InitArguments) -> Result<Report, Failure> {
     })?;
 
     let mut report = Report { name, ..Report::default() };
-    if !report.create(&folder, MANIFEST, &manifest)? {
+    let is_new_app = report.create(&folder, MANIFEST, &manifest)?;
+    if is_new_app {
+        for (path, text) in &config.files {
+            report.create(&folder, path, text)?;
+        }
+    } else {
         // The existing manifest decides whether installed dependencies must be uploaded.
         let existing = source.text(MANIFEST).ok().flatten().and_then(|t| parse_manifest(&t).ok());
-        config.build = existing.as_ref().is_some_and(|manifest| manifest.build.is_some());
+        let builds = existing.as_ref().is_some_and(|manifest| manifest.build.is_some());
+        config.build = if builds { Build::Detected } else { Build::None };
+        config.ignore.retain(|pattern| pattern != "node_modules");
         config.notes.clear();
         report.name = existing.map_or(report.name, |manifest| manifest.name);
     }
-    if !report.create(&folder, ignore::FILE_NAME, &config.ignore_file(source))? {
-        config.note("Check that .rungignore excludes secrets and installed dependencies.");
+    if !report.create(&folder, ignore::FILE_NAME, &config.ignore_file(source, is_new_app))? {
+        config.note(format!(
+            "Check that .rungignore excludes secrets and installed dependencies. The line\n\
+             `{}` in it excludes what Git ignores.",
+            ignore::INCLUDE_GITIGNORE
+        ));
+    } else if is_new_app && !project.ignored.is_empty() {
+        let paths: Vec<_> = project.ignored.iter().map(String::as_str).collect();
+        config.note(format!(
+            "What .gitignore excludes is not uploaded: {}.\n\
+             If the app needs such a file, add `!/PATH` to .rungignore.",
+            some_of(&paths)
+        ));
     }
-    let secrets = if source.has(".env") && !config.commits_env_file {
+    let secrets = if suggests_env_file(&project, &folder, &mut config) {
         format!(" --env-file {}", shell_word(&arguments.folder.join(".env").to_string_lossy()))
     } else {
         String::new()
@@ -85,48 +125,107 @@ fn init(arguments: &InitArguments) -> Result<Report, Failure> {
     Ok(Report { detected: config.detected, notes: config.notes, ..report })
 }
 
-/// Dependency files, and the libraries in them that store uploads in a bucket.
-const S3_LIBRARIES: [(&str, &str); 3] = [
-    ("Gemfile.lock", "aws-sdk-s3"),
-    ("composer.json", "flysystem-aws-s3"),
-    ("package.json", "@aws-sdk/client-s3"),
-];
-
-fn detect(source: &dyn Source, domain: &str) -> Result<Config, PlanError> {
-    let mut config = Config::default();
+fn detect(project: &Project, domain: &str) -> Result<Config, PlanError> {
+    let (source, mut config) = (project.source, Config::new(domain));
     // The first to find a web process wins. Node.js comes last, since other apps use it for assets.
-    python::detect(source, domain, &mut config)?;
-    frameworks::ruby(source, &mut config)?;
-    frameworks::php(source, domain, &mut config)?;
+    python::detect(project, &mut config)?;
+    frameworks::ruby(project, &mut config)?;
+    frameworks::php(project, &mut config)?;
+    frameworks::java(project, &mut config);
     frameworks::go(source, &mut config)?;
     frameworks::rust(source, &mut config)?;
-    frameworks::node(source, &mut config)?;
+    node::detect(project, &mut config)?;
     procfile::apply(source, &mut config)?;
-    config.bucket |= S3_LIBRARIES.iter().any(|(file, library)| {
-        source.text(file).ok().flatten().is_some_and(|text| text.contains(library))
-    });
-    for example in [".env.example", ".env.sample"] {
-        config.map_variables(&source.text(example).ok().flatten().unwrap_or_default());
+    if !config.is_runnable() {
+        sites::plain(project, &mut config);
     }
-    match plan_source(source, None) {
-        Ok(_) => config.build = true,
-        Err(PlanError::NothingDetected) => {}
-        Err(error) => {
-            config.build = true;
-            config.note(format!("The build will fail: {error}; {}.", error.advice()));
+    if !config.is_static_site() {
+        if config.language.is_empty() && project.has("Procfile") {
+            config.language = if project.code(PYTHON).is_empty() { JAVASCRIPT } else { PYTHON };
+        }
+        storage::detect(project, &mut config);
+        variables::apply(project, &mut config);
+    }
+    if config.build == Build::Detected {
+        match plan_source(source, None) {
+            Err(PlanError::NothingDetected) if config.files.is_empty() => {
+                config.build = Build::None
+            }
+            Ok(_) | Err(PlanError::NothingDetected) => {}
+            Err(error) => config.note(format!("The build will fail: {error}; {}.", error.advice())),
         }
     }
-    if config.web.is_none() && config.workers.is_empty() {
-        config.serve("echo 'Set [web] command in rung.toml' >&2; exit 1");
-        config
-            .note("No start command was found. Set [web] command; it must listen on $HOST:$PORT.");
+    if project.has("Dockerfile") || project.has("Containerfile") {
+        config.note(
+            "Rung does not build Dockerfiles. To use this one, build and push the image, and run\n\
+             `ctl deploy --image IMAGE` without [build] and [web] command.",
+        );
+    }
+    let clients = project.paths(r"^(client|frontend|front-end|ui)/package\.json$");
+    if let Some(path) = clients.first().filter(|_| config.is_runnable()) {
+        let directory = split(path).0;
+        config.note(format!("Unless the build script covers {directory}, deploy it separately: `ctl init {directory}`."));
     }
     Ok(config)
 }
 
+/// The outermost subdirectories that look like apps.
+fn nested_apps<'a>(project: &'a Project) -> Vec<&'a str> {
+    let markers = r"/(package\.json|requirements\.txt|pyproject\.toml|Pipfile|(manage|app)\.py|composer\.json|Gemfile|index\.(php|html))$";
+    let parts = Pattern::new(r"(^|/)(templates|views|examples?)(/|$)");
+    let mut apps: Vec<&str> = Vec::new();
+    for directory in project.paths(markers).into_iter().map(|path| split(path).0).take(100) {
+        if !parts.is_in(directory) && !apps.iter().any(|it| Path::new(directory).starts_with(it)) {
+            apps.push(directory);
+        }
+    }
+    apps
+}
+
+fn explain_missing_command(project: &Project, apps: &[&str], config: &mut Config) {
+    config.serve("echo 'Set [web] command in rung.toml' >&2; exit 1");
+    config.note("No start command was found. Set [web] command; it must listen on $HOST:$PORT.");
+    if !apps.is_empty() {
+        config
+            .note(format!("Run `ctl init DIR` for each app in a subdirectory: {}.", some_of(apps)));
+    } else if !project.paths(r"^[^/]+\.html?$").is_empty() {
+        config.note("For a static site, name its home page index.html, delete rung.toml, and run `ctl init` again.");
+    }
+}
+
+/// Whether `.env` has secrets that the deploy should pass, and nothing that is for development.
+fn suggests_env_file(project: &Project, folder: &Path, config: &mut Config) -> bool {
+    let path = folder.join(".env");
+    let is_uploaded = config.commits_env_file && project.has(".env");
+    if !path.is_file() {
+        return false;
+    }
+    let problem = match crate::env_file::read(&path, deploy_env::SKIPPED_VARIABLES) {
+        Ok(variables) => match deploy_env::for_development(&variables.set).as_slice() {
+            [] => return !is_uploaded,
+            names => format!("has development values ({})", some_of(names)),
+        },
+        Err(_) if is_uploaded => return false,
+        Err(_) => "is not valid for --env-file".to_owned(),
+    };
+    config.note(format!(
+        ".env {problem}.\n\
+         Put production values in another file, and pass that with `ctl deploy --env-file`."
+    ));
+    false
+}
+
+/// The start of a list.
+fn some_of(names: &[&str]) -> String {
+    match names.split_at_checked(5) {
+        Some((first, rest @ [_, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
+        _ => names.join(", "),
+    }
+}
+
 impl Report {
     /// Writes a file unless it exists. Returns whether it did.
-    fn create(&mut self, folder: &Path, name: &'static str, text: &str) -> Result<bool, Failure> {
+    fn create(&mut self, folder: &Path, name: &str, text: &str) -> Result<bool, Failure> {
         let path = folder.join(name);
         let file = OpenOptions::new().write(true).create_new(true).open(&path);
         let written = file.and_then(|mut file| {
@@ -134,15 +233,17 @@ impl Report {
             file.write_all(text.as_bytes()).inspect_err(|_| _ = std::fs::remove_file(&path))
         });
         match written {
-            Ok(()) => self.created.push(name),
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => self.unchanged.push(name),
+            Ok(()) => self.created.push(name.into()),
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+                self.unchanged.push(name.into())
+            }
             Err(error) => {
                 return Err(Failure::new(Code::Usage, format!("cannot write {}", path.display()))
                     .because(error)
                     .next("check the directory's permissions and free space"));
             }
         }
-        Ok(self.created.contains(&name))
+        Ok(self.created.iter().any(|it| it == name))
     }
 }
 

@@ -201,3 +201,45 @@ fn a_release_brings_its_runtime_package_manager_and_public_variables() {
     let page = response.text();
     assert!(page.contains(" 8.1.") && page.ends_with(" 67108864"), "{page}");
 }
+
+#[test]
+#[ignore = "long"]
+fn a_folder_of_pages_is_served_without_its_private_files() {
+    let mut cluster = Cluster::builder().nodes(1).start();
+    let files = [("index.html", "hello from pages"), ("dump.sql", ""), (".gitignore", "*.sql")];
+    let folder = init(&mut cluster, "pages", &files);
+    deploy(&cluster, &folder).expect(0);
+    expect_greeting(&cluster, "pages");
+    for path in ["/dump.sql", "/rung.toml", "/.gitignore"] {
+        assert_eq!(http::get(cluster.http("n1"), "pages.test", path).unwrap().status, 404);
+    }
+}
+
+#[test]
+#[ignore = "long"]
+fn a_generated_secret_is_retained_and_a_broken_home_page_stops_the_deploy() {
+    if !has_tools(&["node", "npm"]) {
+        return;
+    }
+    let server = "require('http').createServer((_, response) => {
+            response.statusCode = process.env.NODE_ENV == 'production' ? 200 : 500;
+            response.end('hello from keyed ' + process.env.SESSION_SECRET);
+        }).listen(process.env.PORT, process.env.HOST);";
+    let files = [("package.json", "{}"), ("server.js", server), (".env", "NODE_ENV=development")];
+    let mut cluster = Cluster::builder().nodes(1).start();
+    let folder = init(&mut cluster, "keyed", &files);
+    let page = || {
+        expect_greeting(&cluster, "keyed");
+        http::get(cluster.http("n1"), "keyed.test", "/").unwrap().text()
+    };
+    deploy(&cluster, &folder).expect(0);
+    let first = page();
+    assert_eq!(first.len(), "hello from keyed ".len() + 64);
+
+    let arguments = ["deploy", &folder, "--env-file", &format!("{folder}/.env")];
+    fs::write(Path::new(&folder).join("changed"), "").unwrap();
+    let failed = run(&mut cluster.ctl_command("n1", &arguments), TIMEOUT);
+    assert_ne!(failed.saying("overrides [env]").saying("GET / returned 500").code, 0);
+    deploy(&cluster, &folder).expect(0);
+    assert_eq!(page(), first);
+}

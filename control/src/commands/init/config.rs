@@ -1,33 +1,43 @@
-//! What `ctl init` has found out, and the two files that it writes from that.
+//! What `ctl init` has found out, and the manifest and ignore file that follow from it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use rung_bundle::build::Source;
+use rung_bundle::ignore::INCLUDE_GITIGNORE;
 
-/// Suffixes of the variables that apps use in place of a database URL, with the URL's parts.
-const DATABASE_PARTS: [(&str, &str); 8] = [
-    ("HOST", "host"),
-    ("PORT", "port"),
-    ("NAME", "name"),
-    ("DATABASE", "name"),
-    ("DB", "name"),
-    ("USER", "user"),
-    ("USERNAME", "user"),
-    ("PASSWORD", "password"),
-];
+use super::project::{contains, find};
 
 #[derive(Default)]
 pub struct Config {
+    pub domain: String,
     pub detected: Vec<&'static str>,
-    pub build: bool,
+    /// The file suffixes of the server's code.
+    pub language: &'static [&'static str],
+    /// The production dependencies; for Python, the words in their names.
+    pub packages: BTreeSet<String>,
+    /// Variables that the app reads outside its code.
+    pub variables: BTreeSet<String>,
+    /// More files to create, by path.
+    pub files: BTreeMap<String, String>,
+    pub build: Build,
+    /// The directory in which the web command runs the app.
+    pub working_directory: String,
+    pub port: Option<u16>,
     pub web: Option<Web>,
     pub release: Option<String>,
     /// Commands by worker name.
     pub workers: BTreeMap<String, String>,
     pub postgres: bool,
     pub bucket: bool,
-    /// The directory and URL path of `[static]`.
-    pub static_files: Option<(String, String)>,
+    pub redis: bool,
+    /// The scheme that the app needs in its database URL.
+    pub database_scheme: Option<&'static str>,
+    /// Whether a framework's conventions have decided the database and the upload directory.
+    pub has_framework_storage: bool,
+    pub sqlite_files: BTreeSet<String>,
+    pub volume: BTreeSet<String>,
+    pub uploads: BTreeSet<String>,
+    pub static_files: Option<StaticFiles>,
     /// Values in TOML syntax.
     env: BTreeMap<String, String>,
     /// Patterns for `.rungignore`.
@@ -46,7 +56,68 @@ pub enum Web {
     DocumentRoot(String),
 }
 
+#[derive(Default, PartialEq, Eq)]
+pub enum Build {
+    None,
+    #[default]
+    Detected,
+    Command(String),
+}
+
+pub struct StaticFiles {
+    dir: String,
+    path: String,
+    fallback: Option<String>,
+    /// Whether these files are the whole app.
+    pub is_site: bool,
+}
+
+impl StaticFiles {
+    pub fn assets(dir: &str, path: &str) -> Self {
+        Self { dir: dir.to_owned(), path: path.to_owned(), fallback: None, is_site: false }
+    }
+
+    pub fn site(dir: &str, path: &str, fallback: Option<&str>) -> Self {
+        Self { fallback: fallback.map(str::to_owned), is_site: true, ..Self::assets(dir, path) }
+    }
+}
+
 impl Config {
+    pub fn new(domain: &str) -> Self {
+        Self { domain: domain.to_owned(), ..Self::default() }
+    }
+
+    /// Whether the app depends on any of these space-separated packages.
+    pub fn uses(&self, packages: &str) -> bool {
+        packages.split(' ').any(|name| self.packages.contains(name))
+    }
+
+    pub fn is_static_site(&self) -> bool {
+        self.static_files.as_ref().is_some_and(|files| files.is_site)
+    }
+
+    pub fn is_runnable(&self) -> bool {
+        self.web.is_some() || !self.workers.is_empty() || self.is_static_site()
+    }
+
+    /// Has the node redirect a server whose `code` ignores `$PORT` or `$HOST`.
+    pub fn listen_as_in(&mut self, code: &str) {
+        let fixed = find(
+            r"(?i)(?:listen\(|port`?(?:: number)? *[=:,])(?:.*(?:\|\||\?\?))?\s*`?(\d{2,5})\b",
+            code,
+        );
+        if !contains(r"env[\w.(\[]*`?PORT\b|\bPORT\b.*= *process\.env\b[^.]", code) {
+            self.port = fixed.and_then(|port| port.parse().ok()).filter(|port| *port > 0);
+        } else if let Some(Web::Command(command)) = &mut self.web
+            && contains(r"`(localhost|127\.0\.0\.1)`", code)
+            && !contains(r"env[\w.(\[]*`?HOST\b", code)
+        {
+            // On localhost, only a fixed port is redirected.
+            command.insert_str(0, "export PORT=3000 && ");
+            self.port = Some(3000);
+        }
+    }
+
     /// Sets the web command, unless an earlier detector has.
     pub fn serve(&mut self, command: impl Into<String>) {
         self.web.get_or_insert(Web::Command(command.into()));
@@ -63,56 +134,74 @@ impl Config {
         self.env.insert(name.to_owned(), string(value));
     }
 
-    /// Maps Rung's URLs to the variable names that occur in `text`.
-    pub fn map_variables(&mut self, text: &str) {
-        let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-        for word in words.collect::<BTreeSet<_>>() {
-            let prefixes = ["DB_", "DATABASE_", "POSTGRES_", "PG"];
-            let suffix = prefixes.iter().find_map(|prefix| word.strip_prefix(prefix));
-            let part = DATABASE_PARTS.iter().find(|(name, _)| Some(*name) == suffix);
-            let is_broker = ["CELERY_BROKER_URL", "BROKER_URL", "AMQP_URL"].contains(&word);
-            if let Some((_, part)) = part.filter(|_| self.postgres) {
-                let value = format!("{{ from = \"DATABASE_URL\", part = \"{part}\" }}");
-                self.env.insert(word.to_owned(), value);
-            } else if is_broker && !self.workers.is_empty() {
-                self.env.insert(word.to_owned(), "{ from = \"QUEUE_URL\" }".into());
-            } else if word == "REDIS_URL" {
-                self.note("The app may read REDIS_URL. Add [redis] to provide it.");
-            }
-        }
+    pub fn has_variable(&self, name: &str) -> bool {
+        self.env.contains_key(name)
     }
 
-    pub fn manifest(&self, name: &str, domain: &str) -> String {
+    /// Takes a value from another variable. `option` is a key such as `part`, with its value.
+    pub fn refer(&mut self, name: &str, from: &str, option: Option<(&str, &str)>) {
+        let option =
+            option.map(|(key, value)| format!(", {key} = \"{value}\"")).unwrap_or_default();
+        self.env.insert(name.to_owned(), format!("{{ from = \"{from}\"{option} }}"));
+    }
+
+    /// Has the first deploy generate a secret.
+    pub fn generate(&mut self, name: &str, length: u32) {
+        self.env.insert(name.to_owned(), format!("{{ random = {length} }}"));
+    }
+
+    pub fn manifest(&self, name: &str) -> String {
         let mut sections = vec![format!("name = {}", string(name))];
-        if self.web.is_some() {
-            sections[0] += &format!("\ndomain = {}", string(domain));
+        if self.web.is_some() || self.is_static_site() {
+            sections[0] += &format!("\ndomain = {}", string(&self.domain));
         }
-        if self.build {
-            sections.push("# Installs dependencies and builds on a node.\n[build]".into());
+        let build = "# Installs dependencies and builds on a node.\n[build]";
+        match &self.build {
+            Build::None => {}
+            Build::Detected => sections.push(build.into()),
+            Build::Command(command) => {
+                sections.push(format!("{build}{}", key("command", Some(command))))
+            }
         }
-        sections.extend(self.release.iter().map(|command| {
-            let comment = "# Runs once per deploy, before the new processes start.";
-            format!("{comment}\n[release]\ncommand = {}", string(command))
-        }));
-        sections.extend(self.web.iter().map(|web| match web {
-            Web::Command(command) => {
+        if self.web.is_some() || self.release.is_some() {
+            let comment = "# Runs once per deploy. `check` stops a release that is misconfigured.";
+            let command = key("command", self.release.as_ref());
+            sections.push(format!("{comment}\n[release]{command}\ncheck = true"));
+        }
+        sections.extend(self.web.iter().map(|web| match (web, self.port) {
+            (Web::Command(command), Some(port)) => {
+                format!("[web]\ncommand = {}\nport = {port}", string(command))
+            }
+            (Web::Command(command), None) => {
                 format!("# Must listen on $HOST:$PORT.\n[web]\ncommand = {}", string(command))
             }
-            Web::DocumentRoot(root) => {
-                format!("# Served by the node's PHP.\n[web]\ndocument_root = {}", string(root))
+            (Web::DocumentRoot(root), _) => {
+                format!("# Served by php-fpm.\n[web]\ndocument_root = {}", string(root))
             }
         }));
         sections.extend(self.workers.iter().map(|(name, command)| worker(name, command)));
         if self.postgres {
             sections.push("# Provides DATABASE_URL.\n[db]\nengine = \"postgres\"".into());
         }
-        if self.bucket {
-            let comment = "# Provides an S3 bucket. Uploads with a private ACL are never public.";
-            sections.push(format!("{comment}\n[files]\nhonor_private_acl = true"));
+        if self.redis {
+            sections.push("# Provides REDIS_URL.\n[redis]".into());
         }
-        sections.extend(self.static_files.iter().map(|(dir, path)| {
-            let comment = "# Served by the load balancers.";
-            format!("{comment}\n[static]\ndir = {}\npath = {}", string(dir), string(path))
+        if self.bucket || !self.uploads.is_empty() {
+            let comment = "# Replicated storage for uploads: an S3 bucket, and shared directories.";
+            let acl = if self.bucket { "\nhonor_private_acl = true" } else { "" };
+            sections.push(format!("{comment}\n[files]{}{acl}", dirs(&self.uploads)));
+        }
+        if !self.volume.is_empty() {
+            let comment = "# Retained across deploys on one node's disk. Not replicated.";
+            sections.push(format!("{comment}\n[volume]{}", dirs(&self.volume)));
+        }
+        sections.extend(self.static_files.iter().map(|files| {
+            let keys = [
+                key("dir", Some(&files.dir)),
+                key("path", Some(&files.path)),
+                key("fallback", files.fallback.as_ref()),
+            ];
+            format!("# Served by the load balancers.\n[static]{}", keys.concat())
         }));
         if !self.env.is_empty() {
             let lines = self.env.iter().map(|(name, value)| format!("\n{name} = {value}"));
@@ -122,7 +211,7 @@ impl Config {
         sections.join("\n\n") + "\n"
     }
 
-    pub fn ignore_file(&self, source: &dyn Source) -> String {
+    pub fn ignore_file(&self, source: &dyn Source, is_new_app: bool) -> String {
         let secrets =
             if self.commits_env_file { ".env.local\n.env.*.local" } else { ".env\n.env.*" };
         let mut text = format!(
@@ -130,13 +219,20 @@ impl Config {
              # Secrets and local data\n{secrets}\n*.sqlite\n*.sqlite3\n*.sqlite3-*\n*.log\n"
         );
         text.extend(self.ignore.iter().map(|pattern| format!("{pattern}\n")));
-        if self.build {
+        if self.build != Build::None {
             text += "\n# Recreated by the build\n.venv\nnode_modules\n/.gems\n";
             let is_plain = |name: &String| super::shell_word(name) == *name && name != ".venv";
             let names = source.list("").into_iter().filter(is_plain);
             let environments = names.filter(|name| source.has(&format!("{name}/pyvenv.cfg")));
             text.extend(environments.map(|name| format!("/{name}\n")));
             text.extend(self.build_outputs.iter().map(|pattern| format!("{pattern}\n")));
+        }
+        // An existing app may depend on files that Git ignores, such as a local build.
+        if is_new_app {
+            text +=
+                "\n# The next line also excludes what Git ignores. `!/PATH` makes an exception.\n";
+            text += &format!("{INCLUDE_GITIGNORE}\n");
+            text.extend(self.files.keys().map(|path| format!("!/{path}\n")));
         }
         text
     }
@@ -153,6 +249,18 @@ fn worker(name: &str, command: &str) -> String {
         section += "\nstrategy = \"replace\"";
     }
     section
+}
+
+/// An optional line of a section.
+fn key(name: &str, value: Option<&String>) -> String {
+    value.map(|value| format!("\n{name} = {}", string(value))).unwrap_or_default()
+}
+
+/// The line `dirs`, without directories that lie in another one.
+fn dirs(all: &BTreeSet<String>) -> String {
+    let is_nested = |dir: &str| all.iter().any(|parent| dir.starts_with(&format!("{parent}/")));
+    let names: Vec<_> = all.iter().filter(|dir| !is_nested(dir)).map(|dir| string(dir)).collect();
+    if names.is_empty() { String::new() } else { format!("\ndirs = [{}]", names.join(", ")) }
 }
 
 /// A TOML string. TOML accepts the escapes that JSON encoders produce.

@@ -1,29 +1,27 @@
-//! Recognizes Ruby, PHP, Node.js, Go and Rust apps.
+//! Recognizes Ruby, PHP, Java, Go and Rust apps.
 
 use rung_bundle::build::{PlanError, Source};
 
-use super::config::{Config, Web};
+use super::config::{Build, Config, StaticFiles, Web};
+use super::project::{PHP, Pattern, Project, contains};
 use super::shell_word;
 
-pub fn ruby(source: &dyn Source, config: &mut Config) -> Result<(), PlanError> {
+pub fn ruby(project: &Project, config: &mut Config) -> Result<(), PlanError> {
+    let source = project.source;
     let Some(gemfile) = source.text("Gemfile")? else { return Ok(()) };
-    let uses = |gem: &str| {
-        let mut lines = gemfile.lines().filter(|line| line.trim_start().starts_with("gem"));
-        lines.any(|line| line.split(['"', '\'']).nth(1) == Some(gem))
-    };
-    config.postgres |= uses("pg");
+    config
+        .packages
+        .extend(Pattern::new(r"^[ \t]*gem[ (]*`([\w-]+)").all(&gemfile).map(str::to_owned));
+    config.postgres |= config.uses("pg");
     config.build_outputs.extend(["/.bundle".into(), "/vendor/bundle".into()]);
     if source.has("config/application.rb") {
-        rails(source, config)?;
-        if uses("sidekiq") {
-            config.note("Sidekiq needs [redis], which provides REDIS_URL, and a [worker.NAME].");
-        }
+        rails(project, &gemfile, config);
         return Ok(());
     }
     config.detected.push("Ruby");
     if source.has("config.ru") {
         config.set("RACK_ENV", "production");
-        config.serve(if uses("puma") {
+        config.serve(if config.uses("puma") {
             "bundle exec puma --bind tcp://$HOST:$PORT"
         } else {
             "bundle exec rackup --host $HOST --port $PORT"
@@ -32,7 +30,7 @@ pub fn ruby(source: &dyn Source, config: &mut Config) -> Result<(), PlanError> {
     Ok(())
 }
 
-fn rails(source: &dyn Source, config: &mut Config) -> Result<(), PlanError> {
+fn rails(project: &Project, gemfile: &str, config: &mut Config) {
     config.detected.push("Rails");
     config.serve("bundle exec rails server --binding $HOST --port $PORT --pid $TMPDIR/server.pid");
     config.set("RAILS_ENV", "production");
@@ -40,32 +38,82 @@ fn rails(source: &dyn Source, config: &mut Config) -> Result<(), PlanError> {
     config.set("RAILS_SERVE_STATIC_FILES", "1");
     config.ignore.extend(["/config/master.key", "/config/credentials/*.key"].map(String::from));
     config.build_outputs.extend(["/public/assets".into(), "/tmp/cache".into()]);
-    config.note("Pass SECRET_KEY_BASE or RAILS_MASTER_KEY with `ctl deploy --env-file`.");
-    if source.has("app/assets") {
-        config.static_files = Some(("public/assets".into(), "/assets".into()));
+    config.generate("SECRET_KEY_BASE", 128);
+    if !project.paths(r"^config/credentials.*\.enc$").is_empty() {
+        config.note(
+            "If the app reads its credentials, pass RAILS_MASTER_KEY with `ctl deploy --env-file`.",
+        );
     }
-    let database = source.text("config/database.yml")?;
-    if database.is_some() || source.has("db/migrate") {
-        config.release = Some("bundle exec rails db:migrate".into());
+    if project.has("app/assets") {
+        config.static_files = Some(StaticFiles::assets("public/assets", "/assets"));
+    }
+    if config.uses("sidekiq") {
+        config.workers.insert("sidekiq".into(), "bundle exec sidekiq".into());
+    }
+    if gemfile.contains("Gemfile.local") && !contains("^gem `puma", gemfile) {
+        config.files.insert("Gemfile.local".into(), "gem \"puma\"\n".into());
+    }
+    config.has_framework_storage = true;
+    if project.has("lib/redmine.rb") {
+        config.uploads.insert("files".into());
+        config.first_run =
+            Some("bundle exec rails redmine:load_default_data REDMINE_LANG=en".into());
+    } else if project.text("config/storage.yml").contains("Disk") {
+        config.uploads.insert("storage".into());
+    }
+    if config.uses("carrierwave") {
+        config.uploads.insert("public/uploads".into());
+    }
+    if project.has("config/database.yml") || project.has("db/migrate") {
+        rails_database(project, config);
+    }
+}
+
+fn rails_database(project: &Project, config: &mut Config) {
+    const FILE: &str = "config/database.yml";
+    config.release = Some("bundle exec rails db:migrate".into());
+    if !config.postgres && config.uses("sqlite3") {
+        config.set("DATABASE_URL", "sqlite3:storage/production.sqlite3");
+        config.volume.insert("storage".into());
+    } else if config.postgres || !config.uses("mysql2") {
         if !config.postgres {
             config.note("The Gemfile has no PostgreSQL driver. Add the gem pg.");
         }
         config.postgres = true;
-        config.map_variables(&database.unwrap_or_default());
+        config
+            .variables
+            .extend(Pattern::new("[A-Z_]+").all(&project.text(FILE)).map(str::to_owned));
+        if !project.source.has(FILE) {
+            let text = "# DATABASE_URL provides the rest.\nproduction:\n  adapter: postgresql\n";
+            config.files.insert(FILE.into(), text.into());
+        }
     }
-    Ok(())
 }
 
-pub fn php(source: &dyn Source, domain: &str, config: &mut Config) -> Result<(), PlanError> {
+pub fn php(project: &Project, config: &mut Config) -> Result<(), PlanError> {
+    let source = project.source;
     let composer = source.json("composer.json")?;
-    let roots = ["public", "web", "public_html", "htdocs", "www"];
-    let root = roots.into_iter().find(|root| source.has(&format!("{root}/index.php")));
-    let root = root.or(source.has("index.php").then_some("."));
+    let roots = ["public", "web", "public_html", "htdocs", "www", "webroot", ".", "src"];
+    let mut root = roots.into_iter().find(|root| source.has(&format!("{root}/index.php")));
+    // As a static site, these scripts would be published as text.
+    let has_pages = project.has("index.html") && !project.paths(r"\.php$").is_empty();
+    let script = project.paths(r"^[^/.]+\.php$").first().copied();
+    let is_unclaimed = root.is_none() && config.web.is_none() && !project.has("package.json");
+    if is_unclaimed && (has_pages || script.is_some()) {
+        root = Some(".");
+        if let Some(script) = script.filter(|_| !has_pages) {
+            config.note(format!(
+                "There is no index.php. Open a script by its name, such as /{script}."
+            ));
+        }
+    }
     if composer.is_none() && root.is_none() {
         return Ok(());
     }
-    if let Some(root) = root {
-        config.web.get_or_insert(Web::DocumentRoot(root.into()));
+    if let Some(root) = root.filter(|_| config.web.is_none()) {
+        config.web = Some(Web::DocumentRoot(root.into()));
+        config.working_directory = root.into();
+        config.language = PHP;
     }
     // Without a lock file, vendor may be the only record of the versions.
     if source.has("composer.lock") {
@@ -74,20 +122,33 @@ pub fn php(source: &dyn Source, domain: &str, config: &mut Config) -> Result<(),
     let composer = composer.unwrap_or_default();
     let requires = |package: &str| composer["require"][package].is_string();
     config.postgres |= requires("ext-pdo_pgsql") || requires("ext-pgsql");
+    let required = || composer["require"].as_object().into_iter().flat_map(|it| it.keys());
+    config.packages.extend(required().cloned());
+    let needs_build = required().any(|name| name.contains('/'))
+        || project.mentions(PHP, "vendor/autoload")
+        || contains(r#""(build|dependencies)" *:"#, &project.text("package.json"));
+    if !needs_build && config.language == PHP {
+        config.build = Build::None;
+    }
     if source.has("artisan") {
         config.detected.push("Laravel");
         config.postgres = true;
         config.release = Some("php artisan migrate --force".into());
         config.set("APP_ENV", "production");
-        config.set("APP_URL", &format!("https://{domain}"));
+        config.set("APP_URL", &format!("https://{}", config.domain));
         config.set("LOG_CHANNEL", "stderr");
         config.set("DB_CONNECTION", "pgsql");
-        config.map_variables("DB_HOST DB_PORT DB_DATABASE DB_USERNAME DB_PASSWORD");
-        config.build_outputs.push("/bootstrap/cache/*.php".into());
-        config.note(
-            "Pass APP_KEY with `ctl deploy --env-file`. That file overrides [env], so\n\
-             remove its local APP_ENV and DB_* values.",
+        config.variables.extend(
+            ["HOST", "PORT", "DATABASE", "USERNAME", "PASSWORD"].map(|it| format!("DB_{it}")),
         );
+        config.build_outputs.push("/bootstrap/cache/*.php".into());
+        config.set("APP_DEBUG", "false");
+        config.generate("APP_KEY", 32);
+        config.has_framework_storage = true;
+        config.uploads.insert("storage/app".into());
+        if project.has("storage/app/public") {
+            config.static_files = Some(StaticFiles::assets("storage/app/public", "/storage"));
+        }
     } else if requires("symfony/framework-bundle") {
         config.detected.push("Symfony");
         config.commits_env_file = true;
@@ -98,52 +159,23 @@ pub fn php(source: &dyn Source, domain: &str, config: &mut Config) -> Result<(),
             let migrate = "doctrine:migrations:migrate --no-interaction --allow-no-migration";
             config.release = Some(format!("php bin/console {migrate}"));
         }
-        config.note("Symfony needs .env, so it is uploaded. Keep APP_SECRET in another file.");
+        config.generate("APP_SECRET", 32);
+        config.note("Symfony needs .env, so it is uploaded. Keep secrets in another file.");
     } else {
         config.detected.push("PHP");
     }
     Ok(())
 }
 
-pub fn node(source: &dyn Source, config: &mut Config) -> Result<(), PlanError> {
-    let Some(package) = source.json("package.json")? else { return Ok(()) };
-    let uses = |name: &str| package["dependencies"][name].is_string();
-    config.detected.push(if uses("next") { "Next.js" } else { "Node.js" });
-    if config.web.is_some() {
-        return Ok(());
-    }
-    config.set("NODE_ENV", "production");
-    config.postgres |= ["pg", "postgres", "pg-promise"].into_iter().any(uses);
-    let mut entries =
-        package["main"].as_str().into_iter().chain(["server.js", "index.js", "app.js"]);
-    let start = package["scripts"]["start"].as_str();
-    if uses("next") && start.is_none_or(|start| start == "next start") {
-        config.serve("next start --hostname $HOST --port $PORT");
-    } else if let Some(start) = start {
-        // npm stands between Rung's signals and the app, so it runs only where it is needed.
-        let needs_npm = start.contains("npm_") || package["scripts"]["prestart"].is_string();
-        config.serve(if needs_npm || start.contains(char::is_control) {
-            "npm start"
-        } else {
-            start
-        });
-    } else if let Some(entry) = entries.find(|entry| source.has(entry)) {
-        config.serve(format!("node {}", shell_word(entry)));
-    }
-    if uses("next") {
-        config.build_outputs.push("/.next".into());
-        config.static_files = Some((".next/static".into(), "/_next/static".into()));
-    }
-    if let Some(schema) = source.text("prisma/schema.prisma")? {
-        config.detected.push("Prisma");
-        config.postgres |= schema.contains("\"postgresql\"");
-        if !config.postgres {
-            config.note("Set the provider in prisma/schema.prisma to postgresql, and add [db].");
-        } else if source.has("prisma/migrations") {
-            config.release = Some("prisma migrate deploy".into());
-        }
-    }
-    Ok(())
+pub fn java(project: &Project, config: &mut Config) {
+    let (tool, directory) = match project.paths(r"^(pom\.xml|build\.gradle(\.kts)?)$").last() {
+        Some(&"pom.xml") => ("Maven", "target"),
+        Some(_) => ("Gradle", "build"),
+        None => return,
+    };
+    config.detected.push(tool);
+    config.build_outputs.push(format!("/{directory}"));
+    config.serve("java -Dserver.port=$PORT -jar bin/app.jar");
 }
 
 pub fn go(source: &dyn Source, config: &mut Config) -> Result<(), PlanError> {

@@ -2,13 +2,15 @@
 
 use rung_bundle::build::{PlanError, Source};
 
-use super::config::{Config, Web};
+use super::config::{Build, Config, Web};
+use super::node::DEVELOPMENT_SERVER;
+use super::project::contains;
 use super::to_name;
 
 pub fn apply(source: &dyn Source, config: &mut Config) -> Result<(), PlanError> {
     let Some(text) = source.text("Procfile")? else { return Ok(()) };
     config.detected.push("Procfile");
-    let detected_web = config.web.take();
+    let mut detected_web = config.web.take();
     let detected_workers = std::mem::take(&mut config.workers);
     for (index, line) in text.lines().map(str::trim).enumerate() {
         if line.is_empty() || line.starts_with('#') {
@@ -22,7 +24,22 @@ pub fn apply(source: &dyn Source, config: &mut Config) -> Result<(), PlanError> 
             continue;
         };
         match name.as_str() {
-            "web" => config.web = Some(web(command)),
+            "web"
+                if (detected_web.is_some() || config.is_static_site())
+                    && is_replaced(&command, config) =>
+            {
+                config.note(
+                    "The Procfile's web entry was replaced with the detected production setup.",
+                );
+                config.web = detected_web.take();
+            }
+            "web" => {
+                if config.static_files.take_if(|files| files.is_site).is_some() {
+                    config.build = Build::Detected;
+                }
+                config.files.retain(|path, _| !path.ends_with("rung_wsgi.py"));
+                config.web = Some(web(command));
+            }
             "release" => config.release = Some(command),
             "console" | "rake" => {
                 config.note(format!("The Procfile's {name} entry was skipped; use `ctl run`."));
@@ -37,6 +54,16 @@ pub fn apply(source: &dyn Source, config: &mut Config) -> Result<(), PlanError> 
         config.note("The Procfile has no web entry, so the app runs only workers.");
     }
     Ok(())
+}
+
+/// Whether a web command starts a development server, or the script that detection has examined.
+fn is_replaced(command: &str, config: &Config) -> bool {
+    contains(DEVELOPMENT_SERVER, command)
+        || contains(
+            r"manage\.py runserver|flask run|^nodemon |^(npm|yarn) (run )?(start|dev)$",
+            command,
+        )
+        || config.detected.contains(&"Flask") && contains(r"^python3? \S+\.py$", command)
 }
 
 fn entry(line: &str) -> Option<(String, String)> {

@@ -1,235 +1,234 @@
-//! Recognizes Django, Wagtail, Flask and FastAPI.
+//! Recognizes Python apps and their dependencies.
 
 use std::collections::BTreeSet;
 
-use rung_bundle::build::{PlanError, Source, django_settings};
+use rung_bundle::build::PlanError;
+use serde_json::Value;
 
 use super::config::Config;
-use super::shell_word;
+use super::project::{PYTHON, Pattern, Project, contains, is_plain, join, split};
+use super::{django, shell_word};
 
-const DEPENDENCY_FILES: [&str; 7] = [
-    "requirements.txt",
-    "requirements/base.txt",
-    "requirements/prod.txt",
-    "requirements/production.txt",
-    "pyproject.toml",
-    "setup.cfg",
-    "setup.py",
-];
+const REQUIREMENTS: &str =
+    r"^(requirements([-_/](base|common|prod|production))?\.txt|setup\.(py|cfg))$";
 
-/// The words in the dependency files, which include the names of the packages.
-struct Packages(BTreeSet<String>);
+/// Well-known imports, as `MODULE` or `MODULE=PACKAGE`. Other names are never guessed, because
+/// anybody can publish a package under them.
+const IMPORTS: &str = "aiohttp bcrypt bleach bottle bs4=beautifulsoup4 ckeditor=django-ckeditor \
+    corsheaders=django-cors-headers crispy_bootstrap4 crispy_bootstrap5 cs50 dash \
+    crispy_forms=django-crispy-forms dateutil=python-dateutil decouple=python-decouple \
+    dj_database_url django django_extensions django_filters=django-filter dotenv=python-dotenv \
+    environ=django-environ fastapi=fastapi[standard] flask flask_admin flask_bcrypt \
+    flask_bootstrap flask_ckeditor flask_cors flask_jwt_extended flask_login flask_mail \
+    flask_marshmallow flask_migrate flask_moment flask_restful flask_session flask_socketio \
+    flask_sqlalchemy flask_wtf httpx jinja2 jwt=pyjwt markdown matplotlib numpy pandas passlib \
+    PIL=pillow plotly psycopg2=psycopg2-binary pydantic pymongo pymysql pytz qrcode redis requests \
+    rest_framework=djangorestframework sqlalchemy sqlmodel streamlit taggit=django-taggit tornado \
+    whitenoise widget_tweaks=django-widget-tweaks wtforms=wtforms[email] yaml=pyyaml";
 
-impl Packages {
-    fn read(source: &dyn Source) -> Result<Self, PlanError> {
-        let mut words = BTreeSet::new();
-        for path in DEPENDENCY_FILES {
-            let text = source.text(path)?.unwrap_or_default().to_ascii_lowercase();
-            let lines = text.lines().filter_map(|line| line.split('#').next());
-            let found = lines.flat_map(|line| line.split(|c: char| !c.is_ascii_alphanumeric()));
-            words.extend(found.map(str::to_owned));
+pub fn detect(project: &Project, config: &mut Config) -> Result<(), PlanError> {
+    let (site, app) = (django::Site::find(project), Application::find(project));
+    let declared = match declared_packages(project)? {
+        Some(declared) => declared,
+        // The app is in a subdirectory, with its own dependencies.
+        None if !project
+            .paths(r"^[^/]+/(requirements\.txt|Pipfile|pyproject\.toml)$")
+            .is_empty()
+            && project.paths(r"^[^/]+\.py$").is_empty() =>
+        {
+            return Ok(());
         }
-        Ok(Self(words))
-    }
-
-    fn has(&self, name: &str) -> bool {
-        self.0.contains(name)
-    }
-
-    fn has_postgres_driver(&self) -> bool {
-        ["psycopg", "psycopg2", "asyncpg", "pg8000"].iter().any(|name| self.has(name))
-    }
-}
-
-pub fn detect(source: &dyn Source, domain: &str, config: &mut Config) -> Result<(), PlanError> {
-    let packages = Packages::read(source)?;
-    config.bucket |= packages.has("storages");
-    config.postgres |= packages.has_postgres_driver();
-    if let Some(root) =
-        ["", "src/"].into_iter().find(|root| source.has(&format!("{root}manage.py")))
-        && let Some(package) = django_package(source, root)
-    {
-        config.detected.push(if packages.has("wagtail") { "Wagtail" } else { "Django" });
-        django_commands(source, root, &package, &packages, config);
-        django_configuration(source, root, domain, &packages, config);
-    } else if let Some(app) = application(source, "FastAPI(") {
-        config.detected.push("FastAPI");
-        serve(source, &packages, "uvicorn", &app, config);
-    } else if let Some(app) = application(source, "Flask(") {
-        config.detected.push("Flask");
-        serve(source, &packages, "gunicorn", &app, config);
-        if source.has("migrations/env.py") && packages.has("migrate") {
-            config.release = Some(format!("flask --app {} db upgrade", shell_word(&app)));
-        }
-    } else if source.has("requirements.txt") {
+        None if site.is_some() || app.is_some() => write_requirements(project, config),
+        None => String::new(),
+    };
+    let declared = declared.to_ascii_lowercase();
+    config.packages.extend(Pattern::new("[a-z][a-z0-9]+").all(&declared).map(str::to_owned));
+    config.postgres |= config.uses("psycopg psycopg2 asyncpg pg8000");
+    if let Some(site) = site {
+        site.configure(project, config);
+    } else if let Some(app) = app {
+        app.configure(project, config);
+    } else if !declared.is_empty() {
         config.detected.push("Python");
+        script(project, config);
     }
-    if source.has("alembic.ini") {
+    if config.web.is_some() {
+        config.language = PYTHON;
+    }
+    if project.has("alembic.ini") {
         config.release.get_or_insert("alembic upgrade head".into());
+    }
+    if config.postgres && config.uses("sqlalchemy sqlmodel") {
+        config.database_scheme = Some(sqlalchemy_scheme(project, config));
     }
     Ok(())
 }
 
-fn serve(source: &dyn Source, packages: &Packages, server: &str, app: &str, config: &mut Config) {
-    let address = match server {
-        "gunicorn" => "--bind $HOST:$PORT",
-        _ => "--host $HOST --port $PORT",
-    };
-    config.serve(format!("{server} {} {address}", shell_word(app)));
-    // fastapi[standard] includes uvicorn.
-    let installed = packages.has(server) || server == "uvicorn" && packages.has("standard");
-    if !installed && !source.has("Procfile") {
-        config.note(format!("The dependencies have no production server. Add {server}."));
-    }
+/// The text that declares the production dependencies, without development and optional groups.
+fn declared_packages(project: &Project) -> Result<Option<String>, PlanError> {
+    let pyproject = project.source.toml("pyproject.toml")?.unwrap_or_default();
+    let pipfile = project.source.toml("Pipfile")?.unwrap_or_default();
+    let tables = [
+        &pyproject["project"]["dependencies"],
+        &pyproject["tool"]["poetry"]["dependencies"],
+        &pipfile["packages"],
+    ];
+    let mut text = project.texts(REQUIREMENTS);
+    text.extend(tables.into_iter().filter(|table| !table.is_null()).map(Value::to_string));
+    let lines: Vec<_> = text.lines().filter_map(|line| line.split(" #").next()).collect();
+    Ok((!text.is_empty()).then(|| lines.join("\n")))
 }
 
-/// `module:variable` of the object that `constructor` creates, or `module:factory()`.
-fn application(source: &dyn Source, constructor: &str) -> Option<String> {
-    for module in ["wsgi", "app", "main", "server", "application", "app.main", "app.__init__"] {
-        let text = source.text(&format!("{}.py", module.replace('.', "/"))).ok().flatten();
-        let Some(text) = text.filter(|text| text.contains(constructor)) else { continue };
-        let module = module.trim_end_matches(".__init__");
-        let variable =
-            text.lines().filter(|line| !line.starts_with([' ', '\t', '#'])).find_map(|line| {
-                let (target, value) = line.split_once('=')?;
-                value
-                    .contains(constructor)
-                    .then(|| target.split(':').next().unwrap_or(target).trim())
-            });
-        let factory = constructor == "Flask(" && text.contains("def create_app(");
-        if let Some(object) = variable.or(factory.then_some("create_app()")) {
-            return Some(format!("{module}:{object}"));
+fn write_requirements(project: &Project, config: &mut Config) -> String {
+    // The second form is an entry of Django's INSTALLED_APPS or MIDDLEWARE.
+    let found = project.search(PYTHON, r"^[ \t]*(?:(?:from|import) +(\w+)|`(\w+)[\w.]*`,?$)");
+    let mut modules: BTreeSet<_> = found.into_iter().map(|(_, module)| module).collect();
+    modules.extend(project.mentions(PYTHON, r"models\.ImageField").then_some("PIL"));
+    modules.extend(project.mentions(PYTHON, r"backends\.postgres").then_some("psycopg2"));
+    let mut text = String::new();
+    for entry in IMPORTS.split(' ') {
+        let (module, package) = entry.split_once('=').unwrap_or((entry, entry));
+        if modules.contains(module) && !project.has(module) {
+            let version = if module == "django" { django::version_range(project) } else { "" };
+            text += &format!("{}{version}\n", package.replace('_', "-"));
         }
     }
-    None
+    config.note(
+        "The app declared no dependencies, so requirements.txt lists the well-known packages\n\
+         that it imports. Add any others, and pin the versions.",
+    );
+    config.files.insert("requirements.txt".into(), text.clone());
+    text
 }
 
-/// The package with the project's `wsgi.py` or `asgi.py`.
-fn django_package(source: &dyn Source, root: &str) -> Option<String> {
-    let has = |name: &str, file: &str| source.has(&format!("{root}{name}/{file}"));
-    let mut names = source.list(root.trim_end_matches('/')).into_iter();
-    names.find(|name| has(name, "wsgi.py") || has(name, "asgi.py"))
-}
-
-fn django_commands(
-    source: &dyn Source,
-    root: &str,
-    package: &str,
-    packages: &Packages,
-    config: &mut Config,
-) {
-    let has = |file: &str| source.has(&format!("{root}{package}/{file}"));
-    if !has("wsgi.py") || has("asgi.py") && packages.has("uvicorn") && !packages.has("gunicorn") {
-        serve(source, packages, "uvicorn", &format!("{package}.asgi:application"), config);
+/// SQLAlchemy rejects `postgres://`, and its default driver depends on its version. The drivers
+/// themselves reject a scheme that names one.
+fn sqlalchemy_scheme(project: &Project, config: &Config) -> &'static str {
+    let connects = project.mentions(PYTHON, r"(psycopg2?|asyncpg)\.connect\(|dj_database_url");
+    if project.mentions(PYTHON, "`ql://") {
+        // The app completes the scheme itself.
+        "postgres"
+    } else if connects || !project.mentions(PYTHON, "sqlalchemy|sqlmodel") {
+        "postgresql"
+    } else if config.uses("asyncpg") && project.mentions(PYTHON, "create_async_engine") {
+        "postgresql+asyncpg"
+    } else if config.uses("psycopg2") {
+        "postgresql+psycopg2"
+    } else if config.uses("pg8000") {
+        "postgresql+pg8000"
     } else {
-        serve(source, packages, "gunicorn", &format!("{package}.wsgi"), config);
-    }
-    config.release = Some(format!("python {root}manage.py migrate --noinput"));
-    config.first_run = Some(format!("python {root}manage.py createsuperuser"));
-    if !root.is_empty() {
-        config.set("PYTHONPATH", "src");
-    }
-    let mut modules = ["production", "prod"].into_iter();
-    if let Some(module) = modules.find(|module| has(&format!("settings/{module}.py"))) {
-        config.set("DJANGO_SETTINGS_MODULE", &format!("{package}.settings.{module}"));
-    }
-    if packages.has("celery") && has("celery.py") {
-        config.workers.insert("celery".into(), format!("celery -A {} worker", shell_word(package)));
+        "postgresql+psycopg"
     }
 }
 
-fn django_configuration(
-    source: &dyn Source,
-    root: &str,
-    domain: &str,
-    packages: &Packages,
-    config: &mut Config,
-) {
-    let is_for_development = |path: &str| {
-        let name = path.rsplit('/').next().unwrap_or(path);
-        name.starts_with("dev") || name.starts_with("test")
-    };
-    let files = django_settings(source).into_iter().filter(|(path, _)| !is_for_development(path));
-    let text = files.map(|(_, text)| text).collect::<Vec<_>>().join("\n");
-    let lines: Vec<_> = text.lines().map(str::trim).filter(|line| !line.starts_with('#')).collect();
-    let text = lines.join("\n");
-    let setting = |name: &str| {
-        lines.iter().rev().find_map(|line| line.strip_prefix(name)?.trim_start().strip_prefix('='))
-    };
-    django_database(&text, packages, config);
-    config.map_variables(&text);
-    config.static_files = static_files(root, setting("STATIC_ROOT"), setting("STATIC_URL"));
-    if config.static_files.is_none() && !packages.has("whitenoise") {
-        config.note(
-            "Static files need STATIC_ROOT in the settings, and a matching [static] section.",
-        );
-    }
-    match setting("ALLOWED_HOSTS").map(literals) {
-        Some(names) if names.first().is_some_and(|name| name.ends_with("ALLOWED_HOSTS")) => {
-            config.set(names[0], domain);
+/// Serves `module:object` from a directory. The build installs a missing server.
+pub fn serve(is_asgi: bool, directory: &str, app: &str, config: &mut Config) {
+    let app = shell_word(app);
+    let command = match is_asgi {
+        true => format!("uvicorn {app} --host $HOST --port $PORT"),
+        false if !config.uses("socketio sock") => format!("gunicorn {app} --bind $HOST:$PORT"),
+        false if config.uses("eventlet") => {
+            format!("gunicorn {app} --bind $HOST:$PORT -k eventlet")
         }
-        Some(names) if names.contains(&domain) || names.contains(&"*") => {}
-        _ => config.note(format!("Add {domain:?} to ALLOWED_HOSTS in the settings.")),
-    }
-    if setting("SECRET_KEY").is_none_or(|value| value.trim().starts_with(['"', '\''])) {
-        config.note(
-            "Read the key with SECRET_KEY = os.environ[\"SECRET_KEY\"] in the settings,\n\
-             and pass it with `ctl deploy --env-file`.",
-        );
-    }
-    if setting("DEBUG").is_some_and(|value| value.trim() == "True") {
-        config.note("Set DEBUG = False in the settings.");
-    }
-    if setting("MEDIA_ROOT").is_some() {
-        config.ignore.push("/media".into());
-    }
-    if setting("MEDIA_ROOT").is_some() && !config.bucket {
-        config.note(
-            "Uploads in MEDIA_ROOT are neither shared nor retained. Add [files] to rung.toml, and\n\
-             either list that directory in its `dirs`, or use django-storages with the bucket.",
-        );
-    }
-}
-
-fn django_database(settings: &str, packages: &Packages, config: &mut Config) {
-    let reads_url =
-        ["DATABASE_URL", "dj_database_url", "env.db"].iter().any(|s| settings.contains(s));
-    if settings.contains("backends.mysql") && !config.postgres {
-        return config.note("The settings use MySQL, which Rung does not provide.");
-    }
-    config.postgres = true;
-    if !reads_url && !settings.contains("backends.postg") {
-        config.note(
-            "The settings use SQLite, whose file is neither shared nor retained. Add\n\
-             dj-database-url to the dependencies, import dj_database_url in the settings,\n\
-             and set DATABASES = {\"default\": dj_database_url.config()}.",
-        );
-    }
-    if !packages.has_postgres_driver() {
-        config.note("The dependencies have no PostgreSQL driver. Add psycopg[binary].");
-    }
-}
-
-/// `[static]` for the usual forms, such as `BASE_DIR / "static"` and `"static/"`.
-fn static_files(
-    root: &str,
-    directory: Option<&str>,
-    url: Option<&str>,
-) -> Option<(String, String)> {
-    let directory =
-        directory.filter(|value| value.contains("BASE_DIR") && !value.contains("env"))?;
-    let url = url.filter(|value| value.trim().starts_with(['"', '\'']))?;
-    let path = |value: &str| {
-        let path = literals(value).join("/").trim_matches('/').to_owned();
-        let is_name = |part: &str| {
-            let plain = part.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c));
-            plain && !part.is_empty()
-        };
-        path.split('/').all(is_name).then_some(path)
+        false => format!("gunicorn {app} --bind $HOST:$PORT --threads 100"),
     };
-    Some((format!("{root}{}", path(directory)?), format!("/{}", path(url)?)))
+    config.serve(in_directory(directory, &command));
+    config.working_directory = directory.to_owned();
 }
 
-fn literals(code: &str) -> Vec<&str> {
-    code.split(['"', '\'']).skip(1).step_by(2).collect()
+fn in_directory(directory: &str, command: &str) -> String {
+    match directory {
+        "" => command.to_owned(),
+        _ => format!("cd {} && exec {command}", shell_word(directory)),
+    }
+}
+
+/// A WSGI or ASGI application.
+struct Application<'a> {
+    framework: &'static str,
+    /// The directory from which `module` is imported.
+    directory: &'a str,
+    module: String,
+    /// A variable, or the call of a factory.
+    object: String,
+}
+
+impl<'a> Application<'a> {
+    fn find(project: &'a Project) -> Option<Self> {
+        let mut frameworks = ["FastAPI", "Flask", "Starlette", "Quart", "Bottle"].into_iter();
+        let framework = frameworks.find(|it| project.mentions(PYTHON, &format!(r"\b{it}\(")))?;
+        let call = format!(r"(?:\w+\.)?(?:{framework}|(?:create|make|init|get)_app\w*)\(");
+        let assigned = format!(r"^(\w+)(?: *: *\w+)? *= *{call}");
+        let mut found = project.search(PYTHON, &assigned);
+        // An entry point may register routes on an application that it imports.
+        let names = Pattern::new(r"(^|/)([wa]sgi|run|main|app|application|server)\.py$");
+        let imported = project.search(PYTHON, r"^from [\w.]+ import (?:\w+, *)*(app)(?:,|[ \t]*$)");
+        found.extend(imported.into_iter().filter(|(path, _)| names.is_in(path)));
+        if framework == "Flask" {
+            found.extend(project.search(PYTHON, r"^def (create_app\()"));
+        }
+        found.retain(|(path, _)| is_plain(path) && path.matches('/').count() <= 2);
+        let (path, object) = found.into_iter().min_by_key(|(path, object)| {
+            (path.matches('/').count(), !names.is_in(path), object.ends_with('('))
+        })?;
+        let directory = import_root(project, path);
+        let module = path[directory.len()..].trim_start_matches('/').trim_end_matches(".py");
+        let module = module.trim_end_matches("/__init__").replace('/', ".");
+        Some(Self { framework, directory, module, object: object.replace('(', "()") })
+    }
+
+    fn configure(&self, project: &Project, config: &mut Config) {
+        let Self { framework, directory, module, object } = self;
+        config.detected.push(framework);
+        let mut app = format!("{module}:{object}");
+        if *framework == "Flask" {
+            config.set("FLASK_APP", &app);
+            let migrates = project.has(&join(directory, "migrations/versions"));
+            if migrates && config.uses("migrate") {
+                config.release = Some(in_directory(directory, "flask db upgrade"));
+            }
+            let command = project.search(PYTHON, r"command\(`(init[-_]?db)`").pop();
+            config.first_run =
+                command.filter(|_| directory.is_empty()).map(|(_, name)| format!("flask {name}"));
+            let code = project.text(&join(directory, &(module.replace('.', "/") + ".py")));
+            let setup = r"(?s)^if __name__.*\b(create|init|setup|load)\w*\(.*\bapp\w*\.run\(";
+            let runs_main = contains(setup, &code);
+            let creates_tables = !migrates && project.mentions(PYTHON, r"\bSQLAlchemy\(");
+            if runs_main || creates_tables {
+                let mut text = match runs_main {
+                    true => include_str!("templates/wsgi_main.py.in").to_owned(),
+                    false => include_str!("templates/wsgi_import.py.in").to_owned(),
+                };
+                text.extend(creates_tables.then_some(include_str!("templates/wsgi_tables.py.in")));
+                let text = text.replace("@MODULE@", module).replace("@OBJECT@", object);
+                config.files.insert(join(directory, "rung_wsgi.py"), text);
+                app = "rung_wsgi:app".into();
+            }
+        }
+        serve(!matches!(*framework, "Flask" | "Bottle"), directory, &app, config);
+    }
+}
+
+/// The directory from which the imports of a file resolve.
+fn import_root<'a>(project: &Project, path: &'a str) -> &'a str {
+    let (code, parent) = (project.text(path), split(path).0);
+    let imports: Vec<_> = Pattern::new(r"^[ \t]*(?:from|import) +(\w+)").all(&code).collect();
+    let resolves = |directory: &&str| {
+        let mut paths = imports.iter().map(|name| join(directory, name));
+        paths.any(|path| project.has(&path) || project.has(&(path + ".py")))
+    };
+    ["", split(parent).0, parent].into_iter().find(resolves).unwrap_or_default()
+}
+
+/// A program that starts its own server.
+fn script(project: &Project, config: &mut Config) {
+    if let Some((path, _)) = project.search(PYTHON, "^import streamlit").first() {
+        let options = "--server.address $HOST --server.port $PORT --server.headless true";
+        return config.serve(format!("streamlit run {} {options}", shell_word(path)));
+    }
+    let starts = r"\b(run_app|run_server|serve_forever|app\w*\.(listen|run))\(|\brun\(host";
+    if let Some((path, _)) = project.search(PYTHON, starts).first() {
+        config.serve(format!("python {}", shell_word(path)));
+        config.listen_as_in(&project.text(path));
+    }
 }

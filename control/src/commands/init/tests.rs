@@ -28,8 +28,9 @@ fn initialized(files: Files) -> (Manifest, String, String) {
 }
 
 #[test]
-fn a_new_wagtail_site_gets_a_manifest_and_a_list_of_what_to_change() {
+fn a_new_wagtail_site_gets_production_settings_and_a_volume() {
     let base = "DATABASES = {'default': {'ENGINE': 'django.db.backends.sqlite3'}}\n\
+        INSTALLED_APPS = ['django.contrib.staticfiles']\nMEDIA_ROOT = BASE_DIR / 'media'\n\
         STATIC_ROOT = os.path.join(BASE_DIR, \"static\")\nSTATIC_URL = \"/static/\"";
     let (manifest, ignored, report) = initialized(&[
         ("requirements.txt", "Django>=5\nwagtail>=7\n# gunicorn"),
@@ -44,13 +45,15 @@ fn a_new_wagtail_site_gets_a_manifest_and_a_list_of_what_to_change() {
     assert_eq!((manifest.name.as_str(), manifest.domain.as_str()), ("my-shop", "my-shop.test"));
     assert_eq!(manifest.web.command, "gunicorn site.wsgi --bind $HOST:$PORT");
     assert_eq!(manifest.release.unwrap().command, "python manage.py migrate --noinput");
-    assert_eq!(manifest.env["DJANGO_SETTINGS_MODULE"], "site.settings.production");
+    assert_eq!(manifest.env["DJANGO_SETTINGS_MODULE"], "rung_settings");
+    assert_eq!(manifest.volume.unwrap().dirs, ["data", "media"]);
+    assert!(manifest.env_random.contains_key("SECRET_KEY"));
     assert_eq!(manifest.files.unwrap().dir, "static");
-    assert!(manifest.build.is_some() && manifest.db.is_some());
-    for pattern in [".env", "/env", "*.sqlite3", "node_modules"] {
+    assert!(manifest.build.is_some() && manifest.db.is_none());
+    for pattern in [".env", "/env", "*.sqlite3", "node_modules", ignore::INCLUDE_GITIGNORE] {
         assert!(ignored.lines().any(|line| line == pattern), "{ignored}");
     }
-    for text in ["SQLite", "Add gunicorn", "psycopg", "ALLOWED_HOSTS", "My Shop' --env-file"] {
+    for text in ["SQLite", "Created rung_settings.py", "ALLOWED_HOSTS", "My Shop' --env-file"] {
         assert!(report.contains(text), "{report}");
     }
 }
@@ -131,9 +134,10 @@ fn existing_files_are_not_changed() {
     let (_root, arguments) = folder(&[(MANIFEST, manifest), ("package.json", "{}")]);
     let read = |name| fs::read_to_string(arguments.folder.join(name)).unwrap();
     let report = init(&arguments).unwrap();
-    assert_eq!((report.name.as_str(), report.created), ("old", vec![ignore::FILE_NAME]));
+    assert_eq!((report.name.as_str(), report.created), ("old", vec![ignore::FILE_NAME.to_owned()]));
     // Without [build], the app needs its node_modules.
     assert!(!read(ignore::FILE_NAME).contains("node_modules"));
+    assert!(!read(ignore::FILE_NAME).contains(ignore::INCLUDE_GITIGNORE));
     fs::write(arguments.folder.join(ignore::FILE_NAME), "mine").unwrap();
     assert_eq!(init(&arguments).unwrap().unchanged, [MANIFEST, ignore::FILE_NAME]);
     assert_eq!((read(MANIFEST), read(ignore::FILE_NAME)), (manifest.into(), "mine".into()));
@@ -148,5 +152,42 @@ fn invalid_input_writes_nothing() {
         (arguments.name, arguments.domain) = (Some(name.into()), Some(domain.into()));
         assert_eq!(init(&arguments).err().map(|failure| failure.code), Some(Code::Usage));
         assert_eq!(fs::read_dir(&arguments.folder).unwrap().count(), 1);
+    }
+}
+
+/// Each case has files and `>` lines, whose text must occur in what `ctl init` writes or prints.
+/// The text of a `>!` line must not.
+#[test]
+fn each_layout_gets_its_configuration() {
+    let mut failures = Vec::new();
+    for case in include_str!("layouts.txt").split("\n\n") {
+        let (expected, files): (Vec<_>, Vec<_>) =
+            case.lines().skip(1).partition(|it| it.starts_with('>'));
+        let lines: Vec<_> = files.iter().map(|it| it.replace("\\n", "\r\n")).collect();
+        let files: Vec<_> =
+            lines.iter().map(|it| it.split_once(": ").unwrap_or((it, ""))).collect();
+        let (_root, arguments) = folder(&files);
+        let report = init(&arguments).unwrap_or_else(|error| panic!("{case}\n{error:?}"));
+        let mut output = render(&report);
+        output.extend(
+            report.created.iter().map(|it| fs::read_to_string(arguments.folder.join(it)).unwrap()),
+        );
+        for line in expected {
+            if output.contains(line[2..].trim()) == line.starts_with(">!") {
+                failures.push(format!("{case}\nfailed: {line}\n{output}"));
+            }
+        }
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+proptest::proptest! {
+    #![proptest_config(proptest::test_runner::Config::with_cases(16))]
+    #[test]
+    fn paths_in_the_code_never_break_the_manifest(path in "[a/.$'\" é-]{0,8}") {
+        let code = format!("app = Flask(1)\nsqlite3.connect('{path}a.db')\nrequest.files\n'{path}/uploads'");
+        let (manifest, ..) = initialized(&[("app.py", &code)]);
+        let command = manifest.web.command.replace("$HOST:$PORT", "");
+        proptest::prop_assert!(!command.contains(['$', '\'', '"']), "{}", command);
     }
 }

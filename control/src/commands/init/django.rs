@@ -1,0 +1,156 @@
+//! Django. Settings are a program, so a generated module imports and overrides them.
+
+use rung_bundle::build::django_settings;
+
+use super::config::{Config, StaticFiles};
+use super::project::{PYTHON, Pattern, Project, contains, find, is_plain, join, split};
+use super::{python, storage};
+
+pub struct Site<'a> {
+    /// The directory of `manage.py`.
+    root: &'a str,
+    /// The directory of `wsgi.py` or `asgi.py`.
+    package: &'a str,
+}
+
+impl<'a> Site<'a> {
+    pub fn find(project: &'a Project) -> Option<Self> {
+        let root = split(project.paths(r"^(\w[\w.-]*/)?manage\.py$").first()?).0;
+        let entries = project.paths(r"(^|/)\w+/[wa]sgi\.py$");
+        let mut packages = entries.into_iter().map(|path| split(path).0);
+        Some(Self { root, package: packages.find(|package| split(package).0 == root)? })
+    }
+
+    pub fn configure(&self, project: &Project, config: &mut Config) {
+        config.detected.push(if config.uses("wagtail") { "Wagtail" } else { "Django" });
+        config.has_framework_storage = true;
+        let (name, manage) = (split(self.package).1, join(self.root, "manage.py"));
+        let has = |file: &str| project.has(&join(self.package, file));
+        let prefers_asgi = config.uses("uvicorn") && !config.uses("gunicorn");
+        if has("asgi.py") && config.uses("daphne") {
+            config.serve(format!("daphne --bind $HOST --port $PORT {name}.asgi:application"));
+        } else if !has("wsgi.py") || has("asgi.py") && prefers_asgi {
+            python::serve(true, self.root, &format!("{name}.asgi:application"), config);
+        } else {
+            python::serve(false, self.root, &format!("{name}.wsgi"), config);
+        }
+        if config.uses("celery") && has("celery.py") {
+            config.workers.insert("celery".into(), format!("celery -A {name} worker"));
+        }
+        if !self.root.is_empty() {
+            config.set("PYTHONPATH", self.root);
+        }
+        config.set("DJANGO_SETTINGS_MODULE", "rung_settings");
+        config.set("ALLOWED_HOSTS", &format!("{0},www.{0}", config.domain));
+        config.generate("SECRET_KEY", 64);
+
+        let files = project.code(PYTHON).into_iter().filter(|it| it.0.contains("settings"));
+        let settings = files.map(|(_, text)| text).collect::<Vec<_>>().join("\n");
+        let mut text = include_str!("templates/settings.py.in")
+            .replace("@MODULE@", &self.settings_module(project))
+            .replace("@TOP@", if self.root.is_empty() { "." } else { ".." });
+        text += &self.static_files(project, &settings, config);
+        text += &database(project, &settings, config);
+        text += &self.uploads(project, &settings, config);
+        if settings.contains("DATABASES") || config.postgres {
+            let models = project.search(&["/models.py"], r"\(models\.Model\)");
+            let is_unmigrated = |path: &str| !project.has(&join(split(path).0, "migrations"));
+            let sync =
+                if models.iter().any(|it| is_unmigrated(it.0)) { " --run-syncdb" } else { "" };
+            config.release = Some(format!("python {manage} migrate --noinput{sync}"));
+            config.first_run = Some(format!("python {manage} createsuperuser"));
+        }
+        let path = join(self.root, "rung_settings.py");
+        config.note(format!(
+            "Review {path}. It overrides DEBUG, SECRET_KEY, ALLOWED_HOSTS and the storage settings."
+        ));
+        config.files.insert(path, text);
+    }
+
+    /// The production variant of the module that `manage.py` selects.
+    fn settings_module(&self, project: &Project) -> String {
+        let manage = project.text(&join(self.root, "manage.py"));
+        let default = format!("{}.settings", split(self.package).1);
+        let named = find(r"DJANGO_SETTINGS_MODULE`[\s,\]=]+`([\w.]+)`", &manage);
+        let path = named.unwrap_or(&default).replace('.', "/");
+        let parents =
+            [path.as_str(), split(&path).0].into_iter().filter(|it| it.contains("settings"));
+        let mut variants = parents.flat_map(|it| ["production", "prod"].map(|name| join(it, name)));
+        let variant = variants.find(|it| project.has(&join(self.root, &format!("{it}.py"))));
+        variant.as_ref().unwrap_or(&path).replace('/', ".")
+    }
+
+    fn static_files(&self, project: &Project, settings: &str, config: &mut Config) -> String {
+        if !settings.contains("contrib.staticfiles") {
+            return String::new();
+        }
+        // A directory that the source already has may be an input of `collectstatic`.
+        let own = self.directory("STATIC_ROOT", settings).filter(|it| !project.has(it));
+        let dir = own.unwrap_or_else(|| "collected-static".into());
+        let url = find(r"^STATIC_URL *=.*[`}]/?(\w[\w/-]*?)/?`", settings).unwrap_or("static");
+        config.static_files = Some(StaticFiles::assets(&dir, &format!("/{url}")));
+        include_str!("templates/settings_static.py.in").replace("@STATIC@", &dir)
+    }
+
+    fn uploads(&self, project: &Project, settings: &str, config: &mut Config) -> String {
+        let has_uploads = settings.contains("MEDIA_ROOT")
+            || project.mentions(PYTHON, r"models\.(Image|File)Field");
+        if !has_uploads || config.uses("storages") && contains(r"storages\.backends", settings) {
+            return String::new();
+        }
+        let own = self.directory("MEDIA_ROOT", settings).filter(|it| project.is_data_directory(it));
+        let dir = own.unwrap_or_else(|| "uploads".into());
+        let mut text = format!("\nMEDIA_ROOT = _os.path.join(_top, \"{dir}\")\n");
+        // Wagtail checks permissions for documents, which are in the same directory.
+        if config.uses("wagtail") {
+            config
+                .note(format!("To serve images, set up django-storages, or publish {dir}/images."));
+        } else if project.mentions(&["urls.py"], r"static\(\s*settings\.MEDIA_URL") {
+            text += include_str!("templates/settings_media.py.in");
+            config.note(format!("Everything in {dir} is public at MEDIA_URL, as in urls.py."));
+        }
+        config.uploads.insert(dir);
+        text
+    }
+
+    /// The value of a setting such as `BASE_DIR / "media"`.
+    fn directory(&self, name: &str, settings: &str) -> Option<String> {
+        let value = find(&format!("^{name} *=.*BASE_DIR(.*)"), settings)?;
+        let names: Vec<_> = Pattern::new(r"`([\w./-]+)`").all(value).collect();
+        Some(join(self.root, &names.join("/"))).filter(|it| !names.is_empty() && is_plain(it))
+    }
+}
+
+fn database(project: &Project, settings: &str, config: &mut Config) -> String {
+    let has_sqlite = settings.contains("sqlite");
+    if !config.postgres
+        && !has_sqlite
+        && contains(r"backends\.postg|DATABASE_URL|dj_database_url", settings)
+    {
+        config.note("The dependencies have no PostgreSQL driver. Add psycopg[binary].");
+        config.postgres = true;
+    }
+    if config.postgres {
+        if let Some(switch) = find(r"env[\w.]*\(`(DB\w*)`\) *== *`postgres`", settings) {
+            config.set(switch, "postgres");
+        }
+        include_str!("templates/settings_postgres.py.in").to_owned()
+    } else if has_sqlite {
+        let directory = storage::data_directory(project);
+        config.volume.insert(directory.into());
+        include_str!("templates/settings_sqlite.py.in").replace("@DATA@", directory)
+    } else {
+        String::new()
+    }
+}
+
+/// For a project that declares no version: up to the last one that has the APIs of its template.
+pub fn version_range(project: &Project) -> &'static str {
+    let settings = django_settings(project.source);
+    match settings.iter().find_map(|(_, text)| find(r"using Django (\d+)\.", text)) {
+        Some("1" | "2") => "<3",
+        Some("3") => "<4",
+        Some("4") => "<5",
+        _ => "",
+    }
+}

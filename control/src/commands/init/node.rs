@@ -1,0 +1,187 @@
+//! Recognizes Node.js servers, and tells them from front ends.
+
+use rung_bundle::build::PlanError;
+use serde_json::Value;
+
+use super::config::{Config, StaticFiles};
+use super::project::{JAVASCRIPT, Pattern, Project, contains, find, is_plain, join, split};
+use super::{shell_word, sites};
+
+/// Commands that serve for development, or that serve only files.
+pub const DEVELOPMENT_SERVER: &str = concat!(
+    r"(^|[ /`])(vite|parcel|gatsby|gulp|grunt|sirv|browser-sync|(live|lite|http|webpack-dev)-server",
+    r"|(react-scripts|react-app-rewired|craco|docusaurus) start|(next|nuxt|nuxi|astro) dev",
+    r"|(ng|webpack|vue-cli-service|npx) serve|--serve)($|[ `])|(^|&& )serve\b",
+);
+const SERVERS: &str = "express fastify koa hono @hapi/hapi @nestjs/core restify socket.io ws \
+    @remix-run/serve @react-router/serve @adonisjs/core sails elysia";
+
+pub fn detect(project: &Project, config: &mut Config) -> Result<(), PlanError> {
+    let Some(package) = project.source.json("package.json")? else { return Ok(()) };
+    if config.web.is_some() {
+        config.detected.push("Node.js");
+        return Ok(());
+    }
+    config
+        .packages
+        .extend(package["dependencies"].as_object().into_iter().flat_map(|it| it.keys().cloned()));
+    let is_bun = !project.paths(r"^bun\.lockb?$").is_empty();
+    config.detected.push(if is_bun { "Bun" } else { "Node.js" });
+    let build = script(&package, "build");
+    if framework(project, &package, &build, config) {
+        config.ignore.extend(project.has(".env.production").then(|| "!/.env.production".into()));
+    } else {
+        let server = server_command(project, &package, is_bun);
+        let listens = config.uses(SERVERS) || listener(project).is_some();
+        let is_site = (server.is_none() || !listens)
+            && (sites::bundled(project, &build, config)? || sites::plain(project, config));
+        if let Some(command) = server.filter(|_| !is_site) {
+            config.serve(command);
+            config.listen_as_in(&listener(project).map(|it| project.text(it)).unwrap_or_default());
+        }
+    }
+    if config.is_static_site() {
+        return Ok(());
+    }
+    config.language = JAVASCRIPT;
+    config.set("NODE_ENV", "production");
+    config.postgres |= config.uses("pg postgres pg-promise");
+    prisma(project, config);
+    if config.postgres || config.uses("sqlite3 better-sqlite3") {
+        let name =
+            ["db:migrate", "migrate"].into_iter().find(|it| package["scripts"][it].is_string());
+        config.release = config.release.take().or(name.map(|name| format!("npm run {name}")));
+    }
+    Ok(())
+}
+
+/// A script, followed by the scripts that it calls.
+fn script(package: &Value, name: &str) -> String {
+    let text = package["scripts"][name].as_str().unwrap_or_default();
+    let calls = Pattern::new(r"(?:\brun(?:-[ps]|-all)?|yarn|pnpm) ([^&|;]+)");
+    let words = calls.all(text).flat_map(|it| it.split([' ', '"', '\''])).take(16);
+    let called = words.filter_map(|word| package["scripts"][word].as_str());
+    [text].into_iter().chain(called).collect::<Vec<_>>().join(" && ")
+}
+
+/// Frameworks that produce either a server or static files. Returns whether the app uses one.
+fn framework(project: &Project, package: &Value, build: &str, config: &mut Config) -> bool {
+    let uses = |name: &str| major(package, name).is_some();
+    let settings = project.texts(r"^(next|nuxt|svelte|astro|vite)\.config\.\w+$");
+    if uses("next") {
+        config.detected.push("Next.js");
+        config.build_outputs.push("/.next".into());
+        let directory = find(r"distDir: *`([\w./-]+)`", &settings);
+        if contains(r"output`?: *`export`", &settings) || build.contains("next export") {
+            sites::publish(directory.unwrap_or("out"), None, &settings, config);
+            return true;
+        }
+        let own = package["scripts"]["start"].as_str().filter(|it| !contains(r"\bnext\b|\n", it));
+        config.serve(own.unwrap_or("next start --hostname $HOST --port $PORT"));
+        let assets = join(directory.unwrap_or(".next"), "static");
+        config.static_files = Some(StaticFiles::assets(&assets, "/_next/static"));
+    } else if let Some(version) = major(package, "nuxt") {
+        config.detected.push("Nuxt");
+        match (version, contains("nux[ti] generate", build)) {
+            (1 | 2, true) => sites::publish("dist", None, &settings, config),
+            (1 | 2, false) => config.serve("nuxt start"),
+            (_, true) => sites::publish(".output/public", None, &settings, config),
+            (_, false) => config.serve("node .output/server/index.mjs"),
+        }
+    } else if uses("@sveltejs/kit") {
+        config.detected.push("SvelteKit");
+        let directory = find(r"\b(?:pages|out): *`([\w./-]+)`", &settings).unwrap_or("build");
+        if settings.contains("adapter-static") {
+            sites::publish(
+                directory,
+                find(r"fallback: *`(\w+\.html)`", &settings),
+                &settings,
+                config,
+            );
+            return true;
+        } else if !settings.contains("adapter-node") {
+            config.note(
+                "Select @sveltejs/adapter-node in svelte.config.js; no other builds a server.",
+            );
+        }
+        config.set("PROTOCOL_HEADER", "x-forwarded-proto");
+        config.serve(format!("node {directory}"));
+    } else if uses("astro") && contains("@astrojs/node|output: *`server`", &settings) {
+        config.detected.push("Astro");
+        config.serve("node dist/server/entry.mjs");
+        if !settings.contains("standalone") {
+            config.note("Select the adapter @astrojs/node in standalone mode.");
+        }
+    } else {
+        return false;
+    }
+    true
+}
+
+/// The major version of a dependency, or `u32::MAX` if it names none.
+fn major(package: &Value, name: &str) -> Option<u32> {
+    let range =
+        package["dependencies"][name].as_str().or(package["devDependencies"][name].as_str())?;
+    Some(find(r"^[~^]?(\d+)", range).and_then(|it| it.parse().ok()).unwrap_or(u32::MAX))
+}
+
+/// The file that opens the server's port.
+fn listener<'a>(project: &'a Project) -> Option<&'a str> {
+    let found = project.search(JAVASCRIPT, r"\.listen\(\s*(?:[\d{]|.*(?i:port))|\bserve\(\{");
+    let tools = Pattern::new(r"^(scripts|build|tools|config)/|gulp|webpack|dev-?[sS]erver");
+    found.into_iter().map(|(path, _)| path).find(|path| !tools.is_in(path))
+}
+
+fn server_command(project: &Project, package: &Value, is_bun: bool) -> Option<String> {
+    let scripts = &package["scripts"];
+    let name = if scripts["start:prod"].is_string() { "start:prod" } else { "start" };
+    let run = |path: &str| {
+        let loader = ["tsx", "ts-node"]
+            .into_iter()
+            .find(|it| path.ends_with(".ts") && major(package, it).is_some());
+        format!("{} {}", if is_bun { "bun" } else { loader.unwrap_or("node") }, shell_word(path))
+    };
+    if let Some(start) =
+        scripts[name].as_str().filter(|_| !contains(DEVELOPMENT_SERVER, &script(package, name)))
+    {
+        // npm stands between Rung's signals and the app, so it runs only where it is needed.
+        let needs_npm = start.contains("npm_")
+            || start.contains(char::is_control)
+            || scripts[format!("pre{name}")].is_string();
+        if !contains(r"\b(nodemon|node-dev|pm2|forever|supervisor)( |$)", start) {
+            // The variables come from Rung, and Node.js fails if the file is missing.
+            let start = start.replace(" --env-file=.env ", " ").replace(" --env-file .env ", " ");
+            return Some(if needs_npm { format!("npm run {name}") } else { start });
+        } else if start.contains("--exec") {
+            return Some(format!("npm run {name}"));
+        }
+        let words = start.split(' ').flat_map(|it| [join("", it), join("", it) + ".js"]);
+        if let Some(path) = words.rev().find(|it| project.files.contains(it)) {
+            return Some(run(&path));
+        }
+    }
+    let usual = package["main"].as_str().into_iter().chain(["server.js", "index.js", "app.js"]);
+    listener(project).into_iter().chain(usual).find(|it| project.has(&join("", it))).map(run)
+}
+
+fn prisma(project: &Project, config: &mut Config) {
+    let schema = project.text("prisma/schema.prisma");
+    let Some(provider) = find("`(postgresql|sqlite|mysql|mongodb)`", &schema) else { return };
+    config.detected.push("Prisma");
+    config.packages.insert(provider.to_owned());
+    config.postgres |= provider == "postgresql";
+    if provider == "sqlite" {
+        let literal = find("`file:([^`]+)`", &schema).map(|path| join("prisma", path));
+        if let Some(path) = literal.filter(|path| is_plain(path)) {
+            config.sqlite_files.insert(path);
+        } else {
+            let file = join(super::storage::data_directory(project), "db.sqlite3");
+            // A URL in the schema is relative to the schema.
+            let base = if schema.contains("DATABASE_URL") { ".." } else { "." };
+            config.set("DATABASE_URL", &format!("file:{base}/{file}"));
+            config.volume.insert(split(&file).0.to_owned());
+        }
+    }
+    let command = if project.has("prisma/migrations") { "migrate deploy" } else { "db push" };
+    config.release = Some(format!("prisma {command}"));
+}

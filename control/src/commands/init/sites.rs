@@ -1,0 +1,159 @@
+//! Recognizes static sites and single-page apps, which need no process.
+
+use rung_bundle::build::PlanError;
+
+use super::config::{Build, Config, StaticFiles};
+use super::project::{Pattern, Project, contains, find, is_plain, join, split};
+
+const INDEX: Option<&str> = Some("index.html");
+
+/// Name, pattern of the build script, default output directory, and fallback page.
+const BUNDLERS: [(&str, &str, &str, Option<&str>); 13] = [
+    ("Astro", "astro build", "dist", None),
+    ("Docusaurus", "docusaurus build", "build", None),
+    ("Eleventy", "eleventy", "_site", None),
+    ("Gatsby", "gatsby build", "public", None),
+    ("Hexo", "hexo g", "public", None),
+    ("VitePress", "vitepress build", ".vitepress/dist", None),
+    ("Angular", r"\bng build", "dist", INDEX),
+    ("React", r"(react-scripts|react-app-rewired|craco|preact) (--\S+ )?build", "build", INDEX),
+    ("React Router", "react-router build", "build/client", INDEX),
+    ("Vue", "vue-cli-service build|node build/build", "dist", INDEX),
+    ("Vite", r"vite(-ssg)? build", "dist", INDEX),
+    ("Parcel", "parcel build", "dist", INDEX),
+    ("webpack", "webpack", "dist", INDEX),
+];
+
+/// Configures the output of a JavaScript build script. Returns whether it is a site.
+pub fn bundled(project: &Project, build: &str, config: &mut Config) -> Result<bool, PlanError> {
+    let found = BUNDLERS.into_iter().find(|(_, command, ..)| contains(command, build));
+    let Some((name, _, default, fallback)) = found else { return Ok(false) };
+    let settings = project.texts(
+        r"^(config/|webpack/)?((vite|astro|vue|eleventy|docusaurus)\.config|\.eleventy|webpack[\w.]*)\.[cm]?[jt]s$",
+    );
+    if name == "webpack" && !contains("(html|copy)-webpack-plugin", &settings) {
+        return Ok(false);
+    }
+    let key = match name {
+        "Eleventy" => r"\boutput`?: *`([\w./-]+)`|setOutputDirectory\(`([\w./-]+)`",
+        "webpack" => r"\bpath: *[^`\n]*`[./]*([\w/-]+)`",
+        _ => r"\bout(?:put)?Dir: *[^`\n]*`([\w./-]+)`",
+    };
+    let option = r"(?:--(?:outDir|out-dir|dist-dir|dest|output-path)|eleventy.* --output|BUILD_PATH)[ =]`?([\w./-]+)";
+    let named = find(option, build).or(find(key, &settings));
+    let root = match name {
+        "Vite" if !contains("outDir:.*resolve", &settings) => {
+            find(r"\broot: *[^`\n]*`([\w./-]+)`", &settings)
+        }
+        _ => find(r"vitepress build (\w[\w/-]*)", build),
+    };
+    let directory = match name {
+        "Angular" => angular_output(project, named)?,
+        _ => join(root.unwrap_or_default(), named.unwrap_or(default)),
+    };
+    if name == "React" {
+        // Overrides `homepage`, which names the address of another host.
+        config.set("PUBLIC_URL", "/");
+    }
+    config.detected.push(name);
+    publish(&directory, fallback, &format!("{build}\n{settings}"), config);
+    Ok(true)
+}
+
+fn angular_output(project: &Project, named: Option<&str>) -> Result<String, PlanError> {
+    let workspace = project.source.json("angular.json")?.unwrap_or_default();
+    let mut projects = workspace["projects"].as_object().into_iter().flatten();
+    let app = projects
+        .find(|(_, it)| it["projectType"] != "library" && it["architect"]["build"].is_object());
+    let Some((name, app)) = app else { return Ok("dist".into()) };
+    let build = &app["architect"]["build"];
+    let (output, default) = (&build["options"]["outputPath"], format!("dist/{name}"));
+    let base = named.or(output.as_str()).or(output["base"].as_str()).unwrap_or(&default);
+    let is_nested = build["builder"].as_str().is_some_and(|it| it.ends_with(":application"));
+    Ok(join(base, output["browser"].as_str().unwrap_or(if is_nested { "browser" } else { "" })))
+}
+
+/// Serves the output of a build, below the base path that its settings name.
+pub fn publish(directory: &str, fallback: Option<&str>, settings: &str, config: &mut Config) {
+    let key = r"(?:\b(?:base|basePath|baseUrl|publicPath):\s*(?:.*(?i:prod|build).*\s*\?\s*)?`|--(?:base|base-href|public-url)[ =]`?)";
+    let base = find(&format!(r"{key}([\w:./-]+)"), settings).unwrap_or_default();
+    let mut path = join("", base);
+    if base.contains("//") {
+        config.note(format!("The pages load their assets from {base}. Change that base URL to /."));
+    }
+    if is_plain(&path) {
+        config
+            .note(format!("The site is built for the base path /{path}/, so it is served there."));
+    } else {
+        path.clear();
+    }
+    let mut dir = join("", directory);
+    if !is_plain(&dir) {
+        config.note(format!("The build writes to {directory}. Make it write to dist instead."));
+        dir = "dist".into();
+    }
+    config.commits_env_file = true;
+    config.static_files = Some(StaticFiles::site(&dir, &format!("/{path}"), fallback));
+}
+
+/// Site generators outside the JavaScript ecosystem. Returns whether the app uses one.
+pub fn generated(project: &Project, config: &mut Config) -> bool {
+    let is_jekyll = project.has("_config.yml")
+        && (!project.has("index.html") || project.text("index.html").starts_with("---"));
+    let is_hugo = project.has("archetypes") || !project.paths(r"^hugo\.(toml|ya?ml)$").is_empty();
+    let (name, command) = if project.has("mkdocs.yml") {
+        let packages = if project.has("requirements.txt") {
+            "mkdocs -r requirements.txt"
+        } else {
+            "mkdocs-material"
+        };
+        let install = format!("python3 -m venv $HOME/env && $HOME/env/bin/pip install {packages}");
+        ("MkDocs", format!("{install} && $HOME/env/bin/mkdocs build -d _site"))
+    } else if is_hugo {
+        ("Hugo", "hugo --baseURL / -d _site".into())
+    } else if is_jekyll && project.has("Gemfile") {
+        let install = "export BUNDLE_PATH=$RUNG_CACHE/gems && bundle install";
+        ("Jekyll", format!("{install} && bundle exec jekyll build --baseurl '' -d _site"))
+    } else if is_jekyll {
+        ("Jekyll", "jekyll build --baseurl '' -d _site".into())
+    } else {
+        return false;
+    };
+    config.detected.push(name);
+    config.note("Install the programs that [build] command calls on the nodes.");
+    config.build = Build::Command(command);
+    config.static_files = Some(StaticFiles::site("_site", "/", None));
+    true
+}
+
+/// HTML pages that are part of the source. Returns whether there are any.
+pub fn plain(project: &Project, config: &mut Config) -> bool {
+    if generated(project, config) {
+        return true;
+    }
+    let roots =
+        ["", "dist", "public", "build", "_site", "site", "www", "public_html", "docs", "src"];
+    let mut pages = roots.into_iter().map(|root| join(root, "index.html"));
+    let Some(page) = pages.find(|page| project.has(page)) else { return false };
+    let (root, html) = (split(&page).0, project.text(&page));
+    let assets = Pattern::new(r"(?:src|href)=`(/?[\w.][\w./@-]*\.(?:css|js))[?`]");
+    let is_complete = assets.all(&html).all(|asset| {
+        project.source.has(&join(root, asset)) && !project.is_ignored(&join(root, asset))
+    });
+    let has_build = contains(r#""build" *:"#, &project.text("package.json"));
+    if is_complete || !has_build {
+        config.build = Build::None;
+        config.ignore.extend((!html.contains("node_modules/")).then(|| "node_modules".into()));
+    }
+    if is_complete && has_build {
+        config
+            .note("The source contains the built site. To rebuild it in each deploy, add [build].");
+    }
+    if root.is_empty() {
+        config.note("Every file in the folder becomes public. List private ones in .rungignore.");
+    }
+    config.detected.push("a static site");
+    config.static_files =
+        Some(StaticFiles::site(if root.is_empty() { "." } else { root }, "/", None));
+    true
+}

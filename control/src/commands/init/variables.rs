@@ -1,0 +1,87 @@
+//! Gives production values to the variables that an app reads.
+
+use super::config::Config;
+use super::project::{PYTHON, Pattern, Project};
+
+/// Suffixes of the variables that apps use in place of a URL, with the URL's parts.
+const URL_PARTS: [(&str, &str); 10] = [
+    ("HOST", "host"),
+    ("SERVER", "host"),
+    ("PORT", "port"),
+    ("NAME", "name"),
+    ("DATABASE", "name"),
+    ("DB", "name"),
+    ("USER", "user"),
+    ("USERNAME", "user"),
+    ("PASS", "password"),
+    ("PASSWORD", "password"),
+];
+
+pub fn apply(project: &Project, config: &mut Config) {
+    let mut names = project.variables(config.language);
+    names.append(&mut config.variables);
+    // Keys that only the app itself must know, as opposed to those of another service.
+    let signing_key = Pattern::new(
+        r"^(SECRET_KEY|(DJANGO|FLASK|JWT|SESSION|COOKIE|NEXTAUTH|AUTH)_SECRET(_KEY)?)$",
+    );
+    let credential = Pattern::new("(KEY|SECRET|TOKEN|PASSWORD|URI)$");
+    let domain = config.domain.clone();
+    let scheme = config.database_scheme.map(|scheme| ("scheme", scheme));
+    if scheme.is_some() {
+        config.refer("DATABASE_URL", "DATABASE_URL", scheme);
+    }
+    let mut unset = Vec::new();
+    for name in &names {
+        let part = |prefixes: &[&str]| {
+            let suffix = prefixes.iter().find_map(|prefix| name.strip_prefix(prefix))?;
+            URL_PARTS.iter().find(|it| it.0 == suffix).map(|it| ("part", it.1))
+        };
+        let (database, redis) = (part(&["DB_", "DATABASE_", "POSTGRES_", "PG"]), part(&["REDIS_"]));
+        match name.as_str() {
+            _ if config.has_variable(name) => {}
+            _ if signing_key.is_in(name) => config.generate(name, 64),
+            _ if config.postgres && database.is_some() => {
+                config.refer(name, "DATABASE_URL", database)
+            }
+            _ if config.redis && redis.is_some() && name != "REDIS_DB" => {
+                config.refer(name, "REDIS_URL", redis)
+            }
+            "SQLALCHEMY_DATABASE_URI" | "DATABASE_URI" | "DB_URI" | "DB_URL" | "POSTGRES_URL"
+                if config.postgres =>
+            {
+                config.refer(name, "DATABASE_URL", scheme);
+            }
+            "CELERY_BROKER_URL" | "BROKER_URL" | "AMQP_URL" if !config.workers.is_empty() => {
+                config.refer(name, "QUEUE_URL", None);
+            }
+            "DEBUG" | "DJANGO_DEBUG" if config.language == PYTHON => {
+                config.set(name, false_value(project, name));
+            }
+            "ALLOWED_HOSTS" | "DJANGO_ALLOWED_HOSTS" => config.set(name, &domain),
+            "SITE_ROOT" | "NEXTAUTH_URL" => config.set(name, &format!("https://{domain}")),
+            _ if credential.is_in(name) => unset.push(name.as_str()),
+            _ => {}
+        }
+    }
+    if config.uses("rq") {
+        config.refer("RQ_REDIS_URL", "REDIS_URL", None);
+    }
+    if !unset.is_empty() {
+        let names = super::some_of(&unset);
+        config.note(format!(
+            "The app reads {names}. Pass those that it needs with `ctl deploy --env-file`."
+        ));
+    }
+}
+
+/// The spelling of "off" that the code understands. To Python itself, `"False"` is true.
+fn false_value(project: &Project, name: &str) -> &'static str {
+    if project.mentions(PYTHON, &format!(r"\bint\(.*`{name}`")) {
+        "0"
+    } else if project.mentions(PYTHON, &format!(r"= *(bool\()?os\.[\w.]+\(`{name}`[^()\n]*\)+ *$"))
+    {
+        ""
+    } else {
+        "False"
+    }
+}
