@@ -73,6 +73,8 @@ fn all_shards_are_restored_to_one_point() {
     let restore = ["backup", "restore", DATABASE, "--as", "copy", "--accept-data-loss"];
     cluster.ctl(&restore).expect(0);
     check(&cluster, "n2", "copy");
+    cluster.ctl(&["shard", "split", "copy"]).expect(0).saying("shard 3");
+    assert!(balances_agree(&cluster.doors("n2", "copy").write));
     cluster.ctl(&[&restore[..], &["--at", &unsharded[0][0]]].concat()).expect(0);
     assert_eq!(read_rows(&cluster.doors("n2", "copy").write).unwrap(), []);
     assert_eq!(shards(&cluster, "n2", "copy"), 1);

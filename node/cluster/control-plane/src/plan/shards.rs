@@ -94,7 +94,9 @@ fn merge(database: &DatabaseRecord, shard: u32, owners: Vec<u32>) -> Result<Plan
 }
 
 pub(super) fn next(database: &DatabaseRecord) -> Result<u32, Failure> {
-    let new = database.next_shard.max(1);
+    // A restore can add shards without advancing the counter.
+    let unused = database.shards.last_key_value().map_or(1, |(last, _)| last + 1);
+    let new = database.next_shard.max(unused);
     match new < MAX_SHARDS {
         true => Ok(new),
         false => {

@@ -120,6 +120,15 @@ fn a_shard_is_removed_only_after_it_was_drained() {
 }
 
 #[test]
+fn a_split_never_replaces_a_restored_shard() {
+    let mut world = World::new();
+    world.change(SPLIT, |_| false);
+    let restored = DatabaseRecord { next_shard: 0, ..world.shop().clone() };
+    world.machine.state.databases.insert("shop".to_owned(), restored);
+    assert_eq!(world.change(SPLIT, |_| false), (OperationState::Done, vec![0, 1, 2]));
+}
+
+#[test]
 fn citus_is_unloaded_only_if_the_extension_cannot_exist() {
     let mut world = World::new();
     world.start_error = Some("could not load library".to_owned());
