@@ -35,6 +35,7 @@ pub fn spec(
         lease: Arc::clone(&member.lease),
         folder: shard.map_or_else(|| folder.clone(), |shard| shard_folder(&folder, shard)),
         keep_ms: target.keep_ms.saturating_add(shard.map_or(0, |_| SHARD_RETENTION_MARGIN_MS)),
+        cuts: shard.map(|_| folder.clone()),
         // Cuts start the rounds of a busy shard.
         interval: if shard.is_some() { UPLOAD_INTERVAL * 5 / 4 } else { UPLOAD_INTERVAL },
         upload_now: Arc::clone(&member.upload_now),

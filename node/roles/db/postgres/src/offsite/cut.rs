@@ -113,7 +113,7 @@ pub(super) fn time(name: &str) -> Option<u64> {
     name.strip_prefix(CUTS)?.strip_suffix(".json")?.parse().ok()
 }
 
-async fn times(folder: &Repository) -> Result<BTreeSet<u64>, OffsiteError> {
+pub(super) async fn times(folder: &Repository) -> Result<BTreeSet<u64>, OffsiteError> {
     Ok(folder.list(CUTS).await?.iter().filter_map(|entry| time(&entry.name)).collect())
 }
 

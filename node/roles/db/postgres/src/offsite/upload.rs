@@ -11,7 +11,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until};
 
 use super::base::{self, Archive};
-use super::cut::Uploaded;
+use super::cut::{self, Uploaded};
 use super::layout::{Base, ChainId, Chunk, Point, segment_start};
 use super::retention::{BaseAge, expired};
 use super::source::Source;
@@ -38,6 +38,8 @@ pub struct UploadOptions {
     pub folder: Repository,
     /// Every point in time of this period stays restorable.
     pub keep_ms: u64,
+    /// For a shard, the folder with its database's cuts. That period ends at the newest one.
+    pub cuts: Option<Repository>,
     pub interval: Duration,
     /// A change starts a new chain, because the current one is damaged.
     pub repairs: watch::Receiver<()>,
@@ -296,7 +298,13 @@ impl Head {
             self.next_base = NextBase::Uploading { id: point.ms, start, task };
         }
         if self.base.is_some() && self.retention.is_none() && self.next_retention <= now {
-            let pass = apply_retention(folder.clone(), self.id, point, options.keep_ms);
+            let pass = apply_retention(
+                folder.clone(),
+                options.cuts.clone(),
+                self.id,
+                point,
+                options.keep_ms,
+            );
             self.retention = Some(rung_runtime::spawn(pass));
             self.next_retention = now + RETENTION_INTERVAL;
         }
@@ -322,6 +330,7 @@ fn next_chunk(start: u64, point: Point, has_base: bool) -> Chunk {
 /// Deletes expired objects, unless the current chain cannot restore `end`. Returns whether it can.
 async fn apply_retention(
     folder: Repository,
+    cuts: Option<Repository>,
     current: ChainId,
     end: Point,
     keep_ms: u64,
@@ -334,7 +343,8 @@ async fn apply_retention(
     if !is_intact {
         return Ok(false);
     }
-    let expired = expired(&chains, current, end.ms.saturating_sub(keep_ms));
+    let expired =
+        expired(&chains, current, retention_end(cuts, end.ms).await?.saturating_sub(keep_ms));
     for names in [expired.manifests, expired.others] {
         let folder = &folder;
         let deletions = stream::iter(names).map(|name| async move { folder.delete(&name).await });
@@ -343,9 +353,47 @@ async fn apply_retention(
     Ok(true)
 }
 
+/// While another shard prevents new cuts, the last one must stay restorable.
+async fn retention_end(cuts: Option<Repository>, end_ms: u64) -> Result<u64, OffsiteError> {
+    let Some(cuts) = cuts else { return Ok(end_ms) };
+    Ok(cut::times(&cuts).await?.last().map_or(end_ms, |ms| end_ms.min(*ms)))
+}
+
 #[cfg(test)]
 mod tests {
+    use rung_proto::ClusterId;
+    use rung_proto::api::BackupSecrets;
+    use rung_repository::{RecoveryKey, parse_target};
+
     use super::*;
+
+    #[tokio::test]
+    async fn a_shard_retains_what_the_last_cut_needs() {
+        let dir = tempfile::tempdir().unwrap();
+        let target = parse_target(dir.path().to_str().unwrap(), None, None).unwrap();
+        let secrets = BackupSecrets {
+            key: RecoveryKey::generate().expose(),
+            access_key_id: String::new(),
+            secret_access_key: String::new(),
+            session_token: None,
+        };
+        let root = Repository::claim(&target, &secrets, ClusterId::random(), "lab").await.unwrap();
+        let (shard, id) = (cut::shard_folder(&root, 1), ChainId::default());
+        let point = |ms| Point { timeline: 1, position: ms, ms };
+        for (start, ms) in [(0, 10), (10, 90)] {
+            let (end, archive) = (point(ms), id.archive(ms));
+            for name in
+                [archive, id.manifest(Base { end, start, id: ms }), id.chunk(Chunk { end, start })]
+            {
+                shard.put(&name, "x".into()).await.unwrap();
+            }
+        }
+        root.put("cuts/20.json", "x".into()).await.unwrap();
+        for (cuts, bases) in [(Some(root), 2), (None, 1)] {
+            assert!(apply_retention(shard.clone(), cuts, id, point(90), 0).await.unwrap());
+            assert_eq!(list_chains(&shard).await.unwrap()[0].bases.len(), bases);
+        }
+    }
 
     #[test]
     fn only_the_last_chunk_of_a_round_is_a_restore_point() {

@@ -95,6 +95,7 @@ impl Uploader {
             lease,
             folder: target.folder.clone(),
             keep_ms,
+            cuts: None,
             interval: Duration::from_millis(200),
             repairs: watch::channel(()).1,
         };
