@@ -183,8 +183,31 @@ impl Attack {
     }
 
     /// Has rows move: to one shard more than that, or from that one to the others. It goes on
-    /// while other things happen. Nothing is begun while rows move already.
+    /// while other things happen. On PostgreSQL, this returns while Citus is moving a range.
     pub fn move_rows(&self, shards: u32) {
+        const MOVES: &str = "SELECT 1 FROM pg_stat_activity \
+            WHERE state = 'active' AND query ^@ 'SELECT citus_move_shard_placement'";
+        if !self.has_transfers {
+            return self.begin_shard_change(shards);
+        }
+        crate::wait::watch("a range is moving", SOON * 2, || {
+            if self.is_idle() {
+                self.begin_shard_change(shards);
+            }
+            workload::on_door(&self.doors[0].write, async |client| client.rows(MOVES).await)
+                .ok()?
+                .pop()
+        });
+        println!("a range is moving");
+    }
+
+    fn is_idle(&self) -> bool {
+        let status = self.cluster.status_of(&self.doors[0].write.node);
+        status.is_some_and(|it| it.operations.iter().all(|it| it.state.is_finished()))
+    }
+
+    /// The cluster refuses this while another change is running.
+    fn begin_shard_change(&self, shards: u32) {
         let list = self.cluster.ctl(&["shard", "ls", DATABASE, "-o", "json"]);
         let Ok(list) = serde_json::from_str::<Shards>(&list.stdout) else { return };
         let last = list.shards.last().map_or(0, |shard| shard.shard).to_string();
@@ -482,7 +505,7 @@ impl fmt::Display for Findings {
         }
         let mut told: Vec<_> = self.told.iter().collect();
         told.sort_by_key(|(_, count)| std::cmp::Reverse(**count));
-        for (text, count) in told.into_iter().take(SHOWN) {
+        for (text, count) in told.into_iter().take(4 * SHOWN) {
             writeln!(f, "{count} {text}")?;
         }
         Ok(())

@@ -36,7 +36,6 @@ pub async fn transfer(
     let (Numbered { writer, number, .. }, amount) = (what, rng.random_range(1..100_i32));
     // The lower account comes first, so transfers cannot deadlock.
     let parts = [(rng.random_range(0..500), -amount), (rng.random_range(500..1000), amount)];
-    let mut is_committing = false;
     let both = async |client: &tokio_postgres::Client| {
         for (part, (account, amount)) in parts.into_iter().enumerate() {
             let statements = format!(
@@ -45,16 +44,9 @@ pub async fn transfer(
             );
             client.batch_execute(&statements).await?;
         }
-        is_committing = true;
         Ok(())
     };
-    match client.transaction("BEGIN", both).await {
-        // Citus has lost its connection to a shard, which may have committed.
-        Err(Outcome::Refused(error)) if is_committing && error.starts_with("ERROR 08") => {
-            Err(Outcome::Unknown(error))
-        }
-        result => result,
-    }
+    client.transaction("BEGIN", both).await
 }
 
 /// Whether a transaction commits on every shard.

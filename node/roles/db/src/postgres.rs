@@ -476,6 +476,12 @@ fn last_words(end: End) -> Option<BytesMut> {
             SqlError::new(SqlState::ADMIN_SHUTDOWN, message)
         }
         End::Unsure => outcome_unknown(),
+        End::ShardUnsure => {
+            let message = "the outcome is unknown: a shard was lost, or the statement was \
+                           canceled or timed out; the request may have committed or may still commit";
+            SqlError::new(SqlState::OUTCOME_UNKNOWN, message)
+                .hint("check whether it committed before you retry")
+        }
     };
     Some(fatal(&error))
 }

@@ -14,6 +14,7 @@ use crate::told::Told;
 use crate::traces::{REPORTED, Tie, Trace, traces};
 use crate::wire::{HEADER, Malformed, header};
 
+mod outcome;
 mod parameters;
 pub mod pooled;
 mod statements;
@@ -78,6 +79,7 @@ pub struct Memory {
     has_executed: bool,
     /// A statement without a response may have committed on another shard, so none is repeated.
     pub is_sharded: bool,
+    autocommit: outcome::Autocommit,
     /// What the server tells of settings.
     reported: parameters::Parameters,
     ties: BTreeSet<Tie>,
@@ -119,6 +121,7 @@ impl Default for Memory {
             has_local_settings: false,
             has_executed: false,
             is_sharded: false,
+            autocommit: outcome::Autocommit::default(),
             reported: parameters::Parameters::default(),
             ties: BTreeSet::new(),
             status: b'I',
@@ -281,8 +284,11 @@ impl Memory {
         if b"dcf".contains(&kind) {
             return;
         }
-        let mut request = self.next.take().unwrap_or_default();
         let body = &message[HEADER..];
+        if self.is_sharded {
+            self.track_autocommit_request(kind, body);
+        }
+        let mut request = self.next.take().unwrap_or_default();
         match kind {
             b'Q' => {
                 let text = body.strip_suffix(&[0]).unwrap_or(body);
@@ -333,6 +339,7 @@ impl Memory {
             (self.unanswered.is_all, self.unanswered.is_repeated) = (false, false);
         }
         self.track_statements(kind, body);
+        self.track_autocommit_response(kind, body);
         match kind {
             b'S' => {
                 let (name, value) = split(body);

@@ -35,6 +35,8 @@ pub enum End {
     /// What the server has done last is not known to be on a majority of the copies, or not
     /// known at all, and the client is to be told.
     Unsure,
+    /// The request failed on the coordinator, but another shard may have committed it.
+    ShardUnsure,
     /// The server is gone, and no other one can go on.
     Tied(Tie),
     /// The server is gone or is to be left, and another one can go on.
@@ -269,6 +271,7 @@ impl Relay {
             self.track_activity();
             match taken.stop {
                 Some(Stop::Unsure) => return End::Unsure,
+                Some(Stop::ShardUnsure) => return End::ShardUnsure,
                 Some(Stop::Moves) => return End::Moves,
                 Some(Stop::NotRestored) => return End::Tied(Tie::Setting),
                 None if is_idle => {

@@ -152,6 +152,8 @@ pub enum Stop {
     /// It says that a commit is not known to be on a majority of the copies; the server calls
     /// it done all the same.
     Unsure,
+    /// It is an error, but another shard may have committed.
+    ShardUnsure,
     /// The server ends, and another one can go on.
     Moves,
     /// The settings of a pooled client could not be restored.
@@ -202,6 +204,9 @@ impl Answers {
             if is_skipped && !ends {
                 return Ok(Taken { stop: Some(Stop::NotRestored), ..taken });
             }
+            if kind == b'E' && memory.may_have_committed(body) {
+                return Ok(Taken { stop: Some(Stop::ShardUnsure), ..taken });
+            }
             if !memory.hides(kind, body, taken.length) {
                 memory.note(kind, body);
             }
@@ -241,6 +246,7 @@ pub fn parse_any(bytes: &[u8]) {
     };
     let mut pooled = Memory::default();
     pooled.start_pooling(bytes, "");
+    pooled.is_sharded = bytes.len() & 1 == 1;
     for part in bytes.split(|byte| *byte == 0xff) {
         if pooled.is_idle()
             && let Some(server) = pooled.detach()

@@ -209,3 +209,28 @@ fn a_long_statement_ties_its_session_only_while_it_is_prepared() {
     story.tell(&[(b'C', "Sl\0"), (b'S', "")], &[(b'3', ""), (b'Z', "I")]);
     assert!(story.0.may_move());
 }
+
+#[test]
+fn an_error_of_citus_is_withheld_if_a_shard_may_have_committed() {
+    use crate::wire::{Answers, Stop};
+
+    let lost_commit = "CXX000\0RErrorIfPostCommitFailedShardPlacements\0";
+    for (query, completed, error, is_unknown) in [
+        ("BEGIN; DELETE FROM t; COMMIT", "BEGIN\0", lost_commit, true),
+        ("BEGIN; DELETE FROM t", "BEGIN\0", "C08006\0", false),
+        ("COMMIT; DELETE FROM t", "COMMIT\0", "C08006\0", true),
+        ("SET a = 1; DELETE FROM t", "SET\0", "CXX000\0RReportResultError\0", true),
+        ("SET a = 1; DELETE FROM t", "SET\0", "C23503\0RReportResultError\0", false),
+        ("SET a = 1; DELETE FROM t", "SET\0", "C57014\0", true),
+        ("SET a = 1; SELECT FROM t", "SET\0", "C57014\0", false),
+    ] {
+        for is_sharded in [false, true] {
+            let mut story = Story(Memory { is_sharded, ..Memory::default() });
+            story.query("DELETE FROM t", "I");
+            story.tell(&[(b'Q', &format!("{query}\0"))], &[(b'C', completed)]);
+            let taken = Answers::default().take(&message(b'E', error.as_bytes()), &mut story.0);
+            let expected = (is_sharded && is_unknown).then_some(Stop::ShardUnsure);
+            assert_eq!(taken.unwrap().stop, expected, "{query}: {error}");
+        }
+    }
+}
