@@ -140,6 +140,25 @@ fn related_tables_are_sharded_and_survive_a_failover() {
 
 #[test]
 #[ignore = "citus"]
+fn a_move_is_refused_rather_than_losing_rows() {
+    let cluster = Cluster::builder().nodes(1).start();
+    ctl(&cluster, "db create shop --engine postgres").expect(0);
+    ctl(&cluster, "shard enable shop").expect(0);
+    let url = cluster.url("n1", "shop");
+    query(&url, "ALTER DATABASE shop SET citus.shard_count = 2");
+    query(&url, "CREATE UNLOGGED TABLE t (id int PRIMARY KEY)");
+    query(&url, "INSERT INTO t SELECT generate_series(1, 100)");
+    ctl(&cluster, "shard key shop t id").expect(0);
+    query(&url, "ALTER TABLE t ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY");
+    ctl(&cluster, "shard split shop").expect(1).saying("row-level security is forced");
+    query(&url, "ALTER TABLE t NO FORCE ROW LEVEL SECURITY");
+    ctl(&cluster, "shard split shop").expect(0);
+    assert_eq!(slots(&cluster), [8192; 2]);
+    assert_eq!(query(&url, "SELECT count(*) FROM t"), "100");
+}
+
+#[test]
+#[ignore = "citus"]
 fn a_django_app_with_a_schema_per_tenant_migrates_and_serves_on_three_shards() {
     let (cluster, url) = start();
     let site = cluster.dir().join("site");

@@ -6,7 +6,9 @@
 //! failover nor in a restore.
 
 mod advice;
+mod barrier;
 mod endpoint;
+mod moves;
 mod placement;
 mod schema;
 mod session;
@@ -19,6 +21,7 @@ use std::fs;
 use rung_proto::soft::CitusVersion;
 
 pub use advice::advise;
+pub use barrier::QuorumBarrier;
 pub(crate) use endpoint::parse_any;
 pub use endpoint::{Endpoint, Route, Router};
 pub use placement::Placements;

@@ -14,9 +14,8 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, split};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{FIRST_PORT, Login};
+use super::{FIRST_PORT, Login, QuorumBarrier};
 use crate::memory::put;
-use crate::sql::Admin;
 use crate::wire::{CANCEL, HEADER, MAX_READ, PROTOCOL, UNSURE, header};
 use crate::{
     CancelKey, Connection, Home, Lease, Problem, SUPERUSER, ServerSocket, Startup, when_woken,
@@ -63,6 +62,8 @@ pub struct Endpoint {
     pub database: String,
     pub shard: u32,
     pub router: Arc<dyn Router>,
+    /// Shared by the endpoints of the replica.
+    pub barrier: Arc<QuorumBarrier>,
 }
 
 impl Endpoint {
@@ -128,15 +129,6 @@ impl Endpoint {
         Ok(())
     }
 
-    /// A server that is starting, stopping or cut off may act on commits that no majority has, or
-    /// roll back the prepared transactions of its successor. A commit of our own excludes both.
-    async fn confirm_primary(&self) -> Result<(), Problem> {
-        let admin = Admin::connect(&self.home).await?;
-        admin.ask("SELECT pg_logical_emit_message(true, 'rung', 'endpoint')").await?;
-        // A wait that a shutdown interrupts only warns, but the session then ends.
-        admin.position().await.map(drop)
-    }
-
     async fn relay(
         &self,
         client: ServerSocket,
@@ -153,11 +145,18 @@ impl Endpoint {
             let mut buffer = BytesMut::with_capacity(BUFFER_BYTES);
             while from_client.read_buf(&mut buffer).await? > 0 {
                 is_idle.store(false, Ordering::Relaxed);
+                // After an asynchronous or canceled commit, a failover could still lose the decision.
+                // Citus writes this short query at once, on an idle connection.
+                if memchr::memmem::find(&buffer, b"COMMIT PREPARED ").is_some() {
+                    self.barrier.wait(&self.home).await.map_err(io::Error::other)?;
+                }
                 if let Some(lease) = &lease {
                     lease.held().await;
                 }
+                // A server that is starting, stopping or cut off may act on commits that no majority
+                // has, or roll back the prepared transactions of its successor.
                 if !self.router.is_primary() {
-                    Box::pin(self.confirm_primary()).await.map_err(io::Error::other)?;
+                    self.barrier.wait(&self.home).await.map_err(io::Error::other)?;
                 }
                 to_server.write_all_buf(&mut buffer).await?;
                 to_server.flush().await?;

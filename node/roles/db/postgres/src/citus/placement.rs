@@ -15,10 +15,10 @@ use super::{FIRST_PORT, Schema, Session, address, literal};
 /// The API reports shares and positions in this many parts.
 const SLOTS: u64 = 16_384;
 
-/// An aggregate over `pg_class c`. Logical replication would make updates fail on a table
-/// without a replica identity, so writes wait instead.
-const TRANSFER_MODE: &str = "CASE WHEN bool_and(relkind = 'p' OR relreplident = 'f'
-    OR pg_get_replica_identity_index(c.oid) IS NOT NULL)
+/// An aggregate over `pg_class c`. Logical replication needs WAL and an index that identifies rows,
+/// since not all types can be compared. Without them, writes wait instead.
+const TRANSFER_MODE: &str = "CASE WHEN bool_and(relkind = 'p'
+    OR relpersistence = 'p' AND pg_get_replica_identity_index(c.oid) IS NOT NULL)
     THEN 'force_logical' ELSE 'block_writes' END";
 
 #[derive(Clone, Debug, Deserialize)]

@@ -47,6 +47,7 @@ impl Session {
             "-c search_path={path} -c statement_timeout=0 -c lock_timeout=0 -c jit=off \
              -c synchronous_commit=on -c default_transaction_read_only=off \
              -c default_transaction_isolation=read\\ committed \
+             -c idle_in_transaction_session_timeout=0 -c idle_session_timeout=0 \
              -c client_connection_check_interval=1s"
         ));
         let (client, connection) = timeout(LOGIN_TIMEOUT, config.connect_raw(server, NoTls))

@@ -11,6 +11,7 @@ use rung_proto::api::{StatementFate, TableSpread, TableSpreadRequest};
 use rung_runtime::Task;
 use tokio::net::UnixStream;
 use tokio::sync::watch;
+use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Error, NoTls};
 
 use crate::lab::Lab;
@@ -20,6 +21,8 @@ const DATABASE: &str = "my-app";
 struct ToWorker {
     worker: Home,
     failover: watch::Sender<()>,
+    /// If false, the endpoint must confirm each request with its own server.
+    is_primary: bool,
 }
 
 impl Router for ToWorker {
@@ -35,10 +38,21 @@ impl Router for ToWorker {
         })
     }
 
-    /// The endpoint must then confirm each request with its own server.
     fn is_primary(&self) -> bool {
-        false
+        self.is_primary
     }
+}
+
+fn serve(home: Home, router: ToWorker) -> Task<()> {
+    let (database, router) = (DATABASE.to_owned(), Arc::new(router));
+    let endpoint = Endpoint { home, database, shard: 1, router, barrier: Arc::default() };
+    let listener = endpoint.listen().unwrap();
+    rung_runtime::spawn(async move {
+        let mut connections = Vec::new();
+        while let Ok((client, _)) = listener.accept().await {
+            connections.push(rung_runtime::spawn(Box::pin(endpoint.clone().serve(client))));
+        }
+    })
 }
 
 async fn log_in(home: &Home, user: &str, database: &str) -> Result<(Client, Task<()>), Error> {
@@ -53,15 +67,8 @@ async fn an_endpoint_admits_only_its_database_and_only_from_a_primary() {
     let (coordinator, worker) = (Lab::found().await, Lab::found().await);
     worker.ask("CREATE TABLE t (a int, b int)").await.unwrap();
     let (home, failover) = (coordinator.home(1), watch::Sender::new(()));
-    let router = Arc::new(ToWorker { worker: worker.home(1), failover: failover.clone() });
-    let endpoint = Endpoint { home: home.clone(), database: DATABASE.to_owned(), shard: 1, router };
-    let listener = endpoint.listen().unwrap();
-    let _accepts = rung_runtime::spawn(async move {
-        let mut connections = Vec::new();
-        while let Ok((client, _)) = listener.accept().await {
-            connections.push(rung_runtime::spawn(Box::pin(endpoint.clone().serve(client))));
-        }
-    });
+    let router = ToWorker { worker: worker.home(1), failover: failover.clone(), is_primary: false };
+    let _endpoint = serve(home.clone(), router);
     for (user, database) in [("other", "other"), ("other", DATABASE), ("rung_node", "postgres")] {
         let error = log_in(&home, user, database).await.unwrap_err();
         assert_eq!(error.as_db_error().unwrap().message(), "shard 1: permission denied");
@@ -76,6 +83,30 @@ async fn an_endpoint_admits_only_its_database_and_only_from_a_primary() {
     coordinator.stop_copy(1);
     assert!(superuser.batch_execute("INSERT INTO t VALUES (3, 3)").await.is_err());
     assert_eq!(worker.ask("SELECT * FROM t ORDER BY a").await.unwrap(), [(1, 1), (2, 2)]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_second_phase_waits_until_a_majority_has_the_decision() {
+    let mut lab = Lab::found().await;
+    let failover = watch::Sender::new(());
+    let _endpoint =
+        serve(lab.home(1), ToWorker { worker: lab.home(1), failover, is_primary: true });
+    lab.join(2).await;
+    let (app, _connection) = log_in(&lab.home(1), DATABASE, DATABASE).await.unwrap();
+    lab.stop_copy(2);
+    while !lab.ask_server(1, "SELECT 1, 0 FROM pg_stat_replication").await.is_empty() {}
+    app.batch_execute("SELECT 1").await.unwrap();
+    let mut commit = Box::pin(app.batch_execute("COMMIT PREPARED 'citus_0'"));
+    let waiting = "SELECT 1, 0 FROM pg_stat_activity \
+                   WHERE wait_event = 'SyncRep' AND query LIKE '%endpoint%'";
+    let is_held = async { while lab.ask_server(1, waiting).await.is_empty() {} };
+    tokio::select! {
+        result = &mut commit => panic!("it was forwarded without a majority: {result:?}"),
+        () = is_held => {}
+    }
+    lab.stop_copy(1);
+    // The server would have responded that no such transaction exists.
+    assert_ne!(commit.await.unwrap_err().code(), Some(&SqlState::UNDEFINED_OBJECT));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use rung_control_plane::state::DatabaseRecord;
 use rung_host::Host;
-use rung_postgres::citus::{Endpoint, Login, Route, Router};
+use rung_postgres::citus::{Endpoint, Login, QuorumBarrier, Route, Router};
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 use tokio::net::UnixListener;
 use tokio::task::{AbortHandle, JoinSet};
@@ -26,6 +26,7 @@ pub fn spec(replicas: &Replicas, database: &DatabaseRecord, member: &Member) -> 
         cx.notify(Reconcile);
         Endpoints {
             source: Arc::clone(&source),
+            barrier: Arc::default(),
             listeners: BTreeMap::new(),
             retry: cx.timer(|| Reconcile),
         }
@@ -65,6 +66,7 @@ struct Reconcile;
 
 struct Endpoints {
     source: Arc<Source>,
+    barrier: Arc<QuorumBarrier>,
     listeners: BTreeMap<u32, AbortHandle>,
     retry: Timer,
 }
@@ -83,7 +85,13 @@ impl Actor for Endpoints {
                 continue;
             }
             let (home, router) = (self.source.member.home.clone(), Arc::clone(&self.source));
-            let endpoint = Endpoint { home, database: database.owner().to_owned(), shard, router };
+            let endpoint = Endpoint {
+                home,
+                database: database.owner().to_owned(),
+                shard,
+                router,
+                barrier: Arc::clone(&self.barrier),
+            };
             let binding = endpoint.clone();
             match tokio::task::spawn_blocking(move || binding.listen()).await? {
                 Ok(listener) => {

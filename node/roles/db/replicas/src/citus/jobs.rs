@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use rung_control_plane::databases::postgres::citus::CitusJob;
 use rung_control_plane::state::DatabaseRecord;
-use rung_postgres::citus::{Login, Session};
+use rung_postgres::citus::{Login, Placements, Session};
 use rung_proto::{Code, Failure};
 use tokio::time::{sleep, timeout};
 
@@ -79,19 +79,28 @@ async fn step(
         CitusJob::DistributeSchemas => app.distribute_schemas(&database.name).await?,
         CitusJob::Fill { shard, from } => {
             join(replicas, database, &superuser, *shard).await?;
-            !app.copy_reference_tables(*shard).await? && app.fill(*shard, *from).await?
+            let shards = begin_move(replicas, database, &app).await?;
+            let is_full =
+                !app.copy_reference_tables(*shard).await? && app.fill(*shard, *from).await?;
+            app.commit_move(&shards).await.map(|()| is_full)?
         }
         CitusJob::Isolate { shard, key } => {
             join(replicas, database, &superuser, *shard).await?;
+            let shards = begin_move(replicas, database, &app).await?;
             let has_moved = app.isolate(*shard, key).await?;
+            app.commit_move(&shards).await?;
             if has_moved {
                 superuser.dedicate(*shard).await?;
             }
             has_moved
         }
         CitusJob::Drain { shard } => {
-            let is_empty = app.drain(*shard).await?;
-            if is_empty && app.has_citus().await? {
+            let is_empty = Placements::read(&app).await?.slots(*shard) == 0;
+            if !is_empty {
+                let shards = begin_move(replicas, database, &app).await?;
+                app.drain(*shard).await?;
+                app.commit_move(&shards).await?;
+            } else if app.has_citus().await? {
                 superuser.unregister(*shard).await?;
             }
             is_empty
@@ -99,6 +108,22 @@ async fn step(
     };
     superuser.wait_for_majority().await?;
     Ok(is_done)
+}
+
+/// Returns the sessions for [`Session::commit_move`].
+async fn begin_move(
+    replicas: &Replicas,
+    database: &DatabaseRecord,
+    app: &Session,
+) -> Result<Vec<Session>, Failure> {
+    let mut shards = Vec::new();
+    for shard in database.shards.keys() {
+        if app.is_registered(*shard).await? {
+            shards.push(session(replicas, database, *shard, Login::Superuser).await?);
+        }
+    }
+    app.begin_move(&shards).await?;
+    Ok(shards)
 }
 
 async fn join(
