@@ -19,7 +19,8 @@ pub struct GroupConfig {
     /// round trips between voters must take less than three quarters of it.
     pub election: (Duration, Duration),
     /// The group sleeps after this long without a proposal, if [`crate::Consensus::allow_sleep`]
-    /// permits it. The next proposal then takes one more round trip.
+    /// permits it. The next proposal then takes one more round trip, so a group with nearby voters
+    /// sleeps sooner.
     pub sleep_after: Option<Duration>,
     /// A snapshot is made after this many entries since the last one.
     pub snapshot_entries: u64,

@@ -144,7 +144,7 @@ impl Consensus {
     }
 
     /// Lets idle groups with adaptive elections sleep. They share one heartbeat to each peer every
-    /// `period`, which must not exceed their own heartbeat interval.
+    /// `period`, which must be less than half of their election timeout.
     ///
     /// `is_enabled` must be false while any node may run a version without shared heartbeats.
     pub fn allow_sleep(
@@ -302,8 +302,10 @@ impl Consensus {
             tokio::spawn(yield_without_quorum(raft.clone(), status.clone(), peers, sleep, lease));
         }
         // The other tasks of a stopped group must wake to exit.
-        let (stopped, tasks) =
-            (watch_group(raft.clone(), returns, sender, snapshot_due), sleep.clone());
+        let (stopped, tasks) = (
+            watch_group(raft.clone(), returns, sender, snapshot_due, sleep.clone()),
+            sleep.clone(),
+        );
         tokio::spawn(stopped.map(move |()| tasks.revoke_lease()));
         if may_campaign && membership.voter_ids().eq([shared.node.0]) {
             // Nobody else could lead, so there is nothing to wait for.

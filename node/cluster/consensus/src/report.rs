@@ -86,6 +86,7 @@ pub(crate) async fn watch_group(
     mut returns: Return,
     status: Arc<watch::Sender<GroupStatus>>,
     snapshot_due: Arc<Notify>,
+    sleep: Sleep,
 ) {
     let mut metrics = raft.metrics();
     loop {
@@ -101,6 +102,8 @@ pub(crate) async fn watch_group(
                 Err(error) => tracing::warn!(%error, "cannot re-enable elections on a replica"),
             }
         }
+        let acknowledged = now.quorum_acknowledged.filter(|_| now.is_leader() && !now.changing);
+        sleep.record_round_trip(acknowledged.map(|sent_at| sent_at.elapsed()));
         status.send_modify(|status| {
             // openraft does not know of shared heartbeats.
             if now.is_leader() && now.term == status.term && !now.changing {

@@ -22,6 +22,9 @@ use crate::raft_types::Types;
 use crate::runtime::Runtime;
 use crate::status::{GroupRole, GroupStatus, Position};
 
+/// Waking costs a round trip, so a leader stays awake for this many after a proposal.
+const AWAKE_ROUND_TRIPS: u32 = 100;
+
 /// Whether a replica sleeps, shared by its tasks. Its lock is taken before that of the status.
 #[derive(Clone, Default)]
 pub(crate) struct Sleep(Arc<(Mutex<State>, Notify)>);
@@ -45,6 +48,8 @@ struct State {
     woke_at: Option<Instant>,
     /// The term in which this leader began a leadership transfer.
     transfer_term: Option<u64>,
+    /// On the leader: the shortest round trip to a quorum of the current voters.
+    round_trip: Option<Duration>,
 }
 
 impl Sleep {
@@ -72,6 +77,12 @@ impl Sleep {
             state.woke_at = Some(Instant::now());
             self.0.1.notify_waiters();
         }
+    }
+
+    /// Records the round trip to a quorum. `None` discards the samples.
+    pub(crate) fn record_round_trip(&self, sample: Option<Duration>) {
+        let mut state = self.state();
+        state.round_trip = sample.map(|new| state.round_trip.map_or(new, |old| old.min(new)));
     }
 
     /// Wakes the replica and lets it grant votes at once.
@@ -147,6 +158,8 @@ impl Group {
         let status = inner.status.borrow();
         let last = settled(&status, inner.node).filter(|it| Some(it.term) != state.transfer_term);
         let lease = inner.config.election_max();
+        let payback = state.round_trip.map_or(Duration::MAX, |it| it * AWAKE_ROUND_TRIPS);
+        let idle_time = idle_time.map(|max| max.min(payback.max(inner.config.heartbeat)));
         let is_unchanged = last == state.idle.map(|(last, _)| last);
         let is_alone = last.is_some() && status.voters.len() == 1;
         let acknowledged = if is_alone { Some(now) } else { status.quorum_acknowledged };
@@ -168,6 +181,7 @@ impl Group {
                 contact: acknowledged,
                 lease,
                 idle: state.idle,
+                round_trip: state.round_trip,
                 ..State::default()
             };
         }
