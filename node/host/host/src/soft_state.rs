@@ -25,6 +25,21 @@ const RETRY: Duration = Duration::from_millis(200);
 /// Each peer has at most one push in flight.
 const INBOX_CAPACITY: usize = 1024;
 
+/// How soon a change reaches the peers.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Urgency {
+    Immediate,
+    /// For counters and positions, which change with every request.
+    Batched,
+}
+
+impl Urgency {
+    /// Batched, unless two lists differ in what `key` selects.
+    pub fn of<'a, T, K: PartialEq>(old: &'a [T], new: &'a [T], key: impl Fn(&'a T) -> K) -> Self {
+        if old.iter().map(&key).eq(new.iter().map(&key)) { Self::Batched } else { Self::Immediate }
+    }
+}
+
 /// The published soft state, and the address of the actor that exchanges it. Clones are the same.
 #[derive(Clone)]
 pub struct SoftState {
@@ -33,6 +48,8 @@ pub struct SoftState {
     mine: watch::Sender<Shared>,
     /// A copy of `mine` for edits, so that one that changes nothing clones nothing.
     scratch: Arc<Mutex<Option<NodeSoftState>>>,
+    /// Signals a change of `mine` that has no version yet.
+    measured: watch::Sender<()>,
     others: watch::Sender<Arc<BTreeMap<NodeId, Shared>>>,
     receivers: Arc<Mutex<BTreeMap<(NodeId, Incarnation), patch::Receiver>>>,
     /// Which version of ours each peer has acknowledged.
@@ -48,6 +65,7 @@ impl SoftState {
             inbox: Inbox::new(INBOX_CAPACITY),
             mine: watch::Sender::new(NodeSoftState::new(node, incarnation).into()),
             scratch: Arc::default(),
+            measured: watch::Sender::default(),
             others: watch::Sender::default(),
             receivers: Arc::default(),
             acknowledged: watch::Sender::default(),
@@ -58,6 +76,11 @@ impl SoftState {
     /// Changes what this node says of itself. An edit that changes nothing is
     /// not told to anybody.
     pub fn update(&self, edit: impl FnOnce(&mut NodeSoftState)) {
+        self.report(Urgency::Immediate, edit);
+    }
+
+    /// Like [`Self::update`]. Local reads see a batched change at once, watchers and peers later.
+    pub fn report(&self, urgency: Urgency, edit: impl FnOnce(&mut NodeSoftState)) {
         self.mine.send_if_modified(|mine| {
             let mut scratch = lock(&self.scratch);
             let current = scratch.take().filter(|it| it.version == mine.version);
@@ -65,11 +88,14 @@ impl SoftState {
             edit(&mut next);
             let is_changed = next != **mine;
             if is_changed {
-                next.version = mine.version + 1;
+                match urgency {
+                    Urgency::Immediate => next.version = mine.version + 1,
+                    Urgency::Batched => self.measured.send_replace(()),
+                }
                 *mine = next.clone().into();
             }
             *scratch = Some(next);
-            is_changed
+            is_changed && urgency == Urgency::Immediate
         });
     }
 
@@ -187,4 +213,22 @@ impl SoftState {
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_batched_change_is_readable_at_once_and_joins_the_next_version() {
+        let soft = SoftState::new(NodeId(1), Incarnation(1));
+        let (mine, measured) = (soft.watch_mine(), soft.measured.subscribe());
+        let version = soft.mine().version;
+        soft.report(Urgency::Batched, |mine| mine.host.cores = 4);
+        assert_eq!((soft.mine().host.cores, soft.mine().version), (4, version));
+        assert!(measured.has_changed().unwrap() && !mine.has_changed().unwrap());
+        soft.update(|mine| mine.purged = 1);
+        assert!(mine.has_changed().unwrap());
+        assert_eq!((soft.mine().host.cores, soft.mine().version), (4, version + 1));
+    }
 }

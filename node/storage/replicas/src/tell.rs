@@ -7,6 +7,7 @@ use rung_consensus::Consensus;
 use rung_control_plane::databases::{Blobs, copies, is_to_vote};
 use rung_control_plane::state::StoreKind;
 use rung_control_plane::{State, View};
+use rung_host::soft_state::Urgency;
 use rung_proto::soft::{CopyKind, CopyState, CopyStatus, LogPlace};
 use rung_proto::{GroupId, NodeId};
 use rung_shard::{CopyState as ShardState, Stop};
@@ -48,7 +49,8 @@ impl Told {
         let changed = copies.len() != self.copies.len()
             || copies.iter().zip(&self.copies).any(|(now, before)| matters(now, before));
         if changed || self.at.is_none_or(|at| at.elapsed() >= TELL) {
-            storage.host.soft.update(|mine| mine.databases.clone_from(&copies));
+            let urgency = if changed { Urgency::Immediate } else { Urgency::Batched };
+            storage.host.soft.report(urgency, |mine| mine.databases.clone_from(&copies));
             (self.copies, self.at) = (copies, Some(Instant::now()));
         }
     }

@@ -8,6 +8,7 @@ use futures_util::future::BoxFuture;
 use rung_control_plane::databases::staging::staged_name;
 use rung_control_plane::state::{Scheduling, StoreKind};
 use rung_control_plane::{State, View};
+use rung_host::soft_state::Urgency;
 use rung_proto::GroupId;
 use rung_proto::soft::{CopyKind, CopyStatus, ReplicaUse};
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult};
@@ -149,7 +150,13 @@ impl Reporter {
         };
         let reports: Vec<ReplicaUse> = mine.databases.iter().map(report).collect();
         if mine.replica_use != reports || mine.busy_databases != databases {
-            host.soft.update(|mine| (mine.replica_use, mine.busy_databases) = (reports, databases));
+            let urgency = match mine.busy_databases == databases {
+                true => Urgency::of(&mine.replica_use, &reports, |it| (it.group, it.busy)),
+                false => Urgency::Immediate,
+            };
+            host.soft.report(urgency, |mine| {
+                (mine.replica_use, mine.busy_databases) = (reports, databases)
+            });
         }
     }
 

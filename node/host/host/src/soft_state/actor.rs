@@ -8,10 +8,10 @@ use bytes::Bytes;
 use rung_proto::soft::NodeSoftState;
 use rung_proto::soft::patch::{self, Encoded};
 use rung_proto::{Incarnation, NodeId, encoding};
-use rung_runtime::{Actor, ChildSpec, Context, Reply, TaskResult};
+use rung_runtime::{Actor, ChildSpec, Context, Reply, TaskResult, Timer};
 use rung_transport::{CallError, Lane};
 use tokio::task::AbortHandle;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::{RETRY, lock};
 use crate::host::Host;
@@ -19,10 +19,17 @@ use crate::protocol::service;
 
 /// How long a peer may take to acknowledge a push.
 pub(super) const PUSH_DEADLINE: Duration = Duration::from_secs(3);
+/// The time between batches grows with the peers, so that the rate at which a node receives them
+/// does not.
+const BATCH_INTERVAL_PER_PEER: Duration = Duration::from_millis(250);
+const MAX_BATCH_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(super) enum Message {
     /// Membership or the cluster's format has changed.
     ClusterChanged,
+    /// A batched change waits for its version.
+    Measured,
+    BatchDue,
     /// A peer has pushed its state. The reply is sent once watchers can see it.
     Received(Box<NodeSoftState>, Reply<()>),
 }
@@ -32,11 +39,14 @@ pub(crate) fn spec(host: &Arc<Host>) -> ChildSpec {
     ChildSpec::actor_with_inbox("soft-state", &inbox, move |cx| {
         cx.watch(host.membership.watch(), || Message::ClusterChanged);
         cx.watch(host.control.watch_state(), || Message::ClusterChanged);
+        cx.watch(host.soft.measured.subscribe(), || Message::Measured);
         cx.notify(Message::ClusterChanged);
         SoftStateActor {
             host: Arc::clone(&host),
             encoder: Arc::default(),
             pushers: BTreeMap::new(),
+            next_batch: cx.timer(|| Message::BatchDue),
+            last_batch: Instant::now(),
         }
     })
 }
@@ -46,6 +56,8 @@ struct SoftStateActor {
     encoder: Arc<Encoder>,
     /// A task for each active peer.
     pushers: BTreeMap<(NodeId, Incarnation), AbortHandle>,
+    next_batch: Timer,
+    last_batch: Instant,
 }
 
 impl Actor for SoftStateActor {
@@ -54,6 +66,15 @@ impl Actor for SoftStateActor {
     async fn handle(&mut self, message: Message, cx: &Context<Message>) -> TaskResult {
         match message {
             Message::ClusterChanged => self.follow_cluster(cx),
+            Message::Measured => {
+                let peers = u32::try_from(self.pushers.len().max(1))?;
+                let interval = MAX_BATCH_INTERVAL.min(BATCH_INTERVAL_PER_PEER * peers);
+                self.next_batch.set_at_most(interval.saturating_sub(self.last_batch.elapsed()));
+            }
+            Message::BatchDue => {
+                self.last_batch = Instant::now();
+                self.host.soft.mine.send_modify(|mine| mine.version += 1);
+            }
             Message::Received(state, reply) => {
                 self.record(*state);
                 reply.send(());

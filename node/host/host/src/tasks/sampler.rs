@@ -7,6 +7,7 @@ use rung_admin::host::Sampler;
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult};
 
 use crate::host::Host;
+use crate::soft_state::Urgency;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 /// Soft state lists only actors that have restarted, and at most this many. `ctl top` queries
@@ -35,7 +36,7 @@ impl Actor for HostSampler {
         let sample = self.sampler.sample();
         let restarted = self.host.actors.status().into_iter().filter(|actor| actor.restarts > 0);
         let restarted = restarted.take(MAX_PUBLISHED_ACTORS).collect();
-        self.host.soft.update(|mine| {
+        self.host.soft.report(Urgency::Batched, |mine| {
             match sample {
                 Ok(sample) => mine.host = sample,
                 Err(error) => tracing::debug!(%error, "cannot sample host metrics"),

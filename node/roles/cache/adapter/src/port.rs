@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use rung_host::limits::NodeLimits;
 use rung_host::protocol::STREAM_CACHE;
+use rung_host::soft_state::Urgency;
 use rung_proto::Role;
 use rung_proto::soft::CacheStatus;
 use rung_resp::{AppFigures, Limits, Server, ServerConfig, ServerError};
@@ -57,7 +58,7 @@ impl Actor for CachePort {
             CacheMessage::ReportDue => {
                 let figures = self.role.port.server().map(|server| server.figures());
                 let caches = figures.iter().flatten().map(status).collect();
-                self.role.host.soft.update(|mine| mine.caches = caches);
+                self.role.host.soft.report(Urgency::Batched, |mine| mine.caches = caches);
             }
         }
         Ok(())

@@ -11,6 +11,7 @@ use rung_control_plane::databases::shards_told;
 use rung_control_plane::databases::staging::has_previous_replicas;
 use rung_control_plane::state::{DatabaseRecord, StoreKind};
 use rung_db::{Kept, Operator, Server, ShardKeeper};
+use rung_host::soft_state::Urgency;
 use rung_proto::api::{
     AdvisedStatement, HotKey, HotKeys, HotShardKey, HotShardKeys, KeyPlace, KeyRequest,
     ShardAdvice, ShardInfo, ShardProposal, Shards, StatementFate, TableSpread, TableSpreadRequest,
@@ -90,8 +91,10 @@ impl Actor for Rebalancer {
         let statuses = step(&self.role, &self.server, &mut self.keepers).await;
         let is_busy =
             statuses.iter().any(|status| status.misplaced > 0 && status.problem.is_none());
-        if self.role.host.soft.mine().shards != statuses {
-            self.role.host.soft.update(|mine| mine.shards = statuses);
+        let old = &self.role.host.soft.mine().shards;
+        if *old != statuses {
+            let urgency = Urgency::of(old, &statuses, |it| ShardStatus { bytes: 0, ..it.clone() });
+            self.role.host.soft.report(urgency, |mine| mine.shards = statuses);
         }
         self.next_step.set(if is_busy { Duration::ZERO } else { LOOK });
         Ok(())

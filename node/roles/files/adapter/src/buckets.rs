@@ -9,6 +9,7 @@ use futures_util::FutureExt;
 use rung_control_plane::State;
 use rung_control_plane::state::{AppRecord, DatabaseRecord, StoreKind};
 use rung_files::BucketSettings;
+use rung_host::soft_state::Urgency;
 use rung_proto::GroupId;
 use rung_proto::soft::BucketStatus;
 use rung_runtime::{Actor, Child, ChildSpec, Context, TaskResult, Timer, until_tick};
@@ -151,8 +152,12 @@ impl Buckets {
         let statuses: Vec<_> =
             self.replicas.values().map(|it| it.status.borrow().clone()).collect();
         let soft = &self.role.host.soft;
-        if soft.mine().buckets != statuses {
-            soft.update(|mine| mine.buckets = statuses);
+        let old = &soft.mine().buckets;
+        if *old != statuses {
+            let urgency = Urgency::of(old, &statuses, |it| {
+                (&it.app, it.complete_through.is_some(), it.missing > it.unavailable, &it.problem)
+            });
+            soft.report(urgency, |mine| mine.buckets = statuses);
         }
     }
 }

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use rung_control_plane::State;
+use rung_host::soft_state::Urgency;
 use rung_proto::InstanceId;
 use rung_proto::soft::QueueStatus;
 use rung_queue::{BrokerStatus, QueueFigures};
@@ -23,8 +24,11 @@ impl Told {
         let state = role.host.control.state();
         let queues: Vec<_> =
             led.iter().flat_map(|(app, status)| statuses(app, status, &state)).collect();
-        if (is_time && queues != self.queues) || is_urgent(&queues, &self.queues) {
-            role.host.soft.update(|mine| mine.queues.clone_from(&queues));
+        let is_urgent = is_urgent(&queues, &self.queues);
+        if (is_time && queues != self.queues) || is_urgent {
+            let is_awaited = is_urgent || led.iter().any(|(app, _)| is_autoscaled(app, &state));
+            let urgency = if is_awaited { Urgency::Immediate } else { Urgency::Batched };
+            role.host.soft.report(urgency, |mine| mine.queues.clone_from(&queues));
             self.queues = queues;
         }
         if is_time && let Some(server) = role.port.server() {
@@ -39,6 +43,13 @@ impl Told {
             held.into_keys().for_each(|process| server.release(process));
         }
     }
+}
+
+fn is_autoscaled(app: &str, state: &State) -> bool {
+    state.apps.get(app).is_some_and(|app| {
+        let mut workers = app.manifest().into_iter().flat_map(|it| it.workers.keys());
+        workers.any(|worker| app.scale(Some(worker)).is_some())
+    })
 }
 
 fn statuses(app: &str, status: &BrokerStatus, state: &State) -> impl Iterator<Item = QueueStatus> {
@@ -74,7 +85,8 @@ fn distinct_workers(queue: &QueueFigures, state: &State) -> Vec<InstanceId> {
 /// have to be started for it.
 fn is_urgent(now: &[QueueStatus], before: &[QueueStatus]) -> bool {
     let what = |queue: &QueueStatus| {
-        (queue.app.clone(), queue.name.clone(), queue.since_ms, queue.ready > 0)
+        let lacks_worker = queue.ready > 0 && queue.consumers == 0;
+        (queue.app.clone(), queue.name.clone(), queue.since_ms, lacks_worker)
     };
     !now.iter().map(what).eq(before.iter().map(what))
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use rung_control_plane::State;
 use rung_control_plane::state::{DatabaseRecord, StoreKind};
 use rung_host::protocol::STREAM_REDIS;
+use rung_host::soft_state::Urgency;
 use rung_proto::NodeId;
 use rung_redis::{App, Replica, ReplicaConfig, Server, ServerConfig};
 use rung_runtime::{Actor, Child, ChildSpec, Context, TaskResult, Timer};
@@ -64,8 +65,11 @@ impl Actor for Keyspaces {
             Message::ReportDue => {
                 let all: Vec<_> =
                     self.members.values().map(|(replica, _)| replica.status()).collect();
-                if self.role.host.soft.mine().redis != all {
-                    self.role.host.soft.update(|mine| mine.redis = all);
+                let old = &self.role.host.soft.mine().redis;
+                if *old != all {
+                    let urgency =
+                        Urgency::of(old, &all, |it| (&it.app, it.primary, it.loading, &it.problem));
+                    self.role.host.soft.report(urgency, |mine| mine.redis = all);
                 }
             }
             Message::HandOverEnded { app } => {
