@@ -2,6 +2,7 @@
 //! versions of the soft state that the balancer routes by.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use rung_host::Host;
 use rung_host::clock::now_ms;
 use rung_lb::Balancer;
 use rung_membership::{MemberState, MembershipView};
+use rung_proto::soft::Shared;
 use rung_proto::{NodeId, Role};
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 use tokio::sync::watch;
@@ -22,8 +24,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 const CERTIFICATE_POLL: Duration = Duration::from_secs(20);
 
 enum RoutesMessage {
-    /// The control state, the membership or the soft state has changed.
+    /// The control state, the membership or an error page has changed.
     InputChanged,
+    SoftStateChanged,
     /// Queued behind the changes that arrived together, so that they cost one update.
     Update,
     CheckCertificates,
@@ -33,6 +36,8 @@ struct Routes {
     role: Arc<LbRole>,
     balancer: Arc<Balancer>,
     is_update_queued: bool,
+    /// The soft state and S3 address of the current table, while its other inputs are unchanged.
+    applied: Option<(BTreeMap<NodeId, Shared>, Option<SocketAddr>)>,
     retry: Timer,
     error_pages: watch::Receiver<error_pages::Loaded>,
     /// Whether the balancer avoids each node.
@@ -46,8 +51,8 @@ pub fn spec(role: Arc<LbRole>, balancer: Arc<Balancer>, files: watch::Receiver<(
         let (host, changed) = (&role.host, || RoutesMessage::InputChanged);
         cx.watch(host.control.watch_state(), changed);
         cx.watch(host.membership.watch(), changed);
-        cx.watch(host.soft.watch_mine(), changed);
-        cx.watch(host.soft.watch_others(), changed);
+        cx.watch(host.soft.watch_mine(), || RoutesMessage::SoftStateChanged);
+        cx.watch(host.soft.watch_others(), || RoutesMessage::SoftStateChanged);
         cx.watch(files.clone(), || RoutesMessage::CheckCertificates);
         let (loaded, error_pages) = watch::channel(error_pages::Loaded::new());
         cx.watch(error_pages.clone(), changed);
@@ -58,6 +63,7 @@ pub fn spec(role: Arc<LbRole>, balancer: Arc<Balancer>, files: watch::Receiver<(
             role: Arc::clone(&role),
             balancer: Arc::clone(&balancer),
             is_update_queued: true,
+            applied: None,
             retry: cx.timer(changed),
             error_pages,
             avoided: BTreeMap::new(),
@@ -72,10 +78,12 @@ impl Actor for Routes {
 
     async fn handle(&mut self, message: RoutesMessage, cx: &Context<RoutesMessage>) -> TaskResult {
         match message {
-            RoutesMessage::InputChanged if self.is_update_queued => {}
-            RoutesMessage::InputChanged => {
-                self.is_update_queued = true;
-                cx.notify(RoutesMessage::Update);
+            RoutesMessage::SoftStateChanged if self.acknowledge_unchanged() => {}
+            RoutesMessage::InputChanged | RoutesMessage::SoftStateChanged => {
+                self.applied = None;
+                if !std::mem::replace(&mut self.is_update_queued, true) {
+                    cx.notify(RoutesMessage::Update);
+                }
             }
             RoutesMessage::Update => {
                 self.is_update_queued = false;
@@ -103,7 +111,8 @@ impl Routes {
             table.apps.iter_mut().for_each(|app| app.cached = true);
         }
         error_pages::add_to(&mut table, &self.error_pages.borrow());
-        table.apps.extend(table::bucket_routes(host.id, &state, host.offers.s3_address()));
+        let s3_address = host.offers.s3_address();
+        table.apps.extend(table::bucket_routes(host.id, &state, s3_address));
         edge_hosts::add(&mut table.apps, |app, domain| {
             let manifest = state.apps.get(app).and_then(|app| app.manifest());
             manifest.is_some_and(|manifest| manifest.domains().any(|own| own == domain))
@@ -118,6 +127,28 @@ impl Routes {
             self.install_certificates(domains).await;
             self.balancer.resume().await;
         }
+        self.acknowledge(&soft);
+        self.applied = Some((soft, s3_address));
+    }
+
+    /// Acknowledges the soft state if the current table already reflects it.
+    fn acknowledge_unchanged(&self) -> bool {
+        let Some((applied, s3_address)) = &self.applied else { return false };
+        let soft = self.role.host.soft.all();
+        let is_unchanged = *s3_address == self.role.host.offers.s3_address()
+            && applied.keys().eq(soft.keys())
+            && applied.values().zip(soft.values()).all(|(old, new)| {
+                (old.incarnation, &old.instances, &old.unreachable)
+                    == (new.incarnation, &new.instances, &new.unreachable)
+            });
+        if is_unchanged {
+            self.acknowledge(&soft);
+        }
+        is_unchanged
+    }
+
+    fn acknowledge(&self, soft: &BTreeMap<NodeId, Shared>) {
+        let (host, role) = (&self.role.host, self.role.role);
         let routed: Routed =
             soft.values().map(|it| (it.node, (it.incarnation, it.version))).collect();
         if let Some((_, version)) = routed.get(&host.id) {
