@@ -8,7 +8,7 @@ use rung_control_plane::restore::ForeignTarget;
 use rung_control_plane::secrets::{BACKUP_PURPOSE, env_purpose};
 use rung_control_plane::{Answer, Command, bindings};
 use rung_proto::api::ChangeAnswer;
-use rung_proto::{Code, Failure, OperationId, encoding};
+use rung_proto::{Failure, OperationId, encoding};
 
 use super::{LeaderRequests, internal};
 use crate::control::ProposeFailure;

@@ -13,11 +13,19 @@ export function faults(status) {
   const add = (tier, reason) => found.push({ tier, reason });
   const unavailable = new Set(status.db.filter((shard) => !shard.primary).map((shard) => shard.database));
   for (const name of unavailable) add("db", `${name} has no primary`);
-  for (const { subject, summary } of (status.alerts ?? []).filter((alert) => alert.rule === "limit-reached")) {
-    const [word] = subject.split("/").at(-1).split("-");
-    add(TIER_OF_LIMIT[word] ?? word, summary);
+  for (const { rule, subject, summary } of status.alerts ?? []) {
+    const parts = subject.split("/");
+    if (rule === "role-down") {
+      add(subject, summary);
+    } else if (rule === "store-down" && !unavailable.has(subject)) {
+      add(parts.length > 1 ? parts[0] : "db", summary);
+      unavailable.add(parts.at(-1));
+    } else if (rule === "limit-reached") {
+      const [word] = parts.at(-1).split("-");
+      add(TIER_OF_LIMIT[word] ?? word, summary);
+    }
   }
-  // An app that has lost its database is a victim.
+  // The errors of an app that has lost a store count against that store.
   for (const app of status.apps.filter((it) => it.release && !it.maintenance && !unavailable.has(it.name))) {
     if (isDown(app.web)) add("web", `${app.name} has no healthy instance`);
     else if (errorRatio(app) >= FAILING_RATIO) add("web", `${Math.round(100 * errorRatio(app))}% of the requests to ${app.name} fail`);

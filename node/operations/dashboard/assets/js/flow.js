@@ -23,11 +23,12 @@ const TIERS = [
   { id: "web", title: "Web", depth: 2, from: ["lb", "cdn"], metric: "web_requests", noun: "req", page: "apps" },
   { id: "db", title: "Databases", depth: 3, from: ["web"], metric: "queries", noun: "queries", page: "databases" },
   { id: "cache", title: "Cache", depth: 3, from: ["web"], metric: "cache_commands", noun: "ops", page: "caches" },
+  { id: "redis", title: "Redis", depth: 3, from: ["web"], page: "databases" },
   { id: "files", title: "Files", depth: 3, from: ["web"], metric: "s3_requests", noun: "req", page: "buckets" },
   { id: "queue", title: "Queues", depth: 3, from: ["web"], metric: "jobs_published", noun: "jobs", page: "queues" },
   { id: "worker", title: "Workers", depth: 4, from: ["queue"], metric: "jobs_finished", noun: "jobs", page: "queues" },
 ];
-const METRICS = [...new Set(TIERS.map((tier) => tier.metric)), "errors"];
+const METRICS = [...new Set(TIERS.flatMap((tier) => tier.metric ?? [])), "errors"];
 
 function measure(status, history) {
   // The history of a new cluster is shorter than the graphs.
@@ -97,7 +98,7 @@ function tile(tier) {
       h("rect", { width, height: TILE_HEIGHT, rx: 10 }),
       h("g", { transform: `translate(8 ${TILE_HEIGHT - 22})` }, sparkPaths(tier.values, width - 16, 16)),
       h("text.tier-name", { x: 12, y: 20 }, title),
-      h("text.tier-rate", { x: 12, y: 41 }, format.number(rate), h("tspan", ` ${noun}/s`),
+      noun && h("text.tier-rate", { x: 12, y: 41 }, format.number(rate), h("tspan", ` ${noun}/s`),
         tier.errors > 0 && tier.errors >= FAILING_RATIO * rate && h("tspan.bad", ` ${format.percent(tier.errors / rate)} 5xx`)),
       shown.map((node, index) => h("circle", { class: toneOf(node.state), r: 3, cy: 16, cx: width - 13 - index * 9 }))));
 }
