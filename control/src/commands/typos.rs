@@ -33,6 +33,8 @@ async fn is_alert_subject(client: &Client, subject: &str) -> Result<bool, Failur
     let is_dc = |name: &str| status.nodes.iter().any(|node| node.dc == name);
     if ["cluster", "node", "data-center"].contains(&subject)
         || is_node(subject)
+        || rung_proto::Role::ALL.iter().any(|role| role.name() == subject)
+        || status.db.iter().any(|shard| shard.database == subject)
         || find_app(subject).is_some()
         || status.alerts.iter().any(|alert| alert.subject == subject)
     {
@@ -45,11 +47,12 @@ async fn is_alert_subject(client: &Client, subject: &str) -> Result<bool, Failur
         let certificates: Certificates = client.get("/api/v1/roles/lb/certificates").await?;
         return Ok(certificates.domains.iter().any(|it| it.domain == subject));
     };
-    if is_node(owner) || (is_dc(owner) && is_dc(name)) {
+    let is_store = ["queue", "redis", "files"].contains(&owner) && find_app(name).is_some();
+    if is_store || is_node(owner) || (is_dc(owner) && is_dc(name)) {
         return Ok(true);
     }
     let Some(app) = find_app(owner) else { return Ok(false) };
-    if name == "web" || app.workers.iter().any(|worker| worker.name == name) {
+    if app.workers.iter().any(|worker| worker.name == name) {
         return Ok(true);
     }
     let jobs: Vec<CronJob> = client.get("/api/v1/roles/web/cron").await?;

@@ -109,7 +109,11 @@ impl Share {
 }
 
 /// The next changes of all instances, computed lazily.
-pub fn changes(layout: &Layout, state: &State, view: &View) -> impl Iterator<Item = Command> {
+pub(crate) fn changes(
+    layout: &Layout,
+    state: &State,
+    view: &View,
+) -> impl Iterator<Item = Command> {
     let changed = layout.groups.iter().filter(|group| !group.runs_as_planned());
     changed.flat_map(move |group| changes_of(group, layout, state, view))
 }

@@ -226,9 +226,8 @@ impl Site {
                 let homes = fs::read_dir(cluster.data("n1").join("pg")).unwrap().flatten();
                 let data = homes.map(|it| it.path().join("data")).find(|it| it.exists()).unwrap();
                 let (file, moved) = (data.join(name), self.flags.join("moved"));
-                let lock = fs::read_to_string(data.join("postmaster.pid")).unwrap();
                 fs::rename(&file, &moved).unwrap();
-                signal(lock.lines().next().unwrap().parse().unwrap(), "QUIT");
+                signal(cluster.server_process("n1"), "QUIT");
                 Box::new(move |_| fs::rename(moved, file).unwrap())
             }
             Nodes(nodes) => {

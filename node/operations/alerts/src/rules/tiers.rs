@@ -1,7 +1,7 @@
 //! The rules `store-down` and `role-down`.
 
 use rung_control_plane::rules::{owners, rules};
-use rung_control_plane::state::{DatabaseRecord, Pin, ShardRecord};
+use rung_control_plane::state::{DatabaseRecord, Pin, ShardRecord, StoreKind};
 use rung_control_plane::{State, View};
 use rung_proto::Role;
 use rung_proto::soft::CopyState;
@@ -11,7 +11,8 @@ use super::{Breach, Verdict, Verdicts};
 pub(super) fn stores(state: &State, view: &View) -> Verdicts {
     let judge = |store: &DatabaseRecord| {
         let name = &store.name;
-        let verdict = match store.shards.values().find_map(|it| shard_failure(it, state, view)) {
+        let failure = store.shards.values().find_map(|it| shard_failure(it, state, view));
+        let verdict = match failure.or_else(|| redis_failure(store, state, view)) {
             None => Verdict::Clear(format!("the store {name} accepts writes")),
             Some(_) if store.postgres.paused || state.is_incomplete_restore(store) => return None,
             Some(failure) => Verdict::Breached(Breach {
@@ -40,6 +41,19 @@ fn shard_failure(shard: &ShardRecord, state: &State, view: &View) -> Option<Stri
         Some(format!("on {}, {}", state.node_name(node), replica.problem.as_ref()?))
     });
     Some(format!("{what}: {}", cause.as_deref().unwrap_or("it has no primary")))
+}
+
+/// A keyspace can fail although its log is writable.
+fn redis_failure(store: &DatabaseRecord, state: &State, view: &View) -> Option<String> {
+    let app = state.apps.get(store.owner()).filter(|_| store.kind == StoreKind::Redis)?;
+    let limit = app.manifest()?.redis?.memory_bytes;
+    view.soft.iter().filter(|(node, _)| view.is_up(**node)).find_map(|(node, soft)| {
+        let replica = soft.redis.iter().find(|replica| replica.app == app.name)?;
+        match &replica.problem {
+            Some(problem) => Some(format!("is failing on {}: {problem}", state.node_name(*node))),
+            None => (replica.bytes > limit).then(|| "is full, and refuses new data".to_owned()),
+        }
+    })
 }
 
 /// The subject is the role, so that one alert follows a role that fails on each node in turn.

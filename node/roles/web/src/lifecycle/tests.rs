@@ -439,7 +439,11 @@ impl World {
             }
             3 if self.leader => {
                 self.leader = false;
-                Some(Event::Exited("exit".into()))
+                Some(if good {
+                    Event::ExitedCleanly("exit".into())
+                } else {
+                    Event::Exited("exit".into())
+                })
             }
             4 if self.running && !self.leader => {
                 self.running = false;
@@ -530,6 +534,11 @@ proptest! {
 
 fn check(life: &Lifecycle, world: &World, draining: bool) -> Result<(), TestCaseError> {
     match life.state() {
+        InstanceState::Healthy
+            if life.stays_healthy && !matches!(life.phase, Phase::Serving { .. }) =>
+        {
+            prop_assert!(life.policy.work_timeout.is_some() && !draining);
+        }
         InstanceState::Healthy => prop_assert!(world.running && world.leader && !draining),
         InstanceState::Failed => prop_assert!(!world.running && !draining),
         InstanceState::Stopped => prop_assert!(!world.running && draining),
