@@ -5,7 +5,6 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-use rung_proto::api::{Engine, Locale};
 use rung_proto::run::RunKind;
 use rung_proto::{Code, Failure, Role};
 use serde::{Deserialize, Serialize};
@@ -16,6 +15,7 @@ use reader::Reader;
 
 mod bucket;
 mod cache;
+mod db;
 mod env;
 mod files;
 mod image;
@@ -34,6 +34,7 @@ mod workers;
 
 pub use bucket::{Bucket, ExternalBucket};
 pub use cache::{Cache, CacheScope, Eviction};
+pub use db::{Db, TransactionPool};
 pub use env::{EnvRef, MAX_VARIABLE_BYTES, MAX_VARIABLES, ResolveError, UrlPart, check_variable};
 pub use files::Files;
 pub use image::Image;
@@ -244,28 +245,6 @@ impl Manifest {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Cdn {}
 
-/// The database of an app. It has the app's name.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Db {
-    /// Copies beside the primary.
-    pub replicas: u32,
-    /// What executes its statements, if the app says so.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub engine: Option<Engine>,
-    /// The locale that it is created with, on PostgreSQL.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub locale: Option<Locale>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub pool: Option<TransactionPool>,
-}
-
-/// Clients share the sessions of a PostgreSQL server between transactions.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct TransactionPool {
-    /// Server sessions per node. The default depends on `max_connections`.
-    pub size: Option<u16>,
-}
-
 /// A fixed number of instances, or bounds for the autoscaler.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Instances {
@@ -352,7 +331,7 @@ struct RawManifest {
     run: Option<runs::RawRun>,
     image: Option<image::RawImage>,
     volume: Option<volume::RawVolume>,
-    db: Option<RawDb>,
+    db: Option<db::RawDb>,
     cache: Option<cache::RawCache>,
     redis: Option<redis::RawRedis>,
     #[serde(default)]
@@ -370,16 +349,6 @@ struct RawManifest {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RawCdn {}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct RawDb {
-    replicas: Option<Spanned<u32>>,
-    engine: Option<Spanned<String>>,
-    locale: Option<Spanned<String>>,
-    pool: Option<Spanned<String>>,
-    pool_size: Option<Spanned<u16>>,
-}
 
 #[derive(Deserialize)]
 #[serde(untagged, expecting = "expected a number or a range such as \"2..8\"")]
@@ -456,7 +425,7 @@ pub fn parse_manifest(text: &str) -> Result<Manifest, ManifestError> {
     let env_random = random::take(reader, &mut raw.env)?;
     let (env, env_refs) = env::env(reader, raw.env)?;
     let metrics = metrics::metrics(text, raw.metrics, raw.db.is_some())?;
-    let db = raw.db.map(|db| db_of(&db).map_err(|(offset, message)| at(offset, message)));
+    let db = raw.db.map(|db| db::db_of(&db).map_err(|(offset, message)| at(offset, message)));
     let mut manifest = Manifest {
         bucket: None,
         volume: None,
@@ -493,53 +462,6 @@ pub fn parse_manifest(text: &str) -> Result<Manifest, ManifestError> {
     manifest.check_shared_static()?;
     manifest.check_service()?;
     Ok(manifest)
-}
-
-/// What is wrong, and where.
-fn db_of(raw: &RawDb) -> Result<Db, (usize, String)> {
-    let engine = raw.engine.as_ref().map(|engine| {
-        engine.get_ref().parse::<Engine>().map_err(|message| (engine.span().start, message))
-    });
-    let engine = engine.transpose()?;
-    let replicas = match &raw.replicas {
-        Some(count) if *count.get_ref() > MAX_REPLICAS => {
-            let message = format!("a database can have at most {MAX_REPLICAS} replicas");
-            return Err((count.span().start, message));
-        }
-        Some(count) => *count.get_ref(),
-        None => DEFAULT_REPLICAS,
-    };
-    let locale = raw.locale.as_ref().map(|locale| {
-        let parsed = match engine {
-            Some(Engine::Postgres) => locale.get_ref().parse::<Locale>().map_err(|e| e.to_string()),
-            _ => Err("a locale needs engine = \"postgres\"".to_owned()),
-        };
-        parsed.map_err(|message| (locale.span().start, message))
-    });
-    Ok(Db { replicas, engine, locale: locale.transpose()?, pool: pool_of(raw, engine)? })
-}
-
-fn pool_of(
-    raw: &RawDb,
-    engine: Option<Engine>,
-) -> Result<Option<TransactionPool>, (usize, String)> {
-    let (span, message) = match (&raw.pool, &raw.pool_size) {
-        (None, None) => return Ok(None),
-        (None, Some(size)) => (size.span(), "pool_size needs pool = \"transaction\""),
-        (Some(pool), _) if pool.get_ref() != "transaction" => {
-            (pool.span(), "expected \"transaction\"; omit pool to give each client its own session")
-        }
-        (Some(pool), _) if engine != Some(Engine::Postgres) => {
-            (pool.span(), "pooling needs engine = \"postgres\"")
-        }
-        (_, Some(size)) if !(1..=10_000).contains(size.get_ref()) => {
-            (size.span(), "pool_size must be between 1 and 10000")
-        }
-        (_, size) => {
-            return Ok(Some(TransactionPool { size: size.as_ref().map(|it| *it.get_ref()) }));
-        }
-    };
-    Err((span.start, message.to_owned()))
 }
 
 fn milliseconds(duration: Duration) -> u64 {

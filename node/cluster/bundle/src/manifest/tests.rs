@@ -1,3 +1,5 @@
+use rung_proto::api::{Engine, Locale};
+
 use super::*;
 
 const HELLO: &str = r#"

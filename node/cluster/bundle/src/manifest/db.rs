@@ -1,0 +1,86 @@
+//! `[db]`: the app's database.
+
+use rung_proto::api::{Engine, Locale};
+use serde::{Deserialize, Serialize};
+use toml::Spanned;
+
+use super::{DEFAULT_REPLICAS, MAX_REPLICAS};
+
+/// The database of an app. It has the app's name.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Db {
+    /// Replicas beside the primary.
+    pub replicas: u32,
+    /// The engine, if the app specifies one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub engine: Option<Engine>,
+    /// The locale that it is created with, on PostgreSQL.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub locale: Option<Locale>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pool: Option<TransactionPool>,
+}
+
+/// Clients share the sessions of a PostgreSQL server between transactions.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct TransactionPool {
+    /// Server sessions per node. The default depends on `max_connections`.
+    pub size: Option<u16>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct RawDb {
+    replicas: Option<Spanned<u32>>,
+    engine: Option<Spanned<String>>,
+    locale: Option<Spanned<String>>,
+    pool: Option<Spanned<String>>,
+    pool_size: Option<Spanned<u16>>,
+}
+
+/// An error has the offset of the invalid value.
+pub(super) fn db_of(raw: &RawDb) -> Result<Db, (usize, String)> {
+    let engine = raw.engine.as_ref().map(|engine| {
+        engine.get_ref().parse::<Engine>().map_err(|message| (engine.span().start, message))
+    });
+    let engine = engine.transpose()?;
+    let replicas = match &raw.replicas {
+        Some(count) if *count.get_ref() > MAX_REPLICAS => {
+            let message = format!("a database can have at most {MAX_REPLICAS} replicas");
+            return Err((count.span().start, message));
+        }
+        Some(count) => *count.get_ref(),
+        None => DEFAULT_REPLICAS,
+    };
+    let locale = raw.locale.as_ref().map(|locale| {
+        let parsed = match engine {
+            Some(Engine::Postgres) => locale.get_ref().parse::<Locale>().map_err(|e| e.to_string()),
+            _ => Err("a locale needs engine = \"postgres\"".to_owned()),
+        };
+        parsed.map_err(|message| (locale.span().start, message))
+    });
+    Ok(Db { replicas, engine, locale: locale.transpose()?, pool: pool_of(raw, engine)? })
+}
+
+fn pool_of(
+    raw: &RawDb,
+    engine: Option<Engine>,
+) -> Result<Option<TransactionPool>, (usize, String)> {
+    let (span, message) = match (&raw.pool, &raw.pool_size) {
+        (None, None) => return Ok(None),
+        (None, Some(size)) => (size.span(), "pool_size needs pool = \"transaction\""),
+        (Some(pool), _) if pool.get_ref() != "transaction" => {
+            (pool.span(), "expected \"transaction\"; omit pool to give each client its own session")
+        }
+        (Some(pool), _) if engine != Some(Engine::Postgres) => {
+            (pool.span(), "pooling needs engine = \"postgres\"")
+        }
+        (_, Some(size)) if !(1..=10_000).contains(size.get_ref()) => {
+            (size.span(), "pool_size must be between 1 and 10000")
+        }
+        (_, size) => {
+            return Ok(Some(TransactionPool { size: size.as_ref().map(|it| *it.get_ref()) }));
+        }
+    };
+    Err((span.start, message.to_owned()))
+}
