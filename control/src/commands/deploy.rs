@@ -25,8 +25,8 @@ pub async fn run(
     arguments: DeployArguments,
 ) -> Result<Exit, Trouble> {
     let DeployArguments { folder: path, env_file, image, variant, options } = arguments;
-    let variant::Selected { folder, rung_toml, notes } =
-        variant::select(&path, &variant, image.is_some())?;
+    let selected = variant::select(&path, &variant, image.is_some())?;
+    let variant::Selected { folder, rung_toml, notes } = &selected;
     notes.iter().for_each(|note| screen.note(&clean(note)));
     let set = env_file.as_deref().map(|path| read_variables(screen, path)).transpose()?;
     // Standard input may be redirected from a file in the folder.
@@ -34,14 +34,14 @@ pub async fn run(
         env_file.map(|path| if path == Path::new("-") { "/dev/stdin".into() } else { path });
     let excluded = excluded.into_iter().chain(path.is_file().then_some(path));
     let source =
-        ReleaseSource { commit: super::releases::commit(&folder).await, image: image.clone() };
+        ReleaseSource { commit: super::releases::commit(folder).await, image: image.clone() };
     let (packed, file) = match image {
-        Some(image) => super::image::pack(screen, client, &folder, &rung_toml, &image).await?,
-        None => pack(screen, folder.clone(), rung_toml, excluded.collect()).await?,
+        Some(image) => super::image::pack(screen, client, folder, rung_toml, &image).await?,
+        None => pack(screen, folder.clone(), rung_toml.clone(), excluded.collect()).await?,
     };
     describe(screen, &packed);
     if let Some(build) = &packed.manifest.build {
-        show_build_plan(screen, &folder, build)?;
+        show_build_plan(screen, &selected, build)?;
     }
     let bundle = upload(screen, client, file, packed.bytes).await?;
     let set =
@@ -105,8 +105,12 @@ fn describe(screen: &Screen, packed: &Packed) {
 }
 
 /// Also reports a broken lock file or version file, before anything is uploaded.
-fn show_build_plan(screen: &Screen, folder: &Path, build: &Build) -> Result<(), Failure> {
-    let plan = rung_bundle::build::plan(folder, build)?;
+fn show_build_plan(
+    screen: &Screen,
+    source: &variant::Selected,
+    build: &Build,
+) -> Result<(), Failure> {
+    let plan = rung_bundle::build::plan_source(source, build.command.as_deref())?;
     screen.note("build plan:");
     for (number, step) in (1..).zip(&plan.steps) {
         screen.note(&format!("  {number}. {}", clean(&step.name)));

@@ -2,7 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use rung_bundle::manifest::read_manifest;
+use rung_bundle::build::{Folder, Source};
+use rung_bundle::manifest::{FILE_NAME, read_manifest};
 use rung_bundle::{Manifest, ManifestError};
 use rung_image::Template;
 use rung_proto::{Code, Failure};
@@ -16,6 +17,24 @@ pub struct Selected {
     pub rung_toml: Vec<u8>,
     /// The changes that the user did not specify.
     pub notes: Vec<String>,
+}
+
+/// The folder as the builder will see it.
+impl Source for Selected {
+    fn read(&self, path: &str) -> std::io::Result<Option<Vec<u8>>> {
+        match path {
+            FILE_NAME => Ok(Some(self.rung_toml.clone())),
+            _ => Folder(&self.folder).read(path),
+        }
+    }
+
+    fn has(&self, path: &str) -> bool {
+        path == FILE_NAME || Folder(&self.folder).has(path)
+    }
+
+    fn list(&self, directory: &str) -> Vec<String> {
+        Folder(&self.folder).list(directory)
+    }
 }
 
 /// `path` is the app's folder, or a manifest in it.

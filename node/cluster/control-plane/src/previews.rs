@@ -20,7 +20,7 @@ pub(crate) fn check(manifest: &Manifest, state: &State) -> Result<(), Failure> {
         return Ok(());
     }
     let has_store = |kind: &StoreKind| state.databases.contains_key(&kind.name_for(name));
-    let has_data = StoreKind::EMBEDDED.iter().any(has_store);
+    let has_data = StoreKind::EMBEDDED.iter().any(has_store) || state.volumes.contains_key(name);
     if !has_data && app.is_none_or(|app| app.releases.is_empty()) {
         return Ok(());
     }
