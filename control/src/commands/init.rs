@@ -76,7 +76,7 @@ fn init(arguments: &InitArguments) -> Result<Report, Failure> {
             }
             return Ok(report);
         }
-        explain_missing_command(&project, &apps, &mut config);
+        explain_missing_command(&apps, &mut config);
     }
     let manifest = config.manifest(&name);
     parse_manifest(&manifest).map_err(|error| {
@@ -182,14 +182,12 @@ fn nested_apps<'a>(project: &'a Project) -> Vec<&'a str> {
     apps
 }
 
-fn explain_missing_command(project: &Project, apps: &[&str], config: &mut Config) {
+fn explain_missing_command(apps: &[&str], config: &mut Config) {
     config.serve("echo 'Set [web] command in rung.toml' >&2; exit 1");
     config.note("No start command was found. Set [web] command; it must listen on $HOST:$PORT.");
     if !apps.is_empty() {
         config
             .note(format!("Run `ctl init DIR` for each app in a subdirectory: {}.", some_of(apps)));
-    } else if !project.paths(r"^[^/]+\.html?$").is_empty() {
-        config.note("For a static site, name its home page index.html, delete rung.toml, and run `ctl init` again.");
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use rung_bundle::build::Source;
 use rung_bundle::ignore::INCLUDE_GITIGNORE;
 
-use super::project::{contains, find};
+use super::project::{contains, find, is_virtual_environment};
 
 #[derive(Default)]
 pub struct Config {
@@ -223,7 +223,7 @@ impl Config {
             text += "\n# Recreated by the build\n.venv\nnode_modules\n/.gems\n";
             let is_plain = |name: &String| super::shell_word(name) == *name && name != ".venv";
             let names = source.list("").into_iter().filter(is_plain);
-            let environments = names.filter(|name| source.has(&format!("{name}/pyvenv.cfg")));
+            let environments = names.filter(|name| is_virtual_environment(source, name));
             text.extend(environments.map(|name| format!("/{name}\n")));
             text.extend(self.build_outputs.iter().map(|pattern| format!("{pattern}\n")));
         }

@@ -4,7 +4,7 @@ use rung_bundle::build::django_settings;
 
 use super::config::{Config, StaticFiles};
 use super::project::{PYTHON, Pattern, Project, contains, find, is_plain, join, split};
-use super::{python, storage};
+use super::{python, storage, to_name};
 
 pub struct Site<'a> {
     /// The directory of `manage.py`.
@@ -37,6 +37,14 @@ impl<'a> Site<'a> {
         if config.uses("celery") && has("celery.py") {
             config.workers.insert("celery".into(), format!("celery -A {name} worker"));
         }
+        let daemons = project.texts(r"^(docker/)?(uwsgi\.ini|supervisord[\w-]*\.conf)$");
+        for command in Pattern::new(r"^(?:attach-daemon|command) *=.*manage\.py ([a-z][\w -]*)$")
+            .all(&daemons)
+            .filter(|it| !it.starts_with("runserver"))
+        {
+            let name = to_name(command.split(' ').next().unwrap_or(command));
+            config.workers.insert(name, format!("python {manage} {command}"));
+        }
         if !self.root.is_empty() {
             config.set("PYTHONPATH", self.root);
         }
@@ -53,10 +61,16 @@ impl<'a> Site<'a> {
         text += &database(project, &settings, config);
         text += &self.uploads(project, &settings, config);
         if settings.contains("DATABASES") || config.postgres {
-            let models = project.search(&["/models.py"], r"\(models\.Model\)");
-            let is_unmigrated = |path: &str| !project.has(&join(split(path).0, "migrations"));
-            let sync =
-                if models.iter().any(|it| is_unmigrated(it.0)) { " --run-syncdb" } else { "" };
+            let unmigrated = unmigrated_apps(project);
+            if !unmigrated.is_empty() {
+                text +=
+                    "\n# These apps have no migrations, so `migrate` only creates their tables.\n";
+                text += &format!("MIGRATION_MODULES = dict.fromkeys({unmigrated:?})\n");
+                config.note(
+                    "Some models have no migrations. Commit them, and remove MIGRATION_MODULES.",
+                );
+            }
+            let sync = if unmigrated.is_empty() { "" } else { " --run-syncdb" };
             config.release = Some(format!("python {manage} migrate --noinput{sync}"));
             config.first_run = Some(format!("python {manage} createsuperuser"));
         }
@@ -84,8 +98,12 @@ impl<'a> Site<'a> {
         if !settings.contains("contrib.staticfiles") {
             return String::new();
         }
-        // A directory that the source already has may be an input of `collectstatic`.
-        let own = self.directory("STATIC_ROOT", settings).filter(|it| !project.has(it));
+        // A directory in the source may be an input of `collectstatic`, or its outdated output.
+        let is_usable = |it: &String| {
+            !project.has(it)
+                || !(settings.contains("STATICFILES_DIRS") || project.has(&join(it, "admin")))
+        };
+        let own = self.directory("STATIC_ROOT", settings).filter(is_usable);
         let dir = own.unwrap_or_else(|| "collected-static".into());
         let url = find(r"^STATIC_URL *=.*[`}]/?(\w[\w/-]*?)/?`", settings).unwrap_or("static");
         config.static_files = Some(StaticFiles::assets(&dir, &format!("/{url}")));
@@ -119,6 +137,15 @@ impl<'a> Site<'a> {
         let names: Vec<_> = Pattern::new(r"`([\w./-]+)`").all(value).collect();
         Some(join(self.root, &names.join("/"))).filter(|it| !names.is_empty() && is_plain(it))
     }
+}
+
+fn unmigrated_apps<'a>(project: &'a Project) -> Vec<&'a str> {
+    let migrations = project.paths(r"migrations/(\w+/)?[^_].*\.py$");
+    let models = project.search(&["/models.py"], r"(?s)^class \w+\(models\.Model\).*");
+    let labels = models.into_iter().map(|(path, _)| split(split(path).0).1);
+    let is_migrated =
+        |label: &str| migrations.iter().any(|it| it.split('/').any(|name| name == label));
+    labels.filter(|label| is_plain(label) && !is_migrated(label)).collect()
 }
 
 fn database(project: &Project, settings: &str, config: &mut Config) -> String {

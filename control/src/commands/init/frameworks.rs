@@ -3,7 +3,7 @@
 use rung_bundle::build::{PlanError, Source};
 
 use super::config::{Build, Config, StaticFiles, Web};
-use super::project::{PHP, Pattern, Project, contains};
+use super::project::{PHP, Pattern, Project, contains, find};
 use super::shell_word;
 
 pub fn ruby(project: &Project, config: &mut Config) -> Result<(), PlanError> {
@@ -51,7 +51,9 @@ fn rails(project: &Project, gemfile: &str, config: &mut Config) {
         config.workers.insert("sidekiq".into(), "bundle exec sidekiq".into());
     }
     if gemfile.contains("Gemfile.local") && !contains("^gem `puma", gemfile) {
-        config.files.insert("Gemfile.local".into(), "gem \"puma\"\n".into());
+        // Bundler accepts a gem of the test group a second time only with the same version.
+        let line = find("^ +(gem `puma`.*)", gemfile).unwrap_or("gem 'puma'");
+        config.files.insert("Gemfile.local".into(), format!("{line}\n"));
     }
     config.has_framework_storage = true;
     if project.has("lib/redmine.rb") {

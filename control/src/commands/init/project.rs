@@ -47,7 +47,7 @@ impl<'a> Project<'a> {
                 let path = join(&directory, &name);
                 let Ok(metadata) = folder.join(&path).symlink_metadata() else { continue };
                 if metadata.is_dir()
-                    && (unrelated.is_in(&name) || source.has(&join(&path, "pyvenv.cfg")))
+                    && (unrelated.is_in(&name) || is_virtual_environment(source, &path))
                     || name.contains(char::is_control)
                 {
                     continue;
@@ -165,6 +165,12 @@ pub fn find<'t>(pattern: &str, text: &'t str) -> Option<&'t str> {
 
 pub fn contains(pattern: &str, text: &str) -> bool {
     Pattern::new(pattern).is_in(text)
+}
+
+pub fn is_virtual_environment(source: &dyn Source, directory: &str) -> bool {
+    ["pyvenv.cfg", "bin/activate", "Scripts/activate"]
+        .iter()
+        .any(|it| source.has(&join(directory, it)))
 }
 
 fn is_code(path: &str) -> bool {

@@ -134,7 +134,13 @@ pub fn plain(project: &Project, config: &mut Config) -> bool {
     let roots =
         ["", "dist", "public", "build", "_site", "site", "www", "public_html", "docs", "src"];
     let mut pages = roots.into_iter().map(|root| join(root, "index.html"));
-    let Some(page) = pages.find(|page| project.has(page)) else { return false };
+    let index = pages.find(|page| project.has(page));
+    let has_only_pages = config.detected.is_empty()
+        && project.paths(r"\.(py|php)$|index\.html$|Dockerfile").is_empty();
+    let mut others = project.paths(r"^\w[\w.-]*\.html?$");
+    others.sort_by_key(|page| !contains("(?i)^(index|home|main)", page));
+    let home = others.first().copied().filter(|_| index.is_none() && has_only_pages);
+    let Some(page) = index.or(home.map(str::to_owned)) else { return false };
     let (root, html) = (split(&page).0, project.text(&page));
     let assets = Pattern::new(r"(?:src|href)=`(/?[\w.][\w./@-]*\.(?:css|js))[?`]");
     let is_complete = assets.all(&html).all(|asset| {
@@ -154,6 +160,6 @@ pub fn plain(project: &Project, config: &mut Config) -> bool {
     }
     config.detected.push("a static site");
     config.static_files =
-        Some(StaticFiles::site(if root.is_empty() { "." } else { root }, "/", None));
+        Some(StaticFiles::site(if root.is_empty() { "." } else { root }, "/", home));
     true
 }

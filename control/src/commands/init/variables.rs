@@ -24,6 +24,9 @@ pub fn apply(project: &Project, config: &mut Config) {
     let signing_key = Pattern::new(
         r"^(SECRET_KEY|(DJANGO|FLASK|JWT|SESSION|COOKIE|NEXTAUTH|AUTH)_SECRET(_KEY)?)$",
     );
+    let database_url = Pattern::new(
+        r"^((SQLALCHEMY_)?(DATABASE|DB|POSTGRES|PG)_(PUBLIC_)?UR[IL]|(DB_)?CONNECTION_STRING)$",
+    );
     let credential = Pattern::new("(KEY|SECRET|TOKEN|PASSWORD|URI)$");
     let domain = config.domain.clone();
     let scheme = config.database_scheme.map(|scheme| ("scheme", scheme));
@@ -46,9 +49,8 @@ pub fn apply(project: &Project, config: &mut Config) {
             _ if config.redis && redis.is_some() && name != "REDIS_DB" => {
                 config.refer(name, "REDIS_URL", redis)
             }
-            "SQLALCHEMY_DATABASE_URI" | "DATABASE_URI" | "DB_URI" | "DB_URL" | "POSTGRES_URL"
-                if config.postgres =>
-            {
+            "DATABASE_URL" => {}
+            _ if config.postgres && database_url.is_in(name) => {
                 config.refer(name, "DATABASE_URL", scheme);
             }
             "CELERY_BROKER_URL" | "BROKER_URL" | "AMQP_URL" if !config.workers.is_empty() => {
