@@ -35,7 +35,9 @@ auth_type = any
 pool_mode = transaction
 default_pool_size = {sessions}
 max_client_conn = 10000
+server_reset_query_always = {reset:d}
 """
+PARTS = ["promotion", "tpcb-like", "select-only"]
 SESSIONS = "SELECT count(*) FROM pg_stat_activity WHERE usename = 'bench'"
 TRANSACTIONS = "SELECT count(*) FROM pgbench_history"
 BALANCES_AGREE = """SELECT sum(delta) = ALL (SELECT sum(abalance) FROM pgbench_accounts
@@ -52,14 +54,34 @@ def sockets(node: Node) -> Path:
 
 
 def query(node: Node, sql: str) -> str:
-    command = ["psql", "-XAt", "-h", str(sockets(node)), "-U", "rung_node", "bench", "-c", sql]
+    command = [
+        "psql",
+        "-XAt",
+        "-h",
+        str(sockets(node)),
+        "-U",
+        "rung_node",
+        "bench",
+        "-c",
+        sql,
+    ]
     return subprocess.check_output(command, text=True).strip()
 
 
-def start(options: argparse.Namespace, url: str, *arguments: str) -> "subprocess.Popen[str]":
+def start(
+    options: argparse.Namespace, url: str, *arguments: str
+) -> "subprocess.Popen[str]":
     # With a duration instead of a count, the logins would use up part of it.
-    command = ["pgbench", "-n", f"-c{options.clients}", "-j8", f"-t{options.transactions}"]
-    return subprocess.Popen([*command, *arguments, url], stdout=subprocess.PIPE, text=True)
+    command = [
+        "pgbench",
+        "-n",
+        f"-c{options.clients}",
+        "-j8",
+        f"-t{options.transactions}",
+    ]
+    return subprocess.Popen(
+        [*command, *arguments, url], stdout=subprocess.PIPE, text=True
+    )
 
 
 def finish(pgbench: "subprocess.Popen[str]") -> float:
@@ -80,7 +102,10 @@ def promote(options: argparse.Namespace, rung: Cluster, url: str) -> None:
     rung.ctl("promote", new.name)
     done = int(query(new, TRANSACTIONS))
     rate, total = finish(pgbench), int(query(new, TRANSACTIONS))
-    if total != 2 * options.transactions * options.clients or query(new, BALANCES_AGREE) != "t":
+    if (
+        total != 2 * options.transactions * options.clients
+        or query(new, BALANCES_AGREE) != "t"
+    ):
         sys.exit(f"the balances do not agree after {total} transactions")
     print(f"prepared TPC-B, promotion after {done} of {total}: {rate:.0f}/s, no errors")
     print(f"server sessions: {before} before, {query(new, SESSIONS)} after")
@@ -89,20 +114,29 @@ def promote(options: argparse.Namespace, rung: Cluster, url: str) -> None:
 def compare(options: argparse.Namespace, rung: Cluster) -> None:
     node, config = primary(rung), rung.folder / "pgbouncer.ini"
     config.write_text(
-        PGBOUNCER.format(sockets=sockets(node), address=node.address, sessions=options.sessions)
+        PGBOUNCER.format(sockets=sockets(node), address=node.address, **vars(options))
     )
-    urls = {"Rung": url_of(node), "PgBouncer": f"postgres://bench@{node.address}:6432/bench"}
+    urls = {
+        "Rung": url_of(node),
+        "PgBouncer": f"postgres://bench@{node.address}:6432/bench",
+    }
     with subprocess.Popen(["pgbouncer", "-q", "-u", "postgres", config]) as pgbouncer:
         try:
             ready = ["pg_isready", "-q", "-d", urls["PgBouncer"]]
             wait_for("PgBouncer", lambda: subprocess.call(ready) == 0)
             for script, factor in (("tpcb-like", 1), ("select-only", 10)):
+                if script not in options.parts:
+                    continue
                 rates: dict[str, list[int]] = {name: [] for name in urls}
                 arguments = (f"-b{script}", f"-t{factor * options.transactions}")
                 for turn in range(options.rounds):
                     for name in sorted(urls, reverse=turn % 2 == 1):
-                        rates[name].append(round(finish(start(options, urls[name], *arguments))))
-                ratio = statistics.mean(rates["Rung"]) / statistics.mean(rates["PgBouncer"])
+                        rates[name].append(
+                            round(finish(start(options, urls[name], *arguments)))
+                        )
+                ratio = statistics.mean(rates["Rung"]) / statistics.mean(
+                    rates["PgBouncer"]
+                )
                 print(f"{script}: {rates} per second, ratio {ratio:.2f}", flush=True)
         finally:
             pgbouncer.kill()
@@ -117,9 +151,15 @@ def main() -> None:
     parser.add_argument("--bin", type=Path, default=Path("target/release"))
     parser.add_argument("--clients", type=int, default=5000)
     parser.add_argument("--sessions", type=int, default=50)
-    parser.add_argument("--transactions", type=int, default=2, help="per client and round")
+    parser.add_argument(
+        "--transactions", type=int, default=2, help="per client and round"
+    )
     parser.add_argument("--rounds", type=int, default=2)
     parser.add_argument("--scale", type=int, default=10)
+    parser.add_argument("--parts", nargs="+", choices=PARTS, default=PARTS)
+    parser.add_argument(
+        "--reset", action="store_true", help="PgBouncer also resets its sessions"
+    )
     options = parser.parse_args()
     _, files = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files, files))
@@ -130,11 +170,15 @@ def main() -> None:
         rung.ctl("deploy", str(app))
         wait_for(
             "the replicas",
-            lambda: sum(replica["votes"] for replica in rung.status()["db"][0]["replicas"]) == 2,
+            lambda: (
+                sum(replica["votes"] for replica in rung.status()["db"][0]["replicas"])
+                == 2
+            ),
         )
         url = url_of(primary(rung))
         subprocess.run(["pgbench", "-iq", f"-s{options.scale}", url], check=True)
-        promote(options, rung, url)
+        if "promotion" in options.parts:
+            promote(options, rung, url)
         compare(options, rung)
 
 
