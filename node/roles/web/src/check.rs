@@ -153,8 +153,9 @@ impl Inspection<'_> {
         let url = format!("postgres://{}", self.env.get("DATABASE_URL")?.split_once("://")?.1);
         let query = async {
             let (client, connection) = tokio_postgres::connect(&url, NoTls).await?;
-            tokio::spawn(connection);
-            client.simple_query(ANY_TABLE).await
+            // The connection closes when the client is dropped.
+            let query = async move { client.simple_query(ANY_TABLE).await };
+            futures_util::future::join(query, connection).await.0
         };
         let is_row = |message: &SimpleQueryMessage| matches!(message, SimpleQueryMessage::Row(_));
         let why = match tokio::time::timeout(QUERY_TIMEOUT, query).await {
