@@ -155,7 +155,7 @@ mod tests {
             times.update(id, &[InstanceStatus { pid: Some(pid), since_ms, ..status }])
         };
         assert_eq!(update(7, InstanceState::Healthy, 10), Some(10));
-        assert_eq!(update(7, InstanceState::Unhealthy, 20), Some(10));
+        assert_eq!(update(7, InstanceState::Failed, 20), Some(10));
         assert_eq!(update(7, InstanceState::Healthy, 30), Some(10));
         assert_eq!(update(8, InstanceState::Starting, 40), None);
     }
