@@ -14,7 +14,7 @@ end
 
 uploads = []
 # Every new app has a disk service, but only one that accepts uploads has the table.
-if defined?(ActiveStorage::Blob) && (ActiveStorage::Blob.table_exists? rescue false)
+if defined?(ActiveStorage) && (ActiveStorage::Blob.table_exists? rescue false)
   uploads << ActiveStorage::Blob.service.try(:root)
 end
 uploads << Attachment.storage_path if defined?(Redmine)
