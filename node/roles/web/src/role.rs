@@ -87,7 +87,6 @@ pub struct Metrics {
 
 /// The resources that all instances share. They outlive the actors.
 pub(crate) struct Shared {
-    first_healthy: unsaved::FirstHealthy,
     pub config: WebConfig,
     pub drained: Drained,
     pub releases: Releases,
@@ -241,7 +240,6 @@ impl WebRole {
             counters: Counters::default(),
             captures: TaskSet::new(),
             passed: Mutex::default(),
-            first_healthy: unsaved::FirstHealthy::default(),
             status: watch::channel(Vec::new()).0,
             gates: watch::Sender::default(),
             config,
@@ -335,9 +333,10 @@ impl WebRole {
         self.shared.logs.get(app)
     }
 
-    /// The files that an instance has written into its own folder since it became healthy.
+    /// The files that a healthy instance has written into its own folder since it became healthy.
     pub async fn scan_unsaved(&self, id: InstanceId, is_image: bool) -> UnsavedScan {
-        let since_ms = self.shared.first_healthy.update(id, &self.shared.status.borrow());
+        let is_it = |it: &&InstanceStatus| it.id == id && it.state == InstanceState::Healthy;
+        let since_ms = self.shared.status.borrow().iter().find(is_it).map(|it| it.since_ms);
         let Some(since_ms) = since_ms else { return UnsavedScan::default() };
         let folder = self.shared.private_dir(id).join("app");
         off_thread(move || unsaved::scan(&folder, is_image, since_ms)).await

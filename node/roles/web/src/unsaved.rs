@@ -1,13 +1,9 @@
 //! Finds files that an instance has written into its own folder, which a restart discards.
 
-use std::collections::BTreeMap;
 use std::ffi::CStr;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
 
-use rung_proto::InstanceId;
-use rung_proto::soft::{InstanceState, InstanceStatus};
 use rustix::fs::{AtFlags, CWD, Dir, FileType, Mode, OFlags};
 
 const MAX_ENTRIES: usize = 5000;
@@ -42,27 +38,6 @@ const DISPOSABLE_NAMES: [&str; 6] =
     [".git", ".next", ".rung-runtime", ".venv", "node_modules", "nohup.out"];
 /// The node and the image's entry point write to these at every start.
 const IMAGE_SYSTEM_PATHS: [&str; 3] = ["/etc", "/run", "/var/run"];
-
-/// When each process was first seen healthy. Its files outlive a failed health check, which resets
-/// the time in its status.
-#[derive(Default, Debug)]
-pub(crate) struct FirstHealthy(Mutex<BTreeMap<(InstanceId, u32), u64>>);
-
-impl FirstHealthy {
-    /// Returns the time for the current process of instance `id`.
-    pub fn update(&self, id: InstanceId, all: &[InstanceStatus]) -> Option<u64> {
-        let mut times = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if times.len() > all.len() {
-            times.retain(|(id, pid), _| all.iter().any(|it| it.id == *id && it.pid == Some(*pid)));
-        }
-        let status = all.iter().find(|it| it.id == id)?;
-        let process = (id, status.pid?);
-        if status.state == InstanceState::Healthy {
-            times.entry(process).or_insert(status.since_ms);
-        }
-        times.get(&process).copied()
-    }
-}
 
 /// The result of scanning one instance.
 #[derive(Default, Debug)]
@@ -146,19 +121,6 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     use super::*;
-
-    #[test]
-    fn only_a_new_process_resets_the_start_of_the_scan() {
-        let (times, id) = (FirstHealthy::default(), InstanceId(1));
-        let update = |pid, state, since_ms| {
-            let status = InstanceStatus::new(id, "app", 1, state);
-            times.update(id, &[InstanceStatus { pid: Some(pid), since_ms, ..status }])
-        };
-        assert_eq!(update(7, InstanceState::Healthy, 10), Some(10));
-        assert_eq!(update(7, InstanceState::Failed, 20), Some(10));
-        assert_eq!(update(7, InstanceState::Healthy, 30), Some(10));
-        assert_eq!(update(8, InstanceState::Starting, 40), None);
-    }
 
     #[test]
     fn only_recent_files_that_look_like_data_are_reported() {
