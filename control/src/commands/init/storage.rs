@@ -35,6 +35,23 @@ pub fn detect(project: &Project, config: &mut Config) {
              replicated. Run `ctl backup setup`, or move to PostgreSQL with [db].",
         );
     }
+    create_subdirectories(project, config);
+}
+
+/// The app may rely on data directories that its container's entry point creates.
+fn create_subdirectories(project: &Project, config: &mut Config) {
+    let scripts = project.texts(r"^(docker/)?[\w-]*(bootstrap|entrypoint|start)\.sh$");
+    let is_retained = |path: &&str| {
+        let mut parents = config.volume.iter().chain(&config.uploads);
+        is_plain(path) && parents.any(|parent| path.starts_with(&format!("{parent}/")))
+    };
+    let pattern = Pattern::new(r"^ *mkdir -p (.+)");
+    let named = pattern.all(&scripts).flat_map(str::split_whitespace);
+    let paths: Vec<_> = named.filter(is_retained).take(MAX_DIRECTORIES).collect();
+    if !paths.is_empty() {
+        let rest = config.release.take().map(|it| format!(" && {it}")).unwrap_or_default();
+        config.release = Some(format!("mkdir -p {}{rest}", paths.join(" ")));
+    }
 }
 
 /// A directory for a volume that hides no files of the app.

@@ -59,6 +59,19 @@ fn a_new_wagtail_site_gets_production_settings_and_a_volume() {
 }
 
 #[test]
+fn the_release_command_creates_the_data_directories_of_an_entry_point() {
+    let (manifest, ..) = initialized(&[
+        ("requirements.txt", "django"),
+        ("manage.py", ""),
+        ("site/wsgi.py", ""),
+        ("site/settings.py", "DATABASES = {'default': {'ENGINE': 'django.db.backends.sqlite3'}}"),
+        ("entrypoint.sh", "mkdir -p data\r\nmkdir -p /run/app data/$USER data/assets\r\n"),
+    ]);
+    let expected = "mkdir -p data/assets && python manage.py migrate --noinput";
+    assert_eq!(manifest.release_command(), Some(expected));
+}
+
+#[test]
 fn an_app_with_an_s3_library_gets_a_bucket_that_honors_private_acls() {
     for (file, expected) in [
         (("requirements.txt", "django-storages[s3]"), Some(true)),
