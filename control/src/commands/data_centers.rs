@@ -138,7 +138,7 @@ fn describe(name: &str, status: &Status, breaks: Vec<String>) -> DataCenter {
 
 fn table(all: &[DataCenter]) -> Table {
     let mut table =
-        Table::new(&["DC", "NODES", "SHARE", "WEB", "CACHES", "PRIMARIES", "CAN BE LOST"]);
+        Table::new(&["DC", "NODES", "SHARE", "WEB", "CACHES", "PRIMARIES", "REDUNDANT"]);
     for dc in all {
         let name = if dc.draining { format!("{} (drained)", dc.name) } else { dc.name.clone() };
         let tone = if dc.up == dc.nodes { Tone::Good } else { Tone::Bad };

@@ -69,7 +69,7 @@ class Chart extends HTMLElement {
     return {
       ...this.#size(),
       ms: 1,
-      padding: [18, 14, 0, 0],
+      padding: [18, 26, 0, 0],
       legend: { show: false },
       cursor: { y: false, sync: { key: "page" }, drag: { x: true, setScale: false, dist: 8 }, points: { size: 6 } },
       scales: {

@@ -28,7 +28,7 @@ export function faults(status) {
   // The errors of an app that has lost a store count against that store.
   for (const app of status.apps.filter((it) => it.release && !it.maintenance && !unavailable.has(it.name))) {
     if (isDown(app.web)) add("web", `${app.name} has no healthy instance`);
-    else if (errorRatio(app) >= FAILING_RATIO) add("web", `${Math.round(100 * errorRatio(app))}% of the requests to ${app.name} fail`);
+    else if (errorRatio(app) >= FAILING_RATIO) add("web", `${Math.round(100 * errorRatio(app))}% of the requests to ${app.name} failed in the last minute`);
     for (const worker of (app.workers ?? []).filter(isDown)) add("worker", `${app.name}/${worker.name} has no healthy instance`);
   }
   return found;
