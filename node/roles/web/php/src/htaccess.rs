@@ -150,7 +150,10 @@ fn pattern(line: &str, is_regex: bool) -> String {
     let unquoted = ['"', '\''].iter().find_map(|it| argument.strip_prefix(*it)?.strip_suffix(*it));
     let argument = unquoted.unwrap_or(argument).replace(r"\\", r"\");
     if is_regex || after_tilde.is_some() {
-        return format!("(?s){argument}");
+        return format!("(?s){}", argument.replace(r"\Z", r"\n?\z"));
+    }
+    if !argument.contains(['*', '?', '[']) {
+        return format!("^{}$", regex::escape(&argument));
     }
     let wildcards =
         [(r"\*", ".*"), (r"\?", "."), (r"\[!", "[^"), (r"\[\^", "[^"), (r"\[", "["), (r"\]", "]")];
@@ -202,6 +205,8 @@ mod tests {
     #[test]
     fn file_sections_match_names() {
         for (tag, denied, served) in [
+            (r"Files a\.db", r"a\.db", "a.db"),
+            (r"FilesMatch ini\Z", "a.ini", "ini.css"),
             ("Files Data.db", "Data.db", "data.db"),
             ("files '*.[a-c]?'", "x\n.b1", "x.d1"),
             ("Files \"a b+[!0]\"", "a b+1", "a b+0"),
