@@ -56,6 +56,8 @@ pub fn bundled(project: &Project, build: &str, config: &mut Config) -> Result<bo
         config.set("PUBLIC_URL", "/");
     }
     config.detected.push(name);
+    // In Eleventy's settings, `base` belongs to the feed plugin.
+    let settings = if name == "Eleventy" { "" } else { settings.as_str() };
     publish(&directory, fallback, &format!("{build}\n{settings}"), config);
     Ok(true)
 }

@@ -89,6 +89,17 @@ fn sqlite(project: &Project, config: &mut Config) {
     if !is_used || config.postgres {
         return;
     }
+    let variables = project.variables(config.language);
+    let url = ["DATABASE_URL", "DATABASE_URI", "SQLALCHEMY_DATABASE_URI"]
+        .into_iter()
+        .find(|name| variables.contains(*name));
+    if let Some(name) = url.filter(|_| config.uses("sqlalchemy sqlmodel")) {
+        let driver = if config.uses("aiosqlite") { "+aiosqlite" } else { "" };
+        let directory = data_directory(project);
+        config.set(name, &format!("sqlite{driver}:////run/rung/app/{directory}/db.sqlite3"));
+        config.volume.insert(directory.into());
+        return;
+    }
     let lines = project.search(config.language, r"^.*\w\.(?:db|sqlite3?)`.*$");
     let mut files = std::mem::take(&mut config.sqlite_files);
     files.extend(

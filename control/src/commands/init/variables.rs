@@ -27,6 +27,8 @@ pub fn apply(project: &Project, config: &mut Config) {
     let database_url = Pattern::new(
         r"^((SQLALCHEMY_)?(DATABASE|DB|POSTGRES|PG)_(PUBLIC_)?UR[IL]|(DB_)?CONNECTION_STRING)$",
     );
+    let assigned = r"(?:\.secret_key|\[`SECRET_KEY`\]|^ *SECRET_KEY) *= *[\w.]+[(\[]`([A-Z_]+)`";
+    let assigned = project.search(config.language, assigned);
     let credential = Pattern::new("(KEY|SECRET|TOKEN|PASSWORD|URI)$");
     let domain = config.domain.clone();
     let scheme = config.database_scheme.map(|scheme| ("scheme", scheme));
@@ -42,7 +44,9 @@ pub fn apply(project: &Project, config: &mut Config) {
         let (database, redis) = (part(&["DB_", "DATABASE_", "POSTGRES_", "PG"]), part(&["REDIS_"]));
         match name.as_str() {
             _ if config.has_variable(name) => {}
-            _ if signing_key.is_in(name) => config.generate(name, 64),
+            _ if signing_key.is_in(name) || assigned.iter().any(|it| it.1 == name.as_str()) => {
+                config.generate(name, 64)
+            }
             _ if config.postgres && database.is_some() => {
                 config.refer(name, "DATABASE_URL", database)
             }
