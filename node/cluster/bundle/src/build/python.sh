@@ -149,6 +149,11 @@ python_install() {
     for server in $servers; do
         [ -x ".venv/bin/$server" ] || pip_install "${server%-serve}"
     done
+    # Old packages import pkg_resources without declaring it, and new environments lack it.
+    if grep -Eqs '^(import|from) pkg_resources' .venv/lib/*/site-packages/*/*.py &&
+        ! .venv/bin/python -c 'import pkg_resources' 2>/dev/null; then
+        (pip_install 'setuptools<81') || warn "packages that import pkg_resources will fail"
+    fi
     find .venv/lib -name '*.py' -print0 | compile_bytecode --invalidation-mode checked-hash
     finish_install .venv
 }
