@@ -147,6 +147,7 @@ fn detect(project: &Project, domain: &str) -> Result<Config, PlanError> {
         variables::apply(project, &mut config);
     }
     if config.build == Build::Detected {
+        variables::note_public(project, &mut config);
         match plan_source(source, None) {
             Err(PlanError::NothingDetected) if config.files.is_empty() => {
                 config.build = Build::None

@@ -1,7 +1,9 @@
 //! Gives production values to the variables that an app reads.
 
+use rung_bundle::build::is_public_variable;
+
 use super::config::Config;
-use super::project::{PYTHON, Pattern, Project};
+use super::project::{JAVASCRIPT, PYTHON, Pattern, Project};
 
 /// Suffixes of the variables that apps use in place of a URL, with the URL's parts.
 const URL_PARTS: [(&str, &str); 10] = [
@@ -77,6 +79,16 @@ pub fn apply(project: &Project, config: &mut Config) {
         config.note(format!(
             "The app reads {names}. Pass those that it needs with `ctl deploy --env-file`."
         ));
+    }
+}
+
+/// A build succeeds without these variables, and its pages then fail in the browser.
+pub fn note_public(project: &Project, config: &mut Config) {
+    let (read, defined) = (project.variables(JAVASCRIPT), project.texts(r"^\.env(\.production)?$"));
+    let mut names: Vec<&str> = read.iter().map(String::as_str).collect();
+    names.retain(|it| is_public_variable(it) && !config.has_variable(it) && !defined.contains(*it));
+    if !names.is_empty() {
+        config.note(format!("The pages read {}. Set them in [env].", super::some_of(&names)));
     }
 }
 
