@@ -215,10 +215,12 @@ fn a_busy_app_does_not_evict_the_history_of_another() {
         let mut world = World::new();
         let deploy = world.deploy("", None);
         world.finish(deploy);
-        (0..70).for_each(|_| world.tick());
+        world.view.now_ms += 60 * SECOND;
+        (0..8).for_each(|_| world.tick());
         // The first run and operation become those of a quiet app, and shop gets many newer ones.
         let state = &mut world.machine.state;
         state.format = format;
+        world.view.soft.values_mut().for_each(|soft| soft.format = format);
         state.apps.insert("blog".into(), AppRecord { name: "blog".into(), ..AppRecord::default() });
         let mut run = state.runs.values().next().unwrap().clone();
         let mut operation = state.operations[&deploy].clone();
@@ -229,8 +231,10 @@ fn a_busy_app_does_not_evict_the_history_of_another() {
             state.runs.insert(run.id, run.clone());
             state.operations.insert(operation.id, operation.clone());
         }
-        world.deploy("", None);
-        (0..70).for_each(|_| world.tick());
+        let second = world.deploy("", None);
+        world.finish(second);
+        world.view.now_ms += 60 * SECOND;
+        (0..8).for_each(|_| world.tick());
         let state = &world.machine.state;
         assert_eq!(state.runs.values().filter(|run| run.app == "blog").count(), retained);
         assert_eq!(usize::from(state.operations.contains_key(&deploy)), retained);
