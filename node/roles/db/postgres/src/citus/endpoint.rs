@@ -156,7 +156,8 @@ impl Endpoint {
                 // A server that is starting, stopping or cut off may act on commits that no majority
                 // has, or roll back the prepared transactions of its successor.
                 if !self.router.is_primary() {
-                    self.barrier.wait(&self.home).await.map_err(io::Error::other)?;
+                    // With a new session, because an open one briefly outlives a killed server.
+                    QuorumBarrier::default().wait(&self.home).await.map_err(io::Error::other)?;
                 }
                 to_server.write_all_buf(&mut buffer).await?;
                 to_server.flush().await?;
