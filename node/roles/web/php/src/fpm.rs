@@ -164,7 +164,7 @@ fn configure_cgi(command: &mut Command, dir: &Path, workers: u32, upload_limit: 
         }
     }
     command.env("PHP_FCGI_CHILDREN", workers.to_string());
-    command.envs([("PHP_FCGI_MAX_REQUESTS", "10000"), ("PHP_FCGI_BACKLOG", "1024")]);
+    command.env("PHP_FCGI_MAX_REQUESTS", "10000");
 }
 
 /// `php_value` sets defaults, which `.user.ini` and `ini_set()` override.
