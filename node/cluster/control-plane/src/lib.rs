@@ -19,6 +19,7 @@ pub mod capacity;
 pub mod certificates;
 pub mod clock;
 pub mod command;
+pub mod copy_on_write;
 pub mod databases;
 pub mod formats;
 pub mod generation;

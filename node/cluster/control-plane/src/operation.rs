@@ -13,6 +13,7 @@ use rung_proto::{Code, Failure, InstanceId, NodeId, OperationId, Role};
 use serde::{Deserialize, Serialize};
 
 use crate::command::{Command, DatabaseCommand};
+use crate::copy_on_write::CopyOnWrite;
 use crate::databases::postgres::upgrade::UpgradeWork;
 use crate::databases::{self, recovery};
 use crate::restore::{self, RestoreJob};
@@ -165,9 +166,9 @@ pub struct OperationRecord {
     pub result: String,
     pub subjects: Vec<String>,
     pub state: OperationState,
-    pub steps: Vec<StepRecord>,
+    pub steps: CopyOnWrite<Vec<StepRecord>>,
     #[serde(default)]
-    pub compensation: Vec<StepRecord>,
+    pub compensation: CopyOnWrite<Vec<StepRecord>>,
     /// Set once a step failed and the compensation runs.
     #[serde(default)]
     pub undoing: bool,

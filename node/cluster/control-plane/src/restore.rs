@@ -233,7 +233,8 @@ impl State {
     /// The releases that running restores are going to add. Their bundles must be retained.
     pub fn releases_being_restored(&self) -> impl Iterator<Item = &ReleaseRecord> {
         let running = self.operations.values().filter(|it| !it.state.is_finished());
-        let apps = running.flat_map(|it| &it.steps).filter_map(|step| restored_app(&step.work));
+        let apps =
+            running.flat_map(|it| it.steps.iter()).filter_map(|step| restored_app(&step.work));
         apps.flat_map(|app| app.releases.values())
     }
 }

@@ -18,6 +18,7 @@ use rung_proto::{
 };
 use serde::{Deserialize, Serialize};
 
+use crate::copy_on_write::CopyOnWrite;
 use crate::formats;
 use crate::idempotency::{DecisionRecord, MAX_DECISIONS};
 use crate::name_servers::NameServers;
@@ -171,7 +172,7 @@ pub struct State {
     pub scheduling: Scheduling,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub name_servers: NameServers,
-    pub apps: BTreeMap<String, AppRecord>,
+    pub apps: CopyOnWrite<BTreeMap<String, AppRecord>>,
     pub instances: BTreeMap<InstanceId, InstanceRecord>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub runs: BTreeMap<InstanceId, RunRecord>,
@@ -223,8 +224,8 @@ pub struct State {
     /// The latest decisions on changes with idempotency keys, the oldest first.
     #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
     pub decisions: VecDeque<DecisionRecord>,
-    pub events: VecDeque<Event>,
-    pub audit: VecDeque<AuditEntry>,
+    pub events: CopyOnWrite<VecDeque<Event>>,
+    pub audit: CopyOnWrite<VecDeque<AuditEntry>>,
     /// The last purges of stored responses, the oldest first.
     #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
     pub purges: VecDeque<PurgeRecord>,
@@ -249,7 +250,7 @@ impl Default for State {
             roles: formats::new_roles(0, first_format()).collect(),
             scheduling: Scheduling::default(),
             name_servers: NameServers::new(),
-            apps: BTreeMap::new(),
+            apps: CopyOnWrite::default(),
             instances: BTreeMap::new(),
             runs: BTreeMap::new(),
             databases: BTreeMap::new(),
@@ -270,8 +271,8 @@ impl Default for State {
             operators: BTreeMap::new(),
             operations: BTreeMap::new(),
             decisions: VecDeque::new(),
-            events: VecDeque::new(),
-            audit: VecDeque::new(),
+            events: CopyOnWrite::default(),
+            audit: CopyOnWrite::default(),
             purges: VecDeque::new(),
             next_id: 1,
             generation: first_generation(),

@@ -111,6 +111,11 @@ impl StateMachine for ControlMachine {
         Ok(answers)
     }
 
+    /// A new voter replays the log in long batches, which would stall gossip and heartbeats.
+    fn waits_for_disk(&self, entries: &[Committed]) -> bool {
+        entries.len() > 1
+    }
+
     fn snapshot(&mut self) -> io::Result<SnapshotSource> {
         Ok(Box::new(io::Cursor::new(encoding::encode(&self.machine))))
     }

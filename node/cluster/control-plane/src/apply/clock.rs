@@ -96,7 +96,7 @@ fn timeouts(state: &State, now: u64) -> Vec<Update> {
     }));
     updates.extend(edited(&state.operations, Update::Operation, |operation| {
         if !operation.state.is_finished() {
-            for step in operation.steps.iter_mut().chain(&mut operation.compensation) {
+            for step in operation.steps.iter_mut().chain(operation.compensation.iter_mut()) {
                 rewind(&mut step.started_ms, now);
                 rewind(&mut step.reached_ms, now);
             }

@@ -30,7 +30,7 @@ impl Attempt<'_> {
         for (role, record) in formats::new_roles(before, format) {
             self.put(Update::Role(role, record));
         }
-        for mut app in self.machine.state.apps.clone().into_values() {
+        for mut app in (*self.machine.state.apps).clone().into_values() {
             processes::take_over_ranges(&mut app, format);
             self.put_app(app);
         }

@@ -66,8 +66,8 @@ impl Attempt<'_> {
             result: new.result.clone(),
             subjects: new.subjects.clone(),
             state: OperationState::Running,
-            steps: new.steps.clone(),
-            compensation: new.compensation.clone(),
+            steps: new.steps.clone().into(),
+            compensation: new.compensation.clone().into(),
             undoing: false,
             requested_by: self.proposal.by.clone(),
             created_ms: self.proposal.at_ms,
@@ -181,7 +181,7 @@ impl Attempt<'_> {
             record.skip_shard_removal();
             return;
         }
-        for step in &mut record.steps {
+        for step in record.steps.iter_mut() {
             if step.state == StepState::Waiting {
                 step.state = StepState::Skipped;
             }

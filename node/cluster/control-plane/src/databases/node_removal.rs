@@ -55,7 +55,8 @@ pub(crate) fn check_step(
 /// Whether a running removal of the node may lose data.
 pub(crate) fn accepts_loss(node: NodeId, state: &State) -> bool {
     let running = state.operations.values().filter(|it| !it.state.is_finished());
-    let mut steps = running.filter(|it| it.summary.ends_with(ACCEPTED)).flat_map(|it| &it.steps);
+    let mut steps =
+        running.filter(|it| it.summary.ends_with(ACCEPTED)).flat_map(|it| it.steps.iter());
     steps.any(|step| removed_by(step) == Some(node))
 }
 
@@ -69,7 +70,7 @@ fn removed_by(step: &StepRecord) -> Option<NodeId> {
 
 fn loss(node: NodeId, state: &State, view: &View) -> Option<Failure> {
     let running = state.operations.values().filter(|it| !it.state.is_finished());
-    let leaving = running.flat_map(|it| &it.steps).filter_map(removed_by);
+    let leaving = running.flat_map(|it| it.steps.iter()).filter_map(removed_by);
     let leaving: Vec<NodeId> = leaving.filter(|it| !view.is_up(*it)).chain([node]).collect();
     let remains = |voter: &&NodeId| state.nodes.contains_key(voter) && !leaving.contains(voter);
     let mut reasons = Vec::new();

@@ -168,7 +168,7 @@ fn world(seed: u64, case: &Case) -> World {
         world.begin(change, prepared.clone()).expect(case.name);
         world.settle();
     }
-    for app in world.state().apps.clone().into_values() {
+    for app in (*world.state().apps).clone().into_values() {
         let wanted = match &case.asked.0 {
             Change::ScaleWeb { count, .. } => app.web.min(*count),
             Change::RemoveApp { .. } => 0,

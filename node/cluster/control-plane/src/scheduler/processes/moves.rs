@@ -70,7 +70,7 @@ fn is_changing(group: &Group, state: &State) -> bool {
 /// Whether `ctl move web` has pinned its target, but has not excluded its source yet.
 fn is_choosing_source(state: &State) -> bool {
     let running = state.operations.values().filter(|it| !it.state.is_finished());
-    running.flat_map(|it| &it.steps).any(|step| {
+    running.flat_map(|it| it.steps.iter()).any(|step| {
         step.state == StepState::Waiting
             && matches!(step.work, Work::RoleOff { role: Role::Web, .. })
     })
