@@ -6,6 +6,7 @@ acknowledged a write through another node. Afterwards, no acknowledged row may b
 """
 
 import argparse
+import random
 import signal
 import subprocess
 import sys
@@ -62,7 +63,8 @@ def fail_over(options: argparse.Namespace, fault: signal.Signals, *, is_idle: bo
         victim = rung.nodes[2]
         for database in databases:
             database.promote(victim.name)
-        until = time.monotonic() + IDLE_SECONDS
+        # A fixed time would always hit the same phase of the heartbeats.
+        until = time.monotonic() + IDLE_SECONDS + random.random()
         while time.monotonic() < until:
             time.sleep(0.1)
             if not is_idle:

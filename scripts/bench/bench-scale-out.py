@@ -32,7 +32,9 @@ SITE_LOAD = {"page": (32, 4096), "cache": (20, 256), "db": (12, 256)}
 APP_LOAD = {"redis": (1, 256), "queue": (1, 256), "files": (1, 4096)}
 KEYS, CLIENTS, OBJECT_MIB = 2400, 64, 1
 # Longer than replication groups take to fall asleep.
-SETTLE_SECONDS = 8
+SETTLE_SECONDS = 6
+# Twelve nodes on two cores wait for the CPU as long as distant ones for the network.
+NODE_OPTIONS = ("--round-trip", "400ms")
 
 
 class Load:
@@ -116,7 +118,7 @@ def create_site(rung: Cluster, shards: int, mib: int) -> None:
 
 def grow(rung: Cluster, apps: list[str], size: int) -> None:
     while len(rung.nodes) < size:
-        rung.add_node()
+        rung.add_node(*NODE_OPTIONS)
     commands = [f"scale {role} {size}" for role in ("lb", "cache", "web --app site")]
     with ThreadPoolExecutor(4) as pool:
         list(pool.map(lambda app: rung.ctl("scale", "web", str(size // 3), "--app", app), apps))
@@ -191,7 +193,7 @@ def main() -> None:
     random.seed(0)
     apps = [f"app{number}" for number in range(options.apps)]
     load, stored, cpu = Load(apps, options.load), [], []
-    with cluster(options.bin, nodes=3) as rung:
+    with cluster(options.bin, nodes=3, options=NODE_OPTIONS) as rung:
         with ThreadPoolExecutor(1) as background:
             site = background.submit(create_site, rung, options.apps, options.mib)
             for app in apps:
