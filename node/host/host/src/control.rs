@@ -61,7 +61,8 @@ pub struct Control {
 
 fn group_config() -> GroupConfig {
     let mut config = GroupConfig::new(GROUP, "control");
-    config.snapshot_entries = 5_000;
+    // Entries are costly to apply, so new and restarted voters should replay few of them.
+    (config.snapshot_entries, config.keep_entries) = (500, 100);
     // Its own heartbeats are less frequent than the shared ones.
     config.sleep_after = None;
     config
