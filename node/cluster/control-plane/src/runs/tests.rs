@@ -231,8 +231,8 @@ fn a_busy_app_does_not_evict_the_history_of_another() {
             state.runs.insert(run.id, run.clone());
             state.operations.insert(operation.id, operation.clone());
         }
-        let second = world.deploy("", None);
-        world.finish(second);
+        world.deploy("", None);
+        world.until(|it| it.machine.state.operations.values().all(|it| it.state.is_finished()));
         world.view.now_ms += 60 * SECOND;
         (0..8).for_each(|_| world.tick());
         let state = &world.machine.state;
