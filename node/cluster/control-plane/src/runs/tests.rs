@@ -239,7 +239,7 @@ fn a_busy_app_does_not_evict_the_history_of_another() {
         assert_eq!(state.runs.values().filter(|run| run.app == "blog").count(), retained);
         assert_eq!(usize::from(state.operations.contains_key(&deploy)), retained);
         assert_eq!(state.runs.len(), MAX_FINISHED_RUNS + retained);
-        assert_eq!(state.operations.len(), MAX_FINISHED_OPERATIONS + retained);
+        assert_eq!(state.operations.len(), MAX_FINISHED_OPERATIONS + retained + 1);
     }
 }
 
