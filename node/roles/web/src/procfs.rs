@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::io::{BufRead, BufReader};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 /// Most descriptors of one process that are looked at.
@@ -148,6 +149,16 @@ pub fn sockets() -> Vec<Socket> {
         .filter_map(|path| fs::read(path).ok())
         .flat_map(|bytes| parse_sockets(&bytes))
         .collect()
+}
+
+/// The listening sockets. The kernel lists them first, so the connections are not read.
+pub fn listeners() -> Vec<Socket> {
+    let files = ["/proc/net/tcp", "/proc/net/tcp6"].into_iter().flat_map(fs::File::open);
+    let read = |file| {
+        let lines = BufReader::new(file).lines().map_while(Result::ok).skip(1);
+        lines.filter_map(|line| parse_socket(line.as_bytes())).take_while(|it| it.state == LISTEN)
+    };
+    files.flat_map(read).collect()
 }
 
 /// The inodes of all sockets that the processes hold.

@@ -1,4 +1,4 @@
-//! Checks the listeners of many instances with few reads of `/proc/net/tcp`, each of which walks
+//! Checks the listeners of many instances with few reads of `/proc/net/tcp`, each of which may walk
 //! the kernel's whole connection table.
 
 use std::collections::BTreeSet;
@@ -34,8 +34,7 @@ impl Listeners {
         };
         let is_verified = own.is_subset(&verified) && lock(&RECENT).as_ref().is_some_and(passes);
         if !is_verified {
-            let (at, mut sockets) = (Instant::now(), procfs::sockets());
-            sockets.retain(|socket| socket.state == procfs::LISTEN);
+            let (at, sockets) = (Instant::now(), procfs::listeners());
             check(&sockets)?;
             *lock(&RECENT) = Some((at, sockets));
         }

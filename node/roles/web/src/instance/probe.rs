@@ -105,7 +105,7 @@ impl Check {
             Err(problem) => {
                 let elsewhere = off_thread(move || {
                     let own = own_sockets();
-                    procfs::listens_elsewhere(&procfs::sockets(), &own, address)
+                    procfs::listens_elsewhere(&procfs::listeners(), &own, address)
                 });
                 Err(elsewhere.await.map_or(problem, CheckError::Listener))
             }
