@@ -25,7 +25,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import psycopg
-from harness import Cluster, Node, cluster
+from harness import Cluster, Node, cluster, wait_for
 
 # Requests per second, and the bytes of each value.
 SITE_LOAD = {"page": (32, 4096), "cache": (20, 256), "db": (12, 256)}
@@ -69,6 +69,9 @@ class Load:
         server.close()
         self.latencies.append(time.monotonic() - due)
 
+    def is_on_time(self) -> bool:
+        return max(self.latencies[-10:], default=0) < 1
+
     @contextlib.contextmanager
     def running(self) -> Iterator[None]:
         stop, start, counts = threading.Event(), time.monotonic(), Counter[str]()
@@ -99,7 +102,7 @@ def deploy(rung: Cluster, app: str, sections: str) -> None:
     folder = rung.folder / app
     folder.mkdir()
     shutil.copy(Path(__file__).with_name("scale_out_app.py"), folder / "app.py")
-    web = '[web]\ncommand = "exec /usr/bin/python3 app.py"\nbalance = "round-robin"'
+    web = '[web]\ncommand = "exec /usr/bin/python3 app.py"\nbalance = "round-robin"\ninstances = 1'
     (folder / "rung.toml").write_text(f'name = "{app}"\ndomain = "{app}.test"\n{web}\n{sections}')
     rung.ctl("deploy", str(folder))
 
@@ -116,16 +119,19 @@ def create_site(rung: Cluster, shards: int, mib: int) -> None:
                 copy.write_row((row % KEYS, row // KEYS, os.urandom(1000)))
 
 
-def grow(rung: Cluster, apps: list[str], size: int) -> None:
-    while len(rung.nodes) < size:
-        rung.add_node(*NODE_OPTIONS)
-    commands = [f"scale {role} {size}" for role in ("lb", "cache", "web --app site")]
-    with ThreadPoolExecutor(4) as pool:
-        list(pool.map(lambda app: rung.ctl("scale", "web", str(size // 3), "--app", app), apps))
-    if size > 3:
-        commands += [f"scale {role} --pool {size}" for role in ("db", "queue", "files", "redis")]
-    for command in [*commands, "rebalance"]:
-        rung.ctl(*command.split())
+def grow(rung: Cluster, load: Load, size: int) -> None:
+    """Adds one node at a time. All nodes share this machine's CPUs, so each step waits for the
+    requests that the previous one has delayed."""
+    for count in range(min(len(rung.nodes) + 1, size), size + 1):
+        commands = [f"scale {role} {count}" for role in ("lb", "cache", "web --app site")]
+        if count > len(rung.nodes):
+            rung.add_node(*NODE_OPTIONS)
+            commands += [f"scale {it} --pool {count}" for it in ("db", "queue", "files", "redis")]
+        for command in [*commands, "rebalance"]:
+            wait_for("the load to catch up", load.is_on_time)
+            rung.ctl(*command.split())
+        load.balancers = list(rung.nodes)
+    wait_for("the load to catch up", load.is_on_time)
 
 
 def cpu_seconds(pid: int) -> float:
@@ -199,15 +205,13 @@ def main() -> None:
             for app in apps:
                 deploy(rung, app, "[queue]\n[files]\n[redis]")
             site.result()
-        grow(rung, apps, 3)
-        load.balancers = list(rung.nodes)
+        grow(rung, load, 3)
         for app, number in itertools.product(apps, range(options.mib // OBJECT_MIB)):
             load.request(app, f"/files/{KEYS + number}/{OBJECT_MIB << 20}", time.monotonic())
         for size in options.nodes:
             with load.running():
                 start, first = time.monotonic(), len(load.latencies)
-                grow(rung, apps, size)
-                load.balancers = list(rung.nodes)
+                grow(rung, load, size)
                 print(f"{size} nodes after {time.monotonic() - start:.0f} s")
                 busy = cpu_per_minute(rung.nodes, options.seconds)
             idle = cpu_per_minute(rung.nodes, options.seconds / 2)
