@@ -7,18 +7,24 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rung_proto::Role;
-use rung_runtime::{Actor, Child, ChildSpec, Context, Exit, TaskResult};
+use rung_runtime::{Actor, Child, ChildSpec, Context, Exit, TaskResult, Timer};
 
 use crate::host::{Host, exit_without};
 use crate::role::NodeRole;
 
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+const PORT_RETRY_DELAY: Duration = Duration::from_secs(15);
 
 pub(crate) fn spec(host: &Arc<Host>, role: &Arc<dyn NodeRole>) -> ChildSpec {
     let (host, kind, role) = (Arc::clone(host), role.role(), Arc::clone(role));
     let create = move |cx: &Context<RoleMessage>| {
         cx.watch(host.control.watch_state(), || RoleMessage::StateChanged);
-        RoleActor { host: Arc::clone(&host), role: Arc::clone(&role), owned: None }
+        RoleActor {
+            host: Arc::clone(&host),
+            role: Arc::clone(&role),
+            owned: None,
+            retry: cx.timer(|| RoleMessage::RetryPort),
+        }
     };
     ChildSpec::actor(name(kind), create).role(kind)
 }
@@ -30,6 +36,7 @@ pub(crate) fn name(role: Role) -> String {
 
 enum RoleMessage {
     StateChanged,
+    RetryPort,
     ChildExited { name: String, breaks: Option<Role>, exit: Exit },
 }
 
@@ -38,6 +45,7 @@ struct RoleActor {
     role: Arc<dyn NodeRole>,
     /// The children that run only while this node owns the role.
     owned: Option<Vec<Child>>,
+    retry: Timer,
 }
 
 impl Actor for RoleActor {
@@ -56,9 +64,15 @@ impl Actor for RoleActor {
     async fn handle(&mut self, message: RoleMessage, cx: &Context<RoleMessage>) -> TaskResult {
         match message {
             RoleMessage::StateChanged => self.follow_ownership(cx).await,
+            RoleMessage::RetryPort => self.restart_failed_children(cx),
             RoleMessage::ChildExited { exit: Exit::Finished, .. } => {}
             RoleMessage::ChildExited { name, breaks, exit: Exit::Failed(reason) } => match breaks {
-                Some(role) => self.host.report_broken(role, reason),
+                Some(role) => {
+                    self.host.report_broken(role, reason);
+                    if !self.role.closed_ports().is_empty() {
+                        self.retry.set(PORT_RETRY_DELAY);
+                    }
+                }
                 None => exit_without(&name, &reason),
             },
         }
@@ -67,6 +81,18 @@ impl Actor for RoleActor {
 }
 
 impl RoleActor {
+    /// A role that no other node has taken over must recover here once its port is free.
+    fn restart_failed_children(&mut self, cx: &Context<RoleMessage>) {
+        let Some(children) = &mut self.owned else { return };
+        let role = self.role.role();
+        self.host.report_mended(role);
+        for (child, spec) in children.iter_mut().zip(Arc::clone(&self.role).tasks()) {
+            if child.is_finished() {
+                *child = supervise(spec.role(role), cx);
+            }
+        }
+    }
+
     async fn follow_ownership(&mut self, cx: &Context<RoleMessage>) {
         let role = self.role.role();
         let owns = self.host.control.state().owns(self.host.id, role);
