@@ -215,8 +215,8 @@ impl Attack {
             true => vec!["shard", "split", DATABASE],
             false => vec!["shard", "merge", DATABASE, &last],
         };
-        let begun = self.cluster.ctl(&[&change[..], &["--timeout", "300ms"]].concat());
-        println!("{}: {}", change.join(" "), if begun.code == 4 { "begun" } else { "not begun" });
+        let result = self.cluster.ctl(&[&change[..], &["--timeout", "300ms"]].concat());
+        println!("{}: exit code {}", change.join(" "), result.code);
     }
 
     /// kill -9 of the primary; the others go on, and it comes back.
