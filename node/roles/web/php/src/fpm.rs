@@ -18,6 +18,7 @@ use crate::{Env, Error, cannot, variable};
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// One second more than `process_control_timeout` below.
 const STOP_TIMEOUT: Duration = Duration::from_secs(4);
+const WORKER_EXIT_TIMEOUT: Duration = Duration::from_millis(500);
 /// Leaves room for the socket's name within the 108 bytes of a Unix socket address.
 const MAX_TMPDIR_BYTES: usize = 80;
 /// The launcher of php-cgi in a release that brings its own PHP, which has no php-fpm.
@@ -118,6 +119,13 @@ impl Fpm {
             let Some(pid) = pid else { return };
             let _ = rustix::process::kill_process(pid, signal);
             let _ = timeout(STOP_TIMEOUT, self.child.wait()).await;
+            // php-cgi signals the workers in its process group, but does not wait for them.
+            let workers_exit = async {
+                while rustix::process::test_kill_process_group(pid).is_ok() {
+                    sleep(Duration::from_millis(10)).await;
+                }
+            };
+            let _ = timeout(WORKER_EXIT_TIMEOUT, workers_exit).await;
         }
     }
 }
