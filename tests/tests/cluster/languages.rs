@@ -192,6 +192,9 @@ fn a_release_brings_its_runtime_package_manager_and_public_variables() {
     let console = cluster.ctl(&["run", "node", "--", "sh", "-c", "cat page; node --version"]);
     console.expect(0).saying("shop//").saying("v16.");
 
+    let webpack_hash = "require('crypto').createHash('md4')";
+    cluster.ctl(&["run", "node", "--", "node", "-e", webpack_hash]).expect(0);
+
     let script = "<?php echo 'hello from php ', PHP_VERSION, ' ', ini_get('post_max_size');";
     let files = [PHP[0], PHP[1], PHP[2], ("public/index.php", script), (".php-version", "8.1")];
     let folder = init(&mut cluster, "php", &files);

@@ -27,6 +27,11 @@ node_check() {
         npm=$prefix/bin/npm
         # node-gyp would download the headers.
         export npm_config_nodedir="$prefix"
+        # Unlike the official builds, these may use OpenSSL 3, which disables webpack 4's MD4.
+        if satisfies "$version" 0:17000000 && [ -e "$prefix/lib/ossl-modules/legacy.so" ]; then
+            write_file "$prefix/ssl/openssl.cnf" 'nodejs_conf = init' 'openssl_conf = init' \
+                '[init]' 'providers = providers' '[providers]' 'default = on' 'legacy = on' '[on]' 'activate = 1'
+        fi
     else
         npm=$(find_tool npm) || npm=npm
     fi
