@@ -28,7 +28,7 @@ node_check() {
         # node-gyp would download the headers.
         export npm_config_nodedir="$prefix"
         # Unlike the official builds, these may use OpenSSL 3, which disables webpack 4's MD4.
-        if satisfies "$version" 0:17000000 && [ -e "$prefix/lib/ossl-modules/legacy.so" ]; then
+        if satisfies "$version" 0:17000000 && [ -e "$prefix/lib/libcrypto.so.3" ]; then
             write_file "$prefix/ssl/openssl.cnf" 'nodejs_conf = init' 'openssl_conf = init' \
                 '[init]' 'providers = providers' '[providers]' 'default = on' 'legacy = on' '[on]' 'activate = 1'
         fi
