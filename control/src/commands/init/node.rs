@@ -28,6 +28,9 @@ pub fn detect(project: &Project, config: &mut Config) -> Result<(), PlanError> {
     let is_bun = !project.paths(r"^bun\.lockb?$").is_empty();
     config.detected.push(if is_bun { "Bun" } else { "Node.js" });
     let build = script(&package, "build");
+    if contains(" --watch( |$)", &build) {
+        config.note("Remove --watch from the build script, or the build never finishes.");
+    }
     if framework(project, &package, &build, config) {
         config.ignore.extend(project.has(".env.production").then(|| "!/.env.production".into()));
     } else {
