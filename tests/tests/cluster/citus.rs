@@ -152,7 +152,15 @@ fn a_move_is_refused_rather_than_losing_rows() {
     query(&url, "ALTER TABLE t ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY");
     ctl(&cluster, "shard split shop").expect(1).saying("row-level security is forced");
     query(&url, "ALTER TABLE t NO FORCE ROW LEVEL SECURITY");
+    let homes = || fs::read_dir(cluster.data("n1").join("pg")).expect("a directory");
+    eventually("only shard 0 is left", SOON, || homes().count() == 1);
+    let home = homes().flatten().next().expect("shard 0").path();
+    let superuser = format!("host={}/run user=rung_node dbname=shop", home.display());
+    let leak = "CREATE SUBSCRIPTION citus_shard_move_subscription_1_1 \
+                CONNECTION 'dbname=shop' PUBLICATION p WITH (connect = false)";
+    query(&superuser, leak);
     ctl(&cluster, "shard split shop").expect(0);
+    assert_eq!(query(&superuser, "SELECT count(*) FROM pg_subscription"), "0");
     assert_eq!(slots(&cluster), [8192; 2]);
     assert_eq!(query(&url, "SELECT count(*) FROM t"), "100");
 }

@@ -11,6 +11,8 @@ use super::Session;
 const TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const PREPARED: &str = "SELECT gid FROM pg_prepared_xacts WHERE gid ^@ 'citus_'";
+const UNUSED_SUBSCRIPTIONS: &str = "SELECT quote_ident(subname) FROM pg_subscription
+    WHERE subname::text ^@ 'citus_shard_move_subscription_' AND NOT subenabled";
 const FORCED_POLICIES: &str = "
     SELECT string_agg(logicalrelid::text, ', ') FROM pg_dist_partition
     JOIN pg_class c ON c.oid = logicalrelid
@@ -24,6 +26,10 @@ impl Session {
         self.check_policies().await?;
         let waits: Vec<_> = shards.iter().map(Self::wait_for_prepared).collect();
         wait_for_all(waits, "a shard has a transaction in doubt").await?;
+        let drops: Vec<_> = shards.iter().map(Self::drop_unused_subscriptions).collect();
+        if let Err(failure) = wait_for_all(drops, "a shard does not respond").await {
+            tracing::warn!(role = "db", %failure, "an unused subscription was not dropped");
+        }
         self.execute("BEGIN").await
     }
 
@@ -44,6 +50,16 @@ impl Session {
             sleep(POLL_INTERVAL).await;
             let current = self.rows(PREPARED).await?;
             pending.retain(|name| current.contains(name));
+        }
+        Ok(())
+    }
+
+    /// Citus creates a subscription before its cleanup record, so an interrupted move can leak it.
+    async fn drop_unused_subscriptions(&self) -> Result<(), Failure> {
+        let names = self.rows(UNUSED_SUBSCRIPTIONS).await?.concat();
+        for name in names {
+            self.execute(&format!("ALTER SUBSCRIPTION {name} SET (slot_name = NONE)")).await?;
+            self.execute(&format!("DROP SUBSCRIPTION IF EXISTS {name}")).await?;
         }
         Ok(())
     }
