@@ -217,7 +217,8 @@ impl World {
         let state = &self.machine.state;
         for soft in self.view.soft.values_mut() {
             (soft.databases, soft.replica_use, soft.instances) = Default::default();
-            (soft.applied_index, soft.serving) = (state.index, vec![Role::Dns, Role::Lb, Role::Db]);
+            soft.applied_index = state.index;
+            soft.serving = vec![Role::Dns, Role::Lb, Role::Db, Role::Queue];
             let free = DISK - self.other_bytes.get(&soft.node).unwrap_or(&0);
             let host = &mut soft.host;
             (host.disk_total, host.disk_available, host.cores) = (DISK, free, 8);
