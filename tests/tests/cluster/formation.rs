@@ -65,7 +65,7 @@ fn the_status_in_json_has_the_documented_fields() {
     assert_eq!(status["version"], 1);
     let top = ["apps", "cluster", "db", "nodes", "operations", "version", "warnings"];
     assert_eq!(field_names(&status), top);
-    let of_cluster = ["answered_by", "id", "index", "leader", "name", "roles"];
+    let of_cluster = ["answered_by", "id", "index", "leader", "name", "platforms", "roles"];
     assert_eq!(field_names(&status["cluster"]), of_cluster);
     assert!(status["cluster"]["index"].is_u64());
     let roles =
