@@ -326,7 +326,6 @@ impl Site {
 }
 
 #[test]
-#[ignore = "long"]
 fn the_cluster_converges_and_loses_no_write_under_random_overlapping_operations() {
     if skipped(postgres::missing()) {
         return;

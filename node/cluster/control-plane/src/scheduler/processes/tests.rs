@@ -303,7 +303,6 @@ fn mixed_apps_on_mixed_nodes_come_to_rest() {
 }
 
 #[test]
-#[ignore = "long"]
 fn five_hundred_nodes_are_filled_and_rebalanced_evenly() {
     let mut world = World::new(&["dc1"], 1);
     world.add(1, &format!("{WEB}instances = 3"));
