@@ -374,6 +374,9 @@ pub struct QueueStatus {
     pub next_is_scheduled: bool,
     /// Exclusive or auto-delete: the queue does not outlive its consumers.
     pub temporary: bool,
+    /// The queue is not durable, so a change of leader empties it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub transient: bool,
     /// Workers that consume from it: one instance for each worker, release and set of variables.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub consumed_by: Vec<InstanceId>,

@@ -296,8 +296,15 @@ impl<'a, 'c> Pool<'a, 'c> {
         let (state, view) = (cluster.state, cluster.view);
         let mut shards = cluster.shards.remove(&role)?;
         // A queue under load is never idle. Its handover redelivers jobs, but closes no session.
+        // It would lose the jobs of non-durable queues.
         if role == Role::Queue && is_awaited(Some(role), state) {
-            shards.iter_mut().for_each(|shard| shard.is_busy = false);
+            for shard in &mut shards {
+                let leader = shard.primary.and_then(|(node, _)| view.soft.get(&node));
+                let mut queues = leader.into_iter().flat_map(|soft| &soft.queues);
+                shard.is_busy &= queues.any(|it| {
+                    it.transient && it.ready + it.unacked > 0 && it.app == shard.store.owner()
+                });
+            }
         }
         let data = scales(&cluster.nodes, |host| match role {
             Role::Redis => host.memory_total,

@@ -191,6 +191,16 @@ fn busy_queue_leaders_move_only_when_their_pool_is_scaled() {
     world.grow(6, 1);
     world.settle();
     assert_eq!(world.primaries(), [2, 2, 2, 0, 0, 0]);
+    let transient = |app| rung_proto::soft::QueueStatus {
+        app: format!("app{app}"),
+        ready: 1,
+        transient: true,
+        ..Default::default()
+    };
+    world.view.soft.values_mut().for_each(|soft| soft.queues = (0..6).map(transient).collect());
+    world.run(Change::ScalePool { role: Role::Queue, size: Some(6) });
+    assert_eq!(world.primaries(), [2, 2, 2, 0, 0, 0]);
+    world.view.soft.values_mut().for_each(|soft| soft.queues.clear());
     world.run(Change::ScalePool { role: Role::Queue, size: Some(6) });
     assert_eq!((world.replicas(), world.primaries()), (vec![3; 6], vec![1; 6]));
 }

@@ -67,6 +67,7 @@ fn statuses(app: &str, status: &BrokerStatus, state: &State) -> impl Iterator<It
         scheduled: queue.scheduled,
         next_is_scheduled: queue.next_is_scheduled,
         temporary: queue.temporary,
+        transient: !queue.durable,
         consumed_by: distinct_workers(queue, state),
     })
 }
