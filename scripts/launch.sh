@@ -535,6 +535,7 @@ ssh_cluster() {
         fi
         say "copying to $name ($target) ..."
         install_on "$target" "$here" "$format"
+        ssh "${ssh_options[@]}" "$target" 'sh -s' <"$root/scripts/packaging/install-build-tools.sh"
         if [ -z "$first" ]; then
             first=$target first_dir=$here seed=$address:7400
             [[ $address != *:* ]] || seed="[$address]:7400"

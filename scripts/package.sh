@@ -85,6 +85,7 @@ build_deb() { # COMMON
     cp -al "$1" "$tree/usr"
     mv "$tree"/usr/share/zsh/{site-functions,vendor-completions}
     install -D -t "$tree/usr/sbin" "$sources/rung-setup"
+    install -D -t "$tree/usr/share/rung" "$sources/install-build-tools.sh"
     python3 "$sources/man_pages.py" "$tree/usr/share/man" "$version" 8:"$sources/rung-setup"
     packaged_unit >"$tree/lib/systemd/system/rungd.service"
     install -t "$tree/DEBIAN" "$sources"/{postinst,prerm,postrm}
