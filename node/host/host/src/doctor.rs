@@ -54,6 +54,7 @@ pub async fn examine(running: &Node, view: &View) -> Vec<Finding> {
     for warning in warnings {
         findings.push(finding(Severity::Warning, "redundancy", warning, "`ctl status`"));
     }
+    let mut ports = Vec::new();
     for record in state.nodes.values() {
         let name = &record.name;
         let seen = view.members.get(&record.id).map(|member| member.state);
@@ -74,8 +75,7 @@ pub async fn examine(running: &Node, view: &View) -> Vec<Finding> {
             soft.closed_ports.clone()
         };
         for (role, port) in closed.into_iter().filter(|_| view.is_up(record.id)) {
-            findings
-                .push(Finding { message: format!("{role} on {name}: {}", port.message), ..port });
+            ports.push(Finding { message: format!("{role} on {name}: {}", port.message), ..port });
         }
         for (role, why) in &soft.broken_roles {
             let next =
@@ -89,6 +89,7 @@ pub async fn examine(running: &Node, view: &View) -> Vec<Finding> {
             findings.push(finding(Severity::Warning, "limits", limit.describe(name), &next));
         }
     }
+    findings.extend_from_slice(&ports);
     findings.extend(control(&state, view));
     let lost = FailureDomain::ALL.into_iter().filter_map(|it| it.lost_tolerance(&state, view));
     for lost in lost.filter(|it| !it.is_transient) {
@@ -109,7 +110,10 @@ pub async fn examine(running: &Node, view: &View) -> Vec<Finding> {
         let message = format!("{} {noun}, no problems found", state.nodes.len());
         findings.push(finding(Severity::Ok, "cluster", message, ""));
     }
-    findings.sort_by_key(|it| (std::cmp::Reverse(it.severity), causal_order(&it.check)));
+    findings.sort_by_cached_key(|it| {
+        let check = if ports.contains(it) { "ports" } else { it.check.as_str() };
+        (std::cmp::Reverse(it.severity), causal_order(check))
+    });
     findings
 }
 

@@ -46,7 +46,13 @@ impl<S> Port<S> {
     /// The problem as a result of [`NodeRole::closed_ports`](crate::NodeRole::closed_ports).
     pub fn findings(&self) -> Vec<Finding> {
         let next = "stop the program that listens there; the node retries automatically";
-        let finding = |why| crate::doctor::finding(Severity::Problem, "ports", why, next);
+        let check = match self.role {
+            Role::Db => "databases",
+            Role::Queue => "queues",
+            Role::Cache | Role::Redis | Role::Files => self.role.name(),
+            _ => "ports",
+        };
+        let finding = |why| crate::doctor::finding(Severity::Problem, check, why, next);
         Vec::from_iter(self.problem().map(finding))
     }
 
@@ -92,6 +98,17 @@ impl<S> Port<S> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_closed_port_is_reported_under_the_check_that_earlier_releases_used() {
+        let roles = [Role::Db, Role::Queue, Role::Cache, Role::Redis, Role::Files, Role::Lb];
+        let checks = roles.map(|role| {
+            let port = Port::<()>::new(role, "");
+            port.complain("in use".to_owned());
+            port.findings().remove(0).check
+        });
+        assert_eq!(checks, ["databases", "queues", "cache", "redis", "files", "ports"]);
+    }
 
     #[tokio::test]
     async fn who_comes_before_the_server_waits_for_it_for_a_while() {

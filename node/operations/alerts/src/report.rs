@@ -82,7 +82,9 @@ pub fn outages(state: &State, view: &View) -> Vec<Finding> {
             AlertRule::QueueGrowing => ("backlog", "`ctl queue ls`".to_owned()),
             _ => continue,
         };
-        add(check, alert.summary.clone(), next);
+        // Only warnings: scripts rely on `ctl doctor` succeeding while an app is slow or has bugs.
+        let message = alert.summary.clone();
+        findings.push(Finding { severity: Severity::Warning, check: check.into(), message, next });
     }
     findings
 }

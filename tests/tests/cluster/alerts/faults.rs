@@ -180,7 +180,11 @@ impl Site {
         });
         let mut previous = None;
         eventually(&format!("doctor agrees with {what}"), remaining(), || {
-            let first = self.cluster.problems("n1").into_iter().next().unwrap_or_default();
+            let mut first = self.cluster.problems("n1").into_iter().next().unwrap_or_default();
+            // An error rate is a warning, which does not affect the exit code.
+            if first.is_empty() && (rule, status) == ("error-rate", "firing") {
+                first.clone_from(&self.cluster.ctl(&["doctor"]).stdout);
+            }
             if previous.replace(first.clone()).as_ref() != Some(&first) {
                 println!("{what} after {:.0?}: {first}", began.elapsed());
             }

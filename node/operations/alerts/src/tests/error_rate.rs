@@ -49,6 +49,8 @@ fn a_failing_release_fires_after_two_steps_and_resolves_below_half_the_threshold
     let alert = world.firing()[0];
     assert_eq!(alert.summary, "95% of 200 requests to shop got a 5xx status (release 4)");
     assert_eq!((alert.started_ms, alert.release), (began_ms, Some(4)));
+    let finding = crate::outages(world.state(), &world.view).pop().unwrap();
+    assert_eq!((&*finding.check, finding.severity), ("errors", rung_proto::api::Severity::Warning));
     assert!(world.serve(STEPS, Some((100, 4))), "between the thresholds");
     assert!(world.serve(1, Some((100, 0))));
     assert!(!world.serve(1, Some((100, 0))));
