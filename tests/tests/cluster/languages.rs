@@ -211,9 +211,10 @@ fn a_folder_of_pages_is_served_without_its_private_files() {
     let mut cluster = Cluster::builder().nodes(1).start();
     let files = [("index.html", "hello from pages"), ("dump.sql", ""), (".gitignore", "*.sql")];
     let folder = init(&mut cluster, "pages", &files);
-    deploy(&cluster, &folder).expect(0);
+    fs::write(format!("{folder}/staging.env"), "KEY=secret").unwrap();
+    deploy(&cluster, &folder).expect(0).saying("staging.env is part of the bundle");
     expect_greeting(&cluster, "pages");
-    for path in ["/dump.sql", "/rung.toml", "/.gitignore"] {
+    for path in ["/staging.env", "/dump.sql", "/rung.toml", "/.gitignore"] {
         assert_eq!(http::get(cluster.http("n1"), "pages.test", path).unwrap().status, 404);
     }
 }

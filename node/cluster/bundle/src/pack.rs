@@ -154,8 +154,8 @@ pub fn pack_with<W: Write>(
     }
     let (digest, bytes) = writer.finish()?;
     let warnings = found.iter().filter_map(|entry| match entry.path.as_str() {
-        ".env" => {
-            Some(".env is part of the bundle; add it to .rungignore if it holds secrets".into())
+        path if path.ends_with(".env") && !path.contains('/') => {
+            Some(format!("{path} is part of the bundle; add it to .rungignore if it holds secrets"))
         }
         _ => foreign_environment(folder, entry),
     });

@@ -68,6 +68,10 @@ fn list(dir: &Path) -> io::Result<Vec<String>> {
             if depth == 0 && name.starts_with("rung.") && name.ends_with(".toml") {
                 continue;
             }
+            // So can a file for `--env-file`. Elsewhere, the extension is that of 3D textures.
+            if depth == 0 && name.ends_with(".env") && dir.join("rung.toml").exists() {
+                continue;
+            }
             if kind.is_dir() && depth < MAX_DEPTH {
                 folders.push_back((format!("{prefix}{name}/"), depth + 1));
             } else if kind.is_file() && names.len() == MAX_FILES {

@@ -126,6 +126,7 @@ fn is_private(path: &Path, name: &[u8]) -> bool {
     match name {
         b".well-known" => false,
         _ if name.starts_with(b"rung.") && name.ends_with(b".toml") => true,
+        _ if name.ends_with(b".env") && path.with_file_name("rung.toml").exists() => true,
         b"Procfile" | b"composer.json" | b"composer.lock" => true,
         // Composer's credentials and packages. Elsewhere these are ordinary names.
         b"auth.json" => path.with_file_name("composer.json").exists(),

@@ -177,6 +177,8 @@ fn private_files_are_not_served() {
         ".env",
         ".git/config",
         "rung.toml",
+        "staging.env",
+        "js/.env",
         "composer.json",
         "composer.lock",
         "auth.json",
