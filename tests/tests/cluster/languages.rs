@@ -192,6 +192,11 @@ fn a_release_brings_its_runtime_package_manager_and_public_variables() {
     let console = cluster.ctl(&["run", "node", "--", "sh", "-c", "cat page; node --version"]);
     console.expect(0).saying("shop//").saying("v16.");
 
+    cluster.ctl(&["env", "unset", "node", "VITE_TITLE"]).expect(0).saying("next `ctl deploy`");
+    deploy(&cluster, &folder).expect(0);
+    cluster.ctl(&["run", "node", "--", "cat", "page"]).expect(0).saying("node //");
+    deploy(&cluster, &folder).expect(0).saying("nothing to do");
+
     let webpack_hash = "require('crypto').createHash('md4')";
     cluster.ctl(&["run", "node", "--", "node", "-e", webpack_hash]).expect(0);
 

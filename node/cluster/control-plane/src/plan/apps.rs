@@ -175,6 +175,9 @@ pub(super) fn rollback(
     }))
 }
 
+/// Ends the result of a change of variables that the current build may contain.
+pub(super) const NEEDS_BUILD: &str = "; public ones reach its pages with the next `ctl deploy`";
+
 pub(super) fn set_env(
     name: &str,
     prepared: Prepared,
@@ -202,10 +205,14 @@ pub(super) fn set_env(
     if app.manifest().is_some_and(Manifest::has_web) {
         refuse_without_nodes(Role::Web, state, view)?;
     }
+    let mut all_names = names.iter().chain(app.env_names.keys());
+    let needs_build = app.manifest().is_some_and(|it| it.build.is_some())
+        && all_names.any(|it| rung_bundle::build::is_public_variable(it));
+    let note = if needs_build { NEEDS_BUILD } else { "" };
     let mut operation = NewOperation {
         kind: "env".to_owned(),
         summary: format!("change the variables of {name}"),
-        result: format!("the variables of {name} were updated"),
+        result: format!("the variables of {name} were updated{note}"),
         subjects: vec![app_subject(name)],
         initial: vec![Command::SetEnv { app: name.to_owned(), sealed, names }],
         steps: roll_out(name, None, ("", Order::Forth), drain_ms(app), state),

@@ -90,9 +90,14 @@ pub(super) fn deploy(prepared: Prepared, state: &State, view: &View) -> Result<P
 /// Whether the same bundle is current everywhere, and can run on every node.
 fn is_deployed(app: &AppRecord, new: &ReleaseRecord, state: &State, view: &View) -> bool {
     let Some(current) = app.current else { return false };
-    // Their values are part of the build result, and may have changed since.
+    // Their values are part of the build result, and may have been changed or unset since.
     let is_public = |name: &String| rung_bundle::build::is_public_variable(name);
-    if new.manifest.build.is_some() && app.env_names.keys().any(is_public) {
+    let is_outdated = state.operations.values().any(|it| {
+        it.result.ends_with(super::apps::NEEDS_BUILD)
+            && it.subjects.contains(&app_subject(&app.name))
+            && app.releases.get(&current).is_some_and(|old| old.created_ms <= it.created_ms)
+    });
+    if new.manifest.build.is_some() && (is_outdated || app.env_names.keys().any(is_public)) {
         return false;
     }
     let is_same = |old: &ReleaseRecord| {
