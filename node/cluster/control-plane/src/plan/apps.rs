@@ -160,7 +160,8 @@ pub(super) fn rollback(
     crate::services::check_callers(&record.manifest, state)?;
     refuse_without_hosts(&record.manifest, state, view)?;
     let drain = drain_ms(app);
-    let mut steps = roll_out(name, Some(release), ("start", Order::Forth), drain, state);
+    let mut steps = super::volumes::unmount_warnings(&record.manifest, state);
+    steps.extend(roll_out(name, Some(release), ("start", Order::Forth), drain, state));
     steps.push(make_current(name, release, state));
     let mut compensation = roll_out(name, Some(current), ("restore", Order::Back), drain, state);
     compensation.push(make_current(name, current, state));

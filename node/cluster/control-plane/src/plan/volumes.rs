@@ -57,14 +57,20 @@ pub(super) fn deploy_steps(
             warnings.push("its volume has no backup; run `ctl backup setup`".to_owned());
         }
     }
-    let previous = state.apps.get(app).and_then(AppRecord::current_manifest);
-    for dir in previous.into_iter().flat_map(Manifest::volume_dirs) {
-        if !manifest.is_on_volume(dir) {
-            warnings.push(format!("{dir:?} is no longer mounted; its files stay in the volume"));
-        }
-    }
     steps.extend(warnings.iter().map(|it| step(format!("warning: {it}"), app, None)));
+    steps.extend(unmount_warnings(manifest, state));
     Ok(steps)
+}
+
+/// A step for each directory of the volume that the current release mounts and `manifest` does not.
+pub(super) fn unmount_warnings(manifest: &Manifest, state: &State) -> Vec<StepRecord> {
+    let previous = state.apps.get(&manifest.name).and_then(AppRecord::current_manifest);
+    let dirs = previous.into_iter().flat_map(Manifest::volume_dirs);
+    let effect = "its files stay in the volume, and new ones are not stored there";
+    dirs.filter(|dir| !manifest.is_on_volume(dir))
+        .map(|dir| format!("warning: {dir:?} is no longer mounted; {effect}"))
+        .map(|warning| step(warning, &manifest.name, None))
+        .collect()
 }
 
 pub(super) fn removal_step(app: &str) -> StepRecord {

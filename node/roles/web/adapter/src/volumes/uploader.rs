@@ -110,7 +110,9 @@ impl Actor for Uploader {
             // With new names, every chunk is uploaded again.
             (self.names.salt, self.is_incremental) = (rand::random(), false);
         }
-        if Instant::now() >= self.rest_until
+        // A removed app is not paused, and `--with-data` waits only briefly for its last snapshot.
+        let is_removed = !self.volumes.host.control.state().apps.contains_key(&self.volume.app);
+        if (Instant::now() >= self.rest_until || (is_removed && self.is_incremental))
             && let Err(failure) = Box::pin(self.step()).await
         {
             self.reporter.failed(&failure);
