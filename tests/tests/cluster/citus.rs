@@ -167,6 +167,46 @@ fn a_move_is_refused_rather_than_losing_rows() {
 
 #[test]
 #[ignore = "citus"]
+fn an_undistributed_table_and_one_other_shard_commit_in_two_phases() {
+    let cluster = Cluster::builder().nodes(1).start();
+    ctl(&cluster, "db create shop --engine postgres").expect(0);
+    let url = cluster.url("n1", "shop");
+    query(&url, "CREATE TABLE early (id int); CREATE TABLE countries (id int PRIMARY KEY)");
+    ctl(&cluster, "shard reference shop countries").expect(0);
+    query(&url, "ALTER DATABASE shop SET citus.shard_count = 1");
+    query(&url, "CREATE TABLE t (id int, n int, UNIQUE (id, n) INITIALLY DEFERRED)");
+    ctl(&cluster, "shard key shop t id").expect(0);
+    ctl(&cluster, "shard isolate shop t 1").expect(0);
+    for definition in [
+        "CREATE TABLE late (id int); CREATE INDEX ON late (id)",
+        "CREATE TABLE copied AS SELECT 1",
+        "CREATE SCHEMA s CREATE TABLE nested (id int)",
+        "CREATE TABLE linked (id int REFERENCES countries)",
+        "CREATE TABLE former (id int); SELECT create_distributed_table('former', 'id')",
+        "SELECT undistribute_table('former')",
+    ] {
+        query(&url, definition);
+    }
+    let commit = |writes: &str| {
+        psql(&url, &format!("SET citus.log_remote_commands = on; BEGIN; {writes}; COMMIT"))
+    };
+    let remote = "INSERT INTO t VALUES (1)";
+    for table in ["early", "late", "copied", "s.nested", "linked", "former"] {
+        let local = format!("INSERT INTO {table} VALUES (NULL)");
+        for writes in [format!("{local}; {remote}"), format!("{remote}; {local}")] {
+            commit(&writes).expect(0).saying("COMMIT PREPARED");
+        }
+    }
+    assert!(!commit(remote).expect(0).stderr.contains("PREPARE"));
+    let duplicate = "DELETE FROM early; INSERT INTO t VALUES (1, 1), (1, 1)";
+    commit(duplicate).expect(1).saying("ERROR:  duplicate key");
+    assert_eq!(query(&url, "SELECT count(*) FROM early"), "2");
+    let dump = run(Command::new("pg_dump").arg(&url), SOON).expect(0).stdout;
+    assert!(!dump.contains("rung_two_phase"), "{dump}");
+}
+
+#[test]
+#[ignore = "citus"]
 fn a_django_app_with_a_schema_per_tenant_migrates_and_serves_on_three_shards() {
     let (cluster, url) = start();
     let site = cluster.dir().join("site");

@@ -79,6 +79,22 @@ impl Session {
         .await
     }
 
+    /// On the registered coordinator: includes undistributed tables in two-phase commits.
+    pub async fn enable_two_phase_commit(&self) -> Result<(), Failure> {
+        let is_installed = "SELECT 1 FROM pg_event_trigger WHERE evtname = 'rung_new_tables'";
+        if self.first(is_installed).await?.is_none() {
+            self.execute(include_str!("two_phase.sql")).await?;
+        }
+        let tables = "SELECT oid FROM pg_class \
+                      WHERE relkind IN ('r', 'p') AND citus.rung_needs_trigger(oid)";
+        let tables = self.rows(tables).await?.concat();
+        // Locking one table at a time cannot deadlock with a client.
+        for oid in tables {
+            self.execute(&format!("SELECT citus.rung_add_trigger('{oid}')")).await?;
+        }
+        Ok(())
+    }
+
     /// On the coordinator: stops a shard from getting further rows.
     pub async fn dedicate(&self, shard: u32) -> Result<(), Failure> {
         let address = address(shard);

@@ -73,7 +73,8 @@ async fn step(
             for shard in database.shards.keys() {
                 install(replicas, database, *shard).await?;
             }
-            superuser.register(0).await.map(|()| true)?
+            superuser.register(0).await?;
+            superuser.enable_two_phase_commit().await.map(|()| true)?
         }
         CitusJob::Distribute(request) => app.distribute(request).await.map(|()| true)?,
         CitusJob::DistributeSchemas => app.distribute_schemas(&database.name).await?,
