@@ -35,6 +35,20 @@ const FORCED_SETTINGS: [(&str, &str); 4] = [
     ("idle_in_transaction_session_timeout", "0"),
 ];
 
+/// Precedes a prepare, because a propagated `SET` or a function can override [`FORCED_SETTINGS`].
+const RESET: &[u8] = b"RESET synchronous_commit; RESET client_min_messages; ";
+const RESET_RESPONSE: &[u8] = b"C\0\0\0\x0aRESET\0C\0\0\0\x0aRESET\0";
+
+/// The state that both directions of a connection share.
+#[derive(Default)]
+struct Status {
+    /// See [`Responses`]. A request clears both.
+    is_idle: AtomicBool,
+    is_ready: AtomicBool,
+    /// The next response starts with [`RESET_RESPONSE`], which Citus does not expect.
+    has_reset: AtomicBool,
+}
+
 /// A connection to a shard's primary.
 pub struct Route {
     pub server: Connection,
@@ -140,11 +154,14 @@ impl Endpoint {
         let ((mut from_client, to_client), (from_server, mut to_server)) =
             (split(client), split(server));
         let from_server = AsyncReadExt::chain(io::Cursor::new([first]), from_server);
-        let is_idle = AtomicBool::new(false);
+        let status = Status::default();
         let requests = async {
             let mut buffer = BytesMut::with_capacity(BUFFER_BYTES);
             while from_client.read_buf(&mut buffer).await? > 0 {
-                is_idle.store(false, Ordering::Relaxed);
+                status.is_idle.store(false, Ordering::Relaxed);
+                if status.is_ready.swap(false, Ordering::Relaxed) {
+                    status.has_reset.store(insert_reset(&mut buffer), Ordering::Relaxed);
+                }
                 // After an asynchronous or canceled commit, a failover could still lose the decision.
                 // Citus writes this short query at once, on an idle connection.
                 if memchr::memmem::find(&buffer, b"COMMIT PREPARED ").is_some() {
@@ -173,7 +190,7 @@ impl Endpoint {
         tokio::select! {
             biased;
             ended = requests => ended,
-            ended = forward_responses(from_server, to_client, &is_idle, draining) => ended,
+            ended = forward_responses(from_server, to_client, &status, draining) => ended,
             () = when_woken(lost) => Err(ErrorKind::ConnectionAborted.into()),
         }
     }
@@ -210,15 +227,28 @@ fn admit(packet: &[u8], database: &str) -> Option<(Startup, Login)> {
     (startup.database == database).then_some((startup, login))
 }
 
+/// Inserts [`RESET`] if `request` is a query that prepares a transaction, and returns whether it did.
+fn insert_reset(request: &mut BytesMut) -> bool {
+    let Ok(Some((b'Q', length))) = header(request) else { return false };
+    let query = &request[HEADER..];
+    if query.len() != length || !query.starts_with(b"PREPARE TRANSACTION ") {
+        return false;
+    }
+    let query = [RESET, query].concat();
+    request.clear();
+    put(request, b'Q', &query);
+    true
+}
+
 async fn forward_responses(
     mut server: impl AsyncRead + Unpin,
     mut client: impl AsyncWrite + Unpin,
-    is_idle: &AtomicBool,
+    status: &Status,
     mut draining: BoxFuture<'_, ()>,
 ) -> io::Result<()> {
     let (mut responses, mut buffer, mut is_draining) =
         (Responses::default(), BytesMut::new(), false);
-    while !(is_draining && is_idle.load(Ordering::Relaxed)) {
+    while !(is_draining && status.is_idle.load(Ordering::Relaxed)) {
         buffer.reserve(BUFFER_BYTES);
         tokio::select! {
             () = &mut draining, if !is_draining => is_draining = true,
@@ -226,8 +256,16 @@ async fn forward_responses(
                 if read? == 0 {
                     break;
                 }
+                if status.has_reset.load(Ordering::Relaxed) && RESET_RESPONSE.starts_with(&buffer) {
+                    continue;
+                }
+                let has_reset = status.has_reset.swap(false, Ordering::Relaxed);
+                if has_reset && buffer.starts_with(RESET_RESPONSE) {
+                    buffer.advance(RESET_RESPONSE.len());
+                }
                 let length = responses.scan(&buffer).ok_or(ErrorKind::ConnectionAborted)?;
-                is_idle.store(responses.is_idle, Ordering::Relaxed);
+                status.is_idle.store(responses.is_idle, Ordering::Relaxed);
+                status.is_ready.store(responses.is_ready, Ordering::Relaxed);
                 client.write_all(&buffer[..length]).await?;
                 buffer.advance(length);
             }
@@ -244,6 +282,8 @@ struct Responses {
     has_prepared: bool,
     /// Whether no transaction is open, or between its two phases.
     is_idle: bool,
+    /// Whether the last message was ReadyForQuery.
+    is_ready: bool,
 }
 
 impl Responses {
@@ -264,6 +304,7 @@ impl Responses {
                 _ => {}
             }
             self.is_idle = kind == b'Z' && body == b"I" && !self.has_prepared;
+            self.is_ready = kind == b'Z';
             self.missing = HEADER + length;
         }
     }
@@ -272,6 +313,7 @@ impl Responses {
 /// Runs the parsers for the fuzzer.
 pub fn parse_any(bytes: &[u8]) {
     let _ = admit(bytes, "shop");
+    insert_reset(&mut BytesMut::from(bytes));
     assert!(Responses::default().scan(bytes).is_none_or(|length| length <= bytes.len()));
 }
 

@@ -62,6 +62,20 @@ async fn log_in(home: &Home, user: &str, database: &str) -> Result<(Client, Task
     Ok((client, rung_runtime::spawn(async { drop(connection.await) })))
 }
 
+/// A deferred trigger reports the settings under which the transaction would be prepared.
+async fn check_settings_of_a_prepare(app: &Client) {
+    let transaction = "BEGIN; SET LOCAL synchronous_commit = off; SET client_min_messages = error;
+        CREATE FUNCTION report() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+            RAISE '% %', current_setting('synchronous_commit'), current_setting('client_min_messages');
+        END $$;
+        CREATE CONSTRAINT TRIGGER report AFTER DELETE ON t INITIALLY DEFERRED
+            FOR EACH ROW EXECUTE FUNCTION report();
+        DELETE FROM t";
+    app.batch_execute(transaction).await.unwrap();
+    let error = app.batch_execute("PREPARE TRANSACTION 'citus_0'").await.unwrap_err();
+    assert_eq!(error.as_db_error().unwrap().message(), "on notice");
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_endpoint_admits_only_its_database_and_only_from_a_primary() {
     let (coordinator, worker) = (Lab::found().await, Lab::found().await);
@@ -75,6 +89,7 @@ async fn an_endpoint_admits_only_its_database_and_only_from_a_primary() {
     }
     let (app, _connection) = log_in(&home, DATABASE, DATABASE).await.unwrap();
     app.batch_execute("INSERT INTO t VALUES (1, 1)").await.unwrap();
+    check_settings_of_a_prepare(&app).await;
     failover.send_replace(());
     assert!(app.batch_execute("SELECT pg_sleep(60)").await.is_err());
 
