@@ -159,8 +159,14 @@ fn a_move_is_refused_rather_than_losing_rows() {
     let leak = "CREATE SUBSCRIPTION citus_shard_move_subscription_1_1 \
                 CONNECTION 'dbname=shop' PUBLICATION p WITH (connect = false)";
     query(&superuser, leak);
+    query(
+        &superuser,
+        "SET citus.enable_ddl_propagation = off; \
+         CREATE USER citus_shard_move_subscription_role_1_1 SUPERUSER",
+    );
     ctl(&cluster, "shard split shop").expect(0);
     assert_eq!(query(&superuser, "SELECT count(*) FROM pg_subscription"), "0");
+    assert_eq!(query(&superuser, "SELECT rolname FROM pg_roles WHERE rolsuper"), "rung_node");
     assert_eq!(slots(&cluster), [8192; 2]);
     assert_eq!(query(&url, "SELECT count(*) FROM t"), "100");
 }

@@ -11,8 +11,13 @@ use super::Session;
 const TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const PREPARED: &str = "SELECT gid FROM pg_prepared_xacts WHERE gid ^@ 'citus_'";
-const UNUSED_SUBSCRIPTIONS: &str = "SELECT quote_ident(subname) FROM pg_subscription
-    WHERE subname::text ^@ 'citus_shard_move_subscription_' AND NOT subenabled";
+/// Citus creates a subscription and its owner before their cleanup records, so an interrupted move
+/// can leak them. Until the next record exists, the one is disabled and the other a superuser.
+const DROP_LEFTOVERS: &str = "
+    SELECT format('ALTER SUBSCRIPTION %1$I SET (slot_name = NONE); DROP SUBSCRIPTION %1$I', subname)
+    FROM pg_subscription WHERE subname::text ^@ 'citus_shard_move_subscription_' AND NOT subenabled
+    UNION ALL SELECT format('DROP ROLE IF EXISTS %I', rolname)
+    FROM pg_roles WHERE rolname::text ^@ 'citus_shard_move_subscription_role_' AND rolsuper";
 const FORCED_POLICIES: &str = "
     SELECT string_agg(logicalrelid::text, ', ') FROM pg_dist_partition
     JOIN pg_class c ON c.oid = logicalrelid
@@ -26,10 +31,8 @@ impl Session {
         self.check_policies().await?;
         let waits: Vec<_> = shards.iter().map(Self::wait_for_prepared).collect();
         wait_for_all(waits, "a shard has a transaction in doubt").await?;
-        let drops: Vec<_> = shards.iter().map(Self::drop_unused_subscriptions).collect();
-        if let Err(failure) = wait_for_all(drops, "a shard does not respond").await {
-            tracing::warn!(role = "db", %failure, "an unused subscription was not dropped");
-        }
+        let drops: Vec<_> = shards.iter().map(Self::drop_leftovers).collect();
+        wait_for_all(drops, "a shard does not respond").await?;
         self.execute("BEGIN").await
     }
 
@@ -54,12 +57,10 @@ impl Session {
         Ok(())
     }
 
-    /// Citus creates a subscription before its cleanup record, so an interrupted move can leak it.
-    async fn drop_unused_subscriptions(&self) -> Result<(), Failure> {
-        let names = self.rows(UNUSED_SUBSCRIPTIONS).await?.concat();
-        for name in names {
-            self.execute(&format!("ALTER SUBSCRIPTION {name} SET (slot_name = NONE)")).await?;
-            self.execute(&format!("DROP SUBSCRIPTION IF EXISTS {name}")).await?;
+    async fn drop_leftovers(&self) -> Result<(), Failure> {
+        let queries = self.rows(DROP_LEFTOVERS).await?.concat();
+        for query in queries {
+            self.execute(&format!("SET LOCAL citus.enable_ddl_propagation = off; {query}")).await?;
         }
         Ok(())
     }
