@@ -434,6 +434,7 @@ impl Findings {
         self.rows.iter().all(|(_, verdict)| verdict.faults.is_empty())
             && self.registers.1.is_empty()
             && self.transfers.iter().all(Vec::is_empty)
+            && !self.told.keys().any(|error| error.contains("28P01"))
             && self.lists.1.is_empty()
             && self.sessions.1.is_empty()
     }

@@ -294,12 +294,15 @@ pub struct Server {
 }
 
 impl Server {
-    /// Listens and starts the threads. Nobody gets in before
-    /// [`Server::set_users`], and TLS is declined before [`Server::set_tls`].
+    /// Listens and starts the threads. Clients wait until `configure` has run, which should call
+    /// [`Server::set_users`]. TLS is declined before [`Server::set_tls`].
     ///
     /// # Errors
     /// A port that is taken, or no threads.
-    pub fn start(config: ServerConfig) -> Result<Server, ServerError> {
+    pub fn start(
+        config: ServerConfig,
+        configure: impl FnOnce(&Server),
+    ) -> Result<Server, ServerError> {
         let bind = |address| {
             Listener::bind(address).map_err(|source| ServerError::Listen { address, source })
         };
@@ -312,7 +315,9 @@ impl Server {
         };
         let pool = WorkerPool::start(pool).map_err(ServerError::Thread)?;
         let Limits { connections, strangers, .. } = config.limits;
-        let shared = Arc::new(Shared::new(config));
+        let server = Server { shared: Arc::new(Shared::new(config)), address, private, pool };
+        configure(&server);
+        let Server { shared, pool, .. } = &server;
         let remote = remote.map(|listener| (listener, true, strangers));
         for (listener, require_tls, logins) in
             [(local, false, connections + BEYOND)].into_iter().chain(remote)
@@ -320,10 +325,10 @@ impl Server {
             let (address, threads) = (listener.address(), pool.runtimes().len());
             let tls = if require_tls { "required" } else { "offered" };
             tracing::info!(role = "db", %address, tls, threads, "listening for database clients");
-            let (shared, logins) = (Arc::clone(&shared), Unfinished::new(logins));
+            let (shared, logins) = (Arc::clone(shared), Unfinished::new(logins));
             pool.accept(listener, SqlService { shared, require_tls, logins });
         }
-        Ok(Server { shared, address, private, pool })
+        Ok(server)
     }
 
     pub(crate) fn shared(&self) -> Arc<Shared> {

@@ -62,10 +62,7 @@ impl Actor for SqlPort {
             self.listen(cx).await?;
         }
         if let Some(server) = &self.server {
-            let state = self.role.host.control.state();
-            server.speak(state.format);
-            server.set_pool_sizes(crate::pooling::sizes(&state));
-            server.set_users(users(&state));
+            configure(server, &self.role.host.control.state());
         }
         Ok(())
     }
@@ -106,7 +103,8 @@ impl SqlPort {
                 ..Limits::default()
             },
         };
-        match Server::start(config).map(Arc::new) {
+        let state = role.host.control.state();
+        match Server::start(config, |server| configure(server, &state)).map(Arc::new) {
             Ok(server) => {
                 role.port.keep(Some(Arc::clone(&server)));
                 self.certificate = Some(cx.child(certificate::spec(role, &server)));
@@ -120,6 +118,12 @@ impl SqlPort {
         }
         Ok(())
     }
+}
+
+fn configure(server: &Server, state: &State) {
+    server.speak(state.format);
+    server.set_pool_sizes(crate::pooling::sizes(state));
+    server.set_users(users(state));
 }
 
 /// Whether an app's processes hear of rows by jobs: one may come before the copy nearby has

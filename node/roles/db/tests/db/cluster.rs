@@ -238,7 +238,6 @@ async fn start_node(
         limits: Limits { startup: PATIENCE, ..Limits::default() },
     };
     change(&mut config);
-    let listening = Server::start(config).unwrap();
     let user = |name: &str, databases, is_operator| UserRecord {
         name: name.to_owned(),
         verifier: VERIFIER.parse::<ScramVerifier>().unwrap(),
@@ -246,11 +245,12 @@ async fn start_node(
         reads_newest: false,
         is_operator,
     };
-    listening.set_users(vec![
+    let users = vec![
         user("app", Some(vec!["app".to_owned()]), false),
         user("other", Some(vec!["other".to_owned()]), false),
         user("rung", None, true),
-    ]);
+    ];
+    let listening = Server::start(config, |server| server.set_users(users)).unwrap();
     assert!(server.set(listening).is_ok());
     Node { id, mesh, server, shard: None, directory, consensus: started, wal }
 }

@@ -56,12 +56,11 @@ impl Actor for AmqpPort {
         if let Some(server) = port.server() {
             server.set_users(users(&state));
         } else if state.stores(StoreKind::Queue).next().is_some() && !self.retry.is_set() {
-            match Server::start(config(&self.role)) {
+            match Server::start(config(&self.role), users(&state)) {
                 Ok(server) => {
                     let server = Arc::new(server);
                     port.keep(Some(Arc::clone(&server)));
                     hold_draining_workers(&self.role, &server);
-                    server.set_users(users(&state));
                 }
                 Err(error @ ServerError::Listen { .. }) => {
                     port.complain(error.to_string());

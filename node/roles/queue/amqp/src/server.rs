@@ -160,11 +160,11 @@ pub struct Server {
 }
 
 impl Server {
-    /// Listens and starts the threads. Nobody gets in before [`Server::set_users`].
+    /// Listens and starts the threads. [`Server::set_users`] replaces the initial `users`.
     ///
     /// # Errors
     /// A port that is taken, or no threads.
-    pub fn start(config: ServerConfig) -> Result<Server, ServerError> {
+    pub fn start(config: ServerConfig, users: Vec<UserRecord>) -> Result<Server, ServerError> {
         let address = config.listen;
         let listener =
             Listener::bind(address).map_err(|source| ServerError::Listen { address, source })?;
@@ -177,7 +177,7 @@ impl Server {
             counters: Atomics::default(),
             instances: Instances::default(),
             shutdown: watch::Sender::new(false),
-            users: ArcSwap::default(),
+            users: ArcSwap::from_pointee(Users::default().replaced_by(users)),
             places: AtomicUsize::new(0),
             memory: AtomicUsize::new(0),
         });

@@ -276,7 +276,7 @@ fn start_server(
     mesh: Mesh,
     limits: Limits,
 ) -> Server {
-    let server = Server::start(ServerConfig {
+    let config = ServerConfig {
         listen: "127.0.0.1:0".parse().unwrap(),
         threads: 2,
         node,
@@ -284,11 +284,9 @@ fn start_server(
         mesh: Some(mesh),
         stream_kind: QUEUE_STREAM,
         limits,
-    });
-    let server = server.unwrap();
-    server
-        .set_users(vec![UserRecord { name: "app".into(), verifier: ScramVerifier::new(PASSWORD) }]);
-    server
+    };
+    let user = UserRecord { name: "app".into(), verifier: ScramVerifier::new(PASSWORD) };
+    Server::start(config, vec![user]).unwrap()
 }
 
 fn mesh(
