@@ -524,6 +524,7 @@ def main():
     seed("stream_header", q(5)[::-1] + b"\0", q(5)[::-1] + b"\1", q(5)[::-1] + b"\2", q(5))
     seed("fastcgi_response", b"\1\6\0\1\0\x11\0\0Status: 404\r\n\r\nno\1\3\0\1\0\0\0\0",
          b"\1\7\0\1\0\1\1\0e\0\1\6\0\1\0\4\0\0Loca\1\6\0\1\0\x09\0\0tion: /\n\n")
+    seed("home_page", "HTTP/1.1 200 OK\r\n\r\n<base href=/b/><script src='../a.js'>SQLSTATE[")
     seed("htaccess", "a.db\n<Files ~ '^(?!b).*db$'>\nRequire all denied\n</Files>\n")
     seed("file_metadata", b"a\n33188\n1000.25", b"d/\n40755\n7")
     seed("membership_packet", *packets())

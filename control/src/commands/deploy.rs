@@ -42,6 +42,7 @@ pub async fn run(
     describe(screen, &packed);
     if let Some(build) = &packed.manifest.build {
         show_build_plan(screen, &selected, build)?;
+        deploy_env::check_public(screen, client, folder, &packed.manifest, set.as_ref()).await?;
     }
     let bundle = upload(screen, client, file, packed.bytes).await?;
     let set =

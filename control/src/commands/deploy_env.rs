@@ -1,16 +1,18 @@
 //! The variables that a deploy sets: those of `--env-file`, and generated secrets.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ring::rand::{SecureRandom, SystemRandom};
 use rung_bundle::Manifest;
-use rung_proto::Code;
 use rung_proto::api::EnvName;
+use rung_proto::{Code, Failure};
 
 use crate::client::Client;
 use crate::output::{Screen, Trouble};
+use crate::render::text::clean;
 
 /// Variables that `.env` files often set for development, and that Rung sets for each instance.
 pub const SKIPPED_VARIABLES: &[&str] = &["PORT", "HOST"];
@@ -40,11 +42,7 @@ pub async fn complete(
     if manifest.env_random.keys().all(|name| set.contains_key(name)) {
         return Ok(set);
     }
-    let path = format!("/api/v1/apps/{}/env", manifest.name);
-    let stored: Vec<EnvName> = match client.get(&path).await {
-        Err(failure) if failure.code == Code::NotFound => Vec::new(),
-        result => result?,
-    };
+    let stored = stored(client, manifest).await?;
     for (name, length) in &manifest.env_random {
         if !set.contains_key(name) && stored.iter().all(|it| it.name != *name) {
             let mut bytes = vec![0; usize::from(*length)];
@@ -55,6 +53,52 @@ pub async fn complete(
         }
     }
     Ok(set)
+}
+
+async fn stored(client: &Client, manifest: &Manifest) -> Result<Vec<EnvName>, Failure> {
+    match client.get(&format!("/api/v1/apps/{}/env", manifest.name)).await {
+        Err(failure) if failure.code == Code::NotFound => Ok(Vec::new()),
+        result => result,
+    }
+}
+
+/// The part of the release check that precedes the build: variables that the pages need.
+pub async fn check_public(
+    screen: &Screen,
+    client: &Client,
+    folder: &Path,
+    manifest: &Manifest,
+    set: Option<&Variables>,
+) -> Result<(), Failure> {
+    let mode = manifest.release.as_ref().and_then(|task| task.check);
+    if mode == Some(false) || !folder.join("package.json").is_file() {
+        return Ok(());
+    }
+    let mut names = super::init::public_variables::required_in(folder);
+    let command = manifest.build.as_ref().and_then(|it| it.command.as_deref()).unwrap_or_default();
+    names.retain(|name| {
+        !(manifest.env.contains_key(name)
+            || manifest.env_refs.contains_key(name)
+            || manifest.env_random.contains_key(name)
+            || set.is_some_and(|set| set.contains_key(name))
+            || command.contains(&format!("{name}=")))
+    });
+    if !names.is_empty() {
+        let stored = stored(client, manifest).await?;
+        names.retain(|name| stored.iter().all(|it| it.name != *name));
+    }
+    if names.is_empty() {
+        return Ok(());
+    }
+    let names = super::init::some_of(&names.iter().map(String::as_str).collect::<Vec<_>>());
+    let problem = format!("the pages read variables that are not set: {}", clean(&names));
+    let fix = "set them in [env] or with --env-file; set an optional one to \"\"";
+    if mode == Some(true) {
+        let why = "the build would succeed, and the pages would fail in the browser";
+        return Err(Failure::new(Code::Usage, problem).because(why).next(fix));
+    }
+    screen.note(&format!("warning: {problem}\n  fix: {fix}"));
+    Ok(())
 }
 
 fn overriding<'a>(manifest: &Manifest, set: &'a Variables) -> Vec<&'a str> {

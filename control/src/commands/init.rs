@@ -6,7 +6,9 @@ mod frameworks;
 mod node;
 mod procfile;
 mod project;
+pub(super) mod public_variables;
 mod python;
+mod routes;
 mod sites;
 mod storage;
 #[cfg(test)]
@@ -145,6 +147,7 @@ fn detect(project: &Project, domain: &str) -> Result<Config, PlanError> {
         }
         storage::detect(project, &mut config);
         variables::apply(project, &mut config);
+        routes::note_first_page(project, &mut config);
     }
     if config.build == Build::Detected {
         variables::note_public(project, &mut config);
@@ -215,7 +218,7 @@ fn suggests_env_file(project: &Project, folder: &Path, config: &mut Config) -> b
 }
 
 /// The start of a list.
-fn some_of(names: &[&str]) -> String {
+pub(super) fn some_of(names: &[&str]) -> String {
     match names.split_at_checked(5) {
         Some((first, rest @ [_, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
         _ => names.join(", "),

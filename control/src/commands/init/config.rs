@@ -163,7 +163,7 @@ impl Config {
                 sections.push(format!("{build}{}", key("command", Some(command))))
             }
         }
-        if self.web.is_some() || self.release.is_some() {
+        if self.web.is_some() || self.release.is_some() || self.is_static_site() {
             let comment = "# Runs once per deploy. `check` stops a release that is misconfigured.";
             let command = key("command", self.release.as_ref());
             sections.push(format!("{comment}\n[release]{command}\ncheck = true"));

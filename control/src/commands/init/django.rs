@@ -175,7 +175,8 @@ fn database(project: &Project, settings: &str, config: &mut Config) -> String {
 pub fn version_range(project: &Project) -> &'static str {
     let settings = django_settings(project.source);
     match settings.iter().find_map(|(_, text)| find(r"using Django (\d+)\.", text)) {
-        Some("1" | "2") => "<3",
+        Some("1") => "==1.11.29",
+        Some("2") => "<3",
         Some("3") => "<4",
         Some("4") => "<5",
         _ => "",

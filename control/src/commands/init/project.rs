@@ -16,6 +16,7 @@ const MAX_CODE_BYTES: usize = 2 * 1024 * 1024;
 
 pub const PYTHON: &[&str] = &[".py"];
 pub const JAVASCRIPT: &[&str] = &[".js", ".mjs", ".cjs", ".ts", ".mts", "bin/www"];
+pub const FRONT_END: &[&str] = &[".js", ".mjs", ".ts", ".jsx", ".tsx", ".vue", ".svelte", ".astro"];
 pub const PHP: &[&str] = &[".php"];
 
 pub struct Project<'a> {
@@ -174,7 +175,7 @@ pub fn is_virtual_environment(source: &dyn Source, directory: &str) -> bool {
 }
 
 fn is_code(path: &str) -> bool {
-    [PYTHON, JAVASCRIPT, PHP].into_iter().flatten().any(|suffix| path.ends_with(suffix))
+    [PYTHON, JAVASCRIPT, FRONT_END, PHP].into_iter().flatten().any(|suffix| path.ends_with(suffix))
 }
 
 /// Whether a path lies in the app's folder and needs no quoting anywhere.

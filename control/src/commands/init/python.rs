@@ -24,7 +24,14 @@ const IMPORTS: &str = "aiohttp bcrypt bleach bottle bs4=beautifulsoup4 ckeditor=
     flask_sqlalchemy flask_wtf httpx jinja2 jwt=pyjwt markdown matplotlib numpy pandas passlib \
     PIL=pillow plotly psycopg2=psycopg2-binary pydantic pymongo pymysql pytz qrcode redis requests \
     rest_framework=djangorestframework sqlalchemy sqlmodel streamlit taggit=django-taggit tornado \
-    whitenoise widget_tweaks=django-widget-tweaks wtforms=wtforms[email] yaml=pyyaml";
+    whitenoise widget_tweaks=django-widget-tweaks wtforms=wtforms[email] yaml=pyyaml \
+    allauth=django-allauth[socialaccount] autoslug=django-autoslug bootstrap4=django-bootstrap4 \
+    ckeditor_uploader=django-ckeditor crispy_tailwind cryptography django_bootstrap5 django_cleanup \
+    debug_toolbar=django-debug-toolbar django_ckeditor_5 django_htmx django_summernote drf_yasg \
+    flask_babel flask_caching flask_flatpages flask_limiter itsdangerous jazzmin=django-jazzmin \
+    jose=python-jose markdown2 mptt=django-mptt openpyxl peewee pydantic_settings reportlab \
+    rest_framework_simplejwt=djangorestframework-simplejwt slugify=python-slugify \
+    tinymce=django-tinymce";
 
 pub fn detect(project: &Project, config: &mut Config) -> Result<(), PlanError> {
     let (site, app) = (django::Site::find(project), Application::find(project));
@@ -81,7 +88,8 @@ fn declared_packages(project: &Project) -> Result<Option<String>, PlanError> {
 
 fn write_requirements(project: &Project, config: &mut Config) -> String {
     // The second form is an entry of Django's INSTALLED_APPS or MIDDLEWARE.
-    let found = project.search(PYTHON, r"^[ \t]*(?:(?:from|import) +(\w+)|`(\w+)[\w.]*`,?$)");
+    let found =
+        project.search(PYTHON, r"^[ \t]*(?:(?:from|import) +(\w+)|`(\w+)[\w.]*`,?[ \t]*(?:#.*)?$)");
     let mut modules: BTreeSet<_> = found.into_iter().map(|(_, module)| module).collect();
     modules.extend(project.mentions(PYTHON, r"models\.ImageField").then_some("PIL"));
     modules.extend(project.mentions(PYTHON, r"backends\.postgres").then_some("psycopg2"));
@@ -89,7 +97,12 @@ fn write_requirements(project: &Project, config: &mut Config) -> String {
     for entry in IMPORTS.split(' ') {
         let (module, package) = entry.split_once('=').unwrap_or((entry, entry));
         if modules.contains(module) && !project.has(module) {
-            let version = if module == "django" { django::version_range(project) } else { "" };
+            let version = match module {
+                "django" => django::version_range(project),
+                // Version 2 moved the templates into separate packages.
+                "crispy_forms" if !project.mentions(PYTHON, "`crispy_(boot|tail)") => "<2",
+                _ => "",
+            };
             text += &format!("{}{version}\n", package.replace('_', "-"));
         }
     }

@@ -1,9 +1,7 @@
 //! Gives production values to the variables that an app reads.
 
-use rung_bundle::build::is_public_variable;
-
 use super::config::Config;
-use super::project::{JAVASCRIPT, PYTHON, Pattern, Project};
+use super::project::{PYTHON, Pattern, Project};
 
 /// Suffixes of the variables that apps use in place of a URL, with the URL's parts.
 const URL_PARTS: [(&str, &str); 10] = [
@@ -82,11 +80,9 @@ pub fn apply(project: &Project, config: &mut Config) {
     }
 }
 
-/// A build succeeds without these variables, and its pages then fail in the browser.
 pub fn note_public(project: &Project, config: &mut Config) {
-    let (read, defined) = (project.variables(JAVASCRIPT), project.texts(r"^\.env(\.production)?$"));
-    let mut names: Vec<&str> = read.iter().map(String::as_str).collect();
-    names.retain(|it| is_public_variable(it) && !config.has_variable(it) && !defined.contains(*it));
+    let required = super::public_variables::required(project);
+    let names: Vec<&str> = required.iter().map(String::as_str).collect();
     if !names.is_empty() {
         config.note(format!("The pages read {}. Set them in [env].", super::some_of(&names)));
     }

@@ -4,6 +4,7 @@
 
 mod advice;
 mod framework;
+mod site;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -18,6 +19,7 @@ use tokio_postgres::{NoTls, SimpleQueryMessage};
 use advice::Topic;
 pub(crate) use framework::Framework;
 use framework::Settings;
+pub use site::page_assets;
 
 /// The exit status of a check that has findings.
 pub(crate) const HAS_FINDINGS: i32 = 3;
@@ -75,8 +77,12 @@ struct Inspection<'a> {
 
 impl Inspection<'_> {
     async fn findings(&self) -> Vec<Finding> {
-        let settings = self.probe().await;
-        let mut findings = Vec::from_iter(self.database(settings.as_ref()).await);
+        let mut findings = Vec::from_iter(site::finding(&self.folder, &self.check.manifest));
+        let settings = self.probe().await.unwrap_or_else(|finding| {
+            findings.push(finding);
+            None
+        });
+        findings.extend(self.database(settings.as_ref()).await);
         let Some(settings) = settings else { return findings };
         let mut report = |topic, problem: String| {
             findings.push(Finding { problem, fix: self.advice(topic, Some(&settings)) });
@@ -95,15 +101,15 @@ impl Inspection<'_> {
         findings
     }
 
-    async fn probe(&self) -> Option<Settings> {
-        let (framework, project) = self.check.framework.as_ref()?;
+    async fn probe(&self) -> Result<Option<Settings>, Finding> {
+        let Some((framework, project)) = &self.check.framework else { return Ok(None) };
         let (manifest, command) = (&self.check.manifest, &self.check.manifest.web.command);
         let is_served = |domain: &&String| manifest.has_web() && !domain.starts_with('*');
         let domains: Vec<_> = manifest.domains().filter(is_served).collect();
         let settings = framework.probe(&self.folder, project, command, &domains, self.env).await;
-        settings.unwrap_or_else(|error| {
-            eprintln!("warning: the {framework:?} settings were not checked: {error}");
-            None
+        settings.map_err(|error| Finding {
+            problem: format!("the {framework:?} settings were not checked: {error}"),
+            fix: "correct that error; if a start script sets variables, move them to [env]".into(),
         })
     }
 
@@ -175,18 +181,15 @@ impl Inspection<'_> {
         if self.env.values().any(|value| value == key) {
             return None;
         }
-        let has_key = |path: &&PathBuf| {
-            let (file, mut bytes) = (File::open(self.root.join(path)), Vec::new());
-            let read = file.and_then(|file| file.take(MAX_SOURCE_BYTES).read_to_end(&mut bytes));
-            read.is_ok() && String::from_utf8_lossy(&bytes).contains(key)
-        };
+        let has_key =
+            |path: &&PathBuf| read_start(&self.root.join(path)).is_some_and(|it| it.contains(key));
         if let Some(path) = settings.sources.iter().find(has_key) {
             let path = self.locate(path);
             return Some(format!(
                 "the secret key is in {path:?}, whose readers can forge sessions"
             ));
         }
-        let differs = self.probe().await?.secret_key != *key;
+        let differs = self.probe().await.ok()??.secret_key != *key;
         differs.then(|| "the secret key differs in each process, which invalidates sessions".into())
     }
 
@@ -220,6 +223,12 @@ impl Inspection<'_> {
         }
         resolved.strip_prefix(&self.folder).unwrap_or(&resolved).to_owned()
     }
+}
+
+fn read_start(path: &Path) -> Option<String> {
+    let mut bytes = Vec::new();
+    File::open(path).ok()?.take(MAX_SOURCE_BYTES).read_to_end(&mut bytes).ok()?;
+    Some(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 fn is_within(path: &Path, directories: &[String]) -> bool {

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 /// How long one check may take on a machine that is not overloaded.
 pub const TIMEOUT: Duration = Duration::from_secs(5);
 /// Most bytes of an answer that are read.
-const MAX_ANSWER: usize = 64 * 1024;
+pub(crate) const MAX_ANSWER: usize = 64 * 1024;
 
 /// Whether the instance is well: with a path, `GET` answers 2xx or 3xx; without,
 /// it accepts a connection.
@@ -23,7 +23,7 @@ pub async fn check(address: SocketAddr, host: &str, path: Option<&str>) -> Resul
             .await
             .map_err(|error| format!("cannot connect to {address}: {error}"))?;
         match path {
-            Some(path) => match get(stream, host, path).await? {
+            Some(path) => match get(stream, host, path, "").await?.0 {
                 200..=399 => Ok(()),
                 other => Err(format!("GET {path} returned {other}")),
             },
@@ -36,15 +36,15 @@ pub async fn check(address: SocketAddr, host: &str, path: Option<&str>) -> Resul
         .unwrap_or_else(|_| Err(format!("no response from {address} within {} s", limit.as_secs())))
 }
 
-/// The status of `GET /`, if it arrives in time.
-pub(crate) async fn home_page(address: SocketAddr, host: &str) -> Option<u16> {
-    let status = async { get(TcpStream::connect(address).await.ok()?, host, "/").await.ok() };
-    timeout(rung_sched::stretch(TIMEOUT), status).await.ok()?
-}
-
-async fn get(mut stream: TcpStream, host: &str, path: &str) -> Result<u16, String> {
+/// The status and the start of the response. Each line of `headers` ends with CRLF.
+pub(crate) async fn get(
+    mut stream: TcpStream,
+    host: &str,
+    path: &str,
+    headers: &str,
+) -> Result<(u16, Vec<u8>), String> {
     let request = format!(
-        "GET {path} HTTP/1.1\r\nHost: {host}\r\nUser-Agent: rung-health\r\nAccept: */*\r\nConnection: close\r\n\r\n"
+        "GET {path} HTTP/1.1\r\nHost: {host}\r\nUser-Agent: rung-health\r\nAccept: */*\r\nConnection: close\r\n{headers}\r\n"
     );
     let failed = |error: std::io::Error| format!("GET {path}: {error}");
     stream.write_all(request.as_bytes()).await.map_err(failed)?;
@@ -65,7 +65,8 @@ async fn get(mut stream: TcpStream, host: &str, path: &str) -> Result<u16, Strin
             break;
         }
     }
-    status.ok_or_else(|| format!("GET {path}: the connection closed without a response"))
+    let response = status.map(|status| (status, answer));
+    response.ok_or_else(|| format!("GET {path}: the connection closed without a response"))
 }
 
 /// Reads the final status from the start of an HTTP/1 answer; `None` if more

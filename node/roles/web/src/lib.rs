@@ -25,6 +25,7 @@ mod folders;
 mod gate;
 pub mod health;
 pub mod health_h2c;
+pub mod home_page;
 mod hostname;
 mod image_root;
 mod instance;
@@ -61,6 +62,7 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use rung_proto::{Digest, Failure, NodeId};
 
+pub use check::page_assets;
 pub use directories::{MountedDirectory, ServeDirectory};
 pub use exec::{EXEC_ARGUMENT, exec_app};
 pub use instance::{BuildContext, InstanceSpec, RunSpec};

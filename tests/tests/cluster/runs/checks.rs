@@ -8,7 +8,7 @@ use rung_test_support::skipped;
 use rung_tests::cluster::SOON;
 use rung_tests::{Cluster, Run, clients, http, run, until};
 
-use super::{SERVE, shell, shop};
+use super::{SERVE, app, shell, shop};
 
 const MIGRATE_SQLITE: &str = r#"[release]
 command = """mkdir var; /usr/bin/python3 -c \
@@ -25,6 +25,14 @@ class Handler(http.server.SimpleHTTPRequestHandler):
         self.path = '/'
         super().do_GET()
 http.server.ThreadingHTTPServer((os.environ['HOST'], int(os.environ['PORT'])), Handler).serve_forever()
+";
+const REDIRECTS_TO_ERROR: &str = "
+import os, wsgiref.simple_server
+def app(request, start):
+    is_home = request['PATH_INFO'] == '/'
+    start('302 Found' if is_home else '200 OK', [('Location', 'login')])
+    return [b'' if is_home else b'SQLSTATE[HY000] [2002]']
+wsgiref.simple_server.make_server(os.environ['HOST'], int(os.environ['PORT']), app).serve_forever()
 ";
 
 fn deploy(cluster: &mut Cluster, sections: &str) -> Run {
@@ -75,6 +83,36 @@ fn every_node_warns_about_files_that_were_just_written() {
     fs::write(format!("{folder}/new"), "").unwrap();
     cluster.ctl(&["deploy", &folder]).expect(0).saying("warning: shop has written 4 files");
     assert_clean(cluster.ctl(&["env", "set", "shop", "A=1"]));
+}
+
+#[test]
+#[ignore = "long"]
+fn a_release_whose_pages_would_fail_is_stopped() {
+    let mut cluster = Cluster::builder().nodes(1).start();
+    let write = |folder: &str, name, text| fs::write(format!("{folder}/{name}"), text).unwrap();
+    let folder = shop(&mut cluster, "/usr/bin/python3 app.py", "[release]\ncheck = true");
+    write(&folder, "app.py", REDIRECTS_TO_ERROR);
+    cluster.ctl(&["deploy", &folder]).expect(1).saying("GET /login returned an error message");
+    write(&folder, "manage.py", "import django_absent");
+    cluster
+        .ctl(&["deploy", &folder])
+        .expect(1)
+        .saying("error: the Django settings were not checked");
+
+    let site = "domain = 'site.test'\n[build]\ncommand = 'true'\n[release]\ncheck = true\n\
+        [static]\ndir = '.'";
+    let folder = app(&mut cluster, "site", site);
+    write(&folder, "package.json", "{}");
+    write(&folder, "a.js", "fetch(import.meta.env.VITE_API)");
+    write(&folder, "index.html", "<script src='/site/a.js'></script>");
+    write(&folder, "values", "VITE_API=/api");
+    cluster.ctl(&["deploy", &folder]).expect(2).saying("not set: VITE_API");
+    let values = format!("{folder}/values");
+    let with_values = ["deploy", &folder, "--env-file", &values];
+    cluster.ctl(&with_values).expect(1).saying("such as /site/a.js");
+    write(&folder, "index.html", "<script src='/a.js'></script>");
+    assert_clean(cluster.ctl(&with_values));
+    assert_clean(cluster.ctl(&["deploy", &folder]));
 }
 
 /// Deploys a project in `tests/clients/settings`. Its defaults are all wrong for production.

@@ -15,6 +15,7 @@ use crate::bind_hook::HookError;
 use crate::family::Family;
 use crate::gate::Gate;
 use crate::health_h2c::{self, Probe};
+use crate::home_page::{self, HomePageError};
 use crate::lifecycle::Event;
 use crate::procfs::ListenerError;
 use crate::{disk, health, procfs};
@@ -28,10 +29,8 @@ pub(super) enum CheckError {
     Http2(#[from] health_h2c::Unhealthy),
     #[error("{0}")]
     Listener(ListenerError),
-    #[error("GET / returned {0}; fix the app, or name another path in `[web] health`")]
-    HomePage(u16),
-    #[error("GET / got no response; fix the app, or name another path in `[web] health`")]
-    NoHomePage,
+    #[error("{0}; fix the app, or name another path in `[web] health`")]
+    HomePage(#[from] HomePageError),
     /// It is filling the disk, and is killed at once.
     #[error("{0}")]
     DiskUsage(String),
@@ -54,7 +53,9 @@ impl CheckError {
             Self::Listener(problem @ ListenerError::Elsewhere { .. }) => {
                 Event::WrongAddress(explain(problem))
             }
-            Self::HomePage(_) => Event::WrongAddress(self.to_string()),
+            Self::HomePage(HomePageError::Status(..) | HomePageError::Message(..)) => {
+                Event::WrongAddress(self.to_string())
+            }
             _ => Event::Checked(Err(self.to_string())),
         }
     }
@@ -128,16 +129,11 @@ async fn check_health(address: SocketAddr, manifest: &Manifest) -> Result<(), Ch
     Ok(Box::pin(health_h2c::check(address, host, probe)).await?)
 }
 
-/// An open port proves little: many servers bind it before they load the app.
 async fn check_home_page(address: SocketAddr, manifest: &Manifest) -> Result<(), CheckError> {
     if manifest.web.health.is_some() || manifest.web.is_h2c() || manifest.domain.is_empty() {
         return Ok(());
     }
-    match health::home_page(address, &manifest.domain).await {
-        Some(status @ 500..) => Err(CheckError::HomePage(status)),
-        Some(_) => Ok(()),
-        None => Err(CheckError::NoHomePage),
-    }
+    Ok(home_page::check(address, &manifest.domain).await?)
 }
 
 /// Waits for the first process to exit, and describes how it did.

@@ -33,7 +33,8 @@ pub(super) async fn run(execution: &Execution) -> Step<()> {
     })
     .await;
     let expects_tables = manifest.db.is_some() && command.is_some() && result.is_ok();
-    if framework.is_none() && discarded_databases.is_empty() && !expects_tables {
+    let is_site = manifest.has_site() && !manifest.has_web();
+    if !is_site && framework.is_none() && discarded_databases.is_empty() && !expects_tables {
         return result;
     }
     let (manifest, is_strict) = (manifest.clone(), mode == Some(true) && result.is_ok());

@@ -1,0 +1,87 @@
+//! Checks that the home page of a static site can load its scripts and style sheets.
+
+use std::path::Path;
+
+use rung_bundle::Manifest;
+
+use super::{Finding, read_start};
+use crate::home_page::local_path;
+
+const SOURCE_SUFFIXES: [&str; 4] = [".jsx", ".ts", ".tsx", ".vue"];
+
+pub(super) fn finding(folder: &Path, manifest: &Manifest) -> Option<Finding> {
+    let files = manifest.files.as_ref().filter(|_| !manifest.has_web())?;
+    let root = folder.join(&files.dir);
+    let page = files.fallback.as_deref().unwrap_or("index.html");
+    let html = read_start(&root.join(page))?;
+    let prefix = format!("{}/", files.path);
+    let assets = page_assets(&html, &manifest.domain, &prefix);
+    let is_source = |path: &String| SOURCE_SUFFIXES.iter().any(|it| path.ends_with(it));
+    if assets.iter().any(is_source) || html.contains("\"%PUBLIC_URL%") {
+        return Some(Finding {
+            problem: format!("{page} loads source code that browsers cannot run"),
+            fix: "add [build], and set [static] dir to the build's output".into(),
+        });
+    }
+    // Many working sites have a dead link. If all are dead, the directory or base path is wrong.
+    let exists = |path: &String| {
+        let file = path.strip_prefix(&prefix).map(|it| root.join(it.trim_start_matches('/')));
+        path.contains('%') || file.is_some_and(|file| file.is_file())
+    };
+    let first = assets.first().filter(|_| !assets.iter().any(exists))?;
+    Some(Finding {
+        problem: format!("no script or style sheet of {page} is served, such as {first}"),
+        fix: "check [static] dir and path against the build's output and base path, and check \
+              .rungignore"
+            .into(),
+    })
+}
+
+/// The paths of the scripts and style sheets that the page at `path` loads from its own host.
+pub fn page_assets(html: &str, host: &str, path: &str) -> Vec<String> {
+    let (mut base, mut assets) = (Some(path.to_owned()), Vec::new());
+    let markup = html.split("-->").filter_map(|it| it.split("<!--").next());
+    for tag in markup.flat_map(|it| it.split('<')).filter_map(|it| Some(it.split_once('>')?.0)) {
+        let url = |name| local_path(host, base.as_deref()?, attribute(tag, name)?);
+        let is_script = matches!(attribute(tag, "type"), None | Some("module" | "text/javascript"));
+        match tag.split_whitespace().next() {
+            Some("base") if tag.contains("href=") => base = url("href"),
+            Some("script") if is_script => assets.extend(url("src")),
+            Some("link") if tag.contains("stylesheet") => assets.extend(url("href")),
+            _ => {}
+        }
+    }
+    assets.iter().filter_map(|it| it.split('?').next()).map(str::to_owned).collect()
+}
+
+fn attribute<'a>(tag: &'a str, name: &str) -> Option<&'a str> {
+    let value = tag.split_once(&format!("{name}="))?.1;
+    match value.strip_prefix(['"', '\'']) {
+        Some(quoted) => quoted.split(['"', '\'']).next(),
+        None => value.split_whitespace().next(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unbuilt_page_and_a_wrong_base_path_are_found() {
+        let text = "name = 'a'\ndomain = 'a.test'\n[static]\ndir = '.'\npath = '/shop'";
+        let manifest = rung_bundle::parse_manifest(text).unwrap();
+        let folder = tempfile::tempdir().unwrap();
+        std::fs::write(folder.path().join("a.js"), "").unwrap();
+        for (html, is_broken) in [
+            ("<script src=/shop/a.js?v=1></script><link rel=stylesheet href=gone.css>", false),
+            ("<!-- <script src='gone.js'> --><script src='//cdn.test/a.js'>", false),
+            ("<script src='./a.js'><script type='text/babel' src='b.jsx'>", false),
+            ("<script src='a.js'><script type='module' src='main.tsx'>", true),
+            ("<script src=\"/a.js\">", true),
+            ("<base href='/'><script src='a.js'>", true),
+        ] {
+            std::fs::write(folder.path().join("index.html"), html).unwrap();
+            assert_eq!(finding(folder.path(), &manifest).is_some(), is_broken, "{html}");
+        }
+    }
+}

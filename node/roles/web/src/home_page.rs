@@ -1,0 +1,150 @@
+//! Requests the home page of a new instance. An open port proves little, since many servers bind
+//! it before they load the app, and scripts often print an error with status 200.
+
+use std::net::SocketAddr;
+
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use crate::health::{self, MAX_ANSWER, TIMEOUT};
+
+const MAX_REQUESTS: usize = 5;
+const MAX_PATH_BYTES: usize = 512;
+/// What database drivers, runtimes and common connection code print, in lower case.
+const ERRORS: [&str; 14] = [
+    "sqlstate[",
+    "could not find driver",
+    "access denied for user",
+    "connection failed",
+    "connection refused",
+    "econnrefused",
+    "could not connect to",
+    "failed to connect to",
+    "no such table",
+    "unable to open database",
+    "fatal error</b>:",
+    "fatal error: ",
+    "parse error</b>:",
+    "traceback (most recent call last)",
+];
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum HomePageError {
+    #[error("GET {0} returned {1}")]
+    Status(String, u16),
+    #[error("GET {0} returned an error message ({1:?}) instead of a page")]
+    Message(String, &'static str),
+    #[error("GET {0} got no response")]
+    NoResponse(String),
+}
+
+/// Follows redirects within the app. A loop is no error, because this client stores no cookies.
+pub(crate) async fn check(address: SocketAddr, host: &str) -> Result<(), HomePageError> {
+    let (mut path, mut headers) = ("/".to_owned(), "");
+    for _ in 0..MAX_REQUESTS {
+        let request = async {
+            health::get(TcpStream::connect(address).await.ok()?, host, &path, headers).await.ok()
+        };
+        let response = timeout(rung_sched::stretch(TIMEOUT), request).await;
+        let Ok(Some((status, bytes))) = response else {
+            return Err(HomePageError::NoResponse(path));
+        };
+        let response = String::from_utf8_lossy(&bytes);
+        if status >= 500 {
+            return Err(HomePageError::Status(path, status));
+        } else if let Some(text) = error_message(&response) {
+            return Err(HomePageError::Message(path, text));
+        }
+        let location = header(&response, "location").filter(|_| (300..400).contains(&status));
+        let Some(next) = location.and_then(|it| local_path(host, &path, it)) else { break };
+        if location.is_some_and(|it| it.starts_with("https:")) {
+            headers = "X-Forwarded-Proto: https\r\n";
+        }
+        path = next;
+    }
+    Ok(())
+}
+
+fn header<'a>(response: &'a str, name: &str) -> Option<&'a str> {
+    let mut fields =
+        response.lines().take_while(|it| !it.is_empty()).filter_map(|it| it.split_once(':'));
+    fields.find(|it| it.0.eq_ignore_ascii_case(name)).map(|it| it.1.trim())
+}
+
+/// The path of a URL in the page at `base`, unless it names another host.
+pub fn local_path(host: &str, base: &str, url: &str) -> Option<String> {
+    let url = url.split('#').next()?;
+    let (path, query) = url.split_at(url.find('?').unwrap_or(url.len()));
+    let base = base.split('?').next()?;
+    let path = match ["http://", "https://", "//"].iter().find_map(|it| path.strip_prefix(it)) {
+        Some(rest) if rest == host => "/".to_owned(),
+        Some(rest) => rest.strip_prefix(host).filter(|it| it.starts_with('/'))?.to_owned(),
+        None if path.starts_with('/') => path.to_owned(),
+        None if path.contains(':') => return None,
+        None if path.is_empty() => base.to_owned(),
+        None => format!("{}/{path}", base.rsplit_once('/')?.0),
+    };
+    let mut names = Vec::new();
+    for name in path.split('/').skip(1) {
+        match name {
+            "." => {}
+            ".." => _ = names.pop(),
+            _ => names.push(name),
+        }
+    }
+    Some(format!("/{}{query}", names.join("/")))
+        .filter(|it| it.len() <= MAX_PATH_BYTES && it.bytes().all(|b| b.is_ascii_graphic()))
+}
+
+/// Finds an error before the markup of an HTML response, or where it ends. Text in between is
+/// content, which may well quote an error.
+pub fn error_message(response: &str) -> Option<&'static str> {
+    if header(response, "content-type").is_some_and(|it| !it.starts_with("text/html")) {
+        return None;
+    }
+    let body = response.split_once("\r\n\r\n")?.1.to_ascii_lowercase();
+    // PHP formats its own errors with these tags.
+    let is_formatting = |tag: &str| ["<b>", "</b>", "<br"].iter().any(|it| tag.starts_with(it));
+    let mut tags = body.match_indices('<').map(|it| it.0).filter(|at| !is_formatting(&body[*at..]));
+    let first = tags.next().unwrap_or(body.len());
+    let last = tags.next_back().unwrap_or(first);
+    let end = body[last..].split_once('>').filter(|_| response.len() < MAX_ANSWER);
+    let end = end.unwrap_or_default().1;
+    ERRORS.into_iter().find(|text| body[..first].contains(text) || end.contains(text))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_text_around_the_markup_is_an_error() {
+        for (body, is_error) in [
+            ("SQLSTATE[HY000] [2002] No such file", true),
+            ("Connection failed: x<!DOCTYPE html><p>Shop</p>", true),
+            ("<html><ul><br />\n<b>Fatal error</b>: Uncaught in <b>a.php</b><br />", true),
+            ("<html><h1>How to fix SQLSTATE[HY000]</h1></html>", false),
+            ("<script>alert('Connection failed')</script>", false),
+            ("hello", false),
+        ] {
+            let response = format!("HTTP/1.1 200 OK\r\nContent-Type: text/html\r\n\r\n{body}");
+            assert_eq!(error_message(&response).is_some(), is_error, "{body}");
+            assert_eq!(error_message(&response.replace("text/html", "application/json")), None);
+        }
+    }
+
+    #[test]
+    fn only_urls_of_the_app_are_followed() {
+        for (url, expected) in [
+            ("login.php#top", Some("/a/login.php")),
+            ("../../c/", Some("/c/")),
+            ("?next=http://b.test/", Some("/a/b?next=http://b.test/")),
+            ("https://a.test", Some("/")),
+            ("https://a.test.b.test/", None),
+            ("//b.test/", None),
+            ("/a b", None),
+        ] {
+            assert_eq!(local_path("a.test", "/a/b?x=/", url).as_deref(), expected, "{url}");
+        }
+    }
+}

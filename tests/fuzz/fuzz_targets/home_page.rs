@@ -1,0 +1,12 @@
+//! An app's response to the release check.
+#![no_main]
+
+use libfuzzer_sys::fuzz_target;
+
+fuzz_target!(|bytes: &[u8]| {
+    let text = String::from_utf8_lossy(bytes);
+    rung_web::home_page::error_message(&text);
+    for path in rung_web::page_assets(&text, "a.test", "/a/") {
+        assert!(path.starts_with('/') && !path.contains("/../") && !path.contains(['\r', '\n']));
+    }
+});
