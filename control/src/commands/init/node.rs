@@ -102,6 +102,9 @@ fn framework(project: &Project, package: &Value, build: &str, config: &mut Confi
                 config,
             );
             return true;
+        } else if settings.contains("adapter-auto") && major(package, "@sveltejs/kit") >= Some(2) {
+            config.set("GCP_BUILDPACKS", "1");
+            config.note("GCP_BUILDPACKS in [env] makes adapter-auto select adapter-node.");
         } else if !settings.contains("adapter-node") {
             config.note(
                 "Select @sveltejs/adapter-node in svelte.config.js; no other builds a server.",
