@@ -9,6 +9,7 @@ use rung_proto::GroupId;
 use rung_proto::soft::NodeSoftState;
 
 use crate::reconcile::Observed;
+use crate::tell::matters;
 
 /// The groups whose inputs differ between two passes. `None` means all groups.
 pub fn affected_groups(before: &Observed, now: &Observed) -> Option<BTreeSet<GroupId>> {
@@ -35,6 +36,16 @@ pub fn affected_groups(before: &Observed, now: &Observed) -> Option<BTreeSet<Gro
 pub fn concerns_stores(before: &Observed, now: &Observed) -> bool {
     affected_groups(before, now).is_none_or(|groups| !groups.is_empty())
         || differing(&before.reports, &now.reports).any(|(old, new)| old.shards != new.shards)
+}
+
+/// Whether a directory may have to change. Rebuilding them visits every shard of the cluster, so
+/// the progress of writes must not cause it.
+pub fn concerns_routes(before: &Observed, now: &Observed) -> bool {
+    affected_groups(before, now).is_none()
+        || differing(&before.reports, &now.reports).any(|(old, new)| {
+            old.shards != new.shards
+                || differing(&old.databases, &new.databases).any(|(old, new)| matters(new, old))
+        })
 }
 
 fn changed_on_node(
@@ -84,5 +95,11 @@ mod tests {
         assert_eq!(after(|node| node.databases[0].sequence += 1), Some([group].into()));
         assert_eq!(after(|node| node.databases[0].generation += 1), None);
         assert_eq!(after(|node| node.databases.clear()), None);
+        let reroutes =
+            |edit: fn(&mut NodeSoftState)| concerns_routes(&observe(|_| {}), &observe(edit));
+        assert!(!reroutes(|node| node.databases[0].sequence += 1));
+        assert!(reroutes(|node| node.databases[0].epoch += 1));
+        assert!(reroutes(|node| node.databases[1].voters.push(rung_proto::NodeId(9))));
+        assert!(reroutes(|node| node.databases.clear()));
     }
 }

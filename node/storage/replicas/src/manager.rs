@@ -15,7 +15,7 @@ use rung_runtime::{Actor, Child, ChildSpec, Context, TaskResult, Timer};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::changes::{affected_groups, concerns_stores};
+use crate::changes::{affected_groups, concerns_routes, concerns_stores};
 use crate::reconcile::{Observed, placement};
 use crate::replicas::{LocalReplica, ReplicaRecord, Storage};
 use crate::tell::Told;
@@ -136,7 +136,7 @@ impl Actor for Manager {
                 return Ok(());
             }
         }
-        let now = self.publish();
+        let now = self.publish(matches!(message, ManagerMessage::ReconcileAll));
         self.schedule_pass(&now);
         let before = self.observed.send_replace(Arc::clone(&now));
         if let (ManagerMessage::Reconcile | ManagerMessage::SoftStateChanged, Some(groups)) =
@@ -162,9 +162,9 @@ impl Actor for Manager {
         let mut stopped = pin!(join_all(stops));
         // One slow replica must not freeze the routes of the others.
         while timeout(INTERVAL, &mut stopped).await.is_err() {
-            self.publish();
+            self.publish(true);
         }
-        self.publish();
+        self.publish(true);
     }
 }
 
@@ -185,11 +185,13 @@ impl Manager {
     }
 
     /// Updates the soft state and the directories. Returns a view that includes the update.
-    fn publish(&mut self) -> Arc<Observed> {
+    fn publish(&mut self, force: bool) -> Arc<Observed> {
         let host = &self.storage.host;
         self.published.tell(&self.storage, &host.control.state(), &host.view());
         let now = Observed::now(host);
-        self.storage.publish_directories(&now.state, &now.view);
+        if force || concerns_routes(&self.observed.borrow(), &now) {
+            self.storage.publish_directories(&now.state, &now.view);
+        }
         Arc::new(now)
     }
 

@@ -85,7 +85,7 @@ impl Told {
 }
 
 /// Whether more than a position differs.
-fn matters(now: &CopyStatus, before: &CopyStatus) -> bool {
+pub fn matters(now: &CopyStatus, before: &CopyStatus) -> bool {
     let mut same = before.clone();
     (same.sequence, same.lag_ms, same.last) = (now.sequence, now.lag_ms, now.last);
     same.snapshot_bytes = now.snapshot_bytes;

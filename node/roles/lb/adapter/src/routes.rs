@@ -11,7 +11,7 @@ use rung_host::Host;
 use rung_host::clock::now_ms;
 use rung_lb::Balancer;
 use rung_membership::{MemberState, MembershipView};
-use rung_proto::soft::Shared;
+use rung_proto::soft::{InstanceStatus, Shared};
 use rung_proto::{NodeId, Role};
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 use tokio::sync::watch;
@@ -135,11 +135,14 @@ impl Routes {
     fn acknowledge_unchanged(&self) -> bool {
         let Some((applied, s3_address)) = &self.applied else { return false };
         let soft = self.role.host.soft.all();
+        // Measured usage changes all the time, and affects no route.
+        let routed =
+            |it: &InstanceStatus| (it.id, it.release, it.state, it.since_ms, it.pid, it.port);
         let is_unchanged = *s3_address == self.role.host.offers.s3_address()
             && applied.keys().eq(soft.keys())
             && applied.values().zip(soft.values()).all(|(old, new)| {
-                (old.incarnation, &old.instances, &old.unreachable)
-                    == (new.incarnation, &new.instances, &new.unreachable)
+                (old.incarnation, &old.unreachable) == (new.incarnation, &new.unreachable)
+                    && old.instances.iter().map(routed).eq(new.instances.iter().map(routed))
             });
         if is_unchanged {
             self.acknowledge(&soft);
