@@ -6,7 +6,8 @@ use libfuzzer_sys::fuzz_target;
 fuzz_target!(|bytes: &[u8]| {
     let text = String::from_utf8_lossy(bytes);
     rung_web::home_page::error_message(&text);
-    for path in rung_web::page_assets(&text, "a.test", "/a/") {
-        assert!(path.starts_with('/') && !path.contains("/../") && !path.contains(['\r', '\n']));
+    for url in rung_web::page_assets(&text, "a.test", "/a/") {
+        let path = url.split('?').next().unwrap_or_default();
+        assert!(path.starts_with('/') && !path.contains("/../") && !url.contains(['\r', '\n']));
     }
 });

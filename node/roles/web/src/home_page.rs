@@ -3,6 +3,7 @@
 
 use std::net::SocketAddr;
 
+use rung_bundle::Manifest;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
@@ -34,26 +35,28 @@ pub(crate) enum HomePageError {
     Status(String, u16),
     #[error("GET {0} returned an error message ({1:?}) instead of a page")]
     Message(String, &'static str),
+    #[error("the home page's scripts and style sheets, such as {0}, returned 404")]
+    NoAssets(String),
     #[error("GET {0} got no response")]
     NoResponse(String),
 }
 
 /// Follows redirects within the app. A loop is no error, because this client stores no cookies.
-pub(crate) async fn check(address: SocketAddr, host: &str) -> Result<(), HomePageError> {
+pub(crate) async fn check(address: SocketAddr, manifest: &Manifest) -> Result<(), HomePageError> {
+    let host = manifest.domain.as_str();
     let (mut path, mut headers) = ("/".to_owned(), "");
     for _ in 0..MAX_REQUESTS {
-        let request = async {
-            health::get(TcpStream::connect(address).await.ok()?, host, &path, headers).await.ok()
-        };
-        let response = timeout(rung_sched::stretch(TIMEOUT), request).await;
-        let Ok(Some((status, bytes))) = response else {
-            return Err(HomePageError::NoResponse(path));
-        };
+        let (status, bytes) = get(address, host, &path, headers).await?;
         let response = String::from_utf8_lossy(&bytes);
         if status >= 500 {
             return Err(HomePageError::Status(path, status));
         } else if let Some(text) = error_message(&response) {
             return Err(HomePageError::Message(path, text));
+        }
+        // With [static], the load balancers serve the assets.
+        if status == 200 && manifest.files.is_none() {
+            let assets = crate::page_assets(&response, host, &path);
+            return check_assets(address, host, &assets, headers).await;
         }
         let location = header(&response, "location").filter(|_| (300..400).contains(&status));
         let Some(next) = location.and_then(|it| local_path(host, &path, it)) else { break };
@@ -63,6 +66,34 @@ pub(crate) async fn check(address: SocketAddr, host: &str) -> Result<(), HomePag
         path = next;
     }
     Ok(())
+}
+
+/// Many working pages have a dead link, so one asset is enough.
+async fn check_assets(
+    address: SocketAddr,
+    host: &str,
+    assets: &[String],
+    headers: &str,
+) -> Result<(), HomePageError> {
+    for path in assets.iter().take(MAX_REQUESTS) {
+        if !matches!(get(address, host, path, headers).await, Ok((404, _))) {
+            return Ok(());
+        }
+    }
+    assets.first().map_or(Ok(()), |path| Err(HomePageError::NoAssets(path.clone())))
+}
+
+async fn get(
+    address: SocketAddr,
+    host: &str,
+    path: &str,
+    headers: &str,
+) -> Result<(u16, Vec<u8>), HomePageError> {
+    let request = async {
+        health::get(TcpStream::connect(address).await.ok()?, host, path, headers).await.ok()
+    };
+    let response = timeout(rung_sched::stretch(TIMEOUT), request).await;
+    response.ok().flatten().ok_or_else(|| HomePageError::NoResponse(path.to_owned()))
 }
 
 fn header<'a>(response: &'a str, name: &str) -> Option<&'a str> {

@@ -93,6 +93,9 @@ fn a_release_whose_pages_would_fail_is_stopped() {
     let folder = shop(&mut cluster, "/usr/bin/python3 app.py", "[release]\ncheck = true");
     write(&folder, "app.py", REDIRECTS_TO_ERROR);
     cluster.ctl(&["deploy", &folder]).expect(1).saying("GET /login returned an error message");
+    let folder = shop(&mut cluster, SERVE, "[release]\ncheck = true");
+    write(&folder, "index.html", "<script src='unbuilt.js'></script>");
+    cluster.ctl(&["deploy", &folder]).expect(1).saying("such as /unbuilt.js, returned 404");
     write(&folder, "manage.py", "import django_absent");
     cluster
         .ctl(&["deploy", &folder])

@@ -15,8 +15,9 @@ pub(super) fn finding(folder: &Path, manifest: &Manifest) -> Option<Finding> {
     let page = files.fallback.as_deref().unwrap_or("index.html");
     let html = read_start(&root.join(page))?;
     let prefix = format!("{}/", files.path);
-    let assets = page_assets(&html, &manifest.domain, &prefix);
-    let is_source = |path: &String| SOURCE_SUFFIXES.iter().any(|it| path.ends_with(it));
+    let urls = page_assets(&html, &manifest.domain, &prefix);
+    let assets: Vec<_> = urls.iter().filter_map(|it| it.split('?').next()).collect();
+    let is_source = |path: &&str| SOURCE_SUFFIXES.iter().any(|it| path.ends_with(it));
     if assets.iter().any(is_source) || html.contains("\"%PUBLIC_URL%") {
         return Some(Finding {
             problem: format!("{page} loads source code that browsers cannot run"),
@@ -24,7 +25,7 @@ pub(super) fn finding(folder: &Path, manifest: &Manifest) -> Option<Finding> {
         });
     }
     // Many working sites have a dead link. If all are dead, the directory or base path is wrong.
-    let exists = |path: &String| {
+    let exists = |path: &&str| {
         let file = path.strip_prefix(&prefix).map(|it| root.join(it.trim_start_matches('/')));
         path.contains('%') || file.is_some_and(|file| file.is_file())
     };
@@ -37,7 +38,7 @@ pub(super) fn finding(folder: &Path, manifest: &Manifest) -> Option<Finding> {
     })
 }
 
-/// The paths of the scripts and style sheets that the page at `path` loads from its own host.
+/// The path and query of each local script and style sheet of the page at `path`.
 pub fn page_assets(html: &str, host: &str, path: &str) -> Vec<String> {
     let (mut base, mut assets) = (Some(path.to_owned()), Vec::new());
     let markup = html.split("-->").filter_map(|it| it.split("<!--").next());
@@ -51,7 +52,7 @@ pub fn page_assets(html: &str, host: &str, path: &str) -> Vec<String> {
             _ => {}
         }
     }
-    assets.iter().filter_map(|it| it.split('?').next()).map(str::to_owned).collect()
+    assets
 }
 
 fn attribute<'a>(tag: &'a str, name: &str) -> Option<&'a str> {

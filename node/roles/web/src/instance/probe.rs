@@ -53,7 +53,7 @@ impl CheckError {
             Self::Listener(problem @ ListenerError::Elsewhere { .. }) => {
                 Event::WrongAddress(explain(problem))
             }
-            Self::HomePage(HomePageError::Status(..) | HomePageError::Message(..)) => {
+            Self::HomePage(error) if !matches!(error, HomePageError::NoResponse(_)) => {
                 Event::WrongAddress(self.to_string())
             }
             _ => Event::Checked(Err(self.to_string())),
@@ -133,7 +133,7 @@ async fn check_home_page(address: SocketAddr, manifest: &Manifest) -> Result<(),
     if manifest.web.health.is_some() || manifest.web.is_h2c() || manifest.domain.is_empty() {
         return Ok(());
     }
-    Ok(home_page::check(address, &manifest.domain).await?)
+    Ok(home_page::check(address, manifest).await?)
 }
 
 /// Waits for the first process to exit, and describes how it did.
