@@ -1,6 +1,7 @@
 //! `ctl init`: writes `rung.toml` and `.rungignore` from what a folder contains.
 
 mod config;
+mod constraints;
 mod django;
 mod frameworks;
 mod node;
@@ -165,11 +166,7 @@ fn detect(project: &Project, domain: &str) -> Result<Config, PlanError> {
              `ctl deploy --image IMAGE` without [build] and [web] command.",
         );
     }
-    let clients = project.paths(r"^(client|frontend|front-end|ui)/package\.json$");
-    if let Some(path) = clients.first().filter(|_| config.is_runnable()) {
-        let directory = split(path).0;
-        config.note(format!("Unless the build script covers {directory}, deploy it separately: `ctl init {directory}`."));
-    }
+    node::front_end_directory(project, &mut config);
     Ok(config)
 }
 

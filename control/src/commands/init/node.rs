@@ -3,7 +3,7 @@
 use rung_bundle::build::PlanError;
 use serde_json::Value;
 
-use super::config::{Config, StaticFiles};
+use super::config::{Build, Config, StaticFiles};
 use super::project::{JAVASCRIPT, Pattern, Project, contains, find, is_plain, join, split};
 use super::{shell_word, sites};
 
@@ -56,6 +56,23 @@ pub fn detect(project: &Project, config: &mut Config) -> Result<(), PlanError> {
         config.release = config.release.take().or(name.map(|name| format!("npm run {name}")));
     }
     Ok(())
+}
+
+/// A package in a subdirectory either builds the server's assets, or is an app of its own.
+pub fn front_end_directory(project: &Project, config: &mut Config) {
+    let packages = project.paths(r"^(client|frontend|front-end|ui)/package\.json$");
+    let Some(path) = packages.first().filter(|_| config.is_runnable()) else { return };
+    let (directory, package) = (split(path).0, project.source.json(path).ok().flatten());
+    let writes_outside = script(&package.unwrap_or_default(), "build").contains("../");
+    if writes_outside && config.build == Build::Detected && !project.source.has("package.json") {
+        let build = format!(
+            "cd {directory} && npm install --include=dev && npm run build && rm -r node_modules"
+        );
+        let package = serde_json::json!({ "private": true, "scripts": { "build": build } });
+        config.files.insert("package.json".into(), format!("{package:#}\n"));
+    } else {
+        config.note(format!("Unless the build script covers {directory}, deploy it separately: `ctl init {directory}`."));
+    }
 }
 
 /// A script, followed by the scripts that it calls.

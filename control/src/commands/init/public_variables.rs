@@ -14,7 +14,7 @@ pub fn required_in(folder: &Path) -> BTreeSet<String> {
 
 /// Those that the code reads without a default or a test, and that no `.env` file defines.
 pub(super) fn required(project: &Project) -> BTreeSet<String> {
-    let (mut names, mut optional) = (BTreeSet::new(), BTreeSet::from(["PUBLIC_URL"]));
+    let (mut names, mut optional) = (BTreeSet::new(), BTreeSet::new());
     let read = Pattern::new(r"(?:process|meta)\.env(?:\??\.|\[`)(\w+)");
     let tested = Pattern::new(concat!(
         r"\.env(?:\??\.|\[`)(\w+)`?\]?(?: as [\w |]+)?\)*\s*(?:\|\||&&|\?|[=!]=)",
@@ -29,6 +29,10 @@ pub(super) fn required(project: &Project) -> BTreeSet<String> {
             let fields = fields.filter(|it| !it.contains('='));
             names.extend(fields.filter_map(|it| it.split(':').next()).map(str::trim));
         }
+    }
+    // Elsewhere, names such as PUBLIC_KEY and PUBLIC_URL have other meanings.
+    if project.paths(r"^(astro|rsbuild)\.config\.").is_empty() {
+        names.retain(|it: &&str| !it.starts_with("PUBLIC_"));
     }
     // Scripts and the bundler's settings can define variables too.
     let files = project

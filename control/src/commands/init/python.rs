@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::config::Config;
 use super::project::{PYTHON, Pattern, Project, contains, is_plain, join, split};
-use super::{django, shell_word};
+use super::{constraints, django, shell_word};
 
 const REQUIREMENTS: &str =
     r"^(requirements([-_/](base|common|prod|production))?\.txt|setup\.(py|cfg))$";
@@ -61,6 +61,7 @@ pub fn detect(project: &Project, config: &mut Config) -> Result<(), PlanError> {
     }
     if config.web.is_some() {
         config.language = PYTHON;
+        constraints::write(project, &declared, config);
     }
     if project.has("alembic.ini") {
         config.release.get_or_insert("alembic upgrade head".into());

@@ -1,0 +1,51 @@
+//! Upper bounds for unpinned Python packages whose latest release breaks the app.
+
+use super::config::Config;
+use super::project::{PYTHON, Project, contains};
+
+const FILE: &str = "rung-constraints.txt";
+
+/// A pattern in the lower-case requirements or in the code, and the bounds that it needs.
+const BOUNDS: [(&str, &str); 9] = [
+    (
+        r"TemplateResponse\(\s*(name=)?f?`.*\s*.*`request`|Jinja2Templates\(.*extensions=",
+        "starlette<1",
+    ),
+    (r"^from pydantic import .*\bBaseSettings", "pydantic<2"),
+    (r"^from passlib", "bcrypt<4.1"),
+    (
+        r"\.before_(app_)?first_request|^from flask import .*\b(Markup|escape)\b",
+        "flask<2.3 werkzeug<3",
+    ),
+    (r"^flask *== *2\.[012]\b|^from werkzeug\.urls import url_", "werkzeug<3"),
+    (r"^flask *== *[01]\.", "itsdangerous<2.1 jinja2<3.1 markupsafe<2.1 werkzeug<2.1"),
+    (r"^flask.sqlalchemy *== *2\.[0-4]", "sqlalchemy<1.4"),
+    (r"^flask.sqlalchemy *== *2\.5", "sqlalchemy<2"),
+    (r"^from django\.\S+ import .*\b(url|ugettext\w*|force_text)\b", "django<4"),
+];
+
+/// `declared` is the lower-case text of the requirements, whose versions take precedence.
+pub fn write(project: &Project, declared: &str, config: &mut Config) {
+    if !project.paths(r"^(Pipfile|poetry|uv)\.lock$").is_empty() {
+        return;
+    }
+    let has_version =
+        |name: &str| contains(&format!(r"(^|`){name}(\[.*\])? *([=<>~]|`:`[^*])"), declared);
+    let mut text = String::new();
+    for (pattern, bounds) in BOUNDS {
+        if contains(pattern, declared) || project.mentions(PYTHON, pattern) {
+            let unpinned =
+                bounds.split(' ').filter(|it| !it.split('<').next().is_some_and(has_version));
+            text.extend(unpinned.map(|bound| format!("{bound}\n")));
+        }
+    }
+    if !text.is_empty() {
+        config.files.insert(FILE.into(), text);
+        for name in ["PIP_CONSTRAINT", "UV_CONSTRAINT"] {
+            config.set(name, &format!("/run/rung/app/{FILE}"));
+        }
+        config.note(format!(
+            "The app needs older releases of packages that it does not pin. {FILE} selects them."
+        ));
+    }
+}
