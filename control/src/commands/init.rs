@@ -173,7 +173,9 @@ fn detect(project: &Project, domain: &str) -> Result<Config, PlanError> {
 /// The outermost subdirectories that look like apps.
 fn nested_apps<'a>(project: &'a Project) -> Vec<&'a str> {
     let markers = r"/(package\.json|requirements\.txt|pyproject\.toml|Pipfile|(manage|app)\.py|composer\.json|Gemfile|index\.(php|html))$";
-    let parts = Pattern::new(r"(^|/)(templates|views|examples?)(/|$)");
+    let parts = Pattern::new(
+        r"(^|/)(templates|views|examples?|cypress|playwright|([\w-]+[-_])?(tests|e2e))(/|$)",
+    );
     let mut apps: Vec<&str> = Vec::new();
     for directory in project.paths(markers).into_iter().map(|path| split(path).0).take(100) {
         if !parts.is_in(directory) && !apps.iter().any(|it| Path::new(directory).starts_with(it)) {
