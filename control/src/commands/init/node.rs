@@ -13,11 +13,13 @@ pub const DEVELOPMENT_SERVER: &str = concat!(
     r"|(react-scripts|react-app-rewired|craco|docusaurus) start|(next|nuxt|nuxi|astro) dev",
     r"|(ng|webpack|vue-cli-service|npx) serve|--serve)($|[ `])|(^|&& )serve\b",
 );
+const MAX_DEPENDENCIES: usize = 200;
 const SERVERS: &str = "express fastify koa hono @hapi/hapi @nestjs/core restify socket.io ws \
     @remix-run/serve @react-router/serve @adonisjs/core sails elysia";
 
 pub fn detect(project: &Project, config: &mut Config) -> Result<(), PlanError> {
     let Some(package) = project.source.json("package.json")? else { return Ok(()) };
+    ignore_stale_locks(project, &package, config);
     if config.web.is_some() {
         config.detected.push("Node.js");
         return Ok(());
@@ -39,8 +41,12 @@ pub fn detect(project: &Project, config: &mut Config) -> Result<(), PlanError> {
         let is_site = (server.is_none() || !listens)
             && (sites::bundled(project, &build, config)? || sites::plain(project, config));
         if let Some(command) = server.filter(|_| !is_site) {
+            // Another file may start a second server, such as a mock API.
+            let named = command.split(' ').map(|it| join("", it)).filter(|it| project.has(it));
+            let code = named.map(|it| project.text(&it)).find(|it| it.contains(".listen("));
+            let code = code.or_else(|| listener(project).map(|it| project.text(it)));
             config.serve(command);
-            config.listen_as_in(&listener(project).map(|it| project.text(it)).unwrap_or_default());
+            config.listen_as_in(&code.unwrap_or_default());
         }
     }
     if config.is_static_site() {
@@ -56,6 +62,25 @@ pub fn detect(project: &Project, config: &mut Config) -> Result<(), PlanError> {
         config.release = config.release.take().or(name.map(|name| format!("npm run {name}")));
     }
     Ok(())
+}
+
+/// A change of package manager often leaves the old lock file behind.
+fn ignore_stale_locks(project: &Project, package: &Value, config: &mut Config) {
+    let locks = project.paths(r"^(package-lock\.json|pnpm-lock\.yaml|(yarn|bun)\.lock)$");
+    if locks.len() < 2 {
+        return;
+    }
+    let (current, stale): (Vec<&str>, Vec<&str>) = locks.into_iter().partition(|path| {
+        let text = project.text(path);
+        let sections = ["dependencies", "devDependencies"].map(|key| package[key].as_object());
+        let names = sections.into_iter().flatten().flat_map(|it| it.keys());
+        names.take(MAX_DEPENDENCIES).all(|name| text.contains(name.as_str()))
+    });
+    let Some(current) = current.first() else { return };
+    for path in stale {
+        config.ignore.push(format!("/{path}"));
+        config.note(format!("{path} is out of date, so the build uses {current}."));
+    }
 }
 
 /// A package in a subdirectory either builds the server's assets, or is an app of its own.

@@ -142,7 +142,7 @@ pub fn plain(project: &Project, config: &mut Config) -> bool {
     let mut others = project.paths(r"^\w[\w.-]*\.html?$");
     others.sort_by_key(|page| !contains("(?i)^(index|home|main)", page));
     let home = others.first().copied().filter(|_| index.is_none() && has_only_pages);
-    let Some(page) = index.or(home.map(str::to_owned)) else { return false };
+    let Some(page) = index.or(home.map(str::to_owned)) else { return nested_page(project, config) };
     let (root, html) = (split(&page).0, project.text(&page));
     let assets = Pattern::new(r"(?:src|href)=`(/?[\w.][\w./@-]*\.(?:css|js))[?`]");
     let is_complete = assets.all(&html).all(|asset| {
@@ -163,5 +163,26 @@ pub fn plain(project: &Project, config: &mut Config) -> bool {
     config.detected.push("a static site");
     config.static_files =
         Some(StaticFiles::site(if root.is_empty() { "." } else { root }, "/", home));
+    true
+}
+
+/// A site whose only index page loads its assets from a parent directory.
+fn nested_page(project: &Project, config: &mut Config) -> bool {
+    let [page] = project.paths(r"/index\.html$")[..] else { return false };
+    let html = project.text(page);
+    let parents = Pattern::new(r"(?:src|href)=`((?:\.\./)+)").all(&html).max();
+    let Some(parents) = parents else { return false };
+    let root = join(split(page).0, parents);
+    let has_code =
+        !project.paths(r"\.(py|php|rb|go|java|cs)$|package\.json$|Dockerfile").is_empty();
+    if has_code || !config.detected.is_empty() || !is_plain(page) || root.starts_with("..") {
+        return false;
+    }
+    let home = page[root.len()..].trim_start_matches('/');
+    let dir = if root.is_empty() { "." } else { root.as_str() };
+    config.note(format!("Every file in {dir}/ becomes public. The home page is /{home}."));
+    config.detected.push("a static site");
+    config.build = Build::None;
+    config.static_files = Some(StaticFiles::site(dir, "/", Some(home)));
     true
 }
