@@ -1,6 +1,6 @@
 """Prints Django's effective settings. Arguments: the web command, then the app's domains."""
 
-from __future__ import annotations
+# This runs on the app's Python, which can be as old as 3.6.
 
 import json
 import os
@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 
-def record_variables() -> set[str]:
+def record_variables() -> "set[str]":
     """Returns a set that collects the environment variables that a settings module reads."""
     names: set[str] = set()
     environ: Any = type(os.environ)
@@ -32,7 +32,8 @@ def record_variables() -> set[str]:
 
 def load(command: str) -> None:
     """Loads the web process's settings. wsgi.py and manage.py often have different defaults."""
-    if option := re.search(r"--settings[= ]([\w.]+)", command):
+    option = re.search(r"--settings[= ]([\w.]+)", command)
+    if option:
         os.environ["DJANGO_SETTINGS_MODULE"] = option[1]
     for module in re.findall(r"(?:\w+\.)*\b[aw]sgi\b", command):
         if Path(ROOT, module.replace(".", "/") + ".py").exists():
@@ -44,7 +45,7 @@ def load(command: str) -> None:
     import_module("django").setup()
 
 
-def uploads(models: list[Any]) -> list[str]:
+def uploads(models: "list[Any]") -> "list[str]":
     local = import_module("django.core.files.storage").FileSystemStorage
     found = set()
     for field in (field for model in models for field in model._meta.fields):
@@ -54,7 +55,7 @@ def uploads(models: list[Any]) -> list[str]:
     return sorted(found)
 
 
-def report(command: str, domains: list[str]) -> dict[str, Any]:
+def report(command: str, domains: "list[str]") -> "dict[str, Any]":
     variables = record_variables()
     load(command)
     settings = import_module("django.conf").settings

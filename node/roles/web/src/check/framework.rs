@@ -136,3 +136,13 @@ fn assignments(command: &str) -> Vec<String> {
     };
     command.split([' ', ';']).filter_map(assignment).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_django_probe_has_the_syntax_of_python_3_6() {
+        let parse = "import ast, sys; ast.parse(sys.argv[1], feature_version=(3, 6))";
+        let arguments = ["-c", parse, include_str!("django_probe.py")];
+        assert!(std::process::Command::new("python3").args(arguments).status().unwrap().success());
+    }
+}
