@@ -303,6 +303,14 @@ impl Server {
         config: ServerConfig,
         configure: impl FnOnce(&Server),
     ) -> Result<Server, ServerError> {
+        Self::start_with(config, Box::new(configure))
+    }
+
+    /// Not generic, so that the sessions are compiled in this crate, which is optimized.
+    fn start_with(
+        config: ServerConfig,
+        configure: Box<dyn FnOnce(&Server) + '_>,
+    ) -> Result<Server, ServerError> {
         let bind = |address| {
             Listener::bind(address).map_err(|source| ServerError::Listen { address, source })
         };
