@@ -44,6 +44,9 @@ def homes(rung: Cluster) -> list[Path]:
 
 def measure(rung: Cluster, load: list[str]) -> list[list[float]]:
     for home in homes(rung):
+        # The first vacuum of moved rows logs all their pages, and must not overlap the load.
+        sql(home, "VACUUM")
+    for home in homes(rung):
         sql(home, "CHECKPOINT")
     before = [sample(home) for home in homes(rung)]
     subprocess.run(load, check=True, stdout=subprocess.DEVNULL)
