@@ -133,7 +133,8 @@ impl Group {
         // openraft refuses proposals until a quorum has responded to one of its own heartbeats.
         let (min, max) = self.0.config.election;
         let is_ready = |metrics: &RaftMetrics<Types>| {
-            !needs_quorum(metrics)
+            metrics.state != ServerState::Leader
+                || metrics.membership_config.membership().voter_ids().count() == 1
                 || metrics.last_quorum_acked.is_some_and(|at| at.into_inner().0 + min / 4 > woke_at)
         };
         let left = (max * 2 + rung_sched::allowance()).saturating_sub(woke_at.elapsed());
@@ -141,22 +142,6 @@ impl Group {
         // After a timeout, the proposal reports that there is no quorum.
         let _ = Box::pin(wait.metrics(is_ready, "a quorum")).await;
         sleep.state().woke_at.take_if(|at| *at == woke_at);
-    }
-
-    /// Like [`Self::wake`], and also waits for the renewal of a lease that is about to lapse or
-    /// just has. Slow replicas then delay a proposal instead of having it refused.
-    pub async fn wait_for_lease(&self) {
-        self.wake().await;
-        let lease = self.0.config.election_max();
-        let overdue = |metrics: &RaftMetrics<Types>| {
-            let silence = metrics.last_quorum_acked?.into_inner().0.elapsed();
-            (silence > lease * 3 / 4 && needs_quorum(metrics)).then_some(silence)
-        };
-        let Some(silence) = overdue(&self.0.raft.metrics().borrow_watched()) else { return };
-        let Some(left) = (lease * 2 + rung_sched::allowance()).checked_sub(silence) else { return };
-        let wait = self.0.raft.wait(Some(left));
-        // After a timeout, the proposal reports that there is no quorum.
-        let _ = Box::pin(wait.metrics(|it| overdue(it).is_none(), "a lease")).await;
     }
 
     /// Puts a leader to sleep that has been idle for `idle_time`, and wakes a replica whose state
@@ -261,9 +246,4 @@ impl Group {
         (vote.leader_id.term == state.term && state.contact?.elapsed() < state.lease)
             .then(|| Answer::Vote { ballot: (&vote).into(), granted: false, last })
     }
-}
-
-fn needs_quorum(metrics: &RaftMetrics<Types>) -> bool {
-    metrics.state == ServerState::Leader
-        && metrics.membership_config.membership().voter_ids().count() > 1
 }

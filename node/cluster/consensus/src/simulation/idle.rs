@@ -234,17 +234,3 @@ fn nodes_that_closed_the_group_do_not_renew_its_lease() {
         assert!(matches!(refused, Err(crate::ProposeError::NoQuorum { .. })), "{refused:?}");
     });
 }
-
-#[test]
-fn a_write_can_wait_for_a_lease_that_has_just_lapsed() {
-    block_on(0, async {
-        let (cluster, leader, group) = start(0, config()).await;
-        followers(&cluster, leader).into_iter().for_each(|id| cluster.links.cut(id, leader));
-        sleep(config().election_max() + config().heartbeat / 5).await;
-        let refused = group.propose(Bytes::new(), SECOND).await;
-        assert!(matches!(refused, Err(crate::ProposeError::NoQuorum { .. })), "{refused:?}");
-        cluster.links.mend();
-        group.wait_for_lease().await;
-        write(&group, 1).await;
-    });
-}
