@@ -21,9 +21,10 @@
 //! | 14 | 0.4 | physical restores, file locks and appends, password rotation, limit alerts, connection limits per IP, shared cache links |
 //! | 15 | 0.4 | replica sets, pools, rebalancing, homes of public roles, cut links, shared heartbeats, soft state changes, transaction pooling, Citus |
 //! | 16 | 0.4 | language runtimes, release checks, private services, volumes, expiring apps, process alerts, heartbeats |
+//! | 17 | 0.4 | sandboxes, memory and CPU limits of databases |
 
 /// The newest format that this program understands.
-pub const FORMAT: u32 = 16;
+pub const FORMAT: u32 = 17;
 
 /// The HTTP header in which `ctl` announces the newest format that it understands.
 pub const FORMAT_HEADER: &str = "rung-format";
