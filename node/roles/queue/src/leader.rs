@@ -61,6 +61,8 @@ pub(crate) struct Leader {
     /// The number of `batch`, counted from 1, and of the last durable one.
     batch_number: u64,
     settled_batch: u64,
+    /// The last batch that changes an exchange, a queue or a binding.
+    topology_batch: u64,
     /// What shall be read.
     pub reads: VecDeque<Read>,
     /// How many dead letters have been queued for reading, and how many have been read.
@@ -137,6 +139,7 @@ impl Leader {
             deferring: BTreeSet::new(),
             batch_number: 1,
             settled_batch: 0,
+            topology_batch: 0,
             reads: VecDeque::new(),
             dying_queued: 0,
             dying_read: 0,

@@ -53,7 +53,7 @@ impl Leader {
         }
         self.exchanges.insert(&name, record.clone());
         if record.durable {
-            self.batch.ops.push(Op::PutExchange { name, record });
+            self.store_topology(Op::PutExchange { name, record });
         }
         Ok(Some(Answer::Done))
     }
@@ -99,7 +99,7 @@ impl Leader {
         let (number, queue) = if stored {
             let number = self.free_stored_number(options.max_priority)?;
             let record = QueueRecord { name: name.clone(), auto_delete, arguments, deleted: false };
-            self.batch.ops.push(Op::PutQueue { number, record: record.clone() });
+            self.store_topology(Op::PutQueue { number, record: record.clone() });
             (number, Queue::stored(number, record, options, Counts::default()))
         } else if self.queues.len() < MAX_QUEUES {
             let owner = exclusive.then_some(id);

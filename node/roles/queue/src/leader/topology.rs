@@ -25,9 +25,12 @@ impl Leader {
     /// Answers a question as soon as what it has changed is settled.
     pub fn ask(&mut self, id: SessionId, call: u32, question: Question) {
         let before = self.batch.ops.len();
+        // A repeated change writes nothing, but a failover can still undo the original. Messages
+        // that the client publishes next would then be confirmed as unroutable.
+        let may_repeat = self.topology_batch > self.settled_batch && changes_topology(&question);
         match self.do_ask(id, call, question) {
             Err(refusal) => self.answer(id, call, Err(refusal)),
-            Ok(Some(answer)) if self.batch.ops.len() > before => {
+            Ok(Some(answer)) if may_repeat || self.batch.ops.len() > before => {
                 self.batch.answers.push((id, call, answer));
             }
             Ok(Some(answer)) => self.answer(id, call, Ok(answer)),
@@ -95,8 +98,14 @@ impl Leader {
     /// Takes out of the store what has gone, as far as it is there.
     fn forget(&mut self, gone: Gone) {
         let exchanges = gone.exchanges.into_iter().map(|name| Op::DropExchange { name });
-        self.batch.ops.extend(exchanges);
-        self.batch.ops.extend(gone.bindings.into_iter().map(Op::DropBinding));
+        for op in exchanges.chain(gone.bindings.into_iter().map(Op::DropBinding)) {
+            self.store_topology(op);
+        }
+    }
+
+    pub(super) fn store_topology(&mut self, op: Op) {
+        self.topology_batch = self.batch_number;
+        self.batch.ops.push(op);
     }
 
     /// The number of a queue that a session may use.
@@ -156,7 +165,7 @@ impl Leader {
         if queue.durable {
             let Queue { name, auto_delete, arguments, .. } = queue;
             let record = QueueRecord { name, auto_delete, arguments, deleted: true };
-            self.batch.ops.push(Op::PutQueue { number, record });
+            self.store_topology(Op::PutQueue { number, record });
             self.clean(number);
         } else {
             let bytes = usize::try_from(queue.counts.bytes).unwrap_or(0);
@@ -232,7 +241,7 @@ impl Leader {
             }
         };
         if self.exchanges.bind(&binding)? && from_durable && to_durable {
-            self.batch.ops.push(Op::PutBinding(binding));
+            self.store_topology(Op::PutBinding(binding));
         }
         Ok(Some(Answer::Done))
     }
@@ -303,6 +312,22 @@ impl Leader {
         if self.queues.get(&number).is_some_and(ends) {
             self.remove_queue(number);
         }
+    }
+}
+
+fn changes_topology(question: &Question) -> bool {
+    match question {
+        Question::DeclareExchange { .. }
+        | Question::DeleteExchange { .. }
+        | Question::DeclareQueue { .. }
+        | Question::DeleteQueue { .. }
+        | Question::Bind(_)
+        | Question::Unbind(_) => true,
+        Question::PurgeQueue { .. }
+        | Question::Consume { .. }
+        | Question::Cancel { .. }
+        | Question::Get { .. }
+        | Question::Peek { .. } => false,
     }
 }
 

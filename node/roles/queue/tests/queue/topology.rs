@@ -199,3 +199,26 @@ async fn who_does_not_take_jobs_gets_none_and_others_take_turns() {
     first.say(ToBroker::Deliver(true)).await;
     assert_eq!(body(&first.delivery().await), "three");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_repeated_change_is_not_confirmed_before_the_original_is_durable() {
+    let node = Node::start().await;
+    let mut client = Client::connect(node.broker(), 1).await;
+    for question in [
+        exchange("events", "topic", true),
+        declaration("jobs", (true, false, false), &[]),
+        Question::DeleteQueue { name: "jobs".into(), if_unused: false, if_empty: false },
+        Question::DeleteExchange { name: "events".into(), if_unused: false },
+    ] {
+        for call in [1, 2] {
+            client.say(ToBroker::Call { call, question: question.clone() }).await;
+        }
+        let confirmed = |message: &FromBroker| match message {
+            FromBroker::Answer { call, answer: Ok(_) } => Some(*call),
+            _ => None,
+        };
+        for call in [1, 2] {
+            assert_eq!(client.hear("a response", confirmed).await, call, "{question:?}");
+        }
+    }
+}
