@@ -5,8 +5,8 @@ mod primary;
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -199,12 +199,15 @@ pub struct Server {
     memcached_address: SocketAddr,
     cluster_address: Option<SocketAddr>,
     pool: WorkerPool,
+    /// The ports until the apps are known. A client would take an earlier refusal for a wrong
+    /// password, and not retry.
+    unopened: Mutex<Vec<(Listener, Protocol)>>,
     /// Stops the incoming links, which run outside the pool.
     stopped: watch::Sender<bool>,
 }
 
 impl Server {
-    /// Listens and starts the threads. Nobody gets in before [`Server::set_apps`].
+    /// Listens and starts the threads. Clients wait for [`Server::set_apps`].
     ///
     /// # Errors
     /// A port that is taken, or no threads.
@@ -247,13 +250,11 @@ impl Server {
         pool.first().spawn(tend(Arc::clone(&shared)));
         let ports = [(redis, Protocol::Redis), (memcached, Protocol::Memcached)];
         let cluster = cluster.map(|listener| (listener, Protocol::Cluster));
-        for (listener, protocol) in ports.into_iter().chain(cluster) {
-            pool.accept(listener, CacheService { shared: Arc::clone(&shared), protocol });
-        }
+        let unopened = Mutex::new(ports.into_iter().chain(cluster).collect());
         let threads = pool.runtimes().len();
         tracing::info!(role = "cache", %address, threads, "the cache is listening");
         let stopped = watch::Sender::new(false);
-        Ok(Self { shared, address, memcached_address, cluster_address, pool, stopped })
+        Ok(Self { shared, address, memcached_address, cluster_address, pool, unopened, stopped })
     }
 
     /// Where it listens; tells the port where 0 was asked for.
@@ -292,6 +293,10 @@ impl Server {
         let users = users.map(|AppRecord { name, verifier, .. }| UserRecord { name, verifier });
         let users: Vec<_> = users.collect();
         self.shared.users.rcu(|before| before.replaced_by(users.clone()));
+        let mut unopened = self.unopened.lock().unwrap_or_else(PoisonError::into_inner);
+        for (listener, protocol) in unopened.drain(..) {
+            self.pool.accept(listener, CacheService { shared: Arc::clone(&self.shared), protocol });
+        }
     }
 
     /// These nodes own the slots as of a control index. Keys are handed over in the background.

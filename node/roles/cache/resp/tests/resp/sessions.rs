@@ -1,6 +1,6 @@
 //! Connections: who gets in, who waits, who listens.
 
-use crate::support::{Client, PASSWORD, Reply, server};
+use crate::support::{Client, PASSWORD, Reply, add_apps, server, server_without_apps};
 
 #[test]
 fn nobody_does_anything_before_the_password_and_apps_see_only_their_own() {
@@ -275,4 +275,13 @@ fn a_long_pipeline_and_a_long_text_come_back_whole() {
     }
     assert_eq!(client.ask("STRLEN long"), Reply::Int(3_000_000));
     assert!(matches!(client.ask("GET long"), Reply::Text(found) if found.len() == text.len()));
+}
+
+#[test]
+fn a_login_waits_until_the_server_knows_its_apps() {
+    let server = server_without_apps(None, None, std::sync::Arc::new(|_, _, _| ()));
+    let mut client = Client::stranger(server.address());
+    client.say(&format!("AUTH photos {PASSWORD}"));
+    add_apps(&server);
+    assert_eq!(client.hear(), Reply::text("OK"));
 }
