@@ -66,11 +66,6 @@ pub fn next_step(
                 })
         }),
     };
-    // A witness that was elected lets a copy lead.
-    if wanted.witness == Some(me) {
-        let able = seen.able.iter().find(|node| seen.voters.contains(node));
-        return able.copied().map(MemberStep::HandOver);
-    }
     member_step(me, &wanted, &seen).filter(|step| match step {
         // A change that has begun must finish.
         MemberStep::ChangeVoters(voters) if !seen.changing => {

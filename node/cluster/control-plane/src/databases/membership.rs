@@ -58,6 +58,11 @@ pub enum MemberStep {
 /// What the leader `me` should do next; nothing when all is as it should be, or
 /// nothing can be done now.
 pub fn member_step(me: NodeId, wanted: &Wanted, seen: &Seen) -> Option<MemberStep> {
+    // An elected witness hands over to a replica. One that has founded the group, as the node of
+    // a restore does, must first add the replicas.
+    if wanted.witness == Some(me) && seen.voters.len() > 1 {
+        return seen.able.intersection(&seen.voters).next().copied().map(MemberStep::HandOver);
+    }
     let members = || wanted.copies.iter().copied().chain(wanted.witness);
     let is_member = |node: &NodeId| seen.voters.contains(node) || seen.learners.contains(node);
     if let Some(new) = members().find(|node| !is_member(node) && seen.open.contains(node)) {
@@ -217,6 +222,17 @@ mod tests {
         let mut seen = seen(&[1], &[]);
         assert_eq!(settle(1, &wanted(&[2], None), &mut seen), 2);
         assert_eq!((seen.voters, seen.learners), (ids(&[2]), ids(&[])));
+    }
+
+    #[test]
+    fn a_witness_that_is_the_only_voter_adds_the_replicas_and_hands_over() {
+        let step = |voters: &[u64], learners: &[u64]| {
+            let seen = Seen { able: ids(&[2, 3]), ..seen(voters, learners) };
+            member_step(ME, &wanted(&[2, 3], Some(1)), &seen)
+        };
+        assert_eq!(step(&[1], &[]), Some(MemberStep::AddLearner(NodeId(2))));
+        assert_eq!(step(&[1], &[2, 3]), Some(MemberStep::ChangeVoters(ids(&[1, 2, 3]))));
+        assert_eq!(step(&[1, 2, 3], &[]), Some(MemberStep::HandOver(NodeId(2))));
     }
 
     #[test]
