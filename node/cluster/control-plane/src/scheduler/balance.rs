@@ -33,7 +33,9 @@ impl Pool<'_, '_> {
         let mut targets: Vec<usize> = (0..nodes.len()).collect();
         targets.retain(|to| {
             let share = &self.shares[*to];
-            share.is_open && (share.is_member || may_grow) && nodes[*to].free_share(0.0) >= ROOMY
+            // A node that has just joined has not reported its disk, which may be as full.
+            let has_space = nodes[*to].host.disk_total > 0 && nodes[*to].free_share(0.0) >= ROOMY;
+            share.is_open && (share.is_member || may_grow) && has_space
         });
         targets.sort_by(|a, b| nodes[*b].free.total_cmp(&nodes[*a].free));
         let mut shards = self.shares[from].shards.clone();

@@ -217,6 +217,22 @@ fn a_filling_disk_sheds_only_as_much_as_it_must() {
 }
 
 #[test]
+fn a_full_disk_sheds_nothing_to_a_disk_of_unknown_size() {
+    let mut world = with_shards(3, 1, 4);
+    world.other_bytes.insert(NodeId(2), DISK - 10 * GIB);
+    world.grow(4, 1);
+    world.report();
+    for _ in 0..20 {
+        let new = world.view.soft.get_mut(&NodeId(4)).unwrap();
+        std::sync::Arc::make_mut(new).host.disk_total = 0;
+        world.tick();
+    }
+    assert_eq!(world.replicas(), [4, 4, 4, 0]);
+    world.settle();
+    assert!(world.replicas()[3] > 0);
+}
+
+#[test]
 fn votes_return_to_a_data_center_after_a_drain() {
     for count in [2, 3, 4] {
         let mut world = with_shards(5, 3, 1);
