@@ -178,10 +178,14 @@ impl Storage {
         const QUERY: &str = "SELECT (page_count - freelist_count) * page_size
             FROM pragma_page_count, pragma_freelist_count, pragma_page_size";
         let (shard, cancel) = (self.replica(group)?.shard?, Cancel::new());
-        let read = shard.read(ReadLevel::Any, READ_TIMEOUT, &cancel, |executor, _| {
-            executor.connection().query_row(QUERY, [], |row| row.get::<_, i64>(0)).ok()
+        // A short read runs on the calling thread, and may have to open the file.
+        let runtime = tokio::runtime::Handle::current();
+        let read = tokio::task::spawn_blocking(move || {
+            runtime.block_on(shard.read(ReadLevel::Any, READ_TIMEOUT, &cancel, |executor, _| {
+                executor.connection().query_row(QUERY, [], |row| row.get::<_, i64>(0)).ok()
+            }))
         });
-        u64::try_from(read.await.ok()?.0?).ok()
+        u64::try_from(read.await.ok()?.ok()?.0?).ok()
     }
 }
 
