@@ -89,7 +89,10 @@ pub fn matters(now: &CopyStatus, before: &CopyStatus) -> bool {
     let mut same = before.clone();
     (same.sequence, same.lag_ms, same.last) = (now.sequence, now.lag_ms, now.last);
     same.snapshot_bytes = now.snapshot_bytes;
-    same.archive.clone_from(&now.archive);
+    let archive_problem = |it: &CopyStatus| it.archive.as_ref()?.problem.clone();
+    if archive_problem(now) == archive_problem(before) {
+        same.archive.clone_from(&now.archive);
+    }
     same.scrub.clone_from(&now.scrub);
     same != *now
 }
