@@ -69,6 +69,24 @@ impl Storage {
         .await
     }
 
+    /// Deletes the directories that have no record, which a crash during a
+    /// restore, join or deletion leaves behind.
+    pub(crate) async fn delete_leftovers(&self) -> Result<(), Failure> {
+        let top = self.host.data.join("db");
+        let unrecorded = blocking(move || {
+            let entries = std::fs::read_dir(top).map_err(not_removed)?.flatten();
+            let group = |entry: std::fs::DirEntry| {
+                let has_record = entry.path().join(RECORD_FILE).try_exists().unwrap_or(true);
+                entry.file_name().to_str()?.parse().ok().filter(|_| !has_record).map(GroupId)
+            };
+            Ok(entries.filter_map(group).collect::<Vec<_>>())
+        });
+        for group in unrecorded.await? {
+            self.delete(group).await?;
+        }
+        Ok(())
+    }
+
     /// Creates the group of a new shard, with this node as its only member.
     pub(crate) async fn found(&self, record: ReplicaRecord) -> Result<(), Failure> {
         self.empty(record.group).await?;

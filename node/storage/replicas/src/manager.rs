@@ -96,6 +96,11 @@ impl Actor for Manager {
     async fn started(&mut self, _: &Context<ManagerMessage>) -> TaskResult {
         let (storage, host) = (&self.storage, &self.storage.host);
         let mut records = storage.stored_records().await?;
+        // After a restart of this actor, a restore may be filling such a directory.
+        let is_first_start = !*storage.is_loaded.borrow();
+        if is_first_start && let Err(failure) = storage.delete_leftovers().await {
+            tracing::warn!(%failure, "cannot delete an incomplete replica");
+        }
         records.retain(|record| !storage.has_replica(record.group));
         if !records.is_empty() {
             let is_current = |state: &Arc<State>| {
