@@ -251,6 +251,8 @@ fn request_bodies_arrive_within_the_upload_limit() {
         ("more/.user.ini", "upload_max_filesize = 20M\npost_max_size = 20M"),
         ("3mb", &body),
         ("6mb", &body.repeat(2)),
+        // curl may miss the response if the connection closes while it has more to send.
+        ("over", &"x".repeat((4 << 20) + 1)),
     ];
     let Some(server) = Server::start(&files, &[("PHP_UPLOAD_LIMIT", "4M")]) else { return };
     let chunked = "-HTransfer-Encoding: chunked";
@@ -262,7 +264,7 @@ fn request_bodies_arrive_within_the_upload_limit() {
     }
     server.expect("/upload.php", &["-Ff=@6mb"], 200, &["too large"]);
     server.expect("/more/upload.php", &["-Ff=@6mb"], 200, &[&(2 * body.len()).to_string()]);
-    server.expect("/echo.php", &[chunked, "-T6mb"], 413, &[]);
+    server.expect("/echo.php", &[chunked, "-Tover"], 413, &[]);
 }
 
 #[test]
