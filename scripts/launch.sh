@@ -288,7 +288,8 @@ packaged() { [ "$(readlink "$dir/rungd")" = /usr/bin/rungd ]; }
 if grep -qE '"joined": *true' "$dir/data/node.json" 2>/dev/null; then
     set --
 elif packaged; then
-    exec /usr/sbin/rung-setup "$@" >/dev/null
+    # More hosts may follow, so ssh_cluster warns of two nodes at the end.
+    exec env RUNG_SETUP_MORE_NODES=1 /usr/sbin/rung-setup "$@" >/dev/null
 elif [ "$(id -u)" = 0 ]; then
     set -- "$@" --http 80 --https 443 --dns 53
 fi
