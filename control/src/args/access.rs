@@ -48,6 +48,9 @@ pub struct AddOperatorArguments {
     /// A domain that a deployer may add to its apps, or *.DOMAIN; can be repeated
     #[arg(long = "domain", value_name = "DOMAIN")]
     pub domains: Vec<String>,
+    /// Let a deployer run code only in releases with `sandbox = true`
+    #[arg(long)]
+    pub require_sandbox: bool,
     /// How long the token is valid
     #[arg(long, value_name = "TIME", default_value = "365d", value_parser = parse_duration)]
     pub ttl: Duration,

@@ -54,9 +54,26 @@ async fn add(
     client: &Client,
     arguments: AddOperatorArguments,
 ) -> Result<Exit, Trouble> {
-    let AddOperatorArguments { name, role, apps, domains, ttl, no_expiry, options } = arguments;
+    let AddOperatorArguments {
+        name,
+        role,
+        apps,
+        domains,
+        require_sandbox,
+        ttl,
+        no_expiry,
+        options,
+    } = arguments;
     let domains = domains.iter().map(|it| it.trim_end_matches('.').to_ascii_lowercase());
-    let grant = Grant { role, apps: apps.into_iter().collect(), domains: domains.collect() };
+    let grant = Grant {
+        role,
+        apps: apps.into_iter().collect(),
+        domains: domains.collect(),
+        require_sandbox,
+    };
+    if require_sandbox {
+        check_sandbox_format(client).await?;
+    }
     let undeployed = undeployed_apps(client, &grant).await?;
     let token = OperatorToken::random(list(client).await?.ca_hash);
     let ttl_ms = (!no_expiry).then(|| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX));
@@ -89,6 +106,15 @@ async fn add(
     Ok(Exit::Done)
 }
 
+/// An older node would ignore the requirement, and issue an unrestricted token.
+async fn check_sandbox_format(client: &Client) -> Result<(), Failure> {
+    if list(client).await?.format >= rung_bundle::Manifest::SANDBOX_FORMAT {
+        return Ok(());
+    }
+    Err(Failure::new(Code::Precondition, "--require-sandbox needs a newer Rung on every node")
+        .next("upgrade every node of the cluster"))
+}
+
 /// The apps whose first deploy a token without domains would be refused.
 async fn undeployed_apps(client: &Client, grant: &Grant) -> Result<Vec<String>, Failure> {
     if grant.apps.is_empty() || !grant.domains.is_empty() {
@@ -107,9 +133,10 @@ fn table(operators: &[Operator], now_ms: u64) -> Table {
             Some(_) if operator.is_expired(now_ms) => "expired".to_owned(),
             Some(expires_ms) => time::until(expires_ms, now_ms),
         };
+        let note = if operator.grant.require_sandbox { " (sandbox)" } else { "" };
         table.row(vec![
             operator.name.as_str().into(),
-            operator.grant.role.name().into(),
+            format!("{}{note}", operator.grant.role).into(),
             words(&operator.grant.apps).into(),
             words(&operator.grant.domains).into(),
             expires.into(),

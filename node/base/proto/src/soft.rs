@@ -293,6 +293,9 @@ pub struct NodeSoftState {
     /// Whether apps run here without a Unix user for each, as they do without root.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub apps_share_user: bool,
+    /// Why this node cannot enforce all of `sandbox = true`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sandbox_error: Option<String>,
     /// The replicas of buckets here.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub buckets: Vec<BucketStatus>,
@@ -359,6 +362,7 @@ impl NodeSoftState {
             runs: Vec::new(),
             platform: String::new(),
             apps_share_user: false,
+            sandbox_error: None,
             buckets: Vec::new(),
             redis: Vec::new(),
             unsaved: Vec::new(),

@@ -141,9 +141,20 @@ pub struct Manifest {
     /// The section `[files]`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bucket: Option<Bucket>,
+    /// The key `sandbox`. Older nodes reject it even if it is `false`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sandbox: Option<bool>,
 }
 
 impl Manifest {
+    /// The first cluster format with sandboxes.
+    pub const SANDBOX_FORMAT: u32 = 17;
+
+    /// Whether its processes are isolated from the node's files and from other apps' ports.
+    pub fn is_sandboxed(&self) -> bool {
+        self.sandbox == Some(true)
+    }
+
     /// Whether the app has web processes.
     pub fn has_web(&self) -> bool {
         self.web.has_processes()
@@ -215,6 +226,7 @@ impl Manifest {
             self.cache.is_some() || on_postgres || self.cdn.is_some() || self.files.is_some();
         let is_new_cache = |cache: Cache| cache.scope == CacheScope::Cluster || cache.headroom > 0;
         match (is_newest, is_new) {
+            _ if self.sandbox.is_some() => Self::SANDBOX_FORMAT,
             _ if web.service.is_some() || self.services.is_some() || self.ttl_ms.is_some() => 16,
             _ if self.volume.is_some() => Volume::FORMAT,
             _ if self.has_check_or_scheme() => 16,
@@ -324,6 +336,7 @@ struct RawManifest {
     env: env::RawEnv,
     services: Option<services::RawServices>,
     expires: Option<Spanned<String>>,
+    sandbox: Option<bool>,
     build: Option<runs::RawBuild>,
     release: Option<runs::RawRelease>,
     #[serde(default)]
@@ -432,6 +445,7 @@ pub fn parse_manifest(text: &str) -> Result<Manifest, ManifestError> {
         has_new_units,
         has_strategy_key,
         name: raw.name.into_inner(),
+        sandbox: raw.sandbox,
         domain,
         aliases,
         web,

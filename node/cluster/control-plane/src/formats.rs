@@ -182,6 +182,9 @@ impl Command {
             Command::Purge(_) => 4,
             Command::Dns { change, .. } => change.format(),
             Command::Certificates(_) => 5,
+            Command::PutOperator(operator) if operator.grant.require_sandbox => {
+                rung_bundle::Manifest::SANDBOX_FORMAT
+            }
             Command::PutOperator(_) | Command::RemoveOperator { .. } => 11,
             Command::Backup(BackupCommand::PutApp(app)) => {
                 let releases = app.releases.values().map(|release| release.manifest.format());

@@ -39,6 +39,7 @@ pub mod release_history;
 pub mod restore;
 pub mod rules;
 mod runs;
+pub mod sandbox;
 pub mod scheduler;
 pub mod sealed;
 pub mod secrets;

@@ -140,18 +140,19 @@ fn covers(grant: &Grant, domain: &str) -> bool {
     })
 }
 
+pub(crate) fn can_run_apps(node: &NodeRecord) -> bool {
+    let is_excluded = |role: Role| node.pins.get(&role) == Some(&Pin::Exclude);
+    !(is_excluded(Role::Web) && is_excluded(Role::Worker))
+}
+
 /// Refuses deployers while a node runs apps without a Unix user for each. A deployer's code could
 /// read other apps there, or open the admin socket.
 ///
 /// # Errors
 /// Names the nodes. A node that is up but has not reported yet causes a temporary error.
 pub fn require_app_users(state: &State, view: &View) -> Result<(), Failure> {
-    let can_run_apps = |node: &&NodeRecord| {
-        let is_excluded = |role: Role| node.pins.get(&role) == Some(&Pin::Exclude);
-        !(is_excluded(Role::Web) && is_excluded(Role::Worker))
-    };
     let (mut sharing, mut unknown) = (Vec::new(), Vec::new());
-    for node in state.nodes.values().filter(can_run_apps) {
+    for node in state.nodes.values().filter(|node| can_run_apps(node)) {
         if view.soft.get(&node.id).is_some_and(|soft| soft.apps_share_user) {
             sharing.push(node.name.as_str());
         } else if view.is_up(node.id) && view.platform(node.id).is_none() {

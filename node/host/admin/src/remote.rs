@@ -48,6 +48,9 @@ pub trait RemoteBackend: Send + Sync + 'static {
 
     fn app_of_run(&self, run: InstanceId) -> Option<String>;
 
+    /// Whether the release of a run has `sandbox = true`.
+    fn is_sandboxed(&self, run: InstanceId) -> bool;
+
     /// The app whose output the failure of an operation may quote.
     fn app_of_operation(&self, id: OperationId) -> Option<String>;
 
@@ -205,7 +208,11 @@ impl Remote {
                 // Clients retry on this code: the run may not have reached this node yet.
                 let unknown = || Failure::new(Code::NotFound, "there is no such run");
                 let app = run.and_then(|run| self.backend.app_of_run(run)).ok_or_else(unknown)?;
-                Right::Operate(&app).check(operator)
+                // The client that attaches to a console chooses its command.
+                let escapes = operator.grant.require_sandbox
+                    && !run.is_some_and(|run| self.backend.is_sandboxed(run));
+                let right = if escapes { Right::Admin } else { Right::Operate(&app) };
+                right.check(operator)
             }
         }
     }

@@ -308,7 +308,8 @@ impl Backend for NodeBackend {
         Box::pin(async {
             let host = &self.node.host;
             let operators = host.control.state().operators.values().cloned().collect();
-            Ok(Operators { ca_hash: Digest(host.identity().ca_hash()), operators })
+            let format = host.control.state().format;
+            Ok(Operators { ca_hash: Digest(host.identity().ca_hash()), operators, format })
         })
     }
 

@@ -97,6 +97,7 @@ pub async fn examine(running: &Node, view: &View) -> Vec<Finding> {
         findings.push(finding(Severity::Warning, "tolerance", lost.summary, &next));
     }
     findings.extend(isolation_finding(&state, view));
+    findings.extend(rung_control_plane::sandbox::finding(&state, view));
     findings.extend(running.roles.iter().flat_map(|role| role.findings(&state, view)));
     let timing = node.settings.timing();
     for link in node.mesh.peers() {

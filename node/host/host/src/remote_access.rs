@@ -106,6 +106,13 @@ impl RemoteBackend for RemoteAccess {
         self.host.control.state().runs.get(&run).map(|run| run.app.clone())
     }
 
+    fn is_sandboxed(&self, run: InstanceId) -> bool {
+        let state = self.host.control.state();
+        let run = state.runs.get(&run);
+        let release = run.and_then(|run| state.apps.get(&run.app)?.releases.get(&run.release));
+        release.is_some_and(|release| release.manifest.is_sandboxed())
+    }
+
     fn app_of_operation(&self, id: OperationId) -> Option<String> {
         let state = self.host.control.state();
         let mut subjects = state.operations.get(&id)?.subjects.iter();

@@ -56,6 +56,9 @@ pub struct Grant {
     /// `example.org`.
     #[serde(default)]
     pub domains: BTreeSet<String>,
+    /// Whether a deployer may run code only in releases with `sandbox = true`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub require_sandbox: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -83,6 +86,10 @@ pub struct Operators {
     /// SHA-256 of the cluster CA's certificate, which every token contains.
     pub ca_hash: Digest,
     pub operators: Vec<Operator>,
+    /// The cluster format, which determines the restrictions that a token can have. Nodes before
+    /// format 17 omit it.
+    #[serde(default)]
+    pub format: u32,
 }
 
 /// The response to `GET /api/v1/login`: the owner of the request's token.

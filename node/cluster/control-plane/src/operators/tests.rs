@@ -11,7 +11,7 @@ const HASH: Digest = Digest([1; 32]);
 
 fn grant(role: OperatorRole, apps: &[&str], domains: &[&str]) -> Grant {
     let set = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
-    Grant { role, apps: set(apps), domains: set(domains) }
+    Grant { role, apps: set(apps), domains: set(domains), require_sandbox: false }
 }
 
 fn add(name: &str, grant: Grant) -> Change {
@@ -214,4 +214,28 @@ fn a_deployer_calls_only_its_own_services_and_those_that_list_the_caller() {
         let result = crate::services::authorize(&deployer, &shop, &machine.state);
         assert_eq!(result.is_ok(), name != "foreign", "{name}");
     }
+}
+
+#[test]
+fn a_node_without_the_sandbox_causes_a_warning_unless_a_token_requires_it() {
+    let mut machine = cluster(&["east", "east"]);
+    let (capable, mut view) = (reported_view(&machine.state), reported_view(&machine.state));
+    view.soft.get_mut(&NodeId(2)).unwrap().sandbox_error = Some("no BPF".to_owned());
+    let text = "name = 'shop'\nsandbox = true\n[worker.a]\ncommand = 'a'";
+    let manifest = rung_bundle::manifest::parse_manifest(text).unwrap();
+    assert_eq!(manifest.format(), 17);
+    let (warning, _) = crate::sandbox::check(&manifest, &machine.state, &view).unwrap().unwrap();
+    assert_eq!(warning, "warning: the sandbox is not enforced on n2: no BPF");
+
+    let strict = Grant { require_sandbox: true, ..grant(OperatorRole::Deployer, &["shop"], &[]) };
+    let change = add("ci", strict);
+    let refusal = plan(&change, Prepared::default(), &machine.state, &view).unwrap_err();
+    assert_eq!(refusal.code, Code::Precondition);
+    let new = plan(&change, Prepared::default(), &machine.state, &capable).unwrap().unwrap();
+    assert_eq!(new.format(), 17);
+    machine.done(Command::StartOperation(Box::new(new)));
+    assert!(crate::sandbox::check(&manifest, &machine.state, &capable).unwrap().is_none());
+    let refusal = crate::sandbox::check(&manifest, &machine.state, &view).unwrap_err();
+    assert!(refusal.why.contains("on n2: no BPF"), "{refusal:?}");
+    assert!(crate::sandbox::finding(&machine.state, &view).is_some());
 }

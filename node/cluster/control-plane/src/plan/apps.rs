@@ -161,6 +161,9 @@ pub(super) fn rollback(
     refuse_without_hosts(&record.manifest, state, view)?;
     let drain = drain_ms(app);
     let mut steps = super::volumes::unmount_warnings(&record.manifest, state);
+    if let Some((name, note)) = crate::sandbox::check(&record.manifest, state, view)? {
+        steps.push(StepRecord::new(name, Work::Apply(vec![note]), STEP_MS));
+    }
     steps.extend(roll_out(name, Some(release), ("start", Order::Forth), drain, state));
     steps.push(make_current(name, release, state));
     let mut compensation = roll_out(name, Some(current), ("restore", Order::Back), drain, state);

@@ -45,6 +45,9 @@ pub(super) fn deploy(prepared: Prepared, state: &State, view: &View) -> Result<P
         steps.push(apply("create the app's stores", std::mem::take(&mut initial)));
     }
     steps.extend(waits);
+    if let Some((name, note)) = crate::sandbox::check(manifest, state, view)? {
+        steps.insert(0, apply(name, vec![note]));
+    }
     steps.extend(super::volumes::deploy_steps(manifest, state, view)?);
     let is_checked = state.format >= 16 && manifest.wants_release_check();
     if manifest.release_command().is_some() {

@@ -30,6 +30,9 @@ pub(super) fn change(
             if grant.role == OperatorRole::Deployer {
                 require_app_users(state, view)?;
             }
+            if grant.require_sandbox {
+                crate::sandbox::require("this token", state, view)?;
+            }
             let operator = Operator {
                 name: name.clone(),
                 grant: grant.clone(),
@@ -90,6 +93,10 @@ fn check_grant(grant: &Grant) -> Result<(), Failure> {
     if !is_deployer && grant.apps.len() + grant.domains.len() > 0 {
         return Err(usage(format!("the role {} applies to the whole cluster", grant.role))
             .next("remove --app and --domain, or use --role deployer"));
+    }
+    if !is_deployer && grant.require_sandbox {
+        return Err(usage("--require-sandbox applies only to deployers")
+            .next("remove it, or use --role deployer"));
     }
     if grant.apps.len().max(grant.domains.len()) > MAX_APPS {
         return Err(usage(format!("a deployer has at most {MAX_APPS} apps and as many domains")));

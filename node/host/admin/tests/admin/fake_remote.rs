@@ -52,7 +52,7 @@ impl FakeOperators {
         let apps = app.into_iter().map(str::to_owned).collect();
         self.state().operators.push(Operator {
             name: name.to_owned(),
-            grant: Grant { role, apps, domains: [].into() },
+            grant: Grant { role, apps, domains: [].into(), require_sandbox: false },
             token_hash: sha256(&token.secret),
             created_ms: 0,
             created_by: "root".to_owned(),
@@ -93,6 +93,10 @@ impl RemoteBackend for FakeOperators {
 
     fn app_of_run(&self, _: InstanceId) -> Option<String> {
         Some("photos".to_owned())
+    }
+
+    fn is_sandboxed(&self, _: InstanceId) -> bool {
+        false
     }
 
     fn app_of_operation(&self, _: OperationId) -> Option<String> {

@@ -3,7 +3,7 @@
 
 use rung_admin::access::{self, Right};
 use rung_control_plane::operators::{ACCESS_NOTE, forbidden_domain};
-use rung_control_plane::{Command, State};
+use rung_control_plane::{Command, State, sandbox};
 use rung_proto::api::{Change, ChangeRequest, Operator, OperatorRole, Purge};
 use rung_proto::{Code, Digest, Failure};
 
@@ -24,6 +24,7 @@ impl LeaderRequests {
         let operator = state.authenticate(token_hash, now_ms())?;
         let right = access::of_change(&request.change);
         right.check(operator)?;
+        sandbox::authorize(operator, &request.change, state)?;
         if right != Right::AnyApp || operator.grant.role == OperatorRole::Admin {
             return Ok(());
         }
@@ -59,6 +60,7 @@ impl LeaderRequests {
     ) -> Result<(), Failure> {
         let (manifest, _) = self.bundles.manifest(bundle).await?;
         Right::Operate(&manifest.name).check(operator)?;
+        sandbox::authorize_release(operator, &manifest)?;
         rung_control_plane::services::authorize(operator, &manifest, state)?;
         let Some(domain) = forbidden_domain(&operator.grant, &manifest, state) else {
             return Ok(());
