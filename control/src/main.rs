@@ -19,6 +19,7 @@
 mod args;
 mod attach;
 mod client;
+mod closed_ports;
 mod codes;
 mod commands;
 mod contexts;

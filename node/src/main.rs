@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Parser;
-use rung_admin::{AdminConfig, AdminServer};
+use rung_admin::{AdminConfig, AdminServer, StartError};
 use rung_backup::{Backups, Recovery};
 use rung_cdn_role::files::Files;
 use rung_host::data_dir::DataDir;
@@ -208,10 +208,12 @@ async fn serve(
         limits: rung_admin::Limits::default(),
     };
     let backend = Arc::new(NodeBackend::new(node.clone()));
-    let mut admin = AdminServer::start(config, backend).await.map_err(Failure::from)?;
+    let mut admin = AdminServer::start(config, backend).await.map_err(admin_failure)?;
     if let Some(address) = host.settings.admin {
-        let access = rung_host::RemoteAccess::start(host, rung_db_role::local_address(host));
-        admin.listen_remote(rung_admin::RemoteConfig::new(address), access)?;
+        let access = rung_host::RemoteAccess::start(host);
+        admin
+            .listen_remote(rung_admin::RemoteConfig::new(address), access)
+            .map_err(admin_failure)?;
     }
     let (name, id) = (host.name(), host.id);
     tracing::info!(node = name, %id, incarnation = %host.incarnation, "serving");
@@ -296,4 +298,18 @@ async fn stop(node: &Node, roles: RoleActors, storage: &Storage, admin: AdminSer
     storage.close().await;
     admin.stop().await;
     node.close().await;
+}
+
+/// Adds the owner of the port, if it is in use.
+fn admin_failure(error: StartError) -> Failure {
+    let owner = match &error {
+        StartError::Port { address, .. }
+        | StartError::MetricsPort { address, .. }
+        | StartError::RemotePort { address, .. } => {
+            rung_host::PortOwner::of_tcp(*address).map(|it| format!("{address} is in use by {it}"))
+        }
+        _ => None,
+    };
+    let failure = Failure::from(error);
+    Failure { why: owner.unwrap_or(failure.why), ..failure }
 }

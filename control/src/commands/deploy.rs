@@ -17,7 +17,7 @@ use crate::args::DeployArguments;
 use crate::client::Client;
 use crate::output::{Exit, Screen, Trouble};
 use crate::render::text::{bytes, clean};
-use crate::{env_file, meter, supersede};
+use crate::{closed_ports, env_file, meter, supersede};
 
 pub async fn run(
     screen: &Screen,
@@ -51,7 +51,9 @@ pub async fn run(
         false => Change::DeployWithEnv { bundle, set },
         true => Change::Deploy { bundle },
     };
-    supersede::run(screen, client, &packed.manifest.name, change, Some(source), &options).await
+    let deploy =
+        supersede::run(screen, client, &packed.manifest.name, change, Some(source), &options);
+    closed_ports::warn_during(screen, client, Box::pin(deploy)).await
 }
 
 fn read_variables(screen: &Screen, path: &Path) -> Result<BTreeMap<String, String>, Failure> {

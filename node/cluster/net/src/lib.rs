@@ -6,6 +6,7 @@
 mod handoff;
 mod listener;
 mod pool;
+pub mod sockets;
 mod stream;
 
 pub use handoff::{run_on, serve_on};

@@ -8,6 +8,7 @@ mod masks;
 mod secret_cache;
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
@@ -33,6 +34,8 @@ pub struct Process<'a> {
     pub instance: InstanceId,
     /// The app's password for this role, if it has one.
     pub password: Option<&'a str>,
+    /// Where it logs in with that password; see [`crate::ClientPorts`].
+    pub address: Option<SocketAddr>,
     /// The manifest of its release.
     pub manifest: Option<&'a Manifest>,
     /// The variables of `ctl env`.
@@ -82,6 +85,7 @@ pub struct AppEnvironment<'a> {
     app: &'a str,
     manifest: Option<&'a Manifest>,
     secrets: EnvAnswer,
+    addresses: BTreeMap<Role, SocketAddr>,
 }
 
 impl AppEnvironment<'_> {
@@ -95,6 +99,7 @@ impl AppEnvironment<'_> {
                 app: self.app,
                 instance,
                 password,
+                address: self.addresses.get(role).copied(),
                 manifest: self.manifest,
                 variables: &self.secrets.variables,
             });
@@ -150,7 +155,15 @@ impl Host {
             // As with `[env]`, a variable of `ctl env` takes precedence.
             secrets.variables.entry(variable.clone()).or_insert(self.service_url(link)?);
         }
-        Ok(AppEnvironment { bindings: &self.bindings, app, manifest, secrets })
+        let (ports, mut addresses) = (&self.offers.client_ports, BTreeMap::new());
+        for &role in secrets.passwords.keys() {
+            // Wait for a server that is starting. A credential alone does not start the cache.
+            if role != Role::Cache || manifest.is_some_and(|it| it.uses(role)) {
+                let _ = ports.address(role).await;
+            }
+            addresses.extend(ports.for_process(role)?.map(|address| (role, address)));
+        }
+        Ok(AppEnvironment { bindings: &self.bindings, app, manifest, secrets, addresses })
     }
 
     async fn fetch_secrets(
@@ -241,8 +254,13 @@ mod tests {
             });
         }
         let secrets = bindings.secrets.get("shop").await.unwrap();
-        let environment =
-            AppEnvironment { bindings: &bindings, app: "shop", manifest: None, secrets };
+        let environment = AppEnvironment {
+            bindings: &bindings,
+            app: "shop",
+            manifest: None,
+            secrets,
+            addresses: BTreeMap::new(),
+        };
         assert_eq!(
             json!(environment.for_process(InstanceId(7))),
             json!({ "A": "1", "CACHE_URL": "shop:c:7" })

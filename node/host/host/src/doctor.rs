@@ -1,6 +1,7 @@
 //! `ctl doctor`: what could be wrong, looked at from this node.
 
 mod clocks;
+pub(crate) mod ports;
 
 use std::time::Duration;
 
@@ -8,8 +9,8 @@ use rung_control_plane::links::CutLinks;
 use rung_control_plane::losses::FailureDomain;
 use rung_control_plane::operators::isolation_finding;
 use rung_control_plane::{State, View};
+use rung_proto::Role;
 use rung_proto::api::{Finding, NodeState, Severity};
-use rung_proto::{Failure, Role};
 
 use crate::clock::now_ms;
 use crate::host::Host;
@@ -25,27 +26,12 @@ pub fn finding(severity: Severity, check: &str, message: String, next: &str) -> 
     Finding { severity, check: check.to_owned(), message, next: next.to_owned() }
 }
 
-/// Ports that were asked for and cannot be opened on this node.
-pub fn closed_ports(closed: &[Failure]) -> Vec<Finding> {
-    let of = |failure: &Failure| {
-        let message = format!("{}: {}", failure.what, failure.why);
-        let next = format!("{}; then start the node again", failure.next);
-        finding(Severity::Problem, "ports", message, &next)
-    };
-    closed.iter().map(of).collect()
-}
-
-pub(crate) fn local_closed_ports(node: &Node) -> Vec<(Role, Finding)> {
-    let roles = node.roles.iter();
-    roles.flat_map(|role| role.closed_ports().into_iter().map(|it| (role.role(), it))).collect()
-}
-
 /// Every check, the worst first.
 pub async fn examine(running: &Node, view: &View) -> Vec<Finding> {
     let node = &running.host;
     let state = node.control.state();
     let mut findings = clocks::findings(node, &state, view).await;
-    let mut warnings = running.status(view).warnings;
+    let mut warnings = running.status_without_ports(view).warnings;
     for outage in CutLinks::of(view).outages(&state) {
         warnings.retain(|warning| *warning != outage.summary);
         let next = "both nodes are up; check the route and the firewall between their mesh ports";
@@ -54,7 +40,6 @@ pub async fn examine(running: &Node, view: &View) -> Vec<Finding> {
     for warning in warnings {
         findings.push(finding(Severity::Warning, "redundancy", warning, "`ctl status`"));
     }
-    let mut ports = Vec::new();
     for record in state.nodes.values() {
         let name = &record.name;
         let seen = view.members.get(&record.id).map(|member| member.state);
@@ -69,14 +54,6 @@ pub async fn examine(running: &Node, view: &View) -> Vec<Finding> {
             ));
         }
         let Some(soft) = view.soft.get(&record.id) else { continue };
-        let closed = if record.id == node.id {
-            local_closed_ports(running)
-        } else {
-            soft.closed_ports.clone()
-        };
-        for (role, port) in closed.into_iter().filter(|_| view.is_up(record.id)) {
-            ports.push(Finding { message: format!("{role} on {name}: {}", port.message), ..port });
-        }
         for (role, why) in &soft.broken_roles {
             let next =
                 if *role == Role::Control { "`ctl explain data-corrupt`" } else { "`ctl logs`" };
@@ -89,7 +66,9 @@ pub async fn examine(running: &Node, view: &View) -> Vec<Finding> {
             findings.push(finding(Severity::Warning, "limits", limit.describe(name), &next));
         }
     }
+    let ports = ports::closed(running, &state, view);
     findings.extend_from_slice(&ports);
+    findings.extend(ports::conflicts(running, &state, &ports).await);
     findings.extend(control(&state, view));
     let lost = FailureDomain::ALL.into_iter().filter_map(|it| it.lost_tolerance(&state, view));
     for lost in lost.filter(|it| !it.is_transient) {

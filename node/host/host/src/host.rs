@@ -198,8 +198,10 @@ fn start_mesh(
         rung_transport::MeshError::Bind { address, source }
             if source.kind() == std::io::ErrorKind::AddrInUse =>
         {
+            let owner = crate::PortOwner::of_udp(*address);
+            let owner = owner.map_or("another process".to_owned(), |it| it.to_string());
             Failure::new(Code::PortTaken, format!("UDP {address} is already in use"))
-                .because("another process is listening on that address")
+                .because(format!("{owner} is listening on that address"))
                 .next("stop it, or choose another --bind or --port-offset")
         }
         _ => Failure::new(Code::Config, "the mesh could not start").because(&error),

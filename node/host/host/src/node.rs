@@ -82,6 +82,14 @@ impl Node {
 
     /// What `ctl status` shows.
     pub fn status(&self, view: &View) -> Status {
+        let mut status = self.status_without_ports(view);
+        let closed = crate::doctor::ports::closed(self, &self.host.control.state(), view);
+        status.warnings.splice(..0, closed.into_iter().map(|it| it.message));
+        status
+    }
+
+    /// For `ctl doctor`, in which a closed port is a problem instead of a warning.
+    pub(crate) fn status_without_ports(&self, view: &View) -> Status {
         let state = self.host.control.state();
         let mut status = status::status(self.host.id, &state, view);
         for role in self.roles.iter() {

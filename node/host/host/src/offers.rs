@@ -39,7 +39,7 @@ pub struct Offers {
     doors: OnceLock<Doors>,
     stop_deliveries: OnceLock<StopDeliveries>,
     serve_directory: OnceLock<ServeDirectory>,
-    s3_address: OnceLock<SocketAddr>,
+    pub client_ports: crate::ClientPorts,
     pub(crate) service_ports: crate::service_ports::ServicePorts,
 }
 
@@ -88,15 +88,5 @@ impl Offers {
             Some(serve) => serve(directory),
             None => Err(Failure::new(Code::Precondition, "this node does not serve buckets yet")),
         }
-    }
-
-    /// Registers the loopback address of this node's S3 server. Only the first call counts.
-    pub fn say_s3_address(&self, address: SocketAddr) {
-        let _ = self.s3_address.set(address);
-    }
-
-    /// The loopback address on which this node serves S3 while any bucket exists.
-    pub fn s3_address(&self) -> Option<SocketAddr> {
-        self.s3_address.get().copied()
     }
 }

@@ -28,19 +28,18 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The backend of the port of `rungd --admin`.
 pub struct RemoteAccess {
     host: Arc<Host>,
-    sql: SocketAddr,
     /// This node's state includes every change that was committed before this time.
     confirmed_at: watch::Receiver<Option<Instant>>,
 }
 
 impl RemoteAccess {
-    /// Starts the actor `operator-lease`. `sql` is the address of the node's SQL port.
-    pub fn start(host: &Arc<Host>, sql: SocketAddr) -> Arc<Self> {
+    /// Starts the actor `operator-lease`.
+    pub fn start(host: &Arc<Host>) -> Arc<Self> {
         let (lease, confirmed_at) = watch::channel(None);
         let node = Arc::clone(host);
         let task = move || renew_lease(Arc::clone(&node), lease.clone());
         host.supervise(endless("operator-lease", task)).keep();
-        Arc::new(Self { host: Arc::clone(host), sql, confirmed_at })
+        Arc::new(Self { host: Arc::clone(host), confirmed_at })
     }
 }
 
@@ -126,8 +125,7 @@ impl RemoteBackend for RemoteAccess {
 
     fn client_address(&self, role: Role) -> Option<SocketAddr> {
         match role {
-            Role::Db => Some(self.sql),
-            Role::Files => self.host.offers.s3_address(),
+            Role::Db | Role::Files => self.host.offers.client_ports.held(role),
             _ => None,
         }
     }

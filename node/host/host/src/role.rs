@@ -1,5 +1,6 @@
 //! What a role is to a node.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -90,6 +91,11 @@ pub trait NodeRole: Send + Sync + 'static {
 
     /// What `ctl doctor` should say of it.
     fn findings(&self, _state: &State, _view: &View) -> Vec<Finding> {
+        Vec::new()
+    }
+
+    /// The addresses that it needs once it is used, so that `ctl doctor` can warn in advance.
+    fn addresses(&self) -> Vec<SocketAddr> {
         Vec::new()
     }
 

@@ -153,7 +153,7 @@ impl Shared {
 pub struct DnsServer {
     shared: Arc<Shared>,
     address: SocketAddr,
-    closed: Vec<Failure>,
+    closed: Vec<(SocketAddr, io::Error)>,
     sockets: Vec<Arc<UdpSocket>>,
     threads: Vec<JoinHandle<()>>,
     stop: watch::Sender<bool>,
@@ -171,11 +171,9 @@ impl DnsServer {
             0 => std::thread::available_parallelism().map_or(1, usize::from),
             threads => threads,
         };
-        let open = |address| {
-            let opened = open(address, threads, config.limits.receive_buffer);
-            opened.map_err(|source| DnsError::Listen { address, source })
-        };
-        let (listener, mut sockets) = open(config.listen)?;
+        let open = |address| open(address, threads, config.limits.receive_buffer);
+        let (listener, mut sockets) = open(config.listen)
+            .map_err(|source| DnsError::Listen { address: config.listen, source })?;
         let address = listener.local_addr().unwrap_or(config.listen);
         let (mut listeners, mut closed) = (vec![listener], Vec::new());
         for &other in &config.others {
@@ -184,10 +182,7 @@ impl DnsServer {
                     listeners.push(listener);
                     sockets.extend(more);
                 }
-                Err(error) => {
-                    tracing::warn!(role = "dns", %error, "cannot listen on an additional address");
-                    closed.push(Failure::from(error));
-                }
+                Err(error) => closed.push((other, error)),
             }
         }
         let cookies = config.cookie_secret.unwrap_or_else(CookieSecret::random);
@@ -244,7 +239,7 @@ impl DnsServer {
     }
 
     /// Why it does not listen on some of the other addresses.
-    pub fn closed(&self) -> &[Failure] {
+    pub fn closed(&self) -> &[(SocketAddr, io::Error)] {
         &self.closed
     }
 

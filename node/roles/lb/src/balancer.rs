@@ -1,6 +1,7 @@
 //! The handle: starting, changing, watching and stopping a balancer.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::net::SocketAddr;
 use std::os::unix::fs::DirBuilderExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -10,7 +11,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use rung_budget::Usage;
-use rung_proto::{Failure, InstanceId, NodeId};
+use rung_proto::{InstanceId, NodeId};
 use rung_transport::Mesh;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_rustls::TlsAcceptor;
@@ -34,7 +35,7 @@ pub struct Balancer {
     shared: Arc<Shared>,
     http: SocketAddr,
     https: Option<SocketAddr>,
-    closed: Vec<Failure>,
+    closed: Vec<(SocketAddr, io::Error)>,
     threads: Vec<mpsc::Sender<Command>>,
     handles: Mutex<Vec<JoinHandle<()>>>,
     failed: watch::Receiver<Option<String>>,
@@ -62,9 +63,8 @@ impl Balancer {
         let https_address = config.https.map(open_https).transpose()?;
         let mut closed = Vec::new();
         for &(address, tls) in &config.others {
-            if let Err(error) = doors.open(address, tls) {
-                tracing::warn!(role = "lb", %error, "cannot listen on an additional address");
-                closed.push(error.failure());
+            if let Err(LbError::Listen { source, .. }) = doors.open(address, tls) {
+                closed.push((address, source));
             }
         }
         let certificates = Arc::new(Certificates::default());
@@ -120,7 +120,7 @@ impl Balancer {
     }
 
     /// Why some of the other ports are closed.
-    pub fn closed(&self) -> &[Failure] {
+    pub fn closed(&self) -> &[(SocketAddr, io::Error)] {
         &self.closed
     }
 

@@ -4,8 +4,10 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::io::{BufRead, BufReader};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
+
+use rung_net::sockets::inodes_of;
+pub use rung_net::sockets::{ESTABLISHED, LISTEN, Socket, listeners, parse_sockets, sockets};
 
 /// Most descriptors of one process that are looked at.
 const MAX_DESCRIPTORS: usize = 65_536;
@@ -97,81 +99,9 @@ pub fn unique_id() -> String {
     text.trim().to_owned()
 }
 
-/// A TCP socket, from `/proc/net/tcp` or `/proc/net/tcp6`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Socket {
-    pub local: SocketAddr,
-    pub state: u8,
-    pub inode: u64,
-}
-
-/// The states that matter here, from `include/net/tcp_states.h`.
-pub const ESTABLISHED: u8 = 0x01;
-pub const LISTEN: u8 = 0x0a;
-
-/// Reads `/proc/net/tcp` or `/proc/net/tcp6`; lines that it cannot read are
-/// left out. IPv4 addresses mapped into IPv6 are given as IPv4.
-pub fn parse_sockets(bytes: &[u8]) -> Vec<Socket> {
-    bytes.split(|b| *b == b'\n').skip(1).filter_map(parse_socket).collect()
-}
-
-fn parse_socket(line: &[u8]) -> Option<Socket> {
-    let fields: Vec<&str> = std::str::from_utf8(line).ok()?.split_ascii_whitespace().collect();
-    let (address, port) = fields.get(1)?.split_once(':')?;
-    let port = u16::from_str_radix(port, 16).ok()?;
-    let ip = match address.len() {
-        // Each group of four bytes is printed as a number of the host's order.
-        8 => IpAddr::V4(Ipv4Addr::from(word(address)?)),
-        32 => {
-            let mut bytes = [0; 16];
-            for (index, target) in bytes.chunks_exact_mut(4).enumerate() {
-                target.copy_from_slice(&word(address.get(index * 8..index * 8 + 8)?)?);
-            }
-            Ipv6Addr::from(bytes).to_canonical()
-        }
-        _ => return None,
-    };
-    Some(Socket {
-        local: SocketAddr::new(ip, port),
-        state: u8::from_str_radix(fields.get(3)?, 16).ok()?,
-        inode: fields.get(9)?.parse().ok()?,
-    })
-}
-
-fn word(hex: &str) -> Option<[u8; 4]> {
-    u32::from_str_radix(hex, 16).ok().map(u32::to_ne_bytes)
-}
-
-/// Every TCP socket of this network namespace.
-pub fn sockets() -> Vec<Socket> {
-    ["/proc/net/tcp", "/proc/net/tcp6"]
-        .into_iter()
-        .filter_map(|path| fs::read(path).ok())
-        .flat_map(|bytes| parse_sockets(&bytes))
-        .collect()
-}
-
-/// The listening sockets. The kernel lists them first, so the connections are not read.
-pub fn listeners() -> Vec<Socket> {
-    let files = ["/proc/net/tcp", "/proc/net/tcp6"].into_iter().flat_map(fs::File::open);
-    let read = |file| {
-        let lines = BufReader::new(file).lines().map_while(Result::ok).skip(1);
-        lines.filter_map(|line| parse_socket(line.as_bytes())).take_while(|it| it.state == LISTEN)
-    };
-    files.flat_map(read).collect()
-}
-
 /// The inodes of all sockets that the processes hold.
 pub fn socket_inodes(processes: &[Stat]) -> BTreeSet<u64> {
-    let inodes_of = |stat: &Stat| {
-        let entries = fs::read_dir(format!("/proc/{}/fd", stat.pid)).into_iter().flatten();
-        let inode = |entry: std::io::Result<fs::DirEntry>| {
-            let target = fs::read_link(entry.ok()?.path()).ok()?;
-            target.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?.parse().ok()
-        };
-        entries.take(MAX_DESCRIPTORS).filter_map(inode).collect::<Vec<u64>>()
-    };
-    processes.iter().flat_map(inodes_of).collect()
+    processes.iter().flat_map(|stat| inodes_of(stat.pid, MAX_DESCRIPTORS)).collect()
 }
 
 /// What is wrong with the addresses that an instance listens on.
@@ -285,7 +215,7 @@ mod tests {
         assert_eq!(sockets[0].local, address("127.0.0.1:8080"));
         assert_eq!(sockets[2].state, ESTABLISHED);
         let mapped =
-            parse_socket(b"0: 0000000000000000FFFF00000100007F:1F90 0:0 0A 0 0 0 0 0 7 1").unwrap();
+            parse_sockets(b"\n0: 0000000000000000FFFF00000100007F:1F90 0:0 0A 0 0 0 0 0 7 1")[0];
         assert_eq!(mapped.local, address("127.0.0.1:8080"));
     }
 

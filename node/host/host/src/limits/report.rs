@@ -42,6 +42,11 @@ pub(crate) fn spec(node: &Node) -> ChildSpec {
     let node = node.clone();
     ChildSpec::actor("limits", move |cx| {
         cx.every(INTERVAL, || Sample);
+        for port in
+            node.roles.iter().filter_map(|it| node.host.offers.client_ports.watch(it.role()))
+        {
+            cx.watch(port, || Sample);
+        }
         LimitMonitor { node: node.clone(), refusals: Refusals::default() }
     })
 }
@@ -59,7 +64,7 @@ impl Actor for LimitMonitor {
     async fn handle(&mut self, _: Sample, _: &Context<Sample>) -> TaskResult {
         let (usages, now) = (usages(&self.node), Instant::now());
         let limits = usages.iter().filter_map(|usage| self.refusals.status(usage, now)).collect();
-        let closed = crate::doctor::local_closed_ports(&self.node);
+        let closed = crate::doctor::ports::closed_here(&self.node);
         self.node.host.soft.update(|mine| (mine.limits, mine.closed_ports) = (limits, closed));
         Ok(())
     }

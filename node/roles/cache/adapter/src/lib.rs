@@ -11,6 +11,7 @@ mod port;
 mod requests;
 mod slots;
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -52,7 +53,7 @@ impl CacheRole {
     /// # Errors
     /// When there is one already.
     pub fn new(host: &Arc<Host>) -> Result<Arc<Self>, Failure> {
-        let role = Arc::new(Self { host: Arc::clone(host), port: Port::new(Role::Cache, "cache") });
+        let role = Arc::new(Self { host: Arc::clone(host), port: Port::new(Role::Cache) });
         let here = Arc::clone(&role);
         let waiting = TaskSet::new();
         host.serve_streams(STREAM_CACHE, move |_, header, mut stream| {
@@ -73,9 +74,11 @@ impl CacheRole {
         })?;
         let here = Arc::clone(&role);
         host.serve_calls(service::CACHE_MESSAGE, "cache-message", messages::handler(here))?;
-        let address = REDIS_PORT.address(&host.settings);
+        host.offers.client_ports.register(&role.port, REDIS_PORT.address(&host.settings));
         host.bindings.provide(Role::Cache, move |process| {
-            let Some(password) = process.password else { return Vec::new() };
+            let Some((password, address)) = process.password.zip(process.address) else {
+                return Vec::new();
+            };
             vec![("CACHE_URL", requests::url(process.app, password, address))]
         });
         Ok(role)
@@ -93,6 +96,10 @@ impl NodeRole for CacheRole {
 
     fn request(&self, request: RoleRequest) -> Answer<'_, Bytes> {
         Box::pin(requests::answer(self, request))
+    }
+
+    fn addresses(&self) -> Vec<SocketAddr> {
+        [REDIS_PORT, CLUSTER_PORT, MEMCACHED_PORT].map(|it| it.address(&self.host.settings)).into()
     }
 
     fn closed_ports(&self) -> Vec<Finding> {

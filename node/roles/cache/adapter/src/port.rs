@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use rung_control_plane::state::AppRecord;
 use rung_host::limits::NodeLimits;
 use rung_host::protocol::STREAM_CACHE;
 use rung_host::soft_state::Urgency;
@@ -54,7 +55,7 @@ impl Actor for CachePort {
 
     async fn handle(&mut self, message: CacheMessage, cx: &Context<CacheMessage>) -> TaskResult {
         match message {
-            CacheMessage::Listen => self.listen(cx)?,
+            CacheMessage::Listen => self.listen(cx).await?,
             CacheMessage::ReportDue => {
                 let figures = self.role.port.server().map(|server| server.figures());
                 let caches = figures.iter().flatten().map(status).collect();
@@ -77,24 +78,33 @@ impl Actor for CachePort {
 }
 
 impl CachePort {
-    fn listen(&mut self, cx: &Context<CacheMessage>) -> Result<(), ServerError> {
-        let is_needed =
-            || self.role.host.control.state().apps.values().any(|it| it.cache().is_some());
-        if self.slots.is_some() || self.retry.is_set() || !is_needed() {
+    async fn listen(&mut self, cx: &Context<CacheMessage>) -> Result<(), ServerError> {
+        if self.slots.is_some() || self.retry.is_set() {
+            return Ok(());
+        }
+        if !self.role.host.control.state().apps.values().any(needs_cache) {
+            self.role.port.keep(None);
             return Ok(());
         }
         match Server::start(config(&self.role)) {
             Ok(server) => {
                 self.slots = Some(cx.child(slots::spec(Arc::clone(&self.role), Arc::new(server))));
             }
-            Err(error @ ServerError::Listen { .. }) => {
-                self.role.port.complain(error.to_string());
+            Err(ServerError::Listen { address, source }) => {
+                self.role.port.report_closed(address, source.to_string()).await;
                 self.retry.set(RETRY_DELAY);
             }
             Err(error) => return Err(error),
         }
         Ok(())
     }
+}
+
+/// Includes a release that is being deployed or rolled back to, whose processes need the address.
+fn needs_cache(app: &AppRecord) -> bool {
+    let targets = app.targets.values().filter_map(|number| app.releases.get(number));
+    let mut incoming = targets.chain(app.releases.values().next_back());
+    app.cache().is_some() || incoming.any(|release| release.manifest.uses(Role::Cache))
 }
 
 fn config(role: &CacheRole) -> ServerConfig {

@@ -15,11 +15,12 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use rung_admin::{Answer, RoleRequest, Verb};
 use rung_cdn::{Cache, CacheConfig};
+use rung_control_plane::{State, View};
 use rung_host::limits::Usage;
 use rung_host::role::{json, unknown_request};
 use rung_host::role_log::LogTargets;
 use rung_host::{Host, NodeRole};
-use rung_proto::api::{CdnOrder, CdnWanted};
+use rung_proto::api::{CdnOrder, CdnWanted, Finding};
 use rung_proto::{Failure, Incarnation, NodeId, Role};
 use rung_runtime::{ChildSpec, Shutdown, TaskResult};
 
@@ -128,6 +129,14 @@ impl NodeRole for CdnRole {
             let Some(most) = most else { return Err(unknown_request(Role::Cdn, &request)) };
             json(&stored::everywhere(self, CdnWanted { order, most }).await)
         })
+    }
+
+    fn closed_ports(&self) -> Vec<Finding> {
+        self.port.closed_ports()
+    }
+
+    fn findings(&self, state: &State, view: &View) -> Vec<Finding> {
+        self.port.findings(state, view)
     }
 
     fn metrics(&self, out: &mut String) {

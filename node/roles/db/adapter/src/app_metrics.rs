@@ -131,7 +131,8 @@ async fn ask(role: &DbRole, app: &str, queries: &Queries) -> Vec<AppMetric> {
 async fn connect(role: &DbRole, app: &str) -> Result<(Client, Task<()>), String> {
     let password =
         role.host.password(Role::Db, app).await.map_err(|failure: Failure| failure.what)?;
-    let (_, url) = url::urls(app, &password, url::local_address(&role.host));
+    let address = role.host.offers.client_ports.address(Role::Db).await.map_err(|it| it.what)?;
+    let (_, url) = url::urls(app, &password, address);
     let mut config: tokio_postgres::Config = url.parse().map_err(|error| described(&error))?;
     config.application_name("rung metrics");
     let (client, connection) = config.connect(NoTls).await.map_err(|error| described(&error))?;

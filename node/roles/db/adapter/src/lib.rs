@@ -14,6 +14,7 @@ mod shards;
 mod top;
 mod url;
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -38,7 +39,6 @@ use rung_transport::IncomingCall;
 use tokio::sync::watch;
 
 use crate::certificate::Shown;
-pub use crate::url::local_address;
 
 /// Whose log lines are those of the role.
 pub const LOGS: LogTargets = (
@@ -75,7 +75,7 @@ impl DbRole {
         let role = Arc::new(Self {
             host: Arc::clone(host),
             storage: storage.clone(),
-            port: Port::new(Role::Db, "databases"),
+            port: Port::new(Role::Db),
             shown: watch::Sender::new(Shown::Nothing),
             postgres: Replicas::new(host, storage)?,
             app_metrics: app_metrics::Kept::default(),
@@ -102,9 +102,11 @@ impl DbRole {
             }),
         )?;
         dumps::serve(&role)?;
-        let sql = url::local_address(host);
+        host.offers.client_ports.register(&role.port, url::local_address(host));
         host.bindings.provide(Role::Db, move |process| {
-            let Some(password) = process.password else { return Vec::new() };
+            let Some((password, sql)) = process.password.zip(process.address) else {
+                return Vec::new();
+            };
             let (url, replica_url) = url::urls(process.app, password, sql);
             vec![("DATABASE_URL", url), ("DATABASE_REPLICA_URL", replica_url)]
         });
@@ -150,6 +152,12 @@ impl NodeRole for DbRole {
         }
         status.db.sort_by(|a, b| (&a.database, a.shard).cmp(&(&b.database, b.shard)));
         status.warnings.extend(rung_storage::status::warnings(state, view));
+    }
+
+    fn addresses(&self) -> Vec<SocketAddr> {
+        std::iter::once(url::local_address(&self.host))
+            .chain(url::private_address(&self.host))
+            .collect()
     }
 
     fn closed_ports(&self) -> Vec<Finding> {

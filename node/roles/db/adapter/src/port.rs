@@ -63,6 +63,8 @@ impl Actor for SqlPort {
         }
         if let Some(server) = &self.server {
             configure(server, &self.role.host.control.state());
+        } else if !has_databases {
+            self.role.port.keep(None);
         }
         Ok(())
     }
@@ -110,8 +112,8 @@ impl SqlPort {
                 self.certificate = Some(cx.child(certificate::spec(role, &server)));
                 self.server = Some(server);
             }
-            Err(error @ ServerError::Listen { .. }) => {
-                role.port.complain(error.to_string());
+            Err(ServerError::Listen { address, source }) => {
+                role.port.report_closed(address, source.to_string()).await;
                 self.retry.set(LISTEN_AGAIN);
             }
             Err(error) => return Err(error.into()),

@@ -158,7 +158,9 @@ async fn database_url(
         let what = format!("there is no database {database}");
         return Err(Failure::new(Code::NotFound, what).next("`ctl db ls` lists them"));
     }
-    Ok(url::access(role, database, &role.host.password(Role::Db, database).await?))
+    let password = role.host.password(Role::Db, database).await?;
+    let address = role.host.offers.client_ports.address(Role::Db).await?;
+    Ok(url::access(role, database, &password, address))
 }
 
 /// The node's own working directory means nothing to who asks.

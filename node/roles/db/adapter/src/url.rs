@@ -30,8 +30,8 @@ pub fn urls(database: &str, password: &str, address: SocketAddr) -> (String, Str
 }
 
 /// Everything that a program needs to reach a database through this node.
-pub fn access(role: &DbRole, database: &str, password: &str) -> DatabaseUrl {
-    let (url, replica_url) = urls(database, password, local_address(&role.host));
+pub fn access(role: &DbRole, database: &str, password: &str, local: SocketAddr) -> DatabaseUrl {
+    let (url, replica_url) = urls(database, password, local);
     let remote = private_address(&role.host).map(|at| urls(database, password, at));
     let (remote_url, remote_replica_url) = remote.unzip();
     let shown = *role.shown.borrow();

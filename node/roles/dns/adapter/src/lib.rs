@@ -13,13 +13,13 @@ mod starting;
 mod transfers;
 mod zones;
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use rung_admin::{Answer, RoleRequest, Verb};
 use rung_control_plane::{State, View};
 use rung_dns::{DnsConfig, DnsServer};
-use rung_host::doctor::closed_ports;
 use rung_host::role::json;
 use rung_host::role_log::LogTargets;
 use rung_host::{Host, NodeRole, Port, PortSpec};
@@ -55,14 +55,14 @@ impl NodeRole for DnsRole {
             .into()
     }
 
+    fn addresses(&self) -> Vec<SocketAddr> {
+        let config = self.config();
+        [vec![config.listen], config.others].concat()
+    }
+
     fn closed_ports(&self) -> Vec<Finding> {
-        match self.port.server() {
-            Some(server) => closed_ports(server.closed()),
-            None if self.host.control.state().owns(self.host.id, self.role()) => {
-                self.port.findings()
-            }
-            None => Vec::new(),
-        }
+        let is_owner = self.host.control.state().owns(self.host.id, self.role());
+        if is_owner { self.port.findings() } else { Vec::new() }
     }
 
     fn findings(&self, state: &State, _view: &View) -> Vec<Finding> {
@@ -100,7 +100,7 @@ impl DnsRole {
     pub fn new(host: &Arc<Host>) -> Arc<Self> {
         Arc::new(Self {
             host: Arc::clone(host),
-            port: Port::new(Role::Dns, "name server"),
+            port: Port::new(Role::Dns),
             geo: watch::Sender::default(),
             secrets: watch::Sender::default(),
             recipients: watch::Sender::default(),

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use rung_dns::DnsServer;
+use rung_dns::{DnsError, DnsServer};
+use rung_host::PORT_POLL_INTERVAL;
 use rung_proto::{NodeId, Role};
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult};
 use tokio::task::AbortHandle;
@@ -15,6 +16,8 @@ enum DnsMessage {
     InputChanged,
     /// A node has published its soft state, which rarely changes the zones.
     SoftStateChanged,
+    /// Only while an additional address is closed.
+    PollClosed,
     /// A thread of the server has exited, for this reason.
     Failed(String),
 }
@@ -44,21 +47,36 @@ impl Actor for NameServer {
 
     async fn started(&mut self, cx: &Context<DnsMessage>) -> TaskResult {
         let started = DnsServer::start(self.role.config());
-        let server = Arc::new(started.inspect_err(|it| self.role.port.complain(it.to_string()))?);
+        if let Err(DnsError::Listen { address, source }) = &started {
+            self.role.port.report_closed(*address, source.to_string()).await;
+        }
+        let server = Arc::new(started?);
         self.role.port.keep(Some(Arc::clone(&server)));
-        self.failure = Some(cx.pipe(async move { DnsMessage::Failed(server.failed().await) }));
         self.update_zones();
+        for (address, error) in server.closed() {
+            self.role.port.report_closed(*address, error.to_string()).await;
+        }
+        if !server.closed().is_empty() {
+            cx.every(PORT_POLL_INTERVAL, || DnsMessage::PollClosed);
+        }
+        self.failure = Some(cx.pipe(async move { DnsMessage::Failed(server.failed().await) }));
         self.role.host.soft.set_serving(Role::Dns, true);
         Ok(())
     }
 
-    async fn handle(&mut self, message: DnsMessage, _: &Context<DnsMessage>) -> TaskResult {
+    async fn handle(&mut self, message: DnsMessage, cx: &Context<DnsMessage>) -> TaskResult {
         match message {
             DnsMessage::InputChanged => self.update_zones(),
             DnsMessage::SoftStateChanged => {
                 let host = &self.role.host;
                 if starting::closed_balancers(host, &host.control.state()) != self.closed {
                     self.update_zones();
+                }
+            }
+            DnsMessage::PollClosed => {
+                if self.role.port.is_released().await {
+                    // The supervisor starts it again, with that port.
+                    cx.finish();
                 }
             }
             DnsMessage::Failed(reason) => return Err(reason.into()),

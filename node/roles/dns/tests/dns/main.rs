@@ -359,6 +359,6 @@ fn other_addresses_answer_the_same_and_one_that_is_taken_harms_nobody() {
         assert_eq!(addresses(&read_framed(&mut stream)), ["10.0.0.1"]);
     }
     let [closed] = server.closed() else { panic!("{:?}", server.closed()) };
-    assert_eq!(closed.code, Code::PortTaken);
+    assert_eq!(closed.1.kind(), std::io::ErrorKind::AddrInUse);
     block_on(server.stop());
 }

@@ -12,6 +12,7 @@ mod requests;
 mod secrets;
 mod variables;
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -78,11 +79,13 @@ impl FilesRole {
         })?;
         bind(host, &files, runtime.handle().clone());
         offsite::register(storage, &files);
+        let port = Port::new(Role::Files);
+        host.offers.client_ports.register(&port, S3_PORT.address(&host.settings));
         Ok(Arc::new(Self {
             host: Arc::clone(host),
             storage: storage.clone(),
             files,
-            port: Port::new(Role::Files, "buckets over S3"),
+            port,
             runtime: Some(runtime),
         }))
     }
@@ -116,12 +119,10 @@ fn runtime(host: &Host) -> Result<Runtime, Failure> {
 
 /// Offers buckets to the apps and to the other roles of this node.
 fn bind(host: &Arc<Host>, files: &Files, runtime: Handle) {
-    let address = S3_PORT.address(&host.settings);
-    host.offers.say_s3_address(address);
     let (state, settings) = (host.control.watch_state(), host.settings.clone());
     host.bindings.provide(Role::Files, move |process| {
         let public = |domain: &str| variables::public_endpoint(domain, &state.borrow(), &settings);
-        variables::of(process, address, public)
+        variables::of(process, public)
     });
     let (files, node) = (files.clone(), Arc::downgrade(host));
     host.offers.on_serve_directory(move |directory| {
@@ -155,6 +156,10 @@ impl NodeRole for FilesRole {
 
     fn request(&self, request: RoleRequest) -> Answer<'_, Bytes> {
         Box::pin(requests::answer(self, request))
+    }
+
+    fn addresses(&self) -> Vec<SocketAddr> {
+        vec![S3_PORT.address(&self.host.settings)]
     }
 
     fn closed_ports(&self) -> Vec<Finding> {

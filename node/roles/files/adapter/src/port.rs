@@ -71,7 +71,9 @@ impl Actor for S3Port {
         if !self.retry.is_set() {
             self.fetch_secrets(apps().flat_map(|app| secrets::names(&state, app)).collect(), cx);
             if self.role.port.server().is_none() && apps().next().is_some() {
-                self.listen()?;
+                self.listen().await?;
+            } else if self.role.port.server().is_none() {
+                self.role.port.keep(None);
             }
         }
         if let Some(server) = self.role.port.server() {
@@ -101,7 +103,7 @@ impl S3Port {
         }
     }
 
-    fn listen(&self) -> Result<(), ServerError> {
+    async fn listen(&self) -> Result<(), ServerError> {
         let host = &self.role.host;
         let config = ServerConfig {
             listen: S3_PORT.address(&host.settings),
@@ -111,8 +113,8 @@ impl S3Port {
         };
         match Server::start(config) {
             Ok(server) => drop(self.role.port.keep(Some(Arc::new(server)))),
-            Err(error @ ServerError::Listen { .. }) => {
-                self.role.port.complain(error.to_string());
+            Err(ServerError::Listen { address, source }) => {
+                self.role.port.report_closed(address, source.to_string()).await;
                 self.retry.set(RETRY_DELAY);
             }
             Err(error) => return Err(error),

@@ -9,8 +9,8 @@ use rung_proto::api::{BucketAccess, BucketInfo};
 use rung_proto::soft::BucketStatus;
 use rung_proto::{Code, Failure, Role};
 
+use crate::FilesRole;
 use crate::variables::{REGION, public_endpoint};
-use crate::{FilesRole, S3_PORT};
 
 pub async fn answer(role: &FilesRole, request: RoleRequest) -> Result<Bytes, Failure> {
     let (verb, path) = request.parts();
@@ -44,9 +44,10 @@ async fn access(role: &FilesRole, app: &str) -> Result<BucketAccess, Failure> {
             .next("add [files] without `endpoint` to its rung.toml, and deploy it"));
     }
     let domain = state.apps.get(app).and_then(|app| app.bucket()?.domain.as_deref());
+    let address = host.offers.client_ports.address(Role::Files).await?;
     Ok(BucketAccess {
         bucket: app.to_owned(),
-        endpoint: format!("http://{}", S3_PORT.address(&host.settings)),
+        endpoint: format!("http://{address}"),
         public_endpoint: domain.map(|domain| public_endpoint(domain, &state, &host.settings)),
         region: REGION.to_owned(),
         access_key_id: app.to_owned(),

@@ -1,7 +1,5 @@
 //! The variables through which an app's processes reach its bucket.
 
-use std::net::SocketAddr;
-
 use rung_control_plane::State;
 use rung_control_plane::certificates::{has_certificate, is_public};
 use rung_host::bindings::Process;
@@ -28,18 +26,19 @@ pub fn public_endpoint(domain: &str, state: &State, settings: &Settings) -> Stri
 }
 
 /// `public` returns the URL of a domain.
-pub fn of(process: Process<'_>, local: SocketAddr, public: impl Fn(&str) -> String) -> Variables {
+pub fn of(process: Process<'_>, public: impl Fn(&str) -> String) -> Variables {
     let Some(bucket) = process.manifest.and_then(|it| it.bucket.as_ref()) else {
         return Vec::new();
     };
-    let (app, local) = (process.app.to_owned(), format!("http://{local}"));
+    let app = process.app.to_owned();
     let (mut variables, mut standard) = (Variables::new(), Variables::new());
     if let Some(external) = &bucket.external {
         variables.push(("FILES_BUCKET", external.bucket.clone().unwrap_or(app)));
         variables.push(("FILES_ENDPOINT", external.endpoint.clone()));
         standard.push(("AWS_ENDPOINT_URL", external.endpoint.clone()));
         standard.extend(external.region.iter().flat_map(|region| regions(region)));
-    } else if let Some(password) = process.password {
+    } else if let Some((password, address)) = process.password.zip(process.address) {
+        let local = format!("http://{address}");
         let endpoint = bucket.domain.as_deref().map_or_else(|| local.clone(), public);
         variables.extend([
             ("FILES_BUCKET", app.clone()),
@@ -79,11 +78,12 @@ mod tests {
             app: "shop",
             instance: InstanceId(1),
             password: Some("secret"),
+            address: Some(([127, 0, 0, 1], 9900).into()),
             manifest: Some(&rung_bundle::parse_manifest(&text).unwrap()),
             variables: &own.iter().map(|name| ((*name).to_owned(), "own".to_owned())).collect(),
         };
         let public = |domain: &str| format!("https://{domain}");
-        of(process, ([127, 0, 0, 1], 9900).into(), public).into_iter().collect()
+        of(process, public).into_iter().collect()
     }
 
     #[test]

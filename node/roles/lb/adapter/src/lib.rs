@@ -18,6 +18,7 @@ mod table;
 mod visit;
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,7 +28,6 @@ use futures_util::future::BoxFuture;
 use rung_admin::{Answer, RoleRequest};
 use rung_budget::{Budget, Usage};
 use rung_control_plane::{State, View};
-use rung_host::doctor::closed_ports;
 use rung_host::role::LogFiles;
 use rung_host::role_log::LogTargets;
 use rung_host::{Host, NodeRole, Port, open_files};
@@ -115,14 +115,17 @@ impl NodeRole for LbRole {
         .boxed()
     }
 
+    fn addresses(&self) -> Vec<SocketAddr> {
+        let ((http, https), settings) = (site_ports::own_ports(self.role), &self.host.settings);
+        let site = self.shared.site_ports.wanted(self.role, &self.host);
+        let own = [http, https].map(|port| port.address(settings));
+        let first = site.into_iter().map(|(address, _)| address).chain(own);
+        first.flat_map(|it| std::iter::once(it).chain(settings.second_listener(it))).collect()
+    }
+
     fn closed_ports(&self) -> Vec<Finding> {
-        match self.port.server() {
-            Some(server) => closed_ports(server.closed()),
-            None if self.host.control.state().owns(self.host.id, self.role()) => {
-                self.port.findings()
-            }
-            None => Vec::new(),
-        }
+        let is_owner = self.host.control.state().owns(self.host.id, self.role());
+        if is_owner { self.port.findings() } else { Vec::new() }
     }
 
     fn findings(&self, state: &State, _view: &View) -> Vec<Finding> {
@@ -194,7 +197,7 @@ impl LbRole {
     }
 
     fn of(role: Role, host: &Arc<Host>, cache: &Arc<dyn Cache>, shared: Arc<Shared>) -> Arc<Self> {
-        let (routed, port) = (watch::Sender::new(None), Port::new(role, "balancer"));
+        let (routed, port) = (watch::Sender::new(None), Port::new(role));
         let (host, cache, certificates) = (Arc::clone(host), Arc::clone(cache), Default::default());
         Arc::new(Self { host, role, cache, routed, port, certificates, shared })
     }

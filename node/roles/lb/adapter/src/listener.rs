@@ -4,9 +4,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use rung_host::PORT_POLL_INTERVAL;
 use rung_host::clock::now_ms;
 use rung_host::settings::Settings;
-use rung_lb::{Balancer, LbConfig};
+use rung_lb::{Balancer, LbConfig, LbError};
 use rung_proto::Role;
 use rung_runtime::{Actor, Child, ChildSpec, Context, TaskResult};
 use tokio::task::AbortHandle;
@@ -23,6 +24,8 @@ const ROUTES_STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 enum ListenerMessage {
     ReportDue,
+    /// Only while an additional address is closed.
+    PollClosed,
     /// Only for an edge: the node may have gained or lost its load balancer.
     RolesChanged,
     /// A data-plane thread has exited, for this reason.
@@ -66,10 +69,24 @@ impl Actor for Listener {
         add_second_ip_version(&mut config, &host.settings);
         // Without its routes and certificates, the balancer would respond with 404.
         config.starts_paused = true;
+        let http = config.http;
         let started = tokio::task::spawn_blocking(move || Balancer::start(config, Some(mesh)));
-        let started = started.await?.map_err(|error| error.failure());
-        let balancer = Arc::new(started.inspect_err(|it| role.port.complain(it.to_string()))?);
+        let started = started.await?;
+        match &started {
+            Err(LbError::Listen { address, source }) => {
+                role.port.report_closed(*address, source.to_string()).await
+            }
+            Err(error) => role.port.report_closed(http, error.to_string()).await,
+            Ok(_) => {}
+        }
+        let balancer = Arc::new(started.map_err(|error| error.failure())?);
         role.port.keep(Some(Arc::clone(&balancer)));
+        for (address, error) in balancer.closed() {
+            role.port.report_closed(*address, error.to_string()).await;
+        }
+        if !balancer.closed().is_empty() {
+            cx.every(PORT_POLL_INTERVAL, || ListenerMessage::PollClosed);
+        }
         host.soft.set_serving(role.role, true);
         let files = role.shared.certificate_files.subscribe();
         let routes = cx.child(routes::spec(Arc::clone(role), Arc::clone(&balancer), files));
@@ -88,6 +105,12 @@ impl Actor for Listener {
     ) -> TaskResult {
         match message {
             ListenerMessage::Failed(reason) => return Err(reason.into()),
+            ListenerMessage::PollClosed => {
+                if self.role.port.is_released().await {
+                    // The supervisor starts it again, with that port.
+                    cx.finish();
+                }
+            }
             ListenerMessage::RolesChanged => {
                 let wanted = self.role.shared.site_ports.wanted(self.role.role, &self.role.host);
                 if self.site_ports.as_ref().is_some_and(|claim| claim.addresses != wanted) {

@@ -53,6 +53,9 @@ pub fn spec(role: Arc<LbRole>, balancer: Arc<Balancer>, files: watch::Receiver<(
         cx.watch(host.membership.watch(), changed);
         cx.watch(host.soft.watch_mine(), || RoutesMessage::SoftStateChanged);
         cx.watch(host.soft.watch_others(), || RoutesMessage::SoftStateChanged);
+        if let Some(s3) = host.offers.client_ports.watch(Role::Files) {
+            cx.watch(s3, changed);
+        }
         cx.watch(files.clone(), || RoutesMessage::CheckCertificates);
         let (loaded, error_pages) = watch::channel(error_pages::Loaded::new());
         cx.watch(error_pages.clone(), changed);
@@ -111,7 +114,7 @@ impl Routes {
             table.apps.iter_mut().for_each(|app| app.cached = true);
         }
         error_pages::add_to(&mut table, &self.error_pages.borrow());
-        let s3_address = host.offers.s3_address();
+        let s3_address = host.offers.client_ports.held(Role::Files);
         table.apps.extend(table::bucket_routes(host.id, &state, s3_address));
         edge_hosts::add(&mut table.apps, |app, domain| {
             let manifest = state.apps.get(app).and_then(|app| app.manifest());
@@ -138,7 +141,7 @@ impl Routes {
         // Measured usage changes all the time, and affects no route.
         let routed =
             |it: &InstanceStatus| (it.id, it.release, it.state, it.since_ms, it.pid, it.port);
-        let is_unchanged = *s3_address == self.role.host.offers.s3_address()
+        let is_unchanged = *s3_address == self.role.host.offers.client_ports.held(Role::Files)
             && applied.keys().eq(soft.keys())
             && applied.values().zip(soft.values()).all(|(old, new)| {
                 (old.incarnation, &old.unreachable) == (new.incarnation, &new.unreachable)

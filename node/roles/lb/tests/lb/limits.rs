@@ -221,5 +221,5 @@ async fn other_ports_serve_the_same_and_one_that_is_taken_harms_nobody() {
         assert_eq!(client.get("/").await.text(), "here");
     }
     let [closed] = balancer.closed() else { panic!("{:?}", balancer.closed()) };
-    assert_eq!(closed.code, rung_proto::Code::PortTaken);
+    assert_eq!(closed.1.kind(), std::io::ErrorKind::AddrInUse);
 }

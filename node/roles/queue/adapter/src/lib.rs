@@ -11,6 +11,7 @@ mod requests;
 mod tell;
 mod url;
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -54,7 +55,7 @@ impl QueueRole {
             host: Arc::clone(host),
             storage: storage.clone(),
             brokers: Brokers::new(host.limits.data_threads)?,
-            port: Port::new(Role::Queue, "queues"),
+            port: Port::new(Role::Queue),
         });
         let here = Arc::clone(&role);
         host.serve_streams(STREAM_QUEUE, move |peer, header, mut stream| {
@@ -63,9 +64,11 @@ impl QueueRole {
                 None => stream.abort(CODE_NOT_SERVED),
             }
         })?;
-        let amqp = AMQP_PORT.address(&host.settings);
+        host.offers.client_ports.register(&role.port, AMQP_PORT.address(&host.settings));
         host.bindings.provide(Role::Queue, move |process| {
-            let Some(password) = process.password else { return Vec::new() };
+            let Some((password, amqp)) = process.password.zip(process.address) else {
+                return Vec::new();
+            };
             vec![("QUEUE_URL", url::of_process(process.app, process.instance, password, amqp))]
         });
         let here = Arc::downgrade(&role);
@@ -90,6 +93,10 @@ impl NodeRole for QueueRole {
 
     fn request(&self, request: RoleRequest) -> Answer<'_, Bytes> {
         Box::pin(requests::answer(self, request))
+    }
+
+    fn addresses(&self) -> Vec<SocketAddr> {
+        vec![AMQP_PORT.address(&self.host.settings)]
     }
 
     fn closed_ports(&self) -> Vec<Finding> {

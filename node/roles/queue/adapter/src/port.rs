@@ -55,15 +55,17 @@ impl Actor for AmqpPort {
         let (state, port) = (self.role.host.control.state(), &self.role.port);
         if let Some(server) = port.server() {
             server.set_users(users(&state));
-        } else if state.stores(StoreKind::Queue).next().is_some() && !self.retry.is_set() {
+        } else if state.stores(StoreKind::Queue).next().is_none() {
+            port.keep(None);
+        } else if !self.retry.is_set() {
             match Server::start(config(&self.role), users(&state)) {
                 Ok(server) => {
                     let server = Arc::new(server);
                     port.keep(Some(Arc::clone(&server)));
                     hold_draining_workers(&self.role, &server);
                 }
-                Err(error @ ServerError::Listen { .. }) => {
-                    port.complain(error.to_string());
+                Err(ServerError::Listen { address, source }) => {
+                    port.report_closed(address, source.to_string()).await;
                     self.retry.set(RETRY_DELAY);
                 }
                 Err(error) => return Err(error.into()),

@@ -121,7 +121,8 @@ async fn url_of(role: &QueueRole, app: &str) -> Result<QueueUrl, Failure> {
             .next("add [queue] to its rung.toml, and deploy it"));
     }
     let password = role.host.password(Role::Queue, app).await?;
-    Ok(QueueUrl { url: url::of_app(app, &password, crate::AMQP_PORT.address(&role.host.settings)) })
+    let address = role.host.offers.client_ports.address(Role::Queue).await?;
+    Ok(QueueUrl { url: url::of_app(app, &password, address) })
 }
 
 async fn peek(

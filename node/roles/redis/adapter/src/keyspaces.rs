@@ -39,7 +39,6 @@ struct Keyspaces {
     members: BTreeMap<String, (Replica, Child)>,
     /// Apps whose local primary is being replaced.
     handing_over: BTreeSet<String>,
-    is_listening: bool,
     retry: Timer,
 }
 
@@ -52,7 +51,7 @@ pub fn spec(role: Arc<RedisRole>) -> ChildSpec {
         cx.every(REPORT_INTERVAL, || Message::ReportDue);
         let (role, retry) = (Arc::clone(&role), cx.timer(|| Message::Reconcile));
         let (members, handing_over) = Default::default();
-        Keyspaces { role, stores, members, handing_over, is_listening: false, retry }
+        Keyspaces { role, stores, members, handing_over, retry }
     })
 }
 
@@ -61,7 +60,10 @@ impl Actor for Keyspaces {
 
     async fn handle(&mut self, message: Message, cx: &Context<Message>) -> TaskResult {
         match message {
-            Message::Reconcile => self.reconcile(cx)?,
+            Message::Reconcile => {
+                self.reconcile(cx)?;
+                self.listen().await;
+            }
             Message::ReportDue => {
                 let all: Vec<_> =
                     self.members.values().map(|(replica, _)| replica.status()).collect();
@@ -86,6 +88,7 @@ impl Actor for Keyspaces {
         for (_, actor) in std::mem::take(&mut self.members).into_values() {
             actor.stop(STOP_TIMEOUT).await;
         }
+        self.role.port.withdraw();
         let server = self.role.server.take().await;
         // Dropping it joins its threads.
         let _ = tokio::task::spawn_blocking(move || drop(server)).await;
@@ -119,7 +122,6 @@ impl Keyspaces {
             }
         }
         server.set_apps(apps);
-        self.listen(&server);
         Ok(())
     }
 
@@ -163,18 +165,18 @@ impl Keyspaces {
         Ok(server.server())
     }
 
-    fn listen(&mut self, server: &Server) {
-        if self.is_listening || self.retry.is_set() {
+    async fn listen(&mut self) {
+        let Some(server) = self.role.server.server() else { return };
+        if self.role.port.server().is_some() || self.retry.is_set() {
             return;
         }
         let address = REDIS_PORT.address(&self.role.host.settings);
         match server.listen(address) {
             Ok(_) => {
-                self.is_listening = true;
-                self.role.port.keep(None);
+                self.role.port.keep(Some(Arc::new(())));
             }
             Err(error) => {
-                self.role.port.complain(format!("cannot listen on {address}: {error}"));
+                self.role.port.report_closed(address, error.to_string()).await;
                 self.retry.set(RETRY_DELAY);
             }
         }

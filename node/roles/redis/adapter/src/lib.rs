@@ -6,6 +6,7 @@ mod loading;
 mod reports;
 mod requests;
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -34,7 +35,7 @@ pub struct RedisRole {
     storage: Storage,
     /// Holds the server, which serves other nodes even while the port is in use.
     server: Port<Server>,
-    /// Holds only the reason why the port is not open.
+    /// Holds only whether the port is open, or why it is not.
     port: Port<()>,
 }
 
@@ -45,8 +46,8 @@ impl RedisRole {
         let role = Arc::new(Self {
             host: Arc::clone(host),
             storage: storage.clone(),
-            server: Port::new(Role::Redis, "Redis"),
-            port: Port::new(Role::Redis, "Redis"),
+            server: Port::new(Role::Redis),
+            port: Port::new(Role::Redis),
         });
         let here = Arc::clone(&role);
         host.serve_streams(STREAM_REDIS, move |_, header, stream| {
@@ -55,14 +56,13 @@ impl RedisRole {
                 server.serve_stream(&header, stream);
             }
         })?;
-        let address = REDIS_PORT.address(&host.settings);
+        host.offers.client_ports.register(&role.port, REDIS_PORT.address(&host.settings));
         host.bindings.provide(Role::Redis, move |process| {
             // The credential outlives the section, which an app removes to use another server.
             let is_wanted = process.manifest.is_some_and(|manifest| manifest.redis.is_some());
             let password = process.password.filter(|_| is_wanted || !process.sets("REDIS_URL"));
-            Vec::from_iter(
-                password.map(|it| ("REDIS_URL", requests::url(process.app, it, address))),
-            )
+            let login = password.zip(process.address);
+            Vec::from_iter(login.map(|(it, at)| ("REDIS_URL", requests::url(process.app, it, at))))
         });
         Ok(role)
     }
@@ -79,6 +79,10 @@ impl NodeRole for RedisRole {
 
     fn request(&self, request: RoleRequest) -> Answer<'_, Bytes> {
         Box::pin(requests::answer(self, request))
+    }
+
+    fn addresses(&self) -> Vec<SocketAddr> {
+        vec![REDIS_PORT.address(&self.host.settings)]
     }
 
     fn closed_ports(&self) -> Vec<Finding> {

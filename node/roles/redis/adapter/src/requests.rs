@@ -11,8 +11,8 @@ use rung_proto::api::{RedisInfo, RedisUrl};
 use rung_proto::soft::RedisStatus;
 use rung_proto::{Code, Failure, Role};
 
+use crate::RedisRole;
 use crate::loading::Reports;
-use crate::{REDIS_PORT, RedisRole};
 
 pub async fn answer(role: &RedisRole, request: RoleRequest) -> Result<Bytes, Failure> {
     let (verb, path) = request.parts();
@@ -57,7 +57,8 @@ async fn url_of(role: &RedisRole, app: &str) -> Result<RedisUrl, Failure> {
             .next("add [redis] to its rung.toml, and deploy it"));
     }
     let password = role.host.password(Role::Redis, app).await?;
-    Ok(RedisUrl { url: url(app, &password, REDIS_PORT.address(&role.host.settings)) })
+    let address = role.host.offers.client_ports.address(Role::Redis).await?;
+    Ok(RedisUrl { url: url(app, &password, address) })
 }
 
 /// The URL for any program on this machine.
