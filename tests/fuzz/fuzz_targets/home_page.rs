@@ -6,7 +6,8 @@ use libfuzzer_sys::fuzz_target;
 fuzz_target!(|bytes: &[u8]| {
     let text = String::from_utf8_lossy(bytes);
     rung_web::home_page::error_message(&text);
-    for url in rung_web::page_assets(&text, "a.test", "/a/") {
+    let links = rung_web::page_links(&text, "a.test", "/a/");
+    for url in rung_web::page_assets(&text, "a.test", "/a/").into_iter().chain(links) {
         let path = url.split('?').next().unwrap_or_default();
         assert!(path.starts_with('/') && !path.contains("/../") && !url.contains(['\r', '\n']));
     }

@@ -24,7 +24,7 @@ mod source;
 mod tests;
 mod version;
 
-pub use python::django_settings;
+pub use python::{EXTRA_REQUIREMENTS, django_settings};
 pub use source::{Folder, Source};
 
 const COMMON: &str = include_str!("build/common.sh");
@@ -211,6 +211,7 @@ pub fn plan_source(source: &dyn Source, command: Option<&str>) -> Result<Plan, P
         }
         steps.extend(app.steps());
     }
+    steps.extend(app.hooks());
     steps.sort_by_key(|step| step.phase);
     let plan = Plan { steps, is_custom: command.is_some() };
     if plan.script().len() > MAX_SCRIPT_BYTES { Err(PlanError::TooLarge) } else { Ok(plan) }

@@ -227,6 +227,7 @@ impl Manifest {
         let is_new_cache = |cache: Cache| cache.scope == CacheScope::Cluster || cache.headroom > 0;
         match (is_newest, is_new) {
             _ if self.sandbox.is_some() => Self::SANDBOX_FORMAT,
+            _ if self.has_page_or_build_hooks() => 17,
             _ if web.service.is_some() || self.services.is_some() || self.ttl_ms.is_some() => 16,
             _ if self.volume.is_some() => Volume::FORMAT,
             _ if self.has_check_or_scheme() => 16,

@@ -2,14 +2,20 @@
 //! it before they load the app, and scripts often print an error with status 200.
 
 use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
 
 use rung_bundle::Manifest;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::health::{self, MAX_ANSWER, TIMEOUT};
+use crate::instance::off_thread;
 
 const MAX_REQUESTS: usize = 5;
+const MAX_LINKS: usize = 12;
+/// Some apps change data on GET.
+const ACTIONS: [&str; 9] =
+    ["del", "remove", "clear", "reset", "drop", "destroy", "logout", "send", "seed"];
 const MAX_PATH_BYTES: usize = 512;
 /// What database drivers, runtimes and common connection code print, in lower case.
 const ERRORS: [&str; 14] = [
@@ -37,50 +43,169 @@ pub(crate) enum HomePageError {
     Message(String, &'static str),
     #[error("the home page's scripts and style sheets, such as {0}, returned 404")]
     NoAssets(String),
+    #[error("the page's scripts or style sheets, such as {0}, are not served")]
+    BrokenAssets(String),
+    #[error("GET {0} returned an empty page")]
+    Empty(String),
+    #[error("GET {0} redirects to localhost")]
+    LocalRedirect(String),
     #[error("GET {0} got no response")]
     NoResponse(String),
 }
 
-/// Follows redirects within the app. A loop is no error, because this client stores no cookies.
-pub(crate) async fn check(address: SocketAddr, manifest: &Manifest) -> Result<(), HomePageError> {
-    let host = manifest.domain.as_str();
-    let (mut path, mut headers) = ("/".to_owned(), "");
-    for _ in 0..MAX_REQUESTS {
-        let (status, bytes) = get(address, host, &path, headers).await?;
-        let response = String::from_utf8_lossy(&bytes);
-        if status >= 500 {
-            return Err(HomePageError::Status(path, status));
-        } else if let Some(text) = error_message(&response) {
-            return Err(HomePageError::Message(path, text));
-        }
-        // With [static], the load balancers serve the assets.
-        if status == 200 && manifest.files.is_none() {
-            let assets = crate::page_assets(&response, host, &path);
-            return check_assets(address, host, &assets, headers).await;
-        }
-        let location = header(&response, "location").filter(|_| (300..400).contains(&status));
-        let Some(next) = location.and_then(|it| local_path(host, &path, it)) else { break };
-        if location.is_some_and(|it| it.starts_with("https:")) {
-            headers = "X-Forwarded-Proto: https\r\n";
-        }
-        path = next;
-    }
-    Ok(())
+/// A client of one instance.
+pub(crate) struct Visitor<'a> {
+    pub address: SocketAddr,
+    pub manifest: &'a Manifest,
+    /// The unpacked release, which has the files of `[static]`.
+    pub layers: &'a [PathBuf],
 }
 
-/// Many working pages have a dead link, so one asset is enough.
-async fn check_assets(
-    address: SocketAddr,
-    host: &str,
-    assets: &[String],
-    headers: &str,
-) -> Result<(), HomePageError> {
-    for path in assets.iter().take(MAX_REQUESTS) {
-        if !matches!(get(address, host, path, headers).await, Ok((404, _))) {
+/// The response at the end of the redirects.
+struct Page {
+    path: String,
+    status: u16,
+    response: String,
+    /// The additional request headers that led to it.
+    headers: &'static str,
+}
+
+impl Visitor<'_> {
+    /// Without `[release] page`, the app may be an API that has nothing at `/`.
+    pub async fn check(&self, follows_links: bool) -> Result<(), HomePageError> {
+        if let Some(path) = self.manifest.checked_page() {
+            return self.check_named(path, follows_links).await;
+        }
+        let Some(page) = self.open("/").await? else { return Ok(()) };
+        if page.status != 200 || self.manifest.files.is_some() {
             return Ok(());
         }
+        let host = &self.manifest.domain;
+        let assets = crate::page_assets(&page.response, host, &page.path);
+        for path in assets.iter().take(MAX_REQUESTS) {
+            if !matches!(get(self.address, host, path, page.headers).await, Ok((404, _))) {
+                return Ok(());
+            }
+        }
+        assets.first().map_or(Ok(()), |path| Err(HomePageError::NoAssets(path.clone())))
     }
-    assets.first().map_or(Ok(()), |path| Err(HomePageError::NoAssets(path.clone())))
+
+    async fn check_named(&self, path: &str, follows_links: bool) -> Result<(), HomePageError> {
+        if self.is_static(path).await {
+            return Ok(());
+        }
+        let Some(page) = self.open(path).await? else { return Ok(()) };
+        if self.is_static(&page.path).await {
+            return Ok(());
+        }
+        let body = page.response.split_once("\r\n\r\n").unwrap_or_default().1;
+        let location = header(&page.response, "location").unwrap_or_default();
+        let is_local =
+            ["http://localhost", "http://127."].iter().any(|it| location.starts_with(it));
+        match page.status {
+            // The last chunk of a chunked body is "0".
+            200 if matches!(body.trim(), "" | "0") => return Err(HomePageError::Empty(page.path)),
+            300..400 if is_local => return Err(HomePageError::LocalRedirect(page.path)),
+            200 => {}
+            201..400 | 401 => return Ok(()),
+            status => return Err(HomePageError::Status(page.path, status)),
+        }
+        self.check_assets(&page).await?;
+        if follows_links { self.check_links(&page).await } else { Ok(()) }
+    }
+
+    /// Follows redirects within the app. A loop is no error, because this client stores no cookies.
+    async fn open(&self, path: &str) -> Result<Option<Page>, HomePageError> {
+        let host = self.manifest.domain.as_str();
+        let (mut path, mut headers) = (path.to_owned(), "");
+        for _ in 0..MAX_REQUESTS {
+            let (status, bytes) = get(self.address, host, &path, headers).await?;
+            let response = String::from_utf8_lossy(&bytes).into_owned();
+            if status >= 500 {
+                return Err(HomePageError::Status(path, status));
+            } else if let Some(text) = error_message(&response) {
+                return Err(HomePageError::Message(path, text));
+            }
+            let location = header(&response, "location").filter(|_| (300..400).contains(&status));
+            let Some(next) = location.and_then(|it| local_path(host, &path, it)) else {
+                return Ok(Some(Page { path, status, response, headers }));
+            };
+            if location.is_some_and(|it| it.starts_with("https:")) {
+                headers = "X-Forwarded-Proto: https\r\n";
+            }
+            path = next;
+        }
+        Ok(None)
+    }
+
+    /// Many working pages have a dead link, so one style sheet is enough, or else one script.
+    async fn check_assets(&self, page: &Page) -> Result<(), HomePageError> {
+        let host = &self.manifest.domain;
+        let mut assets = crate::page_assets(&page.response, host, &page.path);
+        if assets.iter().any(|it| it.contains(".css")) {
+            assets.retain(|it| it.contains(".css"));
+        }
+        for path in assets.iter().take(MAX_REQUESTS) {
+            if self.is_static(path).await {
+                return Ok(());
+            }
+            let (status, bytes) = get(self.address, host, path, page.headers).await?;
+            if is_asset(status, &String::from_utf8_lossy(&bytes)) {
+                return Ok(());
+            }
+        }
+        assets.first().map_or(Ok(()), |path| Err(HomePageError::BrokenAssets(path.clone())))
+    }
+
+    async fn check_links(&self, page: &Page) -> Result<(), HomePageError> {
+        let mut links = crate::page_links(&page.response, &self.manifest.domain, &page.path);
+        links.retain(|it| *it != page.path && is_navigation(it));
+        for path in links.iter().take(MAX_LINKS) {
+            match self.open(path).await {
+                Ok(_) => {}
+                // A stream or a large download.
+                Err(HomePageError::NoResponse(_)) => break,
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the load balancers serve this URL from `[static]`.
+    async fn is_static(&self, url: &str) -> bool {
+        let Some(files) = &self.manifest.files else { return false };
+        let path = url.split('?').next().unwrap_or(url);
+        let Some(name) = path.strip_prefix(&format!("{}/", files.path)) else { return false };
+        let is_shared = self.manifest.bucket.as_ref().is_some_and(|bucket| {
+            bucket.dirs.iter().any(|it| Path::new(&files.dir).starts_with(it))
+        });
+        let is_route = files.fallback.is_some() && !name.contains('.');
+        // Versioned and escaped URLs differ from the names of their files.
+        if is_shared || is_route || name.contains(['@', '%']) {
+            return true;
+        }
+        let index = if path.ends_with('/') { "index.html" } else { "" };
+        let (file, layers) = (format!("{}/{name}{index}", files.dir), self.layers.to_vec());
+        let has =
+            move |layer: &PathBuf| match (layer.canonicalize(), layer.join(&file).canonicalize()) {
+                (Ok(layer), Ok(file)) => file.starts_with(layer),
+                _ => false,
+            };
+        off_thread(move || layers.iter().any(has)).await
+    }
+}
+
+/// A catch-all route responds to the request for a missing file with a page.
+fn is_asset(status: u16, response: &str) -> bool {
+    let is_html = header(response, "content-type").is_some_and(|it| it.starts_with("text/html"));
+    (300..400).contains(&status) || status < 300 && !(is_html && response.contains('<'))
+}
+
+/// Whether a link names neither a record nor an action.
+fn is_navigation(url: &str) -> bool {
+    let url = url.to_ascii_lowercase();
+    !url.contains(|c: char| c == '?' || c.is_ascii_digit())
+        && !ACTIONS.iter().any(|it| url.contains(it))
 }
 
 async fn get(

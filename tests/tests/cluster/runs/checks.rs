@@ -34,6 +34,17 @@ def app(request, start):
     return [b'' if is_home else b'SQLSTATE[HY000] [2002]']
 wsgiref.simple_server.make_server(os.environ['HOST'], int(os.environ['PORT']), app).serve_forever()
 ";
+const CATCH_ALL: &str = "
+import os, wsgiref.simple_server
+pages = {'/unstyled': '<link rel=stylesheet href=/static/gone.css>', '/empty': '',
+    '/menu': '<a href=/failing>', '/ok': '<link rel=stylesheet href=/static/a.css><a href=/delete>'}
+def app(request, start):
+    path = request['PATH_INFO']
+    status = {'/': 404, '/failing': 500, '/delete': 500}.get(path, 200)
+    start(f'{status} Status', [('Content-Type', 'text/html')])
+    return [pages.get(path, '<p>Shop').encode()]
+wsgiref.simple_server.make_server(os.environ['HOST'], int(os.environ['PORT']), app).serve_forever()
+";
 
 fn deploy(cluster: &mut Cluster, sections: &str) -> Run {
     let folder = shop(cluster, SERVE, sections);
@@ -116,6 +127,28 @@ fn a_release_whose_pages_would_fail_is_stopped() {
     write(&folder, "index.html", "<script src='/a.js'></script>");
     assert_clean(cluster.ctl(&with_values));
     assert_clean(cluster.ctl(&["deploy", &folder]));
+}
+
+#[test]
+#[ignore = "long"]
+fn the_named_page_must_be_served_with_its_assets() {
+    let mut cluster = Cluster::builder().nodes(1).start();
+    let mut deploy = |page: &str| {
+        let sections = format!("[static]\ndir = 'assets'\n[release]\ncheck = true\n{page}");
+        let folder = shop(&mut cluster, "/usr/bin/python3 app.py", &sections);
+        fs::create_dir_all(format!("{folder}/assets")).unwrap();
+        fs::write(format!("{folder}/assets/a.css"), "").unwrap();
+        fs::write(format!("{folder}/app.py"), CATCH_ALL).unwrap();
+        cluster.ctl(&["deploy", &folder])
+    };
+    deploy("page = '/'").expect(1).saying("GET / returned 404");
+    deploy("page = '/empty'").expect(1).saying("an empty page");
+    deploy("page = '/unstyled'").expect(1).saying("/static/gone.css, are not served");
+    deploy("page = '/menu'").expect(1).saying("GET /failing returned 500");
+    deploy("page = '/ok'").expect(0);
+    // The links of an app that has served are not followed, and an API needs no page.
+    deploy("page = '/menu'").expect(0);
+    deploy("").expect(0);
 }
 
 /// Deploys a project in `tests/clients/settings`. Its defaults are all wrong for production.

@@ -18,7 +18,17 @@ impl App {
         let named = ["worker", "cron"].into_iter().filter_map(|key| self.0[key].as_object());
         let single = ["web", "release", "build"].map(|key| &self.0[key]);
         let mut sections = named.flat_map(|sections| sections.values()).chain(single);
-        sections.any(|section| mentions(&section["command"], program))
+        let keys = ["command", "before", "after"];
+        sections.any(|section| keys.iter().any(|key| mentions(&section[*key], program)))
+    }
+
+    /// `[build] before` and `after`. Each is the last step of its phase.
+    pub(super) fn hooks(&self) -> Vec<Step> {
+        let step = |(key, phase): (&str, Phase)| {
+            let words = ["/bin/sh", "-ec", self.0["build"][key].as_str()?];
+            Some(Step::call(phase, format!("run [build] {key}"), "", words))
+        };
+        [("before", Phase::Check), ("after", Phase::Compile)].into_iter().filter_map(step).collect()
     }
 
     pub(super) fn has_document_root(&self) -> bool {

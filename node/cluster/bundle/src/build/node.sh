@@ -34,6 +34,8 @@ node_check() {
         fi
     else
         npm=$(find_tool npm) || npm=npm
+        headers=$(dirname "$(dirname "$(readlink -f "${program:?}")")")
+        if [ -f "$headers/include/node/uv.h" ]; then export npm_config_nodedir="$headers"; fi
     fi
     for package in $managers; do node_manager "$package"; done
 }
@@ -86,6 +88,12 @@ npm_install() {
     "$manager" install --no-save --include=dev "$@"
 }
 
+# is_stale PATTERN: whether an install failed because package.json is ahead of the lock file.
+is_stale() {
+    grep -Eq "$1" "${work:?}/log" &&
+        warn "the lock file does not match package.json, so some versions are not locked; update and commit it"
+}
+
 with_npm() {
     if satisfies "$manager_version" 0:7000000; then
         "$manager" install --no-save --production=false
@@ -93,24 +101,39 @@ with_npm() {
         # Before version 7, npm neither installed nor locked peer dependencies.
         grep -Eq 'code (ERESOLVE|EUSAGE)' "${work:?}/log"
         warn "retrying with --legacy-peer-deps"
-        npm_install --legacy-peer-deps
+        if npm_install --legacy-peer-deps; then return; fi
+        "$manager" ci --dry-run --ignore-scripts --include=dev --legacy-peer-deps >/dev/null 2>&1 && return 1
+        is_stale 'are in sync|with an existing package-lock'
+        write_file node_modules/.rung-key incomplete
+        "$manager" install --no-save --include=dev ||
+            "$manager" install --no-save --include=dev --legacy-peer-deps
     fi
 }
 
-with_bun() {
-    if [ -f bun.lock ] || [ -f bun.lockb ]; then set -- --frozen-lockfile; fi
-    NODE_ENV=development BUN_INSTALL_CACHE_DIR=$RUNG_CACHE/bun "$manager" install --backend copyfile "$@"
-}
+with_bun() (
+    export NODE_ENV=development BUN_INSTALL_CACHE_DIR="$RUNG_CACHE/bun"
+    if [ -f bun.lock ] || [ -f bun.lockb ]; then
+        if "$manager" install --backend copyfile --frozen-lockfile; then return; fi
+        is_stale 'lockfile is frozen'
+    fi
+    "$manager" install --backend copyfile
+)
 
 # Hard links into the cache would let a build script change the cached files.
 with_pnpm() {
-    if [ -f pnpm-lock.yaml ]; then set -- --frozen-lockfile; fi
-    CI=true "$manager" install --prod=false --store-dir "$RUNG_CACHE/pnpm" \
-        --package-import-method copy "$@"
+    set -- install --prod=false --store-dir "$RUNG_CACHE/pnpm" --package-import-method copy
+    if [ -f pnpm-lock.yaml ]; then
+        if CI=true "$manager" "$@" --frozen-lockfile; then return; fi
+        is_stale 'ERR_PNPM_(OUTDATED_LOCKFILE|LOCKFILE_CONFIG_MISMATCH)'
+    fi
+    CI=true "$manager" "$@" --no-frozen-lockfile
 }
 
 with_yarn() {
-    "$manager" install --frozen-lockfile --production=false --non-interactive
+    set -- install --production=false --non-interactive
+    if "$manager" "$@" --frozen-lockfile; then return; fi
+    is_stale 'lockfile needs to be updated'
+    "$manager" "$@" --pure-lockfile
 }
 
 with_yarn_berry() {

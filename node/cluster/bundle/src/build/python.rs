@@ -25,9 +25,8 @@ const OTHER_REQUIREMENTS: [&str; 6] = [
     "requirements/common.txt",
 ];
 const SERVERS: [&str; 5] = ["gunicorn", "uvicorn", "daphne", "hypercorn", "waitress-serve"];
-/// `pip freeze` lists these on Windows or Ubuntu, but PyPI has no release of them for Linux.
-const UNINSTALLABLE: [&str; 5] =
-    ["pkg-resources", "pywin32", "pypiwin32", "pywinpty", "twisted-iocpsupport"];
+/// Packages that the app imports without declaring them. `ctl init` writes it.
+pub const EXTRA_REQUIREMENTS: &str = "rung-requirements.txt";
 
 pub(super) fn steps(source: &dyn Source) -> Result<Vec<Step>, PlanError> {
     let pyproject = source.toml("pyproject.toml")?.unwrap_or_default();
@@ -143,6 +142,9 @@ impl Install {
         } else {
             return Ok(None);
         }
+        install
+            .inputs
+            .extend(source.has(EXTRA_REQUIREMENTS).then(|| EXTRA_REQUIREMENTS.to_owned()));
         Ok(Some(install))
     }
 
@@ -154,7 +156,7 @@ impl Install {
         let text = source.merged_text(path)?.unwrap_or_default();
         let mut install = Self::from_text(source, path, package, &text)?;
         if install.note.is_empty() {
-            install.call = ["pip_install", "-r", path].map(str::to_owned).into();
+            install.call = ["from_file", path].map(str::to_owned).into();
         }
         Ok(install)
     }
@@ -170,11 +172,15 @@ impl Install {
             install.inputs.clear();
         }
         requirement_inputs(source, path, text, &mut install.inputs, &mut install.requirements)?;
-        let (skipped, kept): (Vec<_>, Vec<_>) = text.lines().partition(|line| {
-            !line.contains([';', '\\']) && UNINSTALLABLE.contains(&normalize(line).as_str())
-        });
-        if !skipped.is_empty() {
-            install.note = format!(", except {}", skipped.join(", "));
+        let (mut kept, mut changed) = (Vec::new(), Vec::new());
+        for line in text.lines() {
+            let portable = compatibility::portable(line);
+            changed.extend((portable != Some(line)).then(|| normalize(line)));
+            kept.extend(portable);
+        }
+        if !changed.is_empty() {
+            install.note =
+                format!(", except what is specific to another system ({})", changed.join(", "));
         }
         install.call.extend([path.to_owned(), kept.join("\n")]);
         Ok(install)

@@ -76,7 +76,7 @@ python_tool() {
     launcher "$1" "$1" "$tool" "$settings"
 }
 
-pip_install() {
+try_install() {
     if [ -n "$uv" ]; then
         "$uv" pip install --python .venv/bin/python "$@"
     elif [ -n "$legacy" ]; then
@@ -84,14 +84,42 @@ pip_install() {
     else
         # Without PEP 517, an editable install keeps its metadata outside .venv.
         PIP_USE_PEP517=1 .venv/bin/python -m pip install --no-compile --progress-bar off "$@"
-    fi || fail "the packages cannot be installed; the installer's output is above" \
+    fi
+}
+
+pip_install() {
+    try_install "$@" || report_failed_install
+}
+
+report_failed_install() {
+    fail "the packages cannot be installed; the installer's output is above" \
         "This build used Python $python_version. To use another, name it in .python-version."
+}
+
+# `pip freeze` also records environments whose versions contradict each other. The last install
+# names no versions, so it keeps the installed ones that fit.
+from_file() {
+    if try_install -r "$1"; then return; fi
+    grep -Eq 'ResolutionImpossible|No solution found' "$work/log" || report_failed_install
+    pip_install --no-deps -r "$1"
+    warn "the versions in ${1%.rung} conflict, so some are replaced; correct that file"
+    # Windows shells write UTF-16.
+    tr -d '\000\r\376\377' <"$1" | sed '/^[^-]/s/^\([^;=]*\)==[^;]*/\1/' >"$1.names"
+    pip_install -r "$1.names"
+    rm "$1.names"
+}
+
+# Adds packages without changing the version of any installed one.
+install_undeclared() {
+    find .venv/lib/*/site-packages -maxdepth 1 -name '*.dist-info' |
+        sed -E 's|.*/([^-]*)-(.*)\.dist-info|\1==\2|' | grep -Ev '^(pip|setuptools|wheel)=' >"$work/installed" || true
+    try_install -c "$work/installed" -r "$1" || warn "the packages in $1 cannot be installed"
 }
 
 # from_text PATH REQUIREMENTS: installs a converted copy of the file at PATH.
 from_text() {
     printf '%s\n' "$2" >"$1.rung"
-    pip_install -r "$1.rung"
+    from_file "$1.rung"
     rm "$1.rung"
 }
 
@@ -146,6 +174,7 @@ python_install() {
             install_project "$mode" --no-deps
         fi
     fi
+    [ ! -f rung-requirements.txt ] || install_undeclared rung-requirements.txt
     for server in $servers; do
         [ -x ".venv/bin/$server" ] || pip_install "${server%-serve}"
     done

@@ -40,6 +40,9 @@ pub struct Task {
     /// default, findings are warnings.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub check: Option<bool>,
+    /// `[release] page`: a path that new instances must serve, with its assets.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub page: Option<String>,
 }
 
 impl Manifest {
@@ -58,6 +61,15 @@ impl Manifest {
         self.image.is_none() && (has_hint || self.web.document_root.as_deref() == Some("public"))
     }
 
+    pub fn checked_page(&self) -> Option<&str> {
+        self.release.as_ref()?.page.as_deref()
+    }
+
+    pub(super) fn has_page_or_build_hooks(&self) -> bool {
+        self.checked_page().is_some()
+            || self.build.as_ref().is_some_and(|it| it.before.is_some() || it.after.is_some())
+    }
+
     pub(super) fn has_check_or_scheme(&self) -> bool {
         self.release.as_ref().is_some_and(|task| task.check.is_some() || task.command.is_empty())
             || self.env_refs.values().any(|reference| reference.scheme.is_some())
@@ -69,6 +81,12 @@ pub struct Build {
     /// Replaces the detected steps.
     #[serde(default)]
     pub command: Option<String>,
+    /// Runs before the dependencies are installed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub before: Option<String>,
+    /// Runs after compilation, before assets are collected.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub after: Option<String>,
     /// The names of the secret variables that the build may read.
     #[serde(default)]
     pub env: Vec<String>,
@@ -120,13 +138,19 @@ macro_rules! run_section {
 }
 
 run_section!(RawBuild {
+    before: Option<Spanned<String>>,
+    after: Option<Spanned<String>>,
     command: Option<Spanned<String>>,
     #[serde(default)]
     env: Vec<Spanned<String>>,
     #[serde(default)]
     packages: Vec<Spanned<String>>,
 });
-run_section!(RawRelease { command: Option<Spanned<String>>, check: Option<bool> });
+run_section!(RawRelease {
+    command: Option<Spanned<String>>,
+    check: Option<bool>,
+    page: Option<Spanned<String>>,
+});
 run_section!(RawCronJob {
     command: Spanned<String>,
     schedule: Spanned<String>,
@@ -156,6 +180,8 @@ pub(super) fn build(reader: Reader<'_>, raw: RawBuild) -> Result<Build, Manifest
     };
     Ok(Build {
         command: reader.optional(&raw.command, |text| command(text))?,
+        before: reader.optional(&raw.before, |text| command(text))?,
+        after: reader.optional(&raw.after, |text| command(text))?,
         env: list(&raw.env, check_variable_name)?,
         packages: list(&raw.packages, check_package)?,
         limits: raw.limits(reader, HOUR)?,
@@ -174,7 +200,8 @@ fn check_package(name: &str) -> Result<(), String> {
 
 pub(super) fn release(reader: Reader<'_>, raw: RawRelease) -> Result<Task, ManifestError> {
     let command = reader.optional(&raw.command, |text| command(text))?.unwrap_or_default();
-    Ok(Task { command, limits: raw.limits(reader, HOUR)?, check: raw.check })
+    let page = reader.optional(&raw.page, |text| super::web::health_path(text))?;
+    Ok(Task { command, limits: raw.limits(reader, HOUR)?, check: raw.check, page })
 }
 
 pub(super) fn run(reader: Reader<'_>, raw: &RawRun) -> Result<RunLimits, ManifestError> {
@@ -197,7 +224,7 @@ pub(super) fn cron_jobs(
         let timezone = raw.timezone.as_ref().map_or("UTC", |zone| zone.get_ref()).to_owned();
         reader.read(&raw.schedule, |text| Schedule::new(text, &timezone).map_err(describe))?;
         let command = reader.read(&raw.command, |text| command(text))?;
-        let task = Task { command, limits: raw.limits(reader, HOUR)?, check: None };
+        let task = Task { command, limits: raw.limits(reader, HOUR)?, check: None, page: None };
         let job = CronJob { schedule: raw.schedule.into_inner(), timezone, task };
         jobs.insert(name.into_inner(), job);
     }
@@ -247,6 +274,13 @@ mod tests {
     }
 
     #[test]
+    fn a_page_and_build_hooks_need_format_17() {
+        for lines in ["[release]\npage = '/a'", "[build]\nbefore = 'a'", "[build]\nafter = 'a'"] {
+            assert_eq!(with(lines).unwrap().format(), 17, "{lines}");
+        }
+    }
+
+    #[test]
     fn an_app_needs_neither_web_processes_nor_a_domain() {
         let manifest = parse_manifest("name = 'a'\n[cron.c]\ncommand = 'c'\nschedule = '@daily'");
         let manifest = manifest.unwrap();
@@ -268,6 +302,7 @@ mod tests {
         let cron = "[cron.c]\ncommand = 'c'\n";
         for (lines, cause) in [
             ("memory = '1MB'".to_owned(), "at least"),
+            ("[release]\npage = 'a b'".to_owned(), "expected a path"),
             ("cpu = nan".to_owned(), "number of CPUs"),
             ("processes = 0".to_owned(), "from 1"),
             ("port = 0".to_owned(), "from 1"),

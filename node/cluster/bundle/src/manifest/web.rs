@@ -278,7 +278,7 @@ fn document_root(path: &str) -> Result<String, String> {
 }
 
 /// An absolute path with an optional query, as it goes into a request line.
-fn health_path(path: &str) -> Result<String, String> {
+pub(super) fn health_path(path: &str) -> Result<String, String> {
     let visible = path.bytes().all(|b| b.is_ascii_graphic() && b != b'#');
     if path.starts_with('/') && visible && path.len() <= MAX_HEALTH_BYTES {
         return Ok(path.to_owned());

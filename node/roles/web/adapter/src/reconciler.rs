@@ -106,6 +106,7 @@ impl Reconciler {
                 // A broken home page stops a deploy, but never a restart or a rollback.
                 checks_home_page: app.current < Some(record.release)
                     && release.manifest.release.as_ref().is_some_and(|it| it.check == Some(true)),
+                is_first_release: app.current.is_none(),
                 process: record.process.clone(),
                 env,
                 drain: record.drain,
@@ -155,6 +156,7 @@ impl Reconciler {
                 },
                 manifest: release.manifest.clone(),
                 checks_home_page: false,
+                is_first_release: false,
                 process: None,
                 env,
                 drain: run.is_canceled,

@@ -7,6 +7,7 @@ use rung_bundle::Manifest;
 use super::{Finding, read_start};
 use crate::home_page::local_path;
 
+const MAX_ANCHORS: usize = 200;
 const SOURCE_SUFFIXES: [&str; 4] = [".jsx", ".ts", ".tsx", ".vue"];
 
 pub(super) fn finding(folder: &Path, manifest: &Manifest) -> Option<Finding> {
@@ -53,6 +54,19 @@ pub fn page_assets(html: &str, host: &str, path: &str) -> Vec<String> {
         }
     }
     assets
+}
+
+/// The distinct local targets of the first links of the page at `path`.
+pub fn page_links(html: &str, host: &str, path: &str) -> Vec<String> {
+    let markup = html.split("-->").filter_map(|it| it.split("<!--").next());
+    let tags = markup.flat_map(|it| it.split('<')).filter_map(|it| Some(it.split_once('>')?.0));
+    let mut links = Vec::new();
+    for tag in tags.filter(|it| it.split_whitespace().next() == Some("a")).take(MAX_ANCHORS) {
+        let link = attribute(tag, "href").and_then(|url| local_path(host, path, url));
+        let new = link.filter(|it| !links.contains(it));
+        links.extend(new);
+    }
+    links
 }
 
 fn attribute<'a>(tag: &'a str, name: &str) -> Option<&'a str> {

@@ -86,7 +86,8 @@ impl Instance {
             family: Arc::clone(&self.running.as_ref()?.family),
             address: self.address(),
             is_serving,
-            home_page: self.spec.checks_home_page && self.lifecycle.fails_fast(),
+            home_page: (self.spec.checks_home_page && self.lifecycle.fails_fast())
+                .then(|| self.layer_dirs.clone()),
             listeners: Arc::clone(&self.listeners),
             inspect: !is_serving || self.has_forbidden_listener || is_due,
             private_dir: self.shared.private_dir(self.spec.id),

@@ -15,7 +15,7 @@ use crate::bind_hook::HookError;
 use crate::family::Family;
 use crate::gate::Gate;
 use crate::health_h2c::{self, Probe};
-use crate::home_page::{self, HomePageError};
+use crate::home_page::{HomePageError, Visitor};
 use crate::lifecycle::Event;
 use crate::procfs::ListenerError;
 use crate::{disk, health, procfs};
@@ -29,8 +29,8 @@ pub(super) enum CheckError {
     Http2(#[from] health_h2c::Unhealthy),
     #[error("{0}")]
     Listener(ListenerError),
-    #[error("{0}; fix the app, or name another path in `[web] health`")]
-    HomePage(#[from] HomePageError),
+    #[error("{0}; fix the app, or {1}")]
+    HomePage(HomePageError, &'static str),
     /// It is filling the disk, and is killed at once.
     #[error("{0}")]
     DiskUsage(String),
@@ -53,7 +53,7 @@ impl CheckError {
             Self::Listener(problem @ ListenerError::Elsewhere { .. }) => {
                 Event::WrongAddress(explain(problem))
             }
-            Self::HomePage(error) if !matches!(error, HomePageError::NoResponse(_)) => {
+            Self::HomePage(error, _) if !matches!(error, HomePageError::NoResponse(_)) => {
                 Event::WrongAddress(self.to_string())
             }
             _ => Event::Checked(Err(self.to_string())),
@@ -68,8 +68,8 @@ pub(super) struct Check {
     /// `None` for a worker.
     pub address: Option<SocketAddr>,
     pub is_serving: bool,
-    /// Whether to request the home page too.
-    pub home_page: bool,
+    /// The release's layers, if the home page is requested too.
+    pub home_page: Option<Vec<PathBuf>>,
     /// Whether to inspect its listeners and its disk usage too.
     pub inspect: bool,
     pub listeners: Arc<Listeners>,
@@ -92,8 +92,10 @@ impl Check {
         let public = web.allow_public_listen;
         let own_sockets = move || procfs::socket_inodes(&family.processes());
         let health = check_health(address, &spec.manifest).await;
-        if health.is_ok() && self.home_page {
-            check_home_page(address, &spec.manifest).await?;
+        if health.is_ok()
+            && let Some(layers) = &self.home_page
+        {
+            check_home_page(address, &spec, layers).await?;
         }
         match health {
             Ok(()) if self.inspect => {
@@ -129,11 +131,28 @@ async fn check_health(address: SocketAddr, manifest: &Manifest) -> Result<(), Ch
     Ok(Box::pin(health_h2c::check(address, host, probe)).await?)
 }
 
-async fn check_home_page(address: SocketAddr, manifest: &Manifest) -> Result<(), CheckError> {
-    if manifest.web.health.is_some() || manifest.web.is_h2c() || manifest.domain.is_empty() {
+async fn check_home_page(
+    address: SocketAddr,
+    spec: &InstanceSpec,
+    layers: &[PathBuf],
+) -> Result<(), CheckError> {
+    let manifest: &Manifest = &spec.manifest;
+    let is_named = manifest.checked_page().is_some();
+    if manifest.web.health.is_some() && !is_named
+        || manifest.web.is_h2c()
+        || manifest.domain.is_empty()
+    {
         return Ok(());
     }
-    Ok(home_page::check(address, manifest).await?)
+    let advice = if is_named {
+        "change or remove `[release] page`"
+    } else {
+        "name another path in `[web] health`"
+    };
+    let visitor = Visitor { address, manifest, layers };
+    Box::pin(visitor.check(spec.is_first_release))
+        .await
+        .map_err(|error| CheckError::HomePage(error, advice))
 }
 
 /// Waits for the first process to exit, and describes how it did.

@@ -23,6 +23,8 @@ pub struct InstanceSpec {
     pub manifest: Manifest,
     /// Whether `GET /` must return no server error before the instance first serves.
     pub checks_home_page: bool,
+    /// The app has never served, so following its links endangers no data of its users.
+    pub is_first_release: bool,
     /// The name of the worker; `None` for a web process.
     pub process: Option<String>,
     /// The app's variables and secrets. They override those in the manifest.

@@ -130,6 +130,7 @@ impl Bench {
             volume: None,
             manifest: parse_manifest(manifest).unwrap(),
             checks_home_page: false,
+            is_first_release: false,
             process: None,
             env: BTreeMap::from([("SECRET".into(), "s3cret".into())]),
             drain: false,

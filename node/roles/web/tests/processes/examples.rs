@@ -22,6 +22,7 @@ fn deploy(bench: &Bench, id: u64, folder: &Path) -> InstanceSpec {
         volume: None,
         manifest: packed.manifest,
         checks_home_page: false,
+        is_first_release: false,
         process: None,
         env: Default::default(),
         drain: false,

@@ -1,4 +1,5 @@
-//! Infers a Python version from pinned dependencies, whose metadata rarely has an upper bound.
+//! Infers a Python version from pinned dependencies, whose metadata rarely has an upper bound, and
+//! recognizes requirements that only their author's machine can satisfy.
 
 use crate::build::version::{Wanted, matches};
 
@@ -43,7 +44,46 @@ const LIMITS: &[(&str, &str, &str)] = &[
     ("greenlet", "<1.1.3", "<3.11"),
     ("pydantic", "<1.9.1", "<3.11"),
     ("pyyaml", "5.4", "<3.10"),
+    ("backports-zoneinfo", "<1", "<3.9"),
+    ("typed-ast", "<1.4.1", "<3.8"),
+    ("typed-ast", "<1.5", "<3.10"),
+    ("cffi", "<1.14.3", "<3.9"),
+    ("lxml", "<4.6.3", "<3.9"),
+    ("lxml", "<4.9.1", "<3.11"),
+    ("scipy", "<1.7.2", "<3.9"),
+    ("scipy", "<1.9.2", "<3.11"),
+    ("matplotlib", "<3.5", "<3.9"),
+    ("gevent", "<21.8", "<3.9"),
+    ("eventlet", "<0.33", "<3.10"),
+    ("dnspython", "<2", "<3.10"),
+    ("python-dateutil", "<2.7", "<3.10"),
+    ("wrapt", "<1.14", "<3.11"),
 ];
+
+/// `pip freeze` lists these on Windows, macOS, Ubuntu or Anaconda, or they are part of Python.
+/// PyPI has no release of them for Linux.
+const UNINSTALLABLE: &str = "pkg-resources pywin32 pypiwin32 pywinpty twisted-iocpsupport \
+    windows-curses python-magic-bin pyobjc pyobjc-core apturl command-not-found cupshelpers \
+    language-selector python-apt ubuntu-advantage-tools ubuntu-drivers-common ubuntu-pro-client \
+    ufw unattended-upgrades cloud-init anaconda-navigator conda-build navigator-updater \
+    sqlite3 os sys json re random math time smtplib tkinter";
+
+/// A line of a requirements file as it applies on a node, if it does.
+pub(super) fn portable(line: &str) -> Option<&str> {
+    let name = super::normalize(line);
+    if line.contains([';', '\\']) {
+        return Some(line);
+    } else if let Some((package, path)) = line.split_once(" @ file:///") {
+        // In a conda environment, `pip freeze` prints the directory of the package's build.
+        if path.trim_end().ends_with("/work")
+            || path.contains("/work/") && path.contains('_') && !path.contains('$')
+        {
+            return portable(package);
+        }
+    }
+    let is_foreign = UNINSTALLABLE.split(' ').any(|it| it == name) || name.starts_with("pyobjc-");
+    (!is_foreign || line.contains('/')).then_some(line)
+}
 
 /// Adds the preferences that follow from the `name==version` lines of `requirements`.
 pub(super) fn infer(wanted: &mut Wanted, requirements: &str) {

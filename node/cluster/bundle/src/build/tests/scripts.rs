@@ -17,10 +17,10 @@ use crate::layer::{self, DEPENDENCY_DIRS, Part, RUNTIME_DIR};
 /// Writes a wheel. It is also a build backend that installs `src` as an editable package.
 const WHEEL: &str = r#"
 import os, zipfile
-def write(directory, name, version, files):
+def write(directory, name, version, files, more=""):
     wheel = f"{name}-{version}-py3-none-any.whl"
     info = f"{name}-{version}.dist-info/"
-    files[info + "METADATA"] = f"Metadata-Version: 2.1\nName: {name}\nVersion: {version}\n"
+    files[info + "METADATA"] = f"Metadata-Version: 2.1\nName: {name}\nVersion: {version}\n{more}"
     files[info + "WHEEL"] = "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n"
     files[info + "RECORD"] = ""
     with zipfile.ZipFile(os.path.join(directory, wheel), "w") as archive:
@@ -142,6 +142,22 @@ fn pip_reinstalls_only_when_a_requirements_file_changes() {
 }
 
 #[test]
+fn conflicting_pins_are_a_warning_and_undeclared_packages_change_no_version() {
+    let Some(builder) = Builder::with(&["python3"]) else { return };
+    let wheels = "for n in 1, 2:\n write('../wheels', 'lib', n, {'lib.py': f'N = {n}'})\n \
+        write('../wheels', 'top', n, {'top.py': f'N = {n}'}, f'Requires-Dist: lib=={n}')";
+    builder.run(&format!("python3 - <<'END'\n{WHEEL}\n{wheels}\nEND")).unwrap();
+    let output = builder.build(&[("requirements.txt", "lib==1\ntop==2")], &[]).unwrap();
+    assert!(output.contains("warning: the versions in requirements.txt conflict"), "{output}");
+    builder.prints("python -c 'import lib, top; print(lib.N == top.N)'", "True");
+    builder
+        .build(&[("requirements.txt", "lib==1"), ("rung-requirements.txt", "top")], &[])
+        .unwrap();
+    builder.prints("python -c 'import lib, top; print(lib.N, top.N)'", "1 1");
+    builder.build(&[("requirements.txt", "lib==3")], &[]).unwrap_err();
+}
+
+#[test]
 fn a_python_package_follows_its_source_without_a_reinstall() {
     let Some(builder) = Builder::with(&["python3"]) else { return };
     let pyproject = "[project]\nname = 'shop'\nversion = '1'\nrequires-python = '>=3.8'\n\
@@ -171,10 +187,19 @@ fn npm_reuses_packages_but_runs_the_scripts_of_the_app() {
     builder.prints("cat out", "1lib");
     builder.rebuild(&app, &[("input", "2")]);
     builder.prints("cat out", "2lib");
+    builder.rebuild(
+        &app,
+        &[("rung.toml", "[build]\nbefore = 'printf 3 >input'\nafter = 'mv out moved'")],
+    );
+    builder.prints("cat moved", "3lib");
 
     let stale = [("package-lock.json", r#"{"lockfileVersion": 3, "packages": {}}"#)];
-    let output = builder.build(&app, &stale).unwrap_err();
-    assert!(output.contains("in sync") && output.contains("with npm\" failed"), "{output}");
+    let output = builder.build(&app, &stale).unwrap();
+    assert!(output.contains("warning: the lock file does not match"), "{output}");
+    builder.prints("cat out", "1lib");
+    let failing = package.replace("cp input copied", "false");
+    let output = builder.build(&app, &[("package.json", &failing)]).unwrap_err();
+    assert!(output.contains("with npm\" failed"), "{output}");
     fs::write(builder.app.join("node_modules/.partial"), "").unwrap();
     builder.build(&app, &[]).unwrap();
     assert!(!builder.app.join("node_modules/.partial").exists());
