@@ -86,6 +86,7 @@ mod shards;
 mod shared_directories;
 mod sql_clients;
 mod start_errors;
+mod taken_ports;
 mod telemetry;
 mod traces;
 mod under_load;

@@ -101,11 +101,12 @@ fn a_directory_in_use_a_taken_port_and_newer_data_are_refused_and_left_alone() {
 
     cluster.make_token(5);
     let ip = cluster.ip("n2");
+    let owner = format!("(PID {})", std::process::id());
     let mesh = UdpSocket::bind((ip, 7400)).unwrap();
-    expect_code(refused(&cluster, 2, &[]), 1, "port-taken");
+    expect_code(refused(&cluster, 2, &[]).saying(&owner), 1, "port-taken");
     drop(mesh);
     let admin = TcpListener::bind((ip, 7401)).unwrap();
-    expect_code(refused(&cluster, 2, &[]), 1, "port-taken");
+    expect_code(refused(&cluster, 2, &[]).saying(&owner), 1, "port-taken");
     drop(admin);
     cluster.join(2);
     // The attempts before have made n2 known to n1, so n2 itself is asked.
