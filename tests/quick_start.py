@@ -123,8 +123,10 @@ class Pages(unittest.TestCase):
 
     def init_django_project(self, command):
         """Runs `ctl init` in a new project, and makes its build work offline."""
-        project, wheels = self.folder / "shop", self.folder / "wheels"
-        shutil.copytree(CLIENTS / "wheels", wheels)
+        # With root, the sandbox hides /tmp from the build.
+        parent = "/var/cache" if os.access("/var/cache", os.W_OK) else None
+        project, wheels = self.folder / "shop", self.enterContext(tempfile.TemporaryDirectory(dir=parent))
+        shutil.copytree(CLIENTS / "wheels", wheels, dirs_exist_ok=True)
         self.terminal.run(f"{CLIENTS}/python/bin/python -m django startproject shop && cd shop")
         (project / "requirements.txt").write_text("Django\ngunicorn\npsycopg[binary]")
         (project / ".env").write_text("SECRET_KEY=only-for-tests\n")

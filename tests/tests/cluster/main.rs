@@ -80,6 +80,7 @@ mod rotation;
 mod routes;
 mod runs;
 mod s3_clients;
+mod sandbox;
 mod services;
 mod shard_restore;
 mod shards;

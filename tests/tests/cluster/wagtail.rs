@@ -107,7 +107,9 @@ fn a_site_is_deployed_and_its_editors_go_on_when_the_primary_dies() {
         return skip("Wagtail is not installed; scripts/test.sh does it");
     }
     let mut cluster = Cluster::builder().nodes(3).start();
-    let (folder, wheels) = (cluster.dir().join("wagtail"), tempfile::tempdir().unwrap());
+    // With root, the sandbox hides /tmp from the build.
+    let wheels = tempfile::tempdir_in("/var/cache").or_else(|_| tempfile::tempdir()).unwrap();
+    let folder = cluster.dir().join("wagtail");
     make_site(&folder, wheels.path(), &cluster.program("ctl"));
     deploy(&cluster, &folder).saying("Applying wagtailcore.0001");
     let create = "DJANGO_SUPERUSER_PASSWORD='correct horse' python manage.py createsuperuser \

@@ -155,6 +155,7 @@ impl Config {
         if self.web.is_some() || self.is_static_site() {
             sections[0] += &format!("\ndomain = {}", string(&self.domain));
         }
+        sections[0] += "\nsandbox = true";
         let build = "# Installs dependencies and builds on a node.\n[build]";
         match &self.build {
             Build::None => {}

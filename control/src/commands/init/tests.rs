@@ -43,6 +43,7 @@ fn a_new_wagtail_site_gets_production_settings_and_a_volume() {
         (".env", ""),
     ]);
     assert_eq!((manifest.name.as_str(), manifest.domain.as_str()), ("my-shop", "my-shop.test"));
+    assert!(manifest.is_sandboxed());
     assert_eq!(manifest.web.command, "gunicorn site.wsgi --bind $HOST:$PORT");
     assert_eq!(manifest.release.unwrap().command, "python manage.py migrate --noinput");
     assert_eq!(manifest.env["DJANGO_SETTINGS_MODULE"], "rung_settings");

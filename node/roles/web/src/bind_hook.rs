@@ -3,13 +3,11 @@
 //! Many apps listen on `0.0.0.0` or on a fixed port. A BPF program on the instance's cgroup
 //! rewrites the address in `bind`, so they run unchanged and are reachable only through Rung.
 
-mod bpf;
-
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 
-use bpf::{Field, Hook, Rule};
+use crate::bpf::{self, Field, Hook, Rule};
 
 /// Offsets in the kernel's `struct bpf_sock_addr`.
 const USER_IP4: i16 = 4;
@@ -47,8 +45,8 @@ pub(crate) fn attach(
         localhosts: &[Ipv6Addr::LOCALHOST.into(), localhost.to_ipv6_mapped().into()],
     };
     rung_sched::blocking(|| {
-        bpf::attach(cgroup, Hook::Bind4, &v4.rules(target.port(), fixed_port))?;
-        Ok(bpf::attach(cgroup, Hook::Bind6, &v6.rules(target.port(), fixed_port))?)
+        bpf::attach(cgroup, Hook::Bind4, &bpf::compile(&v4.rules(target.port(), fixed_port)))?;
+        Ok(bpf::attach(cgroup, Hook::Bind6, &bpf::compile(&v6.rules(target.port(), fixed_port)))?)
     })
 }
 

@@ -21,6 +21,7 @@ use crate::directories::{self, MountSpec};
 use crate::hostname::Hostname;
 use crate::image_root::{self, Identity};
 use crate::program::{self, Program};
+use crate::sandbox::Isolation;
 use crate::view::{self, View};
 use crate::{descriptors, terminal, user_namespace};
 
@@ -55,6 +56,9 @@ pub(crate) struct ExecSpec {
     /// A host name of its own; only with a view.
     #[serde(default)]
     pub hostname: Option<Hostname>,
+    /// Applies only with a view.
+    #[serde(default)]
+    pub isolation: Isolation,
     /// The control groups to move into.
     #[serde(default)]
     pub groups: Groups,
@@ -160,6 +164,7 @@ fn enter_surroundings(spec: &ExecSpec) -> Result<(), String> {
     if let Some(Err(error)) = spec.hostname.as_ref().map(Hostname::apply) {
         eprintln!("rung: this worker keeps the machine's host name: {error}");
     }
+    spec.isolation.enter(view).map_err(|error| error.to_string())?;
     let identity = view.image.then(|| image_root::enter(&view.user_name, user));
     let identity = identity.transpose().map_err(|error| error.to_string())?;
     if view.user_namespace {

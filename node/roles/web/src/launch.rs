@@ -161,6 +161,16 @@ impl Launch {
         // Held until the process is recorded, so that a freeze cannot miss it.
         let volume = crate::volume::attach(self, user).await.map_err(|error| error.to_string())?;
         let (volume, _barrier) = volume.unzip();
+        let groups = self.make_groups(process.port).await;
+        let isolation = shared.sandbox.prepare(spec, user, &groups).map_err(|error| {
+            groups.remove();
+            error.to_string()
+        })?;
+        // A node that joined after the deploy was not part of its warning.
+        let is_reported = spec.manifest.is_sandboxed() && spec.run.is_none();
+        if let Some(error) = shared.sandbox.error().filter(|_| is_reported) {
+            self.note(format!("the sandbox is not enforced: {error}")).await;
+        }
         let exec = ExecSpec {
             parent: std::process::id(),
             user,
@@ -169,7 +179,8 @@ impl Launch {
             mounts,
             volume,
             hostname,
-            groups: self.make_groups(process.port).await,
+            isolation,
+            groups,
             below_node: rung_sched::is_prioritized(),
             command: process.command,
             program: process.program,
@@ -204,6 +215,12 @@ impl Launch {
         let web = &self.spec.manifest.web;
         if let Some(port) = port.filter(|_| !web.allow_public_listen) {
             groups.redirect_listeners(SocketAddr::new(self.shared.config.host, port), web.port);
+        } else if port.is_none()
+            && self.spec.worker().is_some()
+            && self.spec.manifest.is_sandboxed()
+        {
+            // Apps on other machines could reach a wildcard address.
+            groups.redirect_listeners(SocketAddr::new(self.shared.config.host, 0), None);
         }
         for warning in groups.unenforced() {
             self.note(warning).await;

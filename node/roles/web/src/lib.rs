@@ -7,10 +7,10 @@
 //!
 //! It does *not* decide what runs where: that is [`WebRole::reconcile`]'s
 //! argument, from committed state. It does not understand HTTP beyond its own
-//! health checks, and it is no sandbox: an app is kept from the node's files and
-//! from other apps' by its user, not by namespaces.
+//! health checks.
 
 mod bind_hook;
+mod bpf;
 mod cause;
 mod cgroups;
 mod check;
@@ -44,6 +44,7 @@ pub mod relay;
 mod releases;
 mod role;
 mod run;
+mod sandbox;
 mod shell_words;
 mod terminal;
 mod unsaved;

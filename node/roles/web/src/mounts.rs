@@ -33,6 +33,29 @@ pub(crate) fn set_private_hostname(name: &str) -> io::Result<()> {
     Ok(rustix::system::sethostname(name.as_bytes())?)
 }
 
+/// Gives the calling thread its own System V IPC objects and POSIX message queues.
+///
+/// # Errors
+/// The system call's; `EPERM` without the capability.
+pub(crate) fn leave_shared_ipc() -> io::Result<()> {
+    // SAFETY: NEWIPC separates only the names of these objects, and no descriptors or memory.
+    Ok(unsafe { rustix::thread::unshare_unsafe(UnshareFlags::NEWIPC) }?)
+}
+
+/// Covers `/proc` with one in which each user sees only its own processes.
+///
+/// # Errors
+/// The system call's. Before Linux 5.8, all mounts of `/proc` share their options.
+pub(crate) fn hide_processes() -> io::Result<()> {
+    // Some older kernels ignore the option instead of rejecting it.
+    mount_new("proc", Path::new("/proc"), "hidepid=invisible")?;
+    let mounts = std::fs::read("/proc/thread-self/mounts")?;
+    match String::from_utf8_lossy(&mounts).contains("hidepid=invisible") {
+        true => Ok(()),
+        false => Err(io::ErrorKind::Unsupported.into()),
+    }
+}
+
 /// Shows the file or directory `from` at `to` as well.
 ///
 /// # Errors
@@ -96,9 +119,22 @@ pub(crate) fn mount_devpts(to: &Path) -> io::Result<()> {
 /// # Errors
 /// The system call's.
 pub(crate) fn make_read_only(path: &Path) -> io::Result<()> {
+    if set_read_only(path, true).is_ok() {
+        return Ok(());
+    }
+    // A user namespace may not clear any of these.
+    let flags = libc::MS_RDONLY | libc::MS_NOSUID | libc::MS_NODEV | libc::MS_NOEXEC;
+    mount(None, path, None, libc::MS_REMOUNT | libc::MS_BIND | flags, "")
+}
+
+/// Makes a mount and those below it read-only or writable.
+///
+/// # Errors
+/// The system call's; `ENOSYS` before Linux 5.12.
+pub(crate) fn set_read_only(path: &Path, is_read_only: bool) -> io::Result<()> {
     let name = CString::new(path.as_os_str().as_bytes())?;
-    // `struct mount_attr`, with MOUNT_ATTR_RDONLY in `attr_set`.
-    let attributes: [u64; 4] = [1, 0, 0, 0];
+    // `struct mount_attr`, with MOUNT_ATTR_RDONLY in `attr_set` or `attr_clr`.
+    let attributes: [u64; 4] = if is_read_only { [1, 0, 0, 0] } else { [0, 1, 0, 0] };
     // SAFETY: both pointers outlive the call, the name ends with a NUL, and the size is that of
     // the attributes, which the kernel only reads.
     let result = unsafe {
@@ -111,12 +147,7 @@ pub(crate) fn make_read_only(path: &Path) -> io::Result<()> {
             size_of_val(&attributes),
         )
     };
-    if result == 0 {
-        return Ok(());
-    }
-    // A user namespace may not clear any of these.
-    let flags = libc::MS_RDONLY | libc::MS_NOSUID | libc::MS_NODEV | libc::MS_NOEXEC;
-    mount(None, path, None, libc::MS_REMOUNT | libc::MS_BIND | flags, "")
+    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
 /// Makes the mount at `root` the root and the current directory, and unmounts the old root.

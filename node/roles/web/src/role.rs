@@ -32,6 +32,7 @@ use crate::process::{self, SessionFile, Spawner};
 use crate::relay::{self, RelayCounters};
 use crate::releases::Releases;
 use crate::run::{self, Builder, Runs};
+use crate::sandbox::Support;
 use crate::unsaved::{self, UnsavedScan};
 use crate::users::{UserPolicy, Users};
 use crate::view::Means;
@@ -97,6 +98,7 @@ pub(crate) struct Shared {
     pub sessions: SessionFile,
     pub spawner: Spawner,
     pub cgroups: Cgroups,
+    pub sandbox: Support,
     pub directories: Directories,
     pub volumes: crate::volume::Barriers,
     /// How apps see their folders.
@@ -223,6 +225,8 @@ impl WebRole {
             opening.await.map_err(io::Error::other).map_err(web_error("cannot open", &dir))?;
         let Opened { config, releases, users, sessions, means } = opened?;
         let spawner = Spawner::start().map_err(web_error("cannot start processes for", &dir))?;
+        let cgroups = Cgroups::open();
+        let sandbox = rung_sched::blocking(|| Support::probe(config.user, means, &cgroups));
         let shared = Shared {
             ports: Arc::new(Mutex::new(Ports::new(config.port_range.clone(), config.node.0))),
             logs: Logs::new(config.data_dir.join("logs")),
@@ -235,7 +239,8 @@ impl WebRole {
             users,
             sessions,
             spawner,
-            cgroups: Cgroups::open(),
+            cgroups,
+            sandbox,
             means,
             counters: Counters::default(),
             captures: TaskSet::new(),

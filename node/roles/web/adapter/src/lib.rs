@@ -7,6 +7,7 @@ mod metrics;
 mod platform;
 mod reconciler;
 mod releases;
+mod service_filters;
 mod status;
 mod unsaved;
 mod volumes;
@@ -235,7 +236,11 @@ impl WebRole {
         host.soft.update(|mine| {
             mine.platform.clone_from(&platform);
             mine.apps_share_user = apps_share_user;
+            mine.sandbox_error = web.sandbox_error();
         });
+        if web.isolates_ports() {
+            host.guard_service_listeners(rung_web::WebRole::exclude_apps);
+        }
         let volumes = volumes::Volumes::start(host, &web, backups)?;
         let role = Arc::new(Self { host: Arc::clone(host), web, platform, volumes });
         let here = Arc::clone(&role);

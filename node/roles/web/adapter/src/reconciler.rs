@@ -13,6 +13,7 @@ use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 use rung_web::{BuildContext, InstanceSpec, RunSpec};
 
 use crate::WebRole;
+use crate::service_filters::ServiceFilters;
 
 /// How soon missing variables are requested again.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -25,13 +26,18 @@ enum ReconcilerMessage {
 struct Reconciler {
     role: Arc<WebRole>,
     retry: Timer,
+    filters: ServiceFilters,
 }
 
 pub fn spec(role: Arc<WebRole>) -> ChildSpec {
     ChildSpec::actor("web", move |cx| {
         cx.watch(role.host.control.watch_state(), || ReconcilerMessage::Reconcile);
         cx.notify(ReconcilerMessage::Reconcile);
-        Reconciler { role: Arc::clone(&role), retry: cx.timer(|| ReconcilerMessage::Reconcile) }
+        Reconciler {
+            role: Arc::clone(&role),
+            filters: ServiceFilters::default(),
+            retry: cx.timer(|| ReconcilerMessage::Reconcile),
+        }
     })
 }
 
@@ -50,6 +56,9 @@ impl Actor for Reconciler {
         specs.extend(self.runs(&state).await);
         if state.index > 0 {
             self.role.web.retain(retained(&state, &self.role.platform));
+        }
+        if !self.filters.update(&self.role, &state, &specs).await {
+            self.retry.set(RETRY_DELAY);
         }
         self.role.web.reconcile(specs);
         // Only now: the leader counts a drained instance as gone if the node has applied the
@@ -107,6 +116,7 @@ impl Reconciler {
                 checks_home_page: app.current < Some(record.release)
                     && release.manifest.release.as_ref().is_some_and(|it| it.check == Some(true)),
                 is_first_release: app.current.is_none(),
+                requires_sandbox: state.requires_sandbox(&record.app),
                 process: record.process.clone(),
                 env,
                 drain: record.drain,
@@ -157,6 +167,7 @@ impl Reconciler {
                 manifest: release.manifest.clone(),
                 checks_home_page: false,
                 is_first_release: false,
+                requires_sandbox: state.requires_sandbox(&run.app),
                 process: None,
                 env,
                 drain: run.is_canceled,

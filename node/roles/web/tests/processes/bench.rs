@@ -131,6 +131,7 @@ impl Bench {
             manifest: parse_manifest(manifest).unwrap(),
             checks_home_page: false,
             is_first_release: false,
+            requires_sandbox: false,
             process: None,
             env: BTreeMap::from([("SECRET".into(), "s3cret".into())]),
             drain: false,

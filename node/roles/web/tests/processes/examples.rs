@@ -23,6 +23,7 @@ fn deploy(bench: &Bench, id: u64, folder: &Path) -> InstanceSpec {
         manifest: packed.manifest,
         checks_home_page: false,
         is_first_release: false,
+        requires_sandbox: false,
         process: None,
         env: Default::default(),
         drain: false,

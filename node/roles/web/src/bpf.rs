@@ -1,45 +1,51 @@
-//! Compiles rules into a BPF program for `bind`, and attaches it to a cgroup with `bpf(2)`.
+//! Assembles BPF programs, and attaches them to cgroups and sockets.
 #![allow(unsafe_code)]
 
 use std::fs::File;
 use std::io;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::path::Path;
 
 // From `linux/bpf.h`.
 const BPF_PROG_LOAD: libc::c_long = 5;
 const BPF_PROG_ATTACH: libc::c_long = 8;
+const BPF_PROG_TYPE_SOCKET_FILTER: u32 = 1;
+const BPF_PROG_TYPE_CGROUP_SKB: u32 = 8;
 const BPF_PROG_TYPE_CGROUP_SOCK_ADDR: u32 = 18;
 const BPF_F_ALLOW_MULTI: u32 = 2;
 
 // Opcodes. All operands have 32 bits.
-const LOAD: u8 = 0x61;
+pub(crate) const LOAD: u8 = 0x61;
 const STORE: u8 = 0x63;
 const MOVE_CONSTANT: u8 = 0xb4;
-const JUMP_UNLESS_CONSTANT: u8 = 0x56;
+pub(crate) const AND_CONSTANT: u8 = 0x54;
+pub(crate) const JUMP_IF_CONSTANT: u8 = 0x16;
+pub(crate) const JUMP_UNLESS_CONSTANT: u8 = 0x56;
 const EXIT: u8 = 0x95;
 
 // Registers.
 const RESULT: u8 = 0;
-const CONTEXT: u8 = 1;
-const SCRATCH: u8 = 2;
+pub(crate) const CONTEXT: u8 = 1;
+pub(crate) const SCRATCH: u8 = 2;
 
 /// `enum bpf_attach_type`.
 #[derive(Clone, Copy)]
-pub(super) enum Hook {
+pub(crate) enum Hook {
+    Ingress = 0,
+    Egress = 1,
     Bind4 = 8,
     Bind6 = 9,
 }
 
 /// A 32-bit field of the program's context, and a value.
 #[derive(Clone, Copy)]
-pub(super) struct Field {
+pub(crate) struct Field {
     pub offset: i16,
     pub value: u32,
 }
 
 /// If all fields in `when` match, those in `set` are written, and later rules are skipped.
-pub(super) struct Rule {
+pub(crate) struct Rule {
     pub when: Vec<Field>,
     pub set: Vec<Field>,
 }
@@ -47,7 +53,7 @@ pub(super) struct Rule {
 /// `struct bpf_insn`.
 #[repr(C)]
 #[derive(Clone, Copy)]
-struct Instruction {
+pub(crate) struct Instruction {
     opcode: u8,
     registers: u8,
     offset: i16,
@@ -55,7 +61,7 @@ struct Instruction {
 }
 
 impl Instruction {
-    const fn new(opcode: u8, target: u8, source: u8, offset: i16, constant: u32) -> Self {
+    pub const fn new(opcode: u8, target: u8, source: u8, offset: i16, constant: u32) -> Self {
         let registers = match cfg!(target_endian = "little") {
             true => source << 4 | target,
             false => target << 4 | source,
@@ -64,11 +70,14 @@ impl Instruction {
     }
 }
 
-/// Returns 1, which lets the `bind` proceed.
-const ALLOW: [Instruction; 2] =
-    [Instruction::new(MOVE_CONSTANT, RESULT, 0, 0, 1), Instruction::new(EXIT, 0, 0, 0, 0)];
+pub(crate) const fn exit_with(result: u32) -> [Instruction; 2] {
+    [Instruction::new(MOVE_CONSTANT, RESULT, 0, 0, result), Instruction::new(EXIT, 0, 0, 0, 0)]
+}
 
-fn compile(rules: &[Rule]) -> Vec<Instruction> {
+/// Lets the `bind` or the packet proceed.
+const ALLOW: [Instruction; 2] = exit_with(1);
+
+pub(crate) fn compile(rules: &[Rule]) -> Vec<Instruction> {
     let mut program = Vec::new();
     for Rule { when, set } in rules {
         let next_rule = program.len() + 2 * (when.len() + set.len()) + ALLOW.len();
@@ -115,8 +124,12 @@ struct AttachAttributes {
     flags: u32,
 }
 
-pub(super) fn attach(cgroup: &Path, hook: Hook, rules: &[Rule]) -> io::Result<()> {
-    let (cgroup, program) = (File::open(cgroup)?, load(hook, &compile(rules))?);
+pub(crate) fn attach(cgroup: &Path, hook: Hook, program: &[Instruction]) -> io::Result<()> {
+    let program_type = match hook {
+        Hook::Ingress | Hook::Egress => BPF_PROG_TYPE_CGROUP_SKB,
+        Hook::Bind4 | Hook::Bind6 => BPF_PROG_TYPE_CGROUP_SOCK_ADDR,
+    };
+    let (cgroup, program) = (File::open(cgroup)?, load(program_type, hook as u32, program)?);
     let attributes = AttachAttributes {
         cgroup: cgroup.as_raw_fd(),
         program: program.as_raw_fd(),
@@ -127,15 +140,37 @@ pub(super) fn attach(cgroup: &Path, hook: Hook, rules: &[Rule]) -> io::Result<()
     unsafe { bpf(BPF_PROG_ATTACH, &attributes) }.map(drop)
 }
 
-fn load(hook: Hook, program: &[Instruction]) -> io::Result<OwnedFd> {
+/// Replaces the filter of a socket. The connections that a listener accepts inherit it.
+pub(crate) fn filter_socket(socket: BorrowedFd<'_>, program: &[Instruction]) -> io::Result<()> {
+    let program = load(BPF_PROG_TYPE_SOCKET_FILTER, 0, program)?;
+    let descriptor = program.as_raw_fd();
+    let (value, size) = (std::ptr::from_ref(&descriptor), size_of::<RawFd>() as libc::socklen_t);
+    // SAFETY: the value has the given size and outlives the call, which only reads it.
+    let result = unsafe {
+        libc::setsockopt(
+            socket.as_raw_fd(),
+            libc::SOL_SOCKET,
+            libc::SO_ATTACH_BPF,
+            value.cast(),
+            size,
+        )
+    };
+    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
+fn load(
+    program_type: u32,
+    expected_attach_type: u32,
+    program: &[Instruction],
+) -> io::Result<OwnedFd> {
     let attributes = LoadAttributes {
-        program_type: BPF_PROG_TYPE_CGROUP_SOCK_ADDR,
+        program_type,
         instruction_count: u32::try_from(program.len()).map_err(io::Error::other)?,
         instructions: program.as_ptr().expose_provenance() as u64,
         // Only programs that call certain kernel functions must declare a license.
         license: c"".as_ptr().expose_provenance() as u64,
-        name: *b"rung_bind\0\0\0\0\0\0\0",
-        expected_attach_type: hook as u32,
+        name: *b"rung_apps\0\0\0\0\0\0\0",
+        expected_attach_type,
         ..LoadAttributes::default()
     };
     // SAFETY: the attributes are those of this command. The kernel only reads through their two
