@@ -1,6 +1,7 @@
 //! `rungd`: a node of Rung.
 
 mod addresses;
+mod budget;
 mod edge;
 mod options;
 mod reserve;
@@ -165,6 +166,7 @@ fn run(options: &Options, process: &Process, role_log: Arc<RoleLog>) -> Result<(
     tasks.spawn_on(rung_sched::monitor(), runtime.handle());
     let result = runtime.block_on(serve(options, process, data, role_log, recovery));
     runtime.shutdown_timeout(Duration::from_secs(1));
+    rung_cgroups::Cgroups::close();
     result
 }
 
@@ -186,6 +188,8 @@ async fn serve(
     let internal = |what: &str, error: &dyn std::fmt::Display| {
         Failure::new(Code::Internal, what).because(error)
     };
+    rung_launcher::ignore_hangup()
+        .map_err(|error| internal("cannot install the signal handlers", &error))?;
     let mut terminate = signal(SignalKind::terminate())
         .map_err(|error| internal("cannot install the signal handlers", &error))?;
     let mut interrupt = signal(SignalKind::interrupt())
@@ -248,7 +252,10 @@ async fn serve(
         _ = terminate.recv() => Ok(()),
         _ = interrupt.recv() => Ok(()),
         () = std::future::ready(()) => match is_upgrading {
-            true => Err(internal("the node could not restart", &process.restart())),
+            true => {
+                rung_cgroups::Cgroups::close();
+                Err(internal("the node could not restart", &process.restart()))
+            }
             false => Ok(()),
         },
     }
@@ -275,6 +282,7 @@ async fn start(
     }
     addresses::resolve(&mut start.settings, previous.as_ref()).await?;
     let (host, opening) = Host::start(&start, data, role_log).await?;
+    let budget = budget::start(&host);
     let upgrades = Upgrades::open(&host, process.clone()).await;
     let state = host.control.watch_state();
     host.consensus.adapt_elections(move || state.borrow().format >= ADAPTIVE_ELECTIONS_SINCE);
@@ -289,7 +297,7 @@ async fn start(
     let restore = recovery.map(|recovery| recovery.spec(&backups));
     let node = Node::open(host, opening, roles).await?;
     let history = history.spec(Arc::new(NodeBackend::new(node.clone())));
-    let actors = restore.into_iter().chain([history, upgrades.spec()]).collect();
+    let actors = restore.into_iter().chain([budget, history, upgrades.spec()]).collect();
     Ok((node, storage, upgrades, actors))
 }
 

@@ -111,7 +111,7 @@ pub struct Options {
     /// public, public_bind, port_offset, roles, cluster, round_trip, admin, metrics, cdn_disk,
     /// otlp_endpoint; under [listen]: `http = 80`, https, dns, `postgres = true`; under [db]: slow_statement,
     /// scrub_every, scrub_rate; under [limits]: data_threads, max_connections, max_streams,
-    /// buffer_memory
+    /// buffer_memory, app_memory
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
     /// Mesh address of a node in the cluster to join; an existing member uses it to reconnect

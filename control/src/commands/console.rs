@@ -134,13 +134,15 @@ fn killed_by(signal: i32) -> Exit {
 }
 
 fn exit_of(result: RunResult) -> Result<Exit, Trouble> {
+    let remedy = result.node_memory_remedy();
     let RunResult { outcome, detail, .. } = result;
     let failure = Failure::new(Code::AppFailed, format!("the command {outcome}")).because(detail);
     match outcome {
         RunOutcome::Exited { code } => Ok(Exit::Command(u8::try_from(code).unwrap_or(u8::MAX))),
         RunOutcome::Signaled { signal } => Ok(killed_by(signal)),
         RunOutcome::OutOfMemory => {
-            let failure = failure.next("raise `memory` under [run] in rung.toml, and deploy");
+            let failure = failure
+                .next(remedy.unwrap_or("raise `memory` under [run] in rung.toml, and deploy"));
             Err(Trouble { failure, exit: killed_by(SIGKILL).code() })
         }
         RunOutcome::TimedOut => {

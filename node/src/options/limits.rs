@@ -11,6 +11,7 @@ use toml::Value;
 const THREADS: RangeInclusive<u64> = 1..=256;
 const CONNECTIONS: RangeInclusive<u64> = 16..=10_000_000;
 const BUFFER_BYTES: RangeInclusive<u64> = (16 << 20)..=(1 << 40);
+const APP_BYTES: RangeInclusive<u64> = (128 << 20)..=(1 << 46);
 
 #[derive(clap::Args, Clone, Debug)]
 #[command(next_help_heading = "Limits")]
@@ -30,6 +31,10 @@ pub struct LimitOptions {
     /// follows the memory [default: auto]
     #[arg(long, value_name = "SIZE", env = "RUNG_BUFFER_MEMORY")]
     buffer_memory: Option<String>,
+    /// Memory of all apps, builds and PostgreSQL servers together, such as `6GB`. `auto` leaves a
+    /// reserve for the node and the system [default: auto]
+    #[arg(long, value_name = "SIZE", env = "RUNG_APP_MEMORY")]
+    app_memory: Option<String>,
 }
 
 /// `[limits]` in the settings file. Each value is a number or a string.
@@ -40,6 +45,7 @@ pub struct LimitsFile {
     max_connections: Option<Value>,
     max_streams: Option<Value>,
     buffer_memory: Option<Value>,
+    app_memory: Option<Value>,
 }
 
 impl LimitOptions {
@@ -63,6 +69,10 @@ impl LimitOptions {
         if let Some(text) = given(self.buffer_memory.as_ref(), file.buffer_memory) {
             let size = parse_size(&text).filter(|size| BUFFER_BYTES.contains(size));
             limits.buffer_bytes = or_auto("--buffer-memory", &text, size, "16MB to 1TB")?;
+        }
+        if let Some(text) = given(self.app_memory.as_ref(), file.app_memory) {
+            let size = parse_size(&text).filter(|size| APP_BYTES.contains(size));
+            limits.app_memory_bytes = or_auto("--app-memory", &text, size, "128MB to 64TB")?;
         }
         Ok(limits)
     }

@@ -2,11 +2,13 @@
 
 use std::fs;
 use std::net::TcpStream;
+use std::process::Command;
 
 use rung_proto::api::Instance;
 use rung_tests::app::Hello;
 use rung_tests::cluster::SOON;
-use rung_tests::{Cluster, eventually, http};
+use rung_tests::process::signal;
+use rung_tests::{Cluster, Run, eventually, http, run};
 
 const OFFENDER: &str = include_str!("../../../scripts/bench/offender.py");
 const MANIFEST: &str = r#"
@@ -27,7 +29,7 @@ fn one_node_as_root() -> Option<Cluster> {
         rung_test_support::skip("only root may create cgroups and attach BPF programs");
         return None;
     }
-    Some(Cluster::builder().nodes(1).start())
+    Some(Cluster::builder().nodes(1).argument("--app-memory=256MB").start())
 }
 
 fn request(cluster: &Cluster, host: &str, path: &str) {
@@ -94,4 +96,61 @@ fn two_instances_with_a_fixed_port_on_all_addresses_share_a_node() {
         // A listener on 0.0.0.0 would accept connections to any local address.
         assert!(TcpStream::connect(("127.0.63.254", port)).is_err());
     }
+}
+
+fn query(cluster: &Cluster, sql: &str) -> Run {
+    run(Command::new("psql").args(["-XAtc", sql, &cluster.url("n1", "hello")]), SOON)
+}
+
+/// A query that takes one more megabyte after each pause.
+fn allocate(cluster: &Cluster, megabytes: u32, pause_seconds: f64) -> Run {
+    let value = format!("repeat('x', 1000000) || n || pg_sleep({pause_seconds})");
+    let rows = format!("generate_series(1, {megabytes}) n");
+    query(cluster, &format!("SELECT cardinality(array_agg({value})) FROM {rows}"))
+}
+
+#[test]
+fn a_build_or_query_that_exhausts_the_nodes_memory_fails_alone() {
+    let Some(mut cluster) = one_node_as_root() else { return };
+    let web = "[db]\nengine = 'postgres'";
+    cluster.deploy_hello(&Hello { instances: 1, web, ..Hello::default() });
+    let score = fs::read_to_string(format!("/proc/{}/oom_score_adj", cluster.server_process("n1")));
+    assert_eq!(score.unwrap(), "200\n");
+    let load = cluster.load(1);
+    // The node survives this too.
+    signal(cluster.pid("n1"), "HUP");
+
+    let web = "[build]\nmemory = '1GB'\ncommand = 'head -c 500M /dev/zero | tail >/dev/null'";
+    let big = cluster.hello(&Hello { name: "big", web, ..Hello::default() });
+    let deploy = cluster.deploy(&big).saying("ran out of memory").saying("add memory or swap");
+    assert!(!deploy.says("raise `memory`"));
+
+    allocate(&cluster, 500, 0.0).expect(2);
+    eventually("the database responds", SOON, || query(&cluster, "SELECT 1").stdout == "1\n");
+    let cause = "the database hello ran out of memory on n1";
+    eventually("the cause is named", SOON, || cluster.ctl(&["doctor"]).says(cause));
+    cluster.ctl(&["doctor"]).saying("256 MiB").saying("a build or job of big");
+    load.stop().expect_no_failure("beside the build and the query");
+    assert_eq!(cluster.healthy("hello")[0].restarts, 0);
+}
+
+#[test]
+#[ignore = "long"]
+fn the_limits_of_a_database_change_and_stop_a_query_without_a_restart() {
+    let Some(mut cluster) = one_node_as_root() else { return };
+    let with = |web| Hello { instances: 1, web, ..Hello::default() };
+    let limited = with("[db]\nengine = 'postgres'\nmemory = '128MB'\ncpu = 0.5");
+    cluster.deploy_hello(&limited);
+    assert_eq!(query(&cluster, "SHOW shared_buffers").stdout, "32MB\n");
+    let server = cluster.server_process("n1");
+    allocate(&cluster, 200, 0.03).expect(2);
+    let cause = "was stopped (limit: memory = \"128MB\")";
+    eventually("the limit is named", SOON, || cluster.ctl(&["doctor"]).says(cause));
+
+    // The result doubles the memory of the query.
+    cluster.deploy_hello(&with("[db]\nengine = 'postgres'"));
+    assert_eq!(allocate(&cluster, 80, 0.05).expect(0).stdout, "80\n");
+    assert_eq!(cluster.server_process("n1"), server);
+    cluster.deploy_hello(&limited);
+    allocate(&cluster, 80, 0.05).expect(2);
 }

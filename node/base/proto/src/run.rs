@@ -86,6 +86,16 @@ pub struct RunResult {
 }
 
 impl RunResult {
+    /// Marks the `detail` of a run that ran out of memory below its own limit, or without one.
+    pub const NODE_OUT_OF_MEMORY: &str = "out of memory: the node has none left";
+
+    /// What to do if the node ran out of memory. A higher `memory` would not help then.
+    pub fn node_memory_remedy(&self) -> Option<&'static str> {
+        let remedy = "make it use less memory, or add memory or swap to the node; \
+                      `ctl top` shows what other apps use";
+        self.detail.contains(Self::NODE_OUT_OF_MEMORY).then_some(remedy)
+    }
+
     pub fn new(outcome: RunOutcome, detail: impl fmt::Display) -> Self {
         Self { outcome, detail: detail.to_string(), layers: Vec::new() }
     }

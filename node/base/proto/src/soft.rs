@@ -412,6 +412,9 @@ impl NodeSoftState {
         if format < 14 {
             self.limits.clear();
         }
+        if format < 17 {
+            self.limits.retain(|limit| limit.finding.is_none());
+        }
     }
 }
 

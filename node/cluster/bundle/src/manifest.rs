@@ -228,6 +228,7 @@ impl Manifest {
         match (is_newest, is_new) {
             _ if self.sandbox.is_some() => Self::SANDBOX_FORMAT,
             _ if self.has_page_or_build_hooks() => 17,
+            _ if self.db.is_some_and(|db| !db.limits.is_empty()) => 17,
             _ if web.service.is_some() || self.services.is_some() || self.ttl_ms.is_some() => 16,
             _ if self.volume.is_some() => Volume::FORMAT,
             _ if self.has_check_or_scheme() => 16,
@@ -439,7 +440,9 @@ pub fn parse_manifest(text: &str) -> Result<Manifest, ManifestError> {
     let env_random = random::take(reader, &mut raw.env)?;
     let (env, env_refs) = env::env(reader, raw.env)?;
     let metrics = metrics::metrics(text, raw.metrics, raw.db.is_some())?;
-    let db = raw.db.map(|db| db::db_of(&db).map_err(|(offset, message)| at(offset, message)));
+    let db = raw.db.map(|db| {
+        db::db_of(&db, db::limits_of(reader, &db)?).map_err(|(offset, message)| at(offset, message))
+    });
     let mut manifest = Manifest {
         bucket: None,
         volume: None,

@@ -254,7 +254,10 @@ fn failure(run: &RunRecord, result: &RunResult) -> Failure {
         (_, RunOutcome::Lost) => {
             "the run is not retried; check its effects before you run it again".to_owned()
         }
-        (_, RunOutcome::OutOfMemory) => "raise `memory` in its section of rung.toml".to_owned(),
+        (_, RunOutcome::OutOfMemory) => result
+            .node_memory_remedy()
+            .unwrap_or("raise `memory` in its section of rung.toml")
+            .to_owned(),
         (_, RunOutcome::TimedOut) => "raise `timeout` in its section of rung.toml".to_owned(),
         (RunKind::Console, _) => String::new(),
         _ => format!("`ctl logs {app}` shows its output"),

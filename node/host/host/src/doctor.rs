@@ -63,7 +63,8 @@ pub async fn examine(running: &Node, view: &View) -> Vec<Finding> {
         findings.extend(machine(name, &soft.host));
         for limit in soft.limits.iter().filter(|_| view.is_up(record.id)) {
             let next = limit.remedy(name);
-            findings.push(finding(Severity::Warning, "limits", limit.describe(name), &next));
+            let severity = limit.finding.as_ref().map_or(Severity::Warning, |it| it.severity);
+            findings.push(finding(severity, "limits", limit.describe(name), &next));
         }
     }
     let ports = ports::closed(running, &state, view);

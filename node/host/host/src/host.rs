@@ -58,6 +58,8 @@ pub struct Host {
     pub id: NodeId,
     pub settings: Settings,
     pub limits: NodeLimits,
+    /// The apps and databases that exhaust the node's budget. It is published with the limits.
+    pub budget_status: tokio::sync::watch::Sender<Vec<rung_proto::soft::LimitStatus>>,
     pub incarnation: Incarnation,
     pub addresses: Addresses,
     /// The address given by `--join`.
@@ -309,6 +311,7 @@ impl Host {
             id: beginning.node,
             settings: beginning.settings.clone(),
             limits,
+            budget_status: tokio::sync::watch::Sender::new(Vec::new()),
             incarnation,
             addresses,
             seed: start.join.clone(),

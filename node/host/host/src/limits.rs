@@ -22,6 +22,8 @@ pub struct LimitSettings {
     pub max_connections: Option<u64>,
     pub max_streams: Option<u64>,
     pub buffer_bytes: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub app_memory_bytes: Option<u64>,
 }
 
 /// The limits in effect.
@@ -92,7 +94,7 @@ pub fn store_usage(name: &'static str, used: usize, max: usize, refused: u64) ->
 }
 
 /// The machine's memory, or the limit of this process's cgroup if that is lower.
-fn usable_memory() -> u64 {
+pub fn usable_memory() -> u64 {
     let read = |path| read_to_string(path).unwrap_or_default();
     let total = rung_admin::host::memory(&read("/proc/meminfo")).map_or(0, |memory| memory.total);
     let limit = cgroup_limit(Path::new("/sys/fs/cgroup"), &read("/proc/self/cgroup"));

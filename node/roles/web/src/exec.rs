@@ -30,10 +30,6 @@ pub const EXEC_ARGUMENT: &str = "exec-app";
 
 /// Longest spec, in bytes.
 const MAX_SPEC: usize = 8 * 1024 * 1024;
-/// Processes and threads that the user of an app may have.
-const MAX_PROCESSES: u64 = 4096;
-/// When memory runs out, an app ends before the node that can start it again.
-const OOM_SCORE: &str = "200";
 
 /// What the process is to become.
 #[derive(Serialize, Deserialize, Debug)]
@@ -62,6 +58,9 @@ pub(crate) struct ExecSpec {
     /// The control groups to move into.
     #[serde(default)]
     pub groups: Groups,
+    /// Processes and threads that the user of the app may have.
+    #[serde(default)]
+    pub max_tasks: Option<u32>,
     /// Whether the node runs at a raised priority, which the app must not share.
     #[serde(default)]
     pub below_node: bool,
@@ -120,7 +119,7 @@ fn prepare(spec: &ExecSpec) -> Result<(), String> {
     }
     spec.groups.enter().map_err(|e| format!("cannot join the cgroup: {e}"))?;
     // Where it cannot be written, the kernel chooses by size alone.
-    let _ = fs::write("/proc/self/oom_score_adj", OOM_SCORE);
+    let _ = fs::write("/proc/self/oom_score_adj", rung_cgroups::OOM_SCORE);
     limit(Resource::Core, 0).map_err(failed("disable core dumps"))?;
     limit(Resource::Nofile, spec.open_files).map_err(failed("limit open files"))?;
     descriptors::close_on_exec_from(3).map_err(|e| format!("cannot close descriptors: {e}"))?;
@@ -181,8 +180,9 @@ fn enter_surroundings(spec: &ExecSpec) -> Result<(), String> {
 
 fn become_user(spec: &ExecSpec) -> Result<(), String> {
     let Some((uid, gid)) = spec.user else { return Ok(()) };
+    let tasks = spec.max_tasks.unwrap_or(rung_cgroups::MAX_APP_TASKS);
     // Counted for the whole user, so it is no limit to set on our own.
-    limit(Resource::Nproc, MAX_PROCESSES).map_err(|e| format!("cannot limit processes: {e}"))?;
+    limit(Resource::Nproc, tasks.into()).map_err(|e| format!("cannot limit processes: {e}"))?;
     // Programs that log to /dev/stdout open the pipe again, which only its owner may.
     for stream in [rustix::stdio::stdin(), rustix::stdio::stdout(), rustix::stdio::stderr()] {
         let _ = std::os::unix::fs::fchown(stream, Some(uid), Some(gid));

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use rung_cgroups::Owner;
 use rung_proto::InstanceId;
 use rustix::process::Signal;
 use tokio::process::Child;
@@ -181,6 +182,7 @@ impl Launch {
             hostname,
             isolation,
             groups,
+            max_tasks: Some(shared.cgroups.app_tasks()),
             below_node: rung_sched::is_prioritized(),
             command: process.command,
             program: process.program,
@@ -211,7 +213,9 @@ impl Launch {
 
     /// Creates the cgroups of a process, with its limits and, if it has a port, the bind hook.
     async fn make_groups(&self, port: Option<u16>) -> Groups {
-        let mut groups = self.shared.cgroups.make(self.spec.limits());
+        let app = self.spec.app.clone();
+        let owner = if self.spec.run.is_some() { Owner::Run(app) } else { Owner::App(app) };
+        let mut groups = Groups::new(self.shared.cgroups.make(owner, self.spec.limits()));
         let web = &self.spec.manifest.web;
         if let Some(port) = port.filter(|_| !web.allow_public_listen) {
             groups.redirect_listeners(SocketAddr::new(self.shared.config.host, port), web.port);
@@ -239,8 +243,8 @@ impl Launch {
     /// before [`Family::gone`].
     pub async fn report_oom_kills(&self, family: &Arc<Family>) -> Option<String> {
         let family = Arc::clone(family);
-        let (limit, kills) = off_thread(move || family.groups().oom_kills()).await?;
-        let warning = warnings::out_of_memory(limit, kills);
+        let kills = off_thread(move || family.groups().oom_kills()).await?;
+        let warning = warnings::out_of_memory(kills.limit, kills.count);
         self.note(warning.clone()).await;
         Some(warning)
     }

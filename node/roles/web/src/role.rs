@@ -21,7 +21,6 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 use tracing::warn;
 
-use crate::cgroups::Cgroups;
 use crate::directories::{Directories, ServeDirectory};
 use crate::gate::{Door, Gate};
 use crate::instance::{InstanceSpec, off_thread};
@@ -97,8 +96,8 @@ pub(crate) struct Shared {
     pub users: Users,
     pub sessions: SessionFile,
     pub spawner: Spawner,
-    pub cgroups: Cgroups,
     pub sandbox: Support,
+    pub cgroups: &'static rung_cgroups::Cgroups,
     pub directories: Directories,
     pub volumes: crate::volume::Barriers,
     /// How apps see their folders.
@@ -225,8 +224,8 @@ impl WebRole {
             opening.await.map_err(io::Error::other).map_err(web_error("cannot open", &dir))?;
         let Opened { config, releases, users, sessions, means } = opened?;
         let spawner = Spawner::start().map_err(web_error("cannot start processes for", &dir))?;
-        let cgroups = Cgroups::open();
-        let sandbox = rung_sched::blocking(|| Support::probe(config.user, means, &cgroups));
+        let cgroups = rung_cgroups::Cgroups::get();
+        let sandbox = rung_sched::blocking(|| Support::probe(config.user, means, cgroups));
         let shared = Shared {
             ports: Arc::new(Mutex::new(Ports::new(config.port_range.clone(), config.node.0))),
             logs: Logs::new(config.data_dir.join("logs")),

@@ -10,9 +10,10 @@ use std::io;
 use std::os::fd::BorrowedFd;
 
 use rung_bundle::{Owner, ResourceLimits};
+use rung_cgroups::Cgroups;
 use serde::{Deserialize, Serialize};
 
-use crate::cgroups::{Cgroups, Groups};
+use crate::cgroups::Groups;
 use crate::view::{Means, View};
 use crate::{InstanceSpec, UserPolicy, WebRole, mounts};
 
@@ -73,7 +74,7 @@ impl Support {
         };
         let processes = mounted.is_ok();
         let mounted = mounted.and_then(|()| try_mounts(files::probe).map_err(SandboxError::Files));
-        let groups = cgroups.make(ResourceLimits::NONE);
+        let groups = cgroups.make(rung_cgroups::Owner::Run(String::new()), ResourceLimits::NONE);
         let filtered = ports::isolate(groups.unified(), first, true).map_err(SandboxError::Ports);
         groups.remove();
         Self {

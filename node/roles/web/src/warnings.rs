@@ -1,14 +1,18 @@
 //! The messages about resource limits in an instance's `problem` and in its app's log.
 
-use crate::cgroups::Limit;
+use rung_cgroups::{Limit, NOT_ENFORCED};
+use rung_proto::run::RunResult;
 
-pub(crate) const NOT_ENFORCED: &str = "limit not enforced: ";
 const OUT_OF_MEMORY: &str = "out of memory: ";
 const PROCESS_LIMIT: &str = "process limit reached: ";
 
-pub(crate) fn out_of_memory(limit: Limit, kills: u64) -> String {
+/// `limit` is `None` if the node ran out of memory.
+pub(crate) fn out_of_memory(limit: Option<Limit>, kills: u64) -> String {
     let killed = if kills == 1 { "a process".to_owned() } else { format!("{kills} processes") };
-    format!("{OUT_OF_MEMORY}the kernel killed {killed} (limit: {limit})")
+    match limit {
+        Some(limit) => format!("{OUT_OF_MEMORY}the kernel killed {killed} (limit: {limit})"),
+        None => format!("{} for apps, and killed {killed}", RunResult::NODE_OUT_OF_MEMORY),
+    }
 }
 
 pub(crate) fn process_limit(limit: Limit) -> String {

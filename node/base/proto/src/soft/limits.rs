@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::api::Finding;
+
 /// A limit that was reached in the last minute, or is nearly full.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct LimitStatus {
@@ -10,6 +12,9 @@ pub struct LimitStatus {
     pub option: String,
     pub max: u64,
     pub is_reached: bool,
+    /// Names the app or database that is responsible, where there is one. Since format 17.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub finding: Option<Finding>,
 }
 
 impl LimitStatus {
@@ -18,6 +23,9 @@ impl LimitStatus {
 
     /// What an operator can do about it.
     pub fn remedy(&self, node: &str) -> String {
+        if let Some(finding) = &self.finding {
+            return finding.next.clone();
+        }
         match self.name.as_str() {
             Self::POSTGRES => {
                 "share sessions with pool = \"transaction\" under [db] in rung.toml, \
@@ -30,6 +38,9 @@ impl LimitStatus {
 
     /// One line for `ctl doctor` and alerts.
     pub fn describe(&self, node: &str) -> String {
+        if let Some(finding) = &self.finding {
+            return finding.message.clone();
+        }
         let verb = if self.is_reached { "has reached" } else { "is close to" };
         format!("{node} {verb} its limit on {} ({})", self.name, self.max)
     }

@@ -4,7 +4,13 @@ use rung_proto::api::{Engine, Locale};
 use serde::{Deserialize, Serialize};
 use toml::Spanned;
 
-use super::{DEFAULT_REPLICAS, MAX_REPLICAS};
+use super::limits::{ResourceLimits, limits};
+use super::{DEFAULT_REPLICAS, MAX_REPLICAS, ManifestError, Reader};
+
+/// An idle server with its shared buffers takes about half of this.
+const MIN_MEMORY_BYTES: u64 = 128 << 20;
+/// With less, a busy server fails its health checks.
+const MIN_MILLICPUS: u32 = 100;
 
 /// The database of an app. It has the app's name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -19,6 +25,9 @@ pub struct Db {
     pub locale: Option<Locale>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pool: Option<TransactionPool>,
+    /// The memory and CPU of each PostgreSQL server.
+    #[serde(default, skip_serializing_if = "ResourceLimits::is_empty")]
+    pub limits: ResourceLimits,
 }
 
 /// Clients share the sessions of a PostgreSQL server between transactions.
@@ -36,10 +45,26 @@ pub(super) struct RawDb {
     locale: Option<Spanned<String>>,
     pool: Option<Spanned<String>>,
     pool_size: Option<Spanned<u16>>,
+    memory: Option<Spanned<String>>,
+    cpu: Option<Spanned<f64>>,
+}
+
+pub(super) fn limits_of(reader: Reader<'_>, raw: &RawDb) -> Result<ResourceLimits, ManifestError> {
+    let parsed = limits(reader, &raw.memory, &raw.cpu, &None)?;
+    let engine = raw.engine.as_ref().and_then(|engine| engine.get_ref().parse::<Engine>().ok());
+    let check = |key: &str, is_enough: bool, min: &str| match engine {
+        Some(Engine::Postgres) if is_enough => Ok(()),
+        Some(Engine::Postgres) => Err(format!("{key} of a database must be at least {min}")),
+        _ => Err(format!("{key} needs engine = \"postgres\"")),
+    };
+    let has_memory = parsed.memory_bytes >= Some(MIN_MEMORY_BYTES);
+    reader.optional(&raw.memory, |_| check("memory", has_memory, "\"128MB\""))?;
+    reader.optional(&raw.cpu, |_| check("cpu", parsed.millicpus >= Some(MIN_MILLICPUS), "0.1"))?;
+    Ok(parsed)
 }
 
 /// An error has the offset of the invalid value.
-pub(super) fn db_of(raw: &RawDb) -> Result<Db, (usize, String)> {
+pub(super) fn db_of(raw: &RawDb, limits: ResourceLimits) -> Result<Db, (usize, String)> {
     let engine = raw.engine.as_ref().map(|engine| {
         engine.get_ref().parse::<Engine>().map_err(|message| (engine.span().start, message))
     });
@@ -59,7 +84,7 @@ pub(super) fn db_of(raw: &RawDb) -> Result<Db, (usize, String)> {
         };
         parsed.map_err(|message| (locale.span().start, message))
     });
-    Ok(Db { replicas, engine, locale: locale.transpose()?, pool: pool_of(raw, engine)? })
+    Ok(Db { replicas, engine, locale: locale.transpose()?, pool: pool_of(raw, engine)?, limits })
 }
 
 fn pool_of(

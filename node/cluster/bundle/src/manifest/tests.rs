@@ -225,16 +225,31 @@ fn pooling_needs_postgresql_and_format_15() {
 }
 
 #[test]
+fn database_limits_need_postgresql_and_format_17() {
+    let with = |lines: &str| format!("{HELLO}[db]\nengine = 'postgres'\n{lines}\n");
+    let manifest = parse_manifest(&with("memory = '1GB'\ncpu = 2")).unwrap();
+    let limits = manifest.db.unwrap().limits;
+    assert_eq!((limits.memory_bytes, limits.millicpus), (Some(1 << 30), Some(2000)));
+    assert_eq!(manifest.format(), 17);
+    for (text, expected) in [
+        (with("memory = '64MB'"), "at least \"128MB\""),
+        (with("cpu = 0.05"), "at least 0.1"),
+        (with("cpu = 1").replace("postgres", "embedded"), "needs engine"),
+    ] {
+        assert!(error_of(&text).message.contains(expected), "{text}");
+    }
+}
+
+#[test]
 fn an_engine_is_named_or_left_to_the_database() {
     let with = |lines: &str| format!("{HELLO}[db]\n{lines}\n");
     let db = |lines| parse_manifest(&with(lines)).unwrap();
-    assert_eq!(db("").db, Some(Db { replicas: 2, engine: None, locale: None, pool: None }));
+    let limits = crate::ResourceLimits::NONE;
+    let default = Db { replicas: 2, engine: None, locale: None, pool: None, limits };
+    assert_eq!(db("").db, Some(default));
     assert_eq!(db("").format(), 1);
     let postgres = db("engine = \"postgres\"");
-    assert_eq!(
-        postgres.db,
-        Some(Db { replicas: 2, engine: Some(Engine::Postgres), locale: None, pool: None })
-    );
+    assert_eq!(postgres.db, Some(Db { engine: Some(Engine::Postgres), ..default }));
     assert_eq!(postgres.format(), 4);
     let line = HELLO.matches('\n').count() + 2;
     assert_eq!(error_of(&with("engine = \"mysql\"")).line, Some(line));

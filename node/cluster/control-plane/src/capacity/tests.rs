@@ -49,7 +49,7 @@ fn the_first_bottleneck_comes_with_its_relief() {
     assert_eq!(tiers(&state, &view)[0].next, "`ctl scale db --pool 4`");
 
     let (name, option) = ("db-connections".to_owned(), "--max-connections".to_owned());
-    let limit = LimitStatus { name, option, max: 10, is_reached: true };
+    let limit = LimitStatus { name, option, max: 10, is_reached: true, finding: None };
     view.soft.get_mut(&NodeId(2)).unwrap().limits.push(limit);
     assert_eq!(tiers(&state, &view)[0].next, "raise --max-connections on n2");
 }

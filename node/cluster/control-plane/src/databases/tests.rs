@@ -304,8 +304,13 @@ fn a_deploy_of_an_app_with_a_database_waits_for_it_first() {
     let machine = cluster(&["east"]);
     let view = view(&machine.state);
     let mut release = release("photos", 1, 1);
-    release.manifest.db =
-        Some(rung_bundle::Db { replicas: 1, engine: None, locale: None, pool: None });
+    release.manifest.db = Some(rung_bundle::Db {
+        replicas: 1,
+        engine: None,
+        locale: None,
+        pool: None,
+        limits: Default::default(),
+    });
     let prepared =
         Prepared { release: Some(release.clone()), verifiers: verifiers(), ..Prepared::default() };
     let change = Change::Deploy { bundle: release.digest };

@@ -63,7 +63,9 @@ impl Actor for LimitMonitor {
 
     async fn handle(&mut self, _: Sample, _: &Context<Sample>) -> TaskResult {
         let (usages, now) = (usages(&self.node), Instant::now());
-        let limits = usages.iter().filter_map(|usage| self.refusals.status(usage, now)).collect();
+        let limits = usages.iter().filter_map(|usage| self.refusals.status(usage, now));
+        let budget = self.node.host.budget_status.borrow().clone();
+        let limits = budget.into_iter().chain(limits).collect();
         let closed = crate::doctor::ports::closed_here(&self.node);
         self.node.host.soft.update(|mine| (mine.limits, mine.closed_ports) = (limits, closed));
         Ok(())
@@ -87,6 +89,7 @@ impl Refusals {
             option: usage.option.to_owned(),
             max: usage.max,
             is_reached,
+            finding: None,
         })
     }
 }

@@ -97,7 +97,9 @@ pub(super) fn limits(state: &State, view: &View) -> Verdicts {
             verdicts.insert(alert.subject.clone(), Verdict::Clear(reason));
         }
         for limit in &soft.limits {
-            let summary = format!("{}; raise {}", limit.describe(&node.name), limit.option);
+            let next = limit.finding.as_ref().map(|finding| finding.next.clone());
+            let next = next.unwrap_or_else(|| format!("raise {}", limit.option));
+            let summary = format!("{}; {next}", limit.describe(&node.name));
             let breach = Breach { summary, node: Some(node.name.clone()), ..Breach::default() };
             verdicts.insert(format!("{}/{}", node.name, limit.name), Verdict::Breached(breach));
         }

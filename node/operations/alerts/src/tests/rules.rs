@@ -188,7 +188,13 @@ fn a_lost_tolerance_fires_only_if_it_lasts() {
 fn a_reached_limit_is_named_once_every_node_knows_the_rule() {
     let mut world = World::new();
     let (name, option) = ("lb-connections".to_owned(), "--max-connections".to_owned());
-    world.soft(2).limits.push(LimitStatus { name, option, max: 100, is_reached: true });
+    world.soft(2).limits.push(LimitStatus {
+        name,
+        option,
+        max: 100,
+        is_reached: true,
+        finding: None,
+    });
     assert_eq!(world.after(60), "");
     let (rule, enabled) = (AlertRule::LimitReached, Some(false));
     let disable =

@@ -16,5 +16,5 @@ mod supervisor;
 mod tests;
 
 pub use probe::{BuildInfo, PROBE_ARGUMENT, ProbeError, probe};
-pub use startup::{Process, RestartError};
+pub use startup::{Process, RestartError, ignore_hangup};
 pub use store::{BinaryStore, Fingerprint, Outcome, Record, StoreError, Trial};

@@ -1,7 +1,7 @@
 //! What a `rungd` process is: the node, the launcher, or a step on the way to a newer binary.
 
 use std::ffi::{OsStr, OsString};
-use std::io;
+use std::io::{self, IsTerminal};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::{CommandExt, parent_id};
 use std::path::{Path, PathBuf};
@@ -125,11 +125,22 @@ pub(crate) fn data_dir(arguments: &[OsString]) -> Option<PathBuf> {
     })
 }
 
+/// Keeps the process running after SIGHUP, which administrators and logrotate send to daemons. A
+/// process that logs to a terminal still exits with it. Call it within a runtime.
+///
+/// # Errors
+/// When the handler cannot be installed.
+pub fn ignore_hangup() -> io::Result<()> {
+    // Tokio never removes a handler. Unlike `SIG_IGN`, apps do not inherit it.
+    if io::stderr().is_terminal() { Ok(()) } else { signal(SignalKind::hangup()).map(drop) }
+}
+
 fn supervise(store: BinaryStore, installed: PathBuf, arguments: Vec<OsString>) -> i32 {
     let retry_delay = Duration::from_secs(1);
     let supervisor =
         Supervisor { store, installed, arguments, stop_timeout: STOP_TIMEOUT, retry_delay };
     let run = async {
+        ignore_hangup()?;
         let mut terminate = signal(SignalKind::terminate())?;
         let mut interrupt = signal(SignalKind::interrupt())?;
         let stop = async {

@@ -16,7 +16,7 @@ use tokio::net::UnixListener;
 
 use crate::account::{Account, account, closed_above, give};
 use crate::ledger::Place;
-use crate::settings::{Room, conninfo, settings};
+use crate::settings::{Room, conninfo, machine_memory, settings};
 use crate::{Problem, SUPERUSER};
 
 /// The longest path of a socket, in bytes.
@@ -139,9 +139,7 @@ impl Home {
 
     /// Writes what the server is told: who it is, and whom its commits wait for.
     pub(crate) fn configure(&self, me: NodeId, synchronous: &str) -> Result<(), Problem> {
-        let system = rustix::system::sysinfo();
-        let memory = system.totalram.saturating_mul(system.mem_unit.into());
-        let room = Room { memory, free_disk: self.free_disk() };
+        let room = Room { memory: machine_memory(), free_disk: self.free_disk() };
         let text = settings(&self.0, &self.conninfo(), me, synchronous, room);
         self.write("postgresql.conf", text)
     }

@@ -10,6 +10,7 @@ use std::process::{Command, ExitStatus, Stdio};
 use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::time::{Duration, Instant};
 
+use rung_cgroups::{Groups, OOM_SCORE};
 use rustix::process::{Pid, PidfdFlags, Signal};
 use tokio::sync::oneshot;
 
@@ -22,14 +23,30 @@ const MAX_LINE: u64 = 4096;
 const MAX_OUTPUT: u64 = 256 << 20;
 /// How long what a program said last may take to be heard after its end.
 const LAST_WORDS: Duration = Duration::from_millis(100);
+/// Gives up the node's OOM protection and cgroups before the program can fork or allocate. A
+/// failure is logged, and the program starts anyway.
+const LEAVE_NODE: &str = r#"echo "$1" >/proc/self/oom_score_adj
+while shift; [ "$1" != setpriv ]; do echo 0 >"$1"; done; exec "$@""#;
 
 /// A program that runs as `account` in `dir`, and gets SIGQUIT when the thread ends that
 /// started it.
 pub fn command(program: &Path, account: Option<Account>, dir: &Path) -> Command {
+    command_in(&Groups::default(), program, account, dir)
+}
+
+/// Like [`command`], in the given cgroups.
+pub fn command_in(
+    groups: &Groups,
+    program: &Path,
+    account: Option<Account>,
+    dir: &Path,
+) -> Command {
+    let mut command = Command::new("setpriv");
+    command.args(["--pdeathsig", "KILL", "sh", "-c", LEAVE_NODE, "sh", OOM_SCORE]);
+    command.args(groups.entry_files());
     // A change of user clears the signal of the parent's death, so both are set by one program
     // after the fork; between fork and exec this process could only do it in unsafe code.
-    let mut command = Command::new("setpriv");
-    command.args(["--pdeathsig", "QUIT", "--no-new-privs"]);
+    command.args(["setpriv", "--pdeathsig", "QUIT", "--no-new-privs"]);
     if let Some(Account { uid, gid }) = account {
         command.args([format!("--reuid={uid}"), format!("--regid={gid}")]).arg("--clear-groups");
     }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use rung_cgroups::{Cgroups, Groups, Owner};
 use rustix::process::Signal;
 use tokio::net::UnixStream;
 use tokio::sync::watch;
@@ -113,6 +114,15 @@ impl Waits {
     }
 }
 
+/// The cgroups of a server, which are removed when this is dropped.
+struct ServerGroups(Groups);
+
+impl Drop for ServerGroups {
+    fn drop(&mut self) {
+        self.0.remove();
+    }
+}
+
 impl Drop for Running {
     fn drop(&mut self) {
         if self.ended.is_none() {
@@ -131,14 +141,24 @@ impl Running {
         stall_timeout: Duration,
     ) -> Result<Self, Problem> {
         let files = home.clone();
-        let prepared = spawn_blocking(move || command(&files, mode)).await;
-        let command = prepared.map_err(|error| Problem::new(error.to_string()))??;
+        let (owner, limits) = match settings.limits {
+            Some(limits) => (Owner::Database(database.to_owned()), limits),
+            None => (Owner::Run(database.to_owned()), Default::default()),
+        };
+        let prepared = spawn_blocking(move || {
+            let groups = ServerGroups(Cgroups::get().make(owner, limits));
+            command(&files, mode, &groups.0).map(|command| (command, groups))
+        });
+        let (command, groups) =
+            prepared.await.map_err(|error| Problem::new(error.to_string()))??;
         let waits = Waits(Arc::new(home.commits_wait().into()));
         let last = Tail::default();
         let (heard, database) = (last.clone(), database.to_owned());
         let (refused, refusals) = watch::channel(0);
         let (redone, redo_end) = watch::channel(None);
         let log = move |line: &str| {
+            // The log closes, and drops them, when the last process of the server exits.
+            let _groups = &groups;
             if let Some(rest) = line.strip_prefix("LOG:  redo done at ") {
                 redone.send_replace(rest.split(' ').next().map(str::to_owned));
             }
@@ -340,7 +360,7 @@ pub async fn wake(home: &Home) {
 }
 
 /// What starts the server. Blocks.
-fn command(home: &Home, mode: Mode) -> Result<Command, Problem> {
+fn command(home: &Home, mode: Mode, groups: &Groups) -> Result<Command, Problem> {
     let account = account()?;
     let versions = installed();
     let version = version_of(home.major()?, &versions)?;
@@ -348,7 +368,8 @@ fn command(home: &Home, mode: Mode) -> Result<Command, Problem> {
     if mode == Mode::Standby {
         home.drop_broken_segment()?;
     }
-    let mut command = process::command(&version.program("postgres"), account, home.path());
+    let mut command =
+        process::command_in(groups, &version.program("postgres"), account, home.path());
     command.arg("-D").arg(home.data());
     command.arg("-c").arg(format!("config_file={}", home.configuration().display()));
     if let Some(foreign) = foreign {

@@ -21,7 +21,7 @@ use crate::home::Home;
 use crate::ledger::Ledger;
 use crate::life::Life;
 use crate::protocol::{Answer, Doing, Question, Report, RequestError};
-use crate::settings::tuning::ServerSettings;
+use crate::settings::tuning::{ServerSettings, follow_limits};
 
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(100);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -81,6 +81,7 @@ impl ServerHandle {
         let handle = Self { report: report.subscribe(), heartbeat: heartbeat.subscribe(), inbox };
         let spec = ChildSpec::actor_with_inbox(name, &handle.inbox, move |cx| {
             cx.spawn(beat(heartbeat.clone(), report.clone()));
+            cx.spawn(follow_limits(config.database.clone(), config.settings.clone()));
             ServerActor::new(config.clone(), report.clone(), cx)
         });
         (handle, spec.never_give_up())

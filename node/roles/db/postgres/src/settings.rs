@@ -37,6 +37,16 @@ fn shared_buffers(memory: u64) -> u64 {
     ((memory >> 20) / 64).clamp(128, 1024)
 }
 
+/// The same for a server with a memory limit: at most a quarter of it.
+fn limited_buffers(limit: u64) -> u64 {
+    shared_buffers(machine_memory()).min((limit >> 20) / 4)
+}
+
+pub fn machine_memory() -> u64 {
+    let system = rustix::system::sysinfo();
+    system.totalram.saturating_mul(system.mem_unit.into())
+}
+
 /// Megabytes of its log that a server keeps at most for those who are connected and slow, with
 /// so many bytes free on its disk.
 fn kept_log(free: u64) -> u64 {

@@ -230,6 +230,7 @@ impl OpenReplica {
             self.host.id,
             database,
             shard.group,
+            &now.state,
             &now.view,
         ));
         let preferred = preferred_primary(shard, &now.state, &now.view);

@@ -212,7 +212,8 @@ impl ReplicaActor {
         self.group = Some(group);
         let opening = open_group(Arc::clone(host), self.name.clone(), group, begin.is_some());
         let opened = self.work.run(opening).await??;
-        let settings = settings::wanted(host.id, database, group, &host.view());
+        let settings =
+            settings::wanted(host.id, database, group, &host.control.state(), &host.view());
         // Inside the server, both versions of an upgraded database have the same name.
         let name = database.owner();
         let open = OpenReplica::start(&self.replicas, name, opened, begin, settings, thread, cx);

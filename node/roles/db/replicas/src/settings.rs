@@ -1,8 +1,8 @@
 //! Server settings: what this node's servers should run with, and what they do run with.
 
-use rung_control_plane::View;
 use rung_control_plane::databases::postgres::{rollout, settings};
 use rung_control_plane::state::{DatabaseRecord, StoreKind};
+use rung_control_plane::{State, View};
 use rung_postgres::{ServerSettings, current_settings};
 use rung_proto::api::DatabaseSetting;
 use rung_proto::{Code, Failure, GroupId, NodeId};
@@ -16,11 +16,14 @@ pub(crate) fn wanted(
     me: NodeId,
     database: &DatabaseRecord,
     group: GroupId,
+    state: &State,
     view: &View,
 ) -> ServerSettings {
+    let db = state.apps.get(database.owner()).and_then(|app| app.manifest()?.db);
     let mut wanted = ServerSettings {
         revision: database.postgres.revision,
         may_restart: rollout::may_restart(me, database, group, view),
+        limits: db.map(|db| db.limits).unwrap_or_default(),
         ..ServerSettings::default()
     };
     for (name, value) in &database.postgres.settings {

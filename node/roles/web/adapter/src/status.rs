@@ -87,7 +87,10 @@ pub fn limit_findings(state: &State, view: &View) -> Vec<Finding> {
         for warning in rung_web::limit_warnings(problem) {
             let (app, node) = (&placed.app, state.node_name(placed.node));
             let message = format!("instance {} of {app} on {node}: {warning}", placed.id);
-            let next = format!("compare `ctl app show {app}` with the limits in its rung.toml");
+            let next = match warning.starts_with(rung_proto::run::RunResult::NODE_OUT_OF_MEMORY) {
+                true => format!("make it use less memory, or add memory to {node}; see `ctl top`"),
+                false => format!("compare `ctl app show {app}` with the limits in its rung.toml"),
+            };
             findings.push(finding(Severity::Warning, "limits", message, &next));
         }
     }

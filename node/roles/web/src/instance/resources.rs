@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use rung_cgroups::{Limit, OomKills};
 use rung_proto::run::Usage;
 use rung_runtime::Context;
 
 use super::operation::Operation;
 use super::{Instance, InstanceMessage, Outcome, off_thread};
-use crate::cgroups::Limit;
 use crate::family::Family;
 use crate::launch::Running;
 use crate::usage::{Meter, Sample};
@@ -21,7 +21,7 @@ const WARNING_LIFETIME: Duration = Duration::from_secs(3600);
 /// The limits that the processes of one start have reached.
 #[derive(Clone, Copy, Default)]
 pub(super) struct LimitEvents {
-    oom_kills: Option<(Limit, u64)>,
+    oom_kills: Option<OomKills>,
     process_limit: Option<Limit>,
 }
 
@@ -68,7 +68,7 @@ impl Instance {
     pub(super) fn start_sampling(&mut self, running: &Running, cx: &Context<InstanceMessage>) {
         self.resources.meter = Some(Meter::new(Instant::now()));
         self.resources.logged = LimitEvents::default();
-        self.resources.unenforced = running.family.groups().unenforced().collect();
+        self.resources.unenforced = running.family.groups().unenforced();
         self.sample = Some(self.next_sample(Arc::clone(&running.family), cx));
     }
 
@@ -112,9 +112,9 @@ impl Instance {
     fn record(&mut self, events: LimitEvents) -> Option<String> {
         let logged = &mut self.resources.logged;
         let warning = match (events.oom_kills, events.process_limit) {
-            (Some((limit, kills)), _) if events.oom_kills != logged.oom_kills => {
-                let before = logged.oom_kills.replace((limit, kills)).map_or(0, |(_, kills)| kills);
-                warnings::out_of_memory(limit, kills.saturating_sub(before))
+            (Some(kills), _) if events.oom_kills != logged.oom_kills => {
+                let before = logged.oom_kills.replace(kills).map_or(0, |before| before.count);
+                warnings::out_of_memory(kills.limit, kills.count.saturating_sub(before))
             }
             (_, Some(limit)) if logged.process_limit.is_none() => {
                 logged.process_limit = Some(limit);

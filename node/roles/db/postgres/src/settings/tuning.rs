@@ -5,11 +5,13 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::time::Duration;
 
+use rung_cgroups::{Cgroups, ResourceLimits};
 use rung_proto::soft::{LoadedSettings, Restart};
 use tokio::sync::watch;
 
-use super::{MAX_CONNECTIONS, quoted};
+use super::{MAX_CONNECTIONS, limited_buffers, quoted};
 use crate::Problem;
 use crate::account::account;
 use crate::citus;
@@ -30,6 +32,9 @@ const LIMITS: [(&str, &str, u32); 4] = [
     ("max_worker_processes", "max_worker_processes setting:", 8),
 ];
 
+/// How often the limits of `[db]` are applied.
+const LIMITS_INTERVAL: Duration = Duration::from_secs(1);
+
 type Values = BTreeMap<String, String>;
 
 /// The validated settings of a database.
@@ -42,6 +47,8 @@ pub struct ServerSettings {
     pub restart: BTreeMap<String, String>,
     /// Whether it is this server's turn in a rolling restart.
     pub may_restart: bool,
+    /// The memory and CPU of the server.
+    pub limits: ResourceLimits,
 }
 
 /// The values that a server reads only at startup.
@@ -53,6 +60,8 @@ pub struct StartupSettings {
     effective: Values,
     /// Further lines of the configuration, if the server loads Citus.
     citus: Option<String>,
+    /// The limits at startup. `None` for a temporary server, which is not a replica.
+    pub limits: Option<ResourceLimits>,
 }
 
 impl StartupSettings {
@@ -63,7 +72,7 @@ impl StartupSettings {
         };
         let loads_citus = configured.contains_key(citus::VERSION_SETTING);
         let citus = loads_citus.then(|| citus::configuration(home.major().unwrap_or_default()));
-        Self { configured, effective, citus }
+        Self { configured, effective, citus, limits: None }
     }
 
     pub fn loads_citus(&self) -> bool {
@@ -96,6 +105,7 @@ impl Tuning {
         let wanted = self.wanted.borrow().clone();
         let fallback = self.last_good.clone().filter(|_| self.rejection(&wanted).is_some());
         let startup = StartupSettings::new(home, fallback.unwrap_or(wanted.restart), mode).await;
+        let startup = StartupSettings { limits: Some(wanted.limits), ..startup };
         write(home, &startup, &wanted.reload)?;
         Ok(startup)
     }
@@ -156,6 +166,19 @@ impl Tuning {
     }
 }
 
+/// Applies the limits of `[db]` to the running server, also while it recovers or does not respond.
+pub async fn follow_limits(database: String, mut wanted: watch::Receiver<ServerSettings>) {
+    if wanted.wait_for(|wanted| !wanted.limits.is_empty()).await.is_err() {
+        return;
+    }
+    loop {
+        let (database, limits) = (database.clone(), wanted.borrow().limits);
+        let apply = move || Cgroups::get().limit_database(&database, limits);
+        let _ = tokio::task::spawn_blocking(apply).await;
+        tokio::time::sleep(LIMITS_INTERVAL).await;
+    }
+}
+
 /// Writes the file if it differs, and returns whether it did.
 fn write(home: &Home, startup: &StartupSettings, reload: &Values) -> Result<bool, Problem> {
     let mut text = String::new();
@@ -163,6 +186,9 @@ fn write(home: &Home, startup: &StartupSettings, reload: &Values) -> Result<bool
         // Utility statements would be recorded with their constants.
         text += "shared_preload_libraries = 'pg_stat_statements'\n\
                  pg_stat_statements.track_utility = off\n";
+    }
+    if let Some(limit) = startup.limits.and_then(|limits| limits.memory_bytes) {
+        text += &format!("shared_buffers = {}MB\n", limited_buffers(limit));
     }
     text += startup.citus.as_deref().unwrap_or_default();
     let values = startup.effective.iter().chain(reload);

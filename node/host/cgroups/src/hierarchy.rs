@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use super::limits::Cause;
 use super::{MEMBERS, read, write};
 
-const CONTROLLERS: [&str; 3] = ["memory", "cpu", "pids"];
+pub(super) const CONTROLLERS: [&str; 3] = ["memory", "cpu", "pids"];
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Version {
@@ -21,7 +21,7 @@ impl Version {
     }
 }
 
-/// The cgroups that the node was started in. Those of apps are their children.
+/// The cgroups that the node was started in. Those of apps are below them.
 #[derive(Debug, Default)]
 pub(super) struct Hierarchies {
     /// `None` if the node may not create version 2 cgroups.

@@ -8,7 +8,9 @@ use rung_bundle::ResourceLimits;
 
 use super::hierarchy::Version;
 use super::write;
-use crate::warnings::NOT_ENFORCED;
+
+/// The start of the warning about a limit that cannot be set.
+pub const NOT_ENFORCED: &str = "limit not enforced: ";
 
 /// With the kernel's default of 100 ms, a throttled app occupies every CPU in long bursts, which
 /// shows in its neighbors' tail latency.
@@ -18,20 +20,13 @@ const MIN_CPU_QUOTA_MICROS: u64 = 1000;
 
 /// One limit. It is displayed as it is written in `rung.toml`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Limit {
+pub enum Limit {
     MemoryBytes(u64),
     Millicpus(u32),
     Processes(u32),
 }
 
-/// A limit that this node cannot enforce. The process runs without it.
-#[derive(Debug, thiserror::Error)]
-#[error("{NOT_ENFORCED}{limit}: {cause}")]
-pub(super) struct LimitError {
-    limit: Limit,
-    cause: Cause,
-}
-
+/// Why this node cannot enforce a limit. The process runs without it.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Cause {
     #[error("the node may not create cgroups; run it as root or with systemd's Delegate=yes")]
@@ -72,8 +67,8 @@ impl Limit {
         }
     }
 
-    pub(super) fn error(self, cause: Cause) -> LimitError {
-        LimitError { limit: self, cause }
+    pub(super) fn warning(self, cause: &Cause) -> String {
+        format!("{NOT_ENFORCED}{self}: {cause}")
     }
 
     /// Sets it on the cgroup `dir`.
@@ -109,6 +104,23 @@ impl Limit {
             }
             (Self::Processes(count), _) => set("pids.max", &count),
         }
+    }
+}
+
+/// Lifts the limit of a controller. Version 1 refuses a memory limit above that with swap, so
+/// this also precedes a change.
+pub(super) fn clear(controller: &str, version: Version, dir: &Path) {
+    let (files, unlimited): (&[&str], _) = match (controller, version) {
+        ("memory", Version::V1) => {
+            (&["memory.memsw.limit_in_bytes", "memory.limit_in_bytes"], "-1")
+        }
+        ("memory", Version::V2) => (&["memory.swap.max", "memory.max"], "max"),
+        ("cpu", Version::V1) => (&["cpu.cfs_quota_us"], "-1"),
+        ("cpu", Version::V2) => (&["cpu.max"], "max"),
+        _ => (&["pids.max"], "max"),
+    };
+    for file in files {
+        let _ = write(&dir.join(file), unlimited);
     }
 }
 
