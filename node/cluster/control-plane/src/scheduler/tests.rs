@@ -223,8 +223,7 @@ fn a_full_disk_sheds_nothing_to_a_disk_of_unknown_size() {
     world.grow(4, 1);
     world.report();
     for _ in 0..20 {
-        let new = world.view.soft.get_mut(&NodeId(4)).unwrap();
-        std::sync::Arc::make_mut(new).host.disk_total = 0;
+        world.view.soft.get_mut(&NodeId(4)).unwrap().host.disk_total = 0;
         world.tick();
     }
     assert_eq!(world.replicas(), [4, 4, 4, 0]);
