@@ -4,7 +4,9 @@ mod config;
 mod constraints;
 mod django;
 mod frameworks;
+mod letter_case;
 mod node;
+mod node_build;
 mod procfile;
 mod project;
 pub(super) mod public_variables;
@@ -148,8 +150,9 @@ fn detect(project: &Project, domain: &str) -> Result<Config, PlanError> {
         }
         storage::detect(project, &mut config);
         variables::apply(project, &mut config);
-        routes::note_first_page(project, &mut config);
+        routes::select_page(project, &mut config);
     }
+    node_build::complete(project, &mut config);
     if config.build == Build::Detected {
         variables::note_public(project, &mut config);
         match plan_source(source, None) {
@@ -167,6 +170,10 @@ fn detect(project: &Project, domain: &str) -> Result<Config, PlanError> {
         );
     }
     node::front_end_directory(project, &mut config);
+    letter_case::add_aliases(project, &mut config);
+    if config.build == Build::None && !config.before_build.is_empty() {
+        config.build = Build::Command(std::mem::take(&mut config.before_build).join("; "));
+    }
     Ok(config)
 }
 
@@ -177,7 +184,11 @@ fn nested_apps<'a>(project: &'a Project) -> Vec<&'a str> {
         r"(^|/)(templates|views|examples?|cypress|playwright|([\w-]+[-_])?(tests|e2e))(/|$)",
     );
     let mut apps: Vec<&str> = Vec::new();
-    for directory in project.paths(markers).into_iter().map(|path| split(path).0).take(100) {
+    let mut files = project.paths(markers);
+    if files.is_empty() {
+        files = project.paths(r"/.*\.(php|html)$");
+    }
+    for directory in files.into_iter().map(|path| split(path).0).take(100) {
         if !parts.is_in(directory) && !apps.iter().any(|it| Path::new(directory).starts_with(it)) {
             apps.push(directory);
         }

@@ -20,6 +20,10 @@ pub struct Config {
     /// More files to create, by path.
     pub files: BTreeMap<String, String>,
     pub build: Build,
+    pub before_build: Vec<String>,
+    pub after_build: Vec<String>,
+    /// The path that the release check requests.
+    pub page: Option<String>,
     /// The directory in which the web command runs the app.
     pub working_directory: String,
     pub port: Option<u16>,
@@ -118,6 +122,12 @@ impl Config {
         }
     }
 
+    pub fn prefix_web_command(&mut self, prefix: &str) {
+        if let Some(Web::Command(command)) = &mut self.web {
+            command.insert_str(0, prefix);
+        }
+    }
+
     /// Sets the web command, unless an earlier detector has.
     pub fn serve(&mut self, command: impl Into<String>) {
         self.web.get_or_insert(Web::Command(command.into()));
@@ -156,10 +166,13 @@ impl Config {
             sections[0] += &format!("\ndomain = {}", string(&self.domain));
         }
         sections[0] += "\nsandbox = true";
-        let build = "# Installs dependencies and builds on a node.\n[build]";
+        let mut build = "# Installs dependencies and builds on a node.\n[build]".to_owned();
+        for (name, commands) in [("before", &self.before_build), ("after", &self.after_build)] {
+            build += &key(name, Some(&commands.join("; ")).filter(|it| !it.is_empty()));
+        }
         match &self.build {
             Build::None => {}
-            Build::Detected => sections.push(build.into()),
+            Build::Detected => sections.push(build),
             Build::Command(command) => {
                 sections.push(format!("{build}{}", key("command", Some(command))))
             }
@@ -167,7 +180,8 @@ impl Config {
         if self.web.is_some() || self.release.is_some() || self.is_static_site() {
             let comment = "# Runs once per deploy. `check` stops a release that is misconfigured.";
             let command = key("command", self.release.as_ref());
-            sections.push(format!("{comment}\n[release]{command}\ncheck = true"));
+            let page = key("page", self.page.as_ref());
+            sections.push(format!("{comment}\n[release]{command}\ncheck = true{page}"));
         }
         sections.extend(self.web.iter().map(|web| match (web, self.port) {
             (Web::Command(command), Some(port)) => {

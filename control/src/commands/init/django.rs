@@ -71,7 +71,14 @@ impl<'a> Site<'a> {
                 );
             }
             let sync = if unmigrated.is_empty() { "" } else { " --run-syncdb" };
-            config.release = Some(format!("python {manage} migrate --noinput{sync}"));
+            let migrate = format!("python {manage} migrate --noinput");
+            let mut commands = Vec::from_iter(self.copy_database(project, config));
+            // PostgreSQL rejects a foreign key to a table that a later migration creates.
+            if config.postgres && !sync.is_empty() && !settings.contains("AUTH_USER_MODEL") {
+                commands.push(migrate.clone());
+            }
+            commands.push(migrate + sync);
+            config.release = Some(commands.join(" && "));
             config.first_run = Some(format!("python {manage} createsuperuser"));
         }
         let path = join(self.root, "rung_settings.py");
@@ -79,6 +86,18 @@ impl<'a> Site<'a> {
             "Review {path}. It overrides DEBUG, SECRET_KEY, ALLOWED_HOSTS and the storage settings."
         ));
         config.files.insert(path, text);
+    }
+
+    /// A database that is part of the source holds the site's content.
+    fn copy_database(&self, project: &Project, config: &mut Config) -> Option<String> {
+        let file = join(self.root, "db.sqlite3");
+        let directory = config.volume.first().filter(|_| project.is_committed(&file))?;
+        let stored = join(directory, "db.sqlite3");
+        config.ignore.push(format!("!/{file}"));
+        config.note(format!(
+            "{file} becomes the initial database. Change the passwords of its users."
+        ));
+        Some(format!("[ -s {stored} ] || cp {file} {stored}"))
     }
 
     /// The production variant of the module that `manage.py` selects.
@@ -107,7 +126,14 @@ impl<'a> Site<'a> {
         let dir = own.unwrap_or_else(|| "collected-static".into());
         let url = find(r"^STATIC_URL *=.*[`}]/?(\w[\w/-]*?)/?`", settings).unwrap_or("static");
         config.static_files = Some(StaticFiles::assets(&dir, &format!("/{url}")));
-        include_str!("templates/settings_static.py.in").replace("@STATIC@", &dir)
+        let mut text = include_str!("templates/settings_static.py.in").replace("@STATIC@", &dir);
+        if !config.uses("wagtail")
+            && contains("Manifest|_heroku", settings)
+            && contains("^DEBUG *=.*True", settings)
+        {
+            text += include_str!("templates/settings_storage.py.in");
+        }
+        text
     }
 
     fn uploads(&self, project: &Project, settings: &str, config: &mut Config) -> String {
@@ -123,7 +149,7 @@ impl<'a> Site<'a> {
         if config.uses("wagtail") {
             config
                 .note(format!("To serve images, set up django-storages, or publish {dir}/images."));
-        } else if project.mentions(&["urls.py"], r"static\(\s*settings\.MEDIA_URL") {
+        } else if project.mentions(&["urls.py"], r"static\(\s*(\w+\.)?MEDIA_URL") {
             text += include_str!("templates/settings_media.py.in");
             config.note(format!("Everything in {dir} is public at MEDIA_URL, as in urls.py."));
         }
@@ -141,7 +167,8 @@ impl<'a> Site<'a> {
 
 fn unmigrated_apps<'a>(project: &'a Project) -> Vec<&'a str> {
     let migrations = project.paths(r"migrations/(\w+/)?[^_].*\.py$");
-    let models = project.search(&["/models.py"], r"(?s)^class \w+\(models\.Model\).*");
+    let models =
+        project.search(&["/models.py"], r"(?s)^class \w+\((?:models\.Model|Abstract\w*User)\b.*");
     let labels = models.into_iter().map(|(path, _)| split(split(path).0).1);
     let is_migrated =
         |label: &str| migrations.iter().any(|it| it.split('/').any(|name| name == label));

@@ -99,15 +99,10 @@ pub fn php(project: &Project, config: &mut Config) -> Result<(), PlanError> {
     let mut root = roots.into_iter().find(|root| source.has(&format!("{root}/index.php")));
     // As a static site, these scripts would be published as text.
     let has_pages = project.has("index.html") && !project.paths(r"\.php$").is_empty();
-    let script = project.paths(r"^[^/.]+\.php$").first().copied();
+    let has_script = !project.paths(r"^[^/.]+\.php$").is_empty();
     let is_unclaimed = root.is_none() && config.web.is_none() && !project.has("package.json");
-    if is_unclaimed && (has_pages || script.is_some()) {
+    if is_unclaimed && (has_pages || has_script) {
         root = Some(".");
-        if let Some(script) = script.filter(|_| !has_pages) {
-            config.note(format!(
-                "There is no index.php. Open a script by its name, such as /{script}."
-            ));
-        }
     }
     if composer.is_none() && root.is_none() {
         return Ok(());

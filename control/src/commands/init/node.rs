@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::config::{Build, Config, StaticFiles};
 use super::project::{JAVASCRIPT, Pattern, Project, contains, find, is_plain, join, split};
-use super::{shell_word, sites};
+use super::{node_build, shell_word, sites};
 
 /// Commands that serve for development, or that serve only files.
 pub const DEVELOPMENT_SERVER: &str = concat!(
@@ -18,7 +18,8 @@ const SERVERS: &str = "express fastify koa hono @hapi/hapi @nestjs/core restify 
     @remix-run/serve @react-router/serve @adonisjs/core sails elysia";
 
 pub fn detect(project: &Project, config: &mut Config) -> Result<(), PlanError> {
-    let Some(package) = project.source.json("package.json")? else { return Ok(()) };
+    let package = project.source.json("package.json")?;
+    let Some(package) = package.or_else(|| write_package(project, config)) else { return Ok(()) };
     ignore_stale_locks(project, &package, config);
     if config.web.is_some() {
         config.detected.push("Node.js");
@@ -30,9 +31,6 @@ pub fn detect(project: &Project, config: &mut Config) -> Result<(), PlanError> {
     let is_bun = !project.paths(r"^bun\.lockb?$").is_empty();
     config.detected.push(if is_bun { "Bun" } else { "Node.js" });
     let build = script(&package, "build");
-    if contains(" --watch( |$)", &build) {
-        config.note("Remove --watch from the build script, or the build never finishes.");
-    }
     if framework(project, &package, &build, config) {
         config.ignore.extend(project.has(".env.production").then(|| "!/.env.production".into()));
     } else {
@@ -45,8 +43,11 @@ pub fn detect(project: &Project, config: &mut Config) -> Result<(), PlanError> {
             let named = command.split(' ').map(|it| join("", it)).filter(|it| project.has(it));
             let code = named.map(|it| project.text(&it)).find(|it| it.contains(".listen("));
             let code = code.or_else(|| listener(project).map(|it| project.text(it)));
+            let assigned = find(r"(?:^|env |export )(?:\w+=\S+ )*PORT=(\d+)", &command)
+                .and_then(|it| it.parse().ok());
             config.serve(command);
-            config.listen_as_in(&code.unwrap_or_default());
+            select_port(project, code.unwrap_or_default(), config);
+            config.port = assigned.filter(|port: &u16| *port > 0).or(config.port);
         }
     }
     if config.is_static_site() {
@@ -62,6 +63,32 @@ pub fn detect(project: &Project, config: &mut Config) -> Result<(), PlanError> {
         config.release = config.release.take().or(name.map(|name| format!("npm run {name}")));
     }
     Ok(())
+}
+
+/// For a server that declares no dependencies.
+fn write_package(project: &Project, config: &mut Config) -> Option<Value> {
+    let is_unclaimed = config.web.is_none()
+        && project.paths(r"package\.json$|^Procfile$|^index\.html$").is_empty();
+    listener(project).filter(|it| is_unclaimed && !it.contains('/'))?;
+    let names = node_build::undeclared(project, &Value::Null).into_iter();
+    let dependencies: Value = names.map(|name| (name, "*")).collect();
+    let package = serde_json::json!({ "private": true, "dependencies": dependencies });
+    config.files.insert("package.json".into(), format!("{package:#}\n"));
+    Some(package)
+}
+
+/// The port may come from another variable than `PORT`, or from a settings file.
+fn select_port(project: &Project, mut code: String, config: &mut Config) {
+    if !contains(r"(?i)env[\w.(\[]*`?port\b|(listen\(|port\b.*)\d{2}", &code) {
+        code += &project.texts(r"^(src/)?(app|config|constants|settings)(/(index|app|config|default|env))?\.(js|ts|json)$");
+    }
+    match find(r"\benv\.((?:APP|SERVER|HTTP|NODE|WEB|EXPRESS)_PORT|[pP]ort)\b", &code) {
+        Some(name) => {
+            config.prefix_web_command(&format!("export PORT=3000 {name}=3000 && "));
+            config.port = Some(3000);
+        }
+        None => config.listen_as_in(&code),
+    }
 }
 
 /// A change of package manager often leaves the old lock file behind.
@@ -88,11 +115,21 @@ pub fn front_end_directory(project: &Project, config: &mut Config) {
     let packages = project.paths(r"^(client|frontend|front-end|ui)/package\.json$");
     let Some(path) = packages.first().filter(|_| config.is_runnable()) else { return };
     let (directory, package) = (split(path).0, project.source.json(path).ok().flatten());
-    let writes_outside = script(&package.unwrap_or_default(), "build").contains("../");
-    if writes_outside && config.build == Build::Detected && !project.source.has("package.json") {
-        let build = format!(
-            "cd {directory} && npm install --include=dev && npm run build && rm -r node_modules"
-        );
+    let own = script(&package.unwrap_or_default(), "build");
+    let output = format!(r"\b{directory}(/|`[, /]+`)(build|dist)\b");
+    let is_served =
+        own.contains("../") || !own.is_empty() && project.mentions(config.language, &output);
+    let top = project.source.json("package.json").ok().flatten();
+    let is_covered = top.as_ref().is_some_and(|top| {
+        !top["workspaces"].is_null()
+            || ["build", "heroku-postbuild"].iter().any(|it| script(top, it).contains(directory))
+    });
+    let install = format!("cd {directory} && npm install --include=dev");
+    let build = format!("{install} && npm run build && rm -r node_modules");
+    if is_served && !is_covered && config.build == Build::Detected {
+        if top.is_some() {
+            return config.after_build.push(build);
+        }
         let package = serde_json::json!({ "private": true, "scripts": { "build": build } });
         config.files.insert("package.json".into(), format!("{package:#}\n"));
     } else {
@@ -101,7 +138,7 @@ pub fn front_end_directory(project: &Project, config: &mut Config) {
 }
 
 /// A script, followed by the scripts that it calls.
-fn script(package: &Value, name: &str) -> String {
+pub fn script(package: &Value, name: &str) -> String {
     let text = package["scripts"][name].as_str().unwrap_or_default();
     let calls = Pattern::new(r"(?:\brun(?:-[ps]|-all)?|yarn|pnpm) ([^&|;]+)");
     let words = calls.all(text).flat_map(|it| it.split([' ', '"', '\''])).take(16);
@@ -187,6 +224,8 @@ fn server_command(project: &Project, package: &Value, is_bun: bool) -> Option<St
         let loader = ["tsx", "ts-node"]
             .into_iter()
             .find(|it| path.ends_with(".ts") && major(package, it).is_some());
+        let has_watcher = path.ends_with(".ts") && major(package, "ts-node-dev").is_some();
+        let loader = loader.or(has_watcher.then_some("ts-node --transpile-only"));
         format!("{} {}", if is_bun { "bun" } else { loader.unwrap_or("node") }, shell_word(path))
     };
     if let Some(start) =
@@ -199,8 +238,18 @@ fn server_command(project: &Project, package: &Value, is_bun: bool) -> Option<St
         if !contains(r"\b(nodemon|node-dev|pm2|forever|supervisor)( |$)", start) {
             // The variables come from Rung, and Node.js fails if the file is missing.
             let start = start.replace(" --env-file=.env ", " ").replace(" --env-file .env ", " ");
+            let is_missing = find(r"^node ([\w./-]+\.js)$", &start)
+                .is_some_and(|it| !project.has(&join("", it)));
+            if let Some(path) = listener(project).filter(|_| {
+                is_missing
+                    && !needs_npm
+                    && scripts["build"].is_null()
+                    && scripts["postinstall"].is_null()
+            }) {
+                return Some(run(path));
+            }
             return Some(if needs_npm { format!("npm run {name}") } else { start });
-        } else if start.contains("--exec") {
+        } else if start.contains("--exec") && major(package, "nodemon").is_some() {
             return Some(format!("npm run {name}"));
         }
         let words = start.split(' ').flat_map(|it| [join("", it), join("", it) + ".js"]);

@@ -4,7 +4,7 @@ use rung_bundle::build::{PlanError, Source};
 
 use super::config::{Build, Config, Web};
 use super::node::DEVELOPMENT_SERVER;
-use super::project::contains;
+use super::project::{contains, find};
 use super::to_name;
 
 pub fn apply(source: &dyn Source, config: &mut Config) -> Result<(), PlanError> {
@@ -37,7 +37,14 @@ pub fn apply(source: &dyn Source, config: &mut Config) -> Result<(), PlanError> 
                 if config.static_files.take_if(|files| files.is_site).is_some() {
                     config.build = Build::Detected;
                 }
-                config.files.retain(|path, _| !path.ends_with("rung_wsgi.py"));
+                let app = find(r"\bgunicorn (?:.* )?(`?[a-zA-Z][\w.]*:[a-z][\w()]*`?)", &command);
+                let command = match app.filter(|_| config.files.contains_key("rung_wsgi.py")) {
+                    Some(app) => command.replacen(app, "rung_wsgi:app", 1),
+                    None => {
+                        config.files.retain(|path, _| !path.ends_with("rung_wsgi.py"));
+                        command
+                    }
+                };
                 config.web = Some(web(command));
             }
             "release" => config.release = Some(command),

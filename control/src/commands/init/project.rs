@@ -28,13 +28,14 @@ pub struct Project<'a> {
     pub ignored: Vec<String>,
     /// Paths and contents of the server-side code, without comment lines.
     code: Vec<(String, String)>,
+    git: GitIgnore,
 }
 
 impl<'a> Project<'a> {
     pub fn read(folder: &Path, source: &'a dyn Source) -> Result<Self, PackError> {
         let (files, directories, ignored, code) = Default::default();
-        let mut project = Self { source, files, directories, ignored, code };
-        let mut git = GitIgnore::open(folder)?;
+        let git = GitIgnore::open(folder)?;
+        let mut project = Self { source, files, directories, ignored, code, git };
         let unrelated = Pattern::new(
             r"^(\.|(node_modules|bower_components|vendor|site-packages|__\w+__|tests?|spec)$)",
         );
@@ -52,7 +53,7 @@ impl<'a> Project<'a> {
                     || name.contains(char::is_control)
                 {
                     continue;
-                } else if git.excludes(&path, metadata.is_dir())? {
+                } else if project.git.excludes(&path, metadata.is_dir())? {
                     project.ignored.push(path);
                 } else if metadata.is_dir() {
                     queue.extend((path.split('/').count() < MAX_DEPTH).then(|| path.clone()));
@@ -73,6 +74,11 @@ impl<'a> Project<'a> {
 
     pub fn has(&self, path: &str) -> bool {
         self.files.iter().chain(&self.directories).any(|it| it == path)
+    }
+
+    /// Without a repository, a file may be a leftover of development.
+    pub fn is_committed(&self, path: &str) -> bool {
+        self.git.is_tracked(path) && self.has(path)
     }
 
     pub fn is_ignored(&self, path: &str) -> bool {

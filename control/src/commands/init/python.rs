@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use rung_bundle::build::PlanError;
+use rung_bundle::build::{EXTRA_REQUIREMENTS, PlanError};
 use serde_json::Value;
 
 use super::config::Config;
-use super::project::{PYTHON, Pattern, Project, contains, is_plain, join, split};
+use super::project::{PYTHON, Pattern, Project, contains, find, is_plain, join, split};
 use super::{constraints, django, shell_word};
 
 const REQUIREMENTS: &str =
@@ -31,11 +31,31 @@ const IMPORTS: &str = "aiohttp bcrypt bleach bottle bs4=beautifulsoup4 ckeditor=
     flask_babel flask_caching flask_flatpages flask_limiter itsdangerous jazzmin=django-jazzmin \
     jose=python-jose markdown2 mptt=django-mptt openpyxl peewee pydantic_settings reportlab \
     rest_framework_simplejwt=djangorestframework-simplejwt slugify=python-slugify \
-    tinymce=django-tinymce";
+    tinymce=django-tinymce aiofiles aiosqlite apscheduler bootstrap3=django-bootstrap3 celery \
+    bootstrap5=django-bootstrap-v5 channels daphne django_browser_reload django_countries \
+    django_heroku djoser docx=python-docx drf_spectacular email_validator faker flask_gravatar \
+    flask_injector flask_pagedown flask_paginate flask_restx flask_script fpdf=fpdf2 joblib \
+    import_export=django-import-export marshmallow multipart=python-multipart pygments pyotp \
+    phonenumber_field=django-phonenumber-field[phonenumberslite] pypdf PyPDF2=pypdf2 scipy seaborn \
+    shortuuid sklearn=scikit-learn sorl=sorl-thumbnail tailwind=django-tailwind unidecode \
+    validators wtforms_sqlalchemy xhtml2pdf xlsxwriter xlwt";
+
+/// Modules that a framework imports only for code that matches the pattern.
+const IMPLIED: [(&str, &str); 6] = [
+    ("PIL", r"models\.ImageField"),
+    ("aiosqlite", r"sqlite\+aiosqlite"),
+    ("email_validator", r"\bEmailStr\b|^from wtforms.*\bEmail\b"),
+    ("itsdangerous", r"starlette\.middleware\.sessions"),
+    ("jinja2", r"\bJinja2Templates\("),
+    ("multipart", r"^from fastapi.*(Form|UploadFile)\b"),
+];
 
 pub fn detect(project: &Project, config: &mut Config) -> Result<(), PlanError> {
     let (site, app) = (django::Site::find(project), Application::find(project));
     let declared = match declared_packages(project)? {
+        Some(declared) if site.is_some() || app.is_some() => {
+            add_undeclared(project, declared, config)
+        }
         Some(declared) => declared,
         // The app is in a subdirectory, with its own dependencies.
         None if !project
@@ -87,26 +107,72 @@ fn declared_packages(project: &Project) -> Result<Option<String>, PlanError> {
     Ok((!text.is_empty()).then(|| lines.join("\n")))
 }
 
-fn write_requirements(project: &Project, config: &mut Config) -> String {
-    // The second form is an entry of Django's INSTALLED_APPS or MIDDLEWARE.
-    let found =
-        project.search(PYTHON, r"^[ \t]*(?:(?:from|import) +(\w+)|`(\w+)[\w.]*`,?[ \t]*(?:#.*)?$)");
+/// The requirements for the well-known imports that `declared` lacks.
+fn undeclared(project: &Project, declared: &str) -> String {
+    // An indented import may be optional.
+    let import = if declared.is_empty() {
+        r"^[ \t]*(?:from|import) +(\w+)"
+    } else {
+        r"^(?:from|import) +(\w+)"
+    };
+    // Entries of Django's INSTALLED_APPS and MIDDLEWARE.
+    let mut found = project.search(PYTHON, r"^[ \t]*`(\w+)[\w.]*`,?[ \t]*(?:#.*)?$");
+    found.retain(|(path, _)| path.contains("settings"));
+    found.extend(project.search(PYTHON, import));
+    found.retain(|(path, _)| {
+        declared.is_empty() || !contains(r"(dev\w*|local)\.py$|^(docs|scripts)/", path)
+    });
     let mut modules: BTreeSet<_> = found.into_iter().map(|(_, module)| module).collect();
-    modules.extend(project.mentions(PYTHON, r"models\.ImageField").then_some("PIL"));
-    modules.extend(project.mentions(PYTHON, r"backends\.postgres").then_some("psycopg2"));
+    modules.extend(IMPLIED.into_iter().filter(|it| project.mentions(PYTHON, it.1)).map(|it| it.0));
+    let has_only_postgres =
+        project.mentions(PYTHON, r"backends\.postgres") && !project.mentions(PYTHON, "sqlite");
+    modules.extend(has_only_postgres.then_some("psycopg2"));
+    let declared = declared.to_ascii_lowercase().replace('_', "-");
+    let names: BTreeSet<_> = Pattern::new("[a-z][a-z0-9-]+").all(&declared).collect();
     let mut text = String::new();
     for entry in IMPORTS.split(' ') {
         let (module, package) = entry.split_once('=').unwrap_or((entry, entry));
-        if modules.contains(module) && !project.has(module) {
-            let version = match module {
-                "django" => django::version_range(project),
-                // Version 2 moved the templates into separate packages.
-                "crispy_forms" if !project.mentions(PYTHON, "`crispy_(boot|tail)") => "<2",
-                _ => "",
-            };
-            text += &format!("{}{version}\n", package.replace('_', "-"));
+        let package = package.replace('_', "-");
+        // Several packages provide each of these modules.
+        let shared = find("bootstrap$|decouple|dotenv|^jwt|psycopg|slugify|^django$", module);
+        let is_declared = package.split('[').next().is_some_and(|it| names.contains(it))
+            || shared.is_some_and(|it| declared.contains(it));
+        if !modules.contains(module) || is_declared || project.has(module) {
+            continue;
         }
+        text += &match module {
+            "django" => format!("django{}\n", django::version_range(project)),
+            // Version 2 moved the templates into separate packages.
+            "crispy_forms" if !project.mentions(PYTHON, "`crispy_(boot|tail)") => {
+                format!("{package}<2\n")
+            }
+            "flask_bootstrap" if project.mentions(PYTHON, r"Bootstrap[45]\(") => {
+                "bootstrap-flask\n".to_owned()
+            }
+            _ => format!("{package}\n"),
+        };
     }
+    text
+}
+
+fn add_undeclared(project: &Project, declared: String, config: &mut Config) -> String {
+    let text = undeclared(project, &declared);
+    if !text.is_empty() {
+        config.note(format!(
+            "The app imports packages that it does not declare. {EXTRA_REQUIREMENTS} adds them."
+        ));
+        config.files.insert(EXTRA_REQUIREMENTS.into(), text.clone());
+    }
+    format!("{declared}\n{text}")
+}
+
+fn write_requirements(project: &Project, config: &mut Config) -> String {
+    if let Some(path) = project.paths(r"(?i)^req[a-z]*\.txt$").first() {
+        config.note(format!("The build reads requirements.txt, so {path} was copied there."));
+        config.files.insert("requirements.txt".into(), project.text(path));
+        return add_undeclared(project, project.text(path), config);
+    }
+    let text = undeclared(project, "");
     config.note(
         "The app declared no dependencies, so requirements.txt lists the well-known packages\n\
          that it imports. Add any others, and pin the versions.",
@@ -198,14 +264,24 @@ impl<'a> Application<'a> {
         if *framework == "Flask" {
             config.set("FLASK_APP", &app);
             let migrates = project.has(&join(directory, "migrations/versions"));
-            if migrates && config.uses("migrate") {
+            let factories = project.search(PYTHON, r"(?s)\bFlask\(.*");
+            let at_import = |code: &str| {
+                code.split("__main__").next().is_some_and(|it| {
+                    contains(r"app_context\(\):\s+(.*import.*\s+)*db\.create_all\(", it)
+                })
+            };
+            if migrates && factories.iter().any(|it| at_import(it.1)) {
+                config.note("The app calls create_all(), which conflicts with its migrations. Remove that call,\nand set [release] command to `flask db upgrade`.");
+            } else if migrates && config.uses("migrate") {
                 config.release = Some(in_directory(directory, "flask db upgrade"));
             }
             let command = project.search(PYTHON, r"command\(`(init[-_]?db)`").pop();
             config.first_run =
                 command.filter(|_| directory.is_empty()).map(|(_, name)| format!("flask {name}"));
+            let script = project.paths(r"^((init|create|setup)_?(db|database|tables?)|(db|database)_(init|create|setup))\.py$").pop();
+            config.first_run = config.first_run.take().or(script.map(|it| format!("python {it}")));
             let code = project.text(&join(directory, &(module.replace('.', "/") + ".py")));
-            let setup = r"(?s)^if __name__.*\b(create|init|setup|load)\w*\(.*\bapp\w*\.run\(";
+            let setup = r"(?s)^if __name__.*\b(create|init|setup|load|seed|ensure|register|\w+_(db|tables?))\w*\(.*\bapp\w*\.run\(";
             let runs_main = contains(setup, &code);
             let creates_tables = !migrates && project.mentions(PYTHON, r"\bSQLAlchemy\(");
             if runs_main || creates_tables {

@@ -3,7 +3,7 @@
 use rung_bundle::build::PlanError;
 
 use super::config::{Build, Config, StaticFiles};
-use super::project::{Pattern, Project, contains, find, is_plain, join, split};
+use super::project::{FRONT_END, Pattern, Project, contains, find, is_plain, join, split};
 
 const INDEX: Option<&str> = Some("index.html");
 
@@ -51,14 +51,19 @@ pub fn bundled(project: &Project, build: &str, config: &mut Config) -> Result<bo
         "Angular" => angular_output(project, named)?,
         _ => join(root.unwrap_or_default(), named.unwrap_or(default)),
     };
+    // A router renders nothing outside its base path.
+    let routed = project.search(FRONT_END, r"\bbasename *[=:] *\{?`/?(\w[\w./-]*)`").pop();
+    let mut base = String::new();
     if name == "React" {
+        let path = format!("/{}", routed.unwrap_or_default().1);
+        base = format!("--base {path}");
         // Overrides `homepage`, which names the address of another host.
-        config.set("PUBLIC_URL", "/");
+        config.set("PUBLIC_URL", &path);
     }
     config.detected.push(name);
     // In Eleventy's settings, `base` belongs to the feed plugin.
     let settings = if name == "Eleventy" { "" } else { settings.as_str() };
-    publish(&directory, fallback, &format!("{build}\n{settings}"), config);
+    publish(&directory, fallback, &format!("{base}\n{build}\n{settings}"), config);
     Ok(true)
 }
 

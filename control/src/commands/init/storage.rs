@@ -86,17 +86,22 @@ fn compose(project: &Project, config: &mut Config) {
 fn sqlite(project: &Project, config: &mut Config) {
     let is_used = config.uses("sqlite sqlite3 better-sqlite3")
         || project.mentions(config.language, r"(?i)sqlite(3|:|\+)|(node|bun):sqlite");
-    if !is_used || config.postgres {
+    let variables = project.variables(config.language);
+    let usual = ["DATABASE_URL", "DATABASE_URI", "SQLALCHEMY_DATABASE_URI"];
+    let url = url_variable(project).or(usual.into_iter().find(|name| variables.contains(*name)));
+    // Without another driver, SQLAlchemy can only use SQLite.
+    let has_no_driver = url.is_some()
+        && config.uses("sqlalchemy sqlmodel")
+        && !config.uses("mysql mysqlclient pymysql mariadb pyodbc");
+    if !(is_used || has_no_driver) || config.postgres {
         return;
     }
-    let variables = project.variables(config.language);
-    let url = ["DATABASE_URL", "DATABASE_URI", "SQLALCHEMY_DATABASE_URI"]
-        .into_iter()
-        .find(|name| variables.contains(*name));
     if let Some(name) = url.filter(|_| config.uses("sqlalchemy sqlmodel")) {
         let driver = if config.uses("aiosqlite") { "+aiosqlite" } else { "" };
         let directory = data_directory(project);
-        config.set(name, &format!("sqlite{driver}:////run/rung/app/{directory}/db.sqlite3"));
+        for name in usual.into_iter().filter(|it| variables.contains(*it)).chain([name]) {
+            config.set(name, &format!("sqlite{driver}:////run/rung/app/{directory}/db.sqlite3"));
+        }
         config.volume.insert(directory.into());
         return;
     }
@@ -152,6 +157,12 @@ fn sqlite(project: &Project, config: &mut Config) {
              directory of its own, and list that in `[volume] dirs`.",
         );
     }
+}
+
+/// The variable from which SQLAlchemy gets its URL.
+pub fn url_variable<'a>(project: &'a Project) -> Option<&'a str> {
+    let read = r"DATABASE_UR[IL]`?\]? *= *\(?\s*[\w.]*env[\w.]*[(\[]\s*`([A-Z][A-Z_]+)`";
+    project.search(PYTHON, read).into_iter().map(|it| it.1).find(|it| !it.contains("TEST"))
 }
 
 /// The file that a line of code in `path` names.

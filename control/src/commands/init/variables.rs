@@ -1,7 +1,7 @@
 //! Gives production values to the variables that an app reads.
 
 use super::config::Config;
-use super::project::{PYTHON, Pattern, Project};
+use super::project::{PYTHON, Pattern, Project, contains};
 
 /// Suffixes of the variables that apps use in place of a URL, with the URL's parts.
 const URL_PARTS: [(&str, &str); 10] = [
@@ -22,7 +22,7 @@ pub fn apply(project: &Project, config: &mut Config) {
     names.append(&mut config.variables);
     // Keys that only the app itself must know, as opposed to those of another service.
     let signing_key = Pattern::new(
-        r"^(SECRET_KEY|(DJANGO|FLASK|JWT|SESSION|COOKIE|NEXTAUTH|AUTH)_SECRET(_KEY)?)$",
+        r"^(SECRET(_KEY)?|(APP|CSRF|DJANGO|FLASK|JWT|SESSION|COOKIE|NEXTAUTH|AUTH)_SECRET(_KEY)?)$",
     );
     let database_url = Pattern::new(
         r"^((SQLALCHEMY_)?(DATABASE|DB|POSTGRES|PG)_(PUBLIC_)?UR[IL]|(DB_)?CONNECTION_STRING)$",
@@ -35,6 +35,7 @@ pub fn apply(project: &Project, config: &mut Config) {
     if scheme.is_some() {
         config.refer("DATABASE_URL", "DATABASE_URL", scheme);
     }
+    let url_variable = super::storage::url_variable(project);
     let mut unset = Vec::new();
     for name in &names {
         let part = |prefixes: &[&str]| {
@@ -54,7 +55,9 @@ pub fn apply(project: &Project, config: &mut Config) {
                 config.refer(name, "REDIS_URL", redis)
             }
             "DATABASE_URL" => {}
-            _ if config.postgres && database_url.is_in(name) => {
+            _ if config.postgres
+                && (database_url.is_in(name) || url_variable == Some(name.as_str())) =>
+            {
                 config.refer(name, "DATABASE_URL", scheme);
             }
             "CELERY_BROKER_URL" | "BROKER_URL" | "AMQP_URL" if !config.workers.is_empty() => {
@@ -64,11 +67,15 @@ pub fn apply(project: &Project, config: &mut Config) {
                 config.set(name, false_value(project, name));
             }
             "ALLOWED_HOSTS" | "DJANGO_ALLOWED_HOSTS" => config.set(name, &domain),
-            "SITE_ROOT" | "NEXTAUTH_URL" => config.set(name, &format!("https://{domain}")),
+            "SERVER_NAME" if config.detected.contains(&"Flask") => config.set(name, &domain),
+            "CSRF_TRUSTED_ORIGINS" | "SITE_ROOT" | "NEXTAUTH_URL" => {
+                config.set(name, &format!("https://{domain}"))
+            }
             _ if credential.is_in(name) => unset.push(name.as_str()),
             _ => {}
         }
     }
+    set_required(project, config);
     if config.uses("rq") {
         config.refer("RQ_REDIS_URL", "REDIS_URL", None);
     }
@@ -77,6 +84,43 @@ pub fn apply(project: &Project, config: &mut Config) {
         config.note(format!(
             "The app reads {names}. Pass those that it needs with `ctl deploy --env-file`."
         ));
+    }
+}
+
+/// Python code that reads a variable without a default often fails to load if it is unset.
+fn set_required(project: &Project, config: &mut Config) {
+    let read = r"\b(?:environ\[|(?:config|env(?:\.\w+)?|getenv|environ\.get)\()`([A-Z][A-Z0-9_]+)`(?:, *cast=\w+)?[)\]]";
+    let mut found = project.search(PYTHON, read);
+    found.retain(|it| {
+        config.language == PYTHON && !contains("^(HOST|PORT|PATH|HOME)$|^RUNG_|_URL$", it.1)
+    });
+    let strict =
+        project.search(PYTHON, r"\b(?:environ\[|(?:config|env(?:\.\w+)?|int\([\w.]+)\()`(\w+)`");
+    let examples = project.texts(r"^\.?env[._-](example|sample|template|dist)$");
+    for (_, name) in found.into_iter().take(64) {
+        let example =
+            examples.lines().find_map(|it| it.strip_prefix(name)?.trim_start().strip_prefix('='));
+        let example = example.map(|it| it.trim().trim_matches(['"', '\'']));
+        let is_mail = contains("MAIL", name);
+        let is_strict = strict.iter().any(|it| it.1 == name);
+        let value = match example {
+            _ if config.has_variable(name) => continue,
+            Some(value)
+                if (is_strict || name == "ALGORITHM")
+                    && contains(r"^[\w./-]{1,80}$", value)
+                    && !contains("KEY|SECRET|TOKEN$|PASS|ENV|DEBUG|USER|HOST", name) =>
+            {
+                value
+            }
+            _ if !is_mail || !is_strict => continue,
+            _ if name.ends_with("PORT") => "587",
+            _ if name.ends_with("TLS") => "True",
+            _ => "",
+        };
+        config.set(name, value);
+        config.note(
+            "Review [env]. It has example or empty values for variables that the app requires.",
+        );
     }
 }
 

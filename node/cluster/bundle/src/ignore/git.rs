@@ -45,6 +45,10 @@ impl GitIgnore {
         Ok(git)
     }
 
+    pub fn is_tracked(&self, path: &str) -> bool {
+        self.tracked.contains(path)
+    }
+
     /// Whether Git ignores a path in the app's folder. Query parents before their children.
     ///
     /// # Errors
