@@ -41,7 +41,10 @@ pub fn apply(source: &dyn Source, config: &mut Config) -> Result<(), PlanError> 
                 let command = match app.filter(|_| config.files.contains_key("rung_wsgi.py")) {
                     Some(app) => command.replacen(app, "rung_wsgi:app", 1),
                     None => {
-                        config.files.retain(|path, _| !path.ends_with("rung_wsgi.py"));
+                        // `FLASK_APP` names an entry point that replaces the database URL.
+                        config.files.retain(|path, text| {
+                            !path.ends_with("rung_wsgi.py") || text.contains("DATABASE_URL")
+                        });
                         command
                     }
                 };

@@ -12,6 +12,8 @@ use super::{constraints, django, shell_word};
 const REQUIREMENTS: &str =
     r"^(requirements([-_/](base|common|prod|production))?\.txt|setup\.(py|cfg))$";
 
+const LOCAL_POSTGRES: &str = r"`postgres[\w+]*://(\S*@)?(/|localhost|127\.0\.0\.1)";
+
 /// Well-known imports, as `MODULE` or `MODULE=PACKAGE`. Other names are never guessed, because
 /// anybody can publish a package under them.
 const IMPORTS: &str = "aiohttp bcrypt bleach bottle bs4=beautifulsoup4 ckeditor=django-ckeditor \
@@ -124,8 +126,9 @@ fn undeclared(project: &Project, declared: &str) -> String {
     });
     let mut modules: BTreeSet<_> = found.into_iter().map(|(_, module)| module).collect();
     modules.extend(IMPLIED.into_iter().filter(|it| project.mentions(PYTHON, it.1)).map(|it| it.0));
-    let has_only_postgres =
-        project.mentions(PYTHON, r"backends\.postgres") && !project.mentions(PYTHON, "sqlite");
+    let has_only_postgres = project
+        .mentions(PYTHON, r"backends\.postgres|`postgres(ql)?(\+psycopg2)?://")
+        && !project.mentions(PYTHON, "sqlite");
     modules.extend(has_only_postgres.then_some("psycopg2"));
     let declared = declared.to_ascii_lowercase().replace('_', "-");
     let names: BTreeSet<_> = Pattern::new("[a-z][a-z0-9-]+").all(&declared).collect();
@@ -284,11 +287,19 @@ impl<'a> Application<'a> {
             let setup = r"(?s)^if __name__.*\b(create|init|setup|load|seed|ensure|register|\w+_(db|tables?))\w*\(.*\bapp\w*\.run\(";
             let runs_main = contains(setup, &code);
             let creates_tables = !migrates && project.mentions(PYTHON, r"\bSQLAlchemy\(");
-            if runs_main || creates_tables {
+            let is_local = config.postgres
+                && project.mentions(PYTHON, r"\bSQLAlchemy\(")
+                && project.mentions(PYTHON, LOCAL_POSTGRES);
+            if runs_main || creates_tables || is_local {
                 let mut text = match runs_main {
                     true => include_str!("templates/wsgi_main.py.in").to_owned(),
                     false => include_str!("templates/wsgi_import.py.in").to_owned(),
                 };
+                if is_local {
+                    let after_docstring = text.find('\n').map_or(0, |end| end + 1);
+                    text.insert_str(after_docstring, include_str!("templates/wsgi_database.py.in"));
+                    config.set("FLASK_APP", "rung_wsgi:app");
+                }
                 text.extend(creates_tables.then_some(include_str!("templates/wsgi_tables.py.in")));
                 let text = text.replace("@MODULE@", module).replace("@OBJECT@", object);
                 config.files.insert(join(directory, "rung_wsgi.py"), text);
