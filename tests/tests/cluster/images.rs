@@ -108,7 +108,11 @@ fn a_debian_image_serves_requests_and_reaches_its_database() {
     assert_eq!(fs::read_to_string(outside.join("hosts")).unwrap(), "the node's");
     assert_eq!(fs::read_dir(&outside).unwrap().count(), 1);
 
-    write_file(&folder, "rung.toml", &format!("{MANIFEST}[env]\nGREETING = 'registry'\n"));
+    write_file(
+        &folder,
+        "rung.toml",
+        &format!("sandbox = true\n{MANIFEST}[env]\nGREETING = 'registry'\n"),
+    );
     let reference = format!("{}/acme/shop:1", image.serve());
     cluster.ctl(&["deploy", &path, "--image", &reference]).expect(0).saying("pulling");
     assert_ne!(visit(&cluster, "it's $me registry"), "it's $me registry 1\n");
