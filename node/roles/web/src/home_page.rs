@@ -105,9 +105,9 @@ impl Visitor<'_> {
         match page.status {
             // The last chunk of a chunked body is "0".
             200 if matches!(body.trim(), "" | "0") => return Err(HomePageError::Empty(page.path)),
-            300..400 if is_local => return Err(HomePageError::LocalRedirect(page.path)),
+            300..=399 if is_local => return Err(HomePageError::LocalRedirect(page.path)),
             200 => {}
-            201..400 | 401 => return Ok(()),
+            201..=399 | 401 => return Ok(()),
             status => return Err(HomePageError::Status(page.path, status)),
         }
         self.check_assets(&page).await?;
