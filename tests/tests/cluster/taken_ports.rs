@@ -84,7 +84,7 @@ fn neighbors_are_named_and_receive_nothing_and_their_ports_are_taken_over() {
         expect_owner(&refused, &[port]);
     }
     ctl(&cluster, "run shop -- /usr/bin/python3 app.py").saying("0 of 5 respond");
-    let get = |port: u16, host: &str| http::get(SocketAddr::from((ip, port)), host, "/x");
+    let get = |port: u16, host: &str| http::get(SocketAddr::from((ip, port)), host, "/shop/x");
     assert_eq!(get(8080, "shop.test").unwrap().text(), "0 of 5 respond");
     assert_eq!(get(8080, "files.test").unwrap().status, 503);
     assert!(!tunnel.responds());
