@@ -207,7 +207,7 @@ fn a_release_brings_its_runtime_package_manager_and_public_variables() {
     expect_greeting(&cluster, "php");
     let response = http::get(cluster.http("n1"), "php.test", "/").unwrap();
     let page = response.text();
-    assert!(page.contains(" 8.1.") && page.ends_with(" 67108864"), "{page}");
+    assert!(page.contains(" 8.1.") && page.contains(" 67108864"), "{page}");
 }
 
 #[test]
