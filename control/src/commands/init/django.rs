@@ -201,7 +201,9 @@ fn database(project: &Project, settings: &str, config: &mut Config) -> String {
 /// For a project that declares no version: up to the last one that has the APIs of its template.
 pub fn version_range(project: &Project) -> &'static str {
     let settings = django_settings(project.source);
-    match settings.iter().find_map(|(_, text)| find(r"using Django (\d+)\.", text)) {
+    let named = r"(?:using Django |djangoproject\.com/en/)(\d+)\.";
+    match settings.iter().find_map(|(_, text)| find(named, text)) {
+        Some("1") if project.mentions(PYTHON, r"\bpatterns\(|^TEMPLATE_DEBUG") => "==1.8.19",
         Some("1") => "==1.11.29",
         Some("2") => "<3",
         Some("3") => "<4",

@@ -11,6 +11,10 @@ const MAX_SCRIPT_BYTES: usize = 200;
 const WELL_KNOWN: &str = "axios bcryptjs body-parser cookie-parser cors dotenv ejs express \
     express-session hbs method-override moment morgan multer pug react-icons socket.io";
 
+/// Development dependencies whose installation downloads or compiles a program, and often fails.
+const TEST_BROWSERS: &str = "chromedriver geckodriver karma-phantomjs-launcher phantomjs-prebuilt";
+const ASSET_TOOLS: &str = "grunt-sass gulp-imagemin gulp-sass node-sass";
+
 pub fn complete(project: &Project, config: &mut Config) {
     let Ok(Some(package)) = project.source.json("package.json") else { return };
     let scripts = package["scripts"].as_object().into_iter().flatten();
@@ -38,12 +42,36 @@ pub fn complete(project: &Project, config: &mut Config) {
         config.before_build.push(format!("npm pkg set {setting}"));
         config.note("With --watch, the build would never finish. [build] before removes it.");
     }
+    let needed = ["start", "prestart", "postinstall", "heroku-postbuild"]
+        .map(|it| super::node::script(&package, it))
+        .concat()
+        + &build;
+    let compiles = !build.is_empty()
+        || contains("gulp|grunt|sass|webpack", &needed)
+        || project.mentions(FRONT_END, "`node-sass");
+    let tools = TEST_BROWSERS.split(' ').chain(ASSET_TOOLS.split(' ').filter(|_| !compiles));
+    for name in
+        tools.filter(|it| package["devDependencies"][*it].is_string() && !needed.contains(it))
+    {
+        config.before_build.push(format!("npm pkg delete devDependencies.{name}"));
+    }
+    skip_platform_check(project, config);
     let missing = undeclared(project, &package);
     if !missing.is_empty() && package["workspaces"].is_null() {
         let settings: Vec<_> = missing.iter().map(|it| format!("'dependencies[{it}]=*'")).collect();
         config.before_build.push(format!("npm pkg set {}", settings.join(" ")));
         config
             .note(format!("package.json lacks {}. [build] before adds them.", missing.join(", ")));
+    }
+}
+
+/// When npm 8 converts an old lock file, it may take the optional `fsevents` for required.
+fn skip_platform_check(project: &Project, config: &mut Config) {
+    let Ok(Some(lock)) = project.source.json("package-lock.json") else { return };
+    let fsevents = &lock["dependencies"]["react-scripts"]["requires"]["fsevents"];
+    if lock["lockfileVersion"] == 1 && fsevents.is_string() {
+        config.set("NPM_CONFIG_FORCE", "true");
+        config.note("NPM_CONFIG_FORCE lets npm accept a macOS package in the old lock file.");
     }
 }
 

@@ -40,7 +40,8 @@ const IMPORTS: &str = "aiohttp bcrypt bleach bottle bs4=beautifulsoup4 ckeditor=
     import_export=django-import-export marshmallow multipart=python-multipart pygments pyotp \
     phonenumber_field=django-phonenumber-field[phonenumberslite] pypdf PyPDF2=pypdf2 scipy seaborn \
     shortuuid sklearn=scikit-learn sorl=sorl-thumbnail tailwind=django-tailwind unidecode \
-    validators wtforms_sqlalchemy xhtml2pdf xlsxwriter xlwt";
+    validators wtforms_sqlalchemy xhtml2pdf xlsxwriter xlwt loguru rich flask_debugtoolbar \
+    sse_starlette jinja2_fragments";
 
 /// Modules that a framework imports only for code that matches the pattern.
 const IMPLIED: [(&str, &str); 6] = [
@@ -154,6 +155,16 @@ fn undeclared(project: &Project, declared: &str) -> String {
             }
             _ => format!("{package}\n"),
         };
+    }
+    // The project may declare a package, but only for development.
+    let groups = project.texts(r"^(pyproject\.toml|Pipfile|requirements[-_/]dev\w*\.txt)$");
+    for name in Pattern::new(r"^[ \t]*`?([a-z][\w-]+)(?: = `[*^]|[=>]=\d)").all(&groups) {
+        let module = name.replace('-', "_");
+        let is_known = IMPORTS.split([' ', '=']).any(|it| it == module);
+        let is_declared = names.contains(name.replace('_', "-").as_str());
+        if modules.contains(module.as_str()) && !is_known && !is_declared && name != "pytest" {
+            text += &format!("{name}\n");
+        }
     }
     text
 }

@@ -23,7 +23,7 @@ pub fn select_page(project: &Project, config: &mut Config) {
     let mut routes: Vec<_> =
         routes.iter().map(|it| format!("/{it}").replace("//", "/").replace("//", "/")).collect();
     let unsuitable =
-        "^/(api|static|public|uploads|health|css|js|_)|logout|delete|remove|reset|clear";
+        "^/(api|static|public|uploads|health|css|js|_)|debug|logout|delete|remove|reset|clear";
     routes.retain(|it| it.len() < 200 && !contains(unsuitable, it));
     let first = routes.into_iter().min_by_key(|it| {
         let depth = it.trim_end_matches('/').matches('/').count();

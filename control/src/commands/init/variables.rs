@@ -42,7 +42,8 @@ pub fn apply(project: &Project, config: &mut Config) {
             let suffix = prefixes.iter().find_map(|prefix| name.strip_prefix(prefix))?;
             URL_PARTS.iter().find(|it| it.0 == suffix).map(|it| ("part", it.1))
         };
-        let (database, redis) = (part(&["DB_", "DATABASE_", "POSTGRES_", "PG"]), part(&["REDIS_"]));
+        let (database, redis) =
+            (part(&["DB_", "DATABASE_", "POSTGRES_", "POSTGRE_", "PG_", "PG"]), part(&["REDIS_"]));
         match name.as_str() {
             _ if config.has_variable(name) => {}
             _ if signing_key.is_in(name) || assigned.iter().any(|it| it.1 == name.as_str()) => {
@@ -54,6 +55,7 @@ pub fn apply(project: &Project, config: &mut Config) {
             _ if config.redis && redis.is_some() && name != "REDIS_DB" => {
                 config.refer(name, "REDIS_URL", redis)
             }
+            _ if config.postgres && name.ends_with("DIALECT") => config.set(name, "postgres"),
             "DATABASE_URL" => {}
             _ if config.postgres
                 && (database_url.is_in(name) || url_variable == Some(name.as_str())) =>
