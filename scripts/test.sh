@@ -5,14 +5,17 @@
 #   scripts/test.sh clusters         only its multi-process tests and the journey
 #   scripts/test.sh citus            the tests that need the Citus extension, which must be installed
 #   scripts/test.sh long [PATTERN]   all other tests, or the jobs that match, with larger sizes and a random seed
+#   scripts/test.sh server [PART...] the Debian package on emulated servers, as root
 set -euo pipefail
 exec </dev/null
 [ -z "${RUNG_RELEASED:-}" ] || RUNG_RELEASED=$(realpath "$RUNG_RELEASED")
+[ -z "${RUNG_BIN:-}" ] || RUNG_BIN=$(realpath -m "$RUNG_BIN")
 cd "$(dirname "$0")/.."
 
 export CARGO_TERM_COLOR=${CARGO_TERM_COLOR:-auto}
 export CARGO_TERM_PROGRESS_WHEN=never
 export PYTHONDONTWRITEBYTECODE=1
+[ "${1:-}" != server ] || exec python3 tests/server/main.py "${@:2}"
 unset RUNG_DATA RUNG_BIN RUNG_LOG
 # A first build leaves out what makes later ones faster: it takes time and gigabytes.
 [ -d target/debug ] || export CARGO_INCREMENTAL=0
@@ -28,7 +31,7 @@ case ${1:-} in
         export RUNG_TEST_SEED=${RUNG_TEST_SEED:-$((RANDOM << 15 | RANDOM))}
         export RUNG_ORACLE_SCALE=${RUNG_ORACLE_SCALE:-4} RUNG_ROUNDS=${RUNG_ROUNDS:-2}
         ;;
-    *) printf 'test: unknown argument %s; use none, clusters, citus or long\n' "$1" >&2; exit 2 ;;
+    *) printf 'test: unknown argument %s; use none, clusters, citus, long or server\n' "$1" >&2; exit 2 ;;
 esac
 export RUNG_TEST_SEED=${RUNG_TEST_SEED:-0}
 export PROPTEST_RNG_SEED=${PROPTEST_RNG_SEED:-$RUNG_TEST_SEED}
