@@ -111,6 +111,7 @@ with_npm() {
 }
 
 with_bun() (
+    # shellcheck disable=SC2030 # Only the installation runs in development mode.
     export NODE_ENV=development BUN_INSTALL_CACHE_DIR="$RUNG_CACHE/bun"
     if [ -f bun.lock ] || [ -f bun.lockb ]; then
         if "$manager" install --backend copyfile --frozen-lockfile; then return; fi
@@ -168,5 +169,6 @@ prisma_generate() (
 )
 
 node_build() {
+    # shellcheck disable=SC2031
     NODE_ENV=${NODE_ENV:-production} "$manager" run "$1"
 }
