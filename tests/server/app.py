@@ -112,6 +112,15 @@ def can_connect(host, port):
     return True
 
 
+def resolve_localhost():
+    """Queries systemd-resolved over UDP, for a name that needs no other server."""
+    header = bytes.fromhex("0001 0100 0001 0000 0000 0000")
+    with socket.socket(type=socket.SOCK_DGRAM) as client:
+        client.settimeout(10)
+        client.sendto(header + b"\x09localhost\0" + bytes.fromhex("0001 0001"), ("127.0.0.53", 53))
+        return socket.inet_ntoa(client.recv(512)[-4:])
+
+
 def instance():
     return {"start": os.environ["RUNG_START"], "address": ADDRESS}
 

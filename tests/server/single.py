@@ -108,7 +108,7 @@ def sandbox(site):
     for app in shop, blog:
         app.call("shell", f"touch /tmp/{app.name}-tmp /dev/shm/{app.name}-shm")
     for app, other in (shop, blog), (blog, shop):
-        view = app.call("shell", "ls /tmp /dev/shm; ps -eww -o args")
+        view = app.call("shell", "ls /tmp /dev/shm; ps -eww -o args; systemctl status -l rungd")
         for kind in "tmp", "shm", "process":
             private = f"{app.name}-{kind}" in view and f"{other.name}-{kind}" not in view
             check(f"{app.name} sees its own {kind}, but not {other.name}'s", private, view)
@@ -123,6 +123,7 @@ def sandbox(site):
     check("the sandbox has a read-only system", "Read-only file system" in refusal, refusal)
     flags = shop.call("shell", "cat /proc/self/status")
     check("the sandbox grants no new privileges", "NoNewPrivs:\t1" in flags, flags)
+    check("the sandbox reaches the system's resolver", shop.call("resolve_localhost") == "127.0.0.1")
 
 
 def wait_for_finding(server, pattern):
@@ -163,9 +164,10 @@ def greedy_neighbors(site):
         verify(site.stores_of(blog))
 
         allocate_in_query(server, 100, succeeds=True)
-        blog.deploy(f'{POSTGRES}memory = "128MB"\n')
-        limit = "cat /sys/fs/cgroup$(cut -d: -f3 /proc/$(pgrep -ox postgres)/cgroup)/memory.max"
-        wait_for("[db] memory applies", lambda: server.run(limit) == str(128 << 20))
+        blog.deploy(f'{POSTGRES}memory = "128MB"\ncpu = 0.5\n')
+        read = "cat /sys/fs/cgroup$(cut -d: -f3 /proc/$(pgrep -ox postgres)/cgroup)"
+        wait_for("[db] memory applies", lambda: server.run(f"{read}/memory.max") == str(128 << 20))
+        wait_for("[db] cpu applies", lambda: server.run(f"{read}/cpu.max") == "5000 10000")
         allocate_in_query(server, 100, succeeds=False)
         wait_for_finding(server, "blog.* ran out of memory.*limit: .*128")
         verify(site.stores_of(blog))

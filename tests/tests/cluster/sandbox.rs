@@ -6,6 +6,7 @@ use std::process::Command;
 use rung_test_support::skipped;
 use rung_tests::cluster::SOON;
 use rung_tests::{Cluster, eventually, http, namespaces, run};
+use rustix::thread::{CapabilitySet, remove_capability_from_bounding_set};
 
 const WEB: &str = "[web]\ninstances = 1\nhealth = '/'\ncommand = \
     'printf %s $URL >url; exec /usr/bin/python3 -m http.server -b $HOST $PORT'";
@@ -113,4 +114,30 @@ fn a_token_that_requires_the_sandbox_runs_no_code_outside_it() {
     expect_refusal("rollback shop --to 1");
     cluster.ctl(&["rollback", "shop"]).expect(0);
     ctl("rollback shop --to 2").expect(0);
+}
+
+#[test]
+fn a_sandbox_that_cannot_be_enforced_is_reported_and_refused_if_required() {
+    if skipped(namespaces::missing()) {
+        return;
+    }
+    let test = std::thread::spawn(|| {
+        let mut cluster = Cluster::builder().nodes(1).start();
+        let add = "operator add ci --role deployer --app shop --require-sandbox";
+        let add = Vec::from_iter(add.split(' '));
+        cluster.ctl(&add).expect(0);
+        cluster.stop("n1");
+        // Only the children of this thread lose the right to mount.
+        remove_capability_from_bounding_set(CapabilitySet::SYS_ADMIN).unwrap();
+        cluster.restart("n1");
+        let gap = "the sandbox is not enforced on n1";
+        eventually("the doctor names the node", SOON, || cluster.ctl(&["doctor"]).says(gap));
+
+        let shop = folder(&mut cluster, "shop", true, &format!("{WEB}\nprivate = true"));
+        assert_ne!(cluster.ctl(&["deploy", &shop]).saying(gap).code, 0);
+        cluster.ctl(&["operator", "rm", "ci"]).expect(0);
+        cluster.ctl(&["deploy", &shop]).expect(0).saying(gap);
+        assert_ne!(cluster.ctl(&add).saying(gap).code, 0);
+    });
+    test.join().unwrap();
 }
