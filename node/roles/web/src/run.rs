@@ -5,6 +5,7 @@
 
 mod attach;
 mod build;
+mod build_queue;
 mod execution;
 mod release;
 mod slots;

@@ -1,4 +1,4 @@
-//! Builds: one at a time, each with the cache of its app.
+//! Builds, each with the cache of its app.
 //!
 //! `cache/APP/files` belongs to the app and holds downloads and compiler output.
 //! `cache/APP/dependencies` holds the dependency and runtime directories of the last build.
@@ -6,13 +6,14 @@
 
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 use std::{fs, io};
 
 use rung_bundle::Owner;
 use rung_bundle::layer::{self, DEPENDENCY_DIRS, Part, RUNTIME_DIR};
 use rung_proto::Digest;
-use tokio::sync::{Mutex, MutexGuard};
 
+use super::build_queue::{BuildQueue, Permit};
 use super::execution::{Execution, Step, failed};
 use crate::launch::Process;
 use crate::program::Program;
@@ -20,20 +21,21 @@ use crate::{Layer, Publish, disk, folders};
 
 /// A larger cache is deleted after the build.
 const MAX_CACHE_BYTES: u64 = 8 << 30;
+const MAX_QUEUE_WAIT: Duration = Duration::from_secs(180);
 
 pub(crate) struct Builder {
     caches: PathBuf,
     publish: Publish,
-    turn: Mutex<()>,
+    queue: BuildQueue,
 }
 
 impl Builder {
     pub fn new(caches: PathBuf, publish: Publish) -> Self {
-        Self { caches, publish, turn: Mutex::new(()) }
+        Self { caches, publish, queue: BuildQueue::new(MAX_QUEUE_WAIT) }
     }
 
-    pub(super) async fn turn(&self) -> MutexGuard<'_, ()> {
-        self.turn.lock().await
+    pub(super) async fn turn(&self, app: &str) -> Permit<'_> {
+        self.queue.acquire(app).await
     }
 
     /// Removes the caches of apps that are gone. Blocks on the disk.

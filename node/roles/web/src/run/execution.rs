@@ -54,7 +54,7 @@ pub(super) async fn execute(
 ) -> RunResult {
     let is_build = spec.is_build();
     let prepared = async {
-        let turn = if is_build { Some(shared.builder.turn().await) } else { None };
+        let turn = if is_build { Some(shared.builder.turn(&spec.app).await) } else { None };
         let launch = prepare(&shared, &spec).await?;
         let client = match &slot.client {
             Some(client) => Some(wait_for_client(client).await?),
