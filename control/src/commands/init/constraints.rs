@@ -45,6 +45,13 @@ pub fn write(project: &Project, declared: &str, config: &mut Config) {
             text.extend(unpinned.map(|bound| format!("{bound}\n")));
         }
     }
+    // Version 3 creates tables only in an application context.
+    if project.mentions(PYTHON, r"\bdb\.create_all\(app\b|^(if .*:\s+)?db\.create_all\(")
+        && !project.mentions(PYTHON, r"\.push\(\)|\bmapped_column\b")
+        && !has_version("(flask|flask.sqlalchemy|sqlalchemy|werkzeug)")
+    {
+        text += "flask-sqlalchemy<3\nflask<2.3\nsqlalchemy<2\nwerkzeug<3\n";
+    }
     if !text.is_empty() {
         config.files.insert(FILE.into(), text);
         for name in ["PIP_CONSTRAINT", "UV_CONSTRAINT"] {

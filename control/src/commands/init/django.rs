@@ -159,7 +159,9 @@ impl<'a> Site<'a> {
 
     /// The value of a setting such as `BASE_DIR / "media"`.
     fn directory(&self, name: &str, settings: &str) -> Option<String> {
-        let value = find(&format!("^{name} *=.*BASE_DIR(.*)"), settings)?;
+        let alias = find(&format!(r"^{name} *= *(\w{{1,40}})\s*$"), settings);
+        let name = alias.unwrap_or(name);
+        let value = find(&format!(r"^{name} *=(?:.*BASE_DIR(.*)| *(`[\w.].*))"), settings)?;
         let names: Vec<_> = Pattern::new(r"`([\w./-]+)`").all(value).collect();
         Some(join(self.root, &names.join("/"))).filter(|it| !names.is_empty() && is_plain(it))
     }

@@ -36,8 +36,14 @@ pub fn detect(project: &Project, config: &mut Config) -> Result<(), PlanError> {
     } else {
         let server = server_command(project, &package, is_bun);
         let listens = config.uses(SERVERS) || listener(project).is_some();
+        let implied = implied_build(project, &package);
+        let build = implied.as_ref().unwrap_or(&build);
         let is_site = (server.is_none() || !listens)
-            && (sites::bundled(project, &build, config)? || sites::plain(project, config));
+            && (sites::bundled(project, build, config)? || sites::plain(project, config));
+        if let Some(command) = implied.filter(|_| is_site) {
+            config.build = Build::Detected;
+            config.after_build.push(command);
+        }
         if let Some(command) = server.filter(|_| !is_site) {
             // Another file may start a second server, such as a mock API.
             let named = command.split(' ').map(|it| join("", it)).filter(|it| project.has(it));
@@ -65,6 +71,23 @@ pub fn detect(project: &Project, config: &mut Config) -> Result<(), PlanError> {
     Ok(())
 }
 
+/// The build of a front end that has only a script for its development server.
+fn implied_build(project: &Project, package: &Value) -> Option<String> {
+    let is_built = !project.paths(r"bundle[\w.]*\.js$|^(dist|build)/.*\.js$").is_empty();
+    if is_built || ["build", "heroku-postbuild"].iter().any(|it| package["scripts"][it].is_string())
+    {
+        return None;
+    }
+    let scripts = package["scripts"].to_string();
+    if let Some(page) = find(r"\bparcel (?:serve )?([\w./-]+\.html)", &scripts) {
+        Some(format!("parcel build {page}"))
+    } else if contains(r"`vite( |`)", &scripts) {
+        Some("vite build".into())
+    } else {
+        (scripts.contains("webpack") && project.has("webpack.config.js")).then(|| "webpack".into())
+    }
+}
+
 /// For a server that declares no dependencies.
 fn write_package(project: &Project, config: &mut Config) -> Option<Value> {
     let is_unclaimed = config.web.is_none()
@@ -87,7 +110,21 @@ fn select_port(project: &Project, mut code: String, config: &mut Config) {
             config.prefix_web_command(&format!("export PORT=3000 {name}=3000 && "));
             config.port = Some(3000);
         }
-        None => config.listen_as_in(&code),
+        None => {
+            config.listen_as_in(&code);
+            let certain =
+                r"env[\w.(\[]*`?PORT\b|\.listen\(\s*`?\d|\b(const|let|var) (?i:port) *= *\d";
+            let is_node = config.detected.contains(&"Node.js");
+            if is_node && code.contains(".listen(") && !contains(certain, &code) {
+                config.files.insert(
+                    "rung_listen.cjs".into(),
+                    include_str!("templates/listen.cjs.in").into(),
+                );
+                config.prefix_web_command(
+                    "export NODE_OPTIONS=\"$NODE_OPTIONS -r $PWD/rung_listen.cjs\" && ",
+                );
+            }
+        }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::config::{Build, Config};
+use super::config::{Build, Config, Web};
 use super::project::{FRONT_END, Project, contains, find, join};
 use super::shell_word;
 
@@ -13,7 +13,10 @@ const WELL_KNOWN: &str = "axios bcryptjs body-parser cookie-parser cors dotenv e
 
 /// Development dependencies whose installation downloads or compiles a program, and often fails.
 const TEST_BROWSERS: &str = "chromedriver geckodriver karma-phantomjs-launcher phantomjs-prebuilt";
-const ASSET_TOOLS: &str = "grunt-sass gulp-imagemin gulp-sass node-sass";
+const ASSET_TOOLS: &str = "grunt-sass gulp-image gulp-imagemin gulp-sass node-sass";
+const CLOSED_MIRROR: &str = r"resolved.*(npm\.taobao\.org|nlark\.com)";
+const WATCH_NOTE: &str =
+    "In watch mode, the build would never finish. [build] before turns it off.";
 
 pub fn complete(project: &Project, config: &mut Config) {
     let Ok(Some(package)) = project.source.json("package.json") else { return };
@@ -36,42 +39,89 @@ pub fn complete(project: &Project, config: &mut Config) {
     if config.build != Build::Detected {
         return;
     }
+    let mut edits = Vec::new();
     let watching = scripts.iter().filter(|it| build.contains(it.1) && without_watch(it.1) != it.1);
     for (name, text) in watching.take(2) {
-        let setting = shell_word(&format!("scripts.{name}={}", without_watch(text)));
-        config.before_build.push(format!("npm pkg set {setting}"));
-        config.note("With --watch, the build would never finish. [build] before removes it.");
+        edits.push(format!(
+            "p.scripts[{}] = {}",
+            Value::from(*name),
+            Value::from(without_watch(text))
+        ));
+        config.note(WATCH_NOTE);
     }
-    let needed = ["start", "prestart", "postinstall", "heroku-postbuild"]
-        .map(|it| super::node::script(&package, it))
-        .concat()
-        + &build;
-    let compiles = !build.is_empty()
-        || contains("gulp|grunt|sass|webpack", &needed)
-        || project.mentions(FRONT_END, "`node-sass");
-    let tools = TEST_BROWSERS.split(' ').chain(ASSET_TOOLS.split(' ').filter(|_| !compiles));
-    for name in
-        tools.filter(|it| package["devDependencies"][*it].is_string() && !needed.contains(it))
-    {
-        config.before_build.push(format!("npm pkg delete devDependencies.{name}"));
+    for path in project.paths(r"^webpack[\w.]*\.js$").into_iter().take(4) {
+        if contains(r"\bwatch: *true", &project.text(path)) {
+            config.before_build.push(format!("sed -i 's/watch: *true/watch: false/' {path}"));
+            config.note(WATCH_NOTE);
+        }
     }
-    skip_platform_check(project, config);
+    edits.extend(remove_unused_tools(project, &package, config));
     let missing = undeclared(project, &package);
     if !missing.is_empty() && package["workspaces"].is_null() {
-        let settings: Vec<_> = missing.iter().map(|it| format!("'dependencies[{it}]=*'")).collect();
-        config.before_build.push(format!("npm pkg set {}", settings.join(" ")));
+        let added: Value = missing.iter().map(|name| (*name, "*")).collect();
+        edits.push(format!("p.dependencies = Object.assign({added}, p.dependencies)"));
         config
             .note(format!("package.json lacks {}. [build] before adds them.", missing.join(", ")));
     }
+    if !edits.is_empty() {
+        // `npm pkg` needs npm 7.
+        let program = format!(
+            r#"p = require("./package.json"); {}; fs.writeFileSync("package.json", JSON.stringify(p))"#,
+            edits.join("; ")
+        );
+        config.before_build.push(format!("node -e {}", shell_word(&program)));
+    }
+    for path in ["package-lock.json", "yarn.lock"] {
+        if project.has(path) && !config.ignore.contains(&format!("/{path}")) {
+            adapt_to_old_lock(project, &package, path, config);
+        }
+    }
 }
 
-/// When npm 8 converts an old lock file, it may take the optional `fsevents` for required.
-fn skip_platform_check(project: &Project, config: &mut Config) {
-    let Ok(Some(lock)) = project.source.json("package-lock.json") else { return };
-    let fsevents = &lock["dependencies"]["react-scripts"]["requires"]["fsevents"];
-    if lock["lockfileVersion"] == 1 && fsevents.is_string() {
-        config.set("NPM_CONFIG_FORCE", "true");
-        config.note("NPM_CONFIG_FORCE lets npm accept a macOS package in the old lock file.");
+/// JavaScript statements that remove them from the package `p`.
+fn remove_unused_tools(project: &Project, package: &Value, config: &Config) -> Vec<String> {
+    let script = |name| super::node::script(package, name);
+    let build = script("build") + &config.after_build.concat();
+    let mut needed = script("postinstall") + &script("heroku-postbuild") + &build;
+    if let Some(Web::Command(command)) = &config.web {
+        needed += command;
+        if contains("npm|yarn|run-[ps]", command) {
+            needed += &(script("prestart") + &script("start"));
+        }
+    }
+    let compiles = !build.is_empty()
+        || contains("gulp|grunt|sass|webpack", &needed)
+        || project.mentions(FRONT_END, "`node-sass");
+    let assets = ASSET_TOOLS.split(' ').filter(|_| !compiles);
+    let tools = TEST_BROWSERS.split(' ').chain(assets.clone()).map(|it| ("devDependencies", it));
+    tools
+        .chain(assets.map(|it| ("dependencies", it)))
+        .filter(|(section, name)| package[section][name].is_string() && !needed.contains(name))
+        .map(|(section, name)| format!("delete p.{section}[\"{name}\"]"))
+        .collect()
+}
+
+fn adapt_to_old_lock(project: &Project, package: &Value, path: &str, config: &mut Config) {
+    let lock = project.text(path);
+    if contains(CLOSED_MIRROR, &lock) {
+        config.before_build.push(format!("sed -i -E '/{CLOSED_MIRROR}/d' {path}"));
+        config.note(format!(
+            "{path} names a mirror that has closed. [build] before removes its URLs."
+        ));
+    }
+    // On later versions, the compiler of Vue 2.5 never exits, webpack 4 lacks its hash function,
+    // and npm takes optional packages of an old lock file for required.
+    let is_old = lock.contains("/vue-template-compiler-2.5.")
+        || config.is_static_site()
+            && lock.contains("\"lockfileVersion\": 1")
+            && contains(r"/webpack-[1-4]\.", &lock);
+    let engine = package["engines"]["node"].as_str();
+    let needs_another = !project.paths(r"^\.(nvmrc|node-version|tool-versions)$").is_empty()
+        || engine.is_some_and(|it| !contains(r"^>=? *(\d|1[0-3])\b[\d.x]*$", it))
+        || contains("openssl-legacy|`(node-sass|gulp|vite)`", &package.to_string());
+    if is_old && !needs_another {
+        config.files.insert(".node-version".into(), "14\n".into());
+        config.note(format!("The tools in {path} need Node.js 14. .node-version selects it."));
     }
 }
 

@@ -26,18 +26,23 @@ pub fn apply(source: &dyn Source, config: &mut Config) -> Result<(), PlanError> 
         match name.as_str() {
             "web"
                 if (detected_web.is_some() || config.is_static_site())
-                    && is_replaced(&command, config) =>
+                    && (is_replaced(&command, config) || lacks_entry_point(source, &command)) =>
             {
                 config.note(
                     "The Procfile's web entry was replaced with the detected production setup.",
                 );
                 config.web = detected_web.take();
             }
+            // The same command, with the variables that select its port.
+            "web" if matches!(&detected_web, Some(Web::Command(it)) if it.ends_with(&format!("&& {command}"))) =>
+            {
+                config.web = detected_web.take();
+            }
             "web" => {
                 if config.static_files.take_if(|files| files.is_site).is_some() {
                     config.build = Build::Detected;
                 }
-                let app = find(r"\bgunicorn (?:.* )?(`?[a-zA-Z][\w.]*:[a-z][\w()]*`?)", &command);
+                let app = find(r"\bgunicorn (?:.* )?(`?[a-zA-Z][\w.-]*:[a-z][\w()]*`?)", &command);
                 let command = match app.filter(|_| config.files.contains_key("rung_wsgi.py")) {
                     Some(app) => command.replacen(app, "rung_wsgi:app", 1),
                     None => {
@@ -74,6 +79,17 @@ fn is_replaced(command: &str, config: &Config) -> bool {
             command,
         )
         || config.detected.contains(&"Flask") && contains(r"^python3? \S+\.py$", command)
+}
+
+/// A Procfile that was copied from another project names that project's module.
+fn lacks_entry_point(source: &dyn Source, command: &str) -> bool {
+    let module = find(r"^gunicorn (\w[\w-]*)[\w.:]*(?: --log-file[ =]?-)?$", command);
+    let exists = |name: &str| {
+        [format!("{name}.py"), name.to_owned(), format!("src/{name}")]
+            .iter()
+            .any(|it| source.has(it))
+    };
+    module.is_some_and(|name| !exists(name))
 }
 
 fn entry(line: &str) -> Option<(String, String)> {

@@ -256,14 +256,18 @@ impl<'a> Application<'a> {
         let mut found = project.search(PYTHON, &assigned);
         // An entry point may register routes on an application that it imports.
         let names = Pattern::new(r"(^|/)([wa]sgi|run|main|app|application|server)\.py$");
+        let procfile = project.text("Procfile");
+        let started = find(r"^web:.*corn (?:.* )?`?([a-zA-Z][\w.-]*):[a-z]", &procfile);
+        let started = started.unwrap_or_default().replace('.', "/") + ".py";
         let imported = project.search(PYTHON, r"^from [\w.]+ import (?:\w+, *)*(app)(?:,|[ \t]*$)");
-        found.extend(imported.into_iter().filter(|(path, _)| names.is_in(path)));
+        found
+            .extend(imported.into_iter().filter(|(path, _)| names.is_in(path) || *path == started));
         if framework == "Flask" {
             found.extend(project.search(PYTHON, r"^def (create_app\()"));
         }
         found.retain(|(path, _)| is_plain(path) && path.matches('/').count() <= 2);
         let (path, object) = found.into_iter().min_by_key(|(path, object)| {
-            (path.matches('/').count(), !names.is_in(path), object.ends_with('('))
+            (*path != started, path.matches('/').count(), !names.is_in(path), object.ends_with('('))
         })?;
         let directory = import_root(project, path);
         let module = path[directory.len()..].trim_start_matches('/').trim_end_matches(".py");
@@ -296,7 +300,7 @@ impl<'a> Application<'a> {
             config.first_run = config.first_run.take().or(script.map(|it| format!("python {it}")));
             let code = project.text(&join(directory, &(module.replace('.', "/") + ".py")));
             let setup = r"(?s)^if __name__.*\b(create|init|setup|load|seed|ensure|register|\w+_(db|tables?))\w*\(.*\bapp\w*\.run\(";
-            let runs_main = contains(setup, &code);
+            let runs_main = contains(setup, &code) || contains(r"^app\w*\.run\(", &code);
             let creates_tables = !migrates && project.mentions(PYTHON, r"\bSQLAlchemy\(");
             let is_local = config.postgres
                 && project.mentions(PYTHON, r"\bSQLAlchemy\(")

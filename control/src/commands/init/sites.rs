@@ -28,9 +28,16 @@ const BUNDLERS: [(&str, &str, &str, Option<&str>); 13] = [
 pub fn bundled(project: &Project, build: &str, config: &mut Config) -> Result<bool, PlanError> {
     let found = BUNDLERS.into_iter().find(|(_, command, ..)| contains(command, build));
     let Some((name, _, default, fallback)) = found else { return Ok(false) };
-    let settings = project.texts(
+    let mut settings = project.texts(
         r"^(config/|webpack/)?((vite|astro|vue|eleventy|docusaurus)\.config|\.eleventy|webpack[\w.]*)\.[cm]?[jt]s$",
     );
+    // The templates of Vue CLI 2 have their own names for these settings.
+    if let ("Vue", Some((_, own))) = (name, project.text("config/index.js").split_once("build:")) {
+        settings += &own
+            .replace("assetsPublicPath", "publicPath")
+            .replace("assetsRoot", "outDir")
+            .replace("../", "");
+    }
     if name == "webpack" && !contains("(html|copy)-webpack-plugin", &settings) {
         return Ok(false);
     }

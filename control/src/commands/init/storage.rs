@@ -175,7 +175,12 @@ fn sqlite_path(project: &Project, config: &Config, path: &str, line: &str) -> Op
     let names = literal
         .split(['"', '\'', '`', ',', ' '])
         .filter(|it| !it.starts_with(char::is_uppercase) || it.contains('.'));
-    let name = names.collect::<Vec<_>>().join("/");
+    let mut name = names.collect::<Vec<_>>().join("/");
+    let urls = project.search(PYTHON, r"sqlite:///(\w[\w/]*/\{\w+)\}");
+    let mut templates = urls.iter().filter_map(|it| it.1.split_once('{'));
+    if let Some((directory, _)) = templates.find(|it| find(r"\w+", line) == Some(it.1)) {
+        name.insert_str(0, directory);
+    }
     let is_beside_code = contains(r"(?i)__dir|__file__|base_?dir|root_path|_dir\b", line);
     if literal.starts_with('/') && !is_beside_code || name.starts_with("django.") {
         return None;
@@ -186,7 +191,7 @@ fn sqlite_path(project: &Project, config: &Config, path: &str, line: &str) -> Op
     let is_old = contains(
         r"(?i)^flask(.sqlalchemy==[012]|==([01]|2\.[01]))\.",
         &project.text("requirements.txt"),
-    );
+    ) || config.files.values().any(|it| it.contains("flask-sqlalchemy<3"));
     let file = if line.contains("instance_path") || is_flask_url && !is_old {
         join(&config.working_directory, &join("instance", &name))
     } else if is_beside_code {
