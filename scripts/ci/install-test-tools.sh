@@ -182,6 +182,7 @@ else
     [ "${RUNG_TEST_LONG:-}" != 1 ] || install_mediawiki
     [ "${RUNG_TEST_LONG:-}" != 1 ] || install_postgres_17
     [ "${RUNG_TEST_LONG:-}" != 1 ] || have sidekiq || install_packages ruby-sidekiq
+    [ "${RUNG_TEST_LONG:-}" != 1 ] || /usr/bin/python3 -c 'import pika' 2>/dev/null || install_packages python3-pika
     frameworks=(ruby-rails ruby-sqlite3 php-laravel-framework)
     [ "${RUNG_TEST_LONG:-}" != 1 ] || dpkg -s "${frameworks[@]}" &>/dev/null ||
         install_packages "${frameworks[@]}"
