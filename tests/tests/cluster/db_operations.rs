@@ -302,7 +302,8 @@ fn doctor_and_metrics_tell_how_a_database_is() {
     let mut cluster = Cluster::builder().nodes(3).start();
     let port = TcpListener::bind((cluster.ip("n2"), 5432)).expect("n2's port for SQL");
     cluster.create_database(DATABASE, 2);
-    cluster.ctl_of("n2", &["doctor"]).expect(1).saying("5432").saying("another database");
+    let owner = format!("(PID {})", std::process::id());
+    cluster.ctl_of("n2", &["doctor"]).expect(1).saying("5432").saying(&owner);
     eventually("n1 reports the port of n2", SOON, || cluster.problems("n1").len() == 1);
     drop(port);
     eventually("the port is open", SOON, || cluster.problems("n1").is_empty());
