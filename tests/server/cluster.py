@@ -54,11 +54,6 @@ def wait_for_redundancy(servers):
     wait_for("the cluster can lose any node", lambda: servers[0].run(script), timeout=600)
 
 
-def report_failures(stores):
-    for store in stores:
-        log(f"{store.name}: {len(store.failures)} requests failed {store.failures[:1] or ''}")
-
-
 def power_cut(servers, app, stores):
     wait_for_redundancy(servers)
     shards = status(servers[0])["db"]
@@ -70,7 +65,6 @@ def power_cut(servers, app, stores):
         log(f"cutting the power of {victim.name}, which has the database's primary")
         victim.power_off()
         wait_for_writes(stores, 10)
-    report_failures(stores)
     verify(stores)
     victim.power_on()
     victim.wait_for_boot()
@@ -87,7 +81,8 @@ def upgrade(servers, stores):
         wait_for_writes(stores, 2)
         log(servers[0].run(f"ctl upgrade --to new --sha256 {checksum}", timeout=1800))
         wait_for_writes(stores, 2)
-    report_failures(stores)
+    failures = [failure for store in stores for failure in store.failures]
+    check("no request fails during the upgrade", not failures, failures)
     for server in servers:
         running = server.run(
             f"find /proc/[0-9]*/exe -lname '{DATA}/upgrade/*' -exec stat -L --format %s {{}} +",

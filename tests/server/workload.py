@@ -8,7 +8,7 @@ import urllib.parse
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from machines import Failure, check, wait_for
+from machines import Failure, check, log, wait_for
 
 ALL_STORES = '[db]\n[queue]\n[redis]\n[cache]\n[files]\ndirs = ["media"]\n'
 POSTGRES = '[db]\nengine = "postgres"\n'
@@ -87,13 +87,15 @@ def load(stores, interval):
     done = threading.Event()
 
     def client(store):
-        store.failures = []
+        store.failures, before = [], len(store.acknowledged)
         while not done.wait(interval):
             try:
                 store.write()
             except Failure as failure:
                 store.failures.append(str(failure))
                 done.wait(2)
+        counts = f"{len(store.acknowledged) - before} writes, {len(store.failures)} failures"
+        log(f"{store.name}: {counts} {store.failures[:1] or ''}")
 
     with ThreadPoolExecutor(len(stores)) as pool:
         clients = [pool.submit(client, store) for store in stores]
