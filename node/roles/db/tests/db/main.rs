@@ -23,6 +23,7 @@ mod shard_keys;
 mod shard_migrations;
 mod shard_oracle;
 mod shard_reads;
+mod shard_transactions;
 mod sharded;
 mod startup;
 mod tls;
