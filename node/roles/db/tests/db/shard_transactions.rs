@@ -8,7 +8,7 @@ use crate::shard_migrations::key_per_shard;
 use crate::sharded::Sharded;
 
 const ORDERS: &str = "
-    CREATE TABLE orders (id bigserial PRIMARY KEY, customer int NOT NULL, note text, extra int);
+    CREATE TABLE orders (id int, customer int, note text, extra int, PRIMARY KEY (customer, id));
     COMMENT ON TABLE orders IS 'shard key: customer'";
 
 #[track_caller]
@@ -21,7 +21,7 @@ fn expect_abort(client: &mut Client, statement: &str) {
 #[test]
 fn a_split_between_two_writes_does_not_commit_the_second_alone() {
     let [key, ..] = key_per_shard(&Sharded::with_three_shards(ORDERS), "orders");
-    let mut sharded = Sharded::new(ORDERS, 1);
+    let mut sharded = Sharded::new(&format!("{ORDERS}; CREATE UNIQUE INDEX ON orders (id)"), 1);
     let mut client = sharded.client();
     client.run("BEGIN");
     client.run(&format!("INSERT INTO orders VALUES (1, {key})"));
@@ -42,7 +42,7 @@ fn a_migration_between_a_write_and_a_read_does_not_commit_nothing() {
     let [_, key, _] = key_per_shard(&sharded, "orders");
     let mut client = sharded.client();
     client.run("BEGIN");
-    client.run(&format!("INSERT INTO orders (customer, extra) VALUES ({key}, 1)"));
+    client.run(&format!("INSERT INTO orders (id, customer, extra) VALUES (1, {key}, 1)"));
     sharded.client().run("ALTER TABLE orders DROP COLUMN extra");
     let note = "x".repeat(20_000);
     let read = format!("SELECT 1 FROM orders WHERE customer = {key} AND note = '{note}'");
