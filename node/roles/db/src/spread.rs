@@ -193,6 +193,34 @@ impl Hands {
         operation: Operation,
         limit: Option<Duration>,
     ) -> Result<Answer, SqlError> {
+        let ends = matches!(operation, Operation::Commit | Operation::Rollback);
+        let home = self.open_at.or(self.first.has_transaction().then_some(0)).filter(|_| !ends);
+        self.take_abort(home);
+        let done = self.dispatch(operation, limit).await;
+        // The router handles some errors by trying again. If such an error has aborted the
+        // transaction, the new attempt ran without the transaction's earlier writes.
+        if self.take_abort(home) && (done.is_ok() || self.has_transaction()) {
+            self.abort_copy();
+            let _ = Box::pin(self.dispatch(Operation::Rollback, limit)).await;
+            return done.and(Err(writing::try_again("a shard has aborted the transaction")));
+        }
+        done
+    }
+
+    /// Whether a shard has aborted a transaction since the last call.
+    fn take_abort(&mut self, shard: Option<u16>) -> bool {
+        let backend = shard.and_then(|shard| match shard {
+            0 => Some(&mut self.first),
+            _ => self.others.get_mut(&shard),
+        });
+        backend.is_some_and(|backend| std::mem::take(&mut backend.was_aborted))
+    }
+
+    async fn dispatch(
+        &mut self,
+        operation: Operation,
+        limit: Option<Duration>,
+    ) -> Result<Answer, SqlError> {
         if let Some(copy) = self.copy.take() {
             return self.continue_copy(copy, operation, limit).await;
         }

@@ -45,6 +45,8 @@ pub struct Backend {
     links: Vec<Link>,
     /// Where the transaction is open, if one is.
     transaction: Option<Place>,
+    /// Set when an operation fails and ends the open transaction. The caller resets it.
+    pub was_aborted: bool,
     /// Where the session has advisory locks, and how long they live.
     locks: Option<(Place, LockLife)>,
     /// Who answered last that it is the primary.
@@ -71,6 +73,7 @@ impl Backend {
             local: None,
             links: Vec::new(),
             transaction: None,
+            was_aborted: false,
             locks: None,
             primary: None,
             last: Place::Here,
@@ -395,6 +398,7 @@ impl Backend {
         };
         // A transaction may be open elsewhere when locks are taken.
         if !is_of_locks || self.transaction == Some(place) {
+            self.was_aborted |= self.has_transaction() && !is_open && done.is_err();
             self.transaction = is_open.then_some(place);
         }
         if is_of_locks || life.is_some() {
