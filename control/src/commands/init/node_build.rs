@@ -56,6 +56,18 @@ pub fn complete(project: &Project, config: &mut Config) {
         }
     }
     edits.extend(remove_unused_tools(project, &package, config));
+    let declared = package.to_string();
+    if contains(r"`node-sass-middleware`:|`gulp-sass`:`[~^]?[1-4]\.", &declared)
+        && !contains("`node-sass`:", &declared)
+        && !edits.iter().any(|it| it.contains("gulp-sass"))
+    {
+        edits.push(
+            r#"p.overrides = Object.assign({"node-sass": "npm:sass@1.32"}, p.overrides)"#.into(),
+        );
+        config.note(
+            "node-sass does not install on current Node.js. [build] before has npm use sass.",
+        );
+    }
     let missing = undeclared(project, &package);
     if !missing.is_empty() && package["workspaces"].is_null() {
         let added: Value = missing.iter().map(|name| (*name, "*")).collect();
