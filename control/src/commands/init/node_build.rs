@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::config::{Build, Config, Web};
-use super::project::{FRONT_END, Project, contains, find, join};
+use super::project::{FRONT_END, Project, contains, find, is_plain, join, split};
 use super::shell_word;
 
 const MAX_SCRIPT_BYTES: usize = 200;
@@ -38,6 +38,9 @@ pub fn complete(project: &Project, config: &mut Config) {
     }
     if config.build != Build::Detected {
         return;
+    }
+    if config.web.is_some() && contains(r"(^| )tsc($| )", &build) {
+        link_beside_compiled_code(project, config);
     }
     let mut edits = Vec::new();
     let watching = scripts.iter().filter(|it| build.contains(it.1) && without_watch(it.1) != it.1);
@@ -86,6 +89,25 @@ pub fn complete(project: &Project, config: &mut Config) {
     for path in ["package-lock.json", "yarn.lock"] {
         if project.has(path) && !config.ignore.contains(&format!("/{path}")) {
             adapt_to_old_lock(project, &package, path, config);
+        }
+    }
+}
+
+/// `tsc` emits only code, which then looks for templates and assets in the output directory.
+fn link_beside_compiled_code(project: &Project, config: &mut Config) {
+    let settings = project.text("tsconfig.json");
+    let output = join("", find(r"`outDir`: *`([\w./-]+)`", &settings).unwrap_or_default());
+    let named = r"__dirname(?: *[,+] *`\.?|\})/?(views|templates|public|static)\b";
+    for (file, name) in project.search(&[".ts"], named) {
+        let (directory, path) = (split(file).0, join(split(file).0, name));
+        let command =
+            format!("[ ! -d {output} ] || [ -e {output}/{name} ] || ln -sr {path} {output}");
+        if matches!(directory, "" | "src")
+            && is_plain(&output)
+            && project.has(&path)
+            && !config.after_build.contains(&command)
+        {
+            config.after_build.push(command);
         }
     }
 }

@@ -12,6 +12,8 @@ use super::{constraints, django, shell_word};
 const REQUIREMENTS: &str =
     r"^(requirements([-_/](base|common|prod|production))?\.txt|setup\.(py|cfg))$";
 
+const MAX_README_PACKAGES: usize = 50;
+
 const LOCAL_POSTGRES: &str = r"`postgres[\w+]*://(\S*@)?(/|localhost|127\.0\.0\.1)";
 
 /// Well-known imports, as `MODULE` or `MODULE=PACKAGE`. Other names are never guessed, because
@@ -41,7 +43,11 @@ const IMPORTS: &str = "aiohttp bcrypt bleach bottle bs4=beautifulsoup4 ckeditor=
     phonenumber_field=django-phonenumber-field[phonenumberslite] pypdf PyPDF2=pypdf2 scipy seaborn \
     shortuuid sklearn=scikit-learn sorl=sorl-thumbnail tailwind=django-tailwind unidecode \
     validators wtforms_sqlalchemy xhtml2pdf xlsxwriter xlwt loguru rich flask_debugtoolbar \
-    sse_starlette jinja2_fragments";
+    sse_starlette jinja2_fragments bootstrapform=django-bootstrap-form braces=django-braces \
+    django_select2 django_tables2 guardian=django-guardian imagekit=django-imagekit \
+    mathfilters=django-mathfilters model_utils=django-model-utils rest_framework_jwt=drf-jwt \
+    rolepermissions=django-role-permissions simple_history=django-simple-history \
+    social_django=social-auth-app-django";
 
 /// Modules that a framework imports only for code that matches the pattern.
 const IMPLIED: [(&str, &str); 6] = [
@@ -140,6 +146,7 @@ fn undeclared(project: &Project, declared: &str) -> String {
         // Several packages provide each of these modules.
         let shared = find("bootstrap$|decouple|dotenv|^jwt|psycopg|slugify|^django$", module);
         let is_declared = package.split('[').next().is_some_and(|it| names.contains(it))
+            || module == "rest_framework_jwt" && declared.contains("-jwt")
             || shared.is_some_and(|it| declared.contains(it));
         if !modules.contains(module) || is_declared || project.has(module) {
             continue;
@@ -164,6 +171,21 @@ fn undeclared(project: &Project, declared: &str) -> String {
         let is_declared = names.contains(name.replace('_', "-").as_str());
         if modules.contains(module.as_str()) && !is_known && !is_declared && name != "pytest" {
             text += &format!("{name}\n");
+        }
+    }
+    // A project without requirements may name its packages in its instructions.
+    let readme = project.texts(r"(?i)^readme(\.\w+)?$").to_ascii_lowercase();
+    let commands = Pattern::new(r"\bpip(?:3|env)? install((?: +[a-z][\w-]*(?:==[\d.]+)?)+)");
+    for package in commands.all(&readme).flat_map(str::split_whitespace).take(MAX_README_PACKAGES) {
+        let name = package.split('=').next().unwrap_or(package).replace(['-', '_'], "");
+        let is_provided = |module: &&str| {
+            matches!(name.strip_suffix(&module.replace('_', "")), Some("" | "django" | "python"))
+                && !IMPORTS.split([' ', '=']).any(|it| it == *module)
+                && !project.has(module)
+                && !project.has(&format!("{module}.py"))
+        };
+        if declared.is_empty() && modules.iter().any(is_provided) {
+            text += &format!("{package}\n");
         }
     }
     text
