@@ -1,7 +1,5 @@
 //! Django. Settings are a program, so a generated module imports and overrides them.
 
-use rung_bundle::build::django_settings;
-
 use super::config::{Config, StaticFiles};
 use super::project::{PYTHON, Pattern, Project, contains, find, is_plain, join, split};
 use super::{python, storage, to_name};
@@ -202,9 +200,11 @@ fn database(project: &Project, settings: &str, config: &mut Config) -> String {
 
 /// For a project that declares no version: up to the last one that has the APIs of its template.
 pub fn version_range(project: &Project) -> &'static str {
-    let settings = django_settings(project.source);
+    let paths = project.paths(r"settings[\w/]*\.py$").into_iter().take(8);
+    // With their comments.
+    let settings: String = paths.filter_map(|it| project.source.text(it).ok().flatten()).collect();
     let named = r"(?:using Django |djangoproject\.com/en/)(\d+)\.";
-    match settings.iter().find_map(|(_, text)| find(named, text)) {
+    match find(named, &settings) {
         Some("1") if project.mentions(PYTHON, r"\bpatterns\(|^TEMPLATE_DEBUG") => "==1.8.19",
         Some("1") => "==1.11.29",
         Some("2") => "<3",
