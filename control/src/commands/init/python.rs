@@ -47,7 +47,7 @@ const IMPORTS: &str = "aiohttp bcrypt bleach bottle bs4=beautifulsoup4 ckeditor=
     django_select2 django_tables2 guardian=django-guardian imagekit=django-imagekit \
     mathfilters=django-mathfilters model_utils=django-model-utils rest_framework_jwt=drf-jwt \
     rolepermissions=django-role-permissions simple_history=django-simple-history \
-    social_django=social-auth-app-django";
+    social_django=social-auth-app-django folium geocoder geopy";
 
 /// Modules that a framework imports only for code that matches the pattern.
 const IMPLIED: [(&str, &str); 6] = [

@@ -68,6 +68,8 @@ fn django(project: &Project, module: &str, depth: usize) -> Option<Vec<String>> 
         let nested = match find(r"include\(+`?([\w.]+)", entry) {
             Some("django.contrib.auth.urls" | "allauth.urls") => Some(vec!["login/".to_owned()]),
             Some(module) if depth < MAX_NESTING => django(project, module, depth + 1),
+            // These views accept only POST.
+            None if contains("(?i)token", entry) => Some(Vec::new()),
             _ => Some(vec![String::new()]),
         };
         // The routes of a library are unknown. One at the top, such as a CMS, serves the home page.
