@@ -59,7 +59,11 @@ impl<'a> Site<'a> {
         text += &database(project, &settings, config);
         text += &self.uploads(project, &settings, config);
         if settings.contains("DATABASES") || config.postgres {
-            let unmigrated = unmigrated_apps(project);
+            let generated = config.files.get("requirements.txt").cloned();
+            let requirements = generated.unwrap_or_else(|| project.text("requirements.txt"));
+            // Before version 1.9, `migrate` creates the tables of such apps without an option.
+            let is_automatic = contains(r"(?i)^django==1\.[78]\b", &requirements);
+            let unmigrated = if is_automatic { Vec::new() } else { unmigrated_apps(project) };
             if !unmigrated.is_empty() {
                 text +=
                     "\n# These apps have no migrations, so `migrate` only creates their tables.\n";
