@@ -85,6 +85,19 @@ fn a_trickle_keeps_one_worker_and_silence_none() {
 }
 
 #[test]
+fn one_job_wakes_a_worker_however_short_the_earlier_jobs_were() {
+    for takes_ms in [1, 20, 200, 2_000] {
+        let mut queue = Queue::new(Group::new("0..4", Some(60_000), 500), (takes_ms, takes_ms));
+        queue.run(2 * MINUTE, 0.5);
+        queue.run(20 * MINUTE, 0.0);
+        assert_eq!(queue.group.wanted, 0, "{}", queue.group.why());
+        queue.publish(1);
+        queue.run(5, 0.0);
+        assert_eq!(queue.group.wanted, 1, "jobs of {takes_ms} ms: {}", queue.group.why());
+    }
+}
+
+#[test]
 fn jobs_of_ten_minutes_get_a_worker_each_and_keep_it() {
     let mut queue = Queue::new(workers("0..50"), (600_000, 600_000));
     queue.publish(20);
