@@ -130,7 +130,9 @@ impl Work {
             true => processes.min(f64::from(seen.wanted.max(1))),
             false => processes,
         };
-        let processes = if jobs.scheduled > 0 { processes.max(1.0) } else { processes };
+        // A short job needs so small a part of a worker that it would be rounded to none.
+        let needs_one = jobs.ready > 0 || jobs.scheduled > 0;
+        let processes = if needs_one { processes.max(1.0) } else { processes };
         let idle = there == 0.0 && !self.comes && jobs.scheduled == 0;
         let sees = describe(seen, jobs, speed.filter(|_| active > 0.0));
         let late = jobs.oldest_ms > target_ms(seen);
