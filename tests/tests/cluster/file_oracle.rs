@@ -310,6 +310,23 @@ impl Comparison {
         }
     }
 
+    /// A rewrite that has lost against a rename stays obsolete when the winner is deleted.
+    fn close_superseded_rewrite(&mut self) {
+        for (who, line) in [
+            (1, "rewrite old 10 0"),
+            (1, "rewrite new 10 1"),
+            (0, "open old O_RDWR"),
+            (1, "rename new old"),
+            (0, "truncate 0"),
+            (0, "sync"),
+            (1, "unlink old"),
+            (0, "sync"),
+            (0, "close"),
+        ] {
+            self.both(who, line);
+        }
+    }
+
     fn compare_all(&mut self) {
         self.sync_others(HOLDERS, |_| true);
         self.both(HOLDERS, "list");
@@ -321,6 +338,7 @@ impl Comparison {
 fn a_shared_directory_behaves_like_a_local_one() {
     let scale: u64 = std::env::var("RUNG_ORACLE_SCALE").map_or(1, |it| it.parse().unwrap());
     let mut it = Comparison::start();
+    it.close_superseded_rewrite();
     for step in 0..STEPS * scale {
         match it.rng.random_range(0..HOLDERS + 2) {
             who if step % STEPS == STEPS / 2 => it.kill_node(who % 2),

@@ -39,6 +39,8 @@ pub(crate) struct Changes {
     pub has_mode: bool,
     /// Whether the app has received an error for them. They are then hidden from lookups.
     pub has_failed: bool,
+    /// Whether a sync has found all of them obsolete. A later sync must not report them as lost.
+    pub is_superseded: bool,
     /// Set if they must never be uploaded. Further writes fail with this error.
     pub rejected: Option<Errno>,
 }
@@ -125,7 +127,9 @@ impl Volume {
             has_mode: false,
             has_failed: false,
             rejected: None,
+            is_superseded: false,
         });
+        changes.is_superseded = false;
         (changes.kind, changes.has_failed) = (changes.kind.max(kind), false);
         if !changes.authors.contains(&handle) {
             changes.authors.push(handle);

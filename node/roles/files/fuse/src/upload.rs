@@ -83,6 +83,9 @@ impl Volume {
         };
         let Err(error) = Box::pin(self.store(ino, kind, trigger)).await? else { return Ok(()) };
         if error == BucketError::NoSuchKey && self.is_superseded(ino, kind).await? {
+            if let Some(changes) = self.inodes().get(ino)?.changes_mut() {
+                changes.is_superseded = true;
+            }
             return Ok(());
         }
         let (code, cause) = match error {
@@ -124,7 +127,8 @@ impl Volume {
     /// Whether the changes of a file that no longer exists are obsolete rather than lost: the app
     /// has deleted it here, or a rename has won against a rewrite.
     async fn is_superseded(&self, ino: u64, kind: Kind) -> Result<bool> {
-        if matches!(self.inodes().get(ino)?.place, Place::Unlinked) {
+        let is_known = self.inodes().get(ino)?.changes().is_some_and(|it| it.is_superseded);
+        if is_known || matches!(self.inodes().get(ino)?.place, Place::Unlinked) {
             return Ok(true);
         }
         let key = self.inodes().get(ino)?.last_key.clone();
