@@ -35,10 +35,7 @@ fn a_split_between_two_writes_does_not_commit_the_second_alone() {
 
 #[test]
 fn a_migration_between_a_write_and_a_read_does_not_commit_nothing() {
-    let sharded = Sharded::with_three_shards(
-        &ORDERS
-            .replace("id bigserial PRIMARY KEY, customer int NOT NULL", "customer int PRIMARY KEY"),
-    );
+    let sharded = Sharded::with_three_shards(ORDERS);
     let [_, key, _] = key_per_shard(&sharded, "orders");
     let mut client = sharded.client();
     client.run("BEGIN");
