@@ -115,8 +115,9 @@ impl Store {
 
     /// Memory without the unused parts of segments. Deleting a key therefore makes a full store
     /// writable at once, and the capacity does not depend on the progress of compaction.
+    /// Heap fragmentation does not count, because the whole process causes it.
     pub fn live_memory(&self) -> usize {
-        self.memory().saturating_sub(self.segments.unused())
+        self.own_memory().saturating_sub(self.segments.unused())
     }
 
     /// The memory that is compared with the limit.

@@ -70,6 +70,19 @@ fn a_new_large_value_pushes_out_no_more_than_it_needs() {
     }
 }
 
+#[test]
+fn heap_fragmentation_does_not_make_a_store_refuse_writes() {
+    for policy in [Policy::VolatileLru, Policy::NoEviction] {
+        let mut store = Store::new(Config { limit: LIMIT, policy, seed: 7 }, NOW);
+        for number in 0..LIMIT * 9 / 10 / 2000 {
+            store.set(Key::new(0, &number.to_be_bytes()), &[b'x'; 2000], Expiry::Never);
+        }
+        assert!(!store.stays_full(), "{policy:?}");
+        store.set_holes(LIMIT, LIMIT);
+        assert!(!store.stays_full(), "{policy:?} with fragmentation");
+    }
+}
+
 /// A trace in which some keys are asked for far more often than others.
 struct Zipf {
     sums: Vec<f64>,
