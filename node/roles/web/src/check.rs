@@ -19,7 +19,7 @@ use tokio_postgres::{NoTls, SimpleQueryMessage};
 use advice::Topic;
 pub(crate) use framework::Framework;
 use framework::Settings;
-pub use site::{page_assets, page_links};
+pub use site::{has_remote_styles, page_assets, page_links};
 
 /// The exit status of a check that has findings.
 pub(crate) const HAS_FINDINGS: i32 = 3;

@@ -1,6 +1,8 @@
 //! Requests the home page of a new instance. An open port proves little, since many servers bind
 //! it before they load the app, and scripts often print an error with status 200.
 
+mod style_sources;
+
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
@@ -141,10 +143,26 @@ impl Visitor<'_> {
     /// Many working pages have a dead link, so one style sheet is enough, or else one script.
     async fn check_assets(&self, page: &Page) -> Result<(), HomePageError> {
         let host = &self.manifest.domain;
-        let mut assets = crate::page_assets(&page.response, host, &page.path);
-        if assets.iter().any(|it| it.contains(".css")) {
-            assets.retain(|it| it.contains(".css"));
+        let assets = crate::page_assets(&page.response, host, &page.path);
+        let (styles, scripts): (Vec<_>, Vec<_>) =
+            assets.into_iter().partition(|it| it.contains(".css"));
+        if styles.is_empty() {
+            return self.check_any(&scripts, page).await;
         }
+        let result = self.check_any(&styles, page).await;
+        if matches!(result, Err(HomePageError::BrokenAssets(_)))
+            && crate::has_remote_styles(&page.response, host)
+        {
+            let layers = self.layers.to_vec();
+            if off_thread(move || style_sources::are_absent(layers, &styles)).await {
+                return self.check_any(&scripts, page).await;
+            }
+        }
+        result
+    }
+
+    async fn check_any(&self, assets: &[String], page: &Page) -> Result<(), HomePageError> {
+        let host = &self.manifest.domain;
         for path in assets.iter().take(MAX_REQUESTS) {
             if self.is_static(path).await {
                 return Ok(());

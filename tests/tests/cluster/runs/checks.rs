@@ -38,6 +38,9 @@ const CATCH_ALL: &str = "
 import os, wsgiref.simple_server
 pages = {'/unstyled': '<link rel=stylesheet href=/static/gone.css>', '/empty': '',
     '/menu': '<a href=/failing>', '/ok': '<link rel=stylesheet href=/static/a.css><a href=/delete>'}
+pages['/leftover'] = pages['/unstyled'] + '<link rel=stylesheet href=//cdn.test/grid.css>'
+pages['/misplaced'] = pages['/leftover'].replace('static/gone', 'css/a.min')
+pages['/fonts'] = pages['/leftover'].replace('grid', 'fonts')
 def app(request, start):
     path = request['PATH_INFO']
     status = {'/': 404, '/failing': 500, '/delete': 500}.get(path, 200)
@@ -145,7 +148,10 @@ fn the_named_page_must_be_served_with_its_assets() {
     deploy("page = '/empty'").expect(1).saying("an empty page");
     deploy("page = '/unstyled'").expect(1).saying("/static/gone.css, are not served");
     deploy("page = '/menu'").expect(1).saying("GET /failing returned 500");
+    deploy("page = '/misplaced'").expect(1).saying("/css/a.min.css, are not served");
+    deploy("page = '/fonts'").expect(1).saying("/static/gone.css, are not served");
     deploy("page = '/ok'").expect(0);
+    deploy("page = '/leftover'").expect(0);
     // The links of an app that has served are not followed, and an API needs no page.
     deploy("page = '/menu'").expect(0);
     deploy("").expect(0);

@@ -42,8 +42,7 @@ pub(super) fn finding(folder: &Path, manifest: &Manifest) -> Option<Finding> {
 /// The path and query of each local script and style sheet of the page at `path`.
 pub fn page_assets(html: &str, host: &str, path: &str) -> Vec<String> {
     let (mut base, mut assets) = (Some(path.to_owned()), Vec::new());
-    let markup = html.split("-->").filter_map(|it| it.split("<!--").next());
-    for tag in markup.flat_map(|it| it.split('<')).filter_map(|it| Some(it.split_once('>')?.0)) {
+    for tag in tags(html) {
         let url = |name| local_path(host, base.as_deref()?, attribute(tag, name)?);
         let is_script = matches!(attribute(tag, "type"), None | Some("module" | "text/javascript"));
         match tag.split_whitespace().next() {
@@ -58,15 +57,27 @@ pub fn page_assets(html: &str, host: &str, path: &str) -> Vec<String> {
 
 /// The distinct local targets of the first links of the page at `path`.
 pub fn page_links(html: &str, host: &str, path: &str) -> Vec<String> {
-    let markup = html.split("-->").filter_map(|it| it.split("<!--").next());
-    let tags = markup.flat_map(|it| it.split('<')).filter_map(|it| Some(it.split_once('>')?.0));
     let mut links = Vec::new();
-    for tag in tags.filter(|it| it.split_whitespace().next() == Some("a")).take(MAX_ANCHORS) {
+    for tag in tags(html).filter(|it| it.split_whitespace().next() == Some("a")).take(MAX_ANCHORS) {
         let link = attribute(tag, "href").and_then(|url| local_path(host, path, url));
         let new = link.filter(|it| !links.contains(it));
         links.extend(new);
     }
     links
+}
+
+/// Whether the page loads a style sheet from another host, other than for fonts or icons.
+pub fn has_remote_styles(html: &str, host: &str) -> bool {
+    let links = tags(html).filter(|it| it.starts_with("link") && it.contains("stylesheet"));
+    links.filter_map(|it| attribute(it, "href")).any(|url| {
+        ["https://", "//"].iter().any(|it| url.starts_with(it))
+            && ![host, "font", "icon"].iter().any(|it| url.contains(it))
+    })
+}
+
+fn tags(html: &str) -> impl Iterator<Item = &str> {
+    let markup = html.split("-->").filter_map(|it| it.split("<!--").next());
+    markup.flat_map(|it| it.split('<')).filter_map(|it| Some(it.split_once('>')?.0))
 }
 
 fn attribute<'a>(tag: &'a str, name: &str) -> Option<&'a str> {
