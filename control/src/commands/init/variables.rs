@@ -1,7 +1,9 @@
 //! Gives production values to the variables that an app reads.
 
 use super::config::Config;
-use super::project::{PYTHON, Pattern, Project, contains};
+use super::project::{PYTHON, Pattern, Project, contains, find};
+
+const MAX_REQUIRED: usize = 64;
 
 /// Suffixes of the variables that apps use in place of a URL, with the URL's parts.
 const URL_PARTS: [(&str, &str); 10] = [
@@ -20,6 +22,8 @@ const URL_PARTS: [(&str, &str); 10] = [
 pub fn apply(project: &Project, config: &mut Config) {
     let mut names = project.variables(config.language);
     names.append(&mut config.variables);
+    let fields = if config.language == PYTHON { required_fields(project) } else { Vec::new() };
+    names.extend(fields.iter().cloned());
     // Keys that only the app itself must know, as opposed to those of another service.
     let signing_key = Pattern::new(
         r"^(SECRET(_KEY)?|(APP|CSRF|DJANGO|FLASK|JWT|SESSION|COOKIE|NEXTAUTH|AUTH)_SECRET(_KEY)?)$",
@@ -73,11 +77,12 @@ pub fn apply(project: &Project, config: &mut Config) {
             "CSRF_TRUSTED_ORIGINS" | "SITE_ROOT" | "NEXTAUTH_URL" => {
                 config.set(name, &format!("https://{domain}"))
             }
-            _ if credential.is_in(name) => unset.push(name.as_str()),
+            _ if credential.is_in(name) || fields.contains(name) => unset.push(name.as_str()),
             _ => {}
         }
     }
-    set_required(project, config);
+    set_required(project, &fields, config);
+    unset.retain(|name| credential.is_in(name) || !config.has_variable(name));
     if config.uses("rq") {
         config.refer("RQ_REDIS_URL", "REDIS_URL", None);
     }
@@ -89,22 +94,41 @@ pub fn apply(project: &Project, config: &mut Config) {
     }
 }
 
+/// The variables for the fields of pydantic settings that have no default.
+fn required_fields(project: &Project) -> Vec<String> {
+    let field = Pattern::new(
+        r"^(?:    |\t)([a-zA-Z]\w*: *[\w.\[\]]+ *(?:= *Field\((?:\.\.\.|\w*alias=).*|#.*)?)$",
+    );
+    let mut names = Vec::new();
+    for (_, body) in project.search(PYTHON, r"^class \w+\(BaseSettings\):((?:\n+[ \t].*)+)") {
+        let prefix = find(r"env_prefix`? *[=:] *`(\w+)", body).unwrap_or_default();
+        for line in field.all(body).filter(|it| !contains(r"default\w*=", it)) {
+            let own = format!("{prefix}{}", line.split(':').next().unwrap_or(line));
+            names.push(find(r"(?:alias|env)=`(\w+)", line).unwrap_or(&own).to_ascii_uppercase());
+        }
+    }
+    names.retain(|name| !contains("^(HOST|PORT|PATH|HOME|REDIS_URL)$|^RUNG_", name));
+    names.truncate(MAX_REQUIRED);
+    names
+}
+
 /// Python code that reads a variable without a default often fails to load if it is unset.
-fn set_required(project: &Project, config: &mut Config) {
+fn set_required(project: &Project, fields: &[String], config: &mut Config) {
     let read = r"\b(?:environ\[|(?:config|env(?:\.\w+)?|getenv|environ\.get)\()`([A-Z][A-Z0-9_]+)`(?:, *cast=\w+)?[)\]]";
     let mut found = project.search(PYTHON, read);
+    found.extend(fields.iter().map(|name| ("", name.as_str())));
     found.retain(|it| {
         config.language == PYTHON && !contains("^(HOST|PORT|PATH|HOME)$|^RUNG_|_URL$", it.1)
     });
     let strict =
         project.search(PYTHON, r"\b(?:environ\[|(?:config|env(?:\.\w+)?|int\([\w.]+)\()`(\w+)`");
     let examples = project.texts(r"^\.?env[._-](example|sample|template|dist)$");
-    for (_, name) in found.into_iter().take(64) {
+    for (_, name) in found.into_iter().take(MAX_REQUIRED) {
         let example =
             examples.lines().find_map(|it| it.strip_prefix(name)?.trim_start().strip_prefix('='));
         let example = example.map(|it| it.trim().trim_matches(['"', '\'']));
         let is_mail = contains("MAIL", name);
-        let is_strict = strict.iter().any(|it| it.1 == name);
+        let is_strict = strict.iter().any(|it| it.1 == name) || fields.iter().any(|it| it == name);
         let value = match example {
             _ if config.has_variable(name) => continue,
             Some(value)
