@@ -146,7 +146,7 @@ fn python_dependencies_are_found_in_every_layout() {
             "'requirements/prod.txt'",
         ),
         (&[("requirements.txt", "a\r\npkg_resources==0.0.0\r\npywin32==1\r\nb")], "'a\nb'"),
-        (&[("requirements.txt", "a @ file:///C:/ci/a_16/work\nsqlite3\nb")], "'a\nb'"),
+        (&[("requirements.txt", "a @ file:///C:/ci/a_16/work\nsqlite3\nvenv\nb")], "'a\nb'"),
         (&[("requirements.txt", ""), server], "'gunicorn uvicorn'"),
     ];
     for (files, expected) in cases {

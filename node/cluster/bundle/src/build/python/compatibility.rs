@@ -66,7 +66,8 @@ const UNINSTALLABLE: &str = "pkg-resources pywin32 pypiwin32 pywinpty twisted-io
     windows-curses python-magic-bin pyobjc pyobjc-core apturl command-not-found cupshelpers \
     language-selector python-apt ubuntu-advantage-tools ubuntu-drivers-common ubuntu-pro-client \
     ufw unattended-upgrades cloud-init anaconda-navigator conda-build navigator-updater \
-    sqlite3 os sys json re random math time smtplib tkinter";
+    sqlite3 os sys json re random math time smtplib tkinter venv base64 collections csv \
+    functools hashlib io itertools pickle shutil socket string subprocess threading unittest urllib";
 
 /// A line of a requirements file as it applies on a node, if it does.
 pub(super) fn portable(line: &str) -> Option<&str> {
