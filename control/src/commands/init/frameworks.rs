@@ -3,7 +3,7 @@
 use rung_bundle::build::{PlanError, Source};
 
 use super::config::{Build, Config, StaticFiles, Web};
-use super::project::{PHP, Pattern, Project, contains, find};
+use super::project::{PHP, Pattern, Project, contains, find, join};
 use super::shell_word;
 
 pub fn ruby(project: &Project, config: &mut Config) -> Result<(), PlanError> {
@@ -111,6 +111,7 @@ pub fn php(project: &Project, config: &mut Config) -> Result<(), PlanError> {
         config.web = Some(Web::DocumentRoot(root.into()));
         config.working_directory = root.into();
         config.language = PHP;
+        enable_short_tags(project, root, config);
     }
     // Without a lock file, vendor may be the only record of the versions.
     if source.has("composer.lock") {
@@ -162,6 +163,20 @@ pub fn php(project: &Project, config: &mut Config) -> Result<(), PlanError> {
         config.detected.push("PHP");
     }
     Ok(())
+}
+
+/// Debian's `php.ini` disables `<?`, so such code would be sent to the client as text.
+fn enable_short_tags(project: &Project, root: &str, config: &mut Config) {
+    if !project.mentions(PHP, r"(^|[\s>])<\?(\s|\$|echo|if|for|include|require)") {
+        return;
+    }
+    let path = join(root, ".user.ini");
+    // With the option, an XML declaration is a syntax error.
+    if project.source.has(&path) || project.mentions(PHP, r"^<\?xml") {
+        config.note(format!("Code after `<?` runs only with `short_open_tag = On` in {path}."));
+    } else {
+        config.files.insert(path, "short_open_tag = On\n".into());
+    }
 }
 
 pub fn java(project: &Project, config: &mut Config) {

@@ -254,16 +254,30 @@ fn listener<'a>(project: &'a Project) -> Option<&'a str> {
     found.into_iter().map(|(path, _)| path).find(|path| !tools.is_in(path))
 }
 
+/// ts-node loads only CommonJS, and needs a `tsconfig.json` for that. The build adds a missing tsx.
+fn typescript_loader(project: &Project, package: &Value) -> &'static str {
+    let uses = |name| major(package, name).is_some();
+    if uses("tsx") || package["type"] == "module" || !project.has("tsconfig.json") {
+        "tsx"
+    } else if uses("ts-node") {
+        "ts-node"
+    } else if uses("ts-node-dev") {
+        "ts-node --transpile-only"
+    } else {
+        "tsx"
+    }
+}
+
 fn server_command(project: &Project, package: &Value, is_bun: bool) -> Option<String> {
     let scripts = &package["scripts"];
     let name = if scripts["start:prod"].is_string() { "start:prod" } else { "start" };
     let run = |path: &str| {
-        let loader = ["tsx", "ts-node"]
-            .into_iter()
-            .find(|it| path.ends_with(".ts") && major(package, it).is_some());
-        let has_watcher = path.ends_with(".ts") && major(package, "ts-node-dev").is_some();
-        let loader = loader.or(has_watcher.then_some("ts-node --transpile-only"));
-        format!("{} {}", if is_bun { "bun" } else { loader.unwrap_or("node") }, shell_word(path))
+        let program = match path.ends_with(".ts") {
+            _ if is_bun => "bun",
+            true => typescript_loader(project, package),
+            false => "node",
+        };
+        format!("{program} {}", shell_word(path))
     };
     if let Some(start) =
         scripts[name].as_str().filter(|_| !contains(DEVELOPMENT_SERVER, &script(package, name)))

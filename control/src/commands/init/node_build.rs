@@ -15,6 +15,9 @@ const WELL_KNOWN: &str = "axios bcryptjs body-parser cookie-parser cors dotenv e
 const TEST_BROWSERS: &str = "chromedriver geckodriver karma-phantomjs-launcher phantomjs-prebuilt";
 const ASSET_TOOLS: &str = "grunt-sass gulp-image gulp-imagemin gulp-sass node-sass";
 const CLOSED_MIRROR: &str = r"resolved.*(npm\.taobao\.org|nlark\.com)";
+/// Unlike node-sass, sass does not pass its options to the middleware's callback.
+const ADAPT_SASS_MIDDLEWARE: &str = "sed -i 's/this.options.sourceMap/cssPath + \".map\"/' \
+    node_modules/node-sass-middleware/middleware.js";
 const WATCH_NOTE: &str =
     "In watch mode, the build would never finish. [build] before turns it off.";
 
@@ -70,8 +73,13 @@ pub fn complete(project: &Project, config: &mut Config) {
         config.note(
             "node-sass does not install on current Node.js. [build] before has npm use sass.",
         );
+        if declared.contains("node-sass-middleware") {
+            config.after_build.push(ADAPT_SASS_MIDDLEWARE.into());
+        }
     }
-    let missing = undeclared(project, &package);
+    let mut missing = undeclared(project, &package);
+    let runs_tsx = matches!(&config.web, Some(Web::Command(it)) if contains("(^| )tsx ", it));
+    missing.extend((runs_tsx && !contains("`tsx`:", &declared)).then_some("tsx"));
     if !missing.is_empty() && package["workspaces"].is_null() {
         let added: Value = missing.iter().map(|name| (*name, "*")).collect();
         edits.push(format!("p.dependencies = Object.assign({added}, p.dependencies)"));

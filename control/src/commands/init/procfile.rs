@@ -12,6 +12,7 @@ pub fn apply(source: &dyn Source, config: &mut Config) -> Result<(), PlanError> 
     config.detected.push("Procfile");
     let mut detected_web = config.web.take();
     let detected_workers = std::mem::take(&mut config.workers);
+    let mut releases = Vec::new();
     for (index, line) in text.lines().map(str::trim).enumerate() {
         if line.is_empty() || line.starts_with('#') {
             continue;
@@ -55,12 +56,18 @@ pub fn apply(source: &dyn Source, config: &mut Config) -> Result<(), PlanError> 
                 };
                 config.web = Some(web(command));
             }
-            "release" => config.release = Some(command),
+            "release" => releases.push(command),
             "console" | "rake" => {
                 config.note(format!("The Procfile's {name} entry was skipped; use `ctl run`."));
             }
             _ => _ = config.workers.insert(name, command),
         }
+    }
+    if releases.len() > 1 {
+        config.note("The Procfile has several release entries. [release] command runs them all.");
+    }
+    if !releases.is_empty() {
+        config.release = Some(releases.join(" && "));
     }
     if config.workers.is_empty() {
         config.workers = detected_workers;
