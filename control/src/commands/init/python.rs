@@ -47,7 +47,14 @@ const IMPORTS: &str = "aiohttp bcrypt bleach bottle bs4=beautifulsoup4 ckeditor=
     django_select2 django_tables2 guardian=django-guardian imagekit=django-imagekit \
     mathfilters=django-mathfilters model_utils=django-model-utils rest_framework_jwt=drf-jwt \
     rolepermissions=django-role-permissions simple_history=django-simple-history \
-    social_django=social-auth-app-django folium geocoder geopy";
+    social_django=social-auth-app-django folium geocoder geopy \
+    admin_interface=django-admin-interface colorfield=django-colorfield axes=django-axes \
+    barcode=python-barcode bootstrap_datepicker_plus=django-bootstrap-datepicker-plus \
+    compressor=django-compressor dj_rest_auth django_celery_beat django_celery_results \
+    django_crontab django_recaptcha easy_thumbnails embed_video=django-embed-video \
+    grappelli=django-grappelli hitcount=django-hitcount knox=django-rest-knox lxml \
+    modeltranslation=django-modeltranslation oauth2_provider=django-oauth-toolkit six \
+    storages=django-storages unfold=django-unfold xlrd";
 
 /// Modules that a framework imports only for code that matches the pattern.
 const IMPLIED: [(&str, &str); 6] = [
@@ -297,7 +304,7 @@ impl<'a> Application<'a> {
         Some(Self { framework, directory, module, object: object.replace('(', "()") })
     }
 
-    fn configure(&self, project: &Project, config: &mut Config) {
+    fn configure(&self, project: &'a Project, config: &mut Config) {
         let Self { framework, directory, module, object } = self;
         config.detected.push(framework);
         let mut app = format!("{module}:{object}");
@@ -343,7 +350,20 @@ impl<'a> Application<'a> {
                 app = "rung_wsgi:app".into();
             }
         }
-        serve(!matches!(*framework, "Flask" | "Bottle"), directory, &app, config);
+        let is_asgi = !matches!(*framework, "Flask" | "Bottle");
+        let working = self.working_directory(project).filter(|_| is_asgi).unwrap_or(directory);
+        if working != *directory {
+            let up = "../".repeat(working.split_terminator('/').count());
+            config.set("PYTHONPATH", &format!("{up}{directory}"));
+        }
+        serve(is_asgi, working, &app, config);
+    }
+
+    /// Starlette resolves the directories of templates and assets against the working directory.
+    fn working_directory(&self, project: &'a Project) -> Option<&'a str> {
+        let named = r"(?:Jinja2Templates|StaticFiles)\(\s*(?:directory *= *)?`([\w./-]+)`";
+        let (file, path) = *project.search(PYTHON, named).first()?;
+        [self.directory, "", split(file).0].into_iter().find(|it| project.has(&join(it, path)))
     }
 }
 
