@@ -1,4 +1,4 @@
-//! The `.htaccess` directives with which apps protect directories and files. Others are ignored.
+//! The `.htaccess` directives with which apps protect files or hide `.php`. Others are ignored.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -62,6 +62,8 @@ pub(crate) struct Access {
     files: Vec<(String, Rule)>,
     /// Set if a file was unreadable or too large, which denies everything.
     is_incomplete: bool,
+    /// Whether `/page` stands for `/page.php`.
+    pub appends_php: bool,
 }
 
 impl Access {
@@ -116,6 +118,7 @@ impl Access {
                 }
                 tag if tag.starts_with("</") => open.truncate(open.len().saturating_sub(1)),
                 tag if tag.starts_with('<') => open.push(None),
+                "rewriterule" if group == Some(0) => self.appends_php |= appends_php(&words),
                 _ => {
                     if let Some(group) = group {
                         groups[group].1.push(words);
@@ -139,6 +142,14 @@ impl Access {
 /// Whether an `.htaccess` file denies a file in its directory. The entry point for fuzzing.
 pub fn denies(htaccess: &str, name: &str) -> bool {
     Access::default().apply(htaccess).denies_file(name.as_bytes())
+}
+
+/// Whether a `RewriteRule` appends `.php` to any path, as opposed to certain ones.
+fn appends_php(words: &[String]) -> bool {
+    let [_, pattern, target, ..] = words else { return false };
+    !pattern.contains(char::is_alphanumeric)
+        && ["$1.php", "/$1.php", "%{request_uri}.php", "%{request_filename}.php"]
+            .contains(&target.as_str())
 }
 
 /// The regular expression of a `<Files>` or `<FilesMatch>` line.

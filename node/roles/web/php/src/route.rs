@@ -86,6 +86,17 @@ fn route(root: &Path, request_path: &str) -> Result<Route, StatusCode> {
             access = access.enter(&path);
             continue;
         }
+        if access.appends_php
+            && matches!(rest, b"" | b"/")
+            && !name.contains(&b'.')
+            && !path.exists()
+            && path.with_extension("php").is_file()
+        {
+            return match access.denies_file(&[name, b".php"].concat()) {
+                true => Err(StatusCode::FORBIDDEN),
+                false => Ok(script(relative.with_extension("php"), b"")),
+            };
+        }
         return match (path.is_file(), name.ends_with(b".php")) {
             (true, _) if access.denies_file(name) => Err(StatusCode::FORBIDDEN),
             (false, _) if access.denies_directory() => Err(StatusCode::FORBIDDEN),

@@ -377,3 +377,23 @@ fn file_sections_apply_to_subdirectories_scripts_and_index_files() {
     }
     assert_eq!(server.expect("/a/b.css", &[], 200, &[]), "content");
 }
+
+#[test]
+fn a_rewrite_rule_can_hide_the_extension_of_scripts() {
+    let rules = "RewriteRule ^(.+)$ $1.php [L]\n<Files cron.php>\nRequire all denied\n</Files>";
+    let files = [
+        ("index.php", "front"),
+        ("a/.htaccess", rules),
+        (".htaccess", "RewriteRule ^(faq)$ $1.php"),
+    ];
+    let Some(server) = Server::start(&files, &[]) else { return };
+    for name in ["page.php", "a/page.php", "a/cron.php"] {
+        write(server.dir.path(), name, "<?php echo 6 * 7;");
+    }
+    for (path, body) in
+        [("/a/page", "42"), ("/a/page/", "42"), ("/a/other", "front"), ("/page", "front")]
+    {
+        assert_eq!(server.expect(path, &[], 200, &[]), body, "{path}");
+    }
+    server.expect("/a/cron", &[], 403, &[]);
+}
