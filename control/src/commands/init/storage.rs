@@ -36,6 +36,21 @@ pub fn detect(project: &Project, config: &mut Config) {
         );
     }
     create_subdirectories(project, config);
+    create_log_directory(project, config);
+}
+
+/// Git stores no empty directory, and most loggers do not create theirs.
+fn create_log_directory(project: &Project, config: &mut Config) {
+    let file = r"[`/](logs?)(?:/|`(?:, *| */ *)`)[\w.-]+\.log`";
+    let found = project.search(config.language, file).pop().filter(|_| config.language != PHP);
+    let Some((_, name)) = found else { return };
+    let directory = join(&config.working_directory, name);
+    if is_plain(&directory) {
+        config.before_build.push(format!("mkdir -p {directory}"));
+        config.note(format!(
+            "Files in {directory} are lost at a restart. `ctl logs` shows only the app's output."
+        ));
+    }
 }
 
 /// The app may rely on data directories that its container's entry point creates.
