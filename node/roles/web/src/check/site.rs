@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use rung_bundle::Manifest;
+use rung_bundle::layer::Part;
 
 use super::{Finding, read_start};
 use crate::home_page::local_path;
@@ -23,6 +24,24 @@ pub(super) fn finding(folder: &Path, manifest: &Manifest) -> Option<Finding> {
         return Some(Finding {
             problem: format!("{page} loads source code that browsers cannot run"),
             fix: "add [build], and set [static] dir to the build's output".into(),
+        });
+    }
+    // Load balancers follow no links, and have only one layer of a build.
+    let is_unreachable = |name: &&str| {
+        let mut parents = Path::new(name).ancestors().filter(|it| it.file_name().is_some());
+        let is_dependency =
+            manifest.build.is_some() && root == folder && Part::of(name) != Part::App;
+        root.join(name).is_file() && (is_dependency || parents.any(|it| root.join(it).is_symlink()))
+    };
+    let names = assets.iter().filter_map(|it| it.strip_prefix(&prefix));
+    if let Some(name) = names.map(|it| it.trim_start_matches('/')).find(is_unreachable) {
+        return Some(Finding {
+            problem: format!(
+                "{page} loads {name}, but links and a build's dependencies are not served"
+            ),
+            fix: "copy the site to a new directory with `cp -RL` in [build] after, and name that \
+                  in [static] dir"
+                .into(),
         });
     }
     // Many working sites have a dead link. If all are dead, the directory or base path is wrong.
@@ -93,12 +112,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_unbuilt_page_and_a_wrong_base_path_are_found() {
-        let text = "name = 'a'\ndomain = 'a.test'\n[static]\ndir = '.'\npath = '/shop'";
+    fn an_unbuilt_page_a_wrong_base_path_and_unreachable_files_are_found() {
+        let text = "name = 'a'\ndomain = 'a.test'\n[static]\ndir = '.'\npath = '/shop'\n[build]";
         let manifest = rung_bundle::parse_manifest(text).unwrap();
         let folder = tempfile::tempdir().unwrap();
         std::fs::write(folder.path().join("a.js"), "").unwrap();
+        std::fs::create_dir(folder.path().join("vendor")).unwrap();
+        std::fs::write(folder.path().join("vendor/b.js"), "").unwrap();
+        std::os::unix::fs::symlink("vendor", folder.path().join("linked")).unwrap();
         for (html, is_broken) in [
+            ("<script src=a.js><script src=vendor/b.js>", true),
+            ("<script src=a.js><script src=linked/b.js>", true),
             ("<script src=/shop/a.js?v=1></script><link rel=stylesheet href=gone.css>", false),
             ("<!-- <script src='gone.js'> --><script src='//cdn.test/a.js'>", false),
             ("<script src='./a.js'><script type='text/babel' src='b.jsx'>", false),
