@@ -171,6 +171,7 @@ fn detect(project: &Project, domain: &str) -> Result<Config, PlanError> {
     }
     node::front_end_directory(project, &mut config);
     letter_case::add_aliases(project, &mut config);
+    sites::publish_copy(project, &mut config);
     if config.build == Build::None && !config.before_build.is_empty() {
         config.build = Build::Command(std::mem::take(&mut config.before_build).join("; "));
     }

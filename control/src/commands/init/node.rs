@@ -289,8 +289,10 @@ fn server_command(project: &Project, package: &Value, is_bun: bool) -> Option<St
         if !contains(r"\b(nodemon|node-dev|pm2|forever|supervisor)( |$)", start) {
             // The variables come from Rung, and Node.js fails if the file is missing.
             let start = start.replace(" --env-file=.env ", " ").replace(" --env-file .env ", " ");
-            let is_missing = find(r"^node ([\w./-]+\.js)$", &start)
-                .is_some_and(|it| !project.has(&join("", it)));
+            let is_missing =
+                find(r"^node ([\w./-]+\.js|[./]*bin/www)$", &start).is_some_and(|it| {
+                    ["", ".js"].iter().all(|end| !project.has(&(join("", it) + end)))
+                });
             if let Some(path) = listener(project).filter(|_| {
                 is_missing
                     && !needs_npm

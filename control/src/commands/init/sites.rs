@@ -1,10 +1,13 @@
 //! Recognizes static sites and single-page apps, which need no process.
 
+use std::collections::BTreeSet;
+
 use rung_bundle::build::PlanError;
 
 use super::config::{Build, Config, StaticFiles};
 use super::project::{FRONT_END, Pattern, Project, contains, find, is_plain, join, split};
 
+const MAX_PACKAGES: usize = 20;
 const INDEX: Option<&str> = Some("index.html");
 
 /// Name, pattern of the build script, default output directory, and fallback page.
@@ -161,7 +164,8 @@ pub fn plain(project: &Project, config: &mut Config) -> bool {
         project.source.has(&join(root, asset)) && !project.is_ignored(&join(root, asset))
     });
     let has_build = contains(r#""build" *:"#, &project.text("package.json"));
-    if is_complete || !has_build {
+    let needs_packages = html.contains("node_modules/") && project.has("package.json");
+    if is_complete || !(has_build || needs_packages) {
         config.build = Build::None;
         config.ignore.extend((!html.contains("node_modules/")).then(|| "node_modules".into()));
     }
@@ -176,6 +180,33 @@ pub fn plain(project: &Project, config: &mut Config) -> bool {
     config.static_files =
         Some(StaticFiles::site(if root.is_empty() { "." } else { root }, "/", home));
     true
+}
+
+/// Load balancers serve neither links nor a build's dependency directories, so a site that is built
+/// in place and uses them is published as a copy. This must be the last step of the build.
+pub fn publish_copy(project: &Project, config: &mut Config) {
+    let Some(files) = config.static_files.as_mut().filter(|it| it.is_site && it.dir == ".") else {
+        return;
+    };
+    let pages = project.texts(r"^[^/]+\.html?$") + &project.text("index.html");
+    let is_needed = contains(r"`[./]*(node_modules|vendor)/", &pages)
+        || contains(r"\bln -s|symlink", &project.text("package.json"));
+    let steps = match &config.build {
+        Build::Detected if is_needed => &mut config.after_build,
+        Build::None if is_needed && !config.before_build.is_empty() => &mut config.before_build,
+        _ => return,
+    };
+    files.dir = "_site".into();
+    steps.push(
+        "mkdir -p _site; find . -mindepth 1 -maxdepth 1 ! -name _site ! -name node_modules \
+         ! -name '.rung*' -exec cp -RLt _site {} +"
+            .into(),
+    );
+    let named = Pattern::new(r"`[./]*(node_modules/(?:@[\w.-]+/)?\w[\w.-]*)/");
+    let packages: BTreeSet<_> = named.all(&pages).collect();
+    for path in packages.into_iter().take(MAX_PACKAGES) {
+        steps.push(format!("[ ! -e {path} ] || cp -RL --parents {path} _site"));
+    }
 }
 
 /// A site whose only index page loads its assets from a parent directory.
