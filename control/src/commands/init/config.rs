@@ -69,7 +69,7 @@ pub enum Build {
 }
 
 pub struct StaticFiles {
-    dir: String,
+    pub dir: String,
     path: String,
     fallback: Option<String>,
     /// Whether these files are the whole app.
