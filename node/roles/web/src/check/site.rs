@@ -62,7 +62,13 @@ pub(super) fn finding(folder: &Path, manifest: &Manifest) -> Option<Finding> {
 pub fn page_assets(html: &str, host: &str, path: &str) -> Vec<String> {
     let (mut base, mut assets) = (Some(path.to_owned()), Vec::new());
     for tag in tags(html) {
-        let url = |name| local_path(host, base.as_deref()?, attribute(tag, name)?);
+        let url = |name| {
+            local_path(
+                host,
+                base.as_deref()?,
+                attribute(tag, name).filter(|it| !matches!(*it, "" | "#"))?,
+            )
+        };
         let is_script = matches!(attribute(tag, "type"), None | Some("module" | "text/javascript"));
         match tag.split_whitespace().next() {
             Some("base") if tag.contains("href=") => base = url("href"),
@@ -121,6 +127,7 @@ mod tests {
         std::fs::write(folder.path().join("vendor/b.js"), "").unwrap();
         std::os::unix::fs::symlink("vendor", folder.path().join("linked")).unwrap();
         for (html, is_broken) in [
+            ("<link rel=stylesheet href=''><script src='#'>", false),
             ("<script src=a.js><script src=vendor/b.js>", true),
             ("<script src=a.js><script src=linked/b.js>", true),
             ("<script src=/shop/a.js?v=1></script><link rel=stylesheet href=gone.css>", false),
