@@ -8,7 +8,7 @@ const FILE: &str = "rung-constraints.txt";
 /// A pattern in the lower-case requirements or in the code, and the bounds that it needs.
 const BOUNDS: [(&str, &str); 15] = [
     (
-        r"TemplateResponse\(\s*(name=)?f?`.*\s*.*`request`|Jinja2Templates\(.*extensions=",
+        r"TemplateResponse\(\s*(f?`|name=f?`.*\s*.*`request`)|Jinja2Templates\(.*extensions=",
         "starlette<1",
     ),
     (r"^from pydantic import .*\bBaseSettings", "pydantic<2"),

@@ -141,7 +141,9 @@ impl<'a> Site<'a> {
     fn uploads(&self, project: &Project, settings: &str, config: &mut Config) -> String {
         let has_uploads = settings.contains("MEDIA_ROOT")
             || project.mentions(PYTHON, r"models\.(Image|File)Field");
-        if !has_uploads || config.uses("storages") && contains(r"storages\.backends", settings) {
+        // Under a condition, the storage usually depends on credentials that may be absent.
+        let remote = r"^(DEFAULT_FILE_STORAGE|STORAGES)\b(.*\n[ \t])*.*storages\.backends";
+        if !has_uploads || config.uses("storages") && contains(remote, settings) {
             return String::new();
         }
         let own = self.directory("MEDIA_ROOT", settings).filter(|it| project.is_data_directory(it));

@@ -14,7 +14,7 @@ const WELL_KNOWN: &str = "axios bcryptjs body-parser cookie-parser cors dotenv e
 /// Development dependencies whose installation downloads or compiles a program, and often fails.
 const TEST_BROWSERS: &str = "chromedriver geckodriver karma-phantomjs-launcher phantomjs-prebuilt";
 const ASSET_TOOLS: &str = "grunt-sass gulp-image gulp-imagemin gulp-sass node-sass";
-const CLOSED_MIRROR: &str = r"resolved.*(npm\.taobao\.org|nlark\.com)";
+const PUBLIC_MIRROR: &str = r"resolved.*(npm\.taobao\.org|(nlark|npmmirror)\.com|cnpmjs\.org)";
 /// Unlike node-sass, sass does not pass its options to the middleware's callback.
 const ADAPT_SASS_MIDDLEWARE: &str = "sed -i 's/this.options.sourceMap/cssPath + \".map\"/' \
     node_modules/node-sass-middleware/middleware.js";
@@ -145,10 +145,10 @@ fn remove_unused_tools(project: &Project, package: &Value, config: &Config) -> V
 
 fn adapt_to_old_lock(project: &Project, package: &Value, path: &str, config: &mut Config) {
     let lock = project.text(path);
-    if contains(CLOSED_MIRROR, &lock) {
-        config.before_build.push(format!("sed -i -E '/{CLOSED_MIRROR}/d' {path}"));
+    if contains(PUBLIC_MIRROR, &lock) {
+        config.before_build.push(format!("sed -i -E '/{PUBLIC_MIRROR}/d' {path}"));
         config.note(format!(
-            "{path} names a mirror that has closed. [build] before removes its URLs."
+            "{path} names a public mirror. [build] before selects the node's registry."
         ));
     }
     // On later versions, the compiler of Vue 2.5 never exits, webpack 4 lacks its hash function,

@@ -41,12 +41,14 @@ pub fn detect(project: &Project, config: &mut Config) {
 
 /// Git stores no empty directory, and most loggers do not create theirs.
 fn create_log_directory(project: &Project, config: &mut Config) {
-    let file = r"[`/](logs?)(?:/|`(?:, *| */ *)`)[\w.-]+\.log`";
+    let file = r"[`/](logs?)(?:/|`(?:, *| */ *)f?`).+\.log`";
     let found = project.search(config.language, file).pop().filter(|_| config.language != PHP);
     let Some((_, name)) = found else { return };
     let directory = join(&config.working_directory, name);
     if is_plain(&directory) {
-        config.before_build.push(format!("mkdir -p {directory}"));
+        // The build and the release command run at the top.
+        let top = if directory == name { String::new() } else { format!(" {name}") };
+        config.before_build.push(format!("mkdir -p {directory}{top}"));
         config.note(format!(
             "Files in {directory} are lost at a restart. `ctl logs` shows only the app's output."
         ));
