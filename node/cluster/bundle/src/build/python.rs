@@ -173,8 +173,10 @@ impl Install {
         }
         requirement_inputs(source, path, text, &mut install.inputs, &mut install.requirements)?;
         let (mut kept, mut changed) = (Vec::new(), Vec::new());
+        let is_system = text.lines().any(|it| it.starts_with("python-apt=="));
         for line in text.lines() {
-            let portable = compatibility::portable(line);
+            let portable = compatibility::portable(line)
+                .filter(|it| !(is_system && compatibility::is_ubuntu_package(it)));
             changed.extend((portable != Some(line)).then(|| normalize(line)));
             kept.extend(portable);
         }

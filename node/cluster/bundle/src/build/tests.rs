@@ -136,7 +136,9 @@ fn python_dependencies_are_found_in_every_layout() {
     let pipfile = ("Pipfile", "[packages]\nA_b = '*'\nc = { version = '>1', extras = ['d'] }");
     let lock = r#"{"default": {"a-b": {"version": "==2", "markers": "m"}}, "develop": {"e": {}}}"#;
     let server = ("rung.toml", "web.command = 'cd a&&gunicorn -k uvicorn.workers.UvicornWorker'");
-    let cases: [(Files, &str); 8] = [
+    let cases: [(Files, &str); 10] = [
+        (&[("requirements.txt", "a\npycairo==1\npython-apt==2\nb")], "'a\nb'"),
+        (&[("requirements.txt", "pycairo==1\npsycopg2==2.5.4")], "'pycairo==1\npsycopg2==2.7.7'"),
         (&[("pyproject.toml", poetry)], "'none' '' 'from_poetry'"),
         (&[("pyproject.toml", poetry), ("src/my_shop/a.py", "")], "'editable' '' 'from_package'"),
         (&[pipfile], "'A_b\nc[d]>1'"),

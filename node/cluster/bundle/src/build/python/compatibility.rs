@@ -69,6 +69,16 @@ const UNINSTALLABLE: &str = "pkg-resources pywin32 pypiwin32 pywinpty twisted-io
     sqlite3 os sys json re random math time smtplib tkinter venv base64 collections csv \
     functools hashlib io itertools pickle shutil socket string subprocess threading unittest urllib";
 
+/// The other packages of Ubuntu's own Python. Most need a desktop's libraries to compile.
+const UBUNTU: &str = "brlapi dbus-python defer distro-info duplicity louis netifaces pycairo pycups \
+    pygobject python-debian sos systemd-python usb-creator xkit";
+
+/// Whether a line is part of Ubuntu, in a file that lists the packages of a whole system.
+pub(super) fn is_ubuntu_package(line: &str) -> bool {
+    let name = super::normalize(line);
+    UBUNTU.split(' ').any(|it| it == name)
+}
+
 /// A line of a requirements file as it applies on a node, if it does.
 pub(super) fn portable(line: &str) -> Option<&str> {
     let name = super::normalize(line);
@@ -81,6 +91,10 @@ pub(super) fn portable(line: &str) -> Option<&str> {
         {
             return portable(package);
         }
+    }
+    // These neither compile against PostgreSQL 10 or newer, nor have wheels.
+    if name == "psycopg2" && line.split_once("==").is_some_and(|it| matches(it.1.trim(), "<2.7")) {
+        return Some("psycopg2==2.7.7");
     }
     let is_foreign = UNINSTALLABLE.split(' ').any(|it| it == name) || name.starts_with("pyobjc-");
     (!is_foreign || line.contains('/')).then_some(line)
