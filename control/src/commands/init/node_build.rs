@@ -42,6 +42,11 @@ pub fn complete(project: &Project, config: &mut Config) {
     if config.build != Build::Detected {
         return;
     }
+    if config.web.is_some() && build.is_empty() && package["scripts"]["heroku-postbuild"].is_null()
+    {
+        let other = scripts.iter().find(|it| contains("^build[:-](all|prod|production)$", it.0));
+        config.after_build.extend(other.map(|(name, _)| format!("npm run {name}")));
+    }
     if config.web.is_some() && contains(r"(^| )tsc($| )", &build) {
         link_beside_compiled_code(project, config);
     }
