@@ -7,14 +7,17 @@ use super::{python, storage, to_name};
 pub struct Site<'a> {
     /// The directory of `manage.py`.
     root: &'a str,
-    /// The directory of `wsgi.py` or `asgi.py`.
+    /// The directory of `wsgi.py` or `asgi.py`, or else of the settings.
     package: &'a str,
 }
 
 impl<'a> Site<'a> {
     pub fn find(project: &'a Project) -> Option<Self> {
         let root = split(project.paths(r"^(\w[\w.-]*/)?manage\.py$").first()?).0;
-        let entries = project.paths(r"(^|/)\w+/[wa]sgi\.py$");
+        let mut entries = project.paths(r"(^|/)\w+/[wa]sgi\.py$");
+        if project.text(&join(root, "manage.py")).contains("django") {
+            entries.extend(project.paths(r"(^|/)\w+/settings\.py$"));
+        }
         let mut packages = entries.into_iter().map(|path| split(path).0);
         Some(Self { root, package: packages.find(|package| split(package).0 == root)? })
     }
@@ -27,6 +30,8 @@ impl<'a> Site<'a> {
         let prefers_asgi = config.uses("uvicorn") && !config.uses("gunicorn");
         if has("asgi.py") && config.uses("daphne") {
             config.serve(format!("daphne --bind $HOST --port $PORT {name}.asgi:application"));
+        } else if !has("wsgi.py") && !has("asgi.py") {
+            python::serve(false, self.root, "django.core.wsgi:get_wsgi_application()", config);
         } else if !has("wsgi.py") || has("asgi.py") && prefers_asgi {
             python::serve(true, self.root, &format!("{name}.asgi:application"), config);
         } else {
@@ -76,8 +81,10 @@ impl<'a> Site<'a> {
             let migrate = format!("python {manage} migrate --noinput");
             let mut commands = Vec::from_iter(self.copy_database(project, config));
             // PostgreSQL rejects a foreign key to a table that a later migration creates.
-            if config.postgres && !sync.is_empty() && !settings.contains("AUTH_USER_MODEL") {
-                commands.push(migrate.clone());
+            if config.postgres && !sync.is_empty() {
+                // Other apps may depend on a custom user model, which in turn depends on `auth`.
+                let app = if settings.contains("AUTH_USER_MODEL") { " auth" } else { "" };
+                commands.push(migrate.clone() + app);
             }
             commands.push(migrate + sync);
             config.release = Some(commands.join(" && "));
