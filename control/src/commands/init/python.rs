@@ -155,7 +155,9 @@ fn undeclared(project: &Project, declared: &str) -> String {
         let is_declared = package.split('[').next().is_some_and(|it| names.contains(it))
             || module == "rest_framework_jwt" && declared.contains("-jwt")
             || shared.is_some_and(|it| declared.contains(it));
-        if !modules.contains(module) || is_declared || project.has(module) {
+        // Flask-Session stores its data in a directory with its own name.
+        let is_own = project.has(module) && module != "flask_session";
+        if !modules.contains(module) || is_declared || is_own {
             continue;
         }
         text += &match module {
