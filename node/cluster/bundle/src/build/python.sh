@@ -195,7 +195,12 @@ python_compile() {
 django_collectstatic() (
     placeholder_database
     export SECRET_KEY="${SECRET_KEY:-placeholder}" DJANGO_SECRET_KEY="${DJANGO_SECRET_KEY:-placeholder}"
-    .venv/bin/python "$1" collectstatic --noinput || fail "collectstatic failed" \
+    # Only for settings that require it: others may connect to Redis as soon as it is set.
+    .venv/bin/python "$1" collectstatic --noinput || {
+        grep -q REDIS_URL "$work/log" && warn "retrying with a placeholder for REDIS_URL" &&
+            export REDIS_URL="${REDIS_URL:-redis://redis.invalid}" &&
+            .venv/bin/python "$1" collectstatic --noinput
+    } || fail "collectstatic failed" \
         "A build has no database, and reads only the secrets that [build] env lists."
     [ -z "${2:-}" ] || .venv/bin/python "$1" shell -c '
 from django.conf import settings
