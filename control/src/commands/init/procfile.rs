@@ -54,6 +54,9 @@ pub fn apply(source: &dyn Source, config: &mut Config) -> Result<(), PlanError> 
                         command
                     }
                 };
+                let fixed =
+                    find(r"(?:(?:--bind| -b)[ =]?`?[\w.]*:|--port[ =])([1-9]\d+)\b", &command);
+                config.port = fixed.and_then(|it| it.parse().ok()).or(config.port);
                 config.web = Some(web(command));
             }
             "release" => releases.push(command),
@@ -85,6 +88,8 @@ fn is_replaced(command: &str, config: &Config) -> bool {
             r"manage\.py runserver|flask run|^nodemon |^(npm|yarn) (run )?(start|dev)$",
             command,
         )
+        // Without its value `-`, this option stops Gunicorn.
+        || command.ends_with(" --log-file")
         || config.detected.contains(&"Flask") && contains(r"^python3? \S+\.py$", command)
 }
 

@@ -73,6 +73,7 @@ pub fn apply(project: &Project, config: &mut Config) {
                 config.set(name, false_value(project, name));
             }
             "ALLOWED_HOSTS" | "DJANGO_ALLOWED_HOSTS" => config.set(name, &domain),
+            "DJANGO_ADMIN_URL" => config.set(name, "admin/"),
             "SERVER_NAME" if config.detected.contains(&"Flask") => config.set(name, &domain),
             "CSRF_TRUSTED_ORIGINS" | "SITE_ROOT" | "NEXTAUTH_URL" => {
                 config.set(name, &format!("https://{domain}"))
