@@ -62,8 +62,9 @@ pub(crate) struct Access {
     files: Vec<(String, Rule)>,
     /// Set if a file was unreadable or too large, which denies everything.
     is_incomplete: bool,
-    /// Whether `/page` stands for `/page.php`.
-    pub appends_php: bool,
+    /// The value of `RewriteEngine`.
+    rewrites: bool,
+    has_php_rule: bool,
 }
 
 impl Access {
@@ -80,6 +81,11 @@ impl Access {
         // Comments are often in Latin-1.
         let lossy = |_| String::from_utf8_lossy(&bytes).into_owned();
         self.apply(&rung_bundle::text::decode(&bytes).unwrap_or_else(lossy))
+    }
+
+    /// Whether `/page` stands for `/page.php`.
+    pub fn appends_php(&self) -> bool {
+        self.rewrites && self.has_php_rule
     }
 
     pub fn denies_directory(&self) -> bool {
@@ -118,7 +124,10 @@ impl Access {
                 }
                 tag if tag.starts_with("</") => open.truncate(open.len().saturating_sub(1)),
                 tag if tag.starts_with('<') => open.push(None),
-                "rewriterule" if group == Some(0) => self.appends_php |= appends_php(&words),
+                "rewriterule" if group == Some(0) => self.has_php_rule |= appends_php(&words),
+                "rewriteengine" if group == Some(0) => {
+                    self.rewrites = words.get(1).is_some_and(|it| it == "on");
+                }
                 _ => {
                     if let Some(group) = group {
                         groups[group].1.push(words);

@@ -86,7 +86,7 @@ fn route(root: &Path, request_path: &str) -> Result<Route, StatusCode> {
             access = access.enter(&path);
             continue;
         }
-        if access.appends_php
+        if access.appends_php()
             && matches!(rest, b"" | b"/")
             && !name.contains(&b'.')
             && !path.exists()

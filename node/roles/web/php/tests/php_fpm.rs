@@ -384,15 +384,20 @@ fn a_rewrite_rule_can_hide_the_extension_of_scripts() {
     let files = [
         ("index.php", "front"),
         ("a/.htaccess", rules),
-        (".htaccess", "RewriteRule ^(faq)$ $1.php"),
+        (".htaccess", "RewriteEngine On\nRewriteRule ^(faq)$ $1.php"),
+        ("a/off/.htaccess", "RewriteEngine Off"),
     ];
     let Some(server) = Server::start(&files, &[]) else { return };
-    for name in ["page.php", "a/page.php", "a/cron.php"] {
+    for name in ["page.php", "a/page.php", "a/cron.php", "a/off/page.php"] {
         write(server.dir.path(), name, "<?php echo 6 * 7;");
     }
-    for (path, body) in
-        [("/a/page", "42"), ("/a/page/", "42"), ("/a/other", "front"), ("/page", "front")]
-    {
+    for (path, body) in [
+        ("/a/page", "42"),
+        ("/a/page/", "42"),
+        ("/a/other", "front"),
+        ("/a/off/page", "front"),
+        ("/page", "front"),
+    ] {
         assert_eq!(server.expect(path, &[], 200, &[]), body, "{path}");
     }
     server.expect("/a/cron", &[], 403, &[]);
