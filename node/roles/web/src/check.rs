@@ -225,7 +225,7 @@ impl Inspection<'_> {
     }
 }
 
-fn read_start(path: &Path) -> Option<String> {
+pub(crate) fn read_start(path: &Path) -> Option<String> {
     let mut bytes = Vec::new();
     File::open(path).ok()?.take(MAX_SOURCE_BYTES).read_to_end(&mut bytes).ok()?;
     Some(String::from_utf8_lossy(&bytes).into_owned())

@@ -1,7 +1,7 @@
 //! Requests the home page of a new instance. An open port proves little, since many servers bind
 //! it before they load the app, and scripts often print an error with status 200.
 
-mod style_sources;
+pub(crate) mod style_sources;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

@@ -6,7 +6,7 @@ use rung_bundle::Manifest;
 use rung_bundle::layer::Part;
 
 use super::{Finding, read_start};
-use crate::home_page::local_path;
+use crate::home_page::{local_path, style_sources};
 
 const MAX_ANCHORS: usize = 200;
 const SOURCE_SUFFIXES: [&str; 4] = [".jsx", ".ts", ".tsx", ".vue"];
@@ -50,7 +50,10 @@ pub(super) fn finding(folder: &Path, manifest: &Manifest) -> Option<Finding> {
         path.contains('%') || file.is_some_and(|file| file.is_file())
     };
     let first = assets.first().filter(|_| !assets.iter().any(exists))?;
-    Some(Finding {
+    let is_leftover = has_remote_styles(&html, &manifest.domain)
+        && assets.iter().all(|it| it.ends_with(".css"))
+        && style_sources::are_absent(vec![folder.into()], &urls);
+    (!is_leftover).then(|| Finding {
         problem: format!("no script or style sheet of {page} is served, such as {first}"),
         fix: "check [static] dir and path against the build's output and base path, and check \
               .rungignore"
@@ -135,6 +138,8 @@ mod tests {
             ("<script src='./a.js'><script type='text/babel' src='b.jsx'>", false),
             ("<script src='a.js'><script type='module' src='main.tsx'>", true),
             ("<script src=\"/a.js\">", true),
+            ("<link rel=stylesheet href=gone.css>", true),
+            ("<link rel=stylesheet href=gone.css><link rel=stylesheet href=//cdn.test/b>", false),
             ("<base href='/'><script src='a.js'>", true),
         ] {
             std::fs::write(folder.path().join("index.html"), html).unwrap();

@@ -1,13 +1,20 @@
 //! Distinguishes a leftover link from a style sheet that the app fails to build or serve.
 
+use std::fs::DirEntry;
 use std::path::PathBuf;
 
+use rung_bundle::ignore::IgnoreList;
+
 const MAX_ENTRIES: usize = 50_000;
+const MAX_PATTERNS: usize = 1000;
 const SUFFIXES: [&str; 5] = [".css", ".less", ".sass", ".scss", ".styl"];
 const DEPENDENCIES: [&str; 2] = ["node_modules", "site-packages"];
+/// Directories whose names are often not part of the URLs of their files.
+const ROOTS: [&str; 2] = ["public", "static"];
 
-/// Whether no file in the directories could be the source of one of these URLs.
-pub(super) fn are_absent(mut directories: Vec<PathBuf>, urls: &[String]) -> bool {
+/// Whether no file in the directories could be the source of one of these URLs, and no
+/// `.gitignore` could have excluded one.
+pub(crate) fn are_absent(mut directories: Vec<PathBuf>, urls: &[String]) -> bool {
     let names = urls.iter().filter_map(|url| url.split('?').next()?.rsplit('/').next());
     let stems: Vec<_> = names.map(stem).collect();
     let mut visited = 0;
@@ -21,6 +28,9 @@ pub(super) fn are_absent(mut directories: Vec<PathBuf>, urls: &[String]) -> bool
             if is_source || name.starts_with("tailwind.config") || visited > MAX_ENTRIES {
                 return false;
             }
+            if name == ".gitignore" && may_exclude(&entry, urls) {
+                return false;
+            }
             let is_own = !name.starts_with('.') && !DEPENDENCIES.contains(&name.as_str());
             if is_own && entry.file_type().is_ok_and(|it| it.is_dir()) {
                 directories.push(entry.path());
@@ -30,6 +40,49 @@ pub(super) fn are_absent(mut directories: Vec<PathBuf>, urls: &[String]) -> bool
     true
 }
 
+/// The directory behind a URL is unknown, so only the last name of each pattern is compared.
+fn may_exclude(gitignore: &DirEntry, urls: &[String]) -> bool {
+    let path = gitignore.path();
+    let is_file = gitignore.file_type().is_ok_and(|it| it.is_file());
+    let Some(text) = is_file.then(|| crate::check::read_start(&path)).flatten() else {
+        return true;
+    };
+    let directory = path.iter().nth_back(1).unwrap_or_default().to_string_lossy();
+    // A byte order mark and UTF-16's zeros are no part of a pattern.
+    let text = text.replace(['\0', '\u{feff}', '\u{fffd}'], "");
+    let lines =
+        text.lines().map(str::trim).filter(|it| !it.is_empty() && !it.starts_with(['#', '!']));
+    let mut patterns = lines.take(MAX_PATTERNS).filter_map(|line| {
+        let name = line.rsplit('/').find(|it| !matches!(*it, "" | "*" | "**"));
+        IgnoreList::standard().with_file(name.unwrap_or(&directory)).ok()
+    });
+    let names = urls.iter().flat_map(|it| it.split(['/', '?'])).filter(|it| !it.is_empty());
+    patterns.any(|pattern| names.clone().chain(ROOTS).any(|name| pattern.matches(name, true)))
+}
+
 fn stem(name: &str) -> String {
     name.split('.').next().unwrap_or(name).to_ascii_lowercase()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_style_sheet_that_git_ignores_is_no_leftover() {
+        for (directory, patterns, is_leftover) in [
+            ("", "# css\n\n*.log\n/dist/\n!a.css", true),
+            ("logs", "*", true),
+            ("css", "*\n!.gitignore", false),
+            ("", "\u{feff}*.css\r\n", false),
+            ("", "/web/css/**", false),
+            ("", "public/", false),
+        ] {
+            let root = tempfile::tempdir().unwrap();
+            std::fs::create_dir_all(root.path().join(directory)).unwrap();
+            std::fs::write(root.path().join(directory).join(".gitignore"), patterns).unwrap();
+            let urls = ["/css/a.css?v=1".to_owned()];
+            assert_eq!(are_absent(vec![root.path().into()], &urls), is_leftover, "{patterns}");
+        }
+    }
 }
