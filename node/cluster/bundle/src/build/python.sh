@@ -96,15 +96,28 @@ report_failed_install() {
         "This build used Python $python_version. To use another, name it in .python-version."
 }
 
+# Some authors replace a release with a post-release, which corrects only its packaging.
+with_post_release() {
+    pin=$(sed -En 's/.* requirement ([A-Za-z0-9_-]+==([0-9.]+)) \(from versions:.* \2(\.post[0-9]+).*/\1\3/p' "$work/log" | tail -n 1)
+    [ -n "$pin" ] || return 1
+    warn "${pin%.post*} is no longer published; using $pin"
+    as_ascii "$1" | sed "s/^${pin%.post*}/$pin/I" >"$1.post"
+    try_install -r "$1.post" && rm "$1.post"
+}
+
+# Windows shells write UTF-16.
+as_ascii() {
+    tr -d '\000\r\376\377' <"$1"
+}
+
 # `pip freeze` also records environments whose versions contradict each other. The last install
 # names no versions, so it keeps the installed ones that fit.
 from_file() {
-    if try_install -r "$1"; then return; fi
+    if try_install -r "$1" || with_post_release "$1"; then return; fi
     grep -Eq 'ResolutionImpossible|No solution found' "$work/log" || report_failed_install
     pip_install --no-deps -r "$1"
     warn "the versions in ${1%.rung} conflict, so some are replaced; correct that file"
-    # Windows shells write UTF-16.
-    tr -d '\000\r\376\377' <"$1" | sed '/^[^-]/s/^\([^;=]*\)==[^;]*/\1/' >"$1.names"
+    as_ascii "$1" | sed '/^[^-]/s/^\([^;=]*\)==[^;]*/\1/' >"$1.names"
     pip_install -r "$1.names"
     rm "$1.names"
 }

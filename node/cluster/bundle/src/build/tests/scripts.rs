@@ -158,6 +158,27 @@ fn conflicting_pins_are_a_warning_and_undeclared_packages_change_no_version() {
 }
 
 #[test]
+fn a_post_release_replaces_a_removed_version() {
+    let Some(builder) = Builder::with(&["python3"]) else { return };
+    let wheels = "for n in '1.post1', '2': write('../wheels', 'lib', n, {'lib.py': f'N = {n!r}'})";
+    builder.run(&format!("python3 - <<'END'\n{WHEEL}\n{wheels}\nEND")).unwrap();
+    let output = builder.build(&[("requirements.txt", "Lib==1\r\n")], &[]).unwrap();
+    assert!(output.contains("==1 is no longer published"), "{output}");
+    builder.prints("python -c 'import lib; print(lib.N)'", "1.post1");
+}
+
+#[test]
+fn collectstatic_gets_a_redis_url_only_if_the_settings_require_one() {
+    let Some(builder) = Builder::with(&["python3"]) else { return };
+    let app = [("requirements.txt", ""), ("shop/settings.py", "STATIC_ROOT = 'static'")];
+    for (read, url) in [(".get('REDIS_URL')", "None"), ("['REDIS_URL']", "redis://redis.invalid")] {
+        let manage = format!("import os; print(os.environ{read}, file=open('url', 'w'))");
+        builder.build(&app, &[("manage.py", &manage)]).unwrap();
+        builder.prints("cat url", url);
+    }
+}
+
+#[test]
 fn a_python_package_follows_its_source_without_a_reinstall() {
     let Some(builder) = Builder::with(&["python3"]) else { return };
     let pyproject = "[project]\nname = 'shop'\nversion = '1'\nrequires-python = '>=3.8'\n\
