@@ -1,5 +1,6 @@
 //! `ctl init`: writes `rung.toml` and `.rungignore` from what a folder contains.
 
+mod asset_paths;
 mod config;
 mod constraints;
 mod django;
@@ -171,6 +172,7 @@ fn detect(project: &Project, domain: &str) -> Result<Config, PlanError> {
     }
     node::front_end_directory(project, &mut config);
     letter_case::add_aliases(project, &mut config);
+    asset_paths::add_copies(project, &mut config);
     sites::publish_copy(project, &mut config);
     if config.build == Build::None && !config.before_build.is_empty() {
         config.build = Build::Command(std::mem::take(&mut config.before_build).join("; "));

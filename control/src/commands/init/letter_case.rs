@@ -1,5 +1,5 @@
 //! References that find their file only on the author's system: Windows and macOS ignore letter
-//! case, and GitHub Pages and XAMPP serve a site below the name of its folder.
+//! case.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,48 +35,6 @@ pub fn add_aliases(project: &Project, config: &mut Config) {
             config.note("Too many file names differ in case from the code. Rename the others.");
         }
     }
-    for (directory, names) in prefixed(project, config) {
-        let names: Vec<_> = names.iter().map(|it| shell_word(it)).collect();
-        let command =
-            format!("mkdir -p -- {0}; cp -R -- {1} {0}", shell_word(&directory), names.join(" "));
-        bytes += command.len() + 4;
-        if bytes <= MAX_COMMAND_BYTES {
-            config.before_build.push(command);
-            config.note(format!(
-                "The pages expect files in /{directory}/. [build] copies them there."
-            ));
-        }
-    }
-}
-
-/// Missing top-level directories, each with the top-level entries that the pages expect in it.
-fn prefixed(project: &Project, config: &Config) -> BTreeMap<String, BTreeSet<String>> {
-    let mut found: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    // Rules in .htaccess would not apply to the copies.
-    if config.build != Build::None || project.has(".htaccess") {
-        return found;
-    }
-    let references = Pattern::new(
-        r"(?:(?:src|href) *= *`|url\(`?)([\w./][\w ./%()-]*\.(?i:css|js|html|png|jpe?g|gif|svg|webp|avif|ico))\b",
-    );
-    for file in project.paths(r"^[^/]+\.(html?|css|php)$").into_iter().take(MAX_FILES) {
-        for reference in references.all(&project.text(file)).take(MAX_REFERENCES) {
-            let path = join("", reference.replace("%20", " ").trim_start_matches(['.', '/']));
-            let Some((directory, rest)) = path.split_once('/') else { continue };
-            let mut entries = project.directories.iter().chain(&project.files);
-            if !reference.starts_with("//")
-                && !matches!(directory, ".." | "node_modules")
-                && !entries.any(|it| it.eq_ignore_ascii_case(directory))
-                && project.has(rest)
-            {
-                found
-                    .entry(directory.into())
-                    .or_default()
-                    .extend(rest.split('/').next().map(str::to_owned));
-            }
-        }
-    }
-    found
 }
 
 /// Files and directories, each with another spelling of its name.

@@ -56,6 +56,8 @@ pub fn apply(source: &dyn Source, config: &mut Config) -> Result<(), PlanError> 
                 };
                 let fixed =
                     find(r"(?:(?:--bind| -b)[ =]?`?[\w.]*:|--port[ =])([1-9]\d+)\b", &command);
+                // With both, a proxy on $PORT is in front of the server.
+                let fixed = fixed.filter(|_| !contains(r"\$\{?PORT\b", &command));
                 config.port = fixed.and_then(|it| it.parse().ok()).or(config.port);
                 config.web = Some(web(command));
             }

@@ -4,6 +4,8 @@ use super::config::Config;
 use super::project::{PYTHON, Pattern, Project, contains, find};
 
 const MAX_REQUIRED: usize = 64;
+/// Rung sets these.
+const RESERVED: &str = "^(HOST|PORT|PATH|HOME|REDIS_URL)$|^RUNG_";
 
 /// Suffixes of the variables that apps use in place of a URL, with the URL's parts.
 const URL_PARTS: [(&str, &str); 10] = [
@@ -108,7 +110,7 @@ fn required_fields(project: &Project) -> Vec<String> {
             names.push(find(r"(?:alias|env)=`(\w+)", line).unwrap_or(&own).to_ascii_uppercase());
         }
     }
-    names.retain(|name| !contains("^(HOST|PORT|PATH|HOME|REDIS_URL)$|^RUNG_", name));
+    names.retain(|name| !contains(RESERVED, name));
     names.truncate(MAX_REQUIRED);
     names
 }
@@ -119,7 +121,7 @@ fn set_required(project: &Project, fields: &[String], config: &mut Config) {
     let mut found = project.search(PYTHON, read);
     found.extend(fields.iter().map(|name| ("", name.as_str())));
     found.retain(|it| {
-        config.language == PYTHON && !contains("^(HOST|PORT|PATH|HOME)$|^RUNG_|_URL$", it.1)
+        config.language == PYTHON && !contains(RESERVED, it.1) && !it.1.ends_with("_URL")
     });
     let strict =
         project.search(PYTHON, r"\b(?:environ\[|(?:config|env(?:\.\w+)?|int\([\w.]+)\()`(\w+)`");
