@@ -4,6 +4,7 @@
 
 mod advice;
 mod framework;
+mod missing_assets;
 mod site;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,7 +20,7 @@ use tokio_postgres::{NoTls, SimpleQueryMessage};
 use advice::Topic;
 pub(crate) use framework::Framework;
 use framework::Settings;
-pub use site::{has_remote_styles, page_assets, page_links};
+pub use site::{has_remote_styles, page_assets, page_links, page_resources};
 
 /// The exit status of a check that has findings.
 pub(crate) const HAS_FINDINGS: i32 = 3;
@@ -55,7 +56,11 @@ impl Check {
         let inspection = Inspection { check: self, env, folder, root };
         let findings = runtime.block_on(inspection.findings());
         let level = if self.is_strict { "error" } else { "warning" };
-        for Finding { problem, fix } in &findings {
+        let warning = missing_assets::warning(&inspection.folder, &self.manifest);
+        let warnings = warning.iter().map(|it| ("warning", it));
+        for (level, Finding { problem, fix }) in
+            warnings.chain(findings.iter().map(|it| (level, it)))
+        {
             eprintln!("{level}: {problem}\n  fix: {fix}");
         }
         Ok(if findings.is_empty() { 0 } else { HAS_FINDINGS })

@@ -63,7 +63,7 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use rung_proto::{Digest, Failure, NodeId};
 
-pub use check::{has_remote_styles, page_assets, page_links};
+pub use check::{has_remote_styles, page_assets, page_links, page_resources};
 pub use directories::{MountedDirectory, ServeDirectory};
 pub use exec::{EXEC_ARGUMENT, exec_app};
 pub use instance::{BuildContext, InstanceSpec, RunSpec};

@@ -40,6 +40,7 @@ pages = {'/unstyled': '<link rel=stylesheet href=/static/gone.css>', '/empty': '
     '/menu': '<a href=/failing>', '/ok': '<link rel=stylesheet href=/static/a.css><a href=/delete>'}
 pages['/leftover'] = pages['/unstyled'] + '<link rel=stylesheet href=//cdn.test/grid.css>'
 pages['/misplaced'] = pages['/leftover'].replace('static/gone', 'css/a.min')
+pages['/ignored'] = pages['/leftover'].replace('gone', 'built')
 pages['/fonts'] = pages['/leftover'].replace('grid', 'fonts')
 def app(request, start):
     path = request['PATH_INFO']
@@ -130,6 +131,9 @@ fn a_release_whose_pages_would_fail_is_stopped() {
     write(&folder, "index.html", "<script src='/a.js'></script>");
     assert_clean(cluster.ctl(&with_values));
     assert_clean(cluster.ctl(&["deploy", &folder]));
+    write(&folder, "index.html", "<img src='logo.png'>");
+    let warning = "warning: the pages load files that are not served: /logo.png";
+    cluster.ctl(&["deploy", &folder]).expect(0).saying(warning);
 }
 
 #[test]
@@ -141,6 +145,7 @@ fn the_named_page_must_be_served_with_its_assets() {
         let folder = shop(&mut cluster, "/usr/bin/python3 app.py", &sections);
         fs::create_dir_all(format!("{folder}/assets")).unwrap();
         fs::write(format!("{folder}/assets/a.css"), "").unwrap();
+        fs::write(format!("{folder}/.gitignore"), "/assets/built.css").unwrap();
         fs::write(format!("{folder}/app.py"), CATCH_ALL).unwrap();
         cluster.ctl(&["deploy", &folder])
     };
@@ -150,6 +155,7 @@ fn the_named_page_must_be_served_with_its_assets() {
     deploy("page = '/menu'").expect(1).saying("GET /failing returned 500");
     deploy("page = '/misplaced'").expect(1).saying("/css/a.min.css, are not served");
     deploy("page = '/fonts'").expect(1).saying("/static/gone.css, are not served");
+    deploy("page = '/ignored'").expect(1).saying("/static/built.css, are not served");
     deploy("page = '/ok'").expect(0);
     deploy("page = '/leftover'").expect(0);
     // The links of an app that has served are not followed, and an API needs no page.

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 use rung_bundle::Manifest;
 use rung_bundle::layer::Part;
 
@@ -10,6 +11,8 @@ use crate::home_page::{local_path, style_sources};
 
 const MAX_ANCHORS: usize = 200;
 const SOURCE_SUFFIXES: [&str; 4] = [".jsx", ".ts", ".tsx", ".vue"];
+const IMAGE_TYPES: [&str; 7] = ["avif", "gif", "jpeg", "jpg", "png", "svg", "webp"];
+const ESCAPED: &AsciiSet = &CONTROLS.add(b' ');
 
 pub(super) fn finding(folder: &Path, manifest: &Manifest) -> Option<Finding> {
     let files = manifest.files.as_ref().filter(|_| !manifest.has_web())?;
@@ -26,13 +29,7 @@ pub(super) fn finding(folder: &Path, manifest: &Manifest) -> Option<Finding> {
             fix: "add [build], and set [static] dir to the build's output".into(),
         });
     }
-    // Load balancers follow no links, and have only one layer of a build.
-    let is_unreachable = |name: &&str| {
-        let mut parents = Path::new(name).ancestors().filter(|it| it.file_name().is_some());
-        let is_dependency =
-            manifest.build.is_some() && root == folder && Part::of(name) != Part::App;
-        root.join(name).is_file() && (is_dependency || parents.any(|it| root.join(it).is_symlink()))
-    };
+    let is_unreachable = |name: &&str| is_unreachable(folder, &root, manifest, name);
     let names = assets.iter().filter_map(|it| it.strip_prefix(&prefix));
     if let Some(name) = names.map(|it| it.trim_start_matches('/')).find(is_unreachable) {
         return Some(Finding {
@@ -46,8 +43,9 @@ pub(super) fn finding(folder: &Path, manifest: &Manifest) -> Option<Finding> {
     }
     // Many working sites have a dead link. If all are dead, the directory or base path is wrong.
     let exists = |path: &&str| {
+        let path = percent_decode_str(path).decode_utf8_lossy();
         let file = path.strip_prefix(&prefix).map(|it| root.join(it.trim_start_matches('/')));
-        path.contains('%') || file.is_some_and(|file| file.is_file())
+        file.is_some_and(|file| file.is_file())
     };
     let first = assets.first().filter(|_| !assets.iter().any(exists))?;
     let is_leftover = has_remote_styles(&html, &manifest.domain)
@@ -61,26 +59,49 @@ pub(super) fn finding(folder: &Path, manifest: &Manifest) -> Option<Finding> {
     })
 }
 
+/// Load balancers follow no links, and have only one layer of a build.
+pub(super) fn is_unreachable(folder: &Path, root: &Path, manifest: &Manifest, name: &str) -> bool {
+    let mut parents = Path::new(name).ancestors().filter(|it| it.file_name().is_some());
+    let is_dependency = manifest.build.is_some() && root == folder && Part::of(name) != Part::App;
+    root.join(name).is_file() && (is_dependency || parents.any(|it| root.join(it).is_symlink()))
+}
+
 /// The path and query of each local script and style sheet of the page at `path`.
 pub fn page_assets(html: &str, host: &str, path: &str) -> Vec<String> {
+    resources(html, host, path, false)
+}
+
+/// Like [`page_assets`], with images.
+pub fn page_resources(html: &str, host: &str, path: &str) -> Vec<String> {
+    resources(html, host, path, true)
+}
+
+fn resources(html: &str, host: &str, path: &str, includes_images: bool) -> Vec<String> {
     let (mut base, mut assets) = (Some(path.to_owned()), Vec::new());
     for tag in tags(html) {
         let url = |name| {
-            local_path(
-                host,
-                base.as_deref()?,
-                attribute(tag, name).filter(|it| !matches!(*it, "" | "#"))?,
-            )
+            let value = attribute(tag, name).map(str::trim);
+            let value = value.filter(|it| !matches!(*it, "" | "#") && !it.contains('{'))?;
+            // Browsers normalize URLs in the same way.
+            let value = value.replace('\\', "/");
+            local_path(host, base.as_deref()?, &utf8_percent_encode(&value, ESCAPED).to_string())
         };
         let is_script = matches!(attribute(tag, "type"), None | Some("module" | "text/javascript"));
         match tag.split_whitespace().next() {
             Some("base") if tag.contains("href=") => base = url("href"),
             Some("script") if is_script => assets.extend(url("src")),
             Some("link") if tag.contains("stylesheet") => assets.extend(url("href")),
+            Some("img") if includes_images => assets.extend(url("src").filter(|it| is_image(it))),
             _ => {}
         }
     }
     assets
+}
+
+/// As opposed to an expression that a script evaluates.
+fn is_image(url: &str) -> bool {
+    let extension = url.split('?').next().and_then(|it| it.rsplit('.').next()).unwrap_or_default();
+    IMAGE_TYPES.iter().any(|it| it.eq_ignore_ascii_case(extension))
 }
 
 /// The distinct local targets of the first links of the page at `path`.
@@ -140,6 +161,8 @@ mod tests {
             ("<script src=\"/a.js\">", true),
             ("<link rel=stylesheet href=gone.css>", true),
             ("<link rel=stylesheet href=gone.css><link rel=stylesheet href=//cdn.test/b>", false),
+            ("<script src=' .\\%61.js'>", false),
+            ("<script src='a b.js'>", true),
             ("<base href='/'><script src='a.js'>", true),
         ] {
             std::fs::write(folder.path().join("index.html"), html).unwrap();
