@@ -9,7 +9,8 @@ use super::shell_word;
 const MAX_SCRIPT_BYTES: usize = 200;
 /// Other names are never guessed, because anybody can publish a package under them.
 const WELL_KNOWN: &str = "axios bcryptjs body-parser cookie-parser cors dotenv ejs express \
-    express-session hbs method-override moment morgan multer pug react-icons socket.io";
+    express-session hbs method-override moment morgan multer pug react-icons socket.io \
+    bootstrap bootstrap-vue classnames compression jquery lodash prop-types react-bootstrap";
 
 /// Development dependencies whose installation downloads or compiles a program, and often fails.
 const TEST_BROWSERS: &str = "chromedriver geckodriver karma-phantomjs-launcher phantomjs-prebuilt";
@@ -86,7 +87,9 @@ pub fn complete(project: &Project, config: &mut Config) {
     let runs_tsx = matches!(&config.web, Some(Web::Command(it)) if contains("(^| )tsx ", it));
     missing.extend((runs_tsx && !contains("`tsx`:", &declared)).then_some("tsx"));
     if !missing.is_empty() && package["workspaces"].is_null() {
-        let added: Value = missing.iter().map(|name| (*name, "*")).collect();
+        let needs_bootstrap_4 = project.mentions(FRONT_END, "`bootstrap-vue`");
+        let version = |name| if name == "bootstrap" && needs_bootstrap_4 { "4" } else { "*" };
+        let added: Value = missing.iter().map(|name| (*name, version(*name))).collect();
         edits.push(format!("p.dependencies = Object.assign({added}, p.dependencies)"));
         config
             .note(format!("package.json lacks {}. [build] before adds them.", missing.join(", ")));
@@ -174,7 +177,8 @@ fn adapt_to_old_lock(project: &Project, package: &Value, path: &str, config: &mu
 
 /// Well-known packages that the code imports, and that neither the project nor its lock file has.
 pub fn undeclared(project: &Project, package: &Value) -> Vec<&'static str> {
-    let imported = project.search(FRONT_END, r"(?:require\(|from |view engine`, *)`([\w.-]+)`");
+    let imported = project
+        .search(FRONT_END, r"(?:require\(|from |import |view engine`, *)`([\w.-]+)[\w./-]*`");
     let declared = format!("{package}{}", project.texts(r"/package\.json$"));
     let locked = project.texts(r"^(package-lock\.json|pnpm-lock\.yaml|(yarn|bun)\.lock)$");
     let is_missing = |name: &&str| {

@@ -68,11 +68,19 @@ const IMPLIED: [(&str, &str); 6] = [
 
 pub fn detect(project: &Project, config: &mut Config) -> Result<(), PlanError> {
     let (site, app) = (django::Site::find(project), Application::find(project));
+    let nested = join(app.as_ref().map_or("", |it| it.directory), "requirements.txt");
     let declared = match declared_packages(project)? {
         Some(declared) if site.is_some() || app.is_some() => {
             add_undeclared(project, declared, config)
         }
         Some(declared) => declared,
+        None if app.is_some()
+            && project.has(&nested)
+            && reads_parent(project, split(&nested).0) =>
+        {
+            config.files.insert("requirements.txt".into(), format!("-r {nested}\n"));
+            add_undeclared(project, project.text(&nested), config)
+        }
         // The app is in a subdirectory, with its own dependencies.
         None if !project
             .paths(r"^[^/]+/(requirements\.txt|Pipfile|pyproject\.toml)$")
@@ -377,7 +385,16 @@ fn import_root<'a>(project: &Project, path: &'a str) -> &'a str {
         let mut paths = imports.iter().map(|name| join(directory, name));
         paths.any(|path| project.has(&path) || project.has(&(path + ".py")))
     };
-    ["", split(parent).0, parent].into_iter().find(resolves).unwrap_or_default()
+    let is_script = !contains(r"^[ \t]*from \.", &code) && !path.ends_with("__init__.py");
+    let default = if is_script && reads_parent(project, parent) { parent } else { "" };
+    ["", split(parent).0, parent].into_iter().find(resolves).unwrap_or(default)
+}
+
+/// Whether the code in a subdirectory names files beside it, such as `../models/a.pkl`.
+fn reads_parent(project: &Project, directory: &str) -> bool {
+    let named = project.search(PYTHON, r"`\.\.(?:/|`, *`)(\w[\w.-]*)");
+    let exists = |name| project.has(&join(split(directory).0, name));
+    !directory.is_empty() && named.iter().any(|it| split(it.0).0 == directory && exists(it.1))
 }
 
 /// A program that starts its own server.

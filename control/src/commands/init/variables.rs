@@ -75,9 +75,11 @@ pub fn apply(project: &Project, config: &mut Config) {
                 config.set(name, false_value(project, name));
             }
             "ALLOWED_HOSTS" | "DJANGO_ALLOWED_HOSTS" => config.set(name, &domain),
+            // Other platforms set these.
+            "RENDER_EXTERNAL_HOSTNAME" | "RAILWAY_PUBLIC_DOMAIN" => config.set(name, &domain),
             "DJANGO_ADMIN_URL" => config.set(name, "admin/"),
             "SERVER_NAME" if config.detected.contains(&"Flask") => config.set(name, &domain),
-            "CSRF_TRUSTED_ORIGINS" | "SITE_ROOT" | "NEXTAUTH_URL" => {
+            "CSRF_TRUSTED_ORIGINS" | "SITE_ROOT" | "NEXTAUTH_URL" | "RENDER_EXTERNAL_URL" => {
                 config.set(name, &format!("https://{domain}"))
             }
             _ if credential.is_in(name) || fields.contains(name) => unset.push(name.as_str()),
