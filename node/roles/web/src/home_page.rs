@@ -198,10 +198,11 @@ impl Visitor<'_> {
             bucket.dirs.iter().any(|it| Path::new(&files.dir).starts_with(it))
         });
         let is_route = files.fallback.is_some() && !name.contains('.');
-        // Versioned and escaped URLs differ from the names of their files.
-        if is_shared || is_route || name.contains(['@', '%']) {
+        // Versioned URLs differ from the names of their files.
+        if is_shared || is_route || name.contains('@') {
             return true;
         }
+        let name = percent_encoding::percent_decode_str(name).decode_utf8_lossy();
         let index = if path.ends_with('/') { "index.html" } else { "" };
         let (file, layers) = (format!("{}/{name}{index}", files.dir), self.layers.to_vec());
         let has =

@@ -41,6 +41,7 @@ pages = {'/unstyled': '<link rel=stylesheet href=/static/gone.css>', '/empty': '
 pages['/leftover'] = pages['/unstyled'] + '<link rel=stylesheet href=//cdn.test/grid.css>'
 pages['/misplaced'] = pages['/leftover'].replace('static/gone', 'css/a.min')
 pages['/ignored'] = pages['/leftover'].replace('gone', 'built')
+pages['/escaped'] = pages['/unstyled'].replace('gone', 'a%20b')
 pages['/fonts'] = pages['/leftover'].replace('grid', 'fonts')
 def app(request, start):
     path = request['PATH_INFO']
@@ -156,6 +157,7 @@ fn the_named_page_must_be_served_with_its_assets() {
     deploy("page = '/misplaced'").expect(1).saying("/css/a.min.css, are not served");
     deploy("page = '/fonts'").expect(1).saying("/static/gone.css, are not served");
     deploy("page = '/ignored'").expect(1).saying("/static/built.css, are not served");
+    deploy("page = '/escaped'").expect(1).saying("/static/a%20b.css, are not served");
     deploy("page = '/ok'").expect(0);
     deploy("page = '/leftover'").expect(0);
     // The links of an app that has served are not followed, and an API needs no page.
