@@ -10,7 +10,7 @@ const MAX_SCRIPT_BYTES: usize = 200;
 /// Other names are never guessed, because anybody can publish a package under them.
 const WELL_KNOWN: &str = "axios bcryptjs body-parser cookie-parser cors dotenv ejs express \
     express-session hbs method-override moment morgan multer pug react-icons socket.io \
-    bootstrap bootstrap-vue classnames compression jquery lodash prop-types react-bootstrap";
+    bootstrap bootstrap-vue classnames compression lodash prop-types react-bootstrap";
 
 /// Development dependencies whose installation downloads or compiles a program, and often fails.
 const TEST_BROWSERS: &str = "chromedriver geckodriver karma-phantomjs-launcher phantomjs-prebuilt";

@@ -386,7 +386,10 @@ fn import_root<'a>(project: &Project, path: &'a str) -> &'a str {
         paths.any(|path| project.has(&path) || project.has(&(path + ".py")))
     };
     let is_script = !contains(r"^[ \t]*from \.", &code) && !path.ends_with("__init__.py");
-    let default = if is_script && reads_parent(project, parent) { parent } else { "" };
+    let runs_there = project.has(&join(parent, "requirements.txt"))
+        || contains(r"\b(open|load|read_\w+)\(\s*`\.\./", &code);
+    let default =
+        if is_script && runs_there && reads_parent(project, parent) { parent } else { "" };
     ["", split(parent).0, parent].into_iter().find(resolves).unwrap_or(default)
 }
 
