@@ -22,7 +22,7 @@ const BOUNDS: [(&str, &str); 16] = [
     (r"^flask.sqlalchemy *== *2\.[0-4]", "sqlalchemy<1.4"),
     (r"^flask.sqlalchemy *== *2\.5", "sqlalchemy<2"),
     (r"^from django\.\S+ import .*\b(url|ugettext\w*|force_text)\b", "django<4"),
-    (r"^MIDDLEWARE_CLASSES *= *[(\[]|^from django\.core\.urlresolvers", "django<2"),
+    (r"`health_check\.(db|cache|storage)`", "django-health-check<4"),
     (r"^django *== *(1\.|2\.|3\.0)", "psycopg2<2.9 psycopg2-binary<2.9"),
     (r"^from django\.utils\.timezone import .*\butc\b", "django<5"),
     (r"^from flask_gravatar", "flask<3 werkzeug<3"),
