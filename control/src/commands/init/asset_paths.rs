@@ -25,12 +25,14 @@ pub fn add_copies(project: &Project, config: &mut Config) {
     let root = site.map(|it| join("", &it.dir)).unwrap_or_default();
     for (directory, sources) in copies(project, &root) {
         let sources = sources.iter().map(|it| shell_word(it)).collect::<Vec<_>>().join(" ");
-        let command = format!("mkdir -p -- {0}; cp -R -- {sources} {0}", shell_word(&directory));
+        let option = if directory == root { "--parents" } else { "-R" };
+        let command =
+            format!("mkdir -p -- {0}; cp {option} -- {sources} {0}", shell_word(&directory));
         let advice = if config.before_build.join(" && ").len() + command.len() > MAX_COMMAND_BYTES {
             "Correct their URLs.".to_owned()
         } else {
             config.before_build.push(command);
-            format!("[build] publishes copies of {sources} there.")
+            format!("[build] copies {sources} there.")
         };
         config.note(format!("The pages expect files in {directory}/. {advice}"));
     }
@@ -58,8 +60,9 @@ fn copies(project: &Project, root: &str) -> BTreeMap<String, BTreeSet<String>> {
             }
             let (source, entry, directory) = if project.files.contains(&join(root, rest)) {
                 (join(root, rest), join(root, rest.split('/').next().unwrap_or(rest)), expected)
-            } else if project.has(&url) && !prefix.starts_with(&format!("{first}/")) {
-                (url.clone(), first.to_owned(), root.to_owned())
+            } else if project.files.contains(&url) && !prefix.starts_with(&format!("{first}/")) {
+                // The other files in a directory outside the site may be private.
+                (url.clone(), url.clone(), root.to_owned())
             } else {
                 continue;
             };
