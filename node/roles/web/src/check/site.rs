@@ -81,7 +81,7 @@ fn resources(html: &str, host: &str, path: &str, includes_images: bool) -> Vec<S
     for tag in tags(html) {
         let url = |name| {
             let value = attribute(tag, name).map(str::trim);
-            let value = value.filter(|it| !matches!(*it, "" | "#") && !it.contains('{'))?;
+            let value = value.filter(|it| !matches!(*it, "" | "#"))?;
             // Browsers normalize URLs in the same way.
             let value = value.replace('\\', "/");
             local_path(host, base.as_deref()?, &utf8_percent_encode(&value, ESCAPED).to_string())
@@ -101,7 +101,7 @@ fn resources(html: &str, host: &str, path: &str, includes_images: bool) -> Vec<S
 /// As opposed to an expression that a script evaluates.
 fn is_image(url: &str) -> bool {
     let extension = url.split('?').next().and_then(|it| it.rsplit('.').next()).unwrap_or_default();
-    IMAGE_TYPES.iter().any(|it| it.eq_ignore_ascii_case(extension))
+    !url.contains('{') && IMAGE_TYPES.iter().any(|it| it.eq_ignore_ascii_case(extension))
 }
 
 /// The distinct local targets of the first links of the page at `path`.
@@ -162,6 +162,7 @@ mod tests {
             ("<link rel=stylesheet href=gone.css>", true),
             ("<link rel=stylesheet href=gone.css><link rel=stylesheet href=//cdn.test/b>", false),
             ("<script src=' .\\%61.js'>", false),
+            ("<script src='{{site.url}}/a.js'>", true),
             ("<script src='a b.js'>", true),
             ("<base href='/'><script src='a.js'>", true),
         ] {
