@@ -3,9 +3,12 @@
 use std::fs::DirEntry;
 use std::path::PathBuf;
 
+use percent_encoding::percent_decode_str;
 use rung_bundle::ignore::IgnoreList;
 
 const MAX_ENTRIES: usize = 50_000;
+const MAX_URLS: usize = 16;
+const MAX_IGNORE_FILES: usize = 32;
 const MAX_PATTERNS: usize = 1000;
 const SUFFIXES: [&str; 5] = [".css", ".less", ".sass", ".scss", ".styl"];
 const DEPENDENCIES: [&str; 2] = ["node_modules", "site-packages"];
@@ -15,9 +18,14 @@ const ROOTS: [&str; 2] = ["public", "static"];
 /// Whether no file in the directories could be the source of one of these URLs, and no
 /// `.gitignore` could have excluded one.
 pub(crate) fn are_absent(mut directories: Vec<PathBuf>, urls: &[String]) -> bool {
+    if urls.len() > MAX_URLS {
+        return false;
+    }
+    let urls: Vec<_> =
+        urls.iter().map(|it| percent_decode_str(it).decode_utf8_lossy().into_owned()).collect();
     let names = urls.iter().filter_map(|url| url.split('?').next()?.rsplit('/').next());
     let stems: Vec<_> = names.map(stem).collect();
-    let mut visited = 0;
+    let (mut visited, mut ignore_files) = (0, 0);
     while let Some(directory) = directories.pop() {
         let Ok(entries) = std::fs::read_dir(directory) else { return false };
         for entry in entries.flatten() {
@@ -28,7 +36,9 @@ pub(crate) fn are_absent(mut directories: Vec<PathBuf>, urls: &[String]) -> bool
             if is_source || name.starts_with("tailwind.config") || visited > MAX_ENTRIES {
                 return false;
             }
-            if name == ".gitignore" && may_exclude(&entry, urls) {
+            ignore_files += usize::from(name == ".gitignore");
+            if ignore_files > MAX_IGNORE_FILES || name == ".gitignore" && may_exclude(&entry, &urls)
+            {
                 return false;
             }
             let is_own = !name.starts_with('.') && !DEPENDENCIES.contains(&name.as_str());
@@ -67,6 +77,13 @@ fn stem(name: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_escaped_url_finds_its_source() {
+        let root = tempfile::tempdir().unwrap();
+        std::fs::write(root.path().join("a b.scss"), "").unwrap();
+        assert!(!are_absent(vec![root.path().into()], &["/a%20b.css".into()]));
+    }
 
     #[test]
     fn a_style_sheet_that_git_ignores_is_no_leftover() {
