@@ -182,6 +182,10 @@ local_cluster() {
         else
             start_node "$dir" "n$k" --name "n$k" --dc "${dc[$(((k - 1) % ${#dc[@]}))]}" \
                 --bind "127.0.0.$((10 + k))" --join 127.0.0.11:7400 --token-file "$dir/token"
+            # The first nodes to join get the replicas, and the README promotes n2.
+            if [ "$fresh" = 1 ] && [ "$k" = 2 ]; then
+                wait_for 60 "n2 to join (see $dir/n2/rungd.log)" all_alive "$dir" 2
+            fi
         fi
     done
     wait_for 60 "$nodes nodes to be alive (see $dir/n*/rungd.log)" all_alive "$dir" "$nodes"
