@@ -97,7 +97,14 @@ struct Taken {
 struct Claim {
     uid: u32,
     /// Locked for as long as the claim lasts.
-    _lock: File,
+    lock: File,
+}
+
+impl Drop for Claim {
+    /// Closing is not enough: a child process shares the lock until it calls exec.
+    fn drop(&mut self) {
+        _ = rustix::fs::flock(&self.lock, FlockOperation::Unlock);
+    }
 }
 
 impl Users {
@@ -195,13 +202,13 @@ impl Users {
         let count = range.len();
         let free = range.filter(|uid| !others.contains(uid));
         for uid in before.into_iter().chain(free) {
-            let Some(lock) = self.claim(uid)? else { continue };
+            let Some(claim) = self.claim(uid)? else { continue };
             if procfs::user_processes(uid).next().is_some() {
                 // Whatever that is, it must not meet an app.
                 tracing::warn!(uid, "skipping a UID that another process is using");
                 continue;
             }
-            taken.held.insert(app.to_owned(), Claim { uid, _lock: lock });
+            taken.held.insert(app.to_owned(), claim);
             if taken.last.insert(app.to_owned(), uid) != Some(uid) {
                 self.save(&taken.last)?;
             }
@@ -214,11 +221,11 @@ impl Users {
     }
 
     /// Takes a user for this process, unless another one has it.
-    fn claim(&self, uid: u32) -> io::Result<Option<File>> {
+    fn claim(&self, uid: u32) -> io::Result<Option<Claim>> {
         let path = self.claims.join(uid.to_string());
         let file = File::options().create(true).append(true).mode(0o600).open(path)?;
         match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
-            Ok(()) => Ok(Some(file)),
+            Ok(()) => Ok(Some(Claim { uid, lock: file })),
             Err(rustix::io::Errno::WOULDBLOCK) => Ok(None),
             Err(error) => Err(error.into()),
         }
@@ -281,6 +288,8 @@ mod tests {
         let (one, two) = (node("one"), node("two"));
         let (a, b) = (one.of("a").unwrap(), two.of("b").unwrap());
         assert_ne!(a, b);
+        // Like a child process between fork and exec.
+        let _inherited = one.taken().held["a"].lock.try_clone().unwrap();
         // A node that was off may find that its app's user has gone to another.
         drop(one);
         assert_eq!(two.of("c").unwrap(), a);
