@@ -26,6 +26,7 @@ mod runs;
 mod scaled;
 mod secondaries;
 mod shards;
+mod top;
 mod upgrade;
 
 use std::path::PathBuf;
@@ -36,7 +37,7 @@ use clap::{ArgMatches, Args, Parser, Subcommand};
 use rung_proto::{Failure, Role};
 
 pub use self::access::{AddOperatorArguments, ContextCommand, LoginArguments, OperatorCommand};
-pub use self::apps::{AppCommand, EnvCommand};
+pub use self::apps::{AppCommand, BlockArguments, EnvCommand};
 pub use self::archives::{ArchiveArguments, ArchiveCommand};
 pub use self::backup::{BackupCommand, RestoreArguments, SetupArguments};
 pub use self::cache::CacheCommand;
@@ -60,6 +61,7 @@ pub use self::runs::{CronCommand, OpCommand, RunArguments};
 pub use self::scaled::{Count, PoolSize, RebalanceSetting, Scaled};
 pub use self::secondaries::{AddSecondary, SecondaryCommand};
 pub use self::shards::ShardCommand;
+pub use self::top::TopArguments;
 pub use self::upgrade::UpgradeArguments;
 use crate::output::Format;
 use crate::render::time::parse_duration;
@@ -227,15 +229,7 @@ pub enum Command {
         watch: bool,
     },
     /// Show the resource usage of nodes and instances
-    #[command(after_help = "Examples:\n  ctl top\n  ctl top -w\n  ctl top --tree")]
-    Top {
-        /// Also list the supervision tree of every node
-        #[arg(long)]
-        tree: bool,
-        /// Refresh every second
-        #[arg(short, long)]
-        watch: bool,
-    },
+    Top(TopArguments),
     /// Show past request rates, errors, latency and other metrics
     History(HistoryArguments),
     /// Show events of nodes, instances, roles and operations

@@ -84,7 +84,7 @@ pub async fn run_with(
         }
         Command::Explain { subject } => explain::run(screen, client, subject.as_deref()).await,
         Command::Status { watch } => inspect::status(screen, &client()?, watch).await,
-        Command::Top { watch, tree } => inspect::top(screen, &client()?, watch, tree).await,
+        Command::Top(arguments) => inspect::top(screen, &client()?, &arguments).await,
         Command::Doctor => inspect::doctor(screen, &client()?).await,
         Command::Capacity => capacity::run(screen, &client()?).await,
         Command::History(arguments) => history::run(screen, &client()?, &arguments).await,

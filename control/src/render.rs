@@ -15,6 +15,7 @@ pub mod operation;
 pub mod overview;
 pub mod queues;
 pub mod redis;
+pub mod routes;
 pub mod scaling;
 pub mod shards;
 pub mod table;

@@ -30,7 +30,7 @@ fn file(cache: &Cache, files: &Files, request: &Request<'_>) -> Option<Looked> {
                 Content::Memory(bytes) => CachedBody::Memory(bytes),
                 Content::Disk(file, range) => CachedBody::File(file, range),
             };
-            Some(Looked::Answer(CachedResponse { head, body }))
+            Some(Looked::File(CachedResponse { head, body }))
         }
     }
 }

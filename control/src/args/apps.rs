@@ -1,8 +1,10 @@
 //! `ctl app` and `ctl env`.
 
+use std::net::IpAddr;
 use std::path::PathBuf;
 
-use clap::Subcommand;
+use clap::{Args, Subcommand};
+use rung_proto::Prefix;
 
 use super::ChangeOptions;
 
@@ -87,6 +89,18 @@ pub enum AppCommand {
         #[command(flatten)]
         options: ChangeOptions,
     },
+    /// Block client addresses or networks
+    #[command(
+        after_help = "Load balancers respond to them with 403. `ctl top --routes` lists the busiest\n\
+        clients, and `ctl app show` the blocked ones.\n\n\
+        Examples:\n  \
+        ctl app block photos 192.0.2.7\n  \
+        ctl app block photos 198.51.100.0/24 2001:db8::/32"
+    )]
+    Block(BlockArguments),
+    /// Unblock client addresses or networks
+    #[command(after_help = "Example:\n  ctl app unblock photos 192.0.2.7")]
+    Unblock(BlockArguments),
     /// Replace the passwords of an app's database, queues, cache, Redis and bucket
     #[command(
         after_help = "The app's processes restart one at a time. The old passwords stay valid until the\n\
@@ -120,4 +134,24 @@ pub enum AppCommand {
         #[command(flatten)]
         options: ChangeOptions,
     },
+}
+
+#[derive(Args, Debug)]
+pub struct BlockArguments {
+    /// App name
+    pub app: String,
+    /// IP addresses, or networks in CIDR notation
+    #[arg(value_name = "ADDRESS", required = true, value_parser = network)]
+    pub networks: Vec<Prefix>,
+    #[command(flatten)]
+    pub options: ChangeOptions,
+}
+
+fn network(text: &str) -> Result<Prefix, &'static str> {
+    let network = match text.parse::<IpAddr>().map(|address| address.to_canonical()) {
+        Ok(address) => Prefix::new(address, if address.is_ipv4() { 32 } else { 128 }),
+        Err(_) => text.parse(),
+    };
+    network
+        .map_err(|_| "expected an IP address such as 192.0.2.7, or a network such as 192.0.2.0/24")
 }

@@ -11,6 +11,8 @@ use crate::render::time::parse_duration;
 #[command(after_help = "Metrics:\n  \
     Requests   requests, errors, error_ratio, client_errors, request_count,\n             \
     error_count, latency_p50, latency_p95, latency_p99, web_requests\n  \
+    Overload   queue_time, service_time, rejected, abandoned, rejected_count,\n             \
+    abandoned_count\n  \
     Processes  instances, instance_memory, instance_cpu, workers\n  \
     Databases  queries, query_errors, db_reads, db_writes, replication_lag\n  \
     Queues     queue_depth, queue_unacked, queue_consumers, queue_oldest,\n             \

@@ -6,7 +6,7 @@ use rung_bundle::build::is_public_variable;
 use rung_proto::api::{App, AppMetric, Change, EnvName, Status};
 use rung_proto::{Code, Failure};
 
-use crate::args::{AppCommand, ChangeOptions, EnvCommand};
+use crate::args::{AppCommand, BlockArguments, ChangeOptions, EnvCommand};
 use crate::client::Client;
 use crate::commands::backup::flush_before_removal;
 use crate::commands::{databases, typos};
@@ -149,6 +149,8 @@ pub async fn app(screen: &Screen, client: &Client, command: AppCommand) -> Resul
             let change = Change::SetMaintenance { app, on: mode == "on" };
             return mutation::run_single_write(screen, client, change, &options, Vec::new()).await;
         }
+        AppCommand::Block(arguments) => return block(screen, client, arguments, true).await,
+        AppCommand::Unblock(arguments) => return block(screen, client, arguments, false).await,
         AppCommand::Rm { app, with_data, options } => {
             if !with_data {
                 return mutation::run(screen, client, Change::RemoveApp { app }, &options).await;
@@ -161,6 +163,17 @@ pub async fn app(screen: &Screen, client: &Client, command: AppCommand) -> Resul
         }
     }
     Ok(Exit::Done)
+}
+
+async fn block(
+    screen: &Screen,
+    client: &Client,
+    arguments: BlockArguments,
+    on: bool,
+) -> Result<Exit, Trouble> {
+    let BlockArguments { app, networks, options } = arguments;
+    let change = Change::SetBlocked { app, networks, on };
+    mutation::run_single_write(screen, client, change, &options, Vec::new()).await
 }
 
 /// Fails when one of them has no answer.

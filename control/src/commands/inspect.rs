@@ -1,15 +1,17 @@
 //! Looking: status, top, doctor, audit, the dashboard.
 
 use http::Method;
-use rung_proto::api::{AuditEntry, Finding, SessionLink, Severity, Status, Top};
+use rung_proto::api::{AuditEntry, Finding, SessionLink, Severity, Status, Top, TrafficTop};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::AGAIN;
+use crate::args::TopArguments;
 use crate::client::Client;
 use crate::output::{Exit, Screen, Trouble, now_ms};
 use crate::render::table::{Cell, Table};
 use crate::render::{doctor, overview, time};
+use crate::wire::encode;
 
 pub async fn status(screen: &Screen, client: &Client, watch: bool) -> Result<Exit, Trouble> {
     let names = |status: &Status| status.nodes.iter().map(|node| node.name.clone()).collect();
@@ -21,14 +23,34 @@ pub async fn status(screen: &Screen, client: &Client, watch: bool) -> Result<Exi
 pub async fn top(
     screen: &Screen,
     client: &Client,
-    watch: bool,
-    tree: bool,
+    arguments: &TopArguments,
 ) -> Result<Exit, Trouble> {
+    let TopArguments { watch, tree, .. } = *arguments;
+    if arguments.routes {
+        return routes(screen, client, arguments).await;
+    }
     let names = |top: &Top| top.nodes.iter().map(|node| node.name.clone()).collect();
     let people = |top: &Top| {
         crate::render::top::page(top, tree, screen.rows(), screen.columns(), screen.color)
     };
     look(screen, client, "/api/v1/top", watch, names, people).await
+}
+
+async fn routes(
+    screen: &Screen,
+    client: &Client,
+    arguments: &TopArguments,
+) -> Result<Exit, Trouble> {
+    let since = arguments.since.map(|since| since.to_string());
+    let parameters = [("app", &arguments.app), ("since", &since), ("sort", &arguments.sort)];
+    let pairs = parameters
+        .iter()
+        .filter_map(|(name, value)| Some(format!("{name}={}", encode(value.as_ref()?))));
+    let path = format!("/api/v1/routes?{}", Vec::from_iter(pairs).join("&"));
+    let names = |top: &TrafficTop| top.routes.iter().map(|it| it.route.clone()).collect();
+    let people =
+        |top: &TrafficTop| crate::render::routes::page(top, screen.columns(), screen.color);
+    look(screen, client, path.trim_end_matches('?'), arguments.watch, names, people).await
 }
 
 /// Shows an answer once, or again whenever it changes.

@@ -18,6 +18,7 @@ const MAX_LABEL_COLUMNS: usize = 28;
 const MAX_NOTES: usize = 10;
 /// From this share of errors on, they are highlighted.
 const HIGH_ERROR_RATIO: f64 = 0.05;
+const NOTICEABLE_QUEUE_US: u64 = 10_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Layout {
@@ -203,12 +204,28 @@ pub fn traffic_cells(traffic: Option<&Traffic>) -> [Cell; 3] {
         Some(ratio) if ratio > 0.0 => Tone::Warning,
         _ => Tone::Plain,
     };
-    let p95 = traffic.and_then(|it| it.p95_us).map(|us| us as f64 / 1e6);
     [
         value(rate, "per_second").into(),
         Cell::toned(value(ratio, "ratio"), tone),
-        value(p95, "seconds").into(),
+        microseconds(traffic.and_then(|it| it.p95_us)).into(),
     ]
+}
+
+pub fn microseconds(us: Option<u64>) -> String {
+    value(us.map(|us| us as f64 / 1e6), "seconds")
+}
+
+pub const QUEUE_HEADINGS: [&str; 2] = ["QUEUE", "SERVICE"];
+
+/// Whether requests to an app have waited noticeably.
+pub fn has_queue_time(app: &App) -> bool {
+    app.traffic.as_ref().is_some_and(|traffic| traffic.queue_us >= Some(NOTICEABLE_QUEUE_US))
+}
+
+/// The cells under [`QUEUE_HEADINGS`].
+pub fn queue_cells(traffic: Option<&Traffic>) -> [Cell; 2] {
+    let times = traffic.map_or([None; 2], |traffic| [traffic.queue_us, traffic.service_us]);
+    times.map(|us| microseconds(us).into())
 }
 
 /// Warnings about high error rates, and about figures that lack a load balancer's share.
@@ -220,6 +237,10 @@ pub fn traffic_warnings(apps: &[App]) -> Vec<String> {
             "{app}: {errors} of {requests} requests in the last minute got a 5xx; \
              see `ctl history --app {app}`"
         )
+    }));
+    warnings.extend(all().filter_map(|(app, traffic)| {
+        let overload = traffic.overload()?;
+        Some(format!("{app} is overloaded: {overload}; see `ctl top --routes --app {app}`"))
     }));
     if let Some((_, it)) = all().find(|(_, it)| it.requests > 0 && !it.missing.is_empty()) {
         let nodes = it.missing.join(", ");

@@ -94,6 +94,10 @@ pub fn apps(apps: &[App]) -> Table {
     if has_traffic {
         headings.extend(history::TRAFFIC_HEADINGS);
     }
+    let has_queue_time = apps.iter().any(history::has_queue_time);
+    if has_queue_time {
+        headings.extend(history::QUEUE_HEADINGS);
+    }
     let has_maintenance = apps.iter().any(|app| app.maintenance);
     if has_maintenance {
         headings.push("MAINTENANCE");
@@ -120,6 +124,9 @@ pub fn apps(apps: &[App]) -> Table {
         );
         if has_traffic {
             row.extend(history::traffic_cells(app.traffic.as_ref()));
+        }
+        if has_queue_time {
+            row.extend(history::queue_cells(app.traffic.as_ref()));
         }
         if has_maintenance {
             row.push(if app.maintenance { Cell::toned("on", Tone::Warning) } else { "off".into() });
@@ -270,6 +277,9 @@ pub fn app(app: &App, columns: Option<usize>, color: bool) -> String {
     for table in [instances([app], columns.is_none()), usage].iter().filter(|it| !it.is_empty()) {
         out.push('\n');
         out.push_str(&table.render(columns, color));
+    }
+    if !app.blocked.is_empty() {
+        out.push_str(&format!("\nblocked: {}\n", words(&app.blocked)));
     }
     out + &warnings(&history::traffic_warnings(std::slice::from_ref(app)), color)
 }

@@ -28,6 +28,7 @@ async fn status_and_app_show_report_the_error_rate() {
         errors: 588,
         p95_us: Some(4_250),
         missing: vec!["n3".to_owned()],
+        ..Default::default()
     });
     let table = "\
 APP     RELEASE  WEB  DOMAIN       REQUESTS  ERRORS  P95

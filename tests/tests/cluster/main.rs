@@ -15,6 +15,7 @@ mod citus;
 mod citus_faults;
 mod clocks;
 mod core_threads;
+mod crowds;
 mod dashboard;
 mod data_centers;
 mod db_archive;

@@ -33,6 +33,7 @@
 //! | `POST /api/v1/databases/D/shards/tables` with a [`TableSpreadRequest`] | the same |
 //! | `POST /api/v1/databases/D/shards/locate` with a [`KeyRequest`] | a [`KeyPlace`] |
 //! | `GET /api/v1/databases` | a [`DatabaseTop`] |
+//! | `GET /api/v1/routes?app=&since=&sort=` | a [`TrafficTop`] |
 //! | `GET /api/v1/roles/cdn/ORDER/MOST` | a [`CdnStored`] |
 //! | `GET /api/v1/roles/lb/certificates` | [`Certificates`] |
 //! | `POST /api/v1/roles/lb/certificates/read` with [`CertificateFiles`] | an [`IssuedCertificate`] |
@@ -104,6 +105,7 @@ mod postgres;
 mod queues;
 mod redis;
 mod releases;
+mod routes;
 mod scaling;
 mod secondaries;
 mod shards;
@@ -164,6 +166,7 @@ pub use queues::{
 };
 pub use redis::{RedisInfo, RedisUrl};
 pub use releases::{AppRelease, AppRun, ReleaseOutcome, ReleaseSource, ReleaseSummary};
+pub use routes::{COMPARED_REQUESTS, ClientTop, RouteOrder, RouteTop, TrafficTop};
 pub use scaling::Scaling;
 pub use secondaries::{Secondary, SecondaryChange, TsigAlgorithm, TsigSecret};
 pub use shards::{
@@ -284,6 +287,9 @@ pub struct App {
     /// Whether load balancers respond with 503 instead of forwarding its requests.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub maintenance: bool,
+    /// The client networks that get 403.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub blocked: Vec<crate::Prefix>,
     /// Whether it is a private service.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub private: bool,

@@ -216,6 +216,12 @@ pub struct AppLoad {
     pub took_ms: u64,
     /// When it began, milliseconds since 1970.
     pub since_ms: u64,
+    /// The part of `in_flight` that waits in the request queue.
+    #[serde(skip_serializing_if = "is_none")]
+    pub queued: u64,
+    /// Requests that were rejected or abandoned under overload. They are not in `finished`.
+    #[serde(skip_serializing_if = "is_none")]
+    pub unserved: u64,
 }
 
 /// All that a node says of itself. A higher (incarnation, version) replaces a

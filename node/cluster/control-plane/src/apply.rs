@@ -245,6 +245,7 @@ impl Attempt<'_> {
             | Command::SetDiscoveredQueues { .. }
             | Command::SetVerifier { .. }
             | Command::SetMaintenance { .. }
+            | Command::SetBlocked { .. }
             | Command::StartRemoval { .. }
             | Command::RemoveApp { .. } => self.app_command(command)?,
             Command::Database { database, change } => self.database(database, change)?,

@@ -275,6 +275,12 @@ pub enum Command {
         app: String,
         on: bool,
     },
+    /// Blocks or unblocks client networks.
+    SetBlocked {
+        app: String,
+        networks: Vec<rung_proto::Prefix>,
+        on: bool,
+    },
     /// Takes an app down; its record goes when the last instance has.
     StartRemoval {
         app: String,

@@ -161,6 +161,10 @@ impl Command {
                 crate::passwords::FORMAT
             }
             Command::SetMaintenance { .. } => 11,
+            Command::SetBlocked { .. } => crate::plan::BLOCK_FORMAT,
+            Command::Backup(BackupCommand::PutApp(app)) if !app.blocked.is_empty() => {
+                crate::plan::BLOCK_FORMAT
+            }
             Command::SetScale { .. } | Command::SetWant { .. } => 2,
             Command::SaveEnv { .. }
             | Command::RestoreEnv { .. }
@@ -238,6 +242,7 @@ impl StepRecord {
                 crate::passwords::FORMAT
             }
             Work::Balanced { .. } => Scheduling::FORMAT,
+            Work::Watch(_) => crate::rollout::FORMAT,
             Work::Purged => 4,
             Work::DatabaseConfigured { .. } => 8,
             Work::DatabaseUpgrade(UpgradeWork::Job(UpgradeJob::Citus { .. })) => citus::FORMAT,

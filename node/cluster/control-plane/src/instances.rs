@@ -13,6 +13,7 @@ use crate::command::Command;
 use crate::operation::Work;
 use crate::placement;
 use crate::reconcile::app_subject;
+use crate::rollout;
 use crate::rules::NODE_GRACE_MS;
 use crate::scheduler::processes::{Group, Layout};
 use crate::state::{AppRecord, InstanceRecord, Pin, State};
@@ -170,6 +171,11 @@ fn changes_of(group: &Group, layout: &Layout, state: &State, view: &View) -> Vec
     if shares.values().map(|share| share.healthy).sum::<u32>() <= wanted.values().sum::<u32>() {
         surplus.retain(|Seen { record, fresh, healthy, .. }| {
             !(*fresh && *healthy && placement::may_host(record.node, record.role(), state, view))
+        });
+    }
+    if process.is_none() {
+        surplus.retain(|seen| {
+            seen.fresh || !seen.healthy || !rollout::retains(seen.record, seen.dc, state)
         });
     }
     commands.extend(drains(surplus, &mut shares, unplaced, view));

@@ -37,6 +37,7 @@ mod previews;
 pub mod reconcile;
 pub mod release_history;
 pub mod restore;
+pub mod rollout;
 pub mod rules;
 mod runs;
 pub mod sandbox;

@@ -17,6 +17,7 @@ use crate::copy_on_write::CopyOnWrite;
 use crate::databases::postgres::upgrade::UpgradeWork;
 use crate::databases::{self, recovery};
 use crate::restore::{self, RestoreJob};
+use crate::rollout::{self, Watch};
 use crate::runs;
 use crate::state::State;
 use crate::upgrade::{self, UpgradeTask};
@@ -38,6 +39,8 @@ pub enum Work {
     /// Every wanted instance of the app in the data center is healthy on its
     /// target release and variables, and no other one is left there.
     Converged { app: String, dc: String },
+    /// The leader has compared a new release with the previous one on live traffic.
+    Watch(Box<Watch>),
     /// The app has this many healthy processes of a kind and no others.
     InstanceCount {
         app: String,
@@ -320,6 +323,13 @@ fn next_update(operation: &OperationRecord, state: &State, view: &View) -> Optio
         Work::Upgrade(task) => upgrade::progress(operation, step, task, state, view),
         Work::DatabaseUpgrade(work) => {
             databases::postgres::upgrade::progress(operation, work, state, view)
+        }
+        Work::Watch(watch) => {
+            let converged = Work::Converged {
+                app: watch.app.clone(),
+                dc: watch.dc.clone().unwrap_or_default(),
+            };
+            rollout::progress(watch, step, || progress(&converged, false, state, view), view)
         }
         Work::Run { .. } => runs::progress(step.run, state),
         work => progress(work, operation.undoing, state, view),

@@ -13,6 +13,7 @@ use crate::view::View;
 mod alerts;
 mod apps;
 mod backups;
+mod blocking;
 mod certificates;
 mod citus;
 mod data_centers;
@@ -40,6 +41,7 @@ mod upgrade;
 mod volumes;
 
 pub use backups::not_set_up as no_backups;
+pub use blocking::BLOCK_FORMAT;
 pub(crate) use databases::cannot_promote;
 pub(crate) use recovery::missing_consent;
 pub use restart::RESTART_FORMAT;
@@ -91,6 +93,7 @@ pub fn plan(
         Change::RotatePasswords { app } => rotation::rotate(app, prepared, state, view),
         Change::RemoveApp { app } => apps::remove_app(app, state),
         Change::SetMaintenance { app, on } => maintenance::set(app, *on, state),
+        Change::SetBlocked { app, networks, on } => blocking::set(app, networks, *on, state),
         Change::ScaleWeb { app, count } => scale::web(app.as_deref(), *count, state, view),
         Change::ScaleProcesses { app, process, min, max, target_wait_ms } => {
             let asked = scale::Asked {

@@ -90,6 +90,9 @@ pub struct RestoredApp {
     /// Turns maintenance mode on. A restore never turns it off.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub maintenance: bool,
+    /// Added to the networks that the app blocks.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub blocked: Vec<rung_proto::Prefix>,
 }
 
 /// Work on a backup that one node does for a step of an operation.

@@ -23,6 +23,13 @@ impl State {
         release.into_iter().flat_map(|it| it.manifest.links()).map(|(_, link)| link.app.as_str())
     }
 
+    /// The other apps that call a service.
+    pub(crate) fn callers_of<'a>(&'a self, service: &'a str) -> impl Iterator<Item = &'a str> {
+        let manifests = self.apps.values().filter_map(|app| app.manifest());
+        let calls = move |it: &&Manifest| it.links().any(|(_, link)| link.app == service);
+        manifests.filter(calls).map(|it| it.name.as_str()).filter(move |name| *name != service)
+    }
+
     /// Each node with each service that one of its instances or runs calls. Pairs may repeat.
     pub fn service_uses(&self) -> impl Iterator<Item = (NodeId, &str)> {
         let instances = self.instances.values().map(|it| (it.node, &it.app, it.release));

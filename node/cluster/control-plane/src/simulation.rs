@@ -18,6 +18,7 @@ use crate::command::{Answer, Command, Outcome, Proposal};
 use crate::operation::OperationRecord;
 use crate::plan::Prepared;
 use crate::reconcile::{Action, reconcile};
+use crate::rollout::Verdict;
 use crate::samples::{Random, create_cluster_in, node, proposal, view};
 use crate::state::{Delta, State};
 use crate::view::{Liveness, View};
@@ -324,7 +325,15 @@ impl World {
     fn lead(&mut self) {
         let Some(leader) = self.leader else { return };
         let state = self.machine.state.clone();
-        let actions = reconcile(leader, &state, &self.view());
+        let (view, mut actions) = (self.view(), Vec::new());
+        // No app has traffic here, so every release passes its watch.
+        for watching in crate::rollout::watching(&state) {
+            if let Verdict::Update(update) = watching.judge(&[], &[], &state, &view) {
+                let (id, update) = (watching.operation.id, Box::new(update));
+                actions.push(Action::Propose(Command::AdvanceOperation { id, update }));
+            }
+        }
+        actions.extend(reconcile(leader, &state, &view));
         self.check_placements(&actions);
         self.carry_out(actions.clone(), state.index);
         if self.two_leaders {

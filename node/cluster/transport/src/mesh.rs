@@ -321,6 +321,11 @@ impl Mesh {
         }
     }
 
+    /// The round-trip time to a connected peer.
+    pub fn rtt(&self, node: NodeId) -> Option<Duration> {
+        self.inner.peer(node)?.links().first().map(|link| link.connection.rtt())
+    }
+
     /// All peers, for metrics.
     pub fn peers(&self) -> Vec<PeerLink> {
         self.inner.all_peers().iter().map(|peer| describe(peer)).collect()

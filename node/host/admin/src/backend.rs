@@ -10,7 +10,7 @@ use rung_proto::api::{
     EnvName, Event, FaultRequest, Finding, LogLine, LogRecord, LogSearch, Operation, Operators,
     RecoverRequest, Status, Token, TokenCreated, TokenRequest, Top, TraceStep,
 };
-use rung_proto::api::{History, HistoryQuery, TierCapacity};
+use rung_proto::api::{History, HistoryQuery, RouteOrder, TierCapacity, TrafficTop};
 use rung_proto::trace::TraceId;
 use rung_proto::{Code, Failure, InstanceId, OperationId, Role};
 use serde::de::DeserializeOwned;
@@ -125,6 +125,16 @@ pub trait Backend: Send + Sync + 'static {
     /// The log lines that match a search, and the gaps in them. The stream ends like that of
     /// [`Backend::logs`].
     fn search_logs(&self, search: LogSearch) -> Answer<'_, mpsc::Receiver<LogRecord>>;
+
+    /// The newest requests of one app or of all, by route and by client.
+    fn routes(
+        &self,
+        _app: Option<String>,
+        _since_ms: u64,
+        _order: RouteOrder,
+    ) -> Answer<'_, TrafficTop> {
+        Box::pin(async { Err(Failure::new(Code::NotFound, "this node has no access logs")) })
+    }
 
     /// Connects to a run on its node. The stream carries the frames of [`rung_proto::run`].
     ///

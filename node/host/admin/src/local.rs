@@ -70,6 +70,9 @@ async fn route(
     if let (&Method::GET, ["logs", "search"]) = (request.method(), path) {
         return crate::log_search::handle(shared, caller, query).await;
     }
+    if let (&Method::GET, ["routes"]) = (request.method(), path) {
+        return crate::log_search::routes(shared, query).await;
+    }
     // `logs` alone has a query here.
     if path != ["logs"] {
         Query::parse(query, &[])?;
@@ -156,7 +159,7 @@ fn allowed(path: &[&str]) -> Option<&'static str> {
         | ["archives" | "recover" | "chaos"] => "POST",
         ["can-lose", _, ..] | ["traces", _] | ["runs", _, "attach"] => "GET",
         ["databases", _, "tails", _] | ["databases", _, "shards", "advice" | "hot"] => "GET",
-        ["idempotency-key" | "operators" | "history" | "capacity"] => "GET",
+        ["idempotency-key" | "operators" | "history" | "capacity" | "routes"] => "GET",
         ["logs", "search"] => "GET",
         ["dumps", _] => "POST, PUT",
         ["changes", _] | ["changes", _, "retry"] => "POST",

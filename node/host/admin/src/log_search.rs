@@ -1,4 +1,4 @@
-//! `GET /api/v1/logs/search`.
+//! `GET /api/v1/logs/search`, and `GET /api/v1/routes`, which summarizes a search.
 
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -10,7 +10,7 @@ use crate::access::Right;
 use crate::caller::Caller;
 use crate::follow;
 use crate::query::Query;
-use crate::respond::Reply;
+use crate::respond::{self, Reply};
 use crate::server::{Shared, within};
 
 const DEFAULT_LINES: u32 = 100;
@@ -32,9 +32,26 @@ pub const PARAMETERS: &[&str] = &[
     "show_query",
 ];
 
-pub async fn handle(shared: &Arc<Shared>, caller: &Caller, query: &str) -> Result<Reply, Failure> {
+pub const ROUTES_PARAMETERS: &[&str] = &["app", "since", "sort"];
+
+pub async fn routes(shared: &Shared, query: &str) -> Result<Reply, Failure> {
+    let query = Query::parse(query, ROUTES_PARAMETERS)?;
+    let since_ms = parse_time("since", query.text("since").as_deref().unwrap_or("5m"), now_ms())?;
+    let top = shared.backend.routes(
+        query.text("app"),
+        since_ms,
+        query.value("sort")?.unwrap_or_default(),
+    );
+    Ok(respond::json(&within(shared.config.limits.read, top).await?))
+}
+
+fn now_ms() -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let mut search = parse(query, u64::try_from(now.as_millis()).unwrap_or(u64::MAX))?;
+    u64::try_from(now.as_millis()).unwrap_or(u64::MAX)
+}
+
+pub async fn handle(shared: &Arc<Shared>, caller: &Caller, query: &str) -> Result<Reply, Failure> {
+    let mut search = parse(query, now_ms())?;
     // The backend falls back to the role if the app does not exist.
     search.role = search.role.filter(|_| caller.require(Right::Inspect(None)).is_ok());
     if search.show_query {

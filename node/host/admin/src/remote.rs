@@ -198,6 +198,10 @@ impl Remote {
                 let app = Query::parse(query, local::LOG_PARAMETERS)?.text("app");
                 Right::Inspect(app.as_deref()).check(operator)
             }
+            Need::Routes => {
+                let app = Query::parse(query, crate::log_search::ROUTES_PARAMETERS)?.text("app");
+                Right::Inspect(app.as_deref()).check(operator)
+            }
             Need::History => {
                 Right::Inspect(crate::history::parse(query)?.app.as_deref()).check(operator)
             }

@@ -11,8 +11,8 @@ use rung_control_plane::{formats, passwords, plan};
 use rung_proto::api::{
     AuditEntry, BundleStored, CanLose, Change, ChangeAnswer, ChangeRequest, ChaosDone,
     ClusterRecovered, EnvName, Event, FaultRequest, Finding, LogLine, LogRecord, LogSearch,
-    NodeTop, Operation, Operators, RecoverRequest, Status, Token, TokenCreated, TokenRequest, Top,
-    TraceStep,
+    NodeTop, Operation, Operators, RecoverRequest, RouteOrder, Status, Token, TokenCreated,
+    TokenRequest, Top, TraceStep, TrafficTop,
 };
 use rung_proto::api::{History, HistoryQuery, TierCapacity};
 use rung_proto::trace::TraceId;
@@ -98,6 +98,7 @@ fn required_format(change: &Change) -> Option<(&'static str, u32)> {
     match change {
         Change::RotatePasswords { .. } => Some(("rotating passwords", passwords::FORMAT)),
         Change::Restart { .. } => Some(("restarting an app", plan::RESTART_FORMAT)),
+        Change::SetBlocked { .. } => Some(("blocking addresses", plan::BLOCK_FORMAT)),
         _ => None,
     }
 }
@@ -177,6 +178,18 @@ impl Backend for NodeBackend {
         Box::pin(async move {
             self.resolve_log_source(search.node.as_deref(), &mut search.app, &mut search.role)?;
             crate::log_search::start(&self.node, search).await
+        })
+    }
+
+    fn routes(
+        &self,
+        mut app: Option<String>,
+        since_ms: u64,
+        order: RouteOrder,
+    ) -> Answer<'_, TrafficTop> {
+        Box::pin(async move {
+            self.resolve_log_source(None, &mut app, &mut None)?;
+            crate::log_search::top(&self.node, app, since_ms, order).await
         })
     }
 

@@ -47,6 +47,7 @@ mod request_actors;
 pub mod role;
 mod role_actor;
 pub mod role_log;
+mod rollouts;
 mod scaling;
 mod seed;
 mod service_ports;

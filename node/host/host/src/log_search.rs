@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use rung_control_plane::secrets::MASKING_FORMAT;
 use rung_logs::Filter;
-use rung_proto::api::{GapReason, LogGap, LogMatch, LogRecord, LogSearch};
+use rung_proto::api::{GapReason, LogGap, LogMatch, LogRecord, LogSearch, RouteOrder, TrafficTop};
 use rung_proto::{Code, Failure, NodeId, Role};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -158,6 +158,43 @@ pub(crate) async fn start(
         drop(tasks);
     });
     Ok(records)
+}
+
+/// Returns the past lines of a search, and the messages about nodes whose lines may be missing.
+pub(crate) async fn collect(
+    node: &Node,
+    wanted: LogSearch,
+) -> Result<(Vec<LogMatch>, Vec<String>), Failure> {
+    let (mut records, mut lines, mut gaps) = (start(node, wanted).await?, Vec::new(), Vec::new());
+    while let Some(record) = records.recv().await {
+        match record {
+            LogRecord::Line(line) => lines.push(line),
+            LogRecord::Gap(gap) if gap.reason != GapReason::Limit => gaps.push(gap.message),
+            _ => {}
+        }
+    }
+    Ok((lines, gaps))
+}
+
+/// Summarizes the newest requests of one app, or of all.
+pub(crate) async fn top(
+    node: &Node,
+    app: Option<String>,
+    since_ms: u64,
+    order: RouteOrder,
+) -> Result<TrafficTop, Failure> {
+    let wanted = LogSearch {
+        app,
+        requests: true,
+        lines: MAX_LINES,
+        since_ms: Some(since_ms),
+        ..LogSearch::default()
+    };
+    let (lines, warnings) = collect(node, wanted).await?;
+    let summary = tokio::task::spawn_blocking(move || rung_logs::summarize(&lines, order)).await;
+    let failed =
+        |error| Failure::new(Code::Internal, "cannot summarize the requests").because(error);
+    Ok(TrafficTop { warnings, ..summary.map_err(failed)? })
 }
 
 fn origins(node: &Node, wanted: &LogSearch) -> Vec<(NodeId, String, Origin)> {

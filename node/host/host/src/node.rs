@@ -58,6 +58,7 @@ impl Node {
         let mut specs = tasks::specs(&self.host);
         specs.extend(others);
         specs.push(limits::report::spec(self));
+        specs.push(crate::rollouts::spec(self));
         for spec in specs {
             self.host.supervise(spec).keep();
         }

@@ -10,6 +10,9 @@ use rung_proto::{Code, Failure, InstanceId};
 /// Says where an instance on this node takes requests now.
 type Doors = Box<dyn Fn(InstanceId) -> Option<SocketAddr> + Send + Sync>;
 
+/// Records that an instance on this node has responded to a request.
+type NoteResponse = Box<dyn Fn(InstanceId) + Send + Sync>;
+
 /// Stops deliveries of jobs to a process.
 type StopDeliveries = Box<dyn Fn(InstanceId) + Send + Sync>;
 
@@ -37,6 +40,7 @@ pub struct SharedDirectory {
 #[derive(Default)]
 pub struct Offers {
     doors: OnceLock<Doors>,
+    note_response: OnceLock<NoteResponse>,
     stop_deliveries: OnceLock<StopDeliveries>,
     serve_directory: OnceLock<ServeDirectory>,
     pub client_ports: crate::ClientPorts,
@@ -55,6 +59,18 @@ impl Offers {
     /// Where an instance on this node takes requests now, if it does.
     pub fn instance_address(&self, id: InstanceId) -> Option<SocketAddr> {
         self.doors.get().and_then(|doors| doors(id))
+    }
+
+    /// Registers the receiver of [`Self::note_response`]. Only the first call counts.
+    pub fn on_response(&self, note: impl Fn(InstanceId) + Send + Sync + 'static) {
+        let _ = self.note_response.set(Box::new(note));
+    }
+
+    /// Reports that an instance on this node has responded, which excuses a slow health check.
+    pub fn note_response(&self, id: InstanceId) {
+        if let Some(note) = self.note_response.get() {
+            note(id);
+        }
     }
 
     /// Registers how deliveries of jobs to a process are stopped. Only the first call counts.

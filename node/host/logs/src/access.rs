@@ -27,6 +27,8 @@ struct Entry {
     agent: String,
     client: String,
     us: u64,
+    queued_us: u64,
+    compared: bool,
     #[serde(rename = "in")]
     received: u64,
     out: u64,
@@ -70,6 +72,8 @@ pub(crate) fn parse(line: &[u8], filter: &Filter) -> Option<(LoggedRequest, Opti
         user_agent: entry.agent,
         id: entry.id,
         took_us: entry.us,
+        queued_us: entry.queued_us,
+        compared: entry.compared,
         received_bytes: entry.received,
         sent_bytes: entry.out,
         attempts: entry.attempts,
@@ -85,6 +89,9 @@ pub(crate) fn render(request: &LoggedRequest) -> String {
     let mut text =
         format!("{status} {method} {host}{path} {ms}.{tenths}ms {sent_bytes}B {client} id={id}");
     // Writing to a string cannot fail.
+    if request.queued_us >= 1000 {
+        let _ = write!(text, " queued={}ms", request.queued_us / 1000);
+    }
     if request.attempts > 1 {
         let _ = write!(text, " attempts={}", request.attempts);
     }

@@ -9,6 +9,7 @@ mod files;
 mod filter;
 mod follow;
 mod newest;
+mod routes;
 mod search;
 mod secret_mask;
 #[cfg(test)]
@@ -19,5 +20,6 @@ pub use files::{Format, LogFiles, OutputLine};
 pub use filter::{Filter, FilterError};
 pub use follow::{Followed, Follower};
 pub use newest::Newest;
+pub use routes::summarize;
 pub use search::{Coverage, search};
 pub use secret_mask::SecretMask;

@@ -42,6 +42,7 @@ pub const FILES: &[(&str, &str)] = embed![
     "js/pages/overview.js",
     "js/pages/queues.js",
     "js/pages/redis.js",
+    "js/pages/routes.js",
     "js/pages/runs.js",
     "js/replicas.js",
     "js/route.js",

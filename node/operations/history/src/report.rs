@@ -10,6 +10,15 @@ use rung_series::{Cluster, Store, is_error_rate_high};
 use serde::{Deserialize, Serialize};
 
 const TRAFFIC_WINDOW: Duration = Duration::from_secs(60);
+const TRAFFIC_METRICS: &[&str] = &[
+    "request_count",
+    "error_count",
+    "latency_p95",
+    "rejected_count",
+    "abandoned_count",
+    "queue_time",
+    "service_time",
+];
 const INCIDENT_WINDOW: Duration = Duration::from_secs(3600);
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -37,7 +46,7 @@ impl Report {
             let query = HistoryQuery::recent(metrics, &["app"], window);
             store.query(&query, cluster, now_ms).unwrap_or_default()
         };
-        let recent = query(&["request_count", "error_count", "latency_p95"], TRAFFIC_WINDOW);
+        let recent = query(TRAFFIC_METRICS, TRAFFIC_WINDOW);
         self.traffic = traffic(&recent, balancers);
         let is_failing = |it: &Traffic| is_error_rate_high(it.requests as f64, it.errors as f64);
         if searches
@@ -62,7 +71,15 @@ impl Report {
             let message = format!("{node} cannot write the history of metrics: {error}");
             finding(Severity::Warning, "history", message, "check the disk of its data directory")
         });
-        incidents.map(incident_finding).chain(unwritten).collect()
+        let overloaded = self.traffic.iter().filter(|(app, _)| is_app(app)).filter_map(|(app, traffic)| {
+            let message = format!("{app} is overloaded: {}", traffic.overload()?);
+            let next = format!(
+                "`ctl top --routes --app {app}` shows the busiest routes and clients; add capacity \
+                 with `ctl scale web MIN..MAX --app {app}`, or use `ctl app block`"
+            );
+            Some(finding(Severity::Warning, "overload", message, &next))
+        });
+        overloaded.chain(incidents.map(incident_finding)).chain(unwritten).collect()
     }
 }
 
@@ -80,6 +97,10 @@ fn traffic(recent: &History, balancers: &BTreeSet<String>) -> BTreeMap<String, T
         match series.metric.as_str() {
             "request_count" => traffic.requests = value.round() as u64,
             "error_count" => traffic.errors = value.round() as u64,
+            "rejected_count" => traffic.rejected = value.round() as u64,
+            "abandoned_count" => traffic.abandoned = value.round() as u64,
+            "queue_time" => traffic.queue_us = Some((value * 1e6).round() as u64),
+            "service_time" => traffic.service_us = Some((value * 1e6).round() as u64),
             _ => traffic.p95_us = Some((value * 1e6).round() as u64),
         }
     }

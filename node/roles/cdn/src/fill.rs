@@ -275,6 +275,12 @@ impl Fill {
         }
     }
 
+    /// Whether there is a stale response that may be served if the app fails.
+    pub fn has_stale(&self, now_ms: u64) -> bool {
+        matches!(&self.purpose, Purpose::Revalidate(stale)
+            if stale.object.freshness().good_for(now_ms) != Use::Never)
+    }
+
     /// Reports that the app has failed. Returns the stale response, if it may be served instead.
     pub fn fail(&mut self, now_ms: u64) -> Option<Answer> {
         let Purpose::Revalidate(stale) = &self.purpose else { return None };

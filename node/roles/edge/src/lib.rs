@@ -129,6 +129,10 @@ impl Recorder for Recording {
         self.0.end(now_ms());
     }
 
+    fn has_stale(&self) -> bool {
+        self.0.has_stale(now_ms())
+    }
+
     fn fail(mut self: Box<Self>) -> Option<CachedResponse> {
         self.0.fail(now_ms()).map(response)
     }

@@ -32,6 +32,8 @@ pub(crate) struct Entry<'a> {
     pub received: u64,
     pub sent: u64,
     pub took_us: u64,
+    pub queued_us: u64,
+    pub compared: bool,
     pub instance: u64,
     pub attempts: u32,
     pub id: &'a [u8],
@@ -95,6 +97,12 @@ fn write_entry(entry: &Entry<'_>, second: &str, millis: u32, out: &mut Vec<u8>) 
     write_decimal(entry.sent, key("out", out));
     write_decimal(entry.instance, key("instance", out));
     write_decimal(u64::from(entry.attempts), key("attempts", out));
+    if entry.queued_us > 0 {
+        write_decimal(entry.queued_us, key("queued_us", out));
+    }
+    if entry.compared {
+        key("compared", out).extend_from_slice(b"true");
+    }
     if !entry.problem.is_empty() {
         write_string(entry.problem.as_bytes(), key("problem", out));
     }
@@ -163,7 +171,7 @@ fn utc(seconds: u64) -> String {
 }
 
 /// Where threads hand their lines over.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub(crate) struct LogSender {
     batches: SyncSender<Vec<u8>>,
     dropped: Arc<AtomicU64>,
@@ -181,6 +189,20 @@ impl LogSender {
 
     pub fn dropped(&self) -> u64 {
         self.dropped.load(Relaxed)
+    }
+}
+
+/// An open access log. Its thread exits when the last clone and the last balancer are gone.
+#[derive(Clone, Debug)]
+pub struct SharedLog(pub(crate) LogSender);
+
+impl AccessLog {
+    /// Opens the log once, so that several balancers can write to it. This blocks.
+    ///
+    /// # Errors
+    /// When the file cannot be opened.
+    pub fn share(self) -> Result<AccessLog, LbError> {
+        Ok(start(&self)?.map_or(self, |(sender, _)| AccessLog::Shared(SharedLog(sender))))
     }
 }
 

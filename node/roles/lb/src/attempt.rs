@@ -12,12 +12,14 @@ use crate::error_page::ErrorPage;
 use crate::exchange::{Exchange, ExchangeContext, Failure, Finish};
 use crate::forwarding::{Forwarding, Record, Refusal, Tries, Tunnelled};
 use crate::health::Outcome;
-use crate::instance::InFlight;
+use crate::instance::{InFlight, Instance};
 use crate::link::Link;
 use crate::metrics::count;
+use crate::overload::Slot;
 use crate::request_body::RequestBody;
 use crate::rewrite::{RequestExtras, write_request};
 use crate::route::App;
+use crate::shared::Shared;
 use crate::table::Place;
 use crate::upstream::{Connection, NotForwarded};
 
@@ -34,9 +36,12 @@ const BODY_TIMEOUT: ErrorPage = ErrorPage::new(408, "Timed out reading the reque
 const BODY_LOST: ErrorPage =
     ErrorPage::new(500, "The load balancer cannot read the buffered request body from disk");
 
+const OBSERVER_INTERVAL_MS: u64 = 1_000;
+
 /// One try with one connection.
 pub(crate) struct Attempt {
     pub at: InFlight,
+    pub slot: Option<Slot>,
     pub connection: Box<Connection>,
     pub cookie: Option<String>,
 }
@@ -51,7 +56,7 @@ impl Forwarding<'_> {
         tries: &mut Tries,
         record: &mut Record,
     ) -> Option<Result<Tunnelled, Refusal>> {
-        let Attempt { mut at, mut connection, cookie } = attempt;
+        let Attempt { mut at, mut slot, mut connection, cookie } = attempt;
         let shared = &self.worker.shared;
         let expects = self.request.expect_continue && body.received == 0 && !body.has_ended();
         let extras = RequestExtras {
@@ -102,7 +107,16 @@ impl Forwarding<'_> {
             &mut self.session.deadline,
         );
         exchange.recorder = self.recorder.take().map(|recorder| recorder.for_attempt(record));
-        let result = poll_fn(|cx| exchange.poll(cx)).await;
+        let result = poll_fn(|cx| {
+            let (had_head, polled) = (exchange.responding, exchange.poll(cx));
+            if exchange.responding && !had_head {
+                // A stream or a tunnel may stay open for hours, so it holds no slot.
+                slot = None;
+                observe(shared, &at.instance, exchange.first_byte_at.unwrap_or(sent_at));
+            }
+            polled
+        })
+        .await;
         record.sent = exchange.sent;
         self.recorder = exchange.recorder.take();
         let (responding, first_byte_at) = (exchange.responding, exchange.first_byte_at);
@@ -148,7 +162,10 @@ impl Forwarding<'_> {
             Err(failure) => {
                 let replayable = body.can_replay();
                 let reused = connection.reused;
-                drop(connection);
+                match slot {
+                    Some(slot) if matches!(failure, Failure::Client(_)) => slot.abandon(connection),
+                    _ => drop(connection),
+                }
                 let verdict = self.judge(failure, replayable, reused, app, &mut at, tries);
                 verdict.map(Err)
             }
@@ -268,5 +285,17 @@ impl Forwarding<'_> {
             Failure::BodyLost => Refusal::Page(BODY_LOST),
             _ => Refusal::Page(CLOSED),
         }
+    }
+}
+
+/// Reports that an instance on this node has responded, so that it is not taken for hung.
+fn observe(shared: &Shared, instance: &Instance, now: Instant) {
+    let Some(observer) = &shared.config.observer else { return };
+    let now_ms = shared.ms(now);
+    if instance.place != Place::Remote
+        && now_ms >= instance.observed_ms.load(Relaxed) + OBSERVER_INTERVAL_MS
+    {
+        instance.observed_ms.store(now_ms, Relaxed);
+        observer.responded(instance.id);
     }
 }

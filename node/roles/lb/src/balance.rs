@@ -173,7 +173,8 @@ fn least_connections<'a>(
 /// Nobody is good: rather one that was ejected, rather one on a suspected node,
 /// than none.
 fn last_resort<'a>(app: &'a App, choice: &Choice<'_>) -> Option<&'a Arc<Instance>> {
-    let untried = || app.ready.iter().filter(|instance| untried(instance, choice));
+    let untried =
+        || app.ready.iter().chain(&app.standby).filter(|instance| untried(instance, choice));
     let load = |instance: &&Arc<Instance>| instance.in_flight.load(Relaxed);
     untried()
         .filter(|instance| !instance.avoided.load(Relaxed))

@@ -17,7 +17,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio_rustls::TlsAcceptor;
 
 use crate::access_log;
-use crate::config::{LbConfig, LbError};
+use crate::config::{AccessLog, LbConfig, LbError};
 use crate::metrics::LbMetrics;
 use crate::shared::{Shared, Worker};
 use crate::table::RoutingTable;
@@ -76,7 +76,10 @@ impl Balancer {
             let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
             made.map_err(|source| LbError::Buffers { path: path.clone(), source })?;
         }
-        let (log, log_thread) = access_log::start(&config.access_log)?.unzip();
+        let (log, log_thread) = match &config.access_log {
+            AccessLog::Shared(shared) => (Some(shared.0.clone()), None),
+            own => access_log::start(own)?.unzip(),
+        };
         let shared = Arc::new(Shared::new(config, threads, mesh, certificates, log));
         let (failed_sender, failed) = watch::channel(None);
         let mut balancer = Balancer {

@@ -61,6 +61,8 @@ pub enum Looked {
     /// It is the app's alone.
     Pass,
     Answer(CachedResponse),
+    /// A static file of the app. It does not count toward the app's rate limit.
+    File(CachedResponse),
     /// The answer is stale, and an anonymous `GET` revalidates it in the background.
     AnswerAndFetch(CachedResponse, Box<dyn Recorder>),
     /// Look again afterwards.
@@ -110,6 +112,11 @@ pub trait Recorder: Send {
 
     /// The response is complete.
     fn end(self: Box<Self>);
+
+    /// Whether [`Self::fail`] would return a stale response.
+    fn has_stale(&self) -> bool {
+        false
+    }
 
     /// The app has failed. Returns a stale response that may be served instead.
     fn fail(self: Box<Self>) -> Option<CachedResponse>;

@@ -11,6 +11,7 @@ use crate::client::ResponseContext;
 use crate::exchange::Failure;
 use crate::forwarding::{Forwarding, Record, Refusal};
 use crate::head::{BodyLength, HeadLimits, MAX_FIELDS};
+use crate::rate_limit::RateLimiter;
 use crate::request_head::Method;
 use crate::route::App;
 
@@ -26,10 +27,12 @@ const LIMITS: HeadLimits =
 
 impl Forwarding<'_> {
     /// Whether the client has its response. Otherwise the request has not reached the app yet.
+    /// `limiter` is taken and applied unless the request is for a static file.
     pub(crate) async fn ask_cache(
         &mut self,
         cache: &dyn Cache,
         app: &Arc<App>,
+        limiter: &mut Option<&RateLimiter>,
         record: &mut Record,
     ) -> Result<bool, Refusal> {
         self.cache_status = Some("rung; fwd=bypass");
@@ -48,12 +51,19 @@ impl Forwarding<'_> {
                 host => host,
             };
             let https = self.session.forwarded.https;
-            match cache.look(&Asked { app: name, is_bucket, https, host, head: self.request }) {
+            let looked =
+                cache.look(&Asked { app: name, is_bucket, https, host, head: self.request });
+            if !matches!(looked, Looked::File(_) | Looked::Load(_)) {
+                self.admit(limiter.take())?;
+            }
+            match looked {
                 Looked::Pass => return Ok(false),
                 Looked::Record(recorder) => {
                     return Box::pin(self.record(app, recorder, record)).await;
                 }
-                Looked::Answer(response) => return self.answer(response, app, record).await,
+                Looked::Answer(response) | Looked::File(response) => {
+                    return self.answer(response, app, record).await;
+                }
                 Looked::AnswerAndFetch(response, recorder) => {
                     self.revalidate(app, recorder);
                     return self.answer(response, app, record).await;

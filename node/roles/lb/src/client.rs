@@ -23,6 +23,14 @@ pub(crate) enum ClientError {
     BadBody(BadBody),
 }
 
+/// How a client ended its side while its request was queued.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Departure {
+    Reset,
+    /// It has closed the connection, or only half-closed it.
+    EndOfStream,
+}
+
 /// What a response to the client carries beyond the instance's own.
 pub(crate) struct ResponseContext<'a> {
     pub request: &'a RequestHead,
@@ -66,6 +74,14 @@ impl Client {
         match self {
             Client::Http1(_) | Client::Cache => Poll::Pending,
             Client::Http2(client) => client.poll_gone(cx),
+        }
+    }
+
+    /// Like [`Self::poll_gone`], but also watches an HTTP/1 connection.
+    pub fn poll_departure(&mut self, cx: &mut Context<'_>) -> Poll<Departure> {
+        match self {
+            Client::Http1(client) => client.poll_departure(cx),
+            _ => self.poll_gone(cx).map(|()| Departure::Reset),
         }
     }
 

@@ -7,8 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rung_budget::Budget;
-use rung_proto::{Code, Failure, NodeId};
+use rung_proto::{Code, Failure, InstanceId, NodeId};
 
+use crate::access_log::SharedLog;
 use crate::cache::Cache;
 use crate::head::HeadLimits;
 use crate::networks::Networks;
@@ -46,6 +47,13 @@ pub struct LbConfig {
     pub buffer_directory: Option<PathBuf>,
     /// Stands before the apps whose routes say so.
     pub cache: Option<Arc<dyn Cache>>,
+    pub observer: Option<Arc<dyn ResponseObserver>>,
+}
+
+/// Learns that the instances on this node are making progress.
+pub trait ResponseObserver: std::fmt::Debug + Send + Sync {
+    /// The instance has sent a response head. Called at most once a second for each instance.
+    fn responded(&self, instance: InstanceId);
 }
 
 impl LbConfig {
@@ -69,6 +77,7 @@ impl LbConfig {
             tracer: None,
             buffer_directory: None,
             cache: None,
+            observer: None,
         }
     }
 }
@@ -143,6 +152,12 @@ pub struct Timeouts {
     pub instance_idle: Duration,
     /// A request that finds no healthy instance waits for one.
     pub wait: Duration,
+    /// A request waits in the request queue.
+    pub queue: Duration,
+    /// The queue counts as overloaded once a request has waited this long, until it is empty.
+    pub overload: Duration,
+    /// Replaces `queue` for a request that arrives under overload, or can get a stale response.
+    pub overloaded_queue: Duration,
 }
 
 impl Default for Timeouts {
@@ -155,6 +170,9 @@ impl Default for Timeouts {
             client_idle: Duration::from_secs(75),
             instance_idle: Duration::from_secs(60),
             wait: Duration::from_secs(2),
+            queue: Duration::from_secs(20),
+            overload: Duration::from_secs(5),
+            overloaded_queue: Duration::from_secs(3),
         }
     }
 }
@@ -200,6 +218,8 @@ pub enum AccessLog {
         max_bytes: u64,
         keep: u32,
     },
+    /// A log that several balancers write to.
+    Shared(SharedLog),
 }
 
 /// Why a balancer did not start, or refused a change.

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use rung_proto::InstanceId;
+use rung_proto::api::COMPARED_REQUESTS;
 
 use crate::attempt::{Attempt, OUT_OF_STREAMS};
 use crate::balance::{Choice, choose, eject};
@@ -17,6 +18,7 @@ use crate::hash_ring::hash_key;
 use crate::health::Outcome;
 use crate::instance::{InFlight, Instance};
 use crate::metrics::count;
+use crate::overload::Admitted;
 use crate::proxy::Session;
 use crate::rate_limit::RateLimiter;
 use crate::recording::Recording;
@@ -48,6 +50,10 @@ pub(crate) struct Record {
     pub ended: Option<Instant>,
     /// When the instance got the request, and how long it took to begin its answer.
     pub answered: Option<(Instant, Duration)>,
+    /// The time in the request queue.
+    pub queued: Duration,
+    /// Whether chance decided between the old and the new release.
+    pub compared: bool,
 }
 
 /// What ends a request without a response of an instance.
@@ -65,6 +71,7 @@ const MISDIRECTED: ErrorPage =
     ErrorPage::new(421, "The TLS connection was established for another app's host name");
 const READ_ONLY: ErrorPage =
     ErrorPage::new(405, "A static site supports only GET and HEAD").allow("GET, HEAD");
+const BLOCKED: ErrorPage = ErrorPage::new(403, "This address is blocked");
 const RATE_LIMITED: ErrorPage = ErrorPage::new(429, "Too many requests from this address");
 const SHED: ErrorPage =
     ErrorPage::new(503, "The app has reached its limit of concurrent requests").retry_after(1);
@@ -106,7 +113,7 @@ pub(crate) type Tunnelled = Option<(Box<Connection>, InFlight)>;
 
 impl Forwarding<'_> {
     /// Turns away a client that asks too often.
-    fn admit(&self, limiter: Option<&RateLimiter>) -> Result<(), Refusal> {
+    pub(crate) fn admit(&self, limiter: Option<&RateLimiter>) -> Result<(), Refusal> {
         let shared = &self.worker.shared;
         let now_ms = || shared.ms(self.started);
         match limiter.map(|limiter| limiter.admit(self.session.client, now_ms())) {
@@ -135,8 +142,19 @@ impl Forwarding<'_> {
             Refusal::Page(page)
         })?;
         record.app = Some(app.clone());
+        if app.blocked.contains(self.session.client) {
+            if let Client::Http1(http1) = &mut *self.client {
+                http1.keep_alive = false;
+            }
+            return Err(Refusal::Page(BLOCKED));
+        }
         self.admit_connection(&app)?;
-        self.admit(app.rate_limiter.as_deref())?;
+        // Static files do not count toward the rate, so it applies once they are ruled out.
+        let mut limiter = app.rate_limiter.as_deref();
+        let is_read = matches!(self.request.method, Method::Get | Method::Head);
+        if !(is_read && (app.cached || app.shared_static.is_some())) {
+            self.admit(limiter.take())?;
+        }
         if app.https_only
             && !self.session.forwarded.https
             && Box::pin(self.answer_itself(&app, record)).await?
@@ -149,15 +167,16 @@ impl Forwarding<'_> {
         if app.is_shared_static(self.request) && Box::pin(self.ask_bucket(&app, record)).await? {
             return Ok(None);
         }
-        if app.is_static_only && !matches!(self.request.method, Method::Get | Method::Head) {
+        if app.is_static_only && !is_read {
             return Err(Refusal::Page(READ_ONLY));
         }
         if app.cached
             && let Some(cache) = &shared.config.cache
-            && Box::pin(self.ask_cache(&**cache, &app, record)).await?
+            && Box::pin(self.ask_cache(&**cache, &app, &mut limiter, record)).await?
         {
             return Ok(None);
         }
+        self.admit(limiter)?;
         self.forward(app, record).await
     }
 
@@ -235,13 +254,18 @@ impl Forwarding<'_> {
         };
         let bound = if app.sticky { sticky_instance(self.request) } else { None };
         loop {
-            let Some(mut at) = self.choose(app, &tries, bound) else {
+            let admitted = self.acquire(app, &tries, bound, record).await?;
+            let Some(Admitted { mut at, mut slot }) = admitted else {
                 if tries.over_limit {
                     return Err(Refusal::Page(OUT_OF_STREAMS));
                 }
                 *app = self.wait_for_instance(app, &mut tries).await?;
                 continue;
             };
+            // It may have begun to drain while this request was being woken.
+            if at.instance.retired.load(Relaxed) {
+                continue;
+            }
             if record.attempts > 0 {
                 app.lasting.counters[self.worker.index].retry();
             }
@@ -252,9 +276,13 @@ impl Forwarding<'_> {
                 None => continue,
             };
             self.admit_upstream(app, &connection)?;
-            let cookie = (app.sticky && bound != Some(at.instance.id))
+            if let Some(slot) = &mut slot {
+                slot.send(&self.worker.shared, app, self.started);
+            }
+            let is_rebound = app.sticky && bound != Some(at.instance.id);
+            let cookie = (is_rebound && !at.instance.is_standby.load(Relaxed))
                 .then(|| sticky_cookie(at.instance.id));
-            let attempt = Attempt { at, connection, cookie };
+            let attempt = Attempt { at, slot, connection, cookie };
             match self.attempt(app, attempt, body, &mut tries, record).await {
                 Some(result) => return result,
                 None => continue,
@@ -262,7 +290,12 @@ impl Forwarding<'_> {
         }
     }
 
-    fn choose(&mut self, app: &App, tries: &Tries, bound: Option<InstanceId>) -> Option<InFlight> {
+    pub(crate) fn choose(
+        &mut self,
+        app: &App,
+        tries: &Tries,
+        bound: Option<InstanceId>,
+    ) -> Option<InFlight> {
         if tries.connect_failures >= CONNECT_FAILURES {
             return None;
         }
@@ -352,7 +385,16 @@ impl Forwarding<'_> {
         // Success needs no clock that is more exact than the request's start.
         let now = if outcome == Outcome::Good { self.started } else { Instant::now() };
         let now_ms = shared.ms(now);
+        let is_watched = !app.standby.is_empty();
+        if is_watched
+            && matches!(outcome, Outcome::Bad | Outcome::Unreachable)
+            && app.releases.is_incoming(at.instance.id)
+        {
+            app.lasting.requests_to_compare.store(COMPARED_REQUESTS, Relaxed);
+        }
+        // An ejection would leave the comparison without samples.
         if at.record(outcome, now_ms, &shared.config.health)
+            && !(is_watched && outcome == Outcome::Bad)
             && eject(app, &at.instance, now_ms, &shared.config.health)
         {
             tracing::info!(role = "lb", app = %app.name, instance = %at.instance.id, ?outcome, "instance ejected");

@@ -9,7 +9,7 @@ use tokio::io::AsyncWrite;
 
 use crate::body::{BodyDecoder, BodyFraming};
 use crate::buffer::{ReadBuffer, WriteBuffer};
-use crate::client::{ClientError, ResponseContext};
+use crate::client::{ClientError, Departure, ResponseContext};
 use crate::head::BodyLength;
 use crate::request_body::RequestBody;
 use crate::request_head::RequestHead;
@@ -23,6 +23,8 @@ use crate::rewrite::{
 const COPY: usize = 16 * 1024;
 /// Most data in one chunk.
 const CHUNK: usize = 64 * 1024;
+/// A queued request stops watching its connection once this many further bytes have arrived.
+const MAX_READ_AHEAD: usize = 4 * 1024;
 
 pub(crate) struct Http1Client {
     pub stream: Stream,
@@ -95,6 +97,22 @@ impl Http1Client {
             body.end(out);
         }
         Poll::Ready(Ok(()))
+    }
+
+    /// Reads ahead to notice the end of the connection. The bytes stay in the input buffer.
+    pub fn poll_departure(&mut self, cx: &mut Context<'_>) -> Poll<Departure> {
+        while self.input.len() < MAX_READ_AHEAD {
+            match ready!(self.input.poll_fill(cx, &mut self.stream)) {
+                Ok(0) => return Poll::Ready(Departure::EndOfStream),
+                Ok(_) => {}
+                // A TLS client may half-close without a close_notify alert.
+                Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => {
+                    return Poll::Ready(Departure::EndOfStream);
+                }
+                Err(_) => return Poll::Ready(Departure::Reset),
+            }
+        }
+        Poll::Pending
     }
 
     /// Asks for the body, if the client waits for that.

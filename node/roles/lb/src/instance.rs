@@ -8,8 +8,9 @@ use std::time::Instant;
 use rung_proto::{InstanceId, NodeId};
 
 use crate::config::HealthConfig;
-use crate::health::{Health, Outcome, slow_start_weight};
+use crate::health::{Health, Outcome, Standing, slow_start_weight};
 use crate::metrics::Counters;
+use crate::overload::{RequestQueue, Slots};
 use crate::table::{Place, Target};
 use crate::upstream::Connection;
 
@@ -20,16 +21,21 @@ const LATENCY_MEMORY_MS: f64 = 10_000.0;
 pub(crate) struct Instance {
     pub id: InstanceId,
     pub node: NodeId,
-    pub dc: String,
+    /// Whether it is in the load balancer's data center.
+    pub is_near: bool,
     pub place: Place,
     /// Gets no new request: draining, or gone from the table.
     pub retired: AtomicBool,
+    pub is_standby: AtomicBool,
     /// Its node is suspected to be dead.
     pub avoided: Arc<AtomicBool>,
     /// When it became ready, in milliseconds of the balancer's clock; negative
     /// for what was ready before the balancer started.
     ready_ms: i64,
     pub in_flight: AtomicUsize,
+    pub slots: Slots,
+    /// When a response was last reported to the [`ResponseObserver`](crate::ResponseObserver).
+    pub observed_ms: AtomicU64,
     pub health: Health,
     latency_us: AtomicU64,
     latency_at_ms: AtomicU64,
@@ -47,18 +53,22 @@ impl Instance {
     pub fn new(
         target: &Target,
         avoided: Arc<AtomicBool>,
-        age_ms: i64,
-        now_ms: u64,
+        queue: Arc<RequestQueue>,
+        is_near: bool,
+        ready_ms: i64,
         threads: usize,
     ) -> Instance {
         Instance {
             id: target.id,
             node: target.node,
-            dc: target.dc.clone(),
+            is_near,
             place: target.place,
             retired: AtomicBool::new(false),
             avoided,
-            ready_ms: now_ms as i64 - age_ms,
+            is_standby: AtomicBool::new(false),
+            ready_ms,
+            slots: Slots::new(queue),
+            observed_ms: AtomicU64::new(0),
             in_flight: AtomicUsize::new(0),
             health: Health::default(),
             latency_us: AtomicU64::new(0),
@@ -66,6 +76,13 @@ impl Instance {
             idle: (0..threads).map(|_| Mutex::new(Vec::new())).collect(),
             counters: (0..threads).map(|_| Counters::default()).collect(),
         }
+    }
+
+    /// Whether any request may be sent to it.
+    pub fn is_serving(&self) -> bool {
+        let is_excluded =
+            [&self.retired, &self.is_standby, &self.avoided].map(|it| it.load(Relaxed));
+        is_excluded == [false; 3] && self.health.standing(0) == Standing::Good
     }
 
     /// Its share, 0.1 to 1, while it is new or just back.

@@ -50,6 +50,7 @@ mod linger;
 mod link;
 mod metrics;
 mod networks;
+mod overload;
 mod own_answers;
 mod proxy;
 pub mod proxy_protocol;
@@ -76,11 +77,12 @@ mod tunnel;
 mod upstream;
 mod worker;
 
+pub use access_log::SharedLog;
 pub use balancer::Balancer;
 pub use cache::{
     Asked, BodyStream, Cache, CachedBody, CachedResponse, Looked, Recorded, Recorder, Rewrite, Turn,
 };
-pub use config::{AccessLog, HealthConfig, LbConfig, LbError, Limits, Timeouts};
+pub use config::{AccessLog, HealthConfig, LbConfig, LbError, Limits, ResponseObserver, Timeouts};
 pub use custom_pages::{CustomPage, PageKind};
 pub use metrics::{
     AppMetrics, InstanceMetrics, LATENCY_BOUNDS_US, LbMetrics, ReleaseMetrics, RequestMetrics,

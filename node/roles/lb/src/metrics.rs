@@ -2,6 +2,7 @@
 //! an addition; reading adds them up.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
 
 use rung_proto::{InstanceId, NodeId};
 
@@ -25,6 +26,12 @@ pub(crate) struct Counters {
     retries: AtomicU64,
     connect_failures: AtomicU64,
     shed: AtomicU64,
+    rejected: AtomicU64,
+    abandoned: AtomicU64,
+    unserved_us: AtomicU64,
+    served: AtomicU64,
+    queue_us: AtomicU64,
+    service_us: AtomicU64,
 }
 
 /// Adds to a counter that only this thread writes.
@@ -53,6 +60,19 @@ impl Counters {
     pub fn shed(&self) {
         add(&self.shed, 1);
     }
+
+    /// Counts a request that left the queue without an instance.
+    pub fn unserved(&self, is_abandoned: bool, queued: Duration) {
+        add(if is_abandoned { &self.abandoned } else { &self.rejected }, 1);
+        add(&self.unserved_us, queued.as_micros() as u64);
+    }
+
+    /// Counts a request that reached an instance.
+    pub fn served(&self, queue_us: u64, took_us: u64) {
+        add(&self.served, 1);
+        add(&self.queue_us, queue_us);
+        add(&self.service_us, took_us.saturating_sub(queue_us));
+    }
 }
 
 /// What was counted of an app or an instance since it became known.
@@ -71,6 +91,15 @@ pub struct RequestMetrics {
     pub connect_failures: u64,
     /// Requests answered 503 because too many were in flight.
     pub shed: u64,
+    /// Requests that left the queue with 503, or because the client disconnected.
+    pub rejected: u64,
+    pub abandoned: u64,
+    /// The time that those two kinds spent in the queue.
+    pub unserved_us: u64,
+    /// Requests that reached an instance, their time in the queue, and the rest of their latency.
+    pub served: u64,
+    pub queue_us: u64,
+    pub service_us: u64,
     pub in_flight: usize,
 }
 
@@ -95,6 +124,12 @@ impl RequestMetrics {
             all.retries += get(&one.retries);
             all.connect_failures += get(&one.connect_failures);
             all.shed += get(&one.shed);
+            all.rejected += get(&one.rejected);
+            all.abandoned += get(&one.abandoned);
+            all.unserved_us += get(&one.unserved_us);
+            all.served += get(&one.served);
+            all.queue_us += get(&one.queue_us);
+            all.service_us += get(&one.service_us);
         }
         all
     }
@@ -105,6 +140,8 @@ impl RequestMetrics {
 pub struct AppMetrics {
     pub name: String,
     pub requests: RequestMetrics,
+    /// The length of its request queue.
+    pub queued: usize,
 }
 
 /// The requests that the instances of one release served. The current release also has the
@@ -129,6 +166,8 @@ pub struct InstanceMetrics {
     /// Moving average of the time to the first byte.
     pub latency_us: u64,
     pub idle_connections: usize,
+    /// Its concurrency limit, if the latest probe found it congested.
+    pub limit: Option<usize>,
 }
 
 /// Everything that a balancer counts.
@@ -155,6 +194,27 @@ pub struct LbMetrics {
     pub apps: Vec<AppMetrics>,
     pub releases: Vec<ReleaseMetrics>,
     pub instances: Vec<InstanceMetrics>,
+}
+
+impl LbMetrics {
+    /// Adds the metrics of a balancer that serves other apps.
+    #[must_use]
+    pub fn merge(mut self, other: LbMetrics) -> LbMetrics {
+        self.connections += other.connections;
+        self.connections_accepted += other.connections_accepted;
+        self.connections_refused += other.connections_refused;
+        self.bad_requests += other.bad_requests;
+        self.rate_limited += other.rate_limited;
+        // An app is on both for a while when it becomes private or public.
+        let known: Vec<String> = self.apps.iter().map(|app| app.name.clone()).collect();
+        self.apps.extend(other.apps.into_iter().filter(|it| !known.contains(&it.name)));
+        self.releases.retain(|it| {
+            known.contains(&it.app) || !other.releases.iter().any(|own| own.app == it.app)
+        });
+        self.releases.extend(other.releases.into_iter().filter(|it| !known.contains(&it.app)));
+        self.instances.extend(other.instances.into_iter().filter(|it| !known.contains(&it.app)));
+        self
+    }
 }
 
 /// Rare events, counted by all threads together.

@@ -147,9 +147,12 @@ pub(crate) fn finish(
     record: &Record,
     (started, took): (Instant, Duration),
 ) {
-    let took_us = took.as_micros() as u64;
+    let (took_us, queued_us) = (took.as_micros() as u64, record.queued.as_micros() as u64);
     if let Some(app) = &record.app {
         let counters = &app.lasting.counters[worker.index];
+        if record.instance.is_some() {
+            counters.served(queued_us, took_us);
+        }
         counters.request(record.status, took_us, record.received, record.sent);
         let release = app.releases.of(record.instance.as_ref().map(|instance| instance.id));
         release.counters[worker.index].request(
@@ -178,6 +181,8 @@ pub(crate) fn finish(
         received: record.received,
         sent: record.sent,
         took_us,
+        queued_us,
+        compared: record.compared,
         instance: record.instance.as_ref().map_or(0, |instance| instance.id.0),
         attempts: record.attempts,
         id: id.as_bytes(),

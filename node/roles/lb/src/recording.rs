@@ -7,7 +7,7 @@
 use std::future::{Future, poll_fn};
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 
@@ -35,16 +35,23 @@ struct Handoff {
     client: Client,
     response: CachedResponse,
     cookie: Option<String>,
+    served_by: ServedBy,
+}
+
+/// The fields of a [`Record`] that describe the current attempt.
+#[derive(Default)]
+struct ServedBy {
     instance: Option<Arc<Instance>>,
     attempts: u32,
+    queued: Duration,
+    compared: bool,
 }
 
 /// A [`Recorder`] within an exchange.
 pub(crate) struct Recording {
     recorder: Box<dyn Recorder>,
     handoff: Option<oneshot::Sender<Handoff>>,
-    instance: Option<Arc<Instance>>,
-    attempts: u32,
+    served_by: ServedBy,
     /// The exchange yields once after its first data, so that the client gets it at once.
     yields: bool,
     has_data: bool,
@@ -52,12 +59,20 @@ pub(crate) struct Recording {
 
 impl Recording {
     fn new(recorder: Box<dyn Recorder>, handoff: Option<oneshot::Sender<Handoff>>) -> Recording {
-        Recording { recorder, handoff, instance: None, attempts: 0, yields: false, has_data: false }
+        Recording {
+            recorder,
+            handoff,
+            served_by: ServedBy::default(),
+            yields: false,
+            has_data: false,
+        }
     }
 
     /// Notes the current attempt for the access log.
     pub fn for_attempt(self, record: &Record) -> Recording {
-        Recording { instance: record.instance.clone(), attempts: record.attempts, ..self }
+        let Record { attempts, queued, compared, .. } = *record;
+        let served_by = ServedBy { instance: record.instance.clone(), attempts, queued, compared };
+        Recording { served_by, ..self }
     }
 
     /// Returns whether the cache wants the body. If the cache responds to the client, `client`
@@ -81,8 +96,7 @@ impl Recording {
                 client: std::mem::replace(client, Client::Cache),
                 response,
                 cookie: cookie.map(str::to_owned),
-                instance: self.instance.take(),
-                attempts: self.attempts,
+                served_by: std::mem::take(&mut self.served_by),
             });
         }
         wants_body
@@ -99,6 +113,10 @@ impl Recording {
     pub fn data(&mut self, data: &[u8]) -> bool {
         self.has_data = true;
         self.recorder.data(data)
+    }
+
+    pub fn has_stale(&self) -> bool {
+        self.recorder.has_stale()
     }
 
     pub fn end(self) {
@@ -191,8 +209,11 @@ impl Forwarding<'_> {
         let (response, cookie) = match (handoff, finished) {
             (Some(handoff), _) => {
                 *self.client = handoff.client;
-                (record.instance, record.attempts) = (handoff.instance, handoff.attempts);
-                record.answered = Some((started, started.elapsed()));
+                let ServedBy { instance, attempts, queued, compared } = handoff.served_by;
+                (record.instance, record.attempts) = (instance, attempts);
+                (record.queued, record.compared) = (queued, compared);
+                record.answered =
+                    Some((started + queued, started.elapsed().saturating_sub(queued)));
                 (handoff.response, handoff.cookie)
             }
             (None, Some((client, own_record, result))) => {

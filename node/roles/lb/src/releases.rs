@@ -34,6 +34,11 @@ impl Releases {
     pub fn of(&self, instance: Option<InstanceId>) -> &Release {
         instance.and_then(|id| self.others.get(&id)).unwrap_or(&self.current)
     }
+
+    /// Whether an instance runs another release than the current one.
+    pub fn is_incoming(&self, instance: InstanceId) -> bool {
+        self.others.contains_key(&instance)
+    }
 }
 
 /// The counters of all releases, carried from table to table.

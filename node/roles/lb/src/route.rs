@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicU32, AtomicUsize};
 use std::time::Duration;
 
 use rung_budget::Tenant;
@@ -15,6 +15,7 @@ use crate::hash_ring::HashRing;
 use crate::instance::Instance;
 use crate::metrics::Counters;
 use crate::networks::Networks;
+use crate::overload::RequestQueue;
 use crate::rate_limit::RateLimiter;
 use crate::releases::Releases;
 use crate::request_head::split_port;
@@ -44,6 +45,8 @@ pub(crate) struct App {
     pub domain: String,
     pub policy: Policy,
     pub max_in_flight: Option<usize>,
+    pub has_queue: bool,
+    pub blocked: Networks,
     pub rate_limiter: Option<Arc<RateLimiter>>,
     pub connections_per_ip: Option<u32>,
     /// An app and its bucket share one.
@@ -67,6 +70,8 @@ pub(crate) struct App {
     pub ready: Vec<Arc<Instance>>,
     /// How many of `ready` are of this data center.
     pub near: usize,
+    /// See [`TargetState::Standby`](crate::TargetState::Standby).
+    pub standby: Vec<Arc<Instance>>,
     /// Over `ready`; empty unless the policy hashes.
     pub ring: HashRing,
     /// What outlives a table.
@@ -78,6 +83,9 @@ pub(crate) struct App {
 pub(crate) struct LastingApp {
     pub in_flight: AtomicUsize,
     pub next: AtomicUsize,
+    pub queue: Arc<RequestQueue>,
+    /// See [`rung_proto::api::COMPARED_REQUESTS`].
+    pub requests_to_compare: AtomicU32,
     pub clients: Arc<ClientCounts>,
     pub budget: RetryBudget,
     pub counters: Box<[Counters]>,
@@ -241,6 +249,9 @@ mod tests {
                     domain: String::new(),
                     policy: Policy::default(),
                     max_in_flight: None,
+                    has_queue: false,
+                    blocked: Networks::default(),
+                    standby: Vec::new(),
                     rate_limiter: None,
                     connections_per_ip: None,
                     tenant: Tenant::NODE,

@@ -41,6 +41,8 @@ pub(crate) struct Shared {
     /// Requests being served.
     pub active: AtomicUsize,
     pub waiting: Arc<Budget>,
+    /// The places in the request queues of all apps.
+    pub queued: Arc<Budget>,
     /// Requests that are made for the cache alone.
     pub revalidations: Arc<Budget>,
     pub totals: Totals,
@@ -124,6 +126,7 @@ impl Shared {
                 config.limits.connections as u64,
             ),
             waiting: Budget::new("waiting-requests", "", config.limits.waiting as u64),
+            queued: Budget::new("queued-requests", "", config.limits.connections as u64 / 2),
             revalidations: Budget::new("revalidations", "", MAX_REVALIDATIONS),
             buffers: Buffers::new(
                 Arc::clone(&config.limits.buffer_memory),
@@ -167,35 +170,43 @@ impl Shared {
         let mut named = Vec::new();
         let mut retired = lasting.drop_moved(table);
         for route in &table.apps {
-            let mut ready = Vec::new();
+            let (mut ready, mut standby, threads) = (Vec::new(), Vec::new(), self.threads);
+            let of_app = lasting.apps.entry(route.name.clone());
+            let of_app = of_app.or_insert_with(|| Arc::new(LastingApp::new(threads))).clone();
             for target in &route.instances {
                 let avoided = lasting.avoided.entry(target.node).or_default().clone();
                 let age_ms = wall_ms as i64 - target.since_ms as i64;
                 let (_, instance) = lasting.instances.entry(target.id).or_insert_with(|| {
-                    let new = Instance::new(target, avoided, age_ms.max(0), now_ms, self.threads);
+                    let (queue, is_near) = (of_app.queue.clone(), target.dc == self.config.dc);
+                    let ready_ms = now_ms as i64 - age_ms.max(0);
+                    let new = Instance::new(target, avoided, queue, is_near, ready_ms, threads);
                     (route.name.clone(), Arc::new(new))
                 });
                 named.push(target.id);
                 instance.retired.store(target.state == TargetState::Draining, Relaxed);
-                if target.state == TargetState::Ready {
-                    ready.push(instance.clone());
+                instance.is_standby.store(target.state == TargetState::Standby, Relaxed);
+                match target.state {
+                    TargetState::Ready => ready.push(instance.clone()),
+                    TargetState::Standby => standby.push(instance.clone()),
+                    TargetState::Draining => {}
                 }
             }
-            ready.sort_by_key(|instance| instance.dc != self.config.dc);
-            let near = ready.iter().filter(|instance| instance.dc == self.config.dc).count();
+            ready.iter().for_each(|instance| of_app.queue.dispatch(instance));
+            ready.sort_by_key(|instance| !instance.is_near);
+            let near = ready.iter().filter(|instance| instance.is_near).count();
             let ring = match route.policy {
                 Policy::ConsistentHash(_) => HashRing::new(ready.iter().map(|one| one.id)),
                 _ => HashRing::default(),
             };
-            let threads = self.threads;
             let rate_limiter = lasting.limiters.keep(&route.name, route.rate);
             let releases = lasting.releases.for_route(route, threads);
-            let of_app = lasting.apps.entry(route.name.clone());
             apps.push(Arc::new(App {
                 name: route.name.clone(),
                 domain: route.domains.first().unwrap_or(&route.name).clone(),
                 policy: route.policy.clone(),
                 max_in_flight: route.max_in_flight,
+                has_queue: route.has_queue,
+                blocked: route.blocked.clone(),
                 rate_limiter,
                 connections_per_ip: route.connections_per_ip,
                 tenant: Tenant::of(route.bucket_of.as_ref().unwrap_or(&route.name)),
@@ -215,8 +226,9 @@ impl Shared {
                 shared_static: route.shared_static.clone(),
                 ready,
                 near,
+                standby,
                 ring,
-                lasting: of_app.or_insert_with(|| Arc::new(LastingApp::new(threads))).clone(),
+                lasting: of_app,
             }));
         }
         self.snapshot.store(Arc::new(Snapshot::new(table.version, &table.apps, apps)));
@@ -285,6 +297,7 @@ impl Shared {
             .map(|(name, app)| AppMetrics {
                 name: name.clone(),
                 requests: RequestMetrics::of(&app.counters, app.in_flight.load(Relaxed)),
+                queued: app.queue.len(),
             })
             .collect();
         apps.sort_by(|a, b| a.name.cmp(&b.name));
@@ -301,6 +314,7 @@ impl Shared {
                 ejections: instance.health.ejections(),
                 latency_us: instance.latency_us(),
                 idle_connections: instance.idle_count(),
+                limit: instance.slots.is_congested().then(|| instance.slots.limit()),
             })
             .collect();
         instances.sort_by_key(|instance| instance.id);

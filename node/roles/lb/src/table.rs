@@ -35,6 +35,10 @@ pub struct AppRoute {
     pub policy: Policy,
     /// Requests in flight; more are answered 503 at once.
     pub max_in_flight: Option<usize>,
+    /// Whether instances get a concurrency limit, and excess requests wait in a queue.
+    pub has_queue: bool,
+    /// Clients that get 403.
+    pub blocked: Networks,
     /// For each client address; more are answered 429.
     pub rate: Option<RateLimit>,
     /// Connections of one client IP; further ones get 429.
@@ -46,7 +50,7 @@ pub struct AppRoute {
     pub error_pages: Vec<CustomPage>,
     /// The instances that speak cleartext HTTP/2. During a deploy, the others may not.
     pub h2c_instances: BTreeSet<InstanceId>,
-    /// The current release. Releases only label metrics.
+    /// The current release. While an instance is on standby, the others are being watched.
     pub release: u32,
     /// The release of each instance. The default is the current one.
     pub instance_releases: BTreeMap<InstanceId, u32>,
@@ -84,6 +88,8 @@ impl AppRoute {
             paths: Vec::new(),
             policy: Policy::default(),
             max_in_flight: None,
+            has_queue: false,
+            blocked: Networks::default(),
             rate: None,
             connections_per_ip: None,
             trusted_proxies: Networks::default(),
@@ -173,6 +179,8 @@ pub enum Place {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TargetState {
     Ready,
+    /// Replaced by a new release that is being watched. It gets requests only for comparison.
+    Standby,
     /// Finishes what it has; gets no new request.
     Draining,
 }

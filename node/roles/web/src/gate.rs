@@ -1,7 +1,7 @@
 //! Whether an instance takes requests, and how many streams it has.
 
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use tokio::sync::{Notify, watch};
 
@@ -20,6 +20,7 @@ pub(crate) enum Door {
 pub(crate) struct Gate {
     door: watch::Sender<Door>,
     streams: AtomicUsize,
+    responses: AtomicU64,
     left: Notify,
 }
 
@@ -28,6 +29,7 @@ impl Gate {
         Self {
             door: watch::channel(Door::Closed).0,
             streams: AtomicUsize::new(0),
+            responses: AtomicU64::new(0),
             left: Notify::new(),
         }
     }
@@ -53,6 +55,16 @@ impl Gate {
 
     pub fn streams(&self) -> usize {
         self.streams.load(Ordering::SeqCst)
+    }
+
+    /// Records that the instance has begun a response.
+    pub fn note_response(&self) {
+        self.responses.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// A number that rises while the instance responds to requests.
+    pub fn responses(&self) -> u64 {
+        self.responses.load(Ordering::Relaxed)
     }
 
     /// Resolves when there is no stream.

@@ -12,28 +12,38 @@ pub const TIMEOUT: Duration = Duration::from_secs(5);
 /// Most bytes of an answer that are read.
 pub(crate) const MAX_ANSWER: usize = 64 * 1024;
 
+/// Why an HTTP/1 or TCP check failed.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum Unhealthy {
+    #[error("no response from {0} within {1} s")]
+    Timeout(SocketAddr, u64),
+    #[error("GET {path} returned {status}")]
+    Status { path: String, status: u16 },
+    /// The connection failed, or the response is not HTTP.
+    #[error("{0}")]
+    Failed(String),
+}
+
 /// Whether the instance is well: with a path, `GET` answers 2xx or 3xx; without,
 /// it accepts a connection.
 ///
 /// # Errors
 /// What was seen instead.
-pub async fn check(address: SocketAddr, host: &str, path: Option<&str>) -> Result<(), String> {
+pub async fn check(address: SocketAddr, host: &str, path: Option<&str>) -> Result<(), Unhealthy> {
     let whole = async {
         let stream = TcpStream::connect(address)
             .await
-            .map_err(|error| format!("cannot connect to {address}: {error}"))?;
+            .map_err(|error| Unhealthy::Failed(format!("cannot connect to {address}: {error}")))?;
         match path {
-            Some(path) => match get(stream, host, path, "").await?.0 {
+            Some(path) => match get(stream, host, path, "").await.map_err(Unhealthy::Failed)?.0 {
                 200..=399 => Ok(()),
-                other => Err(format!("GET {path} returned {other}")),
+                status => Err(Unhealthy::Status { path: path.to_owned(), status }),
             },
             None => Ok(()),
         }
     };
     let limit = rung_sched::stretch(TIMEOUT);
-    timeout(limit, whole)
-        .await
-        .unwrap_or_else(|_| Err(format!("no response from {address} within {} s", limit.as_secs())))
+    timeout(limit, whole).await.unwrap_or(Err(Unhealthy::Timeout(address, limit.as_secs())))
 }
 
 /// The status and the start of the response. Each line of `headers` ends with CRLF.

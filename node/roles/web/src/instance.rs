@@ -37,6 +37,8 @@ pub use spec::{BuildContext, InstanceSpec, RunSpec};
 
 /// A worker does not listen. It counts as healthy when it has run for this long.
 const WORKER_WARM_UP: Duration = Duration::from_secs(1);
+/// See [`Policy::internal_error_timeout`].
+const REPLACEMENT_ERROR_TIMEOUT: Duration = Duration::from_secs(30);
 
 enum InstanceMessage {
     GoalChanged,
@@ -139,6 +141,8 @@ fn policy(node: &Policy, spec: &InstanceSpec) -> Policy {
     let mut policy = node.clone();
     policy.start_deadline = spec.manifest.web.start_timeout();
     policy.fail_fast = spec.manifest.build.is_some() || spec.manifest.release.is_some();
+    let is_urgent = spec.is_replacement && spec.manifest.web.start_timeout_ms.is_none();
+    policy.internal_error_timeout = is_urgent.then_some(REPLACEMENT_ERROR_TIMEOUT);
     match spec.worker() {
         None => policy.drain_timeout = spec.manifest.web.drain_timeout(),
         Some(worker) => {

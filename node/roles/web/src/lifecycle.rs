@@ -55,6 +55,8 @@ pub struct Policy {
     pub fail_fast: bool,
     /// With `fail_fast`: how long it may listen only on other addresses than its own.
     pub wrong_address_timeout: Duration,
+    /// How long the health checks of an instance that was never healthy may return status 500.
+    pub internal_error_timeout: Option<Duration>,
     /// Between two samples of an instance's resource usage.
     pub usage_interval: Duration,
 }
@@ -79,6 +81,7 @@ impl Default for Policy {
             retire_timeout: Duration::from_secs(24 * 3600),
             fail_fast: false,
             wrong_address_timeout: Duration::from_secs(10),
+            internal_error_timeout: None,
             usage_interval: Duration::from_secs(3),
         }
     }
@@ -103,6 +106,8 @@ pub enum Event {
     ForbiddenListener(String),
     /// A failed check: it listens, but not on its own address, or its home page is broken.
     WrongAddress(String),
+    /// A failed check: it returned status 500.
+    InternalError(String),
     /// The instance is not wanted any longer.
     Drain,
     /// Like `Drain`, but a worker has [`Policy::retire_timeout`] to exit. A `Drain` may follow.
@@ -181,6 +186,8 @@ pub struct Lifecycle {
     stays_healthy: bool,
     /// The first of the consecutive checks that found it only on wrong addresses.
     wrong_address_since: Option<Millis>,
+    /// The first of the consecutive checks that returned status 500.
+    internal_error_since: Option<Millis>,
     /// What the last check of a start saw. The crash of the start before it explains more,
     /// so it does not replace `problem`.
     seen: Option<String>,
@@ -209,6 +216,7 @@ impl Lifecycle {
             crash_loop: exits::CrashLoop::default(),
             stays_healthy: false,
             wrong_address_since: None,
+            internal_error_since: None,
             seen: None,
             exit_by: None,
             random,
@@ -274,6 +282,7 @@ impl Lifecycle {
             Event::Checked(result) => self.on_checked(result, now),
             Event::ForbiddenListener(problem) => self.on_forbidden_listener(problem, now),
             Event::WrongAddress(problem) => self.on_wrong_address(problem, now),
+            Event::InternalError(problem) => self.on_internal_error(problem, now),
             Event::Drain => self.on_drain(self.policy.work_timeout, now),
             Event::Retire => {
                 self.on_drain(self.policy.work_timeout.and(Some(self.policy.retire_timeout)), now)
@@ -359,7 +368,7 @@ impl Lifecycle {
     }
 
     fn on_checked(&mut self, result: Result<(), String>, now: Millis) -> Vec<Action> {
-        self.wrong_address_since = None;
+        (self.wrong_address_since, self.internal_error_since) = (None, None);
         match (self.phase, result) {
             (Phase::Checking { good, .. }, Ok(())) if good + 1 >= self.policy.healthy_after => {
                 (self.crashes, self.was_healthy) = (0, true);

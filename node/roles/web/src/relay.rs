@@ -117,7 +117,7 @@ pub(crate) async fn relay(
     // Whether the next bytes from the balancer begin a request.
     let quiet = AtomicBool::new(true);
     let up = to_instance(recv, writer, gate, &quiet, long_lived, counters);
-    let down = from_instance(send, reader, &quiet, counters);
+    let down = from_instance(send, reader, gate, &quiet, long_lived, counters);
     match join(up, down).await {
         // Dropping the receiving half tells the balancer to stop sending.
         End::Complete => {}
@@ -211,7 +211,9 @@ fn poll_chunk(reader: &mut OwnedReadHalf, cx: &mut Context<'_>) -> Poll<io::Resu
 async fn from_instance(
     send: &mut SendStream,
     mut reader: OwnedReadHalf,
+    gate: &Gate,
     quiet: &AtomicBool,
+    long_lived: bool,
     counters: &RelayCounters,
 ) -> End {
     let stopped = send.stopped();
@@ -243,7 +245,11 @@ async fn from_instance(
         };
         // Before the bytes can reach the balancer, whose next request follows
         // upon them.
-        quiet.store(true, Ordering::Release);
+        let is_reply = !quiet.swap(true, Ordering::AcqRel);
+        // On a long-lived stream, later replies may be only keep-alive messages.
+        if is_reply && (!long_lived || last_sent.is_none()) {
+            gate.note_response();
+        }
         add(&counters.from_instances, chunk.len() as u64);
         match send.write_chunk(chunk).await {
             Ok(()) => last_sent = Some(Instant::now()),

@@ -307,6 +307,13 @@ impl WebRole {
         }
     }
 
+    /// Records that an instance has responded to a load balancer on this node.
+    pub fn note_response(&self, id: InstanceId) {
+        if let Some(gate) = self.shared.gates.borrow().get(&id) {
+            gate.note_response();
+        }
+    }
+
     /// Serves a stream that a balancer on another node opened; see
     /// [`crate::relay`] for its header and its codes. Returns at once; the relay
     /// runs on the caller's runtime, which drives the stream.

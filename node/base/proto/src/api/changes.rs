@@ -67,6 +67,12 @@ pub enum Change {
         app: String,
         on: bool,
     },
+    /// Blocks or unblocks client networks. Load balancers respond to blocked ones with 403.
+    SetBlocked {
+        app: String,
+        networks: Vec<Prefix>,
+        on: bool,
+    },
     /// `scale web 4`: instances of an app. The app may be left out while there is one.
     ScaleWeb {
         app: Option<String>,

@@ -116,7 +116,29 @@ pub struct Traffic {
     pub errors: u64,
     /// The 95th percentile of the latency in microseconds, if there were requests.
     pub p95_us: Option<u64>,
+    /// Requests that got 503 because no instance had capacity. They are included in `errors`.
+    pub rejected: u64,
+    /// Requests whose client disconnected while they were queued.
+    pub abandoned: u64,
+    /// The mean time that served requests waited for an instance, in microseconds.
+    pub queue_us: Option<u64>,
+    /// The mean latency of served requests without `queue_us`.
+    pub service_us: Option<u64>,
     /// Load balancers and edges whose samples are missing, so that the counts may be too low.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub missing: Vec<String>,
+}
+
+impl Traffic {
+    /// Describes the requests that were lost to overload, if there are any.
+    pub fn overload(&self) -> Option<String> {
+        let Self { requests, rejected, abandoned, .. } = self;
+        let [queue, service] = [self.queue_us, self.service_us].map(|us| us.unwrap_or(0) / 1000);
+        (rejected + abandoned > 0).then(|| {
+            format!(
+                "of {requests} requests in the last minute, {rejected} were rejected and \
+                 {abandoned} abandoned; mean queue time {queue} ms, service time {service} ms"
+            )
+        })
+    }
 }

@@ -85,6 +85,11 @@ pub struct LoggedRequest {
     /// The value of `X-Request-Id`.
     pub id: String,
     pub took_us: u64,
+    /// The part of `took_us` that was spent in the request queue.
+    pub queued_us: u64,
+    /// Whether chance decided between the old and the new release, during a rollout.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub compared: bool,
     pub received_bytes: u64,
     pub sent_bytes: u64,
     pub attempts: u32,

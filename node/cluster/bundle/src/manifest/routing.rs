@@ -242,6 +242,15 @@ mod tests {
     }
 
     #[test]
+    fn the_request_queue_and_automatic_rollbacks_can_be_turned_off() {
+        let queue = read("\"a.test\"", "request_queue = false").unwrap();
+        assert_eq!((queue.web.request_queue, queue.format()), (Some(false), 18));
+        let rollback = read("\"a.test\"", "auto_rollback = false").unwrap();
+        assert_eq!((rollback.web.auto_rollback, rollback.format()), (Some(false), 18));
+        assert_eq!(read("\"a.test\"", "request_queue = 5").unwrap_err().line, Some(5));
+    }
+
+    #[test]
     fn what_is_said_of_requests_is_checked() {
         let routing = |web: &str| read("\"a.test\"", web).map(|it| it.web.routing);
         assert_eq!(routing("").unwrap(), None);

@@ -64,6 +64,8 @@ impl Manifest {
             ("`in_flight`", routing.in_flight.is_some()),
             ("`sticky`", routing.sticky),
             ("`compress`", web.compress.is_some()),
+            ("`request_queue`", web.request_queue.is_some()),
+            ("`auto_rollback`", web.auto_rollback.is_some()),
             ("`buffer`", web.buffer_bytes.is_some()),
             ("a range of `instances`", web.instances.is_range()),
         ];

@@ -84,6 +84,12 @@ pub struct Web {
     /// Whether load balancers compress its responses. Older nodes reject the key even if false.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compress: Option<bool>,
+    /// Whether excess requests wait in the load balancers. The default is true. Since format 18.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub request_queue: Option<bool>,
+    /// Whether a deploy is watched on live traffic. The default is true. Since format 18.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub auto_rollback: Option<bool>,
     /// The folder that the node's PHP server serves, instead of a command.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub document_root: Option<String>,
@@ -114,6 +120,8 @@ impl Web {
             proxy: None,
             service: None,
             compress: None,
+            request_queue: None,
+            auto_rollback: None,
             document_root: None,
             port: None,
             strategy: Strategy::default(),
@@ -174,6 +182,8 @@ pub(super) struct RawWeb {
     idle_timeout: Option<Spanned<String>>,
     buffer: Option<Spanned<String>>,
     compress: Option<bool>,
+    request_queue: Option<bool>,
+    auto_rollback: Option<bool>,
     start_timeout: Option<Spanned<String>>,
     https: Option<Spanned<String>>,
     pub path: Option<Spanned<routing::Texts>>,
@@ -261,6 +271,8 @@ pub(super) fn web(
         routing: routing::routing(reader.0, &raw)?,
         proxy: proxy::proxy(reader, &raw)?,
         compress: raw.compress,
+        request_queue: raw.request_queue,
+        auto_rollback: raw.auto_rollback,
         document_root: reader.optional(&raw.document_root, |path| document_root(path))?,
         port: port?,
         strategy: raw.strategy.unwrap_or_default(),

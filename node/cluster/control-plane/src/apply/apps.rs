@@ -101,6 +101,15 @@ impl Attempt<'_> {
                 self.event("maintenance", format!("{app}: {message}"), None, Some(app.clone()));
                 Ok(())
             }
+            Command::SetBlocked { app, networks, on } => {
+                let mut record = self.app(app)?;
+                match on {
+                    true => record.blocked.extend(networks),
+                    false => record.blocked.retain(|network| !networks.contains(network)),
+                }
+                self.put_app(record);
+                Ok(())
+            }
             Command::StartRemoval { app } => {
                 let mut app = self.app(app)?;
                 app.removing = true;

@@ -40,6 +40,7 @@ impl Attempt<'_> {
         app.last_release = app.last_release.max(restored.last_release).max(app.next_release() - 1);
         (app.paused, app.restoring) = (restored.paused, false);
         app.maintenance |= restored.maintenance;
+        app.blocked.extend(&restored.blocked);
         self.put_app(app);
         let Some(current) = restored.current else { return Ok(()) };
         self.set_current(name, current)?;

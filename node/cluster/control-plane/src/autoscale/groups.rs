@@ -218,6 +218,8 @@ impl Autoscaler {
                     in_flight: told.in_flight,
                     finished: told.finished,
                     took_ms: told.took_ms,
+                    queued: told.queued,
+                    unserved: told.unserved,
                 }
             }));
         }

@@ -24,6 +24,8 @@ const AVERAGE_S: f64 = 2.0;
 const TARGET_WAIT_MS: f64 = 50.0;
 /// What requests take when nothing delays them may change with what they ask for.
 const PACE_S: f64 = 60.0;
+/// Under overload, the share of capacity to add beyond the demand, so that the queue drains.
+const HEADROOM: f64 = 0.25;
 
 /// The requests to an app.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -55,12 +57,15 @@ pub struct Balancer {
     /// Counters: requests that ended, and how long they took together.
     pub finished: u64,
     pub took_ms: u64,
+    /// The part of `in_flight` that is queued, and a counter of rejected and abandoned requests.
+    pub queued: u64,
+    pub unserved: u64,
 }
 
 /// What was learnt of an app.
 #[derive(Clone, Debug, Default)]
 pub struct Pace {
-    meter: Meter<2>,
+    meter: Meter<3>,
     heard_ms: Option<u64>,
     /// Sums that forget, and an average.
     finished: f64,
@@ -76,6 +81,13 @@ pub struct Pace {
     /// With how many requests at once an instance copes.
     copes: f64,
     trial: Option<Trial>,
+    /// A sum that forgets: the unserved requests, and the growth of the queue.
+    excess: f64,
+    queued: u64,
+    /// Whether the last two reports both had a queue.
+    has_standing_queue: bool,
+    /// Whether more instances did not help during the current overload.
+    is_futile: bool,
 }
 
 /// How it was before there were more instances.
@@ -108,7 +120,13 @@ impl Pace {
             let allowed_ms = allowed(seen, self.alone_ms.unwrap_or(latency_ms));
             aim = format!("would respond within {}", duration(allowed_ms as u64));
         }
-        let processes = match under_way / self.copes.max(1.0) {
+        let mut busy = under_way / self.copes.max(1.0);
+        if let Some(factor) = self.overload().filter(|_| seen.serving > 0) {
+            // Latency misleads now: a bounded queue that serves the newest first hides the demand.
+            busy = self.used * factor;
+            aim = "would serve all requests".to_owned();
+        }
+        let processes = match busy {
             _ if idle => 0.0,
             // A request waits, and there is nobody to answer it.
             _ if seen.wanted == 0 => 1.0,
@@ -119,6 +137,15 @@ impl Pace {
         let useless = (latency_ms.is_none() && seen.serving > 0)
             .then(|| "No request has completed recently, so latency is unknown.".to_owned());
         Need { processes, idle, late: false, useless, aim, sees }
+    }
+
+    /// The factor by which the capacity must grow, while more requests arrive than are served.
+    fn overload(&self) -> Option<f64> {
+        let is_overloaded = self.has_standing_queue
+            && !self.is_futile
+            && self.finished > 0.1
+            && self.excess > self.finished * DEAD_BAND;
+        is_overloaded.then(|| (1.0 + self.excess / self.finished) * (1.0 + HEADROOM))
     }
 
     /// The instances that do the work of so many equally busy ones, over all data centers.
@@ -154,11 +181,15 @@ impl Pace {
         if heard_ms.is_some_and(|before| before >= requests.at_ms) {
             return 0.0;
         }
-        let told = |one: &Balancer| -> (Source, [u64; 2]) {
-            ((one.node, one.since_ms), [one.finished, one.took_ms])
+        let told = |one: &Balancer| -> (Source, [u64; 3]) {
+            ((one.node, one.since_ms), [one.finished, one.took_ms, one.unserved])
         };
-        let [finished, took_ms] = self.meter.added(requests.balancers.iter().map(told));
+        let [finished, took_ms, unserved] = self.meter.added(requests.balancers.iter().map(told));
         let in_flight = requests.in_flight() as f64;
+        let queued = requests.balancers.iter().fold(0_u64, |sum, it| sum.saturating_add(it.queued));
+        let queued_before = std::mem::replace(&mut self.queued, queued);
+        self.has_standing_queue = queued > 0 && queued_before > 0;
+        self.is_futile &= queued > 0;
         let Some(before) = heard_ms else {
             self.in_flight = in_flight;
             return 0.0;
@@ -168,6 +199,7 @@ impl Pace {
         let keep = kept(passed, AVERAGE_S);
         self.finished = self.finished * keep + finished as f64;
         self.took_ms = self.took_ms * keep + took_ms as f64;
+        self.excess = self.excess * keep + unserved as f64 + queued as f64 - queued_before as f64;
         self.watched_s = self.watched_s * keep + passed;
         self.in_flight = self.in_flight * keep + in_flight * (1.0 - keep);
         passed
@@ -205,6 +237,7 @@ impl Pace {
         {
             self.trial = None;
             if self.was_in_vain(&trial, latency_ms) {
+                self.is_futile = true;
                 self.alone_ms = Some(latency_ms);
                 self.copes = self.in_flight / trial.instances;
                 return false;
@@ -240,6 +273,9 @@ impl Pace {
         let requests = count(in_flight, "request");
         let serves = if seen.serving == 1 { "is ready" } else { "are ready" };
         let mut text = format!("{requests} {are} in flight");
+        if self.queued > 0 {
+            text.push_str(&format!(" ({} queued)", self.queued));
+        }
         if let Some(latency_ms) = latency_ms {
             text.push_str(&format!(", with a latency of {}", duration(latency_ms as u64)));
             if let Some(alone_ms) = self.alone_ms {

@@ -7,6 +7,7 @@ use rung_bundle::Instances;
 
 use super::{Decision, Load, Memory, Seen, WINDOW_MS, decide};
 
+mod crowd;
 pub mod queue;
 pub mod web;
 

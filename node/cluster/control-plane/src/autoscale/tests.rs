@@ -386,7 +386,7 @@ proptest! {
             let load = if web {
                 let told = Balancer {
                     node: NodeId(a % 3), dc: (f % 3).to_string(), since_ms: b % 2, in_flight: c,
-                    finished: d, took_ms: e,
+                    finished: d, took_ms: e, queued: g, unserved: f,
                 };
                 let serving = [("0".to_owned(), serving), ((g % 2).to_string(), consumers)].into();
                 let (at_ms, balancers) = (now_ms, vec![told; 2]);

@@ -94,7 +94,7 @@ pub(super) fn progress(work: &Work, undoing: bool, state: &State, view: &View) -
             databases::postgres::citus::replicated(database, *shard, state, view)
         }
         // `advance` handles it, because it needs the operation.
-        Work::DatabaseUpgrade(_) => Progress::Waiting(String::new()),
+        Work::DatabaseUpgrade(_) | Work::Watch(_) => Progress::Waiting(String::new()),
         Work::DatabaseGone { database } => database_gone(database, state, view),
         Work::Purged => purged(state, view),
         Work::SlotsPlaced { database } => databases::slots_placed(database, state, view),

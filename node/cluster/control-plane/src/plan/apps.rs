@@ -263,6 +263,12 @@ pub(super) fn remove_app(name: &str, state: &State) -> Result<Planned, Failure> 
         None => find_app(name, state)?,
     };
     let orphan = Command::OrphanStores { app: name.to_owned() };
+    let mut steps = removal_steps(name, drain_ms(app));
+    let callers = Vec::from_iter(state.callers_of(name));
+    if !callers.is_empty() {
+        let warning = format!("warning: calls to {name} will fail from {}", callers.join(", "));
+        steps.insert(0, StepRecord::new(warning, Work::Apply(Vec::new()), STEP_MS));
+    }
     Ok(Some(NewOperation {
         kind: "app-remove".to_owned(),
         summary: format!("remove {name}"),
@@ -272,7 +278,7 @@ pub(super) fn remove_app(name: &str, state: &State) -> Result<Planned, Failure> 
         },
         subjects: vec![app_subject(name)],
         initial: Vec::from_iter((state.format >= orphan.format()).then_some(orphan)),
-        steps: removal_steps(name, drain_ms(app)),
+        steps,
         compensation: Vec::new(),
     }))
 }

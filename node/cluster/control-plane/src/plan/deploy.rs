@@ -62,6 +62,9 @@ pub(super) fn deploy(prepared: Prepared, state: &State, view: &View) -> Result<P
     }
     steps.extend(roll_out(&app, Some(number), ("start", Order::Forth), drain, state));
     steps.push(make_current(&app, number, state));
+    if let Some(existing) = existing {
+        crate::rollout::add_steps(&mut steps, existing, (number, manifest), state);
+    }
     let mut compensation = compensation(existing, manifest, number, drain, state);
     let has_runs = manifest.build.is_some() || manifest.release.is_some() || is_checked;
 

@@ -347,12 +347,14 @@ impl Planner<'_> {
             workers: saved.workers.clone(),
             paused: true,
             maintenance: saved.maintenance,
+            blocked: saved.blocked.iter().copied().collect(),
         };
         let Some(existing) = self.existing().filter(|app| !app.releases.is_empty()) else {
             return restored;
         };
         // The app keeps the mode that it has when the restore ends.
         restored.maintenance = false;
+        restored.blocked.clear();
         restored.paused = existing.paused || self.request.name != self.request.original;
         let release = saved.current.and_then(|number| saved.releases.get(&number));
         let number = release.map(|release| {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rung_bundle::Manifest;
-use rung_proto::{Digest, InstanceId, NodeId, Role};
+use rung_proto::{Digest, InstanceId, NodeId, Prefix, Role};
 use serde::{Deserialize, Serialize};
 
 use super::{CronRecord, State};
@@ -136,6 +136,9 @@ pub struct AppRecord {
     /// Load balancers respond with 503 instead of forwarding its requests. Its processes run.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub maintenance: bool,
+    /// The client networks that get 403. Since format 18.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub blocked: BTreeSet<Prefix>,
     /// Set by a restore: its workers and cron jobs do not run until an operator resumes them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub paused: bool,

@@ -1,6 +1,6 @@
 //! The table of endpoints.
 
-use self::Need::{Admin, AnyApp, History, Inspect, Local, Logs, Operate, Run, Status};
+use self::Need::{Admin, AnyApp, History, Inspect, Local, Logs, Operate, Routes, Run, Status};
 
 /// The [`Right`](super::Right) that an endpoint needs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -17,6 +17,8 @@ pub enum Need {
     History,
     /// `Inspect`, for the app in the query.
     Logs,
+    /// The same, with the parameters of `routes`.
+    Routes,
     /// `Operate`, for the app of the run in the path.
     Run,
 }
@@ -59,6 +61,7 @@ pub const ROUTES: &[Route] = &[
     get("idempotency-key", Status),
     get("logs", Logs),
     get("logs/search", Logs),
+    get("routes", Routes),
     get("traces/*", Inspect),
     get("history", History),
     get("apps/{}/env", Inspect),

@@ -275,6 +275,7 @@ pub fn status() -> Status {
             release: 4,
             domain: Some("photos.test".to_owned()),
             maintenance: false,
+            blocked: Vec::new(),
             private: false,
             expires_ms: None,
             traffic: None,

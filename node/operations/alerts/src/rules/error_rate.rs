@@ -22,7 +22,11 @@ const MIN_ERRORS: u64 = 5;
 
 /// The query whose result [`apps_to_examine`] takes.
 pub fn errors_query() -> HistoryQuery {
-    HistoryQuery::recent(&["errors"], &["app"], Duration::from_millis(FIRING_WINDOW_MS))
+    HistoryQuery::recent(
+        &["errors", "abandoned"],
+        &["app"],
+        Duration::from_millis(FIRING_WINDOW_MS),
+    )
 }
 
 /// The apps that had errors recently, or have a firing alert.
@@ -35,7 +39,11 @@ pub fn apps_to_examine(errors: &History, state: &State) -> BTreeSet<String> {
 
 /// The query for an app's entry in [`Inputs::traffic`].
 pub fn traffic_query(app: &str) -> HistoryQuery {
-    let query = HistoryQuery::recent(&["requests", "errors"], &["release"], MAX_WINDOW);
+    let query = HistoryQuery::recent(
+        &["requests", "errors", "rejected", "abandoned"],
+        &["release"],
+        MAX_WINDOW,
+    );
     HistoryQuery { app: Some(app.to_owned()), step_ms: Some(STEP_MS), ..query }
 }
 
@@ -43,7 +51,10 @@ pub fn traffic_query(app: &str) -> HistoryQuery {
 struct Step {
     start_ms: u64,
     requests: u64,
+    /// Includes the abandoned requests.
     errors: u64,
+    rejected: u64,
+    abandoned: u64,
     errors_by_release: BTreeMap<u32, u64>,
     /// Whether any series has a value.
     has_data: bool,
@@ -80,12 +91,17 @@ fn steps(history: &History) -> Vec<Step> {
             let Some(rate) = rate else { continue };
             let count = (rate * history.step_ms as f64 / 1000.0).round() as u64;
             step.has_data = true;
-            if series.metric != "errors" {
-                step.requests += count;
-                continue;
+            match series.metric.as_str() {
+                "errors" => step.errors += count,
+                "rejected" => step.rejected += count,
+                "abandoned" => {
+                    (step.abandoned, step.errors) = (step.abandoned + count, step.errors + count)
+                }
+                _ => step.requests += count,
             }
-            step.errors += count;
-            if let Some(release) = release.filter(|release| *release > 0 && count > 0) {
+            if let Some(release) =
+                release.filter(|it| *it > 0 && count > 0 && series.metric == "errors")
+            {
                 *step.errors_by_release.entry(release).or_default() += count;
             }
         }
@@ -128,8 +144,17 @@ fn breach(app: &str, steps: &[Step], max_percent: u64, for_ms: u64) -> Option<Br
         *by_release.entry(*release).or_default() += count;
     }
     let release = by_release.into_iter().max_by_key(|(_, count)| *count).map(|it| it.0);
-    let mut summary = describe(app, requests, errors);
-    summary.extend(release.map(|release| format!(" (release {release})")));
+    let sum = |count: fn(&Step) -> u64| steps[first..].iter().map(count).sum::<u64>();
+    let summary = match (sum(|step| step.rejected), sum(|step| step.abandoned)) {
+        (0, 0) => {
+            let release = release.map(|release| format!(" (release {release})"));
+            describe(app, requests, errors) + &release.unwrap_or_default()
+        }
+        (rejected, abandoned) => format!(
+            "{app} is overloaded: {errors} of {requests} requests failed, of which {rejected} were \
+             rejected and {abandoned} abandoned in the queue"
+        ),
+    };
     let (since_ms, app) = (Some(steps[first].start_ms), Some(app.to_owned()));
     Some(Breach { summary, since_ms, app, release, ..Breach::default() })
 }

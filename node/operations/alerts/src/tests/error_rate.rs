@@ -105,3 +105,16 @@ fn maintenance_mode_is_not_an_error() {
     world.serve(10, Some((100, 0)));
     assert!(world.state().alerts.is_empty());
 }
+
+#[test]
+fn abandoned_requests_count_as_failures_and_the_alert_names_the_overload() {
+    let mut world = World::new();
+    assert!(!world.serve(STEPS, Some((100, 0))));
+    let mut values = vec![Some(0.0); STEPS];
+    values[STEPS - 3..].fill(Some(6.0));
+    let abandoned = Series { metric: "abandoned".to_owned(), values, ..Series::default() };
+    world.history().series.push(abandoned);
+    world.run(30);
+    let summary = &world.firing()[0].summary;
+    assert!(summary.starts_with("shop is overloaded: 180 of 300 requests failed"), "{summary}");
+}

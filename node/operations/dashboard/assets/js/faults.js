@@ -1,7 +1,9 @@
 // Attributes failures to tiers. Load balancers count the 5xx responses, but rarely cause them.
 
 export const FAILING_RATIO = 0.05;
-export const errorRatio = ({ traffic }) => (traffic?.requests ? traffic.errors / traffic.requests : null);
+export const errorRatio = ({ traffic }) => (traffic?.requests ? (traffic.errors + (traffic.abandoned ?? 0)) / traffic.requests : null);
+const unserved = ({ traffic }) => (traffic?.rejected ?? 0) + (traffic?.abandoned ?? 0);
+export const isOverloaded = (app) => unserved(app) > 0 && unserved(app) >= FAILING_RATIO * app.traffic.requests;
 
 /** By the first word of a limit's name. Other limits start with the name of their tier. */
 const TIER_OF_LIMIT = { http: "lb", postgres: "db", s3: "files" };
@@ -28,6 +30,7 @@ export function faults(status) {
   // The errors of an app that has lost a store count against that store.
   for (const app of status.apps.filter((it) => it.release && !it.maintenance && !unavailable.has(it.name))) {
     if (isDown(app.web)) add("web", `${app.name} has no healthy instance`);
+    else if (isOverloaded(app)) add("web", `${app.name} is overloaded: ${app.traffic.rejected} requests were rejected and ${app.traffic.abandoned} abandoned in the last minute`);
     else if (errorRatio(app) >= FAILING_RATIO) add("web", `${Math.round(100 * errorRatio(app))}% of the requests to ${app.name} failed in the last minute`);
     for (const worker of (app.workers ?? []).filter(isDown)) add("worker", `${app.name}/${worker.name} has no healthy instance`);
   }

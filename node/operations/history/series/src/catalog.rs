@@ -128,6 +128,18 @@ pub const STORED: &[Stored] = &[
         at(0, "rung_lb_release_request_seconds_bucket").tier("lb"),
         at(0, "rung_edge_release_request_seconds_bucket").tier("cdn"),
     ]),
+    series("load", Kind::Counter, &["app"], &[
+        at(0, "rung_lb_served_total").tier("lb"),
+        at(1, "rung_lb_queue_seconds_total").tier("lb"),
+        at(2, "rung_lb_service_seconds_total").tier("lb"),
+        at(3, "rung_lb_overload_rejected_total").tier("lb"),
+        at(4, "rung_lb_abandoned_total").tier("lb"),
+        at(0, "rung_edge_served_total").tier("cdn"),
+        at(1, "rung_edge_queue_seconds_total").tier("cdn"),
+        at(2, "rung_edge_service_seconds_total").tier("cdn"),
+        at(3, "rung_edge_overload_rejected_total").tier("cdn"),
+        at(4, "rung_edge_abandoned_total").tier("cdn"),
+    ]),
     series("sql", Kind::Counter, &[], &[
         at(0, "rung_db_statements_total"),
         at(1, "rung_db_errors_total"),

@@ -19,7 +19,7 @@ mod visit;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -31,9 +31,9 @@ use rung_control_plane::{State, View};
 use rung_host::role::LogFiles;
 use rung_host::role_log::LogTargets;
 use rung_host::{Host, NodeRole, Port, open_files};
-use rung_lb::{Balancer, Cache, LbConfig, Limits, Tracer};
+use rung_lb::{Balancer, Cache, LbConfig, LbMetrics, Limits, ResponseObserver, Tracer};
 use rung_proto::api::{Finding, LogSearch};
-use rung_proto::{Incarnation, NodeId, Role};
+use rung_proto::{Incarnation, InstanceId, NodeId, Role};
 use rung_runtime::ChildSpec;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -68,6 +68,23 @@ struct Shared {
     loads: load::Reports,
     /// `None` while no process here calls a private service.
     services_routed: watch::Sender<Option<Routed>>,
+    /// The load balancers of private services, for their metrics.
+    services: watch::Sender<Vec<Weak<Balancer>>>,
+}
+
+/// Passes the responses of local instances on to their health checks.
+struct Observer(Arc<Host>);
+
+impl std::fmt::Debug for Observer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Observer")
+    }
+}
+
+impl ResponseObserver for Observer {
+    fn responded(&self, instance: InstanceId) {
+        self.0.offers.note_response(instance);
+    }
 }
 
 impl NodeRole for LbRole {
@@ -144,7 +161,11 @@ impl NodeRole for LbRole {
     }
 
     fn metrics(&self, out: &mut String) {
-        let metrics = self.port.server().map(|balancer| balancer.metrics());
+        let mut balancers = Vec::from_iter(self.port.server());
+        if self.role == Role::Lb {
+            balancers.extend(self.shared.services.borrow().iter().filter_map(Weak::upgrade));
+        }
+        let metrics = balancers.iter().map(|balancer| balancer.metrics()).reduce(LbMetrics::merge);
         let (Some(metrics), state) = (metrics, self.host.control.state()) else { return };
         match self.role {
             Role::Cdn => metrics::releases_and_instances("rung_edge", &metrics, &state, out),
@@ -187,6 +208,7 @@ impl LbRole {
             certificate_files: Default::default(),
             loads: Default::default(),
             services_routed: Default::default(),
+            services: Default::default(),
         };
         Self::of(Role::Lb, host, cache, Arc::new(shared))
     }
@@ -211,11 +233,12 @@ impl LbRole {
         LbConfig {
             https: site_ports::own_https(self.role, settings),
             others: site_ports.addresses.clone(),
-            access_log: access_logs::config(node, self.role),
+            access_log: access_logs::config(node, load::Source::of(self.role)),
             tracer: self.shared.tracer.clone(),
             proxy_protocol: rung_lb::Networks::new(&settings.proxy_protocol),
             buffer_directory: Some(node.data.join(bodies)),
             cache: Some(Arc::clone(&self.cache)),
+            observer: Some(Arc::new(Observer(Arc::clone(node)))),
             threads: node.limits.data_threads,
             limits: Limits {
                 connections: node.limits.max_connections,

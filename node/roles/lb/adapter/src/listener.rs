@@ -92,9 +92,7 @@ impl Actor for Listener {
         let routes = cx.child(routes::spec(Arc::clone(role), Arc::clone(&balancer), files));
         let failure = cx.pipe(async move { ListenerMessage::Failed(balancer.failed().await) });
         self.users = Some((routes, failure));
-        if role.role == Role::Lb {
-            cx.every(REPORT_INTERVAL, || ListenerMessage::ReportDue);
-        }
+        cx.every(REPORT_INTERVAL, || ListenerMessage::ReportDue);
         Ok(())
     }
 
@@ -122,8 +120,8 @@ impl Actor for Listener {
                 let state = self.role.host.control.state();
                 let balancer = self.role.port.server().filter(|_| load::is_asked_for(&state));
                 let loads = balancer.map(|it| load::loads(&it.metrics(), self.since_ms, &state));
-                let LbRole { host, shared, .. } = &*self.role;
-                shared.loads.publish(host, load::Source::Sites, loads.unwrap_or_default());
+                let LbRole { host, shared, role, .. } = &*self.role;
+                shared.loads.publish(host, load::Source::of(*role), loads.unwrap_or_default());
             }
         }
         Ok(())
@@ -161,7 +159,7 @@ impl Drop for Listener {
         host.soft.acknowledge_here(*role, None);
         if *role == Role::Lb {
             shared.site_ports.set_lb_runs(false);
-            shared.loads.publish(host, load::Source::Sites, Vec::new());
         }
+        shared.loads.publish(host, load::Source::of(*role), Vec::new());
     }
 }

@@ -5,17 +5,25 @@ use std::sync::{Mutex, PoisonError};
 use rung_control_plane::State;
 use rung_host::Host;
 use rung_lb::LbMetrics;
+use rung_proto::Role;
 use rung_proto::soft::AppLoad;
 
 #[derive(Clone, Copy)]
 pub enum Source {
     Sites,
+    Edge,
     Services,
 }
 
-/// The latest report of each [`Source`]. The soft state has one list for both.
+impl Source {
+    pub fn of(role: Role) -> Self {
+        if role == Role::Cdn { Self::Edge } else { Self::Sites }
+    }
+}
+
+/// The latest report of each [`Source`]. The soft state has one list for all.
 #[derive(Default)]
-pub struct Reports(Mutex<[Vec<AppLoad>; 2]>);
+pub struct Reports(Mutex<[Vec<AppLoad>; 3]>);
 
 impl Reports {
     pub fn publish(&self, host: &Host, source: Source, loads: Vec<AppLoad>) {
@@ -34,12 +42,18 @@ pub fn is_asked_for(state: &State) -> bool {
 pub fn loads(metrics: &LbMetrics, since_ms: u64, state: &State) -> Vec<AppLoad> {
     let is_numbered = |app: &str| state.apps.get(app).is_some_and(|app| app.scale(None).is_some());
     let apps = metrics.apps.iter().filter(|app| is_numbered(&app.name));
-    let load = apps.map(|app| AppLoad {
-        app: app.name.clone(),
-        in_flight: app.requests.in_flight as u64,
-        finished: app.requests.requests(),
-        took_ms: app.requests.latency_sum_us / 1_000,
-        since_ms,
+    let load = apps.map(|app| {
+        let requests = &app.requests;
+        let unserved = requests.rejected + requests.abandoned;
+        AppLoad {
+            app: app.name.clone(),
+            in_flight: requests.in_flight as u64,
+            finished: requests.requests().saturating_sub(unserved),
+            took_ms: requests.latency_sum_us.saturating_sub(requests.unserved_us) / 1_000,
+            since_ms,
+            queued: app.queued as u64,
+            unserved,
+        }
     });
     load.collect()
 }

@@ -2,7 +2,7 @@
 
 use rung_admin::prometheus::{Buckets, counter, gauge, histogram};
 use rung_control_plane::State;
-use rung_lb::{LATENCY_BOUNDS_US, LbMetrics};
+use rung_lb::{AppMetrics, LATENCY_BOUNDS_US, LbMetrics};
 
 const STATUS_CLASSES: [&str; 6] = ["other", "1xx", "2xx", "3xx", "4xx", "5xx"];
 
@@ -77,5 +77,40 @@ pub fn releases_and_instances(prefix: &str, metrics: &LbMetrics, state: &State, 
         let on = state.node_name(instance.node);
         let labels = [("app", instance.app.as_str()), ("instance", &id), ("node", &on)];
         per_instance = per_instance.count(&labels, instance.requests.requests());
+    }
+    overload(prefix, metrics, out);
+}
+
+fn overload(prefix: &str, metrics: &LbMetrics, out: &mut String) {
+    let mut total = |name: &str, help: &str, value: fn(&AppMetrics) -> f64| {
+        let name = format!("{prefix}_{name}_total");
+        let apps = metrics.apps.iter();
+        apps.fold(counter(out, &name, help), |it, app| it.value(&[("app", &app.name)], value(app)));
+    };
+    total("served", "Requests that reached an instance.", |app| app.requests.served as f64);
+    total("queue_seconds", "Time that served requests were queued.", |app| {
+        app.requests.queue_us as f64 / 1e6
+    });
+    total("service_seconds", "Latency of served requests without their queue time.", |app| {
+        app.requests.service_us as f64 / 1e6
+    });
+    total("overload_rejected", "Requests that got 503 from the queue or `in_flight`.", |app| {
+        (app.requests.rejected + app.requests.shed) as f64
+    });
+    total("abandoned", "Requests whose client disconnected while they were queued.", |app| {
+        app.requests.abandoned as f64
+    });
+    let name = format!("{prefix}_queued_requests");
+    let mut queued = gauge(out, &name, "Requests that wait for an instance with a free slot.");
+    for app in &metrics.apps {
+        queued = queued.count(&[("app", &app.name)], app.queued as u64);
+    }
+    let name = format!("{prefix}_instance_limit");
+    let mut limits = gauge(out, &name, "Concurrency limit of an instance that is congested.");
+    for instance in &metrics.instances {
+        if let Some(limit) = instance.limit {
+            let labels = [("app", instance.app.as_str()), ("instance", &instance.id.to_string())];
+            limits = limits.count(&labels, limit as u64);
+        }
     }
 }

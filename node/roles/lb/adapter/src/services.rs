@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rung_host::clock::now_ms;
-use rung_lb::{Balancer, LbConfig, Limits, RoutingTable};
+use rung_lb::{AccessLog, Balancer, LbConfig, Limits, RoutingTable};
 use rung_proto::{NodeId, Role};
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 use tokio::task::AbortHandle;
 
-use crate::{LbRole, Routed, load, routes, table};
+use crate::{LbRole, Observer, Routed, access_logs, load, routes, table};
 
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
@@ -28,6 +28,8 @@ enum Message {
 struct Services {
     role: Arc<LbRole>,
     proxies: BTreeMap<String, Proxy>,
+    /// Opened for the first proxy, and shared by all.
+    access_log: Option<AccessLog>,
     /// The cluster is watched only from the first listener on, so other nodes stay idle.
     is_watching: bool,
     update: Timer,
@@ -49,6 +51,7 @@ pub fn spec(role: Arc<LbRole>) -> ChildSpec {
         Services {
             role: Arc::clone(&role),
             proxies: BTreeMap::new(),
+            access_log: None,
             is_watching: false,
             update: cx.timer(|| Message::Update),
             report: cx.timer(|| Message::ReportDue),
@@ -94,12 +97,13 @@ impl Services {
         // The connections for a missing service are reset, since a 404 could pass for its response.
         let is_tcp = |name: &str| state.service(name).is_none_or(|service| service.is_tcp);
         self.proxies.retain(|name, it| listeners.contains_key(name) && it.is_tcp == is_tcp(name));
-        let mut is_applied = true;
+        let (mut is_applied, access_log) = (true, self.access_log().await?);
         for (name, listener) in listeners {
             let proxy = match self.proxies.entry(name.clone()) {
                 Entry::Occupied(entry) => entry.into_mut(),
                 Entry::Vacant(entry) => {
                     let config = config(&self.role, listener, is_tcp(&name))?;
+                    let config = LbConfig { access_log: access_log.clone(), ..config };
                     let mesh = Some(host.mesh.clone());
                     let start = tokio::task::spawn_blocking(move || Balancer::start(config, mesh));
                     entry.insert(Proxy::new(start.await??, is_tcp(&name), cx))
@@ -112,6 +116,8 @@ impl Services {
                 false => is_applied = false,
             }
         }
+        let balancers = self.proxies.values().map(|proxy| Arc::downgrade(&proxy.balancer));
+        self.role.shared.services.send_replace(balancers.collect());
         let routed = soft.values().map(|it| (it.node, (it.incarnation, it.version)));
         match is_applied {
             true => self.acknowledge(Some(routed.collect())),
@@ -119,6 +125,18 @@ impl Services {
         }
         self.report.set_at_most(REPORT_INTERVAL);
         Ok(())
+    }
+
+    async fn access_log(&mut self) -> Result<AccessLog, tokio::task::JoinError> {
+        if let Some(log) = &self.access_log {
+            return Ok(log.clone());
+        }
+        let config = access_logs::config(&self.role.host, load::Source::Services);
+        let log = tokio::task::spawn_blocking(|| config.share()).await?.unwrap_or_else(|error| {
+            tracing::warn!(%error, "calls to private services are not logged");
+            AccessLog::Off
+        });
+        Ok(self.access_log.insert(log).clone())
     }
 
     /// Publishes the versions of the soft state that are routed by. A drain waits for them.
@@ -177,6 +195,7 @@ fn config(role: &LbRole, listener: Arc<TcpListener>, is_tcp: bool) -> std::io::R
         threads: 1,
         starts_paused: true,
         tracer: role.shared.tracer.clone(),
+        observer: Some(Arc::new(Observer(Arc::clone(host)))),
         limits: Limits {
             connections: host.limits.max_connections,
             open_files: host.limits.open_files,

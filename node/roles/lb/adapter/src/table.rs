@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use rung_bundle::Balance;
-use rung_control_plane::State;
 use rung_control_plane::state::AppRecord;
+use rung_control_plane::{State, rollout};
 use rung_lb::{
     AppRoute, HashKey, Networks, Place, Policy, RateLimit, RoutingTable, Target, TargetState,
 };
@@ -72,6 +72,10 @@ pub fn routes<'a>(
             };
             targets.extend(place.and_then(|place| target(status, *node, &record.dc, place)));
         }
+        let instance_releases = instance_releases(&instances);
+        if rollout::has_standby(app, state) {
+            set_standby(&mut targets, |id| instance_releases.get(&id).copied() == app.current);
+        }
         let manifest = app.manifest();
         let domains = manifest.map(|manifest| manifest.hosts()).unwrap_or_default();
         let routing = manifest.and_then(|it| it.web.routing.clone()).unwrap_or_default();
@@ -86,13 +90,15 @@ pub fn routes<'a>(
             paths: routing.paths,
             policy: policy(routing.balance),
             max_in_flight: routing.in_flight.map(|most| most as usize),
+            has_queue: manifest.is_some_and(|it| it.web.request_queue != Some(false)),
+            blocked: blocked(app),
             connections_per_ip: routing.connections_per_ip,
             trusted_proxies: trusted_proxies(app),
             maintenance: app.maintenance,
             h2c_instances: h2c_instances(app, &instances),
             // During the first deploy, no release is current yet.
             release: app.current.or(app.releases.keys().next_back().copied()).unwrap_or(0),
-            instance_releases: instance_releases(&instances),
+            instance_releases,
             sticky: routing.sticky,
             rate: routing.rate.map(|rate| RateLimit {
                 per_second: f64::from(rate.requests) / f64::from(rate.per_s),
@@ -115,11 +121,27 @@ pub fn bucket_routes(me: NodeId, state: &State, s3: Option<SocketAddr>) -> Vec<A
             cached: manifest.cdn.is_some(),
             https_only: manifest.web.https_only,
             trusted_proxies: trusted_proxies(app),
+            blocked: blocked(app),
             connections_per_ip: manifest.web.routing.as_ref().and_then(|it| it.connections_per_ip),
             ..AppRoute::bucket(&app.name, hosts, server)
         })
     };
     state.apps.values().filter_map(route).collect()
+}
+
+/// Each ready instance of the new release replaces one old instance in its data center.
+fn set_standby(targets: &mut [Target], is_old: impl Fn(InstanceId) -> bool) {
+    let ready = targets.iter_mut().filter(|target| target.state == TargetState::Ready);
+    let (mut old, new): (Vec<_>, Vec<_>) = ready.partition(|target| is_old(target.id));
+    for new in new {
+        if let Some(index) = old.iter().position(|old| old.dc == new.dc) {
+            old.remove(index).state = TargetState::Standby;
+        }
+    }
+}
+
+fn blocked(app: &AppRecord) -> Networks {
+    Networks::new(&Vec::from_iter(app.blocked.iter().copied()))
 }
 
 fn trusted_proxies(app: &AppRecord) -> Networks {

@@ -26,7 +26,8 @@ fn app(policy: Policy, dcs: &[&str]) -> App {
                 state: TargetState::Ready,
                 since_ms: 0,
             };
-            Arc::new(Instance::new(&target, Arc::new(AtomicBool::new(false)), 900_000, NOW, 1))
+            let (avoided, queue) = (Arc::new(AtomicBool::new(false)), Arc::default());
+            Arc::new(Instance::new(&target, avoided, queue, *dc == "here", NOW as i64 - 900_000, 1))
         })
         .collect();
     App {
@@ -37,6 +38,9 @@ fn app(policy: Policy, dcs: &[&str]) -> App {
         ready,
         policy,
         max_in_flight: None,
+        has_queue: false,
+        blocked: Default::default(),
+        standby: Vec::new(),
         rate_limiter: None,
         connections_per_ip: None,
         tenant: rung_budget::Tenant::NODE,
@@ -225,8 +229,8 @@ fn an_instance_that_was_ready_before_the_balancer_started_has_its_full_share() {
         state: TargetState::Ready,
         since_ms: 0,
     };
-    let old = Instance::new(&target, Arc::default(), 900_000, 5, 1);
-    let new = Instance::new(&target, Arc::default(), 0, 5, 1);
+    let old = Instance::new(&target, Arc::default(), Arc::default(), true, -900_000, 1);
+    let new = Instance::new(&target, Arc::default(), Arc::default(), true, 5, 1);
     let config = HealthConfig::default();
     assert_eq!(old.weight(6, &config), 1.0);
     assert_eq!(new.weight(6, &config), 0.1);

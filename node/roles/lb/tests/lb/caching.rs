@@ -225,3 +225,42 @@ async fn a_request_waits_for_static_files_longer_than_for_a_cached_response() {
     assert_eq!(response.header("x-file"), Some("1"));
     assert!(heads.lock().unwrap().is_empty());
 }
+
+#[tokio::test]
+async fn static_files_do_not_count_toward_the_rate() {
+    #[derive(Debug)]
+    struct Files;
+
+    impl Cache for Files {
+        fn look(&self, asked: &Asked<'_>) -> Looked {
+            let empty =
+                CachedResponse { head: head(0), body: CachedBody::Memory(Vec::new().into()) };
+            match asked.head.path() {
+                b"/logo.png" => Looked::File(empty),
+                b"/cached" => Looked::Answer(empty),
+                _ => Looked::Pass,
+            }
+        }
+    }
+
+    let instance = Instance::answering("page").await;
+    let config = LbConfig { cache: Some(Arc::new(Files)), ..config() };
+    let balancer = rung_lb::Balancer::start(config, None).unwrap();
+    let mut table = one_app(&[instance.address]);
+    let rate = rung_lb::RateLimit { per_second: 0.001, burst: 2 };
+    (table.apps[0].cached, table.apps[0].rate) = (true, Some(rate));
+    balancer.update(table).await;
+    let mut client = Client::connect(&balancer).await;
+    let (file, page, cached) = ("/logo.png", "/", "/cached");
+    for (path, status) in [
+        (file, 200),
+        (file, 200),
+        (page, 200),
+        (cached, 200),
+        (page, 429),
+        (cached, 429),
+        (file, 200),
+    ] {
+        assert_eq!(client.get(path).await.status, status, "{path}");
+    }
+}

@@ -256,6 +256,8 @@ impl WebRole {
         })?;
         let here = Arc::clone(&role);
         host.offers.say_where_instances_are(move |id| here.web.local_address(id));
+        let here = Arc::clone(&role);
+        host.offers.on_response(move |id| here.web.note_response(id));
         Ok(role)
     }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use rung_control_plane::State;
 use rung_control_plane::command::Environment;
+use rung_control_plane::instances::is_exclusive;
 use rung_proto::Digest;
 use rung_proto::run::RunKind;
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
@@ -116,6 +117,8 @@ impl Reconciler {
                 checks_home_page: app.current < Some(record.release)
                     && release.manifest.release.as_ref().is_some_and(|it| it.check == Some(true)),
                 is_first_release: app.current.is_none(),
+                is_replacement: app.current.is_some_and(|current| current < record.release)
+                    && is_exclusive(app, record.process.as_deref(), std::iter::empty()),
                 requires_sandbox: state.requires_sandbox(&record.app),
                 process: record.process.clone(),
                 env,
@@ -167,6 +170,7 @@ impl Reconciler {
                 manifest: release.manifest.clone(),
                 checks_home_page: false,
                 is_first_release: false,
+                is_replacement: false,
                 requires_sandbox: state.requires_sandbox(&run.app),
                 process: None,
                 env,

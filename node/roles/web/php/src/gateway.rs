@@ -28,6 +28,8 @@ use crate::server::{Response, plain};
 
 /// A backstop. The load balancer applies the app's `idle_timeout` and closes the connection.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
+/// Longer than a load balancer waits for its probe.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Bodies up to this size are read first, so that a slow client does not occupy a worker.
 const BUFFERED_BODY_BYTES: usize = 128 * 1024;
 
@@ -85,6 +87,16 @@ impl Gateway {
         };
         eprintln!("rung: the request for {:?} failed: {cause}", script.path);
         plain(status)
+    }
+
+    /// Returns once a worker has been free. It closes a connection that has no request.
+    pub async fn wait_for_worker(&self) {
+        let closed = async {
+            let mut socket = UnixStream::connect(&self.socket).await?;
+            socket.shutdown().await?;
+            socket.read(&mut [0]).await
+        };
+        let _ = timeout(PROBE_TIMEOUT, closed).await;
     }
 
     async fn exchange(

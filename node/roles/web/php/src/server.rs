@@ -101,6 +101,18 @@ async fn connection(
 ) {
     let _ = stream.set_nodelay(true);
     let gateway = &*gateway;
+    let mut first = [0];
+    let peeked = tokio::select! {
+        biased;
+        peeked = timeout(KEEP_ALIVE, stream.peek(&mut first)) => peeked,
+        _ = stopping.changed() => return,
+    };
+    match peeked {
+        Ok(Ok(1..)) => {}
+        // Load balancers measure the backlog by how long an empty connection stays open.
+        Ok(Ok(0)) => return gateway.wait_for_worker().await,
+        _ => return,
+    }
     let service =
         service_fn(
             |request| async move { Ok::<_, Infallible>(respond(gateway, peers, request).await) },

@@ -86,6 +86,7 @@ impl Instance {
             family: Arc::clone(&self.running.as_ref()?.family),
             address: self.address(),
             is_serving,
+            gate: Arc::clone(&self.gate),
             home_page: (self.spec.checks_home_page && self.lifecycle.fails_fast())
                 .then(|| self.layer_dirs.clone()),
             listeners: Arc::clone(&self.listeners),

@@ -23,8 +23,8 @@ use crate::{disk, health, procfs};
 /// Why a health check failed. The text becomes the instance's `problem`.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CheckError {
-    #[error("{0}")]
-    Unhealthy(String),
+    #[error(transparent)]
+    Unhealthy(health::Unhealthy),
     #[error(transparent)]
     Http2(#[from] health_h2c::Unhealthy),
     #[error("{0}")]
@@ -37,6 +37,14 @@ pub(super) enum CheckError {
 }
 
 impl CheckError {
+    fn is_timeout(&self) -> bool {
+        matches!(
+            self,
+            Self::Unhealthy(health::Unhealthy::Timeout(..))
+                | Self::Http2(health_h2c::Unhealthy::Timeout(..))
+        )
+    }
+
     /// The event for the lifecycle. `hook_error` is why the node does not redirect listeners.
     pub fn into_event(self, hook_error: Option<&HookError>) -> Event {
         let explain = |problem: &ListenerError| match hook_error {
@@ -56,6 +64,10 @@ impl CheckError {
             Self::HomePage(error, _) if !matches!(error, HomePageError::NoResponse(_)) => {
                 Event::WrongAddress(self.to_string())
             }
+            Self::Unhealthy(health::Unhealthy::Status { status: 500, .. })
+            | Self::Http2(health_h2c::Unhealthy::Status(500)) => {
+                Event::InternalError(self.to_string())
+            }
             _ => Event::Checked(Err(self.to_string())),
         }
     }
@@ -68,6 +80,7 @@ pub(super) struct Check {
     /// `None` for a worker.
     pub address: Option<SocketAddr>,
     pub is_serving: bool,
+    pub gate: Arc<Gate>,
     /// The release's layers, if the home page is requested too.
     pub home_page: Option<Vec<PathBuf>>,
     /// Whether to inspect its listeners and its disk usage too.
@@ -91,7 +104,12 @@ impl Check {
         let web = &spec.manifest.web;
         let public = web.allow_public_listen;
         let own_sockets = move || procfs::socket_inodes(&family.processes());
-        let health = check_health(address, &spec.manifest).await;
+        let responses = self.gate.responses();
+        let health = match check_health(address, &spec.manifest).await {
+            // The check waited behind requests, so the instance is busy, not hung.
+            Err(error) if error.is_timeout() && self.gate.responses() > responses => Ok(()),
+            health => health,
+        };
         if health.is_ok()
             && let Some(layers) = &self.home_page
         {

@@ -25,6 +25,8 @@ pub struct InstanceSpec {
     pub checks_home_page: bool,
     /// The app has never served, so following its links endangers no data of its users.
     pub is_first_release: bool,
+    /// A deploy has stopped the previous release for it, so the app is down until it serves.
+    pub is_replacement: bool,
     /// Whether a sandboxed release must not start unless the node enforces all of the sandbox.
     pub requires_sandbox: bool,
     /// The name of the worker; `None` for a web process.

@@ -41,6 +41,22 @@ fn crash(life: &mut Lifecycle, now: Millis) {
 }
 
 #[test]
+fn a_replacement_fails_after_thirty_seconds_of_status_500_in_a_row() {
+    let error = || Event::InternalError("GET /up returned 500".into());
+    let (mut patient, mut life) = (checking(0), checking(0));
+    life.policy.internal_error_timeout = Some(Duration::from_secs(30));
+    for (event, now) in [(error(), 0), (sick(), 10_000), (error(), 11_000), (error(), 40_000)] {
+        assert_eq!(life.on(event.clone(), now), []);
+        patient.on(event, now);
+    }
+    assert_eq!(patient.on(error(), 41_000), []);
+    assert_eq!(life.on(error(), 41_000), [Action::Terminate]);
+    life.on(Event::Gone, 41_000);
+    assert_eq!(life.state(), InstanceState::Failed);
+    assert!(life.problem().unwrap().contains("returned 500 for 30 s"));
+}
+
+#[test]
 fn a_new_instance_must_be_healthy_several_times_in_a_row() {
     let mut life = checking(0);
     life.on(ok(), 10);

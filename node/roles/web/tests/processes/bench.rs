@@ -130,6 +130,7 @@ impl Bench {
             volume: None,
             manifest: parse_manifest(manifest).unwrap(),
             checks_home_page: false,
+            is_replacement: false,
             is_first_release: false,
             requires_sandbox: false,
             process: None,

@@ -153,7 +153,7 @@ impl App {
             let [finished, took_ms] = if number == 1 { self.counted } else { [0; 2] };
             let in_flight = self.under_way_at(dc) + if number == 1 { self.streams } else { 0 };
             let (node, dc) = (NodeId(number), (*dc).to_owned());
-            Balancer { node, dc, since_ms: 1, in_flight, finished, took_ms }
+            Balancer { node, dc, since_ms: 1, in_flight, finished, took_ms, queued: 0, unserved: 0 }
         };
         (1..).zip(&self.entrances).map(told).collect()
     }

@@ -3,7 +3,7 @@
 import { restartButton, rollbackButton, scaleButton, setVariableButton, unsetVariableButton } from "../actions.js";
 import { encoded } from "../api.js";
 import { h } from "../dom.js";
-import { FAILING_RATIO, errorRatio } from "../faults.js";
+import { FAILING_RATIO, errorRatio, isOverloaded } from "../faults.js";
 import * as format from "../format.js";
 import { graph, graphs, readHistory, seriesOf } from "../history.js";
 import { incidentNotice, newestIncidents } from "../incidents.js";
@@ -12,6 +12,7 @@ import { can, session } from "../session.js";
 import { read } from "../store.js";
 import { ago, badge, choices, dots, empty, forbidden, heading, loaded, muted, periodPicker, section, stateBadge, stats, table } from "../ui.js";
 import { logsTab } from "./logs.js";
+import { routesTab } from "./routes.js";
 import { runsTab } from "./runs.js";
 
 export function appBadges(app) {
@@ -20,6 +21,7 @@ export function appBadges(app) {
   const health = () => {
     if (app.maintenance) return badge("maintenance", "warn");
     if (want > 0 && healthy === 0) return badge("down", "bad");
+    if (isOverloaded(app)) return badge("overloaded", "bad");
     if (errorRatio(app) >= FAILING_RATIO) return badge("failing", "bad");
     return [app.web, ...(app.workers ?? [])].some((it) => it.healthy < it.want) ? badge("degraded", "warn") : badge("healthy", "good");
   };
@@ -42,6 +44,8 @@ const GRAPHS = [
   { title: "Requests", lines: { requests: "all", client_errors: ["4xx", "series-3"], errors: ["5xx", "bad"] }, failures: true },
   { title: "Error rate", by: "release", lines: { error_ratio: byRelease }, failures: true },
   { title: "Latency", lines: { latency_p50: "p50", latency_p95: "p95", latency_p99: "p99" } },
+  { title: "Queue time and service time", lines: { queue_time: ["queue", "warn"], service_time: "service" }, optional: true },
+  { title: "Overload", lines: { rejected: ["rejected", "bad"], abandoned: ["abandoned", "warn"] }, optional: true },
   { title: "Instances", by: "process", lines: { instances: byProcess }, optional: true },
   { title: "Memory", by: "process", lines: { instance_memory: byProcess }, optional: true },
   { title: "CPU (cores)", by: "process", lines: { instance_cpu: byProcess }, optional: true },
@@ -115,6 +119,7 @@ function variablesTab({ name: app }) {
 
 const TABS = {
   graphs: { title: "Graphs", render: graphsTab, hasPeriod: true },
+  routes: { title: "Routes", render: routesTab, isPrivate: true },
   instances: { title: "Instances", render: instancesTab },
   releases: { title: "Releases", render: releasesTab },
   variables: { title: "Variables", render: variablesTab, isPrivate: true },

@@ -4,8 +4,8 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use rung_bundle::layer::Part;
-use rung_control_plane::State;
 use rung_control_plane::state::{AppRecord, ReleaseRecord};
+use rung_control_plane::{State, rollout};
 use rung_proto::Digest;
 use rung_static::Mount;
 
@@ -22,7 +22,8 @@ pub type Sites = HashMap<String, Site>;
 
 /// Reuses the files that `before` has loaded.
 pub fn of(state: &State, before: &Sites) -> Sites {
-    let named = |app: &AppRecord| Some((app.name.clone(), site(app, before.get(&app.name))?));
+    let named =
+        |app: &AppRecord| Some((app.name.clone(), site(app, state, before.get(&app.name))?));
     state.apps.values().filter_map(named).collect()
 }
 
@@ -48,8 +49,9 @@ pub fn url(release: &ReleaseRecord) -> Option<String> {
     Some(format!("{}/@{}", files.path, version(source(release)?)))
 }
 
-fn site(app: &AppRecord, before: Option<&Site>) -> Option<Site> {
-    let current = app.current.or_else(|| app.releases.keys().next_back().copied())?;
+fn site(app: &AppRecord, state: &State, before: Option<&Site>) -> Option<Site> {
+    let current = rollout::serving_release(app, state)
+        .or_else(|| app.releases.keys().next_back().copied())?;
     let has_app = app.manifest()?.has_web();
     let (incoming, recent, older) = Default::default();
     let mut site = Site { has_app, current: None, incoming, recent, older };
@@ -128,10 +130,10 @@ mod tests {
     fn a_deploy_keeps_loaded_files_until_their_release_is_no_longer_recent() {
         let mut deploying = app(4);
         deploying.targets.insert("east".to_owned(), 5);
-        let during = site(&deploying, None).unwrap();
+        let during = site(&deploying, &State::default(), None).unwrap();
         let lists = [&during.incoming, &during.recent, &during.older].map(|it| numbers(it));
         assert_eq!(lists, [vec![5], vec![3, 2], vec![1]]);
-        let after = site(&app(5), Some(&during)).unwrap();
+        let after = site(&app(5), &State::default(), Some(&during)).unwrap();
         assert_eq!([numbers(&after.recent), numbers(&after.older)], [[4, 3], [2, 1]]);
         assert!(Arc::ptr_eq(&after.current.unwrap().release, &during.incoming[0].release));
         assert!(!Arc::ptr_eq(&after.older[0].release, &during.recent[1].release));

@@ -60,6 +60,7 @@ fn state() -> State {
         staged_env: None,
         cron: Default::default(),
         maintenance: false,
+        blocked: Default::default(),
         paused: false,
         restoring: false,
     };

@@ -58,6 +58,7 @@ fn state() -> State {
         staged_env: None,
         cron: Default::default(),
         maintenance: false,
+        blocked: Default::default(),
         paused: false,
         restoring: false,
     };
@@ -176,4 +177,15 @@ fn a_bucket_is_routed_to_the_local_s3_server_also_without_web_processes() {
     let hosts = vec!["files.test".to_owned(), "photos.files.test".to_owned()];
     let expected = AppRoute::bucket("photos", hosts, Some(Target::s3_server(ME, "east", s3)));
     assert_eq!(bucket_routes(ME, &state, Some(s3)), [expected]);
+}
+
+#[test]
+fn each_new_instance_puts_one_old_instance_of_its_data_center_on_standby() {
+    let ready = |(id, dc): (u64, &str)| {
+        let status = InstanceStatus::new(InstanceId(id), "photos", 1, InstanceState::Healthy);
+        target(&status, ME, dc, Place::Remote).unwrap()
+    };
+    let mut targets = [(1, "west"), (2, "east"), (3, "east"), (10, "east")].map(ready);
+    set_standby(&mut targets, |id| id.0 < 10);
+    assert_eq!(targets.map(|it| it.state == TargetState::Standby), [false, true, false, false]);
 }
