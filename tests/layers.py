@@ -1,6 +1,7 @@
-"""Checks the dependencies between crates against the layers in ARCHITECTURE.md."""
+"""Checks the layers in ARCHITECTURE.md: between crates, and inside the control plane."""
 
 import json
+import re
 import subprocess
 import unittest
 from pathlib import Path
@@ -23,6 +24,13 @@ TEST_EXCEPTIONS = {
 }
 MAX_ENTRIES = 12
 
+CONTROL_PLANE = ROOT / "node/cluster/control-plane/src"
+# From the bottom up. Each is a module of the control plane.
+MODULES = ["state", "apply", "queries", "decisions", "plans", "reconcile"]
+COMMENT_OR_LITERAL = re.compile(
+    r"""//[^\n]*|/\*.*?\*/|\br(#*)".*?"\1|'(?:\\.|[^'\\])'|"(?:\\.|[^"\\])*["]""", re.DOTALL
+)
+
 
 def dependencies(of_tests):
     """Pairs of folders: a crate, and a crate of the workspace that it uses."""
@@ -44,6 +52,82 @@ def is_allowed(crate, used):
     if layer(crate) == layer(used) == LAYERS.index("roles"):
         return crate.split("/")[2] == used.split("/")[2]
     return layer(used) <= layer(crate)
+
+
+def production_code(source):
+    """Rust source without comments, literals and inline test modules."""
+
+    def replace(match):
+        # Attributes of serde name functions in strings.
+        is_path = re.fullmatch(r'"(crate|super)(::\w+)+"', match[0])
+        return match[0] if is_path else " "
+
+    code = COMMENT_OR_LITERAL.sub(replace, source)
+    return re.sub(r"^#\[cfg\(test\)\]\n[^\n]*mod \w+ \{$.*?^\}", "", code, flags=re.M | re.S)
+
+
+def control_plane_modules(module=(), file=CONTROL_PLANE / "lib.rs"):
+    """The path and code of each module below the root that is compiled outside tests."""
+    code = production_code(file.read_text())
+    if module:
+        yield module, code
+    for attributes, name in re.findall(r"^((?:#\[.*\]\n)*)(?:pub\S* )?mod (\w+);", code, re.M):
+        if "#[cfg(test)]" not in attributes:
+            child = (*module, name)
+            yield from control_plane_modules(child, CONTROL_PLANE / ("/".join(child) + ".rs"))
+
+
+def relative_paths(code):
+    """Each path that starts with `crate`, `super` or `self`, with groups expanded."""
+    tokens = re.findall(r"\w+|::|\S", code) + [";"]
+
+    def parse(prefix, at):
+        if tokens[at] == "{":
+            while tokens[at] != "}" and tokens[at + 1] != "}":
+                at = yield from parse(prefix, at + 1)
+            return at + (1 if tokens[at] == "}" else 2)
+        if tokens[at + 1] == "::":
+            return (yield from parse([*prefix, tokens[at]], at + 2))
+        yield [*prefix, tokens[at]]
+        return at + (3 if tokens[at + 1] == "as" else 1)
+
+    for at, token in enumerate(tokens):
+        starts_path = token in ("crate", "super", "self") and tokens[at - 1] != "::"
+        if starts_path and tokens[at + 1] in ("::", "as"):
+            yield from parse([], at)
+
+
+def upward_imports(module, code):
+    """The paths that lead to a higher layer, or to the crate's root and its re-exports."""
+    allowed = MODULES[: MODULES.index(module[0]) + 1]
+    for path in relative_paths(code):
+        target = list(module)
+        for name in path:
+            if name == "crate":
+                target = []
+            elif name == "super":
+                target = target[:-1]
+            elif name != "self":
+                target.append(name)
+        if not target or target[0] not in allowed:
+            yield f"{'::'.join(module)} uses {'::'.join(path)}"
+
+
+def upward_calls(modules):
+    """Calls of methods that a higher layer adds to a type, which need no import.
+
+    Methods are matched by name, unless the caller's layer or a lower one also defines that name.
+    """
+    code = ["\n".join(text for module, text in modules if module[0] == name) for name in MODULES]
+    for index, name in enumerate(MODULES):
+        lower, higher = "\n".join(code[: index + 1]), "\n".join(code[index + 1 :])
+        types = set(re.findall(r"\b(?:struct|enum) (\w+)", lower))
+        methods = set(re.findall(r"\bfn (\w+)", lower))
+        for owner, block in re.findall(r"^impl(?:<.*?>)? (\w+)(.*?)^\}", higher, re.M | re.S):
+            for method in set(re.findall(r"\bpub\S* (?:const )?fn (\w+)", block)) - methods:
+                call = rf"\.{method}(\(|::<)|\b({owner}|Self)::{method}\b"
+                if owner in types and re.search(call, code[index]):
+                    yield f"{name} calls {owner}::{method}"
 
 
 class Layers(unittest.TestCase):
@@ -69,6 +153,49 @@ class Layers(unittest.TestCase):
     def test_the_top_folders_stay_short(self):
         for name in ("node", "scripts"):
             self.assertLessEqual(len(list((ROOT / name).iterdir())), MAX_ENTRIES, name)
+
+
+class ControlPlane(unittest.TestCase):
+    modules = list(control_plane_modules())
+
+    def test_every_module_is_in_a_layer(self):
+        self.assertEqual({module[0] for module, _ in self.modules}, set(MODULES))
+
+    def test_imports_point_down(self):
+        self.assertEqual([it for pair in self.modules for it in upward_imports(*pair)], [])
+
+    def test_no_method_hides_an_upward_dependency(self):
+        self.assertEqual(list(upward_calls(self.modules)), [])
+
+    def test_each_form_of_an_upward_import_is_caught(self):
+        def count(source):
+            return len(list(upward_imports(("queries", "losses"), production_code(source))))
+
+        for source in [
+            "use crate::plans::Prepared;",
+            "use crate::{\n state::{self as s, State},\n decisions::placement,\n};",
+            "fn f() { crate::reconcile::is_quiet() }",
+            "use super::super::plans;",
+            "use super::{super::plans, view};",
+            "use crate::State;",
+            "use crate::rules::rules;",
+            "use crate::*;",
+            "use crate as root;",
+            '#[serde(default = "crate::plans::first")]',
+        ]:
+            self.assertEqual(count(source), 1, source)
+        for source in [
+            "use crate::{apply::Machine, state::State};",
+            "use super::view::View;",
+            "/// See [`crate::plans`].\npub(crate) fn f() {}",
+            "#[cfg(test)]\nmod tests {\n    use crate::plans;\n}",
+        ]:
+            self.assertEqual(count(source), 0, source)
+
+    def test_a_method_from_a_higher_layer_is_caught(self):
+        lower = (("state",), "pub struct State;\nfn f(state: &State) { state.is_lost(); }")
+        higher = (("queries",), "impl State {\n    pub fn is_lost(&self) {}\n}")
+        self.assertEqual(list(upward_calls([lower, higher])), ["state calls State::is_lost"])
 
 
 if __name__ == "__main__":

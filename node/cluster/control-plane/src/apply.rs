@@ -7,12 +7,10 @@ use rung_proto::api::{AuditEntry, Event};
 use rung_proto::{Code, Failure};
 use serde::{Deserialize, Serialize};
 
-use crate::autoscale::words;
-use crate::command::{Answer, Command, DatabaseCommand, Outcome, Proposal};
-use crate::formats;
-use crate::idempotency::Decision;
-use crate::secrets::Secrets;
-use crate::state::{Delta, PurgeRecord, Scheduling, State, Update};
+use crate::state::command::{Answer, Command, DatabaseCommand, Outcome, Proposal};
+use crate::state::idempotency::Decision;
+use crate::state::secrets::Secrets;
+use crate::state::{Delta, PurgeRecord, Scheduling, State, Update, formats, words};
 
 mod alerts;
 mod apps;
@@ -24,7 +22,7 @@ mod databases;
 mod dns;
 pub(crate) mod domains;
 mod env;
-mod name_servers;
+pub(crate) mod name_servers;
 mod nodes;
 mod operations;
 mod operators;
@@ -69,7 +67,7 @@ impl Machine {
         let outcome = attempt.run();
         let updates = match outcome {
             Ok(_) => {
-                if before.state.format >= crate::secrets::MASKING_FORMAT {
+                if before.state.format >= crate::state::secrets::MASKING_FORMAT {
                     attempt.machine.secrets.retain_former_env(&before.secrets);
                 }
                 attempt.updates
@@ -315,9 +313,7 @@ fn describe(command: &Command) -> String {
         Command::CreateToken { uses, .. } => {
             format!("create a token for {}", words::count(u64::from(*uses), "node"))
         }
-        Command::Note { kind, message, .. } if kind == crate::operators::ACCESS_NOTE => {
-            message.clone()
-        }
+        Command::Note { kind, message, .. } if kind == crate::state::ACCESS_NOTE => message.clone(),
         Command::RevokeToken { id } => format!("revoke token {id}"),
         Command::Database { database, change: DatabaseCommand::Create { .. }, .. } => {
             format!("create the database {database}")

@@ -1,54 +1,26 @@
 //! What the cluster should be, and how it gets there.
 //!
-//! Everything here is a pure function of state, observation and time:
+//! Everything here is a pure function of state, observation and time. Each folder is a layer, and
+//! imports only from itself and the layers before it:
 //!
-//! - [`State`] is the desired state that the control group replicates; a
-//!   [`Command`] changes it through [`Machine::apply`], the same on every voter.
-//! - [`View`] is what one node observes: membership, soft state, voters.
-//! - [`reconcile`] compares the two and says what the leader should propose next.
-//! - [`plan`] turns a person's change into an operation, and
-//!   [`operation::advance`] takes a running operation one step further.
+//! 1. [`state`]: the desired [`State`] that the control group replicates, and the [`Command`]s.
+//! 2. [`apply`]: [`Machine::apply`] changes the state by a command, the same on every voter.
+//! 3. [`queries`]: what follows from the state and from the [`View`] that one node observes.
+//! 4. [`decisions`]: placement, scheduling, autoscaling and repair.
+//! 5. [`plans`]: [`plan()`] turns an operator's change into an operation with steps.
+//! 6. [`mod@reconcile`]: one pass of the leader, which also advances running operations.
 //!
 //! It is *not* consensus, and it does no I/O: the node feeds it and carries out
 //! what it says. Liveness never enters the replicated state.
+//!
+//! The re-exports below group the items by topic for other crates. This crate does not use them.
 
 pub mod apply;
-pub mod autoscale;
-pub mod bindings;
-pub mod capacity;
-pub mod certificates;
-pub mod clock;
-pub mod command;
-pub mod copy_on_write;
-pub mod databases;
-pub mod formats;
-pub mod generation;
-pub mod idempotency;
-pub mod instances;
-pub mod links;
-pub mod losses;
-pub mod name_servers;
-pub mod operation;
-pub mod operators;
-pub mod passwords;
-pub mod placement;
-pub mod plan;
-mod previews;
+pub mod decisions;
+pub mod plans;
+pub mod queries;
 pub mod reconcile;
-pub mod release_history;
-pub mod restore;
-pub mod rollout;
-pub mod rules;
-mod runs;
-pub mod sandbox;
-pub mod scheduler;
-pub mod sealed;
-pub mod secrets;
-pub mod services;
 pub mod state;
-pub mod upgrade;
-pub mod view;
-pub mod volumes;
 
 #[cfg(test)]
 mod samples;
@@ -56,9 +28,56 @@ mod samples;
 mod simulation;
 
 pub use apply::Machine;
-pub use command::{Answer, Command, DatabaseCommand, Outcome, Proposal};
-pub use plan::plan;
+pub use decisions::runs::platforms;
+pub use decisions::{autoscale, certificates, instances, placement, rollout, scheduler};
+pub use plans::{generation, plan};
+pub use queries::view::{self, View};
+pub use queries::{capacity, links, losses, sandbox, services, volumes};
 pub use reconcile::{Action, reconcile};
-pub use runs::platforms;
-pub use state::{Delta, State, Update};
-pub use view::View;
+pub use state::command::{self, Answer, Command, DatabaseCommand, Outcome, Proposal};
+pub use state::{Delta, State, Update, idempotency, name_servers, operation, sealed, secrets};
+
+pub mod bindings {
+    pub use crate::{queries::bindings::*, state::bindings::*};
+}
+pub mod databases {
+    pub use crate::{decisions::databases::*, queries::databases::recovery, queries::databases::*};
+    pub mod postgres {
+        pub use crate::{decisions::databases::postgres::*, queries::databases::postgres::*};
+        pub mod citus {
+            pub use crate::{queries::databases::postgres::citus::*, state::citus::*};
+        }
+        pub mod upgrade {
+            pub use crate::{
+                queries::databases::postgres::upgrade::*, state::database_upgrades::*,
+            };
+        }
+    }
+    pub mod staging {
+        pub use crate::{queries::databases::staging::*, state::staging::*};
+    }
+}
+pub mod formats {
+    pub use crate::{decisions::formats::*, state::formats::*};
+}
+pub mod operators {
+    pub use crate::{queries::operators::*, state::ACCESS_NOTE};
+}
+pub mod passwords {
+    pub use crate::{queries::passwords::*, state::passwords::*};
+}
+pub mod plan {
+    pub use crate::{plans::*, state::formats::BLOCK_FORMAT};
+}
+pub mod release_history {
+    pub use crate::{plans::record_source, state::release_history::*};
+}
+pub mod restore {
+    pub use crate::{queries::restore::*, state::restore::*, state::words::utc};
+}
+pub mod rules {
+    pub use crate::{queries::roles::*, state::rules::*};
+}
+pub mod upgrade {
+    pub use crate::{queries::upgrade::*, state::upgrade::*};
+}

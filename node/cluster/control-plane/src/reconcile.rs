@@ -2,22 +2,20 @@
 //! next changes. Each call looks at everything afresh, so it does not matter
 //! who called it last or whether what it said was carried out.
 
+pub mod operation;
+
 use std::collections::BTreeSet;
 
 use rung_proto::{InstanceId, NodeId, Role};
 
-use crate::command::Command;
-use crate::databases;
-use crate::formats;
-use crate::instances;
-use crate::links::CutLinks;
-use crate::operation;
-use crate::placement;
-use crate::rules::{Owners, rules};
-use crate::runs;
-use crate::scheduler::processes::Layout;
+use crate::decisions::scheduler::processes::Layout;
+use crate::decisions::{databases, formats, instances, placement, runs};
+use crate::queries::links::CutLinks;
+use crate::queries::view::View;
+use crate::state::command::Command;
+pub use crate::state::operation::app_subject;
+use crate::state::rules::{Owners, rules};
 use crate::state::{InstanceRecord, State};
-use crate::view::View;
 
 /// Changes proposed at once; the rest comes with the next look.
 const MAX_COMMANDS: usize = 64;
@@ -43,17 +41,17 @@ pub fn reconcile(me: NodeId, state: &State, view: &View) -> Vec<Action> {
     let mut layout = Layout::new(state, view);
     let moves = layout.rebalance();
     let mut commands = role_changes(&layout, state, view);
-    commands.extend(crate::clock::correction(state, view.now_ms));
+    commands.extend(crate::decisions::clock::correction(state, view.now_ms));
     commands.extend(instances::changes(&layout, state, view).take(MAX_COMMANDS));
     commands.extend(moves);
     commands.extend(databases::changes(state, view));
-    commands.extend(state.omission_change(view));
+    commands.extend(crate::decisions::zone_transfers::omission_change(state, view));
     commands.extend(runs::changes(&layout, state, view));
-    commands.extend(crate::volumes::change(state, view));
+    commands.extend(crate::decisions::volumes::change(state, view));
     commands.extend(orphans(state));
-    commands.extend(crate::previews::removal(state, view));
+    commands.extend(crate::plans::previews::removal(state, view));
     commands.truncate(MAX_COMMANDS);
-    commands.extend(crate::scheduler::changes(state, view));
+    commands.extend(crate::decisions::scheduler::changes(state, view));
     actions.extend(commands.into_iter().map(Action::Propose));
     for record in state.operations.values() {
         if let Some(update) = operation::advance(record, state, view) {
@@ -139,11 +137,6 @@ fn role_changes(layout: &Layout, state: &State, view: &View) -> Vec<Command> {
 fn serves(node: NodeId, role: Role, state: &State, view: &View) -> bool {
     let epoch = state.roles.get(&role).and_then(|record| record.owners.get(&node));
     epoch.is_some_and(|epoch| view.applied(node) >= epoch.0) && view.serves(node, role)
-}
-
-/// What an operation on an app is about.
-pub fn app_subject(app: &str) -> String {
-    format!("app/{app}")
 }
 
 /// Instances whose app is no more.

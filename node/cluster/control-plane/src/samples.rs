@@ -9,11 +9,11 @@ use rung_proto::format::FORMAT;
 use rung_proto::soft::NodeSoftState;
 use rung_proto::{Digest, Incarnation, NodeId, Role};
 
-use crate::command::{Answer, Command, Proposal};
-use crate::sealed::ClusterKey;
+use crate::apply::Machine;
+use crate::queries::view::{Liveness, View};
+use crate::state::command::{Answer, Command, Outcome, Proposal};
+use crate::state::sealed::ClusterKey;
 use crate::state::{ClusterRecord, NodeRecord, ReleaseRecord, State};
-use crate::view::{Liveness, View};
-use crate::{Machine, Outcome};
 
 /// SplitMix64: the same numbers from the same seed, everywhere.
 #[derive(Clone)]

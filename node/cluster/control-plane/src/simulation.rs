@@ -14,15 +14,15 @@ use rung_proto::format::FORMAT;
 use rung_proto::soft::{InstanceState, InstanceStatus, Shared};
 use rung_proto::{Failure, InstanceId, NodeId, OperationId, Role};
 
-use crate::command::{Answer, Command, Outcome, Proposal};
-use crate::operation::OperationRecord;
-use crate::plan::Prepared;
+use crate::apply::Machine;
+use crate::decisions::rollout::Verdict;
+use crate::plans::{Planned, Prepared, plan};
+use crate::queries::view::{Liveness, View};
 use crate::reconcile::{Action, reconcile};
-use crate::rollout::Verdict;
 use crate::samples::{Random, create_cluster_in, node, proposal, view};
+use crate::state::command::{Answer, Command, Outcome, Proposal};
+use crate::state::operation::OperationRecord;
 use crate::state::{Delta, State};
-use crate::view::{Liveness, View};
-use crate::{Machine, plan};
 
 mod faults;
 mod losses;
@@ -327,7 +327,7 @@ impl World {
         let state = self.machine.state.clone();
         let (view, mut actions) = (self.view(), Vec::new());
         // No app has traffic here, so every release passes its watch.
-        for watching in crate::rollout::watching(&state) {
+        for watching in crate::decisions::rollout::watching(&state) {
             if let Verdict::Update(update) = watching.judge(&[], &[], &state, &view) {
                 let (id, update) = (watching.operation.id, Box::new(update));
                 actions.push(Action::Propose(Command::AdvanceOperation { id, update }));
@@ -403,7 +403,7 @@ impl World {
         }
         assert!(!voters.is_empty());
         let view = self.view();
-        let possible = crate::placement::candidates(Role::Control, self.state(), &view);
+        let possible = crate::queries::roles::candidates(Role::Control, self.state(), &view);
         let may_vote = |node: &&crate::state::NodeRecord| {
             let votes = self.voters.contains(&node.id);
             !node.draining
@@ -498,7 +498,7 @@ impl World {
 
     // What people do.
 
-    fn plan(&self, change: &Change, prepared: Prepared) -> Result<plan::Planned, Failure> {
+    fn plan(&self, change: &Change, prepared: Prepared) -> Result<Planned, Failure> {
         plan(change, prepared, self.state(), &self.view())
     }
 

@@ -18,26 +18,10 @@ use rung_proto::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::copy_on_write::CopyOnWrite;
-use crate::formats;
-use crate::idempotency::{DecisionRecord, MAX_DECISIONS};
-use crate::name_servers::NameServers;
-use crate::operation::OperationRecord;
-
-mod addresses;
-mod alerts;
-mod apps;
-mod backups;
-mod bucket_routes;
-mod caches;
-mod certificates;
-mod limits;
-mod runs;
-mod scheduling;
-mod stores;
-mod transfers;
-mod volumes;
-
+use self::copy_on_write::CopyOnWrite;
+use self::idempotency::{DecisionRecord, MAX_DECISIONS};
+use self::name_servers::NameServers;
+use self::operation::OperationRecord;
 pub use addresses::PublicAddress;
 pub use alerts::{
     AlertSettings, MAX_FIRING_PER_RULE, MAX_RECEIVERS, MAX_RESOLVED_ALERTS, MAX_SILENCES,
@@ -60,6 +44,41 @@ pub use stores::{
 };
 pub use transfers::{MAX_SECONDARIES, SecondaryRecord, ZoneTransfers};
 pub use volumes::{Generation, VolumeCommand, VolumePhase, VolumeRecord};
+
+mod addresses;
+mod alerts;
+mod apps;
+mod backups;
+pub mod bindings;
+mod bucket_routes;
+mod caches;
+pub(crate) mod certificate_chains;
+mod certificates;
+pub mod citus;
+pub mod clock;
+pub mod command;
+pub mod copy_on_write;
+pub mod database_upgrades;
+pub mod formats;
+pub mod idempotency;
+mod limits;
+pub mod name_servers;
+pub mod operation;
+pub mod passwords;
+pub mod release_history;
+pub mod restore;
+pub mod rollout;
+pub mod rules;
+mod runs;
+mod scheduling;
+pub mod sealed;
+pub mod secrets;
+pub mod staging;
+mod stores;
+mod transfers;
+pub mod upgrade;
+mod volumes;
+pub(crate) mod words;
 
 /// Events and audit entries that are kept.
 pub const MAX_EVENTS: usize = 1000;
@@ -84,6 +103,12 @@ pub const MAX_NODES: usize = 1024;
 pub const MAX_APPS: usize = 1024;
 /// Instances an app may have.
 pub const MAX_INSTANCES: u32 = 1000;
+pub const MAX_OPERATORS: usize = 256;
+/// The kind of the notes that record an operator's access to secrets or data. Their message is
+/// also their entry in the audit log.
+pub const ACCESS_NOTE: &str = "operator-access";
+/// How long an access note also stands for its repetitions.
+pub(crate) const ACCESS_MERGE_MS: u64 = 10 * 60_000;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ClusterRecord {
@@ -159,7 +184,7 @@ pub struct PurgeRecord {
 /// The replicated desired state.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct State {
-    /// The format that the cluster speaks; see [`formats`](crate::formats).
+    /// The format that the cluster speaks; see [`formats`](crate::state::formats).
     pub format: u32,
     /// The last entry applied.
     pub index: u64,

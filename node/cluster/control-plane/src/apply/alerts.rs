@@ -4,7 +4,7 @@ use rung_proto::api::{Alert, AlertResolution, Delivered, ReceiverFailure, Receiv
 use rung_proto::{Code, Failure};
 
 use super::{Attempt, refuse};
-use crate::command::AlertCommand;
+use crate::state::command::AlertCommand;
 use crate::state::{
     MAX_FIRING_PER_RULE, MAX_RECEIVERS, MAX_RESOLVED_ALERTS, MAX_SILENCES, ReceiverRecord, Update,
 };

@@ -4,7 +4,7 @@ use rung_proto::api::Purge;
 use rung_proto::{Code, Failure, InstanceId, NodeId};
 
 use super::{Attempt, processes, refuse, runs};
-use crate::command::Command;
+use crate::state::command::Command;
 use crate::state::{
     AppRecord, InstanceRecord, MAX_INSTANCES, MAX_RELEASES, PurgeRecord, ReleaseRecord, Update,
 };
@@ -208,7 +208,7 @@ impl Attempt<'_> {
         }
         app.releases.insert(number, release);
         app.last_release = number;
-        if state.format >= crate::release_history::FORMAT {
+        if state.format >= crate::state::release_history::FORMAT {
             app.record_deploy(number, &self.proposal.by);
         }
         while app.releases.len() > MAX_RELEASES {

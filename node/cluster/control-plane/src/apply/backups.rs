@@ -4,9 +4,8 @@ use rung_proto::Failure;
 use rung_proto::api::PendingRetention;
 
 use super::Attempt;
-use crate::autoscale::words;
-use crate::command::BackupCommand;
-use crate::state::{BackupRecord, Update};
+use crate::state::command::BackupCommand;
+use crate::state::{BackupRecord, Update, words};
 
 const RETENTION_DELAY_MS: u64 = 86_400_000;
 

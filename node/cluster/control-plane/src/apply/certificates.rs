@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use rung_proto::{Code, Failure};
 
 use super::{Attempt, refuse};
-use crate::certificates::{has_private_key, only_certificates};
-use crate::command::CertificateCommand;
+use crate::state::certificate_chains::{has_private_key, only_certificates};
+use crate::state::command::CertificateCommand;
 use crate::state::{
     CertificateRecord, MAX_CERTIFICATES, MAX_CHAIN_BYTES, MAX_PROOFS, ProofRecord, Update,
 };

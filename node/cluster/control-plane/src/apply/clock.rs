@@ -1,9 +1,9 @@
-//! Moves times that lie in the future back to the present; see [`crate::clock`].
+//! Moves times that lie in the future back to the present; see [`crate::decisions::clock`].
 
 use std::collections::BTreeMap;
 
 use super::Attempt;
-use crate::clock::{EVENT, TOLERANCE_MS};
+use crate::state::clock::{EVENT, TOLERANCE_MS};
 use crate::state::{State, Update};
 
 const DAY_MS: u64 = 86_400_000;

@@ -3,8 +3,8 @@
 use rung_proto::{Code, Failure};
 
 use super::{Attempt, refuse};
-use crate::databases::postgres::upgrade::{UpgradeCommand, inactive_name};
-use crate::restore::utc;
+use crate::state::database_upgrades::{UpgradeCommand, inactive_name};
+use crate::state::words::utc;
 use crate::state::{DatabaseRecord, PostgresRecord, StoreKind, Update};
 
 impl Attempt<'_> {

@@ -3,7 +3,7 @@
 use rung_proto::{Code, Failure, GroupId};
 
 use super::{Attempt, refuse};
-use crate::command::DatabaseCommand;
+use crate::state::command::DatabaseCommand;
 use crate::state::{DatabaseRecord, PostgresRecord, ShardRecord, StoreKind, Update};
 
 impl Attempt<'_> {

@@ -3,7 +3,7 @@
 use rung_proto::{Code, Failure};
 
 use super::{Attempt, refuse};
-use crate::command::{GeoCommand, SecondaryCommand};
+use crate::state::command::{GeoCommand, SecondaryCommand};
 use crate::state::{MAX_SECONDARIES, SecondaryRecord, Update};
 
 impl Attempt<'_> {

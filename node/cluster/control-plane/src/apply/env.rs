@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use rung_proto::{Code, Failure};
 
 use super::{Attempt, refuse};
-use crate::sealed::Sealed;
-use crate::secrets::{EnvRecord, SavedEnv};
+use crate::state::sealed::Sealed;
+use crate::state::secrets::{EnvRecord, SavedEnv};
 use crate::state::{AppRecord, StagedEnv};
 
 impl Attempt<'_> {

@@ -3,10 +3,9 @@
 use rung_proto::{Code, Epoch, Failure, InstanceId, NodeId, Role};
 
 use super::{Attempt, processes, refuse};
-use crate::command::{Answer, Outcome};
-use crate::formats;
-use crate::secrets::{Hash, MAX_TOKENS, TokenRecord, token_id};
-use crate::state::{MAX_NODES, NodeRecord, Update};
+use crate::state::command::{Answer, Outcome};
+use crate::state::secrets::{Hash, MAX_TOKENS, TokenRecord, token_id};
+use crate::state::{MAX_NODES, NodeRecord, Update, formats};
 
 impl Attempt<'_> {
     pub(super) fn node(&self, id: NodeId) -> Result<NodeRecord, Failure> {

@@ -4,9 +4,9 @@ use rung_proto::api::{OperationState, StepState};
 use rung_proto::{Code, Failure, OperationId};
 
 use super::{Attempt, refuse, retention};
-use crate::command::{Answer, Command, Outcome};
-use crate::idempotency::{Decision, DecisionRecord, IdempotencyKey, KeyStatus};
-use crate::operation::{NewOperation, OperationRecord, StepUpdate, Work};
+use crate::state::command::{Answer, Command, Outcome};
+use crate::state::idempotency::{Decision, DecisionRecord, IdempotencyKey, KeyStatus};
+use crate::state::operation::{NewOperation, OperationRecord, StepUpdate, Work};
 use crate::state::{MAX_FINISHED_OPERATIONS, Update};
 
 impl Attempt<'_> {

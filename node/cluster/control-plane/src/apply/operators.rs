@@ -4,8 +4,8 @@ use rung_proto::api::Operator;
 use rung_proto::{Code, Failure};
 
 use super::{Attempt, refuse};
-use crate::operators::MAX_OPERATORS;
-use crate::state::Update;
+use crate::state::command::{Command, Proposal};
+use crate::state::{ACCESS_MERGE_MS, ACCESS_NOTE, MAX_OPERATORS, State, Update};
 
 impl Attempt<'_> {
     pub(super) fn put_operator(&mut self, operator: &Operator) -> Result<(), Failure> {
@@ -25,5 +25,19 @@ impl Attempt<'_> {
         }
         self.put(Update::Operator(operator.name.clone(), Some(Box::new(operator))));
         Ok(())
+    }
+}
+
+impl State {
+    /// Whether a proposal repeats a recent access note of the same operator. Recording each one
+    /// would let cheap reads evict the audit log and the events.
+    pub(crate) fn is_repeated_access(&self, proposal: &Proposal) -> bool {
+        let Command::Note { kind, message, .. } = &proposal.command else { return false };
+        kind == ACCESS_NOTE
+            && self.audit.iter().rev().any(|entry| {
+                entry.at_ms.abs_diff(proposal.at_ms) < ACCESS_MERGE_MS
+                    && entry.by == proposal.by
+                    && entry.action == *message
+            })
     }
 }

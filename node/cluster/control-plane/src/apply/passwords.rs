@@ -3,9 +3,9 @@
 use rung_proto::{Code, Failure};
 
 use super::{Attempt, refuse};
-use crate::bindings::ByRole;
-use crate::passwords::PasswordChange;
-use crate::rules::{Credential, rules};
+use crate::state::bindings::ByRole;
+use crate::state::passwords::PasswordChange;
+use crate::state::rules::{Credential, rules};
 use crate::state::{StoreKind, Update};
 
 impl Attempt<'_> {

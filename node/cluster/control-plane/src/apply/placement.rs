@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use rung_proto::{Code, Failure, InstanceId, NodeId, Role};
 
 use super::{Attempt, refuse};
-use crate::command::PlacementCommand;
+use crate::state::command::PlacementCommand;
 use crate::state::{AppRecord, InstanceRecord, RoleRecord, Update};
 
 impl Attempt<'_> {

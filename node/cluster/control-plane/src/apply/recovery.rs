@@ -5,7 +5,7 @@ use rung_proto::{Code, Failure, GroupId, NodeId};
 
 use super::databases::find;
 use super::{Attempt, refuse};
-use crate::command::DatabaseCommand;
+use crate::state::command::DatabaseCommand;
 use crate::state::{
     DatabaseRecord, MAX_RETIRED, RecoveryRecord, RetiredGroup, ShardRecord, Update,
 };

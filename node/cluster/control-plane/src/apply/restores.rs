@@ -3,8 +3,8 @@
 use rung_proto::Failure;
 
 use super::Attempt;
-use crate::restore::RestoredApp;
 use crate::state::AppRecord;
+use crate::state::restore::RestoredApp;
 
 impl Attempt<'_> {
     pub(super) fn set_paused(&mut self, name: &str, paused: bool) -> Result<(), Failure> {
@@ -33,7 +33,9 @@ impl Attempt<'_> {
             state.refuse_bucket_host_conflicts(name, manifest)?;
         }
         let mut app = self.app_or_new(name)?;
-        if app.releases.is_empty() && self.machine.state.format >= crate::release_history::FORMAT {
+        if app.releases.is_empty()
+            && self.machine.state.format >= crate::state::release_history::FORMAT
+        {
             app.history.clone_from(&restored.history);
         }
         app.releases.extend(restored.releases.clone());

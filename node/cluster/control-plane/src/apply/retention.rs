@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::operation::OperationRecord;
 use crate::state::State;
+use crate::state::operation::OperationRecord;
 
 /// Every voter must delete the same records, so the shares depend on the cluster format.
 const SHARES_FORMAT: u32 = 16;

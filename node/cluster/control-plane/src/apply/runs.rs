@@ -6,7 +6,7 @@ use rung_proto::run::{RunKind, RunResult};
 use rung_proto::{Code, Failure, InstanceId, OperationId};
 
 use super::{Attempt, refuse, retention};
-use crate::command::RunCommand;
+use crate::state::command::RunCommand;
 use crate::state::{
     AppRecord, BuildRecord, MAX_ACTIVE_RUNS, MAX_FINISHED_RUNS, RunRecord, RunStart, Update,
 };

@@ -3,8 +3,8 @@
 use rung_proto::Role;
 
 use super::Attempt;
-use crate::command::SchedulerCommand;
-use crate::rules::rules;
+use crate::state::command::SchedulerCommand;
+use crate::state::rules::rules;
 use crate::state::{Pin, ReplicaSet, Update};
 
 impl Attempt<'_> {

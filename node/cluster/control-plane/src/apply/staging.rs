@@ -3,7 +3,7 @@
 use rung_proto::{Code, Failure, GroupId};
 
 use super::{Attempt, refuse};
-use crate::databases::staging::{Staging, StagingCommand, staged_name};
+use crate::state::staging::{Staging, StagingCommand, staged_name};
 use crate::state::{DatabaseRecord, ShardRecord, Update};
 
 impl Attempt<'_> {

@@ -3,14 +3,14 @@ use rung_bundle::Instances;
 use rung_proto::api::{OperationState, StepState};
 use rung_proto::{Code, Incarnation, InstanceId, NodeId, OperationId, Role, encoding};
 
-use crate::command::{Answer, Command, Proposal};
-use crate::operation::{NewOperation, StepRecord, StepUpdate, Work};
+use crate::apply::Machine;
 use crate::samples::{
     Applies, Random, cluster, create_cluster, node, proposal, put_release, with_workers,
 };
-use crate::sealed::ClusterKey;
+use crate::state::command::{Answer, Command, Outcome, Proposal};
+use crate::state::operation::{NewOperation, StepRecord, StepUpdate, Work};
+use crate::state::sealed::ClusterKey;
 use crate::state::{Delta, MAX_RELEASES, Pin, Scale, State};
-use crate::{Machine, Outcome};
 
 fn code(outcome: Outcome) -> Code {
     outcome.expect_err("the command is refused").code
@@ -63,7 +63,7 @@ fn a_token_expires_and_can_be_revoked() {
     machine.done(Command::CreateToken { hash: [7; 32], expires_ms: 5, uses: 2 });
     assert_eq!(code(machine.run(admit(7, 1, 20))), Code::TokenExpired);
     machine.done(Command::CreateToken { hash: [8; 32], expires_ms: u64::MAX, uses: 2 });
-    machine.done(Command::RevokeToken { id: crate::secrets::token_id(&[8; 32]) });
+    machine.done(Command::RevokeToken { id: crate::state::secrets::token_id(&[8; 32]) });
     assert_eq!(code(machine.run(admit(8, 1, 20))), Code::TokenInvalid);
     assert_eq!(code(machine.run(Command::RevokeToken { id: "no".to_owned() })), Code::NotFound);
 }
@@ -368,7 +368,7 @@ fn a_step_whose_commands_are_refused_fails_and_changes_nothing_else() {
     let id = start(&mut machine, operation("a", steps, vec![]));
     let view = crate::samples::view(&machine.state);
     let record = machine.state.operations[&id].clone();
-    let update = crate::operation::advance(&record, &machine.state, &view).unwrap();
+    let update = crate::reconcile::operation::advance(&record, &machine.state, &view).unwrap();
     machine.done(advance(id, update));
     assert_eq!(machine.state.operations[&id].state, OperationState::Failed);
     assert!(machine.state.instances.is_empty());
@@ -415,7 +415,7 @@ fn any_command(random: &mut Random, depth: u32) -> Command {
             expires_ms: random.between(0, 2) * 1_000_100,
             uses: 2,
         },
-        12 => Command::RevokeToken { id: crate::secrets::token_id(&[8; 32]) },
+        12 => Command::RevokeToken { id: crate::state::secrets::token_id(&[8; 32]) },
         13 => put_release(&app, release, release),
         14 => {
             let min = release % 3;

@@ -124,7 +124,7 @@ fn check_rest(world: &World) {
     let (state, view) = (world.state(), world.view());
     for app in state.apps.values().filter(|app| !app.removing && app.current.is_some()) {
         let current = &app.releases[&app.current.unwrap()];
-        let layout = crate::scheduler::processes::Layout::new(state, &view);
+        let layout = crate::decisions::scheduler::processes::Layout::new(state, &view);
         for group in layout.groups_of(&app.name) {
             let (hosts, process) = (layout.counts(group), group.process);
             let wanted: u32 = hosts.values().sum();
@@ -205,7 +205,7 @@ fn whatever_is_asked_for_apps_serve_throughout_while_nothing_fails() {
                         operation.kind == "app-remove"
                             && operation
                                 .subjects
-                                .contains(&crate::reconcile::app_subject(&old.name))
+                                .contains(&crate::state::operation::app_subject(&old.name))
                     });
                     // A release that changes the count does so when it is current.
                     let next = new.releases.values().map(|r| r.manifest.web.instances.min).min()?;

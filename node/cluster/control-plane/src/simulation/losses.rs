@@ -3,9 +3,9 @@
 use super::faults::some_world;
 use super::operations::{deploy, plain};
 use super::*;
-use crate::databases::copies;
-use crate::losses::think_through;
-use crate::plan::Verifiers;
+use crate::plans::Verifiers;
+use crate::queries::databases::copies;
+use crate::queries::losses::think_through;
 
 fn create(world: &mut World, name: &str) {
     let change = Change::CreateDatabase { name: name.to_owned() };

@@ -5,8 +5,8 @@ use rung_proto::api::{Change, OperationState};
 
 use super::operations::deploy;
 use super::*;
-use crate::name_servers::{self, RegistrarChange};
 use crate::state::PublicAddress;
+use crate::state::name_servers::{self, RegistrarChange};
 
 /// Five nodes in one data center, with an app. n1 and one other node are name servers.
 fn site(format: u32, seed: u64) -> World {

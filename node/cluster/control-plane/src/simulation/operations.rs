@@ -8,9 +8,9 @@ use rung_proto::Role;
 use rung_proto::api::{Change, OperationState, StepState};
 
 use super::*;
-use crate::plan::Verifiers;
+use crate::plans::Verifiers;
 use crate::samples::{release, with_workers};
-use crate::sealed::ClusterKey;
+use crate::state::sealed::ClusterKey;
 
 /// What a person asks for, prepared.
 pub type Asked = (Change, Prepared);
@@ -194,7 +194,8 @@ struct End {
 
 fn end(world: &World) -> End {
     let state = world.state();
-    let states = |steps: &[crate::operation::StepRecord]| steps.iter().map(|s| s.state).collect();
+    let states =
+        |steps: &[crate::state::operation::StepRecord]| steps.iter().map(|s| s.state).collect();
     let mut instances: Vec<_> = state
         .instances
         .values()

@@ -3,7 +3,7 @@
 use rung_proto::soft::{CopyKind, CopyState, CopyStatus};
 
 use super::*;
-use crate::databases::copies;
+use crate::queries::databases::copies;
 use crate::state::ShardRecord;
 
 impl World {

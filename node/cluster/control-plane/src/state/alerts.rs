@@ -26,7 +26,7 @@ pub struct AlertSettings {
     pub silences: Vec<Silence>,
 }
 
-/// Its endpoint is in [`crate::secrets::Secrets`].
+/// Its endpoint is in [`crate::state::secrets::Secrets`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ReceiverRecord {
     pub kind: ReceiverKind,

@@ -7,9 +7,9 @@ use rung_proto::{Digest, InstanceId, NodeId, Prefix, Role};
 use serde::{Deserialize, Serialize};
 
 use super::{CronRecord, State};
-use crate::bindings::{ByRole, verifier_fields};
-use crate::passwords::PasswordChange;
-use crate::release_history::ReleaseHistory;
+use crate::state::bindings::{ByRole, verifier_fields};
+use crate::state::passwords::PasswordChange;
+use crate::state::release_history::ReleaseHistory;
 
 /// Bounds between which the cluster chooses how many processes of a kind there are.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]

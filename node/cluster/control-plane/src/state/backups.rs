@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{DatabaseRecord, State, VolumeRecord};
 
-/// The target's credentials and the recovery key are in [`crate::secrets::Secrets`].
+/// The target's credentials and the recovery key are in [`crate::state::secrets::Secrets`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct BackupRecord {
     pub target: BackupTarget,

@@ -1,6 +1,7 @@
 //! Certificates that balancers show, and how the cluster gets them.
 
 use rung_proto::api::IssuedCertificate;
+
 use serde::{Deserialize, Serialize};
 
 /// Certificates that a cluster may have.

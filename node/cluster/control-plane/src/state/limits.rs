@@ -22,9 +22,9 @@ impl State {
 
 #[cfg(test)]
 mod tests {
-    use crate::command::{Command, DatabaseCommand};
     use crate::samples::{Applies, cluster, put_release};
     use crate::state::StoreKind;
+    use crate::state::command::{Command, DatabaseCommand};
 
     #[test]
     fn the_limits_on_apps_and_stores_rise_with_the_format() {

@@ -12,7 +12,7 @@ pub const MAX_FINISHED_RUNS: usize = 32;
 /// Active runs of one app. Scheduled cron runs do not count against it: each job has at most one.
 pub const MAX_ACTIVE_RUNS: usize = 128;
 
-/// A process that exits and is never restarted; see [`crate::runs`].
+/// A process that exits and is never restarted; see [`crate::decisions::runs`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RunRecord {
     pub id: InstanceId,

@@ -6,7 +6,7 @@ use rung_proto::{NodeId, Role};
 use serde::{Deserialize, Serialize};
 
 use super::{DatabaseRecord, State};
-use crate::rules::rules;
+use crate::state::rules::rules;
 
 /// How long after `ctl rebalance` optional moves start without the usual delay.
 const REQUEST_MS: u64 = 60_000;

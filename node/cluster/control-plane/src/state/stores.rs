@@ -8,7 +8,7 @@ use rung_proto::{GroupId, NodeId, Role};
 use serde::{Deserialize, Serialize};
 
 use super::{ReplicaSet, State};
-use crate::passwords::PasswordHistory;
+use crate::state::passwords::PasswordHistory;
 
 /// Former generations of a shard that are remembered.
 pub const MAX_RETIRED: usize = 16;
@@ -112,7 +112,7 @@ pub struct DatabaseRecord {
     pub kind: StoreKind,
     pub created_ms: u64,
     /// What the password of its user is checked against, which does not tell it:
-    /// `SCRAM-SHA-256$iterations:salt$stored:server`; see also [`crate::passwords`].
+    /// `SCRAM-SHA-256$iterations:salt$stored:server`; see also [`crate::queries::passwords`].
     pub verifier: String,
     #[serde(default, skip_serializing_if = "PasswordHistory::is_empty")]
     pub password: PasswordHistory,
@@ -130,7 +130,7 @@ pub struct DatabaseRecord {
     pub postgres: PostgresRecord,
     /// Present if this is the staged store of a restore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub staging: Option<crate::databases::staging::Staging>,
+    pub staging: Option<crate::state::staging::Staging>,
 }
 
 /// The configuration of a database on PostgreSQL.

@@ -2,13 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use rung_proto::NodeId;
 use rung_proto::api::Secondary;
-use rung_proto::{NodeId, Role};
 use serde::{Deserialize, Serialize};
 
 use super::{State, Update};
-use crate::command::{Command, SecondaryCommand};
-use crate::view::View;
 
 /// The maximum number of TSIG keys.
 pub const MAX_SECONDARIES: usize = 16;
@@ -52,22 +50,6 @@ impl State {
         let is_later = now.wrapping_sub(current).cast_signed() > 0;
         let next = if is_later { now } else { current.wrapping_add(1) };
         next.max(1)
-    }
-
-    /// The command that brings [`ZoneTransfers::omitted`] up to date, if one is needed.
-    pub(crate) fn omission_change(&self, view: &View) -> Option<Command> {
-        if self.transfers.secondaries.is_empty() {
-            return None;
-        }
-        // A node that a new leader has not heard of yet stays as it is.
-        let is_down = |node: &NodeId| {
-            view.is_gone(*node, 0) || (self.transfers.omitted.contains(node) && !view.is_up(*node))
-        };
-        let owners =
-            [Role::Lb, Role::Cdn].into_iter().flat_map(|role| self.role(role).owners.into_keys());
-        let nodes: BTreeSet<NodeId> = owners.filter(is_down).collect();
-        (nodes != self.transfers.omitted)
-            .then_some(Command::Secondary(SecondaryCommand::Omit { nodes }))
     }
 }
 

@@ -1,4 +1,4 @@
-//! Volumes; see [`crate::volumes`].
+//! Volumes; see [`crate::decisions::volumes`].
 
 use rung_bundle::manifest::Volume;
 use rung_proto::NodeId;

@@ -1,11 +1,15 @@
 use rung_proto::Code;
+use rung_proto::Role;
 use rung_proto::api::{Change, DnsChange, SecondaryChange, TsigAlgorithm, TsigSecret};
 
 use super::*;
-use crate::Machine;
-use crate::plan::{Prepared, plan};
+use crate::apply::Machine;
+use crate::decisions::zone_transfers::omission_change;
+use crate::plans::{Prepared, plan};
+use crate::queries::view::View;
 use crate::samples::{Applies, cluster, ids, kill, proposal, view};
-use crate::sealed::ClusterKey;
+use crate::state::command::Command;
+use crate::state::sealed::ClusterKey;
 
 fn add(name: &str, secret_bytes: usize, replace: bool) -> SecondaryChange {
     let secondary = Secondary {
@@ -71,14 +75,14 @@ fn a_load_balancer_that_is_down_is_omitted_under_a_new_serial() {
     machine.done(Command::AssignRole { role: Role::Lb, node: NodeId(2) });
     let (up, mut down) = (view(&machine.state), view(&machine.state));
     kill(&mut down, 2);
-    assert_eq!(machine.state.omission_change(&down), None, "there is no secondary");
+    assert_eq!(omission_change(&machine.state, &down), None, "there is no secondary");
     change(&mut machine, add("a", 32, false)).unwrap();
     for (seen, omitted) in [(&down, ids(&[2])), (&up, ids(&[]))] {
         let serial = machine.state.zone_serial();
-        machine.done(machine.state.omission_change(seen).unwrap());
+        machine.done(omission_change(&machine.state, seen).unwrap());
         assert_eq!(machine.state.transfers.omitted, omitted);
         assert!(machine.state.zone_serial() > serial);
-        assert_eq!(machine.state.omission_change(seen), None);
-        assert_eq!(machine.state.omission_change(&View::default()), None, "a new leader");
+        assert_eq!(omission_change(&machine.state, seen), None);
+        assert_eq!(omission_change(&machine.state, &View::default()), None, "a new leader");
     }
 }

@@ -1,0 +1,14 @@
+//! What should change: the placement of roles, replicas and processes, scaling, and repair.
+
+pub mod autoscale;
+pub mod certificates;
+pub mod clock;
+pub mod databases;
+pub mod formats;
+pub mod instances;
+pub mod placement;
+pub mod rollout;
+pub(crate) mod runs;
+pub mod scheduler;
+pub mod volumes;
+pub(crate) mod zone_transfers;

@@ -1,0 +1,33 @@
+//! Confirms the groups of staged stores, and aborts abandoned attempts.
+
+use rung_proto::Role;
+use rung_proto::soft::CopyKind;
+
+use crate::queries::view::View;
+use crate::state::command::{Command, DatabaseCommand};
+use crate::state::rules::rules;
+use crate::state::staging::StagingCommand;
+use crate::state::{DatabaseRecord, ShardRecord, State};
+
+/// Only the node with the restored files can create a staged group, so no other is ever assigned.
+pub(super) fn founding(number: u32, shard: &ShardRecord, view: &View) -> Option<DatabaseCommand> {
+    let node = shard.founder?;
+    let is_primary = view.copy(node, shard.group)?.kind == CopyKind::Primary;
+    is_primary.then_some(DatabaseCommand::Founded { shard: number, node })
+}
+
+/// Aborts the attempts whose process is gone.
+pub(super) fn abandoned(state: &State, view: &View) -> Vec<Command> {
+    let abort = |store: &DatabaseRecord| {
+        let staging = store.staging.clone()?;
+        let node = state.nodes.get(&staging.node);
+        let is_gone = node.is_none_or(|node| node.incarnation > staging.incarnation)
+            || view.is_gone(staging.node, rules(Role::Db).grace_ms);
+        let change = DatabaseCommand::Staging(StagingCommand::Abort(staging));
+        is_gone.then(|| Command::Database { database: store.owner().to_owned(), change })
+    };
+    state.databases.values().filter_map(abort).collect()
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,315 @@
+//! Watches a deploy on live traffic.
+//!
+//! Traffic moves to the new instances as they become healthy, but the old ones stay on standby.
+//! When a new instance returns an error, its load balancer splits the next requests randomly
+//! between both releases. The leader reads the outcomes from the access logs, and [`comparison`]
+//! tests whether the new release is clearly worse. A failing database affects both alike.
+//!
+//! An app that replaces its instances has no standby. It is compared with the minutes before the
+//! deploy, which proves less, so the result is only a warning.
+
+mod comparison;
+
+use std::collections::BTreeSet;
+
+use rung_bundle::Manifest;
+use rung_proto::api::{LogMatch, StepState};
+use rung_proto::{Code, Failure, InstanceId};
+
+pub use self::comparison::Comparison;
+use self::comparison::Sample;
+use crate::decisions::instances::is_exclusive;
+use crate::queries::progress::Progress;
+use crate::queries::view::View;
+use crate::state::command::Command;
+use crate::state::operation::{OperationRecord, StepRecord, StepUpdate, Work};
+use crate::state::rollout::{FORMAT, Watch};
+use crate::state::{AppRecord, InstanceRecord, State};
+/// The longest watch, from the first healthy instance on.
+const MAX_WATCH_MS: u64 = 30_000;
+/// After this much longer, the deploy continues without a result.
+const GRACE_MS: u64 = 15_000;
+/// Until then, a new instance may fail before its first success, and no release passes.
+const WARM_UP_MS: u64 = 3_000;
+/// An app has traffic if it had this many requests within [`MAX_WATCH_MS`], and one recently.
+const MIN_REQUESTS: usize = 10;
+const IDLE_MS: u64 = 5_000;
+/// The period before the deploy with which a release without standby is compared.
+const BASELINE_MS: u64 = 300_000;
+
+/// Adds the watch to the steps of a deploy.
+pub(crate) fn add_steps(
+    steps: &mut Vec<StepRecord>,
+    app: &AppRecord,
+    (release, manifest): (u32, &Manifest),
+    state: &State,
+) {
+    let serves_http = |it: &Manifest| it.has_web() && it.service().is_none_or(|it| !it.is_tcp);
+    let Some((previous, old)) = app.current.zip(app.current_manifest()) else { return };
+    if state.format < FORMAT
+        || manifest.web.auto_rollback == Some(false)
+        || !(serves_http(manifest) && serves_http(old))
+        || manifest.is_private() != old.is_private()
+    {
+        return;
+    }
+    let start_ms = u64::try_from(manifest.web.start_timeout().as_millis()).unwrap_or(u64::MAX);
+    let step = |dc: Option<String>| {
+        let place = dc.as_ref().map(|dc| format!(" in {dc}")).unwrap_or_default();
+        let watch = Watch { app: app.name.clone(), release, previous, dc };
+        let name = format!("watch release {release} on live traffic{place}");
+        StepRecord::new(
+            name,
+            Work::Watch(Box::new(watch)),
+            start_ms.max(MAX_WATCH_MS).saturating_add(GRACE_MS),
+        )
+    };
+    if !manifest.strategy(None).is_rolling()
+        || is_exclusive(app, None, state.processes_of(&app.name, None))
+    {
+        return steps.push(step(None));
+    }
+    for planned in std::mem::take(steps) {
+        if let Work::Converged { dc, .. } = &planned.work {
+            steps.push(step(Some(dc.clone())));
+        }
+        steps.push(planned);
+    }
+}
+
+/// The watches with standby instances in the app's running deploy.
+fn standby_watches<'a>(
+    app: &'a str,
+    state: &'a State,
+) -> impl Iterator<Item = (&'a OperationRecord, &'a StepRecord, &'a Watch)> {
+    let running = state.operations.values().filter(|it| !it.state.is_finished());
+    let steps =
+        running.flat_map(|operation| operation.steps.iter().map(move |step| (operation, step)));
+    steps.filter_map(move |(operation, step)| match &step.work {
+        Work::Watch(watch) if watch.app == app && watch.dc.is_some() => {
+            Some((operation, step, &**watch))
+        }
+        _ => None,
+    })
+}
+
+/// Whether load balancers put the instances that a new release has replaced on standby.
+pub fn has_standby(app: &AppRecord, state: &State) -> bool {
+    !app.targets.is_empty()
+        && standby_watches(&app.name, state).any(|(operation, ..)| !operation.undoing)
+}
+
+/// The release whose pages visitors get: one that is being watched, or else the current one.
+pub fn serving_release(app: &AppRecord, state: &State) -> Option<u32> {
+    let mut watches = standby_watches(&app.name, state);
+    let serving = watches.find(|(operation, step, _)| !operation.undoing && step.reached > 0);
+    serving.map(|(.., watch)| watch.release).or(app.current)
+}
+
+/// Whether an old instance must keep running, for the comparison or for an instant rollback.
+pub(crate) fn retains(instance: &InstanceRecord, dc: &str, state: &State) -> bool {
+    standby_watches(&instance.app, state).any(|(_, step, watch)| {
+        watch.previous == instance.release
+            && watch.dc.as_deref() == Some(dc)
+            && step.state != StepState::Done
+    })
+}
+
+/// The progress of the step without the access logs. `converged` reports instances that crash.
+pub(crate) fn progress(
+    watch: &Watch,
+    step: &StepRecord,
+    converged: impl FnOnce() -> Progress,
+    view: &View,
+) -> Progress {
+    let deadline_ms = match step.reached {
+        0 => step.started_ms.saturating_add(step.budget_ms),
+        _ => step.reached_ms + MAX_WATCH_MS + GRACE_MS,
+    };
+    match watch.dc.as_ref().map(|_| converged()) {
+        Some(Progress::Failed(failure)) => Progress::Failed(failure),
+        _ if view.now_ms >= deadline_ms => Progress::Reached,
+        _ => Progress::Waiting(String::new()),
+    }
+}
+
+/// A running [`Work::Watch`]. Its step's `reached` is 1 once the new release has served traffic.
+pub struct Watching<'a> {
+    pub operation: &'a OperationRecord,
+    pub watch: &'a Watch,
+    index: usize,
+    step: &'a StepRecord,
+}
+
+/// What the requests so far show.
+#[derive(Clone, PartialEq, Debug)]
+pub enum Verdict {
+    Undecided,
+    Update(StepUpdate),
+    /// The caller gathers the details for [`Watching::reject`].
+    Worse(Comparison),
+}
+
+/// The watches that wait for a verdict.
+pub fn watching(state: &State) -> impl Iterator<Item = Watching<'_>> {
+    state.operations.values().filter(|it| !it.state.is_finished()).filter_map(|operation| {
+        let (index, step) = operation.current_step()?;
+        let Work::Watch(watch) = &step.work else { return None };
+        (step.state == StepState::Running).then_some(Watching { operation, watch, index, step })
+    })
+}
+
+impl Watching<'_> {
+    /// The start of the requests that [`Self::judge`] needs.
+    pub fn since_ms(&self) -> u64 {
+        self.step.started_ms.saturating_sub(MAX_WATCH_MS)
+    }
+
+    /// The start and end of the baseline, for a release without standby.
+    pub fn baseline_ms(&self) -> Option<(u64, u64)> {
+        let until_ms = self.operation.created_ms;
+        self.watch.dc.is_none().then_some((until_ms.saturating_sub(BASELINE_MS), until_ms))
+    }
+
+    /// The instance, if it runs the new release.
+    pub fn new_instance<'s>(
+        &self,
+        id: Option<InstanceId>,
+        state: &'s State,
+    ) -> Option<&'s InstanceRecord> {
+        state.instances.get(&id?).filter(|instance| instance.release == self.watch.release)
+    }
+
+    /// Judges by the app's newest `requests`, and by those of the `baseline`.
+    pub fn judge(
+        &self,
+        requests: &[LogMatch],
+        baseline: &[LogMatch],
+        state: &State,
+        view: &View,
+    ) -> Verdict {
+        let done = |note: String| Verdict::Update(self.update(StepState::Done, note));
+        let mut earlier = self.operation.steps[..self.index].iter();
+        if earlier.any(|step| matches!(step.work, Work::Watch(_)) && step.reached > 0) {
+            return done("it was watched in another data center".to_owned());
+        }
+        let placed = state.processes_of(&self.watch.app, None);
+        let new = Vec::from_iter(placed.filter(|it| it.release == self.watch.release && !it.drain));
+        let has_traffic = self.has_traffic(requests, state, view.now_ms);
+        if self.step.reached == 0 {
+            return match new.iter().any(|it| view.is_healthy(it.node, it.id)) {
+                _ if !has_traffic => done("too little traffic to judge".to_owned()),
+                true => Verdict::Update(StepUpdate {
+                    reached: 1,
+                    ..self.update(StepState::Running, String::new())
+                }),
+                false => Verdict::Undecided,
+            };
+        }
+        let before = baseline.iter().filter_map(|line| self.sample(line, true, state, view));
+        let during = requests.iter().filter_map(|line| self.sample(line, false, state, view));
+        let nodes = BTreeSet::from_iter(new.iter().map(|instance| instance.node));
+        let comparison = Comparison::of(before.chain(during), nodes.len());
+        let watched_ms = view.now_ms.saturating_sub(self.step.reached_ms);
+        if comparison.is_worse {
+            Verdict::Worse(comparison)
+        } else if watched_ms >= MAX_WATCH_MS
+            || !has_traffic
+            || (watched_ms >= WARM_UP_MS && comparison.is_clean())
+        {
+            done(comparison.total.to_string())
+        } else {
+            Verdict::Undecided
+        }
+    }
+
+    /// Ends the step for a release that is worse. `details` are its failing routes and log lines.
+    pub fn reject(
+        &self,
+        comparison: &Comparison,
+        routes: &str,
+        log: &str,
+        state: &State,
+    ) -> StepUpdate {
+        let Watch { app, release, previous, dc } = self.watch;
+        let what = format!("{app} release {release} fails more requests than release {previous}");
+        let Comparison { new, old, .. } = comparison;
+        if dc.is_none() {
+            let message = format!("{what}: {new} ({routes}); before the deploy, {old}");
+            let note =
+                format!("warning: {message}; `ctl rollback {app}` returns to release {previous}");
+            let (kind, app) = ("release-failing".to_owned(), Some(app.clone()));
+            let commands = vec![Command::Note { kind, message, node: None, app }];
+            return StepUpdate { commands, ..self.update(StepState::Done, note) };
+        }
+        let mut why = format!(
+            "on release {release}, {new}; on release {previous} at the same time, {old}\n\
+             failing routes: {routes}"
+        );
+        let record = state.apps.get(app).and_then(|app| app.releases.get(release));
+        if record.is_some_and(|it| it.manifest.release_command().is_some()) {
+            why.push_str(
+                "\nthe release command has run, and the rollback does not undo its migrations",
+            );
+        }
+        if !log.is_empty() {
+            why.push_str(&format!("\nlast log lines:\n{log}"));
+        }
+        let failure = Failure::new(Code::AppFailed, &what).because(why).next(format!(
+            "see `ctl logs {app}`; to deploy it anyway, set auto_rollback = false under [web]"
+        ));
+        StepUpdate { failure: Some(failure), ..self.update(StepState::Failed, what) }
+    }
+
+    fn update(&self, to: StepState, note: String) -> StepUpdate {
+        let (step, from, commands) = (self.index, StepState::Running, Vec::new());
+        StepUpdate { undoing: false, step, from, to, note, reached: 0, commands, failure: None }
+    }
+
+    /// Only requests for the instances in the watched data center count.
+    fn has_traffic(&self, requests: &[LogMatch], state: &State, now_ms: u64) -> bool {
+        let is_here = |id: InstanceId| {
+            let node = state.instances.get(&id).and_then(|it| state.nodes.get(&it.node));
+            self.watch.dc.as_ref().is_none_or(|dc| node.is_some_and(|node| node.dc == *dc))
+        };
+        let is_for_app = |line: &&LogMatch| match (line.instance, &line.request) {
+            (Some(id), _) => is_here(id),
+            // While the instances are replaced, requests find none.
+            (None, request) => {
+                self.watch.dc.is_none() && request.as_ref().is_some_and(|it| it.status == 503)
+            }
+        };
+        let ages = Vec::from_iter(
+            requests.iter().filter(is_for_app).map(|it| now_ms.saturating_sub(it.at_ms)),
+        );
+        let count = |max_ms: u64| ages.iter().filter(|age| **age <= max_ms).count();
+        count(IDLE_MS) > 0 && (self.step.reached > 0 || count(MAX_WATCH_MS) >= MIN_REQUESTS)
+    }
+
+    /// Requests that reached no instance, such as rejections under overload, are no samples.
+    fn sample(
+        &self,
+        line: &LogMatch,
+        is_baseline: bool,
+        state: &State,
+        view: &View,
+    ) -> Option<Sample> {
+        let (id, request) = (line.instance?, line.request.as_ref().filter(|it| it.status != 0)?);
+        let has_failed = request.status >= 500;
+        let Some(instance) = self.new_instance(Some(id), state) else {
+            let node = state.instances.get(&id).map_or(0, |instance| instance.node.0);
+            return (is_baseline || request.compared).then_some(Sample::Old { node, has_failed });
+        };
+        let status = view.instance(instance.node, id).filter(|status| status.restarts == 0);
+        Some(Sample::New {
+            instance: id.0,
+            node: instance.node.0,
+            has_failed,
+            is_compared: request.compared || self.watch.dc.is_none(),
+            is_warming_up: status.is_some_and(|status| line.at_ms < status.since_ms + WARM_UP_MS),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests;

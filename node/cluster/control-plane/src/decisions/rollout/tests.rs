@@ -1,0 +1,196 @@
+use rung_proto::api::{Change, LoggedRequest, OperationState};
+use rung_proto::soft::{InstanceState, InstanceStatus};
+
+use super::*;
+use crate::apply::Machine;
+use crate::plans::{Prepared, plan};
+use crate::reconcile::{Action, reconcile};
+use crate::samples::{Applies, cluster, proposal, release, view};
+use crate::state::ReleaseRecord;
+
+/// One node, on which every instance is healthy as soon as it is placed.
+struct World {
+    machine: Machine,
+    view: View,
+    requests: Vec<LogMatch>,
+}
+
+impl World {
+    fn with(first: ReleaseRecord) -> Self {
+        let machine = cluster(&["east"]);
+        let mut world = Self { view: view(&machine.state), machine, requests: Vec::new() };
+        world.deploy(first);
+        world
+    }
+
+    fn commit(&mut self, command: Command) {
+        let entry = proposal(self.view.now_ms, command);
+        let _ = self.machine.apply(self.machine.state.index + 1, &entry);
+    }
+
+    fn deploy(&mut self, release: ReleaseRecord) {
+        let change = Change::Deploy { bundle: release.digest };
+        let prepared = Prepared { release: Some(release), ..Prepared::default() };
+        let operation = plan(&change, prepared, &self.machine.state, &self.view).unwrap().unwrap();
+        self.commit(Command::StartOperation(Box::new(operation)));
+        self.settle();
+    }
+
+    fn settle(&mut self) {
+        for _ in 0..40 {
+            let state = &self.machine.state;
+            for soft in self.view.soft.values_mut() {
+                let running = state.instances.values().filter(|it| !it.drain);
+                let status = |it: &InstanceRecord| {
+                    InstanceStatus::new(it.id, &it.app, it.release, InstanceState::Healthy)
+                };
+                (soft.instances, soft.applied_index) = (running.map(status).collect(), state.index);
+            }
+            for action in reconcile(self.view.leader.unwrap(), &state.clone(), &self.view) {
+                if let Action::Propose(command) = action {
+                    self.commit(command);
+                }
+            }
+        }
+    }
+
+    /// Adds requests to a release, one each 10 ms.
+    fn serve(&mut self, release: u32, count: usize, status: u16, compared: bool) {
+        let instance =
+            self.machine.state.instances.values().find(|it| it.release == release).unwrap().id;
+        for _ in 0..count {
+            self.view.now_ms += 10;
+            let request =
+                Some(Box::new(LoggedRequest { status, compared, ..LoggedRequest::default() }));
+            let (node, source, line) = Default::default();
+            self.requests.push(LogMatch {
+                at_ms: self.view.now_ms,
+                node,
+                source,
+                instance: Some(instance),
+                line,
+                request,
+            });
+        }
+    }
+
+    /// Does what the leader's actor does, and returns the deploy.
+    fn judge(&mut self) -> OperationRecord {
+        let state = self.machine.state.clone();
+        let watching = watching(&state).next().expect("a running watch");
+        let until_ms = watching.baseline_ms().map_or(0, |(_, until_ms)| until_ms);
+        let (before, during) =
+            self.requests.split_at(self.requests.partition_point(|it| it.at_ms <= until_ms));
+        let recent = if until_ms == 0 { during } else { &self.requests };
+        let update = match watching.judge(recent, before, &state, &self.view) {
+            Verdict::Undecided => None,
+            Verdict::Update(update) => Some(update),
+            Verdict::Worse(comparison) => {
+                Some(watching.reject(&comparison, "GET /cart", "boom", &state))
+            }
+        };
+        let id = watching.operation.id;
+        if let Some(update) = update {
+            self.commit(Command::AdvanceOperation { id, update: Box::new(update) });
+        }
+        self.settle();
+        self.machine.state.operations[&id].clone()
+    }
+
+    fn releases(&self) -> Vec<u32> {
+        self.machine.state.instances.values().map(|instance| instance.release).collect()
+    }
+}
+
+/// A site with traffic whose second release is being watched.
+fn watched(change: impl Fn(&mut Manifest)) -> World {
+    let [mut first, mut second] = [1, 2].map(|byte| release("shop", byte, 1));
+    change(&mut first.manifest);
+    change(&mut second.manifest);
+    let mut world = World::with(first);
+    world.serve(1, 50, 200, false);
+    world.deploy(second);
+    assert_eq!(world.judge().state, OperationState::Running);
+    world
+}
+
+#[test]
+fn an_app_without_traffic_passes_at_once() {
+    let mut world = World::with(release("shop", 1, 1));
+    world.serve(1, 50, 200, false);
+    world.view.now_ms += IDLE_MS + 1;
+    world.deploy(release("shop", 2, 1));
+    assert_eq!(world.judge().state, OperationState::Done);
+    assert_eq!(world.releases(), [2]);
+}
+
+#[test]
+fn a_good_release_passes_early_and_then_the_old_instance_stops() {
+    let mut world = watched(|_| {});
+    let (state, app) = (&world.machine.state, &world.machine.state.apps["shop"]);
+    assert!(has_standby(app, state));
+    assert_eq!((world.releases(), serving_release(app, state)), (vec![1, 2], Some(2)));
+    world.serve(2, 99, 200, false);
+    world.view.now_ms += WARM_UP_MS;
+    assert_eq!(world.judge().state, OperationState::Running);
+    world.serve(2, 1, 200, false);
+    assert_eq!(world.judge().state, OperationState::Done);
+    assert_eq!(world.releases(), [2]);
+}
+
+#[test]
+fn a_worse_release_is_rolled_back_to_the_instance_that_ran_before() {
+    let mut world = watched(|_| {});
+    let old = *world.machine.state.instances.keys().next().unwrap();
+    world.serve(2, 10, 500, true);
+    world.serve(1, 10, 200, true);
+    let deploy = world.judge();
+    assert_eq!(deploy.state, OperationState::RolledBack);
+    let why = deploy.failure.unwrap().why;
+    assert!(
+        why.contains("9 of 9 requests failed") && why.contains("/cart") && why.contains("boom"),
+        "{why}"
+    );
+    assert_eq!(Vec::from_iter(world.machine.state.instances.keys()), [&old]);
+}
+
+#[test]
+fn a_release_stays_if_the_old_one_fails_as_much() {
+    let mut world = watched(|_| {});
+    world.serve(2, 50, 500, true);
+    world.serve(1, 50, 500, true);
+    assert_eq!(world.judge().state, OperationState::Running);
+    world.view.now_ms += MAX_WATCH_MS;
+    assert_eq!(world.judge().state, OperationState::Done);
+}
+
+#[test]
+fn a_release_that_replaces_its_instances_only_causes_a_warning() {
+    let mut world = watched(|manifest| manifest.web.strategy = rung_bundle::Strategy::Replace);
+    world.serve(2, 20, 500, false);
+    let deploy = world.judge();
+    assert_eq!((deploy.state, world.releases()), (OperationState::Done, vec![2]));
+    assert!(deploy.steps.last().unwrap().note.starts_with("warning: shop release 2 fails more"));
+}
+
+#[test]
+fn the_deploy_continues_if_nothing_judges_it() {
+    let mut world = watched(|_| {});
+    world.view.now_ms += MAX_WATCH_MS + GRACE_MS;
+    world.settle();
+    assert_eq!(world.releases(), [2]);
+}
+
+#[test]
+fn neither_a_rollback_nor_an_app_that_opts_out_is_watched() {
+    let mut world = World::with(release("shop", 1, 1));
+    let mut second = release("shop", 2, 1);
+    second.manifest.web.auto_rollback = Some(false);
+    world.deploy(second);
+    assert_eq!(world.releases(), [2]);
+    let change = Change::Rollback { app: "shop".to_owned(), release: None };
+    let rollback = plan(&change, Prepared::default(), &world.machine.state, &world.view);
+    world.machine.done(Command::StartOperation(Box::new(rollback.unwrap().unwrap())));
+    world.settle();
+    assert_eq!(world.releases(), [1]);
+}

@@ -1,0 +1,449 @@
+//! The nodes and shards of one planning pass, with the planned moves applied.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use rung_proto::soft::{CopyKind, CopyState, CopyStatus, HostStatus};
+use rung_proto::{GroupId, NodeId, Role};
+
+use super::{DELAY_MS, is_awaited};
+use crate::decisions::placement;
+use crate::queries::databases::{postgres, voter_count};
+use crate::queries::links::CutLinks;
+use crate::queries::view::View;
+use crate::queries::{roles, upgrade};
+use crate::state::command::{Command, DatabaseCommand};
+use crate::state::{DatabaseRecord, NodeRecord, ReplicaSet, ShardRecord, State, StoreKind};
+
+/// The load of an empty replica, in bytes. It spreads small stores by their number.
+const REPLICA_BYTES: f64 = 64.0 * 1024.0 * 1024.0;
+/// The replicas that a node may be sending or receiving when a required or optional move starts.
+const MAX_TRANSFERS: usize = 8;
+const MAX_OPTIONAL_TRANSFERS: usize = 2;
+
+/// What all pools share. Nodes are addressed by their index in `nodes`.
+pub(super) struct Cluster<'a> {
+    pub state: &'a State,
+    pub view: &'a View,
+    pub nodes: Vec<Node<'a>>,
+    pub data_centers: usize,
+    pub links: CutLinks,
+    indexes: BTreeMap<NodeId, usize>,
+    shards: BTreeMap<Role, Vec<Shard<'a>>>,
+}
+
+pub(super) struct Node<'a> {
+    pub record: &'a NodeRecord,
+    pub dc: usize,
+    pub host: HostStatus,
+    /// Free disk space after all moves.
+    pub free: f64,
+    /// Replicas of all roles.
+    pub replicas: usize,
+    /// The number of nodes that cannot reach it.
+    pub cut_links: usize,
+    transfers: usize,
+}
+
+pub(super) struct Shard<'a> {
+    pub store: &'a DatabaseRecord,
+    pub number: u32,
+    pub record: &'a ShardRecord,
+    pub set: ReplicaSet,
+    pub primary: Option<(NodeId, &'a CopyStatus)>,
+    pub bytes: f64,
+    /// A handover would close sessions or abort transactions.
+    pub is_busy: bool,
+    /// The group has exactly its recorded members, and all are ready.
+    pub is_settled: bool,
+    /// An operation relies on its placement.
+    pub is_locked: bool,
+    /// This pass has planned a move of it.
+    pub is_planned: bool,
+    reports: Vec<(NodeId, &'a CopyStatus)>,
+}
+
+/// One node's part in a pool.
+#[derive(Clone, Default)]
+pub(super) struct Share {
+    pub is_member: bool,
+    /// It may get new replicas.
+    pub is_open: bool,
+    pub load: f64,
+    pub shards: Vec<usize>,
+    /// The average node's capacity divided by this node's, for data and for CPU.
+    data_scale: f64,
+    cpu_scale: f64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reason {
+    Required,
+    Balance,
+    Handover,
+}
+
+pub(super) struct Move {
+    pub reason: Reason,
+    pub description: String,
+}
+
+pub(super) struct Pool<'a, 'c> {
+    pub role: Role,
+    pub cluster: &'c mut Cluster<'a>,
+    pub shares: Vec<Share>,
+    pub shards: Vec<Shard<'a>>,
+    pub moves: Vec<Move>,
+    /// The moves that start now.
+    pub commands: Vec<Command>,
+    pub has_grown: bool,
+    /// An operator waits for the balance, so optional moves have no delay.
+    is_requested: bool,
+}
+
+impl<'a> Cluster<'a> {
+    pub fn new(state: &'a State, view: &'a View) -> Self {
+        let mut dcs: BTreeMap<&str, usize> = BTreeMap::new();
+        let links = CutLinks::of(view);
+        let node = |record: &'a NodeRecord| {
+            let next = dcs.len();
+            let dc = *dcs.entry(&record.dc).or_insert(next);
+            let host = view.soft.get(&record.id).map(|soft| soft.host).unwrap_or_default();
+            let free = host.disk_available as f64;
+            Node {
+                record,
+                dc,
+                host,
+                free,
+                replicas: 0,
+                cut_links: links.count(record.id),
+                transfers: 0,
+            }
+        };
+        let nodes = state.nodes.values().map(node).collect();
+        let indexes = state.nodes.keys().copied().zip(0..).collect();
+        let (data_centers, shards) = (dcs.len(), BTreeMap::new());
+        let mut cluster = Self { state, view, nodes, data_centers, links, indexes, shards };
+        for shard in observed_shards(state, view) {
+            cluster.count(&shard);
+            cluster.shards.entry(shard.store.kind.role()).or_default().push(shard);
+        }
+        cluster
+    }
+
+    /// Accounts for the moves of a shard that are in progress.
+    fn count(&mut self, shard: &Shard) {
+        let source = shard.leader().and_then(|node| self.index(node));
+        for id in shard.set.staying() {
+            let Some(node) = self.index(id) else { continue };
+            self.nodes[node].replicas += 1;
+            if let Some(source) = source
+                && !(shard.is_settled || shard.is_ready(id) || shard.has_failed(id))
+                && self.view.is_up(id)
+            {
+                self.nodes[node].free -= shard.bytes;
+                self.nodes[node].transfers += 1;
+                self.nodes[source].transfers += 1;
+            }
+        }
+        if !shard.is_settled {
+            let holders = shard.reports.iter().map(|(node, _)| *node);
+            for node in self.indexes_of(holders.filter(|node| !shard.is_wanted(*node))) {
+                self.nodes[node].free += shard.bytes;
+            }
+        }
+    }
+
+    pub fn index(&self, node: NodeId) -> Option<usize> {
+        self.indexes.get(&node).copied()
+    }
+
+    /// Skips nodes that were removed.
+    pub fn indexes_of(&self, nodes: impl IntoIterator<Item = NodeId>) -> Vec<usize> {
+        nodes.into_iter().filter_map(|node| self.index(node)).collect()
+    }
+}
+
+fn observed_shards<'a>(state: &'a State, view: &'a View) -> Vec<Shard<'a>> {
+    let running = state.operations.values().filter(|it| !it.state.is_finished());
+    let subjects = running.flat_map(|it| &it.subjects).filter_map(|subject| {
+        subject.strip_prefix("database/").or_else(|| subject.strip_prefix("app/"))
+    });
+    let staged = state.databases.values().filter(|store| store.staging.is_some());
+    let locked: BTreeSet<&str> = subjects.chain(staged.map(DatabaseRecord::owner)).collect();
+    let is_upgrading = upgrade::running(state).is_some();
+    let mut shards = Vec::new();
+    for store in state.databases.values() {
+        let is_locked = is_upgrading || store.is_inactive() || locked.contains(store.owner());
+        shards.extend(store.shards.iter().map(|(number, record)| Shard {
+            store,
+            number: *number,
+            record,
+            set: record.placement.clone(),
+            primary: None,
+            bytes: 0.0,
+            is_busy: false,
+            is_settled: false,
+            is_locked: is_locked || record.preferred.is_some() || record.recovery.is_some(),
+            is_planned: false,
+            reports: Vec::new(),
+        }));
+    }
+    let groups: BTreeMap<GroupId, usize> =
+        shards.iter().map(|shard| shard.record.group).zip(0..).collect();
+    for soft in view.soft.values().filter(|soft| view.is_up(soft.node)) {
+        for status in &soft.databases {
+            let Some(shard) = groups.get(&status.group) else { continue };
+            shards[*shard].reports.push((soft.node, status));
+        }
+        for used in &soft.replica_use {
+            let Some(shard) = groups.get(&used.group).map(|it| &mut shards[*it]) else { continue };
+            shard.bytes = shard.bytes.max(used.bytes as f64);
+            shard.is_busy |= used.busy;
+        }
+    }
+    for shard in &mut shards {
+        let primaries = shard.reports.iter().filter(|(_, it)| it.kind == CopyKind::Primary);
+        shard.primary = primaries.max_by_key(|(_, it)| (it.generation, it.epoch)).copied();
+        shard.is_settled = shard.primary.is_some_and(|(_, status)| {
+            let replicas = &shard.set.replicas;
+            shard.record.founded
+                && status.voters.len() >= voter_count(replicas.len())
+                && replicas.iter().all(|node| shard.is_ready(*node))
+                && shard.reports.iter().all(|(node, _)| shard.is_wanted(*node))
+        });
+    }
+    shards
+}
+
+impl Node<'_> {
+    /// The free part of the disk after it has received `bytes`.
+    pub fn free_share(&self, bytes: f64) -> f64 {
+        match self.host.disk_total {
+            0 => 1.0,
+            total => (self.free - bytes) / total as f64,
+        }
+    }
+}
+
+impl Shard<'_> {
+    pub fn leader(&self) -> Option<NodeId> {
+        self.primary.map(|(node, _)| node)
+    }
+
+    pub fn is_member(&self, node: NodeId) -> bool {
+        self.primary.is_some_and(|(_, it)| it.voters.contains(&node) || it.learners.contains(&node))
+    }
+
+    /// Whether a node has all data, including a bucket's blobs.
+    pub fn is_ready(&self, node: NodeId) -> bool {
+        self.state_on(node) == Some(CopyState::Serving) && self.is_member(node)
+    }
+
+    pub fn has_failed(&self, node: NodeId) -> bool {
+        matches!(self.state_on(node), Some(CopyState::Stopped | CopyState::Broken))
+    }
+
+    pub fn is_moving(&self) -> bool {
+        let has_surplus = || self.reports.iter().any(|(node, _)| !self.is_wanted(*node));
+        !self.is_settled && self.primary.is_some() && has_surplus()
+    }
+
+    pub fn is_postgres(&self) -> bool {
+        self.store.kind == StoreKind::Postgres
+    }
+
+    /// Whether a node has the software for a replica.
+    pub fn can_run(&self, node: NodeId, cluster: &Cluster) -> bool {
+        !self.is_postgres()
+            || postgres::can_host(node, self.store, self.record, cluster.state, cluster.view)
+    }
+
+    fn is_wanted(&self, node: NodeId) -> bool {
+        self.set.keeps(node) || self.record.witness == Some(node)
+    }
+
+    fn state_on(&self, node: NodeId) -> Option<CopyState> {
+        self.reports.iter().find(|(it, _)| *it == node).map(|(_, status)| status.state)
+    }
+}
+
+impl fmt::Display for Shard<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.store.shards.len() {
+            1 => f.write_str(&self.store.name),
+            _ => write!(f, "{}/{}", self.store.name, self.number),
+        }
+    }
+}
+
+impl Share {
+    /// The load that a replica puts on this node.
+    pub fn cost(&self, bytes: f64) -> f64 {
+        bytes * self.data_scale + REPLICA_BYTES * self.cpu_scale
+    }
+}
+
+/// For each node, the average capacity divided by its own. An unknown capacity counts as average.
+fn scales(nodes: &[Node], capacity: impl Fn(&HostStatus) -> u64) -> Vec<f64> {
+    let sizes: Vec<f64> = nodes.iter().map(|node| capacity(&node.host) as f64).collect();
+    let mean = sizes.iter().sum::<f64>() / sizes.iter().filter(|size| **size > 0.0).count() as f64;
+    sizes.iter().map(|size| if *size > 0.0 { mean / size } else { 1.0 }).collect()
+}
+
+impl<'a, 'c> Pool<'a, 'c> {
+    /// `None` if the role has no stores.
+    pub fn new(role: Role, cluster: &'c mut Cluster<'a>) -> Option<Self> {
+        let (state, view) = (cluster.state, cluster.view);
+        let mut shards = cluster.shards.remove(&role)?;
+        // A queue under load is never idle. Its handover redelivers jobs, but closes no session.
+        // It would lose the jobs of non-durable queues.
+        if role == Role::Queue && is_awaited(Some(role), state) {
+            for shard in &mut shards {
+                let leader = shard.primary.and_then(|(node, _)| view.soft.get(&node));
+                let mut queues = leader.into_iter().flat_map(|soft| &soft.queues);
+                shard.is_busy &= queues.any(|it| {
+                    it.transient && it.ready + it.unacked > 0 && it.app == shard.store.owner()
+                });
+            }
+        }
+        let data = scales(&cluster.nodes, |host| match role {
+            Role::Redis => host.memory_total,
+            _ => host.disk_total,
+        });
+        let cpu = scales(&cluster.nodes, |host| host.cores.into());
+        let share = |(data_scale, cpu_scale)| Share { data_scale, cpu_scale, ..Share::default() };
+        let mut shares: Vec<Share> = data.into_iter().zip(cpu).map(share).collect();
+        for node in cluster.indexes_of(placement::role_owners(role, state, view)) {
+            shares[node].is_member = true;
+        }
+        let open = roles::candidates(role, state, view);
+        for node in cluster.indexes_of(open.iter().map(|node| node.id)) {
+            shares[node].is_open = true;
+        }
+        for (index, shard) in shards.iter().enumerate() {
+            for node in shard.set.staying().filter_map(|node| cluster.index(node)) {
+                let share = &mut shares[node];
+                share.load += share.cost(shard.bytes);
+                share.shards.push(index);
+            }
+        }
+        let is_requested =
+            is_awaited(Some(role), state) || is_awaited(None, state) && state.may_rebalance();
+        let (moves, commands) = (Vec::new(), Vec::new());
+        Some(Self {
+            role,
+            cluster,
+            shares,
+            shards,
+            moves,
+            commands,
+            has_grown: false,
+            is_requested,
+        })
+    }
+
+    pub fn id(&self, node: usize) -> NodeId {
+        self.cluster.nodes[node].record.id
+    }
+
+    pub fn members(&self) -> impl Iterator<Item = usize> {
+        (0..self.shares.len()).filter(|node| self.shares[*node].is_member)
+    }
+
+    pub fn may_grow(&self) -> bool {
+        !self.cluster.state.scheduling.pool(self.role).fixed
+    }
+
+    /// Makes a node a member, if it is not one yet.
+    pub fn admit(&mut self, node: usize) {
+        if !std::mem::replace(&mut self.shares[node].is_member, true) {
+            self.has_grown = true;
+            self.commands.push(Command::AssignRole { role: self.role, node: self.id(node) });
+        }
+    }
+
+    /// Whether an optional move to a node has waited long enough.
+    fn is_due(&self, reason: Reason, to: NodeId) -> bool {
+        let Cluster { state, view, .. } = *self.cluster;
+        let since = state.scheduling.pool(self.role).uneven_since_ms;
+        let has_lasted = since.is_some_and(|since| view.now_ms.saturating_sub(since) >= DELAY_MS);
+        self.is_requested
+            || state.may_rebalance()
+                && view.is_since(to, DELAY_MS)
+                && (has_lasted || reason == Reason::Handover)
+    }
+
+    /// Plans a shard's next placement. Returns whether it is also proposed now.
+    pub fn place(&mut self, index: usize, mut set: ReplicaSet, reason: Reason) -> bool {
+        let (shard, cluster) = (&self.shards[index], &*self.cluster);
+        let added = cluster.indexes_of(set.staying().filter(|node| !shard.set.keeps(*node)));
+        let removed = cluster.indexes_of(shard.set.staying().filter(|node| !set.keeps(*node)));
+        let receivers = added.iter().map(|node| self.id(*node)).filter(|it| !shard.is_member(*it));
+        let transfers = receivers.filter_map(|to| Some([shard.leader()?, to]));
+        let transfers = cluster.indexes_of(transfers.flatten());
+        let is_required = reason == Reason::Required;
+        let limit = if is_required { MAX_TRANSFERS } else { MAX_OPTIONAL_TRANSFERS };
+        let mut targets = added.iter().map(|node| self.id(*node)).chain(set.handover);
+        let starts = !shard.is_planned
+            && transfers.iter().all(|node| cluster.nodes[*node].transfers < limit)
+            && (is_required || targets.all(|node| self.is_due(reason, node)));
+
+        let names = |nodes: &[usize]| {
+            nodes.iter().map(|it| &*cluster.nodes[*it].record.name).collect::<Vec<_>>().join(", ")
+        };
+        let description = match (&*names(&removed), &*names(&added), set.handover) {
+            ("", "", Some(to)) => {
+                format!("move the primary of {shard} to {}", cluster.state.node_name(to))
+            }
+            ("", "", None) => format!("record the placement of {shard}"),
+            ("", to, _) => format!("add a replica of {shard} on {to}"),
+            (from, "", _) => format!("remove the replica of {shard} from {from}"),
+            (from, to, _) => format!("move a replica of {shard} from {from} to {to}"),
+        };
+        self.moves.push(Move { reason, description });
+        if set.replicas != shard.set.replicas {
+            set.changed_ms = cluster.view.now_ms;
+        }
+        if starts {
+            let change = DatabaseCommand::Place { shard: shard.number, set: Box::new(set.clone()) };
+            self.commands.push(Command::Database { database: shard.store.name.clone(), change });
+            transfers.iter().for_each(|node| self.cluster.nodes[*node].transfers += 1);
+        }
+        self.shift_load(index, &removed, &added);
+        (self.shards[index].set, self.shards[index].is_planned) = (set, true);
+        starts
+    }
+
+    fn shift_load(&mut self, shard: usize, from: &[usize], to: &[usize]) {
+        let bytes = self.shards[shard].bytes;
+        for index in from {
+            let (share, node) = (&mut self.shares[*index], &mut self.cluster.nodes[*index]);
+            share.load -= share.cost(bytes);
+            share.shards.retain(|it| *it != shard);
+            (node.free, node.replicas) = (node.free + bytes, node.replicas - 1);
+        }
+        for index in to {
+            let (share, node) = (&mut self.shares[*index], &mut self.cluster.nodes[*index]);
+            share.load += share.cost(bytes);
+            share.shards.push(shard);
+            (node.free, node.replicas) = (node.free - bytes, node.replicas + 1);
+        }
+    }
+
+    /// The first planned move of a kind, or else a shard that is still changing.
+    pub fn pending(&self, counts: impl Fn(Reason) -> bool) -> Option<String> {
+        if let Some(planned) = self.moves.iter().find(|it| counts(it.reason)) {
+            return Some(planned.description.clone());
+        }
+        let is_changing = |shard: &&Shard| {
+            !shard.store.is_inactive()
+                && (shard.set.handover.is_some() || !shard.is_settled)
+                && !self.is_parked(shard)
+        };
+        self.shards.iter().find(is_changing).map(|shard| match shard.primary {
+            Some(_) => format!("the replicas of {shard} are changing"),
+            None => format!("{shard} has no primary"),
+        })
+    }
+}

@@ -1,0 +1,215 @@
+//! The required changes of replica sets: new shards, lost and leaving nodes, counts, pins and
+//! data centers.
+
+use std::collections::BTreeSet;
+
+use rung_proto::NodeId;
+
+use super::balance::{FULL, ROOMY};
+use super::model::{Cluster, Pool, Reason, Shard};
+use crate::queries::databases::{MAX_VOTERS, copies, postgres};
+use crate::state::rules::rules;
+use crate::state::{Pin, ReplicaSet};
+
+/// A node's claim to a replica, from strongest to weakest.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Claim {
+    PinnedPrimary,
+    Pinned,
+    Pool,
+    /// PostgreSQL has no witness, so it uses other nodes where the pool has too few.
+    Outside,
+    /// A lost PostgreSQL replica remains a member until it can be replaced.
+    Lost,
+}
+
+impl Pool<'_, '_> {
+    pub(super) fn repair(&mut self, max_moves: usize) {
+        let mut open = vec![0; self.cluster.data_centers];
+        for node in self.members().filter(|node| self.shares[*node].is_open) {
+            open[self.cluster.nodes[node].dc] += 1;
+        }
+        let needs_work = |index: &usize| {
+            let shard = &self.shards[*index];
+            // Without a primary no member can change, and there is no source for a new replica.
+            let can_change = shard.primary.is_some() || !shard.record.founded;
+            can_change && shard.record.recovery.is_none() && !self.is_in_order(shard, &open)
+        };
+        let mut shards: Vec<usize> = (0..self.shards.len()).filter(needs_work).collect();
+        shards.sort_by_cached_key(|index| {
+            let shard = &self.shards[*index];
+            shard.set.replicas.iter().filter(|node| shard.is_ready(**node)).count()
+        });
+        for index in shards {
+            let shard = &self.shards[index];
+            let is_new = self.is_new(shard);
+            // Moves in progress always continue, so that those that wait cannot starve them.
+            if self.moves.len() >= max_moves && shard.set.leaving.is_empty() {
+                continue;
+            }
+            let set = match shard.set.replicas.is_empty() && shard.record.founded {
+                true => self.adopt(shard),
+                false => self.next_set(shard, &open),
+            };
+            let nodes = self.cluster.indexes_of(set.staying());
+            if set != shard.set && self.place(index, set, Reason::Required) && is_new {
+                nodes.into_iter().for_each(|node| self.admit(node));
+            }
+        }
+    }
+
+    /// Whether a shard is about to get its first replicas, which may be outside the pool.
+    fn is_new(&self, shard: &Shard) -> bool {
+        shard.set.replicas.is_empty() && !shard.record.founded && self.may_grow()
+    }
+
+    fn wanted_count(&self, shard: &Shard) -> usize {
+        match (self.cluster.state.replica_count(shard.store), shard.is_postgres()) {
+            (2, true) => 3,
+            (count, true) => count.min(MAX_VOTERS),
+            (count, false) => count,
+        }
+    }
+
+    fn is_in_order(&self, shard: &Shard, open: &[usize]) -> bool {
+        shard.set.leaving.is_empty() && self.has_right_nodes(shard, open)
+    }
+
+    /// A quick test that spares most shards the ranking of all nodes. `open` counts the members
+    /// that take replicas in each data center.
+    fn has_right_nodes(&self, shard: &Shard, open: &[usize]) -> bool {
+        let set = &shard.set;
+        let (mut used, mut spare) = (vec![0; open.len()], open.to_vec());
+        for id in set.staying() {
+            let node = self.cluster.index(id).filter(|node| self.shares[*node].is_member);
+            let works =
+                shard.is_settled || !shard.has_failed(id) && shard.can_run(id, self.cluster);
+            let Some(node) = node.filter(|_| works) else { return false };
+            let dc = self.cluster.nodes[node].dc;
+            used[dc] += 1;
+            spare[dc] = spare[dc].saturating_sub(usize::from(self.shares[node].is_open));
+        }
+        let max = used.iter().copied().max().unwrap_or(0);
+        used.iter().sum::<usize>() == self.wanted_count(shard)
+            && used.iter().zip(&spare).all(|(used, spare)| *spare == 0 || used + 1 >= max)
+            && set.pinned.iter().chain(&set.primary).all(|node| set.keeps(*node))
+    }
+
+    /// Records the placement that a shard had before the scheduler's format.
+    fn adopt(&self, shard: &Shard) -> ReplicaSet {
+        let Cluster { state, view, .. } = *self.cluster;
+        let replicas = match shard.is_postgres() {
+            true => postgres::copies(shard.record, state, view),
+            false => copies(shard.record, state),
+        };
+        // An operator may have chosen the primary's data center; older releases did not record it.
+        let home = shard.leader().and_then(|node| state.nodes.get(&node)).map(|it| it.dc.clone());
+        ReplicaSet { replicas, home, ..shard.set.clone() }
+    }
+
+    fn next_set(&self, shard: &Shard, open: &[usize]) -> ReplicaSet {
+        let mut set = shard.set.clone();
+        let wanted = match self.has_right_nodes(shard, open) {
+            true => set.staying().collect(),
+            false => self.choose(shard),
+        };
+        if wanted.is_empty() {
+            return set;
+        }
+        let is_replaced = wanted.iter().all(|node| shard.is_ready(*node));
+        let is_needed = |node: &NodeId| {
+            let is_primary = shard.leader() == Some(*node);
+            shard.is_member(*node)
+                && !self.is_lost(*node)
+                && (!is_replaced || is_primary && self.waits_for_idle_primary(shard))
+        };
+        set.leaving = set.replicas.difference(&wanted).copied().filter(is_needed).collect();
+        set.replicas = &wanted | &set.leaving;
+        set.pinned.retain(|node| !self.is_unwanted(*node));
+        set.primary = set.primary.filter(|node| wanted.contains(node));
+        set
+    }
+
+    /// Whether an optional move cannot finish, because the leaving primary has become busy.
+    fn waits_for_idle_primary(&self, shard: &Shard) -> bool {
+        let leaving = shard.leader().filter(|it| shard.is_busy && shard.set.leaving.contains(it));
+        leaving.and_then(|node| self.cluster.index(node)).is_some_and(|node| {
+            let has_space = self.cluster.nodes[node].free_share(shard.bytes) >= FULL;
+            self.shares[node].is_member && has_space
+        })
+    }
+
+    /// Whether all possible replicas are ready, and the shard waits only for its primary to become
+    /// idle, or for a node to replace a lost one.
+    pub(super) fn is_parked(&self, shard: &Shard) -> bool {
+        let lacks_node = !shard.is_moving() && shard.set.staying().any(|node| self.is_lost(node));
+        shard.primary.is_some()
+            && shard.set.staying().all(|node| shard.is_ready(node) || self.is_lost(node))
+            && (lacks_node || self.waits_for_idle_primary(shard))
+    }
+
+    fn is_lost(&self, node: NodeId) -> bool {
+        self.cluster.index(node).is_none()
+            || self.cluster.view.is_gone(node, rules(self.role).grace_ms)
+    }
+
+    fn is_unwanted(&self, node: NodeId) -> bool {
+        let record = self.cluster.state.nodes.get(&node);
+        record.is_none_or(|it| it.draining || it.pins.get(&self.role) == Some(&Pin::Exclude))
+    }
+
+    fn claim(&self, shard: &Shard, node: usize, is_new: bool) -> Option<Claim> {
+        let (id, share) = (self.id(node), &self.shares[node]);
+        if !share.is_open && !shard.set.replicas.contains(&id) {
+            return None;
+        }
+        match share.is_member || is_new {
+            true if shard.set.primary == Some(id) => Some(Claim::PinnedPrimary),
+            true if shard.set.pinned.contains(&id) => Some(Claim::Pinned),
+            true => Some(Claim::Pool),
+            false if !shard.is_postgres() || self.is_unwanted(id) => None,
+            false if self.is_lost(id) => shard.is_member(id).then_some(Claim::Lost),
+            false => Some(Claim::Outside),
+        }
+    }
+
+    /// The best nodes for a shard: by claim, data center, present replicas, and then load.
+    fn choose(&self, shard: &Shard) -> BTreeSet<NodeId> {
+        let (set, is_new) = (&shard.set, self.is_new(shard));
+        let candidate = |index: usize| {
+            let (node, share) = (&self.cluster.nodes[index], &self.shares[index]);
+            let (id, claim) = (node.record.id, self.claim(shard, index, is_new)?);
+            // A move whose target has failed is reverted.
+            let stays = set.keeps(id) && (set.leaving.is_empty() || !shard.has_failed(id));
+            let leads = shard.leader().or(shard.record.founder) == Some(id);
+            let present = (!stays, !shard.is_ready(id), !leads, !shard.is_member(id));
+            // In units of 4 MiB, so that nearly equal machines tie.
+            let load = (share.load + share.cost(shard.bytes)) / f64::from(4 << 20);
+            let space = (node.free_share(shard.bytes) < ROOMY, load.round() as u64);
+            let rank = (present, space, !share.is_member, node.replicas, node.record.joined);
+            Some((claim, node.dc, rank, id))
+        };
+        let mut candidates: Vec<_> = (0..self.shares.len()).filter_map(candidate).collect();
+        let mut used = vec![0; self.cluster.data_centers];
+        let mut chosen = Vec::new();
+        while chosen.len() < self.wanted_count(shard) {
+            let ranked = candidates.iter().enumerate();
+            let best = ranked.min_by_key(|(_, (claim, dc, rank, _))| (claim, used[*dc], rank));
+            let Some((best, _)) = best else { break };
+            let (_, dc, _, id) = candidates.swap_remove(best);
+            if shard.is_member(id) || shard.can_run(id, self.cluster) {
+                used[dc] += 1;
+                chosen.push(id);
+            }
+        }
+        // Every PostgreSQL replica votes, and an even number tolerates no more failures.
+        let is_growing = chosen.len() > set.staying().count();
+        if shard.is_postgres() && is_growing && chosen.len().is_multiple_of(2) {
+            // A pin alone does not displace the only replica.
+            let keeps_old =
+                matches!(chosen[..], [new, old] if set.keeps(old) && set.primary != Some(new));
+            chosen.remove(if keeps_old { 0 } else { chosen.len() - 1 });
+        }
+        chosen.into_iter().collect()
+    }
+}

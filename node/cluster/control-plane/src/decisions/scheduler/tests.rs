@@ -1,0 +1,316 @@
+mod world;
+
+use rung_proto::api::{Change, NodeState, Rebalance};
+use rung_proto::{Code, NodeId, Role};
+
+use crate::samples::{ids, put_release};
+use crate::state::command::Command;
+use crate::state::{Pin, StoreKind};
+use world::{DISK, GIB, World};
+
+const DB: Role = Role::Db;
+
+fn with_shards(nodes: usize, dcs: u64, shards: u32) -> World {
+    let mut world = World::new(1, nodes, dcs);
+    world.apply(World::store("shop", StoreKind::Database, shards));
+    world.settle();
+    world
+}
+
+fn pool(size: u32) -> Change {
+    Change::ScalePool { role: DB, size: Some(size) }
+}
+
+fn rebalance(action: Rebalance) -> Change {
+    Change::Rebalance { action }
+}
+
+fn promote(node: NodeId) -> Change {
+    let node = format!("n{}", node.0);
+    Change::Promote { node, database: None, shard: 0, consent: Default::default() }
+}
+
+fn outage(world: &mut World, nodes: &[NodeId]) {
+    for state in [NodeState::Down, NodeState::Alive] {
+        nodes.iter().for_each(|node| world.set_state(*node, state));
+        world.settle();
+    }
+}
+
+/// Every node is within 15%, or one unit, of the mean.
+fn assert_even(what: &str, loads: &[u64], unit: u64) {
+    let mean = loads.iter().sum::<u64>() as f64 / loads.len() as f64;
+    let worst = loads.iter().map(|load| (*load as f64 - mean).abs()).fold(0.0, f64::max);
+    println!("{what}: at most {:.1}% from the mean of {mean:.1}", 100.0 * worst / mean);
+    assert!(worst <= (0.15 * mean).max(unit as f64), "{what}: {loads:?}");
+}
+
+/// Each app has a web process and four shards of random sizes. A fifth of the nodes join late,
+/// and then a fifth of one data center fails and returns.
+fn simulate(seed: u64, nodes: usize, apps: usize) -> World {
+    let mut world = World::new(seed, nodes * 4 / 5, 5);
+    let app = |number| {
+        let app = format!("app{number}");
+        let mut commands = World::store(&app, StoreKind::Database, 4);
+        commands.push(put_release(&app, 1, 1));
+        commands.push(Command::SetCurrent { app: app.clone(), release: 1 });
+        commands.push(Command::SetWebWant { app, want: 1 });
+        commands
+    };
+    world.apply((0..apps).flat_map(app).collect());
+    world.settle();
+    for group in world.groups.values_mut() {
+        group.bytes = world.random.between(GIB / 10, 10 * GIB);
+    }
+    world.grow(nodes, 5);
+    world.run(pool(nodes as u32));
+    outage(&mut world, &Vec::from_iter((2..=nodes as u64).step_by(25).map(NodeId)));
+
+    let (state, view) = (&world.machine.state, &world.view);
+    assert_eq!((world.groups.len(), state.instances.len()), (apps * 4, apps));
+    assert!(world.groups.values().all(|group| group.redundancy(state, view) == [3; 3]));
+    assert_eq!(world.replicas().iter().sum::<u64>(), apps as u64 * 12);
+    assert_even("MiB", &world.per_node(|group, _| group.bytes >> 20), 0);
+    assert_even("primaries", &world.primaries(), 1);
+    assert_even(
+        "processes",
+        &Vec::from_iter(view.soft.values().map(|it| it.instances.len() as u64)),
+        1,
+    );
+    world
+}
+
+#[test]
+fn a_cluster_converges_without_losing_redundancy() {
+    let seed = std::env::var("RUNG_TEST_SEED").map_or(0, |seed| seed.parse().unwrap());
+    simulate(seed, 25, 50);
+}
+
+#[test]
+#[ignore = "a measurement"]
+fn five_hundred_nodes_converge() {
+    let mut passes = simulate(0, 500, 1000).passes;
+    passes.sort();
+    let count = passes.len();
+    println!("{count} passes: median {:.0?}, slowest {:.0?}", passes[count / 2], passes[count - 1]);
+}
+
+#[test]
+fn new_shards_grow_the_pool_unless_it_is_sized() {
+    let mut world = with_shards(6, 3, 4);
+    assert_eq!(world.replicas(), [2; 6]);
+    world.run(pool(6));
+    world.grow(9, 3);
+    world.apply(World::store("blog", StoreKind::Database, 2));
+    world.settle();
+    assert_eq!(world.replicas(), [3, 3, 3, 3, 3, 3, 0, 0, 0]);
+    world.run(Change::ScalePool { role: DB, size: None });
+    world.apply(World::store("wiki", StoreKind::Database, 3));
+    world.settle();
+    assert_eq!(world.replicas(), [3; 9]);
+}
+
+#[test]
+fn a_pool_widens_and_narrows_a_few_moves_at_a_time() {
+    for dcs in [1, 3] {
+        let mut world = with_shards(3, dcs, 12);
+        world.grow(12, dcs);
+        world.max_incoming = 0;
+        world.run(pool(12));
+        assert_eq!((world.replicas(), world.primaries()), (vec![3; 12], vec![1; 12]));
+        assert!(world.max_incoming <= 2);
+        world.run(pool(3));
+        assert_eq!(world.replicas().iter().filter(|count| **count == 12).count(), 3);
+        let refused =
+            crate::plans::plan(&pool(2), Default::default(), &world.machine.state, &world.view);
+        assert_eq!(refused.unwrap_err().code, Code::Precondition);
+    }
+}
+
+#[test]
+fn counts_are_set_for_one_database_or_all() {
+    let mut world = with_shards(6, 3, 1);
+    world.apply(World::store("blog", StoreKind::Database, 1));
+    world.settle();
+    let counts = |world: &World| Vec::from_iter(world.groups.values().map(|it| it.holders.len()));
+    world.run(Change::ScaleDatabase { database: "blog".to_owned(), count: 5 });
+    assert_eq!(counts(&world), [3, 5]);
+    world.run(Change::ScaleRole { role: DB, count: 3 });
+    assert_eq!(counts(&world), [3, 3]);
+}
+
+#[test]
+fn explicit_choices_hold_until_they_are_unpinned() {
+    let mut world = with_shards(6, 1, 6);
+    world.grow(8, 1);
+    world.run(Change::Move { role: DB, node: "n7".to_owned(), from: Some("n1".to_owned()) });
+    assert_eq!(world.replicas(), [0, 3, 3, 3, 3, 3, 3, 0]);
+    world.run(Change::AddRole { node: "n8".to_owned(), role: DB });
+    assert_eq!(world.replicas(), [0, 3, 3, 3, 3, 3, 3, 6]);
+    let first = |world: &World| world.groups.values().next().unwrap().clone();
+    let other = (2..=6).map(NodeId).find(|node| !first(&world).holders.contains(node)).unwrap();
+    world.run(promote(other));
+    assert_eq!(first(&world).primary, Some(other));
+    world.set_state(other, NodeState::Down);
+    world.tick();
+    assert_ne!(first(&world).primary, Some(other));
+    world.set_state(other, NodeState::Alive);
+    world.settle();
+    assert_eq!((first(&world).primary, world.replicas()[7]), (Some(other), 6));
+    world.run(rebalance(Rebalance::Unpin));
+    world.run(rebalance(Rebalance::Start));
+    assert_eq!(world.replicas().into_iter().max(), Some(4));
+}
+
+#[test]
+fn optional_moves_wait_for_the_delay_the_setting_and_idle_primaries() {
+    let mut world = with_shards(4, 1, 4);
+    world.run(rebalance(Rebalance::Off));
+    outage(&mut world, &[NodeId(4)]);
+    assert_eq!(world.replicas(), [4, 4, 4, 0]);
+    assert_eq!(super::preview(&world.machine.state, &world.view).len(), 3);
+    world.groups.values_mut().for_each(|group| group.is_busy = true);
+    let primaries = world.primaries();
+    world.set_state(NodeId(4), NodeState::Alive);
+    world.run(rebalance(Rebalance::On));
+    assert!((0..10).all(|_| !world.tick()));
+    world.settle();
+    assert_eq!((world.replicas(), world.primaries()), (vec![3; 4], primaries));
+    world.groups.values_mut().for_each(|group| group.is_busy = false);
+    world.settle();
+    assert_eq!(world.primaries(), [1; 4]);
+}
+
+#[test]
+fn busy_queue_leaders_move_only_when_their_pool_is_scaled() {
+    let mut world = World::new(1, 3, 1);
+    for app in 0..6 {
+        world.apply(World::store(&format!("app{app}"), StoreKind::Queue, 1));
+    }
+    world.settle();
+    world.groups.values_mut().for_each(|group| group.is_busy = true);
+    world.grow(6, 1);
+    world.settle();
+    assert_eq!(world.primaries(), [2, 2, 2, 0, 0, 0]);
+    let transient = |app| rung_proto::soft::QueueStatus {
+        app: format!("app{app}"),
+        ready: 1,
+        transient: true,
+        ..Default::default()
+    };
+    world.view.soft.values_mut().for_each(|soft| soft.queues = (0..6).map(transient).collect());
+    world.run(Change::ScalePool { role: Role::Queue, size: Some(6) });
+    assert_eq!(world.primaries(), [2, 2, 2, 0, 0, 0]);
+    world.view.soft.values_mut().for_each(|soft| soft.queues.clear());
+    world.run(Change::ScalePool { role: Role::Queue, size: Some(6) });
+    assert_eq!((world.replicas(), world.primaries()), (vec![3; 6], vec![1; 6]));
+}
+
+#[test]
+fn a_filling_disk_sheds_only_as_much_as_it_must() {
+    let mut world = with_shards(3, 1, 4);
+    world.run(rebalance(Rebalance::Off));
+    world.groups.values_mut().for_each(|group| group.bytes = 40 * GIB);
+    world.other_bytes.insert(NodeId(2), DISK - 190 * GIB);
+    world.grow(4, 1);
+    world.settle();
+    assert_eq!(world.replicas(), [4, 2, 4, 2]);
+}
+
+#[test]
+fn a_full_disk_sheds_nothing_to_a_disk_of_unknown_size() {
+    let mut world = with_shards(3, 1, 4);
+    world.other_bytes.insert(NodeId(2), DISK - 10 * GIB);
+    world.grow(4, 1);
+    world.report();
+    for _ in 0..20 {
+        world.view.soft.get_mut(&NodeId(4)).unwrap().host.disk_total = 0;
+        world.tick();
+    }
+    assert_eq!(world.replicas(), [4, 4, 4, 0]);
+    world.settle();
+    assert!(world.replicas()[3] > 0);
+}
+
+#[test]
+fn votes_return_to_a_data_center_after_a_drain() {
+    for count in [2, 3, 4] {
+        let mut world = with_shards(5, 3, 1);
+        world.checks_redundancy = false;
+        world.apply(vec![Command::SetRoleWant { role: DB, want: count }]);
+        for dc in ["dc0", "dc1", "dc2"] {
+            world.run(Change::DrainDc { dc: dc.to_owned() });
+            world.run(Change::UndrainDc { dc: dc.to_owned() });
+            world.settle();
+            let group = world.groups.values().next().unwrap();
+            assert_eq!(group.redundancy(&world.machine.state, &world.view), [3; 3], "{count} {dc}");
+        }
+    }
+}
+
+#[test]
+fn busy_primaries_leave_a_cut_link() {
+    let mut world = with_shards(3, 3, 3);
+    world.groups.values_mut().for_each(|group| group.is_busy = true);
+    world.view.soft.get_mut(&NodeId(1)).unwrap().unreachable = vec![NodeId(2)];
+    world.settle();
+    assert_eq!(world.primaries(), [0, 0, 3]);
+}
+
+#[test]
+fn an_upgrade_moves_and_drops_nothing() {
+    let mut world = World::new(1, 7, 3);
+    world.machine.state.format = 14;
+    world.view.soft.get_mut(&NodeId(1)).unwrap().format = 14;
+    let pin = |node| Command::SetPin { node: NodeId(node), role: DB, pin: Some(Pin::Include) };
+    world.apply((1..=4).map(pin).chain(World::store("shop", StoreKind::Database, 3)).collect());
+    world.settle();
+    let before = world.groups.clone();
+    world.view.soft.get_mut(&NodeId(1)).unwrap().format = rung_proto::format::FORMAT;
+    world.settle();
+    assert_eq!(world.groups, before);
+    let shards = &world.machine.state.databases["shop"].shards;
+    assert!(shards.values().all(|shard| shard.placement.replicas == ids(&[1, 2, 3, 4])));
+}
+
+#[test]
+fn postgresql_uses_an_odd_number_of_nodes_with_its_version() {
+    let mut world = World::new(1, 5, 1);
+    let install = |world: &mut World, node, major| {
+        world.view.soft.get_mut(&NodeId(node)).unwrap().postgres = vec![major];
+    };
+    for (node, major) in [(2, 16), (4, 15), (5, 15)] {
+        install(&mut world, node, major);
+    }
+    world.apply(World::store("shop", StoreKind::Postgres, 1));
+    world.settle();
+    assert_eq!(world.replicas(), [0, 0, 0, 1, 0]);
+    install(&mut world, 1, 15);
+    world.settle();
+    assert_eq!(world.replicas(), [1, 0, 0, 1, 1]);
+}
+
+#[test]
+fn a_second_node_does_not_take_the_only_postgresql_replica() {
+    let mut world = World::new(1, 2, 1);
+    world.view.soft.values_mut().for_each(|soft| soft.postgres = vec![15]);
+    world.apply(World::store("shop", StoreKind::Postgres, 1));
+    world.settle();
+    let before = world.replicas();
+    let spare = if before[0] == 0 { "n1" } else { "n2" };
+    world.run(Change::AddRole { node: spare.to_owned(), role: DB });
+    world.settle();
+    assert_eq!(world.replicas(), before);
+}
+
+#[test]
+fn every_replica_count_converges_in_unequal_data_centers() {
+    for (dcs, want) in [(2, 1), (2, 2), (2, 3), (2, 4), (3, 2), (3, 4)] {
+        let mut world = with_shards(5, dcs, 12);
+        world.checks_redundancy = false;
+        world.apply(vec![Command::SetRoleWant { role: DB, want }]);
+        world.settle();
+        let shards = &world.machine.state.databases["shop"].shards;
+        assert!(shards.values().all(|shard| shard.placement.replicas.len() == want as usize));
+    }
+}

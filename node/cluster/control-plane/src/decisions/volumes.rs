@@ -1,0 +1,122 @@
+//! The leader's decisions on volumes.
+//!
+//! A creation, a move and a restore each fill a new generation, which becomes current only after
+//! its node has reported it durable. `docs/design/volumes.md` lists the effect of each failure.
+
+use std::cmp::Reverse;
+
+use rung_bundle::Manifest;
+use rung_proto::{Code, Failure, NodeId, Role};
+
+use crate::queries::roles;
+use crate::queries::view::View;
+use crate::queries::volumes::{DOWN_MS, require_fence, status};
+use crate::state::command::Command;
+use crate::state::operation::app_subject;
+use crate::state::restore::RestoreTask;
+use crate::state::{AppRecord, NodeRecord, Pin, State, VolumeCommand, VolumePhase, VolumeRecord};
+
+fn roles(manifest: Option<&Manifest>) -> &'static [Role] {
+    match manifest.filter(|it| !it.workers.is_empty()) {
+        Some(manifest) if manifest.has_web() => &[Role::Web, Role::Worker],
+        Some(_) => &[Role::Worker],
+        None => &[Role::Web],
+    }
+}
+
+/// The nodes that can take a volume and all processes of its app, the best one first.
+pub(crate) fn candidates(
+    app: &str,
+    manifest: Option<&Manifest>,
+    state: &State,
+    view: &View,
+) -> Vec<NodeId> {
+    let roles = roles(manifest);
+    let mut nodes = roles::candidates(roles[0], state, view);
+    nodes.retain(|node| roles.iter().all(|role| roles::may_keep(node, *role, view)));
+    let home = state.volumes.get(app).and_then(|it| state.nodes.get(&it.node()?));
+    nodes.sort_by_cached_key(|node| {
+        let planned = |it: &VolumeRecord| it.incoming.map(|(new, _)| new.node).or(it.node());
+        let count = state.volumes.values().filter(|it| planned(it) == Some(node.id)).count() as u64;
+        let free_gib = view.soft.get(&node.id).map_or(0, |soft| soft.host.disk_available >> 30);
+        let distance = home.map(|home| (home.dc != node.dc, home.id != node.id));
+        (distance, Reverse(free_gib / (count + 1)), count)
+    });
+    nodes.into_iter().map(|node| node.id).collect()
+}
+
+/// The nodes that a volume should move to. Empty if it can stay.
+fn destinations(volume: &VolumeRecord, state: &State, view: &View) -> Vec<NodeId> {
+    let app = state.apps.get(&volume.app);
+    let manifest = app.and_then(AppRecord::manifest);
+    let must_leave = |node: &NodeRecord| {
+        node.draining || roles(manifest).iter().any(|it| node.pins.get(it) == Some(&Pin::Exclude))
+    };
+    if !volume.node().and_then(|node| state.nodes.get(&node)).is_some_and(must_leave) {
+        return Vec::new();
+    }
+    let release = app.and_then(|app| app.releases.get(&app.current?));
+    let mut nodes = candidates(&volume.app, manifest, state, view);
+    nodes.retain(|node| {
+        release.is_none_or(|it| !it.layers(view.platform(*node).unwrap_or_default()).is_empty())
+    });
+    nodes
+}
+
+/// The next change of one volume, so that each choice of a node accounts for the previous one.
+pub(crate) fn change(state: &State, view: &View) -> Option<Command> {
+    state.volumes.values().find_map(|volume| {
+        Some(Command::Volume { change: next(volume, state, view)?, app: volume.app.clone() })
+    })
+}
+
+fn next(volume: &VolumeRecord, state: &State, view: &View) -> Option<VolumeCommand> {
+    use VolumePhase::{Copy, Create, Finish, Restore, Stop};
+    let Some((new, phase)) = volume.incoming else {
+        let node = *destinations(volume, state, view).first()?;
+        let is_readable = status(volume.current?, view)?.is_complete;
+        return is_readable.then_some(VolumeCommand::Begin { node, phase: Copy });
+    };
+    let (id, app, report) = (new.id, &volume.app, status(new, view).cloned().unwrap_or_default());
+    let mut operations = state.operations.values().filter(|it| !it.state.is_finished());
+    let has_operation = operations.any(|it| it.subjects.contains(&app_subject(app)));
+    let has_runs = state.active_runs_of(app).any(|run| run.start.is_some());
+    let is_mounted = state.instances_of(app).any(|instance| {
+        let release = state.apps.get(app).and_then(|it| it.releases.get(&instance.release));
+        release.is_none_or(|it| it.manifest.volume.is_some())
+    });
+    let abort = VolumeCommand::Abort { id };
+    match phase {
+        _ if !state.nodes.contains_key(&new.node) => Some(abort),
+        Restore { .. } => (!has_operation).then_some(abort),
+        Create | Finish if report.is_complete => Some(VolumeCommand::Commit { id }),
+        Create => view.is_gone(new.node, DOWN_MS).then_some(abort),
+        _ if !destinations(volume, state, view).contains(&new.node) => Some(abort),
+        Copy => (report.has_caught_up && !has_runs && !has_operation)
+            .then_some(VolumeCommand::Advance { id, phase: Stop }),
+        Stop => (!is_mounted && !has_runs).then_some(VolumeCommand::Advance { id, phase: Finish }),
+        // The app must not stay stopped for a copy that keeps failing.
+        Finish => report.problem.map(|_| abort),
+    }
+}
+
+/// The command that makes a restored volume current, once its task has succeeded.
+pub(crate) fn commit_restore(
+    task: &RestoreTask,
+    state: &State,
+    view: &View,
+) -> Result<Option<Command>, Failure> {
+    let RestoreTask::Store(point) = task else { return Ok(None) };
+    let Some(app) = point.store.strip_prefix("volume/") else { return Ok(None) };
+    let incoming = state.volumes.get(app).and_then(|volume| volume.incoming);
+    let Some((new, VolumePhase::Restore { is_fenced })) = incoming else {
+        return Err(Failure::new(Code::NotFound, "the node of the restored volume was removed"));
+    };
+    if !is_fenced {
+        require_fence(app, state, view)?;
+    }
+    Ok(Some(Command::Volume { app: app.to_owned(), change: VolumeCommand::Commit { id: new.id } }))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,241 @@
+//! The plan of a deploy: build, create the stores, run the release command, and roll out.
+
+use rung_bundle::Manifest;
+use rung_proto::api::ReleaseSource;
+use rung_proto::run::RunKind;
+use rung_proto::{Code, Failure};
+
+use super::apps::{
+    Order, drain_ms, make_current, refuse_covered_domains, refuse_without_hosts, removal_steps,
+    roll_out, turnover_ms,
+};
+use super::{Planned, Prepared, STEP_MS, Verifiers, databases, runs};
+use crate::decisions::scheduler::processes;
+use crate::queries::view::View;
+use crate::state::command::Command;
+use crate::state::operation::{NewOperation, StepRecord, Work, app_subject};
+use crate::state::rules::{Credential, rules};
+use crate::state::{AppRecord, ReleaseRecord, State, StoreKind};
+
+const MAX_SOURCE_CHARS: usize = 256;
+
+pub(super) fn deploy(prepared: Prepared, state: &State, view: &View) -> Result<Planned, Failure> {
+    let Prepared { release, env, verifiers, .. } = prepared;
+    let mut release =
+        release.ok_or_else(|| Failure::new(Code::Internal, "the bundle was not prepared"))?;
+    crate::queries::services::resolve_links(&mut release.manifest, state)?;
+    let (manifest, app) = (&release.manifest, release.manifest.name.clone());
+    let existing = state.apps.get(&app);
+    if existing.is_some_and(|app| app.removing) {
+        return Err(Failure::new(Code::Precondition, format!("{app} is being removed"))
+            .next("try again when the removal has finished"));
+    }
+    refuse_covered_domains(&app, manifest, state)?;
+    crate::queries::services::check_callers(manifest, state)?;
+    crate::plans::previews::check(manifest, state)?;
+    if env.is_none() && existing.is_some_and(|app| is_deployed(app, &release, state, view)) {
+        return Ok(None);
+    }
+    refuse_without_hosts(manifest, state, view)?;
+    let number = existing.map_or(1, AppRecord::next_release);
+    let drain = existing.map_or(0, drain_ms).max(turnover_ms(manifest));
+
+    let mut steps = build_steps(manifest, number, state, view)?;
+    let (mut initial, waits) = stores(manifest, &verifiers, state, view)?;
+    if !steps.is_empty() && !initial.is_empty() {
+        // A failed build leaves no database behind.
+        steps.push(apply("create the app's stores", std::mem::take(&mut initial)));
+    }
+    steps.extend(waits);
+    if let Some((name, note)) = crate::queries::sandbox::check(manifest, state, view)? {
+        steps.insert(0, apply(name, vec![note]));
+    }
+    steps.extend(super::volumes::deploy_steps(manifest, state, view)?);
+    let is_checked = state.format >= 16 && manifest.wants_release_check();
+    if manifest.release_command().is_some() {
+        steps.push(runs::step("run the release command", &app, number, RunKind::Release));
+    } else if is_checked {
+        steps.push(runs::step("check the release", &app, number, RunKind::Release));
+    }
+    for message in processes::after_deploy(&release, number, state, view) {
+        let (name, kind) = (format!("warning: {message}"), "shortage".to_owned());
+        let note = Command::Note { kind, message, node: None, app: Some(app.clone()) };
+        steps.push(apply(name, vec![note]));
+    }
+    steps.extend(roll_out(&app, Some(number), ("start", Order::Forth), drain, state));
+    steps.push(make_current(&app, number, state));
+    if let Some(existing) = existing {
+        crate::decisions::rollout::add_steps(&mut steps, existing, (number, manifest), state);
+    }
+    let mut compensation = compensation(existing, manifest, number, drain, state);
+    let has_runs = manifest.build.is_some() || manifest.release.is_some() || is_checked;
+
+    let (orphaned, mut renewed) =
+        (crate::queries::passwords::orphaned_roles(state, &app), verifiers.clone());
+    renewed.retain(|role, _| orphaned.contains(role));
+    initial.extend(put_release(release, number, existing, verifiers));
+    if !renewed.is_empty() {
+        initial.push(Command::ReplaceVerifiers { app: app.clone(), verifiers: renewed });
+    }
+    if let Some((sealed, names)) = env {
+        initial.push(Command::StageEnv { app: app.clone(), release: number, sealed, names });
+    }
+    if has_runs {
+        let work = Work::RunsEnded { app: app.clone(), release: number };
+        compensation.insert(0, StepRecord::new("wait for its runs to stop", work, STEP_MS));
+    }
+    Ok(Some(NewOperation {
+        kind: "deploy".to_owned(),
+        summary: format!("deploy {app} release {number}"),
+        result: format!("{app} runs release {number}"),
+        subjects: vec![app_subject(&app)],
+        initial,
+        steps,
+        compensation,
+    }))
+}
+
+/// Whether the same bundle is current everywhere, and can run on every node.
+fn is_deployed(app: &AppRecord, new: &ReleaseRecord, state: &State, view: &View) -> bool {
+    let Some(current) = app.current else { return false };
+    // Their values are part of the build result, and may have been changed or unset since.
+    let is_public = |name: &String| rung_bundle::build::is_public_variable(name);
+    let is_outdated = state.operations.values().any(|it| {
+        it.result.ends_with(super::apps::NEEDS_BUILD)
+            && it.subjects.contains(&app_subject(&app.name))
+            && app.releases.get(&current).is_some_and(|old| old.created_ms <= it.created_ms)
+    });
+    if new.manifest.build.is_some() && (is_outdated || app.env_names.keys().any(is_public)) {
+        return false;
+    }
+    let is_same = |old: &ReleaseRecord| {
+        let platforms = crate::decisions::runs::platforms(state, view);
+        // Each deploy of a preview postpones its expiry.
+        new.manifest.ttl_ms.is_none()
+            && old.digest == new.digest
+            && platforms.iter().all(|it| !old.layers(it).is_empty())
+    };
+    app.releases.get(&current).is_some_and(is_same)
+        && !super::volumes::is_missing(&new.manifest, state)
+        && app.targets.values().all(|target| *target == current)
+}
+
+fn apply(name: impl Into<String>, commands: Vec<Command>) -> StepRecord {
+    StepRecord::new(name, Work::Apply(commands), STEP_MS)
+}
+
+fn build_steps(
+    manifest: &Manifest,
+    number: u32,
+    state: &State,
+    view: &View,
+) -> Result<Vec<StepRecord>, Failure> {
+    if manifest.build.is_none() {
+        return Ok(Vec::new());
+    }
+    let platforms = crate::decisions::runs::platforms(state, view);
+    // In an older format, the caller refuses the manifest with the nodes to upgrade.
+    if platforms.is_empty() && state.format >= manifest.format() {
+        return Err(Failure::new(Code::NoCandidate, "no node has reported its platform yet")
+            .next("try again when `ctl status` shows the nodes"));
+    }
+    let step = |platform: String| {
+        runs::step(
+            format!("build for {platform}"),
+            &manifest.name,
+            number,
+            RunKind::Build { platform },
+        )
+    };
+    Ok(platforms.into_iter().map(step).collect())
+}
+
+/// The commands that create the app's stores, and the steps that wait for them.
+fn stores(
+    manifest: &Manifest,
+    verifiers: &Verifiers,
+    state: &State,
+    view: &View,
+) -> Result<(Vec<Command>, Vec<StepRecord>), Failure> {
+    let (name, mut commands, mut steps) = (&manifest.name, Vec::new(), Vec::new());
+    let database = manifest.db.map(|db| {
+        databases::kind_of_database(name, db.engine, state, view).map(|kind| (kind, db.replicas))
+    });
+    let queues = manifest.queues().map(|queue| (StoreKind::Queue, queue.replicas));
+    let bucket = manifest.local_bucket().map(|bucket| (StoreKind::Files, bucket.replicas));
+    let redis = manifest.redis.map(|redis| (StoreKind::Redis, redis.replicas));
+    for (kind, replicas) in [database.transpose()?, queues, bucket, redis].into_iter().flatten() {
+        let verifier = verifiers.get(&kind.role()).cloned();
+        let (create, wait) = databases::creation(name, kind, replicas + 1, verifier, state)?;
+        commands.extend(create);
+        steps.extend(wait);
+    }
+    commands.extend(databases::with_locale(name, manifest.db.and_then(|db| db.locale), state)?);
+    Ok((commands, steps))
+}
+
+fn put_release(
+    release: ReleaseRecord,
+    number: u32,
+    existing: Option<&AppRecord>,
+    verifiers: Verifiers,
+) -> Vec<Command> {
+    let (app, ReleaseRecord { digest, size, manifest, .. }) =
+        (release.manifest.name.clone(), release);
+    let manifest = Box::new(manifest);
+    let mut commands =
+        vec![Command::PutRelease { app: app.clone(), release: number, digest, size, manifest }];
+    for (role, verifier) in verifiers {
+        let is_new = existing.is_none_or(|app| !app.verifiers.contains_key(&role));
+        if is_new && rules(role).credential == Some(Credential::App) {
+            commands.push(Command::SetVerifier { app: app.clone(), role, verifier });
+        }
+    }
+    commands
+}
+
+/// The steps that restore what was there before release `number`.
+fn compensation(
+    existing: Option<&AppRecord>,
+    manifest: &Manifest,
+    number: u32,
+    drain: u64,
+    state: &State,
+) -> Vec<StepRecord> {
+    let app = manifest.name.as_str();
+    let forget = |command| apply(format!("discard release {number}"), vec![command]);
+    let Some(current) = existing.and_then(|app| app.current) else {
+        let mut steps = removal_steps(app, drain);
+        if manifest.ttl_ms.is_some() || existing.is_some_and(|app| app.releases.is_empty()) {
+            // The variables that were set before the first deploy stay, and so does an expiry.
+            steps.pop();
+            steps.push(forget(Command::ResetApp { app: app.to_owned() }));
+        }
+        return steps;
+    };
+    let mut steps = roll_out(app, Some(current), ("restore", Order::Back), drain, state);
+    steps.push(make_current(app, current, state));
+    steps.push(forget(Command::DropRelease { app: app.to_owned(), release: number }));
+    steps
+}
+
+/// Makes a deploy record its source. Other operations are unchanged.
+pub fn record_source(operation: &mut NewOperation, source: &ReleaseSource) {
+    let bounded = |text: &Option<String>| {
+        Some(text.as_ref()?.chars().filter(|it| !it.is_control()).take(MAX_SOURCE_CHARS).collect())
+    };
+    let command = operation.initial.iter().find_map(|command| {
+        let Command::PutRelease { app, release, .. } = command else { return None };
+        let source =
+            ReleaseSource { commit: bounded(&source.commit), image: bounded(&source.image) };
+        Some(Command::SetReleaseSource { app: app.clone(), release: *release, source })
+    });
+    if let Some(Command::SetReleaseSource { app, release, source }) = &command
+        && let Some(image) = &source.image
+    {
+        let message = format!("{app} release {release} is the image {image}");
+        let (kind, app) = ("image".to_owned(), Some(app.clone()));
+        operation.initial.push(Command::Note { kind, message, node: None, app });
+    }
+    operation.initial.extend(command);
+}

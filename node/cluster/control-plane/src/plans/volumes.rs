@@ -1,0 +1,91 @@
+//! The parts of plans that concern volumes.
+
+use rung_bundle::Manifest;
+use rung_proto::{Code, Failure};
+
+use super::STEP_MS;
+use crate::decisions::volumes;
+use crate::queries::view::View;
+use crate::state::command::Command;
+use crate::state::operation::{NewOperation, StepRecord, Work};
+use crate::state::{AppRecord, State, VolumeCommand, VolumePhase, VolumeRecord};
+
+fn step(name: String, app: &str, change: Option<VolumeCommand>) -> StepRecord {
+    let command = change.map(|change| Command::Volume { app: app.to_owned(), change });
+    StepRecord::new(name, Work::Apply(Vec::from_iter(command)), STEP_MS)
+}
+
+/// The step that adds a generation on the best node.
+pub(super) fn begin(
+    app: &str,
+    manifest: Option<&Manifest>,
+    phase: VolumePhase,
+    state: &State,
+    view: &View,
+) -> Result<StepRecord, Failure> {
+    let Some(&node) = volumes::candidates(app, manifest, state, view).first() else {
+        return Err(Failure::new(
+            Code::NoCandidate,
+            format!("no node can hold the volume of {app}"),
+        )
+        .because("its web process and its workers must run on the same node")
+        .next("allow the web and worker roles on one node with `ctl role add`"));
+    };
+    let name = format!("create a volume on {}; it is not replicated", state.node_name(node));
+    Ok(step(name, app, Some(VolumeCommand::Begin { node, phase })))
+}
+
+/// Whether a deploy must create the app's volume.
+pub(super) fn is_missing(manifest: &Manifest, state: &State) -> bool {
+    manifest.volume.is_some()
+        && state.volumes.get(&manifest.name).is_none_or(|it| it.current.is_none())
+}
+
+/// The steps of a deploy that create the volume or warn about it.
+pub(super) fn deploy_steps(
+    manifest: &Manifest,
+    state: &State,
+    view: &View,
+) -> Result<Vec<StepRecord>, Failure> {
+    let (app, mut steps, mut warnings) = (&manifest.name, Vec::new(), Vec::new());
+    if manifest.volume.is_some() {
+        match state.volumes.get(app).and_then(VolumeRecord::node).map(|it| state.node_name(it)) {
+            Some(node) => warnings.push(format!("its volume on {node} is not replicated")),
+            None => steps.push(begin(app, Some(manifest), VolumePhase::Create, state, view)?),
+        }
+        if state.backup.is_none() {
+            warnings.push("its volume has no backup; run `ctl backup setup`".to_owned());
+        }
+    }
+    steps.extend(warnings.iter().map(|it| step(format!("warning: {it}"), app, None)));
+    steps.extend(unmount_warnings(manifest, state));
+    Ok(steps)
+}
+
+/// A step for each directory of the volume that the current release mounts and `manifest` does not.
+pub(super) fn unmount_warnings(manifest: &Manifest, state: &State) -> Vec<StepRecord> {
+    let previous = state.apps.get(&manifest.name).and_then(AppRecord::current_manifest);
+    let dirs = previous.into_iter().flat_map(Manifest::volume_dirs);
+    let effect = "its files stay in the volume, and new ones are not stored there";
+    dirs.filter(|dir| !manifest.is_on_volume(dir))
+        .map(|dir| format!("warning: {dir:?} is no longer mounted; {effect}"))
+        .map(|warning| step(warning, &manifest.name, None))
+        .collect()
+}
+
+pub(super) fn removal_step(app: &str) -> StepRecord {
+    step(format!("delete the volume of {app}"), app, Some(VolumeCommand::Remove))
+}
+
+/// Refuses an operation that would wait in vain for a process that needs a volume.
+pub(super) fn refuse_outage(new: &NewOperation, state: &State, view: &View) -> Result<(), Failure> {
+    let adds_volume = new.initial.iter().any(|command| {
+        matches!(command, Command::PutRelease { manifest, .. } if manifest.volume.is_some())
+    });
+    let outage = new.steps.iter().find_map(|step| {
+        let (Work::Converged { app, .. } | Work::Run { app, .. }) = &step.work else { return None };
+        let is_used = adds_volume || state.apps.get(app)?.uses_volume();
+        crate::queries::volumes::outage(state.volumes.get(app).filter(|_| is_used)?, state, view)
+    });
+    outage.map_or(Ok(()), Err)
+}

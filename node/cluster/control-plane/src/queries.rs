@@ -1,0 +1,18 @@
+//! What the state and the nodes' reports imply: which replicas count, what can be lost, and how
+//! much capacity is left.
+
+pub mod bindings;
+pub mod capacity;
+pub mod databases;
+pub mod links;
+pub mod losses;
+pub mod operators;
+pub mod passwords;
+pub(crate) mod progress;
+pub mod restore;
+pub mod roles;
+pub mod sandbox;
+pub mod services;
+pub mod upgrade;
+pub mod view;
+pub mod volumes;

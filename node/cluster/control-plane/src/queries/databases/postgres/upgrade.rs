@@ -1,0 +1,142 @@
+//! Major version upgrades: the jobs that nodes run for them, and their progress.
+//!
+//! The data is copied into a second, *inactive* store such as `pg17/shop`. One log entry then
+//! exchanges the two, and the old version is retained as `pg15/shop`. A rollback exchanges them
+//! again. `node/roles/db/replicas/DESIGN.md` explains why no acknowledged write is lost.
+
+use std::collections::BTreeSet;
+
+use rung_proto::soft::{CopyState, CopyStatus, RestoreStatus};
+use rung_proto::{Code, Failure, GroupId, NodeId, OperationId};
+
+use crate::queries::progress::Progress;
+use crate::queries::view::View;
+use crate::state::database_upgrades::{UpgradeJob, UpgradeWork};
+use crate::state::operation::{OperationRecord, Work};
+use crate::state::{ShardRecord, State};
+/// Steps of a compensation are numbered from here, after every step of a plan.
+const FIRST_UNDO_STEP: usize = 10_000;
+
+/// Identifies a job, and orders it among all jobs of the cluster.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct JobId {
+    pub operation: OperationId,
+    pub step: usize,
+}
+
+impl JobId {
+    /// The report of the job, for a node's soft state.
+    pub fn report(self, outcome: Option<Result<u64, Failure>>) -> RestoreStatus {
+        RestoreStatus { operation: self.operation, store: self.step.to_string(), outcome }
+    }
+
+    fn is_of(self, report: &RestoreStatus) -> bool {
+        report.operation == self.operation && report.store.parse::<usize>() == Ok(self.step)
+    }
+}
+
+impl UpgradeJob {
+    /// The store that it works on.
+    pub fn store(&self) -> &str {
+        match self {
+            Self::Check { store, .. }
+            | Self::CopySchema { store, .. }
+            | Self::Fence { store }
+            | Self::CopyData { store, .. }
+            | Self::VerifyUnchanged { store }
+            | Self::Citus { store, .. }
+            | Self::Unfence { store } => store,
+        }
+    }
+
+    /// The node that should run it.
+    pub fn executor(&self, state: &State, view: &View) -> Option<NodeId> {
+        if let Self::Check { node, .. } = self {
+            return view.is_up(*node).then_some(*node);
+        }
+        let (node, primary) = view.primary(group(self.store(), state)?)?;
+        (primary.state == CopyState::Serving).then_some(node)
+    }
+}
+
+/// The Raft group of a PostgreSQL store.
+pub fn group(store: &str, state: &State) -> Option<GroupId> {
+    Some(state.databases.get(store)?.shards.get(&0)?.group)
+}
+
+impl OperationRecord {
+    /// The job that it waits for.
+    pub fn upgrade_job(&self) -> Option<(JobId, &UpgradeJob)> {
+        let (index, step) = self.current_step()?;
+        let Work::DatabaseUpgrade(UpgradeWork::Job(job)) = &step.work else { return None };
+        let step = if self.undoing { FIRST_UNDO_STEP + index } else { index };
+        Some((JobId { operation: self.id, step }, job))
+    }
+}
+
+pub(crate) fn progress(
+    operation: &OperationRecord,
+    work: &UpgradeWork,
+    state: &State,
+    view: &View,
+) -> Progress {
+    let store = match work {
+        UpgradeWork::Job(job) => job.store(),
+        UpgradeWork::Replicated { store } | UpgradeWork::Reopened { store } => store,
+    };
+    let Some(shard) = state.databases.get(store).and_then(|record| record.shards.get(&0)) else {
+        let what = format!("{store} was removed during the operation");
+        return Progress::Failed(Failure::new(Code::NotFound, what));
+    };
+    if let Some((id, job)) = operation.upgrade_job() {
+        return job_progress(id, job, state, view);
+    }
+    let primary = view.primary(shard.group).filter(|(_, it)| it.database == store && shard.founded);
+    let Some((_, primary)) = primary else {
+        let problem = shard.founder.and_then(|node| view.copy(node, shard.group)?.problem.clone());
+        return Progress::Waiting(problem.unwrap_or_else(|| "it has no primary yet".to_owned()));
+    };
+    if matches!(work, UpgradeWork::Reopened { .. }) {
+        return Progress::Reached;
+    }
+    replicated(shard, primary, state, view)
+}
+
+/// Whether all replicas that a shard should have vote and serve.
+pub(super) fn replicated(
+    shard: &ShardRecord,
+    primary: &CopyStatus,
+    state: &State,
+    view: &View,
+) -> Progress {
+    let voters: BTreeSet<NodeId> = primary.voters.iter().copied().collect();
+    let missing = super::copies(shard, state, view).into_iter().find(|node| {
+        let serves = view.copy(*node, shard.group).is_some_and(|it| it.state == CopyState::Serving);
+        !(serves && view.is_up(*node) && voters.contains(node))
+    });
+    let Some(node) = missing else { return Progress::Reached };
+    let problem = view.copy(node, shard.group).and_then(|it| it.problem.as_deref());
+    let name = state.node_name(node);
+    Progress::Waiting(format!("{name}: {}", problem.unwrap_or("its replica is not ready")))
+}
+
+fn job_progress(id: JobId, job: &UpgradeJob, state: &State, view: &View) -> Progress {
+    let outcome_on = |node: &NodeId| {
+        let reports = &view.soft.get(node)?.database_upgrades;
+        reports.iter().find(|report| id.is_of(report))?.outcome.as_ref()
+    };
+    // A success is durable on a majority, so it outlasts a failover. A failure may be caused by one.
+    if view.soft.keys().any(|node| matches!(outcome_on(node), Some(Ok(_)))) {
+        return Progress::Reached;
+    }
+    match (job.executor(state, view), job) {
+        (Some(node), _) => match outcome_on(&node) {
+            Some(Err(failure)) => Progress::Failed(failure.clone()),
+            _ => Progress::Waiting(format!("on {}", state.node_name(node))),
+        },
+        (None, UpgradeJob::Check { node, .. }) => {
+            Progress::Waiting(format!("{} is down", state.node_name(*node)))
+        }
+        (None, _) => Progress::Waiting(format!("{} has no primary", job.store())),
+    }
+}

@@ -1,0 +1,100 @@
+//! Whether the rows of a database are on the shards that they belong to.
+
+use rung_proto::soft::ShardStatus;
+use rung_proto::{Code, Failure};
+
+use crate::queries::progress::Progress;
+use crate::queries::view::View;
+use crate::state::command::{Command, DatabaseCommand};
+use crate::state::{SlotRanges, State, StoreKind};
+
+/// What the primaries of a database's shards say of their rows.
+pub fn shards_told<'v>(database: &'v str, view: &'v View) -> impl Iterator<Item = &'v ShardStatus> {
+    let up = view.soft.values().filter(|told| view.is_up(told.node));
+    up.flat_map(|told| &told.shards).filter(move |shard| shard.database == database)
+}
+
+/// Slots as a primary tells them: `0-4095 8192`.
+fn told_slots(shard: &ShardStatus) -> impl Iterator<Item = (u16, u16)> {
+    shard.slots.split_whitespace().filter_map(|range| {
+        let (first, last) = range.split_once('-').unwrap_or((range, range));
+        Some((first.parse().ok()?, last.parse().ok()?))
+    })
+}
+
+/// How many slots are on the shards that they belong to.
+pub(crate) fn slots_in_place(database: &str, state: &State, view: &View) -> u64 {
+    let Some(record) = state.databases.get(database) else { return 0 };
+    let wanted = record.slots_by_shard();
+    let in_place = |(number, ranges): (&u32, &SlotRanges)| {
+        let told = shards_told(database, view).find(|told| told.shard == *number);
+        let told: Vec<_> = told.into_iter().flat_map(told_slots).collect();
+        let common = |(first, last): &(u16, u16)| {
+            let both = told.iter().map(|told| (*first.max(&told.0), *last.min(&told.1)));
+            both.filter(|(first, last)| first <= last)
+                .map(|(first, last)| u64::from(last - first) + 1)
+                .sum::<u64>()
+        };
+        ranges.iter().map(common).sum::<u64>()
+    };
+    wanted.iter().map(in_place).sum()
+}
+
+/// Why these changes have to wait: with a shard its rows are gone.
+pub(crate) fn rows_that_would_go(
+    changes: &[Command],
+    state: &State,
+    view: &View,
+) -> Option<String> {
+    changes.iter().find_map(|change| {
+        let Command::Database { database, change: DatabaseCommand::DropShard { shard } } = change
+        else {
+            return None;
+        };
+        // On PostgreSQL, the step before has removed the shard from Citus, which needs it empty.
+        let record = state.databases.get(database).filter(|it| it.kind != StoreKind::Postgres)?;
+        record.shards.get(shard)?;
+        match shards_told(database, view).find(|told| told.shard == *shard) {
+            Some(told) if told.slots.is_empty() => None,
+            Some(_) => Some(format!("shard {shard} still has rows")),
+            None => Some(format!("shard {shard} has no primary to confirm that it is empty")),
+        }
+    })
+}
+
+pub(crate) fn slots_placed(database: &str, state: &State, view: &View) -> Progress {
+    let Some(record) = state.databases.get(database) else {
+        return Progress::Failed(Failure::new(Code::NotFound, format!("{database} was removed")));
+    };
+    let (mut left, wanted) = (0, record.slots_by_shard());
+    for number in record.shards.keys() {
+        let Some(told) = shards_told(database, view).find(|told| told.shard == *number) else {
+            return Progress::Waiting(format!("shard {number} has no primary yet"));
+        };
+        if let Some(why) = &told.problem {
+            return match told.is_refused {
+                true => Progress::Failed(
+                    Failure::new(Code::Precondition, format!("{database} cannot be sharded"))
+                        .because(why)
+                        .next("`ctl shard ls` shows how its tables are distributed"),
+                ),
+                false => Progress::Waiting(format!("shard {number}: {why}")),
+            };
+        }
+        let ranges = wanted.get(number).into_iter().flatten();
+        let ranges = ranges.map(|(first, last)| match first == last {
+            true => first.to_string(),
+            false => format!("{first}-{last}"),
+        });
+        if told.slots != ranges.collect::<Vec<_>>().join(" ") {
+            left += told.misplaced.max(1);
+        }
+    }
+    match left {
+        0 => Progress::Reached,
+        left => Progress::Waiting(format!("{left} of 16384 slots left to move")),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,105 @@
+use rung_proto::NodeId;
+use rung_proto::api::{Change, Consent, OperationState, ShardChange};
+
+use super::*;
+use crate::apply::Machine;
+use crate::decisions::databases::tests::{last_operation, settle, with_database};
+use crate::plans::{Prepared, plan};
+use crate::reconcile::operation::advance;
+use crate::samples::{Applies, proposal};
+
+/// Shard 0 and shard 1 of the only database say that they have these slots.
+fn say(slots: [&str; 2], view: &mut View) {
+    let told = slots.iter().zip(0..).map(|(slots, shard)| ShardStatus {
+        database: "photos".to_owned(),
+        shard,
+        slots: (*slots).to_owned(),
+        ..ShardStatus::default()
+    });
+    view.soft.get_mut(&NodeId(1)).unwrap().shards = told.collect();
+}
+
+/// They say so at that time, and the leader goes on as far as it can.
+fn tell(slots: [&str; 2], at_ms: u64, machine: &mut Machine, view: &mut View) {
+    say(slots, view);
+    view.now_ms = at_ms;
+    for _ in 0..20 {
+        let operation = last_operation(machine).clone();
+        let Some(update) = advance(&operation, &machine.state, view) else { return };
+        let command = Command::AdvanceOperation { id: operation.id, update: Box::new(update) };
+        let index = machine.state.index + 1;
+        machine.apply(index, &proposal(at_ms, command)).0.unwrap();
+    }
+    panic!("the operation never rests");
+}
+
+fn with_split() -> (Machine, View) {
+    with_split_on(&["east"])
+}
+
+fn with_split_on(dcs: &[&str]) -> (Machine, View) {
+    let (mut machine, mut view) = with_database(dcs);
+    let change = ShardChange::Split { shard: None };
+    let change = Change::Shards { database: "photos".to_owned(), change };
+    let new = plan(&change, Prepared::default(), &machine.state, &view).unwrap().unwrap();
+    machine.run(Command::StartOperation(Box::new(new))).unwrap();
+    // They have not yet heard which slots are to move. It is the time of the sample's changes.
+    view.now_ms = 1_000_000;
+    say(["0-16383", ""], &mut view);
+    settle(&mut machine, &mut view);
+    (machine, view)
+}
+
+#[test]
+fn a_split_takes_as_long_as_it_gets_further_and_no_rows_go_when_it_does_not() {
+    let (mut machine, mut view) = with_split();
+    let mut now = view.now_ms;
+    for last in (8_200..12_000).step_by(500) {
+        now += 100_000;
+        let (left, moved) = (format!("0-8191 {}-16383", last + 1), format!("8192-{last}"));
+        tell([&left, &moved], now, &mut machine, &mut view);
+        let operation = last_operation(&machine);
+        assert!(!operation.undoing, "{:?}", operation.failure);
+    }
+    // It stands still until it is given up, and so does the way back.
+    for _ in 0..4 {
+        now += 200_000;
+        tell(["0-8191 12001-16383", "8192-12000"], now, &mut machine, &mut view);
+    }
+    let operation = last_operation(&machine);
+    assert!(operation.undoing && operation.state == OperationState::Running);
+    assert!(operation.current_step().unwrap().1.note.contains("shard 1 still has rows"));
+    assert!(machine.state.databases["photos"].shards.contains_key(&1));
+    tell(["0-16383", ""], now, &mut machine, &mut view);
+    assert!(last_operation(&machine).state.is_finished());
+    assert!(!machine.state.databases["photos"].shards.contains_key(&1));
+}
+
+#[test]
+fn another_copy_can_be_made_the_primary_while_rows_move() {
+    let (mut machine, view) = with_split_on(&["east", "east", "east"]);
+    assert_eq!(last_operation(&machine).state, OperationState::Running);
+    let replicas = machine.state.nodes.values().filter_map(|node| {
+        let (node, database) = (node.name.clone(), Some("photos".to_owned()));
+        let change = Change::Promote { node, database, shard: 0, consent: Consent::default() };
+        plan(&change, Prepared::default(), &machine.state, &view).ok().flatten()
+    });
+    let new = replicas.collect::<Vec<_>>().pop().expect("a replica");
+    machine.run(Command::StartOperation(Box::new(new))).unwrap();
+    assert_eq!(last_operation(&machine).kind, "promote");
+}
+
+#[test]
+fn slots_are_counted_where_they_belong() {
+    let (mut machine, mut view) = with_split();
+    tell(["0-16383", ""], view.now_ms, &mut machine, &mut view);
+    for (told, count) in [
+        (["0-16383", ""], 8192),
+        (["0-8191 8193-16383", "8192"], 8193),
+        (["5-8191", "0-4 8192-16383"], 16_379),
+        (["x", "0-8191"], 0),
+    ] {
+        tell(told, view.now_ms, &mut machine, &mut view);
+        assert_eq!(slots_in_place("photos", &machine.state, &view), count, "{told:?}");
+    }
+}

@@ -1,0 +1,77 @@
+//! Passwords that can be replaced.
+//!
+//! The verifier of a credential is a list, `VERIFIER#ID VERIFIER#ID`. Servers accept every entry,
+//! and new processes get the password of the first. The ID is a random part of the name from which
+//! the password is derived. Entries from before
+//! [`crate::state::passwords::FORMAT`] have none.
+
+use rung_proto::Role;
+
+use crate::queries::bindings::{bound_roles, credential_name};
+use crate::queries::progress::Progress;
+use crate::queries::view::View;
+use crate::state::State;
+use crate::state::bindings::ByRole;
+use crate::state::passwords::PasswordChange;
+use crate::state::rules::{Credential, rules};
+
+/// The verifier of an app, or of a database without one, for a role.
+pub fn verifier<'a>(state: &'a State, role: Role, owner: &str) -> Option<&'a str> {
+    match rules(role).credential? {
+        Credential::Store(kind) => Some(&state.databases.get(&kind.name_for(owner))?.verifier),
+        Credential::App => state.apps.get(owner)?.verifiers.get(&role).map(String::as_str),
+    }
+}
+
+/// The `#ID` of each accepted password, or an empty string, beginning with the current one.
+pub fn ids(verifier: &str) -> impl Iterator<Item = &str> {
+    verifier.split(' ').map(|entry| entry.find('#').map_or("", |at| &entry[at..]))
+}
+
+fn current_id<'a>(state: &'a State, role: Role, owner: &str) -> &'a str {
+    verifier(state, role, owner).and_then(|it| ids(it).next()).unwrap_or_default()
+}
+
+/// The name from which the current password is derived.
+pub fn current_name(state: &State, role: Role, owner: &str) -> String {
+    credential_name(role, owner) + current_id(state, role, owner)
+}
+
+/// The IDs of those current passwords of an app that have one.
+pub fn current_ids(state: &State, app: &str) -> ByRole {
+    let each = Role::ALL.into_iter().map(|role| (role, current_id(state, role, app).to_owned()));
+    each.filter(|(_, id)| !id.is_empty()).collect()
+}
+
+/// The roles whose stores the first deploy of an app would inherit from a removed app.
+pub fn orphaned_roles(state: &State, app: &str) -> Vec<Role> {
+    if state.apps.get(app).is_some_and(|app| !app.releases.is_empty()) {
+        return Vec::new();
+    }
+    let stores = state.databases.values().filter(|it| it.password.is_orphaned && it.owner() == app);
+    stores.map(|store| store.kind.role()).collect()
+}
+
+/// A warning for each app whose rotation has not finished.
+pub fn warnings(state: &State) -> impl Iterator<Item = String> {
+    let is_rotating = |app: &&String| {
+        let mut verifiers =
+            bound_roles(state, app).into_iter().filter_map(|it| verifier(state, it, app));
+        verifiers.any(|it| ids(it).count() > 1)
+    };
+    state.apps.keys().filter(is_rotating).map(|app| {
+        format!("the old passwords of {app} are valid until `ctl app rotate {app}` has succeeded")
+    })
+}
+
+pub(crate) fn applied(app: &str, state: &State, view: &View) -> Progress {
+    let index = last_change(app, state).map_or(0, |change| change.index);
+    match state.nodes.values().find(|node| view.is_up(node.id) && view.applied(node.id) < index) {
+        Some(node) => Progress::Waiting(format!("waiting for {}", node.name)),
+        None => Progress::Reached,
+    }
+}
+
+pub(crate) fn last_change(app: &str, state: &State) -> Option<PasswordChange> {
+    state.apps.get(app)?.password_change
+}

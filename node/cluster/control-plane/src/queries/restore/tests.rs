@@ -1,0 +1,338 @@
+use std::collections::{BTreeMap, BTreeSet};
+
+use rung_bundle::Instances;
+use rung_proto::Digest;
+use rung_proto::Role;
+use rung_proto::api::{BackupChange, Change, OperationState};
+use rung_proto::soft::{InstanceState, InstanceStatus};
+
+use super::*;
+use crate::apply::Machine;
+use crate::decisions::databases::tests::copies_follow;
+use crate::plans::Prepared;
+use crate::reconcile::Action;
+use crate::samples::{Applies, cluster, kill, view, with_workers};
+use crate::state::WorkerRecord;
+use crate::state::command::{Answer, Command};
+use crate::state::operation::OperationRecord;
+use crate::state::restore::{BackedUpStore, Restore, RestoreJob};
+
+const POINT_MS: u64 = 1_790_000_000_007;
+const HOUR_MS: u64 = 3_600_000;
+
+struct World {
+    machine: Machine,
+    view: View,
+    /// The key of the job that fails.
+    damaged: Option<&'static str>,
+    /// The code of its failure.
+    damage: Code,
+    /// Whether nodes carry out jobs.
+    is_working: bool,
+    is_app_healthy: bool,
+}
+
+/// An app with a database, a queue, a worker, a cron job and a release command.
+fn backup() -> Restore {
+    let text = "name = 'shop'\ndomain = 'shop.test'\n[web]\ncommand = 'x'\n[db]\n\
+        [release]\ncommand = 'migrate'\n[cron.mail]\ncommand = 'x'\nschedule = '* * * * *'";
+    let manifest = rung_bundle::parse_manifest(text).unwrap();
+    let release = ReleaseRecord::new(Digest([7; 32]), 1, manifest, 1);
+    let app = AppRecord {
+        name: "shop".to_owned(),
+        releases: [(7, with_workers(release, Instances::fixed(1)))].into(),
+        current: Some(7),
+        web: 2,
+        workers: [("resize".to_owned(), WorkerRecord { want: 3, ..Default::default() })].into(),
+        ..AppRecord::default()
+    };
+    let store = |kind| BackedUpStore { kind, folder: String::new(), postgres: Default::default() };
+    Restore {
+        original: "shop".to_owned(),
+        name: "shop".to_owned(),
+        at_ms: None,
+        app: Some(app),
+        stores: [StoreKind::Database, StoreKind::Queue].map(store).into(),
+        bundles: [Digest([7; 32])].into(),
+        accept_data_loss: false,
+        confirm_fenced: false,
+        points: BTreeMap::new(),
+        notes: Vec::new(),
+        missing: Vec::new(),
+    }
+}
+
+fn in_place() -> Restore {
+    Restore { accept_data_loss: true, ..backup() }
+}
+
+impl World {
+    fn new() -> Self {
+        let machine = cluster(&["a", "a", "a"]);
+        let mut view = View { leader: Some(NodeId(1)), ..view(&machine.state) };
+        view.soft.values_mut().for_each(|soft| soft.platform = "here".to_owned());
+        Self {
+            machine,
+            view,
+            damaged: None,
+            damage: Code::DiskFull,
+            is_working: true,
+            is_app_healthy: true,
+        }
+    }
+
+    /// With the app of [`backup`], restored and resumed.
+    fn running() -> Self {
+        let mut world = Self::new();
+        world.restore(&backup()).unwrap();
+        world.resume();
+        world
+    }
+
+    fn restore(&mut self, request: &Restore) -> Result<OperationRecord, Failure> {
+        let verifiers = [Role::Db, Role::Queue].map(|role| (role, "v".to_owned())).into();
+        let prepared = Prepared { verifiers, ..Prepared::default() };
+        let new = crate::plans::restore(request, None, prepared, &self.machine.state, &self.view)?;
+        let Answer::Operation(id) = self.machine.done(Command::StartOperation(Box::new(new)))
+        else {
+            panic!("no operation was started");
+        };
+        self.settle();
+        Ok(self.machine.state.operations[&id].clone())
+    }
+
+    fn resume(&mut self) {
+        self.resume_app(None);
+    }
+
+    fn resume_app(&mut self, app: Option<&str>) {
+        let change = Change::Backup { change: BackupChange::Resume { app: app.map(Into::into) } };
+        let new = crate::plans::plan(&change, Prepared::default(), &self.machine.state, &self.view);
+        if let Some(new) = new.unwrap() {
+            self.apply(Command::StartOperation(Box::new(new)));
+        }
+        self.settle();
+    }
+
+    fn apply(&mut self, command: Command) {
+        let proposal = crate::samples::proposal(self.view.now_ms, command);
+        self.machine.apply(self.machine.state.index + 1, &proposal).0.unwrap();
+    }
+
+    fn settle(&mut self) {
+        for _ in 0..300 {
+            self.follow();
+            let actions = crate::reconcile::reconcile(NodeId(1), &self.machine.state, &self.view);
+            let next = actions.into_iter().find_map(|action| match action {
+                Action::Propose(command) => Some(command),
+                _ => None,
+            });
+            let Some(command) = next else { return };
+            self.apply(command);
+        }
+        panic!("the leader never rests");
+    }
+
+    /// The nodes do what the state specifies.
+    fn follow(&mut self) {
+        copies_follow(&self.machine, &mut self.view);
+        let state = &self.machine.state;
+        let health =
+            if self.is_app_healthy { InstanceState::Healthy } else { InstanceState::Failed };
+        for (node, soft) in &mut self.view.soft {
+            let here = state.instances.values().filter(|it| it.node == *node && !it.drain);
+            soft.instances =
+                here.map(|it| InstanceStatus::new(it.id, &it.app, it.release, health)).collect();
+        }
+        for operation in state.operations.values().filter(|_| self.is_working) {
+            let Some(RestoreJob { task, .. }) = operation.restore_job() else { continue };
+            let Some(node) = task.executor(state, &self.view) else { continue };
+            if matches!(task, RestoreTask::Store(_)) {
+                assert_eq!(state.instances.len(), 0, "a process runs while its data is replaced");
+            }
+            let outcome = match self.damaged == Some(&task.key()) {
+                true => Err(Failure::new(self.damage, "damaged")),
+                false => Ok(POINT_MS),
+            };
+            let report = RestoreStatus {
+                operation: operation.id,
+                store: task.key(),
+                outcome: Some(outcome),
+            };
+            self.view.soft.get_mut(&node).unwrap().restores = vec![report];
+        }
+    }
+
+    /// Web processes and workers.
+    fn processes(&self) -> [usize; 2] {
+        [None, Some("resize")].map(|kind| self.machine.state.processes_of("shop", kind).count())
+    }
+}
+
+#[test]
+fn maintenance_mode_is_restored_only_to_a_cluster_without_the_app() {
+    let mut saved = Restore { accept_data_loss: true, ..backup() };
+    saved.app.as_mut().unwrap().maintenance = true;
+    let mut world = World::new();
+    world.restore(&saved).unwrap();
+    assert!(world.machine.state.apps["shop"].maintenance);
+    for on in [false, true] {
+        let change = Change::SetMaintenance { app: "shop".to_owned(), on };
+        let new =
+            crate::plans::plan(&change, Prepared::default(), &world.machine.state, &world.view);
+        world.apply(Command::StartOperation(Box::new(new.unwrap().unwrap())));
+        world.settle();
+        saved.app.as_mut().unwrap().maintenance = !on;
+        assert_eq!(world.restore(&saved).unwrap().state, OperationState::Done);
+        assert_eq!(world.machine.state.apps["shop"].maintenance, on);
+    }
+}
+
+#[test]
+fn a_restored_app_serves_without_a_release_command_and_is_paused_until_resumed() {
+    let mut world = World::new();
+    let operation = world.restore(&backup()).unwrap();
+    assert_eq!(operation.state, OperationState::Done);
+    let points = operation.steps.iter().filter(|it| it.note == "as of 2026-09-21T14:13:20.007Z");
+    assert_eq!(points.count(), 2);
+    world.view.now_ms += HOUR_MS;
+    world.settle();
+    assert_eq!((world.processes(), world.machine.state.runs.len()), ([2, 0], 0));
+    assert!(warnings(&world.machine.state)[0].contains("ctl backup resume shop"));
+
+    world.resume();
+    assert_eq!((world.processes(), world.machine.state.runs.len()), ([2, 3], 0));
+    assert!(warnings(&world.machine.state).is_empty());
+    world.view.now_ms += 60_000;
+    world.settle();
+    assert_eq!(world.machine.state.runs.len(), 1);
+}
+
+#[test]
+fn a_failed_restore_leaves_neither_the_app_nor_empty_stores() {
+    for damaged in ["fetch:bundles", "shop", "queue/shop"] {
+        let mut world = World { damaged: Some(damaged), ..World::new() };
+        let operation = world.restore(&backup()).unwrap();
+        assert_eq!(operation.state, OperationState::RolledBack, "{damaged}");
+        assert_eq!(operation.failure.unwrap().code, Code::DiskFull);
+        assert!(!world.machine.state.has_app_or_store("shop"));
+    }
+}
+
+#[test]
+fn an_app_that_does_not_start_keeps_its_restored_data() {
+    let mut world = World { is_app_healthy: false, ..World::new() };
+    assert_eq!(world.restore(&backup()).unwrap().state, OperationState::Failed);
+    assert_eq!(world.machine.state.databases.len(), 2);
+    assert_eq!(world.machine.state.apps["shop"].current, Some(7));
+}
+
+#[test]
+fn replacing_data_needs_consent_and_a_verified_backup() {
+    let mut world = World::running();
+    assert_eq!(world.restore(&backup()).unwrap_err().code, Code::DataLoss);
+    let before = world.machine.state.clone();
+    (world.damaged, world.damage) = (Some("verify:queue/shop"), Code::DataCorrupt);
+    assert_eq!(world.restore(&in_place()).unwrap().state, OperationState::Failed);
+    let after = &world.machine.state;
+    assert_eq!((&after.apps, &after.instances), (&before.apps, &before.instances));
+
+    world.damaged = None;
+    assert_eq!(world.restore(&in_place()).unwrap().state, OperationState::Done);
+    assert_eq!(world.processes(), [2, 3]);
+    assert_eq!(world.machine.state.apps["shop"].releases.len(), 1);
+}
+
+#[test]
+fn a_half_replaced_app_stays_stopped_until_an_operator_decides() {
+    let mut world = World { damaged: Some("queue/shop"), ..World::running() };
+    assert_eq!(world.restore(&in_place()).unwrap().state, OperationState::Failed);
+    assert_eq!(world.processes(), [0, 0]);
+    assert!(warnings(&world.machine.state)[0].contains("did not finish"));
+    world.resume();
+    assert_eq!(world.processes(), [0, 0]);
+    world.resume_app(Some("shop"));
+    assert_eq!(world.processes(), [2, 3]);
+}
+
+#[test]
+fn new_stores_are_incomplete_until_their_restore_has_finished() {
+    let incomplete = |world: &World| {
+        let state = &world.machine.state;
+        state.databases.values().filter(|store| state.is_incomplete_restore(store)).count()
+    };
+    let mut world = World { is_working: false, ..World::new() };
+    world.restore(&backup()).unwrap();
+    assert_eq!(incomplete(&world), 2);
+    world.is_working = true;
+    world.settle();
+    assert_eq!((incomplete(&world), world.machine.state.databases.len()), (0, 2));
+}
+
+#[test]
+fn a_release_number_that_was_reused_is_not_overwritten() {
+    let (mut world, mut request) = (World::running(), in_place());
+    request.app.as_mut().unwrap().releases.get_mut(&7).unwrap().digest = Digest([8; 32]);
+    world.restore(&request).unwrap();
+    let app = &world.machine.state.apps["shop"];
+    assert_eq!((app.current, app.releases[&7].digest), (Some(8), Digest([7; 32])));
+}
+
+#[test]
+fn a_copy_cannot_take_the_domain_of_the_original() {
+    let request = Restore { name: "copy".to_owned(), ..backup() };
+    assert_eq!(World::running().restore(&request).unwrap_err().code, Code::AlreadyExists);
+}
+
+#[test]
+fn a_release_is_built_only_for_a_platform_without_a_result() {
+    for (platform, builds) in [("here", 0), ("elsewhere", 1)] {
+        let mut request = backup();
+        let release = request.app.as_mut().unwrap().releases.get_mut(&7).unwrap();
+        let text = "name = 'a'\ndomain = 'a.test'\n[web]\ncommand = 'x'\n[build]\ncommand = 'make'";
+        release.manifest.build = rung_bundle::parse_manifest(text).unwrap().build;
+        let result = crate::state::BuildRecord { node: NodeId(99), layers: vec![Digest([9; 32])] };
+        release.builds.insert(platform.to_owned(), result);
+        let mut world = World::new();
+        world.restore(&request).unwrap();
+        assert_eq!(world.machine.state.runs.len(), builds, "{platform}");
+    }
+}
+
+#[test]
+fn a_step_waits_for_every_live_run_and_ignores_dead_nodes() {
+    let mut world = World { is_working: false, ..World::new() };
+    let id = world.restore(&backup()).unwrap().id;
+    assert_eq!(world.machine.state.releases_being_restored().count(), 1);
+    let task = RestoreTask::Bundles(BTreeSet::new());
+    for (node, outcome) in [(1, Some(Ok(0))), (2, None)] {
+        let report = RestoreStatus { operation: id, store: task.key(), outcome };
+        world.view.soft.get_mut(&NodeId(node)).unwrap().restores = vec![report];
+    }
+    let waiting = Progress::Waiting("on n2".to_owned());
+    assert_eq!(outcome(id, &task, &world.machine.state, &world.view), Err(waiting));
+    kill(&mut world.view, 2);
+    assert_eq!(outcome(id, &task, &world.machine.state, &world.view), Ok(String::new()));
+}
+
+#[test]
+fn missing_objects_fail_the_operation_and_leave_everything_else_restored() {
+    for (request, web) in [(backup(), 2), (Restore { app: None, ..backup() }, 0)] {
+        let mut world = World { damaged: Some("shop"), damage: Code::DataLoss, ..World::new() };
+        let operation = world.restore(&request).unwrap();
+        assert_eq!(operation.state, OperationState::Failed);
+        assert_eq!(operation.failure.unwrap().why, "restore the database shop: damaged");
+        assert_eq!((world.machine.state.databases.len(), world.processes()[0]), (2, web));
+    }
+}
+
+#[test]
+fn an_app_without_one_of_its_stores_keeps_the_others_and_stays_stopped() {
+    let mut world = World { damaged: Some("shop"), damage: Code::DataCorrupt, ..World::new() };
+    let failure = world.restore(&backup()).unwrap().failure.unwrap();
+    assert!(failure.next.contains("ctl backup resume shop"), "{failure}");
+    world.resume();
+    assert_eq!((world.machine.state.databases.len(), world.processes()), (2, [0, 0]));
+    world.resume_app(Some("shop"));
+    assert_eq!(world.processes(), [2, 3]);
+}

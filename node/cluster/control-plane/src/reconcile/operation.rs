@@ -1,0 +1,134 @@
+//! Runs operations.
+//!
+//! Whoever leads the control group runs them. Nothing about a running operation
+//! lives outside the state: [`advance`] looks at the record and at what is
+//! observed and says the next [`StepUpdate`], which applies only if the step
+//! still is where it was seen. A runner that dies between any two steps, or two
+//! runners at once, therefore carry out every step once.
+
+mod partial_restore;
+mod progress;
+mod upgrade;
+
+use rung_proto::api::StepState;
+use rung_proto::{Code, Failure};
+
+use crate::decisions::databases::recovery;
+use crate::decisions::{rollout, runs, volumes};
+use crate::queries::progress::Progress;
+use crate::queries::view::View;
+use crate::queries::volumes::is_moving;
+use crate::queries::{databases, restore};
+use crate::state::State;
+use crate::state::operation::{OperationRecord, StepUpdate, Work};
+use progress::{progress, reached};
+
+/// The next update of a running operation, or nothing while it waits.
+pub fn advance(operation: &OperationRecord, state: &State, view: &View) -> Option<StepUpdate> {
+    next_update(operation, state, view).map(|update| partial_restore::adjust(operation, update))
+}
+
+fn next_update(operation: &OperationRecord, state: &State, view: &View) -> Option<StepUpdate> {
+    if operation.state.is_finished() {
+        return None;
+    }
+    let (index, step) = operation.current_step()?;
+    let update = |to: StepState, note: String| StepUpdate {
+        undoing: operation.undoing,
+        step: index,
+        from: step.state,
+        to,
+        note,
+        reached: reached(&step.work, state, view),
+        commands: Vec::new(),
+        failure: None,
+    };
+    if let Work::Apply(commands) = &step.work {
+        let may_have_rows = !operation.undoing || operation.has_moved_rows();
+        if let Some(why) = databases::rows_that_would_go(commands, state, view)
+            && may_have_rows
+        {
+            return (step.note != why).then(|| update(StepState::Running, why));
+        }
+        match databases::node_removal::check_step(operation, step, state, view) {
+            Progress::Reached => {}
+            Progress::Waiting(why) => {
+                return (step.note != why).then(|| update(StepState::Running, why));
+            }
+            Progress::Failed(failure) => {
+                let failed = update(StepState::Failed, failure.what.clone());
+                return Some(StepUpdate { failure: Some(failure), ..failed });
+            }
+        }
+        let commands = commands.clone();
+        return Some(StepUpdate { commands, ..update(StepState::Done, String::new()) });
+    }
+    if step.state == StepState::Waiting {
+        return Some(update(StepState::Running, String::new()));
+    }
+    let progress = match &step.work {
+        Work::ChooseSurvivor { database, shard, generation } => {
+            match recovery::choose(database, *shard, *generation, state, view) {
+                Ok((note, command)) => {
+                    let commands = vec![command];
+                    return Some(StepUpdate { commands, ..update(StepState::Done, note) });
+                }
+                Err(progress) => progress,
+            }
+        }
+        Work::Restore(job) => match restore::outcome(operation.id, &job.task, state, view) {
+            Ok(note) => match volumes::commit_restore(&job.task, state, view) {
+                Ok(command) => {
+                    let commands = Vec::from_iter(command);
+                    return Some(StepUpdate { commands, ..update(StepState::Done, note) });
+                }
+                Err(failure) => Progress::Failed(failure),
+            },
+            Err(progress) => progress,
+        },
+        Work::RestoreComplete { missing } => partial_restore::result(operation, missing),
+        Work::Upgrade(task) => upgrade::progress(operation, step, task, state, view),
+        Work::DatabaseUpgrade(work) => {
+            databases::postgres::upgrade::progress(operation, work, state, view)
+        }
+        Work::Watch(watch) => {
+            let converged = Work::Converged {
+                app: watch.app.clone(),
+                dc: watch.dc.clone().unwrap_or_default(),
+            };
+            rollout::progress(watch, step, || progress(&converged, false, state, view), view)
+        }
+        Work::Run { .. } => runs::progress(step.run, state),
+        work => progress(work, operation.undoing, state, view),
+    };
+    match progress {
+        Progress::Reached => Some(update(StepState::Done, String::new())),
+        Progress::Failed(failure) => {
+            let note = failure.what.clone();
+            Some(StepUpdate { failure: Some(failure), ..update(StepState::Failed, note) })
+        }
+        Progress::Waiting(note) => {
+            let since = step.started_ms.max(step.reached_ms);
+            let waited = view.now_ms.saturating_sub(since);
+            let got_further = reached(&step.work, state, view) > step.reached;
+            if !got_further && waited > step.budget_ms && !is_moving(&step.work, state, view) {
+                let failure = match step.work {
+                    Work::Upgrade(_) => upgrade::explain_timeout(step, &note, state),
+                    _ => {
+                        Failure::new(Code::AppFailed, format!("the step {:?} timed out", step.name))
+                            .because(format!("after {} s: {note}", waited / 1000))
+                            .next("see `ctl status` and `ctl events`")
+                    }
+                };
+                return Some(StepUpdate {
+                    failure: Some(failure),
+                    ..update(StepState::Failed, note)
+                });
+            }
+            (got_further || note != step.note).then(|| update(StepState::Running, note))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,79 @@
+//! The records and commands of staged stores; see [`crate::queries::databases::staging`].
+
+use std::collections::BTreeSet;
+
+use rung_proto::soft::CitusVersion;
+use rung_proto::{GroupId, Incarnation, NodeId};
+use serde::{Deserialize, Serialize};
+
+use crate::state::{DatabaseRecord, ShardRecord};
+
+/// The cluster format that introduced staged stores.
+pub const FORMAT: u32 = 14;
+const PREFIX: &str = "restore/";
+
+/// One attempt to replace a database.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Staging {
+    /// The node that has the restored files, and its process.
+    pub node: NodeId,
+    pub incarnation: Incarnation,
+    /// Distinguishes the attempts of that process.
+    pub attempt: u64,
+    /// The database's groups when the attempt began. They fence a delayed attempt.
+    pub replaces: Vec<GroupId>,
+    /// The default is that of the database.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub layout: Option<Box<Layout>>,
+}
+
+/// The shards of a restored PostgreSQL database. Citus's catalog refers to their numbers.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Layout {
+    pub shards: BTreeSet<u32>,
+    pub citus: Option<CitusVersion>,
+}
+
+impl Layout {
+    /// A missing shard gets a placeholder without a group.
+    pub(crate) fn apply(&self, store: &mut DatabaseRecord) {
+        store.shards.retain(|number, _| self.shards.contains(number));
+        for number in &self.shards {
+            store.shards.entry(*number).or_insert_with(|| ShardRecord::new(GroupId(0)));
+        }
+        store.postgres.citus.clone_from(&self.citus);
+        store.postgres.citus_confirmed = self.citus.is_some();
+        if let Some(citus) = &self.citus {
+            (store.postgres.major, store.archive) = (Some(citus.major), None);
+        }
+    }
+}
+
+/// A step of an attempt. Each one may be repeated.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum StagingCommand {
+    /// Creates the staged store, and discards that of another attempt.
+    Begin(Staging),
+    /// Replaces the database with the staged store that has these groups.
+    Switch(Vec<GroupId>),
+    /// Removes the staged store of an attempt, unless it was switched to.
+    Abort(Staging),
+}
+
+/// The name of a database's staged store.
+pub fn staged_name(database: &str) -> String {
+    format!("{PREFIX}{database}")
+}
+
+/// The database that a store is going to replace, if it is a staged store.
+pub fn replaced_by(store: &str) -> Option<&str> {
+    store.strip_prefix(PREFIX)
+}
+
+impl DatabaseRecord {
+    /// The current group of each shard.
+    pub fn groups(&self) -> Vec<GroupId> {
+        self.shards.values().map(|shard| shard.group).collect()
+    }
+}
