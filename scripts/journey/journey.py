@@ -13,8 +13,10 @@ import textwrap
 import time
 from dataclasses import dataclass
 from itertools import pairwise
+from pathlib import Path
 from typing import Any
 
+import shop
 import visitors
 from journey_page import write_page
 from photographer import Photographer
@@ -236,6 +238,37 @@ class Journey:
         top = self.cluster.run("cdn", "top", "-o", "json").stdout
         return any(int(asset["saved"]) > 0 for asset in json.loads(top or '{"assets": []}')["assets"])
 
+    def deploy_shop(self, cart_status: int) -> subprocess.CompletedProcess[str]:
+        folder = Path(self.cluster.folder, "shop")
+        shop.write(folder, cart_status)
+        say("  $ ctl deploy shop")
+        self.cluster.commands.append("ctl deploy shop")
+        return self.cluster.run("deploy", str(folder))
+
+    def crowd(self) -> None:
+        done, seconds = self.deploy_shop(200), 15
+        if done.returncode != 0:
+            raise SystemExit(f"journey: the shop was not deployed\n{done.stdout}{done.stderr}")
+        with shop.shoppers(self.names, "/", 4 * shop.CAPACITY) as statuses:
+            time.sleep(seconds)
+            served = statuses[200]
+        say(f"  {4 * shop.CAPACITY} visitors a second for {seconds} s: {served} of a possible "
+            f"{shop.CAPACITY * seconds} pages were served meanwhile, and {statuses[503]} visitors got 503")
+        say(textwrap.indent(self.cluster.ctl("top --routes --app shop").rstrip(), "  "))
+        instances = json.loads(self.cluster.run("app", "show", "shop", "-o", "json").stdout)["web"]["instances"]
+        if not statuses[503] or served < shop.CAPACITY * seconds / 2 or any(it["restarts"] for it in instances):
+            raise SystemExit(f"journey: the shop did not withstand the crowd: {dict(statuses)}, {instances}")
+
+    def bad_release(self) -> None:
+        with shop.shoppers(self.names, "/cart", 20) as statuses:
+            self.cluster.until("the shop has visitors", lambda: statuses[200] >= 40)
+            done = self.deploy_shop(500)
+        say(textwrap.indent(done.stderr[done.stderr.find("error:"):].rstrip(), "  "))
+        say(f"  {statuses[500]} of {statuses.total()} requests to the shop failed")
+        if "fails more requests" not in done.stderr or shop.get(self.names, "/cart") != 200:
+            raise SystemExit("journey: the bad release was not rolled back")
+        self.cluster.ctl("app rm shop")
+
     def https(self) -> None:
         folder = self.cluster.folder
         certificate, key = (os.path.join(folder, name) for name in ("site.pem", "site.key"))
@@ -294,6 +327,8 @@ STORY = [
     ("Replicas, and another primary", Journey.replicas),
     ("The number of processes follows the load", Journey.by_load),
     ("A cache and a CDN take work off it", Journey.caches),
+    ("A second app meets four times the visitors that it can serve", Journey.crowd),
+    ("Its next release is broken, and is rolled back", Journey.bad_release),
     ("Everybody comes over HTTPS", Journey.https),
     ("Three data centers", Journey.data_centers),
     ("One is emptied and comes back", Journey.planned_failover),
