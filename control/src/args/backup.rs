@@ -114,9 +114,12 @@ pub struct RestoreArguments {
     /// Replace the data, variables and current release of an existing app or database
     #[arg(long)]
     pub accept_data_loss: bool,
-    /// Confirm that the unreachable node with the app's volume is shut down or isolated
+    /// Confirm that the unreachable nodes with the app's data are shut down or isolated
     #[arg(long)]
     pub confirm_fenced: bool,
+    /// Restore only the stores that are lost; keep the others, the release and the variables
+    #[arg(long, requires = "accept_data_loss", conflicts_with = "name")]
+    pub only_lost: bool,
     /// Show the plan without applying it; exit 3
     #[arg(long)]
     pub dry_run: bool,

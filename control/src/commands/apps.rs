@@ -77,7 +77,8 @@ async fn list_env(screen: &Screen, client: &Client, app: &str) -> Result<Exit, T
         |names| {
             let mut table = Table::new(&["NAME", "SET AT"]);
             for variable in names {
-                let at = time::short(variable.set_at_ms);
+                let note = if variable.retained { " (retained for the next deploy)" } else { "" };
+                let at = time::short(variable.set_at_ms) + note;
                 table.row(vec![variable.name.as_str().into(), at.into()]);
             }
             screen.table(&table)

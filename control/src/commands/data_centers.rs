@@ -194,11 +194,16 @@ pub async fn fail_over(
 ) -> Result<Exit, Trouble> {
     let deadline = Instant::now() + options.patience.timeout();
     wait_until_judged(client, Some(&dc), deadline).await?;
-    let change = Change::FailOver { dc, consent: consent.consent() };
+    let change = Change::FailOver { dc: dc.clone(), consent: consent.consent() };
     match mutation::run(screen, client, change.clone(), options).await {
         // The control group has lost its majority, too. It comes first.
         Err(trouble) if trouble.failure.code == Code::NoQuorum && !options.dry_run => {
-            recover::run(screen, client, consent).await?;
+            recover::run(screen, client, consent).await.map_err(|mut trouble| {
+                if trouble.failure.code == Code::SurvivorBehind {
+                    trouble.failure.next = format!("run `ctl failover {dc}` on that node");
+                }
+                trouble
+            })?;
             let options = ChangeOptions { if_index: None, ..options.clone() };
             mutation::run(screen, client, change, &options).await
         }

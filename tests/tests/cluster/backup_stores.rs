@@ -45,7 +45,7 @@ async fn open_queue(url: &str) -> Result<(Connection, Channel), lapin::Error> {
     Ok((connection, channel))
 }
 
-async fn publish(url: &str, body: &str) -> Result<(), lapin::Error> {
+pub(crate) async fn publish(url: &str, body: &str) -> Result<(), lapin::Error> {
     let (_connection, channel) = open_queue(url).await?;
     channel.confirm_select(ConfirmSelectOptions::default()).await?;
     let options = BasicPublishOptions::default();
@@ -55,7 +55,7 @@ async fn publish(url: &str, body: &str) -> Result<(), lapin::Error> {
     Ok(())
 }
 
-async fn drain(url: &str) -> Result<Vec<String>, lapin::Error> {
+pub(crate) async fn drain(url: &str) -> Result<Vec<String>, lapin::Error> {
     let (_connection, channel) = open_queue(url).await?;
     let mut bodies = Vec::new();
     while let Some(got) = channel.basic_get(QUEUE.into(), BasicGetOptions { no_ack: true }).await? {

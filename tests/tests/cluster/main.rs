@@ -49,6 +49,7 @@ mod inspection;
 mod languages;
 mod limits;
 mod lost_responses;
+mod lost_stores;
 mod mediawiki;
 mod name_server;
 mod nat;

@@ -502,6 +502,9 @@ pub struct Finding {
 pub struct EnvName {
     pub name: String,
     pub set_at_ms: u64,
+    /// It is kept with the app's data, and the next deploy sets it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub retained: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

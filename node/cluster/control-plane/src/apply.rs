@@ -31,6 +31,7 @@ mod placement;
 mod processes;
 mod recovery;
 mod restores;
+mod retained_env;
 mod retention;
 mod runs;
 mod scheduler;

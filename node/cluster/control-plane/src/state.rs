@@ -206,6 +206,9 @@ pub struct State {
     /// By app.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub volumes: BTreeMap<String, VolumeRecord>,
+    /// By app: the generated variables that are kept for its data, and when each was set.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub retained_env: BTreeMap<String, BTreeMap<String, u64>>,
     /// The groups of stores that were removed, with the names of these: whoever has a copy
     /// deletes it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -280,6 +283,7 @@ impl Default for State {
             runs: BTreeMap::new(),
             databases: BTreeMap::new(),
             volumes: BTreeMap::new(),
+            retained_env: BTreeMap::new(),
             dropped: BTreeMap::new(),
             shares: BTreeMap::new(),
             near: BTreeMap::new(),
@@ -321,6 +325,7 @@ pub enum Update {
     Run(InstanceId, Option<Box<RunRecord>>),
     Database(String, Option<Box<DatabaseRecord>>),
     Volume(String, Option<Box<VolumeRecord>>),
+    RetainedEnv(String, Option<Box<BTreeMap<String, u64>>>),
     Dropped(GroupId, Option<Box<String>>),
     Shares(BTreeMap<String, u32>),
     Near(String, Option<Box<Vec<Prefix>>>),
@@ -398,6 +403,7 @@ impl State {
             Update::Run(id, record) => put_or_delete(&mut self.runs, id, record),
             Update::Database(name, record) => put_or_delete(&mut self.databases, name, record),
             Update::Volume(app, record) => put_or_delete(&mut self.volumes, app, record),
+            Update::RetainedEnv(app, names) => put_or_delete(&mut self.retained_env, app, names),
             Update::Dropped(group, name) => {
                 put_or_delete(&mut self.dropped, group, name);
                 while self.dropped.len() > MAX_DROPPED {

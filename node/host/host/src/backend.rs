@@ -261,15 +261,17 @@ impl Backend for NodeBackend {
     fn env(&self, app: String) -> Answer<'_, Vec<EnvName>> {
         Box::pin(async move {
             let state = self.node.host.control.state();
-            let record = state
-                .apps
-                .get(&app)
+            let (current, kept) =
+                (state.apps.get(&app).map(|it| &it.env_names), state.retained_env.get(&app));
+            current
+                .or(kept)
                 .ok_or_else(|| Failure::new(Code::NotFound, format!("there is no app {app}")))?;
-            let name = |(name, set_at_ms): (&String, &u64)| EnvName {
-                name: name.clone(),
-                set_at_ms: *set_at_ms,
-            };
-            Ok(record.env_names.iter().map(name).collect())
+            let mut all = Vec::new();
+            for (names, retained) in [(current, false), (kept, true)] {
+                let names = names.cloned().into_iter().flatten();
+                all.extend(names.map(|(name, set_at_ms)| EnvName { name, set_at_ms, retained }));
+            }
+            Ok(all)
         })
     }
 

@@ -71,6 +71,12 @@ pub async fn examine(running: &Node, view: &View) -> Vec<Finding> {
     findings.extend_from_slice(&ports);
     findings.extend(ports::conflicts(running, &state, &ports).await);
     findings.extend(control(&state, view));
+    findings.extend(lost_data_centers(&state, view));
+    for shortage in rung_control_plane::scheduler::shortages(&state, view) {
+        let next =
+            "free disk space (for Redis, memory) on a node without that replica, or add a node";
+        findings.push(finding(Severity::Problem, "placement", shortage, next));
+    }
     let lost = FailureDomain::ALL.into_iter().filter_map(|it| it.lost_tolerance(&state, view));
     for lost in lost.filter(|it| !it.is_transient) {
         let next = format!("`ctl can-lose {}`, then `ctl rebalance` or `ctl move`", lost.name);
@@ -111,6 +117,19 @@ fn causal_order(check: &str) -> u8 {
         "tolerance" | "redundancy" => 8,
         _ => 7,
     }
+}
+
+/// Data centers whose nodes are all down, and that the cluster has not failed over from.
+fn lost_data_centers(state: &State, view: &View) -> Vec<Finding> {
+    let is_lost = |dc: &String| {
+        let nodes = || state.nodes.values().filter(|node| node.dc == *dc);
+        nodes().all(|node| view.is_gone(node.id, 0)) && nodes().any(|node| !node.draining)
+    };
+    let lost = |dc: String| {
+        let next = format!("start its nodes; if they stay down, run `ctl failover {dc}`");
+        finding(Severity::Problem, "nodes", format!("the data center {dc} is down"), &next)
+    };
+    state.data_centers().into_iter().filter(is_lost).map(lost).collect()
 }
 
 /// A control group that has lost its majority.

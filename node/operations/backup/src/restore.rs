@@ -40,6 +40,7 @@ pub(crate) async fn request(
         name,
         accept_data_loss,
         confirm_fenced,
+        only_lost,
         dry_run,
         requested_by,
     } = request;
@@ -57,6 +58,7 @@ pub(crate) async fn request(
     let restore = &mut request.restore;
     restore.accept_data_loss = accept_data_loss;
     restore.confirm_fenced = confirm_fenced;
+    restore.only_lost = only_lost;
     let copy = name.filter(|name| *name != app);
     if let Some(name) = &copy {
         selection::rename(restore, name);

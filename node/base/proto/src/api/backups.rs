@@ -148,9 +148,13 @@ pub struct AppRestoreRequest {
     pub name: Option<String>,
     /// Whether existing data of that name may be replaced.
     pub accept_data_loss: bool,
-    /// Whether the unreachable node that has the app's volume is shut down or isolated.
+    /// Whether the unreachable nodes that have the app's data are shut down or isolated.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub confirm_fenced: bool,
+    /// Replaces only the stores that are lost. It is sent instead of `accept_data_loss`, so that a
+    /// node that does not know it refuses the request.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub only_lost: bool,
     pub dry_run: bool,
     pub requested_by: String,
 }

@@ -119,8 +119,10 @@ impl Attempt<'_> {
             }
             Command::CreateApp { app } => self.app_or_new(app).map(|app| self.put_app(app)),
             Command::ResetApp { app } => {
+                let record = self.stopped_app(app)?;
+                self.retain_staged_env(&record);
                 let AppRecord { name, env_version, env_names, last_release, expires_ms, .. } =
-                    self.stopped_app(app)?;
+                    record;
                 self.remove_runs_of(app);
                 self.put_app_and_settle_env(AppRecord {
                     name,
@@ -133,7 +135,9 @@ impl Attempt<'_> {
                 Ok(())
             }
             Command::RemoveApp { app } => {
-                self.stopped_app(app)?;
+                let record = self.stopped_app(app)?;
+                self.retain_current_env(&record);
+                self.retain_staged_env(&record);
                 self.remove_runs_of(app);
                 self.machine.secrets.env.remove(app);
                 self.machine.secrets.saved_env.remove(app);

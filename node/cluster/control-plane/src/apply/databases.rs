@@ -25,6 +25,7 @@ impl Attempt<'_> {
                     self.remove_database(&inactive);
                 }
                 self.remove_database(&record);
+                self.release_retained_env(record.owner());
                 return Ok(());
             }
             DatabaseCommand::Replace { by } => {

@@ -27,7 +27,9 @@ impl Attempt<'_> {
             Some(record) => secrets.env.insert(app.name.clone(), record),
             None => secrets.env.remove(&app.name),
         };
+        let name = app.name.clone();
         self.put_app(app);
+        self.release_retained_env(&name);
     }
 
     pub(super) fn set_env(
@@ -60,6 +62,9 @@ impl Attempt<'_> {
     /// Stores an app whose current release has been set. It adopts that release's staged variables.
     pub(super) fn put_app_and_settle_env(&mut self, mut app: AppRecord) {
         let is_current = app.staged_env.take().is_some_and(|it| Some(it.release) == app.current);
+        if !is_current {
+            self.retain_staged_env(&app);
+        }
         match self.machine.secrets.staged_env.remove(&app.name) {
             Some(env) if is_current => self.install_env(app, env),
             _ => self.put_app(app),

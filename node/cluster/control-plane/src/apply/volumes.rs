@@ -56,6 +56,7 @@ impl Attempt<'_> {
         }
         let exists = volume.current.is_some() || volume.incoming.is_some();
         self.put(Update::Volume(app.to_owned(), exists.then(|| Box::new(volume))));
+        self.release_retained_env(app);
         Ok(())
     }
 }

@@ -8,10 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use rung_proto::{NodeId, Role};
 
 use crate::decisions::scheduler::processes::Layout;
-use crate::queries::roles::{candidates, evacuated_node, is_public};
+use crate::queries::roles::{candidates, evacuated_node, is_lost, is_public};
 use crate::queries::upgrade;
 use crate::queries::view::View;
-use crate::state::rules::{NODE_GRACE_MS, Owners, rules};
+use crate::state::rules::{NODE_GRACE_MS, Owners, ROOMY, rules};
 use crate::state::{NodeRecord, Pin, State, name_servers};
 
 pub(crate) mod homes;
@@ -29,7 +29,7 @@ fn keepers<'a>(role: Role, state: &'a State, view: &View) -> Vec<&'a NodeRecord>
         .filter(|node| owners.contains_key(&node.id) && Some(node.id) != evacuated)
         .filter(|node| !node.draining && node.pins.get(&role) != Some(&Pin::Exclude))
         .filter(|node| {
-            let is_gone = view.is_gone(node.id, rules(role).grace_ms);
+            let is_gone = is_lost(node.id, role, state, view);
             (!is_gone || Some(node.id) == restarting) && !view.is_broken(node.id, role)
         })
         .collect()
@@ -113,7 +113,9 @@ fn choose(role: Role, pool: &[&NodeRecord], state: &State, view: &View) -> BTree
         let owner = record.owners.contains_key(&node.id);
         let is_unnamed = role == Role::Dns && !name_servers::has_number(node.id, state);
         let is_home = record.homes.contains(&node.id);
-        (!is_home, !owner, !owner && view.voters.contains(&node.id), owner && is_unnamed)
+        let is_filling = !owner && rules(role).holds_copies && view.has_less_disk(node.id, ROOMY);
+        let is_busy = !owner && view.voters.contains(&node.id);
+        (!is_home, !owner, is_filling, is_busy, owner && is_unnamed)
     });
     if state.has_pool(role) {
         crate::decisions::scheduler::pool::widen(role, &mut chosen, pool, state);

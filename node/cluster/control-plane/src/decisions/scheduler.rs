@@ -94,6 +94,13 @@ pub(crate) fn preview(state: &State, view: &View) -> Vec<String> {
     moves
 }
 
+/// Describes the replicas that no node has room for.
+pub fn shortages(state: &State, view: &View) -> Vec<String> {
+    let mut shortages = Vec::new();
+    plan(None, MAX_MOVES, state, view, |pool| shortages.extend(pool.shortages.iter().cloned()));
+    shortages
+}
+
 /// The first thing that `find` waits for in a planned pool.
 fn wait_for(
     role: Option<Role>,

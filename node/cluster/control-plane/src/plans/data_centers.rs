@@ -9,6 +9,7 @@ use super::{Planned, STEP_MS, drain_step_ms, no_candidate, node_subject, recover
 use crate::queries::progress;
 use crate::queries::roles::{self, has_role};
 use crate::queries::view::View;
+use crate::queries::volumes;
 use crate::state::command::Command;
 use crate::state::operation::{NewOperation, StepRecord, Work};
 use crate::state::{NodeRecord, State, words};
@@ -76,9 +77,12 @@ pub(super) fn fail_over(
     let recovery = recovery::recover_surviving(consent, state, view)?;
     let mut planned = recovery.into_iter().chain(drain).reduce(recovery::joined);
     if let Some(operation) = &mut planned {
-        "failover".clone_into(&mut operation.kind);
+        volumes::FAILOVER.clone_into(&mut operation.kind);
         operation.summary = format!("fail over from {dc}");
         operation.result = format!("the cluster has failed over from {dc}");
+        for outage in state.volumes.values().filter_map(|it| volumes::outage(it, state, view)) {
+            operation.result += &format!("; warning: {}: {}", outage.what, outage.why);
+        }
     }
     Ok(planned)
 }

@@ -1,15 +1,17 @@
 //! The plan of a restore: verify what replaces data, restore the stores, then start the app.
 
+use std::collections::BTreeSet;
+
 use rung_bundle::Manifest;
 use rung_proto::api::Purge;
 use rung_proto::run::RunKind;
-use rung_proto::{Code, Failure};
+use rung_proto::{Code, Failure, NodeId};
 
 use super::apps::{self, Order};
 use super::databases::{self, DEFAULT_COPIES, database_subject};
 use super::{Prepared, STEP_MS, runs, volumes};
 use crate::decisions::formats::waited_for;
-use crate::queries::databases::postgres;
+use crate::queries::databases::{lost_nodes, postgres};
 use crate::queries::view::View;
 use crate::state::command::{BackupCommand, Command, DatabaseCommand};
 use crate::state::database_upgrades::UpgradeCommand;
@@ -32,6 +34,9 @@ pub fn restore(
     state: &State,
     view: &View,
 ) -> Result<NewOperation, Failure> {
+    let narrowed = request.only_lost.then(|| only_lost(request, state, view)).transpose()?;
+    let request = narrowed.as_ref().unwrap_or(request);
+    let prepared = Prepared { env: prepared.env.filter(|_| !request.only_lost), ..prepared };
     let planner = Planner { request, source, prepared, state, view };
     let mut operation = planner.empty_operation();
     super::refuse_if_busy(&operation, state)?;
@@ -55,6 +60,34 @@ pub fn restore(
         return Err(formats::not_yet("a restore", &waited_for(state, view)));
     }
     Ok(operation)
+}
+
+/// The request for those stores that are lost, with the app as it is now.
+fn only_lost(request: &Restore, state: &State, view: &View) -> Result<Restore, Failure> {
+    let name = &request.name;
+    let is_lost = |store: &BackedUpStore| match store.kind {
+        StoreKind::Volume => state
+            .volumes
+            .get(name)
+            .is_none_or(|it| crate::queries::volumes::outage(it, state, view).is_some()),
+        kind => state
+            .databases
+            .get(&kind.name_for(name))
+            .is_none_or(|it| lost_nodes(it, state, view).is_some()),
+    };
+    let mut narrowed = Restore { accept_data_loss: true, ..request.clone() };
+    narrowed.stores.retain(is_lost);
+    if narrowed.stores.is_empty() || !state.has_app_or_store(name) {
+        return Err(Failure::new(Code::Precondition, format!("{name} has no lost store"))
+            .next("omit --only-lost to restore everything"));
+    }
+    (narrowed.app, narrowed.bundles) = (state.apps.get(name).cloned(), Default::default());
+    if narrowed.stores.len() < request.stores.len() {
+        let warning =
+            "warning: its other stores were kept, and may refer to data that the backup lacks";
+        narrowed.notes.push(warning.to_owned());
+    }
+    Ok(narrowed)
 }
 
 struct Planner<'a> {
@@ -223,7 +256,9 @@ impl Planner<'_> {
             }
             let (store_name, what) = (self.store_name(store), self.describe(store));
             let existing = self.state.databases.get(&store_name);
-            match existing.filter(|existing| can_hold(existing, store)) {
+            let lost = existing.and_then(|it| lost_nodes(it, self.state, self.view));
+            self.require_fence(&what, lost.as_deref().unwrap_or_default())?;
+            match existing.filter(|existing| lost.is_none() && can_hold(existing, store)) {
                 Some(same) if same.postgres.settings == store.postgres.settings => {}
                 Some(_) => steps.push(apply(format!("configure {what}"), self.settings(store))),
                 None => {
@@ -231,11 +266,31 @@ impl Planner<'_> {
                         existing.into_iter().flat_map(|it| databases::removal_steps(&it.name)),
                     );
                     steps.push(apply(format!("create {what}"), self.creation(store)?));
+                    if existing.is_some_and(|it| it.archive.is_some()) {
+                        let warning = format!(
+                            "warning: {what} has no archive until `ctl db archive` sets one"
+                        );
+                        steps.push(apply(warning, Vec::new()));
+                    }
                 }
             }
             steps.push(self.wait_for(store));
         }
         Ok(())
+    }
+
+    /// Refuses to replace a store whose replicas may still be serving behind a partition.
+    fn require_fence(&self, what: &str, nodes: &[NodeId]) -> Result<(), Failure> {
+        let known = nodes.iter().filter_map(|node| self.state.nodes.get(node));
+        let down: BTreeSet<&str> =
+            known.filter(|it| !self.view.is_up(it.id)).map(|it| &*it.name).collect();
+        if down.is_empty() || self.request.confirm_fenced {
+            return Ok(());
+        }
+        let down = Vec::from_iter(down).join(", ");
+        Err(Failure::new(Code::DataLoss, format!("{what} has replicas on unreachable nodes: {down}"))
+            .because("they may have writes that no backup has, and the restore discards them")
+            .next("start those nodes; if they are lost, shut them down or isolate them, and add --confirm-fenced"))
     }
 
     fn new_volume(&self) -> Result<StepRecord, Failure> {
@@ -279,6 +334,10 @@ impl Planner<'_> {
             commands.push(Command::SetRoleWant { role, want });
         }
         commands.push(self.change(store, DatabaseCommand::Create { verifier, kind }));
+        let count =
+            self.state.databases.get(&self.store_name(store)).and_then(|it| it.replica_count);
+        commands
+            .extend(count.map(|_| self.change(store, DatabaseCommand::SetReplicaCount { count })));
         let locale = store.postgres.locale.map(|locale| DatabaseCommand::SetLocale { locale });
         commands.extend(locale.map(|change| self.change(store, change)));
         if let Some(major) = store.postgres.major {

@@ -114,7 +114,7 @@ fn check_node(
             .because(format!("it is built for {architecture}, and the node is {platform}"))
             .next("use a build for that architecture, or select other nodes with --node"));
     }
-    let outages = losses::restart_outages(node.id, state, view);
+    let outages = losses::restart_outages(node.id, losses::Moment::CaughtUp, state, view);
     if outages.is_empty() || request.allow_downtime {
         return Ok(());
     }

@@ -14,6 +14,7 @@ pub use self::tolerance::{FailureDomain, LostTolerance};
 use crate::queries::links::CutLinks;
 use crate::queries::view::View;
 use crate::state::{NodeRecord, State, words};
+pub(crate) use services::Moment;
 use services::{Kind, Service, services};
 
 /// Nodes whose loss was thought through.
@@ -80,7 +81,7 @@ fn worst(count: usize, state: &State, view: &View) -> Result<Loss, Failure> {
             format!("cannot lose {} with only {} up", words::count(count as u64, "node"), up.len());
         return Err(Failure::new(Code::Usage, what));
     }
-    let (services, cuts) = (services(state, view), CutLinks::of(view));
+    let (services, cuts) = (services(Moment::Now, state, view), CutLinks::of(view));
     let fatal = services.iter().filter_map(|it| it.fatal_set(count, &cuts)).map(|set| {
         let others = up.iter().filter(|node| !set.contains(node)).take(count - set.len());
         others.chain(&set).copied().collect::<BTreeSet<_>>()
@@ -90,12 +91,17 @@ fn worst(count: usize, state: &State, view: &View) -> Result<Loss, Failure> {
 }
 
 fn breaks(lost: &BTreeSet<NodeId>, state: &State, view: &View) -> Vec<String> {
-    outages(&services(state, view), lost, state, view)
+    outages(&services(Moment::Now, state, view), lost, state, view)
 }
 
 /// What a planned restart of a node interrupts, given that its processes move first if they can.
-pub(crate) fn restart_outages(node: NodeId, state: &State, view: &View) -> Vec<String> {
-    let mut services = services(state, view);
+pub(crate) fn restart_outages(
+    node: NodeId,
+    moment: Moment,
+    state: &State,
+    view: &View,
+) -> Vec<String> {
+    let mut services = services(moment, state, view);
     if crate::queries::roles::has_substitute(node, Role::Web, state, view) {
         services.retain(|service| !matches!(service.kind, Kind::App(_) | Kind::Volume(_)));
     }

@@ -7,6 +7,27 @@ use crate::queries::view::View;
 use crate::state::rules::{NODE_GRACE_MS, Owners, rules};
 use crate::state::{NodeRecord, Pin, State};
 
+/// Each 2 MB of replicas extend a role's grace period by a second, up to five minutes.
+const BYTES_PER_MS_OF_GRACE: u64 = 2_000;
+const MAX_GRACE_MS: u64 = 300_000;
+
+/// Whether a node has been down for so long that another one takes its role. Replacing replicas
+/// waits longer the more there is to copy, so that a node that reboots only catches up.
+pub(crate) fn is_lost(node: NodeId, role: Role, state: &State, view: &View) -> bool {
+    let grace_ms = rules(role).grace_ms;
+    view.is_gone(node, grace_ms) && {
+        let copy_ms = stored_bytes(node, role, state, view) / BYTES_PER_MS_OF_GRACE;
+        view.is_gone(node, (grace_ms + copy_ms).min(MAX_GRACE_MS))
+    }
+}
+
+/// The size of a node's replicas of one role, as of its last report.
+fn stored_bytes(node: NodeId, role: Role, state: &State, view: &View) -> u64 {
+    let Some(soft) = view.soft.get(&node) else { return 0 };
+    let role_of = |group| Some(state.databases.get(&soft.replica(group)?.database)?.kind.role());
+    soft.replica_use.iter().filter(|it| role_of(it.group) == Some(role)).map(|it| it.bytes).sum()
+}
+
 /// The nodes that have a role.
 pub fn owners(role: Role, state: &State, view: &View) -> Vec<NodeId> {
     match rules(role).owners {

@@ -122,6 +122,12 @@ impl View {
         replica.or_else(|| self.primary(group).map(|(node, _)| node))
     }
 
+    /// Whether a node has reported less than this share of its disk as free.
+    pub fn has_less_disk(&self, node: NodeId, share: f64) -> bool {
+        let host = self.soft.get(&node).map(|soft| soft.host).unwrap_or_default();
+        (host.disk_available as f64) < share * host.disk_total as f64
+    }
+
     /// The platform that a node has reported.
     pub fn platform(&self, node: NodeId) -> Option<&str> {
         self.soft.get(&node).map(|soft| soft.platform.as_str()).filter(|it| !it.is_empty())

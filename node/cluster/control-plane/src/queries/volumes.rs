@@ -15,6 +15,9 @@ use crate::state::{
 /// How long a drain waits for a node that is down and has a volume.
 pub(crate) const DOWN_MS: u64 = 30_000;
 
+/// The kind of the operation that leaves a volume behind if its node is down.
+pub(crate) const FAILOVER: &str = "failover";
+
 /// Where processes may run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Affinity {
@@ -106,7 +109,11 @@ pub(crate) fn drain_progress(node: NodeId, state: &State, view: &View) -> Option
         .volumes
         .values()
         .find(|it| it.node() == Some(node) || (is_arriving(it) && view.is_up(node)))?;
-    if !view.is_up(node) && node_removal::accepts_loss(node, state) {
+    let mut running = state.operations.values().filter(|it| !it.state.is_finished());
+    let is_failing_over = running.any(|it| {
+        it.kind == FAILOVER && it.steps.iter().any(|step| step.work == Work::NodeEmpty { node })
+    });
+    if !view.is_up(node) && (is_failing_over || node_removal::accepts_loss(node, state)) {
         return None;
     }
     let app = &volume.app;

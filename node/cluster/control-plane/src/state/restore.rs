@@ -34,6 +34,10 @@ pub struct Restore {
     pub accept_data_loss: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub confirm_fenced: bool,
+    /// Replaces only the stores that are lost, and consents to that. It is sent without
+    /// `accept_data_loss`, so that a node that does not know it refuses the restore.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub only_lost: bool,
     /// Without `at_ms`: the times that make the stores consistent with each other, by folder.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub points: BTreeMap<String, u64>,

@@ -6,6 +6,8 @@ use crate::state::StoreKind;
 
 /// How long a node must be down before what it owns is placed elsewhere.
 pub const NODE_GRACE_MS: u64 = 3_000;
+/// The part of its disk that a move should leave free on the target.
+pub const ROOMY: f64 = 0.15;
 
 /// What decides how many nodes have a role.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -58,6 +58,9 @@ pub struct Secrets {
     /// The variables of running deploys.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub staged_env: BTreeMap<String, SavedEnv>,
+    /// For each name in `State::retained_env`, the variables that contain its value.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub retained_env: BTreeMap<String, BTreeMap<String, Sealed>>,
     /// Variables that were replaced or discarded, with their apps, oldest first. Logs and failed
     /// operations may still quote them, so they are retained to be masked.
     #[serde(default, skip_serializing_if = "VecDeque::is_empty")]

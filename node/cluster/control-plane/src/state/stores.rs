@@ -304,6 +304,14 @@ impl State {
         self.databases.values().filter(move |store| store.kind == kind)
     }
 
+    /// Whether an app has a store or a volume. They outlive the app.
+    pub fn has_data(&self, app: &str) -> bool {
+        self.volumes.contains_key(app)
+            || StoreKind::EMBEDDED
+                .iter()
+                .any(|kind| self.databases.contains_key(&kind.name_for(app)))
+    }
+
     /// The databases that people know, on whichever engine.
     pub fn sql_databases(&self) -> impl Iterator<Item = &DatabaseRecord> {
         self.databases.values().filter(|store| store.kind.is_sql() && !store.is_inactive())

@@ -454,7 +454,7 @@ impl Backend for Fake {
             if app != "photos" {
                 return Err(Failure::new(Code::NotFound, format!("there is no app {app}")));
             }
-            Ok(vec![EnvName { name: "SECRET".to_owned(), set_at_ms: NOW_MS }])
+            Ok(vec![EnvName { name: "SECRET".to_owned(), set_at_ms: NOW_MS, retained: false }])
         })
     }
 

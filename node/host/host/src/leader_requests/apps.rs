@@ -36,7 +36,9 @@ impl LeaderRequests {
         let roles = bindings::requested_by(&manifest);
         let mut verifiers = self.verifiers(roles.map(|role| (role, manifest.name.as_str())))?;
         verifiers.extend(self.new_verifiers(&manifest.name, orphaned_roles)?);
-        let env = self.seal_env(&manifest.name, set, &[])?;
+        let mut variables = self.retained_variables(&manifest.name)?;
+        variables.extend(set.clone());
+        let env = self.seal_env(&manifest.name, &variables, &[])?;
         let release = Some(ReleaseRecord::new(bundle, size, manifest, now_ms()));
         Ok(Prepared { release, env, verifiers, secret: None })
     }
@@ -78,13 +80,26 @@ impl LeaderRequests {
             false => secrets.env.remove(app),
         };
         let Some(record) = record else { return Ok((0, BTreeMap::new())) };
+        Ok((record.version, self.open_env(app, &record.sealed)?))
+    }
+
+    /// The generated variables that were kept with an app's data.
+    fn retained_variables(&self, app: &str) -> Result<Environment, Failure> {
+        let mut variables = Environment::new();
+        for (name, sealed) in self.secrets().retained_env.remove(app).unwrap_or_default() {
+            variables.extend(self.open_env(app, &sealed)?.remove_entry(&name));
+        }
+        Ok(variables)
+    }
+
+    fn open_env(&self, app: &str, sealed: &Sealed) -> Result<Environment, Failure> {
         let unreadable = |error: &dyn std::fmt::Display| {
             Failure::new(Code::Internal, format!("the variables of {app} cannot be read"))
                 .because(error)
         };
-        let opened = self.key()?.open(&env_purpose(app), &record.sealed);
+        let opened = self.key()?.open(&env_purpose(app), sealed);
         let opened = opened.map_err(|error| unreadable(&error))?;
-        Ok((record.version, encoding::decode(&opened).map_err(|error| unreadable(&error))?))
+        encoding::decode(&opened).map_err(|error| unreadable(&error))
     }
 
     /// The variables of an app and their version, for a node that runs it.

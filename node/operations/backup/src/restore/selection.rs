@@ -172,6 +172,7 @@ pub(super) fn request(
         bundles: BTreeSet::new(),
         accept_data_loss: false,
         confirm_fenced: false,
+        only_lost: false,
         points: BTreeMap::new(),
         notes: Vec::new(),
         missing: Vec::new(),

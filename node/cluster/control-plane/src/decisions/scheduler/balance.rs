@@ -3,11 +3,10 @@
 use rung_proto::NodeId;
 
 use super::model::{Pool, Reason, Shard};
+use crate::state::rules::ROOMY;
 
 /// A node sheds replicas when less than this part of its disk is free.
 pub(super) const FULL: f64 = 0.10;
-/// The part of its disk that a move should leave free on the target.
-pub(super) const ROOMY: f64 = 0.15;
 /// The least gain of an optional move, as parts of the source's load and of the replica's.
 const MIN_GAIN: f64 = 0.04;
 const MIN_GAIN_OF_REPLICA: f64 = 0.25;
@@ -116,6 +115,7 @@ impl Pool<'_, '_> {
             || set.home.as_ref() == Some(&from.record.dc) && in_dc(from.dc, None) == 1;
         (from.dc == to.dc || is_spread(None) && is_spread(shard.record.witness) && !leaves_home())
             && !shard.has_failed(to.record.id)
+            && to.fits(shard)
             && shard.can_run(to.record.id, self.cluster)
     }
 

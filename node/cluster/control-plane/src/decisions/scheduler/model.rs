@@ -20,6 +20,8 @@ const REPLICA_BYTES: f64 = 64.0 * 1024.0 * 1024.0;
 /// The replicas that a node may be sending or receiving when a required or optional move starts.
 const MAX_TRANSFERS: usize = 8;
 const MAX_OPTIONAL_TRANSFERS: usize = 2;
+/// The disk space that a new replica must leave free, unless that exceeds a twentieth of the disk.
+const RESERVED_BYTES: f64 = 512.0 * 1024.0 * 1024.0;
 
 /// What all pools share. Nodes are addressed by their index in `nodes`.
 pub(super) struct Cluster<'a> {
@@ -38,6 +40,8 @@ pub(super) struct Node<'a> {
     pub host: HostStatus,
     /// Free disk space after all moves.
     pub free: f64,
+    /// Available memory after the replicas of Redis that are on their way.
+    free_memory: f64,
     /// Replicas of all roles.
     pub replicas: usize,
     /// The number of nodes that cannot reach it.
@@ -97,6 +101,8 @@ pub(super) struct Pool<'a, 'c> {
     /// The moves that start now.
     pub commands: Vec<Command>,
     pub has_grown: bool,
+    /// Describes the replicas that are missing because no node has room for them.
+    pub shortages: Vec<String>,
     /// An operator waits for the balance, so optional moves have no delay.
     is_requested: bool,
 }
@@ -115,6 +121,7 @@ impl<'a> Cluster<'a> {
                 dc,
                 host,
                 free,
+                free_memory: host.memory_available as f64,
                 replicas: 0,
                 cut_links: links.count(record.id),
                 transfers: 0,
@@ -141,7 +148,7 @@ impl<'a> Cluster<'a> {
                 && !(shard.is_settled || shard.is_ready(id) || shard.has_failed(id))
                 && self.view.is_up(id)
             {
-                self.nodes[node].free -= shard.bytes;
+                self.nodes[node].receive(shard);
                 self.nodes[node].transfers += 1;
                 self.nodes[source].transfers += 1;
             }
@@ -217,6 +224,18 @@ fn observed_shards<'a>(state: &'a State, view: &'a View) -> Vec<Shard<'a>> {
 }
 
 impl Node<'_> {
+    /// Whether it has room for a new replica. A node that has not reported its size has.
+    pub fn fits(&self, shard: &Shard) -> bool {
+        let reserve = RESERVED_BYTES.min(self.host.disk_total as f64 / 20.0);
+        self.host.disk_total == 0
+            || self.free - shard.bytes >= reserve && self.free_memory >= shard.memory()
+    }
+
+    fn receive(&mut self, shard: &Shard) {
+        self.free -= shard.bytes;
+        self.free_memory = (self.free_memory - shard.memory()).max(0.0);
+    }
+
     /// The free part of the disk after it has received `bytes`.
     pub fn free_share(&self, bytes: f64) -> f64 {
         match self.host.disk_total {
@@ -247,6 +266,10 @@ impl Shard<'_> {
     pub fn is_moving(&self) -> bool {
         let has_surplus = || self.reports.iter().any(|(node, _)| !self.is_wanted(*node));
         !self.is_settled && self.primary.is_some() && has_surplus()
+    }
+
+    fn memory(&self) -> f64 {
+        if self.store.kind == StoreKind::Redis { self.bytes } else { 0.0 }
     }
 
     pub fn is_postgres(&self) -> bool {
@@ -339,6 +362,7 @@ impl<'a, 'c> Pool<'a, 'c> {
             moves,
             commands,
             has_grown: false,
+            shortages: Vec::new(),
             is_requested,
         })
     }
@@ -427,14 +451,16 @@ impl<'a, 'c> Pool<'a, 'c> {
             let (share, node) = (&mut self.shares[*index], &mut self.cluster.nodes[*index]);
             share.load += share.cost(bytes);
             share.shards.push(shard);
-            (node.free, node.replicas) = (node.free - bytes, node.replicas + 1);
+            node.receive(&self.shards[shard]);
+            node.replicas += 1;
         }
     }
 
     /// The first planned move of a kind, or else a shard that is still changing.
     pub fn pending(&self, counts: impl Fn(Reason) -> bool) -> Option<String> {
-        if let Some(planned) = self.moves.iter().find(|it| counts(it.reason)) {
-            return Some(planned.description.clone());
+        let planned = self.moves.iter().find(|it| counts(it.reason)).map(|it| &it.description);
+        if let Some(description) = planned.or(self.shortages.first()) {
+            return Some(description.clone());
         }
         let is_changing = |shard: &&Shard| {
             !shard.store.is_inactive()

@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 
 use rung_proto::NodeId;
 
-use super::balance::{FULL, ROOMY};
+use super::balance::FULL;
 use super::model::{Cluster, Pool, Reason, Shard};
 use crate::queries::databases::{MAX_VOTERS, copies, postgres};
-use crate::state::rules::rules;
+use crate::queries::roles::is_lost;
+use crate::state::rules::ROOMY;
 use crate::state::{Pin, ReplicaSet};
 
 /// A node's claim to a replica, from strongest to weakest.
@@ -42,7 +43,13 @@ impl Pool<'_, '_> {
         });
         for index in shards {
             let shard = &self.shards[index];
-            let is_new = self.is_new(shard);
+            let is_cramped = self.is_cramped(shard);
+            let may_grow = self.is_new(shard) || is_cramped && self.may_grow();
+            if is_cramped && self.choose(shard).len() < self.wanted_count(shard) {
+                let mib = (shard.bytes / f64::from(1 << 20)).ceil();
+                self.shortages
+                    .push(format!("no node has room for a replica of {shard} ({mib} MiB)"));
+            }
             // Moves in progress always continue, so that those that wait cannot starve them.
             if self.moves.len() >= max_moves && shard.set.leaving.is_empty() {
                 continue;
@@ -51,8 +58,9 @@ impl Pool<'_, '_> {
                 true => self.adopt(shard),
                 false => self.next_set(shard, &open),
             };
-            let nodes = self.cluster.indexes_of(set.staying());
-            if set != shard.set && self.place(index, set, Reason::Required) && is_new {
+            let mut nodes = self.cluster.indexes_of(set.staying());
+            nodes.retain(|node| self.shares[*node].is_open);
+            if set != shard.set && self.place(index, set, Reason::Required) && may_grow {
                 nodes.into_iter().for_each(|node| self.admit(node));
             }
         }
@@ -61,6 +69,20 @@ impl Pool<'_, '_> {
     /// Whether a shard is about to get its first replicas, which may be outside the pool.
     fn is_new(&self, shard: &Shard) -> bool {
         shard.set.replicas.is_empty() && !shard.record.founded && self.may_grow()
+    }
+
+    /// Whether a node has a shard's replica, or may get one. A new shard has nothing to copy.
+    fn has_room(&self, shard: &Shard, node: usize) -> bool {
+        shard.set.replicas.contains(&self.id(node))
+            || self.shares[node].is_open
+                && (!shard.record.founded || self.cluster.nodes[node].fits(shard))
+    }
+
+    /// Whether too few members of the pool have room for a shard.
+    fn is_cramped(&self, shard: &Shard) -> bool {
+        let (roomy, others): (Vec<_>, Vec<_>) =
+            self.members().partition(|it| self.has_room(shard, *it));
+        roomy.len() < self.wanted_count(shard) && others.iter().any(|it| self.shares[*it].is_open)
     }
 
     fn wanted_count(&self, shard: &Shard) -> usize {
@@ -113,7 +135,11 @@ impl Pool<'_, '_> {
             true => set.staying().collect(),
             false => self.choose(shard),
         };
-        if wanted.is_empty() {
+        // A lack of room must not cost a working replica.
+        let working = set.staying().filter(|node| !self.is_lost(*node)).count();
+        let is_blocked =
+            wanted.len() < working.min(self.wanted_count(shard)) && self.is_cramped(shard);
+        if wanted.is_empty() || is_blocked {
             return set;
         }
         let is_replaced = wanted.iter().all(|node| shard.is_ready(*node));
@@ -150,7 +176,7 @@ impl Pool<'_, '_> {
 
     fn is_lost(&self, node: NodeId) -> bool {
         self.cluster.index(node).is_none()
-            || self.cluster.view.is_gone(node, rules(self.role).grace_ms)
+            || is_lost(node, self.role, self.cluster.state, self.cluster.view)
     }
 
     fn is_unwanted(&self, node: NodeId) -> bool {
@@ -158,12 +184,12 @@ impl Pool<'_, '_> {
         record.is_none_or(|it| it.draining || it.pins.get(&self.role) == Some(&Pin::Exclude))
     }
 
-    fn claim(&self, shard: &Shard, node: usize, is_new: bool) -> Option<Claim> {
+    fn claim(&self, shard: &Shard, node: usize, may_grow: bool) -> Option<Claim> {
         let (id, share) = (self.id(node), &self.shares[node]);
-        if !share.is_open && !shard.set.replicas.contains(&id) {
+        if !self.has_room(shard, node) {
             return None;
         }
-        match share.is_member || is_new {
+        match share.is_member || may_grow && share.is_open {
             true if shard.set.primary == Some(id) => Some(Claim::PinnedPrimary),
             true if shard.set.pinned.contains(&id) => Some(Claim::Pinned),
             true => Some(Claim::Pool),
@@ -175,10 +201,11 @@ impl Pool<'_, '_> {
 
     /// The best nodes for a shard: by claim, data center, present replicas, and then load.
     fn choose(&self, shard: &Shard) -> BTreeSet<NodeId> {
-        let (set, is_new) = (&shard.set, self.is_new(shard));
+        let set = &shard.set;
+        let may_grow = self.is_new(shard) || self.may_grow() && self.is_cramped(shard);
         let candidate = |index: usize| {
             let (node, share) = (&self.cluster.nodes[index], &self.shares[index]);
-            let (id, claim) = (node.record.id, self.claim(shard, index, is_new)?);
+            let (id, claim) = (node.record.id, self.claim(shard, index, may_grow)?);
             // A move whose target has failed is reverted.
             let stays = set.keeps(id) && (set.leaving.is_empty() || !shard.has_failed(id));
             let leads = shard.leader().or(shard.record.founder) == Some(id);

@@ -314,3 +314,53 @@ fn every_replica_count_converges_in_unequal_data_centers() {
         assert!(shards.values().all(|shard| shard.placement.replicas.len() == want as usize));
     }
 }
+
+/// Three nodes with a store of 40 GiB, and two new ones with this much free space.
+fn with_spare_disks(free: [u64; 2]) -> World {
+    let mut world = with_shards(3, 1, 1);
+    world.groups.values_mut().for_each(|group| group.bytes = 40 * GIB);
+    world
+        .other_bytes
+        .extend([NodeId(4), NodeId(5)].into_iter().zip(free.map(|it| DISK - it * GIB)));
+    world.grow(5, 1);
+    world
+}
+
+#[test]
+fn a_drain_skips_a_disk_that_is_too_full() {
+    for (free, expected) in [([30, 900], [1, 1, 0, 0, 1]), ([30, 50], [1, 1, 0, 0, 1])] {
+        let mut world = with_spare_disks(free);
+        world.apply(vec![Command::SetDraining { node: NodeId(3), on: true }]);
+        world.settle();
+        assert_eq!(world.replicas(), expected, "{free:?}");
+    }
+}
+
+#[test]
+fn a_replica_stays_until_another_node_has_room() {
+    let mut world = with_spare_disks([30, 40]);
+    world.apply(vec![Command::SetDraining { node: NodeId(3), on: true }]);
+    world.settle();
+    assert_eq!(world.replicas(), [1, 1, 1, 0, 0]);
+    let shortages = super::shortages(&world.machine.state, &world.view);
+    assert_eq!(shortages, ["no node has room for a replica of shop (40960 MiB)"]);
+    world.other_bytes.remove(&NodeId(5));
+    world.settle();
+    assert_eq!(world.replicas(), [1, 1, 0, 0, 1]);
+    assert!(super::shortages(&world.machine.state, &world.view).is_empty());
+}
+
+#[test]
+fn the_repair_delay_grows_with_the_data_to_copy() {
+    for (bytes, expected_s) in [(0, 16), (100_000_000, 68), (40 * GIB, 300)] {
+        let mut world = with_spare_disks([900, 900]);
+        world.groups.values_mut().for_each(|group| group.bytes = bytes);
+        world.report();
+        world.set_state(NodeId(3), NodeState::Down);
+        let since_ms = world.view.now_ms;
+        while world.machine.state.databases["shop"].shards[&0].placement.keeps(NodeId(3)) {
+            world.tick();
+        }
+        assert_eq!((world.view.now_ms - since_ms) / 1000, expected_s, "{bytes} bytes");
+    }
+}

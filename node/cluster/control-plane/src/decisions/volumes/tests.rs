@@ -6,7 +6,7 @@ use rung_proto::{Digest, GroupId};
 use super::*;
 use crate::apply::Machine;
 use crate::plans::Prepared;
-use crate::queries::volumes::outage;
+use crate::queries::volumes::{drain_progress, outage};
 use crate::reconcile::Action;
 use crate::samples::{Applies, Random, cluster, kill, put_release};
 use crate::state::ReleaseRecord;
@@ -140,4 +140,18 @@ fn a_rollback_to_a_release_without_the_volume_warns() {
     let change = Change::Rollback { app: "db".to_owned(), release: Some(2) };
     let planned = crate::plans::plan(&change, Prepared::default(), &machine.state, &view).unwrap();
     assert!(planned.unwrap().steps[0].name.contains("\"data\" is no longer mounted"));
+}
+
+#[test]
+fn a_failover_does_not_wait_for_a_volume_that_is_down() {
+    let mut world = World::new(1);
+    let home = world.home();
+    world.machine.state.nodes.get_mut(&home).unwrap().dc = "lost".to_owned();
+    kill(&mut world.view, home.0);
+    let change = Change::FailOver { dc: "lost".to_owned(), consent: Consent::default() };
+    world.start(&change, Prepared::default()).unwrap();
+    let (state, view) = (&world.machine.state, &world.view);
+    assert_eq!(drain_progress(home, state, view), None);
+    let (_, failover) = state.operations.last_key_value().unwrap();
+    assert!(failover.result.contains("the volume of db is unavailable"), "{failover:?}");
 }

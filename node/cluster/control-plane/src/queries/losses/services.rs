@@ -34,8 +34,15 @@ pub(super) struct Service<'a> {
     pub votes: usize,
 }
 
+/// Whether a replica that is catching up counts. Until it is current, it cannot acknowledge writes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Moment {
+    Now,
+    CaughtUp,
+}
+
 /// All services. A role or an app that runs nowhere has nothing to lose, and is omitted.
-pub(super) fn services<'a>(state: &'a State, view: &View) -> Vec<Service<'a>> {
+pub(super) fn services<'a>(moment: Moment, state: &'a State, view: &View) -> Vec<Service<'a>> {
     let service = |kind: Kind<'a>, votes, mut nodes: BTreeSet<NodeId>| {
         nodes.retain(|node| view.is_up(*node));
         Service { kind, votes, nodes: nodes.into_iter().collect() }
@@ -50,9 +57,11 @@ pub(super) fn services<'a>(state: &'a State, view: &View) -> Vec<Service<'a>> {
         for (number, shard) in &store.shards {
             let voters = view.primary(shard.group).map_or(&[][..], |(_, it)| &it.voters[..]);
             let working = voters.iter().copied().filter(|node| {
-                let replica = view.copy(*node, shard.group);
-                replica
-                    .is_some_and(|it| !matches!(it.state, CopyState::Stopped | CopyState::Broken))
+                view.copy(*node, shard.group).is_some_and(|replica| match replica.state {
+                    CopyState::Serving => true,
+                    CopyState::CatchingUp => moment == Moment::CaughtUp,
+                    CopyState::Stopped | CopyState::Broken => false,
+                })
             });
             let kind = Kind::Shard(store, *number, shard);
             all.push(service(kind, voters.len(), working.clone().collect()));

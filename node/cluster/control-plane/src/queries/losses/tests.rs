@@ -95,3 +95,15 @@ fn caches_lose_the_keys_of_nodes_that_are_lost() {
     assert_eq!(costs(&lost, &view), ["the cache of photos would lose 10 of 30 keys"]);
     assert_eq!(costs(&[NodeId(3)].into(), &view), [""; 0]);
 }
+
+#[test]
+fn a_replica_that_is_catching_up_does_not_count() {
+    let (mut state, mut view) = sharded(&["east"; 3], &[ids(&[1, 2, 3])]);
+    state.roles.clear();
+    assert_eq!(worst(1, &state, &view).unwrap().breaks, [""; 0]);
+    let replica = view.soft.get_mut(&NodeId(3)).unwrap().databases.last_mut().unwrap();
+    replica.state = rung_proto::soft::CopyState::CatchingUp;
+    let outage = "photos could not accept writes: of 3 replicas, n2 would remain";
+    assert_eq!(worst(1, &state, &view).unwrap().breaks, [outage]);
+    assert_eq!(breaks(&ids(&[3]), &state, &view), [""; 0]);
+}

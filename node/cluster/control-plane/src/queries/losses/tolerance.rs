@@ -49,7 +49,9 @@ impl FailureDomain {
     pub fn lost_tolerance(self, state: &State, view: &View) -> Option<LostTolerance> {
         let (cuts, mut usable, mut exposed) = (CutLinks::default(), BTreeMap::new(), Vec::new());
         let domain = |node: &NodeId| state.nodes.get(node).map(|node| self.of(node));
-        for service in services(state, view).into_iter().filter(|it| it.survives(|_| false, &cuts))
+        for service in services(super::Moment::CaughtUp, state, view)
+            .into_iter()
+            .filter(|it| it.survives(|_| false, &cuts))
         {
             let is_fatal = |name: &&str| !service.survives(|it| domain(it) == Some(*name), &cuts);
             let Some(name) = service.nodes.iter().filter_map(domain).find(is_fatal) else {

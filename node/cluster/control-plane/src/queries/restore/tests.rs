@@ -56,6 +56,7 @@ fn backup() -> Restore {
         bundles: [Digest([7; 32])].into(),
         accept_data_loss: false,
         confirm_fenced: false,
+        only_lost: false,
         points: BTreeMap::new(),
         notes: Vec::new(),
         missing: Vec::new(),
@@ -335,4 +336,33 @@ fn an_app_without_one_of_its_stores_keeps_the_others_and_stays_stopped() {
     assert_eq!((world.machine.state.databases.len(), world.processes()), (2, [0, 0]));
     world.resume_app(Some("shop"));
     assert_eq!(world.processes(), [2, 3]);
+}
+
+/// Both stores exist, and the replicas of the database are corrupt.
+fn plan_with_lost_database(request: &Restore, down: &[u64]) -> Result<Vec<String>, Failure> {
+    let mut world = World::running();
+    let replicas = world.view.soft.values_mut().flat_map(|soft| &mut soft.databases);
+    let group = world.machine.state.databases["shop"].shards[&0].group;
+    replicas.filter(|it| it.group == group).for_each(|it| it.state = CopyState::Broken);
+    down.iter().for_each(|node| kill(&mut world.view, *node));
+    let verifiers = [Role::Db, Role::Queue].map(|role| (role, "v".to_owned())).into();
+    let prepared = Prepared { verifiers, ..Prepared::default() };
+    let new = plan::restore(request, None, prepared, &world.machine.state, &world.view)?;
+    Ok(new.steps.into_iter().map(|step| step.name).chain([new.result]).collect())
+}
+
+#[test]
+fn a_lost_store_is_created_anew_and_only_lost_keeps_the_others() {
+    let only_lost = Restore { only_lost: true, ..backup() };
+    assert_eq!(World::running().restore(&only_lost).unwrap_err().code, Code::Precondition);
+    for request in [in_place(), only_lost] {
+        let steps = plan_with_lost_database(&request, &[]).unwrap();
+        let has = |text: &str| steps.iter().any(|step| step.contains(text));
+        assert!(has("create the database shop") && !has("create the queues"), "{steps:?}");
+        assert_eq!(has("restore the queues of shop"), !request.only_lost);
+        assert_eq!(has("its other stores were kept"), request.only_lost);
+        let refused = plan_with_lost_database(&request, &[3]).unwrap_err();
+        assert!(refused.next.contains("--confirm-fenced"), "{refused}");
+        plan_with_lost_database(&Restore { confirm_fenced: true, ..request }, &[3]).unwrap();
+    }
 }

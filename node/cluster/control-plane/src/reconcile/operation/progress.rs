@@ -72,7 +72,12 @@ pub(super) fn progress(work: &Work, undoing: bool, state: &State, view: &View) -
         Work::RoleOff { role, node } => role_off(*role, *node, state, view),
         Work::RoleCount { role } => role_count(*role, state, view),
         Work::Balanced { role } => scheduler::balanced(*role, state, view),
-        Work::NodeEmpty { node } => node_empty(*node, state, view),
+        Work::NodeEmpty { node } => match node_empty(*node, state, view) {
+            Progress::Waiting(note) => {
+                Progress::Waiting(scheduler::shortages(state, view).pop().unwrap_or(note))
+            }
+            progress => progress,
+        },
         Work::DatabaseServes { database } => database_serves(database, state, view),
         Work::PrimaryOn { database, shard, node } => {
             primary_on(database, *shard, *node, state, view)
@@ -385,9 +390,8 @@ fn role_off(role: Role, node: NodeId, state: &State, view: &View) -> Progress {
         return Progress::Waiting("still assigned".to_owned());
     }
     if rules(role).holds_copies && has_copies_of(node, role, state, view) {
-        return Progress::Waiting(
-            "its replicas are still members of their replication groups".to_owned(),
-        );
+        let usual = || "its replicas are still members of their replication groups".to_owned();
+        return Progress::Waiting(scheduler::shortages(state, view).pop().unwrap_or_else(usual));
     }
     let here = |instance: &&InstanceRecord| instance.node == node && instance.role() == role;
     let left = state.instances.values().filter(here).count();

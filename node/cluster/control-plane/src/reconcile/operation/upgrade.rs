@@ -162,7 +162,7 @@ impl Check<'_> {
     }
 
     fn outage(&self, node: NodeId) -> Option<String> {
-        let outages = losses::restart_outages(node, self.state, self.view);
+        let outages = losses::restart_outages(node, losses::Moment::Now, self.state, self.view);
         outages.first().map(|outage| format!("a restart is not safe yet: {outage}"))
     }
 
