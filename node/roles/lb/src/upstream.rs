@@ -167,7 +167,9 @@ impl Connection {
         self.reused = true;
         self.input.shrink();
         self.output.shrink();
-        if !instance.retired.load(Relaxed) {
+        let would_hold_worker = matches!(self.stream, Link::Http1(_))
+            && instance.slots.is_short_of_workers(instance.latency_us());
+        if !instance.retired.load(Relaxed) && !would_hold_worker {
             instance.keep_idle(thread, Idle { connection: self, since: now }, most);
         }
     }

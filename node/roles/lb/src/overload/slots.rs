@@ -15,6 +15,9 @@ use super::fair_queue::{FairQueue, Ticket};
 use super::limiter::{INITIAL_LIMIT, Limiter};
 use crate::instance::Instance;
 
+/// The requests per second up to which a congested instance gets a new connection for each.
+const MAX_CONNECTION_RATE: u64 = 500;
+
 /// The requests of this load balancer that wait for a response head from one instance.
 pub(crate) struct Slots {
     pub(super) queue: Arc<RequestQueue>,
@@ -55,6 +58,13 @@ impl Slots {
 
     pub fn is_congested(&self) -> bool {
         self.is_congested.load(Relaxed)
+    }
+
+    /// Whether requests wait for an instance that is so slow that a new connection costs little.
+    /// A worker of some servers, such as Puma, waits on an idle connection while others queue.
+    pub fn is_short_of_workers(&self, latency_us: u64) -> bool {
+        (self.is_congested() || self.queue.len() > 0)
+            && latency_us.saturating_mul(MAX_CONNECTION_RATE) / 1_000_000 > self.limit() as u64
     }
 
     pub(super) fn update<R>(&self, change: impl FnOnce(&mut Limiter) -> R) -> R {
