@@ -8,7 +8,7 @@ use super::{Planned, Prepared, STEP_MS, databases, find_app, no_candidate, runs}
 use crate::queries::roles;
 use crate::queries::view::View;
 use crate::state::command::Command;
-use crate::state::operation::{NewOperation, StepRecord, Work, app_subject};
+use crate::state::operation::{Effect, NewOperation, StepRecord, Work, app_subject};
 use crate::state::{AppRecord, State, StoreKind};
 
 /// How long a data center may take to take over a release.
@@ -178,9 +178,6 @@ pub(super) fn rollback(
     }))
 }
 
-/// Ends the result of a change of variables that the current build may contain.
-pub(super) const NEEDS_BUILD: &str = "; public ones reach its pages with the next `ctl deploy`";
-
 pub(super) fn set_env(
     name: &str,
     prepared: Prepared,
@@ -211,11 +208,10 @@ pub(super) fn set_env(
     let mut all_names = names.iter().chain(app.env_names.keys());
     let needs_build = app.manifest().is_some_and(|it| it.build.is_some())
         && all_names.any(|it| rung_bundle::build::is_public_variable(it));
-    let note = if needs_build { NEEDS_BUILD } else { "" };
     let mut operation = NewOperation {
         kind: "env".to_owned(),
         summary: format!("change the variables of {name}"),
-        result: format!("the variables of {name} were updated{note}"),
+        result: format!("the variables of {name} were updated"),
         subjects: vec![app_subject(name)],
         initial: vec![Command::SetEnv { app: name.to_owned(), sealed, names }],
         steps: roll_out(name, None, ("", Order::Forth), drain_ms(app), state),
@@ -231,6 +227,9 @@ pub(super) fn set_env(
         operation.steps.push(step("discard the previous variables", discard));
         operation.compensation = roll_out(name, None, ("", Order::Back), drain_ms(app), state);
         operation.compensation.insert(0, step("restore the previous variables", restore));
+    }
+    if needs_build {
+        operation.set_effect(Effect::OutdatesBuild, state.format);
     }
     Ok(Some(operation))
 }

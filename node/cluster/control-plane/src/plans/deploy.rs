@@ -13,7 +13,7 @@ use super::{Planned, Prepared, STEP_MS, Verifiers, databases, runs};
 use crate::decisions::scheduler::processes;
 use crate::queries::view::View;
 use crate::state::command::Command;
-use crate::state::operation::{NewOperation, StepRecord, Work, app_subject};
+use crate::state::operation::{Effect, NewOperation, StepRecord, Work, app_subject};
 use crate::state::rules::{Credential, rules};
 use crate::state::{AppRecord, ReleaseRecord, State, StoreKind};
 
@@ -101,7 +101,7 @@ fn is_deployed(app: &AppRecord, new: &ReleaseRecord, state: &State, view: &View)
     // Their values are part of the build result, and may have been changed or unset since.
     let is_public = |name: &String| rung_bundle::build::is_public_variable(name);
     let is_outdated = state.operations.values().any(|it| {
-        it.result.ends_with(super::apps::NEEDS_BUILD)
+        it.has_effect(Effect::OutdatesBuild)
             && it.subjects.contains(&app_subject(&app.name))
             && app.releases.get(&current).is_some_and(|old| old.created_ms <= it.created_ms)
     });

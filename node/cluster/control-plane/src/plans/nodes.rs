@@ -9,7 +9,7 @@ use crate::queries::progress;
 use crate::queries::roles::{self, has_role};
 use crate::queries::view::View;
 use crate::state::command::Command;
-use crate::state::operation::{NewOperation, OperationRecord, StepRecord, Work};
+use crate::state::operation::{Effect, NewOperation, OperationRecord, StepRecord, Work};
 use crate::state::{NodeRecord, State};
 
 /// Refuses when nothing could take over what a node has.
@@ -146,10 +146,10 @@ pub(super) fn remove_node(
     let node = find_node(name, state)?;
     refuse_last(node, state, view)?;
     postgres::refuse_to_leave(node, state, view)?;
-    let suffix = node_removal::check_plan(node.id, consent, state, view)?;
-    Ok(Some(NewOperation {
+    let may_lose_data = node_removal::check_plan(node.id, consent, state, view)?;
+    let mut operation = NewOperation {
         kind: "node-remove".to_owned(),
-        summary: format!("remove {name} from the cluster{suffix}"),
+        summary: format!("remove {name} from the cluster"),
         result: format!("{name} was removed from the cluster"),
         subjects: vec![node_subject(name)],
         initial: vec![Command::SetDraining { node: node.id, on: true }],
@@ -166,5 +166,9 @@ pub(super) fn remove_node(
             ),
         ],
         compensation: Vec::new(),
-    }))
+    };
+    if may_lose_data {
+        operation.set_effect(Effect::AcceptsDataLoss, state.format);
+    }
+    Ok(Some(operation))
 }

@@ -28,6 +28,8 @@ pub(super) fn restart(
     refuse_without_hosts(manifest, state, view)?;
     let Some(mut operation) = set_env(name, prepared, state, view)? else { return Ok(None) };
     for step in &mut operation.steps {
+        // The variables stay the same.
+        step.effect = None;
         step.name = match &step.work {
             Work::Converged { dc, .. } => format!("replace the instances in {dc}"),
             _ => "finish the restart".to_owned(),

@@ -8,7 +8,8 @@ use crate::apply::Machine;
 use crate::reconcile::operation::advance;
 use crate::samples::{Applies, cluster, ids, kill, put_release, release, view};
 use crate::state::command::Command;
-use crate::state::operation::Work;
+use crate::state::operation::{Effect, Work};
+use crate::state::sealed::ClusterKey;
 use rung_bundle::Routing;
 
 /// Two nodes in two data centers with every role, and an app at release 1.
@@ -452,5 +453,32 @@ fn a_plan_states_its_result() {
         (Change::Drain { node: node("n2") }, "n2 is drained"),
     ] {
         assert_eq!(planned(&change, &machine, &seen).unwrap().unwrap().result, result);
+    }
+}
+
+#[test]
+fn public_variables_outdate_a_build_in_every_format_but_a_restart_does_not() {
+    let app = || "notes".to_owned();
+    let set = Change::SetEnv { app: app(), set: BTreeMap::new(), unset: Vec::new() };
+    let restart = Change::Restart { app: app() };
+    for (format, change, is_outdated) in [(17, &set, true), (18, &set, true), (18, &restart, false)]
+    {
+        let (mut machine, view) = two();
+        let mut put = put_release("notes", 2, 2);
+        let Command::PutRelease { manifest, .. } = &mut put else { unreachable!() };
+        let source = "name = 'notes'\ndomain = 'a.test'\n[build]\n[web]\ncommand = 'serve'";
+        manifest.build = rung_bundle::parse_manifest(source).unwrap().build;
+        machine.done(put);
+        machine.done(Command::SetCurrent { app: app(), release: 2 });
+        machine.state.format = format;
+        let sealed = ClusterKey::from_bytes([1; 32]).seal("env/notes", b"x");
+        let env = Some((sealed, vec!["VITE_TITLE".to_owned()]));
+        let new = plan(change, Prepared { env, ..Prepared::default() }, &machine.state, &view);
+        machine.done(Command::StartOperation(Box::new(new.unwrap().unwrap())));
+        let operation = machine.state.operations.values().next_back().unwrap();
+        assert_eq!(operation.has_effect(Effect::OutdatesBuild), is_outdated);
+        assert_eq!(operation.result.ends_with("the next `ctl deploy`"), is_outdated);
+        let is_stored = operation.steps.iter().any(|step| step.effect.is_some());
+        assert_eq!(is_stored, is_outdated && format == 18);
     }
 }

@@ -108,7 +108,24 @@ pub struct StepRecord {
     /// The run that [`Work::Run`] has created.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run: Option<InstanceId>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub effect: Option<Effect>,
 }
+
+/// A consequence of an operation that later steps and plans depend on. One of its steps stores it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Effect {
+    /// The operator has accepted that the removal of a node may lose data.
+    AcceptsDataLoss,
+    /// The app's current build may contain previous values of its variables.
+    OutdatesBuild,
+}
+
+/// Operations from before this format record an [`Effect`] only as one of the suffixes below.
+const EFFECT_FORMAT: u32 = 18;
+const DATA_LOSS_SUFFIX: &str = ", accepting a loss of data";
+const BUILD_SUFFIX: &str = "; public ones reach its pages with the next `ctl deploy`";
 
 impl StepRecord {
     pub fn new(name: impl Into<String>, work: Work, budget_ms: u64) -> Self {
@@ -122,6 +139,7 @@ impl StepRecord {
             reached: 0,
             reached_ms: 0,
             run: None,
+            effect: None,
         }
     }
 }
@@ -141,6 +159,18 @@ pub struct NewOperation {
     pub steps: Vec<StepRecord>,
     /// Steps that undo it when one fails; empty when there is nothing to undo.
     pub compensation: Vec<StepRecord>,
+}
+
+impl NewOperation {
+    pub(crate) fn set_effect(&mut self, effect: Effect, format: u32) {
+        match effect {
+            Effect::AcceptsDataLoss => self.summary.push_str(DATA_LOSS_SUFFIX),
+            Effect::OutdatesBuild => self.result.push_str(BUILD_SUFFIX),
+        }
+        if let Some(step) = self.steps.last_mut().filter(|_| format >= EFFECT_FORMAT) {
+            step.effect = Some(effect);
+        }
+    }
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -185,6 +215,14 @@ pub struct StepUpdate {
 }
 
 impl OperationRecord {
+    pub(crate) fn has_effect(&self, effect: Effect) -> bool {
+        match (self.steps.iter().find_map(|step| step.effect), effect) {
+            (Some(stored), _) => stored == effect,
+            (None, Effect::AcceptsDataLoss) => self.summary.ends_with(DATA_LOSS_SUFFIX),
+            (None, Effect::OutdatesBuild) => self.result.ends_with(BUILD_SUFFIX),
+        }
+    }
+
     /// The steps that run now: the plan's, or those that undo it.
     pub fn current_steps(&self) -> &[StepRecord] {
         if self.undoing { &self.compensation } else { &self.steps }

@@ -11,24 +11,20 @@ use crate::queries::databases::recovery::missing_consent;
 use crate::queries::progress::Progress;
 use crate::queries::view::View;
 use crate::state::command::Command;
-use crate::state::operation::{OperationRecord, StepRecord, Work};
+use crate::state::operation::{Effect, OperationRecord, StepRecord, Work};
 use crate::state::{ShardRecord, State};
 
-/// Ends the summary of a removal that may lose data. It is not a field of the operation, because a
-/// dead node keeps the cluster from raising its format.
-const ACCEPTED: &str = ", accepting a loss of data";
-
-/// Checks a new removal, and returns the suffix of its summary.
+/// Checks a new removal, and returns whether it may lose data.
 pub(crate) fn check_plan(
     node: NodeId,
     consent: Consent,
     state: &State,
     view: &View,
-) -> Result<&'static str, Failure> {
+) -> Result<bool, Failure> {
     // A node that is up hands its replicas over first.
     match loss(node, state, view).filter(|_| !view.is_up(node)) {
-        None => Ok(""),
-        Some(_) if consent.data_loss && consent.fenced => Ok(ACCEPTED),
+        None => Ok(false),
+        Some(_) if consent.data_loss && consent.fenced => Ok(true),
         Some(failure) => Err(failure.next(missing_consent(consent))),
     }
 }
@@ -40,7 +36,7 @@ pub(crate) fn check_step(
     state: &State,
     view: &View,
 ) -> Progress {
-    let node = removed_by(step).filter(|_| !operation.summary.ends_with(ACCEPTED));
+    let node = removed_by(step).filter(|_| !operation.has_effect(Effect::AcceptsDataLoss));
     let Some(node) = node else { return Progress::Reached };
     match loss(node, state, view) {
         Some(failure) if !view.is_up(node) => {
@@ -57,7 +53,7 @@ pub(crate) fn check_step(
 pub(crate) fn accepts_loss(node: NodeId, state: &State) -> bool {
     let running = state.operations.values().filter(|it| !it.state.is_finished());
     let mut steps =
-        running.filter(|it| it.summary.ends_with(ACCEPTED)).flat_map(|it| it.steps.iter());
+        running.filter(|it| it.has_effect(Effect::AcceptsDataLoss)).flat_map(|it| it.steps.iter());
     steps.any(|step| removed_by(step) == Some(node))
 }
 

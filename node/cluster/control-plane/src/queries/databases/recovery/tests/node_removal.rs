@@ -55,3 +55,24 @@ fn a_node_that_fails_during_its_removal_stays_if_a_store_needs_it() {
     assert_eq!(operation.failure.as_ref().unwrap().code, Code::DataLoss);
     assert!(machine.state.nodes.contains_key(&NodeId(2)));
 }
+
+#[test]
+fn consent_is_stored_as_text_before_format_18_and_needs_no_text_from_then_on() {
+    for format in [17, 18] {
+        let (mut machine, view) = with_dead(&[1, 2, 3]);
+        machine.state.format = format;
+        start(1, Consent::default(), &mut machine, &view);
+        settle(&mut machine, &view);
+        let new = plan(&remove(2, ACCEPTED), Prepared::default(), &machine.state, &view);
+        let mut new = new.unwrap().unwrap();
+        assert_eq!(new.summary, "remove n2 from the cluster, accepting a loss of data");
+        assert_eq!(new.steps.iter().any(|step| step.effect.is_some()), format == 18);
+        if format == 18 {
+            new.summary.clear();
+        }
+        machine.done(Command::StartOperation(Box::new(new)));
+        machine.done(Command::ReleaseRole { role: Role::Db, node: NodeId(2) });
+        settle(&mut machine, &view);
+        assert!(!machine.state.nodes.contains_key(&NodeId(2)));
+    }
+}
