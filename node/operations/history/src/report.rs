@@ -66,7 +66,12 @@ impl Report {
     }
 
     pub fn findings(&self, node: &str, is_app: impl Fn(&str) -> bool) -> Vec<Finding> {
-        let incidents = self.incidents.values().filter(|incident| is_app(&incident.app));
+        // Errors that are mostly rejections are reported as overload, and blame no release.
+        let is_overload = |incident: &Incident| {
+            let traffic = self.traffic.get(&incident.app).filter(|it| it.overload().is_some());
+            incident.ongoing && traffic.is_some_and(|it| it.rejected * 2 > it.errors)
+        };
+        let incidents = self.incidents.values().filter(|it| is_app(&it.app) && !is_overload(it));
         let unwritten = self.write_error.iter().map(|error| {
             let message = format!("{node} cannot write the history of metrics: {error}");
             finding(Severity::Warning, "history", message, "check the disk of its data directory")

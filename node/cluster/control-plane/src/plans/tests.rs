@@ -88,8 +88,10 @@ fn a_deploy_goes_one_data_center_at_a_time_and_comes_back_the_other_way() {
         names(&new.steps),
         [
             "start release 2 in east",
+            "watch release 2 on live traffic in east",
             "wait for east to be healthy",
             "start release 2 in west",
+            "watch release 2 on live traffic in west",
             "wait for west to be healthy",
             "make release 2 the current one",
         ]

@@ -5,7 +5,7 @@ use super::*;
 use crate::apply::Machine;
 use crate::plans::{Prepared, plan};
 use crate::reconcile::{Action, reconcile};
-use crate::samples::{Applies, cluster, proposal, release, view};
+use crate::samples::{Applies, cluster, ids, proposal, release, view};
 use crate::state::ReleaseRecord;
 
 /// One node, on which every instance is healthy as soon as it is placed.
@@ -18,7 +18,8 @@ struct World {
 impl World {
     fn with(first: ReleaseRecord) -> Self {
         let machine = cluster(&["east"]);
-        let mut world = Self { view: view(&machine.state), machine, requests: Vec::new() };
+        let view = View { voters: ids(&[1]), ..view(&machine.state) };
+        let mut world = Self { view, machine, requests: Vec::new() };
         world.deploy(first);
         world
     }
@@ -46,7 +47,7 @@ impl World {
                 };
                 (soft.instances, soft.applied_index) = (running.map(status).collect(), state.index);
             }
-            for action in reconcile(self.view.leader.unwrap(), &state.clone(), &self.view) {
+            for action in reconcile(rung_proto::NodeId(1), &state.clone(), &self.view) {
                 if let Action::Propose(command) = action {
                     self.commit(command);
                 }

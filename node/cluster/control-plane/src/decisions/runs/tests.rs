@@ -7,6 +7,7 @@ use rung_proto::{Digest, Incarnation, OperationId};
 
 use super::*;
 use crate::apply::Machine;
+use crate::decisions::rollout::{self, Verdict};
 use crate::plans::{Prepared, plan};
 use crate::queries::view::Liveness;
 use crate::reconcile::{Action, reconcile};
@@ -72,6 +73,13 @@ impl World {
     /// One second, with one pass of the leader and of each node.
     fn tick(&mut self) {
         self.view.now_ms += SECOND;
+        let (state, view) = (&self.machine.state.clone(), &self.view.clone());
+        for watching in rollout::watching(state) {
+            if let Verdict::Update(update) = watching.judge(&[], &[], state, view) {
+                let (id, update) = (watching.operation.id, Box::new(update));
+                self.apply(Command::AdvanceOperation { id, update }).unwrap();
+            }
+        }
         for command in self.proposals() {
             self.apply(command).unwrap();
         }

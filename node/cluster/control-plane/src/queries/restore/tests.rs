@@ -347,7 +347,7 @@ fn plan_with_lost_database(request: &Restore, down: &[u64]) -> Result<Vec<String
     down.iter().for_each(|node| kill(&mut world.view, *node));
     let verifiers = [Role::Db, Role::Queue].map(|role| (role, "v".to_owned())).into();
     let prepared = Prepared { verifiers, ..Prepared::default() };
-    let new = plan::restore(request, None, prepared, &world.machine.state, &world.view)?;
+    let new = crate::plans::restore(request, None, prepared, &world.machine.state, &world.view)?;
     Ok(new.steps.into_iter().map(|step| step.name).chain([new.result]).collect())
 }
 
