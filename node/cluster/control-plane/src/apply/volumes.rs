@@ -7,6 +7,7 @@ use crate::state::{Generation, Update, VolumeCommand, VolumePhase, VolumeRecord}
 
 /// Older retired generations are not deleted with the volume. `ctl doctor` still lists them.
 const MAX_RETIRED: usize = 64;
+const BACKOFF_FORMAT: u32 = 18;
 
 impl Attempt<'_> {
     pub(super) fn volume(&mut self, app: &str, change: VolumeCommand) -> Result<(), Failure> {
@@ -34,6 +35,7 @@ impl Attempt<'_> {
             }
             (VolumeCommand::Commit { id }, Some((new, phase))) if new.id == id => {
                 let old = volume.current.replace(new).map(|it| it.id);
+                volume.failed_moves = None;
                 match phase {
                     VolumePhase::Finish => dropped.extend(old),
                     _ => volume.retired.extend(old),
@@ -43,7 +45,13 @@ impl Attempt<'_> {
                 let message = format!("the volume of {app} is on {node}, as generation {id}");
                 self.event("volume", message, Some(node), Some(app.to_owned()));
             }
-            (VolumeCommand::Abort { id }, Some((new, _))) if new.id == id => dropped.push(id),
+            (VolumeCommand::Abort { id }, Some((new, phase))) if new.id == id => {
+                if phase == VolumePhase::Finish && self.machine.state.format >= BACKOFF_FORMAT {
+                    let count = volume.failed_moves.map_or(0, |(count, _)| count);
+                    volume.failed_moves = Some((count.saturating_add(1), self.proposal.at_ms));
+                }
+                dropped.push(id);
+            }
             (VolumeCommand::Remove, incoming) => {
                 dropped.extend(incoming.map(|(it, _)| it.id));
                 dropped.extend(volume.current.take().map(|it| it.id));

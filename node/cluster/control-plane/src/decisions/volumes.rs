@@ -75,7 +75,8 @@ fn next(volume: &VolumeRecord, state: &State, view: &View) -> Option<VolumeComma
     let Some((new, phase)) = volume.incoming else {
         let node = *destinations(volume, state, view).first()?;
         let is_readable = status(volume.current?, view)?.is_complete;
-        return is_readable.then_some(VolumeCommand::Begin { node, phase: Copy });
+        let is_due = view.now_ms >= volume.next_move_ms();
+        return (is_readable && is_due).then_some(VolumeCommand::Begin { node, phase: Copy });
     };
     let (id, app, report) = (new.id, &volume.app, status(new, view).cloned().unwrap_or_default());
     let mut operations = state.operations.values().filter(|it| !it.state.is_finished());

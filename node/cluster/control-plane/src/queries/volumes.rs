@@ -8,6 +8,7 @@ use crate::queries::databases::node_removal;
 use crate::queries::progress::Progress;
 use crate::queries::view::View;
 use crate::state::operation::Work;
+use crate::state::words::utc;
 use crate::state::{
     AppRecord, Generation, NodeRecord, RunRecord, State, VolumePhase, VolumeRecord,
 };
@@ -123,6 +124,12 @@ pub(crate) fn drain_progress(node: NodeId, state: &State, view: &View) -> Option
             return Some(Progress::Failed(failure));
         }
         (Some(failure), _) => failure.why,
+        (None, None) if view.now_ms < volume.next_move_ms() => {
+            format!(
+                "moving the volume of {app} failed; it is retried at {}",
+                utc(volume.next_move_ms())
+            )
+        }
         (None, None) => format!("the volume of {app} needs a node that can run all its processes"),
         (None, Some((new, phase))) => {
             let problem = status(new, view).and_then(|it| it.problem.as_deref());

@@ -17,6 +17,9 @@ pub struct VolumeRecord {
     pub incoming: Option<(Generation, VolumePhase)>,
     /// The generations that restores have replaced. They stay on their disks.
     pub retired: Vec<u64>,
+    /// The consecutive moves that failed while the app was stopped, and when the last one did.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failed_moves: Option<(u32, u64)>,
 }
 
 /// A directory on one node. IDs increase, and are unique in the cluster.
@@ -77,6 +80,11 @@ impl VolumeRecord {
 
     pub fn node(&self) -> Option<NodeId> {
         self.current.map(|current| current.node)
+    }
+
+    /// When the next move may begin. The delay doubles from a minute to about an hour.
+    pub fn next_move_ms(&self) -> u64 {
+        self.failed_moves.map_or(0, |(count, at_ms)| at_ms + (30_000 << count.min(7)))
     }
 
     /// The generation on which processes may start now.

@@ -56,7 +56,7 @@ export function dataCenters(status) {
   return h("div.centers", names.map((name) => {
     const nodes = present.filter((node) => node.dc === name);
     const alive = nodes.filter((node) => node.state === "alive").length;
-    const [verdict, reasons] = lossVerdict(name);
+    const [verdict, reasons] = alive ? lossVerdict(name) : [badge("down", "bad"), null];
     return h("div.card.stack.center", { key: name, style: { "--nodes": Math.min(4, nodes.length) } },
       h("div.row", h("h3", name), h("span.muted.grow", `${alive} of ${format.plural(nodes.length, "node")} up`), verdict),
       h("div.nodes", nodes.map(nodeTile)),

@@ -155,3 +155,21 @@ fn a_failover_does_not_wait_for_a_volume_that_is_down() {
     let (_, failover) = state.operations.last_key_value().unwrap();
     assert!(failover.result.contains("the volume of db is unavailable"), "{failover:?}");
 }
+
+#[test]
+fn a_move_that_failed_is_retried_after_a_growing_delay() {
+    let mut world = World::new(0);
+    world.machine.done(Command::SetDraining { node: world.home(), on: true });
+    let World { mut machine, mut view, .. } = world;
+    for delay_ms in [60_000, 120_000] {
+        machine.done(change(&machine.state, &view).unwrap());
+        let id = machine.state.volumes["db"].incoming.unwrap().0.id;
+        let finish = VolumeCommand::Advance { id, phase: VolumePhase::Finish };
+        for change in [finish, VolumeCommand::Abort { id }] {
+            machine.done(Command::Volume { app: "db".to_owned(), change });
+        }
+        view.now_ms = machine.state.volumes["db"].failed_moves.unwrap().1 + delay_ms - 1;
+        assert_eq!(change(&machine.state, &view), None);
+        view.now_ms += 1;
+    }
+}
