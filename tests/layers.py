@@ -63,7 +63,7 @@ def production_code(source):
         return match[0] if is_path else " "
 
     code = COMMENT_OR_LITERAL.sub(replace, source)
-    return re.sub(r"^#\[cfg\(test\)\]\n[^\n]*mod \w+ \{$.*?^\}", "", code, flags=re.M | re.S)
+    return re.sub(r"^#\[cfg\(test\)\]\n[^\n]*mod \w+ \{$.*?^\}", "", code, flags=re.MULTILINE | re.DOTALL)
 
 
 def control_plane_modules(module=(), file=CONTROL_PLANE / "lib.rs"):
@@ -71,7 +71,7 @@ def control_plane_modules(module=(), file=CONTROL_PLANE / "lib.rs"):
     code = production_code(file.read_text())
     if module:
         yield module, code
-    for attributes, name in re.findall(r"^((?:#\[.*\]\n)*)(?:pub\S* )?mod (\w+);", code, re.M):
+    for attributes, name in re.findall(r"^((?:#\[.*\]\n)*)(?:pub\S* )?mod (\w+);", code, re.MULTILINE):
         if "#[cfg(test)]" not in attributes:
             child = (*module, name)
             yield from control_plane_modules(child, CONTROL_PLANE / ("/".join(child) + ".rs"))
@@ -123,7 +123,7 @@ def upward_calls(modules):
         lower, higher = "\n".join(code[: index + 1]), "\n".join(code[index + 1 :])
         types = set(re.findall(r"\b(?:struct|enum) (\w+)", lower))
         methods = set(re.findall(r"\bfn (\w+)", lower))
-        for owner, block in re.findall(r"^impl(?:<.*?>)? (\w+)(.*?)^\}", higher, re.M | re.S):
+        for owner, block in re.findall(r"^impl(?:<.*?>)? (\w+)(.*?)^\}", higher, re.MULTILINE | re.DOTALL):
             for method in set(re.findall(r"\bpub\S* (?:const )?fn (\w+)", block)) - methods:
                 call = rf"\.{method}(\(|::<)|\b({owner}|Self)::{method}\b"
                 if owner in types and re.search(call, code[index]):
@@ -156,7 +156,7 @@ class Layers(unittest.TestCase):
 
 
 class ControlPlane(unittest.TestCase):
-    modules = list(control_plane_modules())
+    modules = tuple(control_plane_modules())
 
     def test_every_module_is_in_a_layer(self):
         self.assertEqual({module[0] for module, _ in self.modules}, set(MODULES))

@@ -38,6 +38,7 @@ const PAGES = {
 /** The same for those that the read-only port lacks. */
 const PRIVATE_PAGES = {
   "apps/shop/logs": ["checkout failed: <img src=//outside.test/log onerror=alert(1)></span><script>"],
+  "apps/shop/routes": [/GET \//, "Busiest clients"],
   "apps/shop/runs": ["echo '<img src=//outside.test/cron>'", "exit status 3"],
   "apps/shop/variables": ["No variables are set"],
   "backups": ["Off-site backups are not set up"],

@@ -85,7 +85,7 @@ fn routes(cluster: &Cluster, app: &str) -> TrafficTop {
 #[test]
 #[ignore = "long"]
 fn a_crowd_is_reported_and_restarts_nothing_but_a_hang_does() {
-    let mut cluster = Cluster::builder().alone().start();
+    let mut cluster = Cluster::builder().nodes(1).start();
     deploy_shop(&mut cluster, "[cdn]");
     let address = cluster.http("n1");
     assert_eq!(status(address, "/news"), 200);
@@ -100,7 +100,8 @@ fn a_crowd_is_reported_and_restarts_nothing_but_a_hang_does() {
             route.total_us / 1_000_000
         };
         eventually("health checks have had time to fail", LONG, || served() > 60);
-        cluster.ctl(&["status"]).expect(0).saying("were rejected").saying("QUEUE");
+        eventually("status shows the queue time", LONG, || cluster.ctl(&["status"]).says("QUEUE"));
+        cluster.ctl(&["status"]).expect(0).saying("were rejected");
     });
     assert_eq!(restarts(), 0);
     with_clients(address, 1, "/sleep/1000", || {
@@ -130,7 +131,7 @@ fn a_bad_release_is_rolled_back_and_a_good_one_is_not() {
 #[test]
 #[ignore = "long"]
 fn a_private_service_is_logged_and_measured_and_clients_can_be_blocked() {
-    let mut cluster = Cluster::builder().alone().start();
+    let mut cluster = Cluster::builder().nodes(1).start();
     deploy(&mut cluster, "name = 'api'", "private = true");
     deploy_shop(&mut cluster, "[services]\nAPI_URL = 'api'");
     let address = cluster.http("n1");

@@ -56,19 +56,19 @@ fn a_viewer_reads_no_secrets_and_a_deployer_no_output_of_other_apps() {
     eventually("doctor quotes the crash", SOON, || ctl(&owner, "doctor").says("keeps failing"));
     let (show, watch) = (format!("op show {operation}"), format!("op watch {operation}"));
     let lists = ["app show shop", "status", "top", "doctor", "cron ls", "op ls", "logs shop"];
-    for line in lists.into_iter().chain([&*show, &*watch, "logs shop --grep rejected"]) {
+    for line in lists.into_iter().chain([&*show, &*watch, "logs shop --grep declined"]) {
         eventually(line, SOON, || ctl(&owner, line).says(password));
-        let masked = ctl(&viewer, line).saying("rejected [masked]");
+        let masked = ctl(&viewer, line).saying("declined [masked]");
         for secret in [password, DISCARDED_KEY, REPLACED_KEY, CURRENT_KEY] {
             assert!(!masked.says(secret), "{line}: {}", masked.stdout);
         }
         let withheld = ctl(&other, line);
-        assert!(!withheld.says("rejected"), "{line}: {}", withheld.stdout);
+        assert!(!withheld.says("declined"), "{line}: {}", withheld.stdout);
         withheld.saying(if line.starts_with("logs") { "forbidden" } else { "output withheld" });
     }
     let guess = "logs shop --grep current-9";
-    ctl(&owner, guess).saying("rejected");
-    assert!(!ctl(&viewer, guess).expect(0).says("rejected"));
+    ctl(&owner, guess).saying("declined");
+    assert!(!ctl(&viewer, guess).expect(0).says("declined"));
 }
 
 /// Makes a release command, a cron job and an instance fail. Returns the failed deploy.
@@ -76,7 +76,7 @@ fn leak_secrets(cluster: &mut Cluster) -> rung_proto::OperationId {
     let folder = cluster.new_folder().display().to_string();
     fs::create_dir_all(&folder).unwrap();
     let write = |name: &str, text: &str| fs::write(format!("{folder}/{name}"), text).unwrap();
-    write("leak", "echo error: rejected $API_KEY $DATABASE_URL; exit 1");
+    write("leak", "echo error: declined $API_KEY $DATABASE_URL; exit 1");
     let deploy = |key: &str, section: &str| {
         write("rung.toml", &(MANIFEST.replace("FOLDER", &folder) + section));
         write("env", &format!("API_KEY={key}"));
