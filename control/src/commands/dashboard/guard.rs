@@ -80,6 +80,7 @@ pub fn is_relayed_path(path: &str) -> bool {
             | ["capacity"]
             | ["apps", _, "env"]
             | ["logs", "search"]
+            | ["routes"]
             | ["roles", "db" | "queue" | "cache" | "redis" | "files"]
             | ["roles", "db", _, "shards"]
             | ["roles", "web", "cron"]
