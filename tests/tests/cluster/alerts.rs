@@ -89,7 +89,7 @@ fn deploy(cluster: &mut Cluster, status: u16) {
     let folder = cluster.new_folder();
     let manifest = format!(
         "name = 'shop'\ndomain = 'shop.test'\n[web]\ncommand = '/usr/bin/python3 server.py'\n\
-         instances = 2\nhealth = '/up'\n[env]\nSTATUS = '{status}'\n"
+         instances = 2\nhealth = '/up'\nauto_rollback = false\n[env]\nSTATUS = '{status}'\n"
     );
     fs::create_dir_all(&folder).unwrap();
     fs::write(folder.join("rung.toml"), manifest).unwrap();
