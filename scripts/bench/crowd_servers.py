@@ -88,6 +88,8 @@ def haproxy_command(folder: Path, server: Server, listen: str, backends: list[st
     """Each of the two proxies gets just over half of an instance's workers."""
     options = f"maxconn {server.workers // 2 + 1}" + ("" if server.command else " proto fcgi")
     lines = ["global", "maxconn 8000", "fcgi-app php", f"docroot {folder}", "index index.php"]
+    # An idle connection would hold a worker of php-fpm.
+    lines += ["no option keep-conn"]
     lines += ["listen app", "mode http", f"bind {listen}", "balance leastconn"]
     lines += ["option abortonclose", "timeout queue 3s"]
     lines += [f"timeout {phase} 60s" for phase in ("connect", "client", "server")]
