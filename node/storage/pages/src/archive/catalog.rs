@@ -1,5 +1,6 @@
 //! What a directory has: files, chains of them, and the moments that can be restored.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{BufReader, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
@@ -162,21 +163,26 @@ impl Catalog {
         id
     }
 
-    /// The files that continue a position, one after the other.
+    /// The files that lead furthest from a position, in order.
+    ///
+    /// Two writers end their files at different commits, so the longest file that continues a
+    /// position may itself have no successor.
     pub fn chain(&self, from: &Position) -> Vec<&EntriesFile> {
-        let mut chain = Vec::new();
-        let mut at = *from;
-        loop {
-            let next = self
-                .entries
-                .iter()
-                .filter(|file| file.header.parent == at && rank(&file.end) > rank(&at));
-            let Some(next) = next.max_by_key(|file| (rank(&file.end), file.is_whole)) else {
-                return chain;
-            };
-            at = next.end;
-            chain.push(next);
+        let key = |position: &Position| (rank(position), position.epoch, position.hash);
+        let mut files = Vec::from_iter(&self.entries);
+        files.retain(|file| rank(&file.end) > rank(&file.header.parent));
+        files.sort_by_key(|file| (rank(&file.header.parent), rank(&file.end), file.is_whole));
+        // For each position: the end of its best chain, and that chain's first file.
+        let mut best = BTreeMap::new();
+        for file in files.into_iter().rev() {
+            let end = best.get(&key(&file.end)).map_or(rank(&file.end), |(end, _)| *end);
+            let known = best.entry(key(&file.header.parent)).or_insert((end, file));
+            if end > known.0 {
+                *known = (end, file);
+            }
         }
+        let next = |position: &Position| best.get(&key(position)).map(|(_, file)| *file);
+        std::iter::successors(next(from), |file| next(&file.end)).collect()
     }
 
     /// What can be restored, oldest first.

@@ -326,3 +326,23 @@ fn files_of_two_writers_that_overlap_are_replayed_once() {
     let (store, (_, position, pages)) = (replay.finish().store, archived.history.last().unwrap());
     assert_eq!((store.position(), store.scrub().unwrap()), (*position, *pages));
 }
+
+#[test]
+fn a_writer_that_overlaps_its_successor_hides_no_later_commit() {
+    let (mut archived, options) = (Archived::new(), WriterOptions::default());
+    let mut first = archived.open("a", &options);
+    archived.base(&mut first);
+    archived.run(TABLE);
+    archived.feed(&mut first);
+    let mut second = archived.open("b", &options);
+    archived.run("INSERT INTO t(v) VALUES (1)");
+    archived.feed(&mut first);
+    first.end_chain().unwrap();
+    archived.run("INSERT INTO t(v) VALUES (2)");
+    archived.feed(&mut second);
+    archived.assert_restores(Target::Latest, archived.history.last().unwrap());
+    assert_eq!(archived.open("b", &options).last(), second.last());
+    for point in &archived.history {
+        archived.assert_restores(Target::Sequence(point.1.sequence), point);
+    }
+}
