@@ -28,6 +28,7 @@ mod secondaries;
 mod shards;
 mod top;
 mod upgrade;
+mod volumes;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -63,6 +64,7 @@ pub use self::secondaries::{AddSecondary, SecondaryCommand};
 pub use self::shards::ShardCommand;
 pub use self::top::TopArguments;
 pub use self::upgrade::UpgradeArguments;
+pub use self::volumes::VolumeCommand;
 use crate::output::Format;
 use crate::render::time::parse_duration;
 
@@ -107,6 +109,7 @@ Files, queues and caches:
   queue        Inspect and manage job queues
   cache        Inspect and manage caches
   redis        Inspect apps' durable Redis
+  volume       List and delete volumes
 
 Backups:
   backup       Set up off-site backups, and restore from them
@@ -344,6 +347,9 @@ pub enum Command {
     /// Inspect apps' durable Redis
     #[command(subcommand)]
     Redis(RedisCommand),
+    /// List and delete volumes
+    #[command(subcommand)]
+    Volume(VolumeCommand),
     /// Inspect and manage job queues
     #[command(subcommand)]
     Queue(QueueCommand),

@@ -37,6 +37,7 @@ mod restore;
 mod scrub;
 mod secondaries;
 mod shards;
+mod stores;
 mod streams;
 mod tokens;
 mod trace;
@@ -84,6 +85,7 @@ pub async fn run_with(
         }
         Command::Explain { subject } => explain::run(screen, client, subject.as_deref()).await,
         Command::Status { watch } => inspect::status(screen, &client()?, watch).await,
+        Command::Top(arguments) if arguments.stores => stores::list(screen, &client()?).await,
         Command::Top(arguments) => inspect::top(screen, &client()?, &arguments).await,
         Command::Doctor => inspect::doctor(screen, &client()?).await,
         Command::Capacity => capacity::run(screen, &client()?).await,
@@ -115,6 +117,7 @@ pub async fn run_with(
         Command::Backup(command) => backup::run(screen, &client()?, command).await,
         Command::Files(command) => files::run(screen, &client()?, command).await,
         Command::Redis(command) => redis::run(screen, &client()?, command).await,
+        Command::Volume(command) => stores::volume(screen, &client()?, command).await,
         Command::Queue(command) => queues::run(screen, &client()?, command).await,
         Command::Cache { command } => cache::run(screen, &client()?, command).await,
         Command::Dns(command) => dns::run(screen, &client()?, command).await,

@@ -10,6 +10,7 @@ use super::logs::LogTime;
     ctl top\n  \
     ctl top -w\n  \
     ctl top --tree\n  \
+    ctl top --stores\n  \
     ctl top --routes --app photos --sort errors")]
 pub struct TopArguments {
     /// Also list the supervision tree of every node
@@ -18,6 +19,9 @@ pub struct TopArguments {
     /// Rank routes and client addresses instead
     #[arg(long, conflicts_with = "tree")]
     pub routes: bool,
+    /// Rank databases, queues, buckets, Redis and volumes by size instead
+    #[arg(long, conflicts_with_all = ["tree", "routes"])]
+    pub stores: bool,
     /// Count only the requests to this app
     #[arg(long, requires = "routes")]
     pub app: Option<String>,

@@ -17,17 +17,17 @@ const SHOP: &str = "name = 'shop'\n[worker.idle]\ncommand = 'sleep 999'\n[volume
 const BLOG: &str = "name = 'blog'\n[cron.idle]\nschedule = '@yearly'\ncommand = 'true'\n\
     [db]\nengine = 'postgres'\nreplicas = 0";
 
-fn deploy(cluster: &Cluster, app: &str, manifest: &str) {
+pub fn deploy(cluster: &Cluster, app: &str, manifest: &str) {
     file(cluster, &format!("{app}/rung.toml"), manifest);
     cluster.ctl(&["deploy", cluster.dir().join(app).to_str().unwrap()]).expect(0);
 }
 
-fn sql(cluster: &Cluster, app: &str, statement: &str) -> String {
+pub fn sql(cluster: &Cluster, app: &str, statement: &str) -> String {
     let url = cluster.url("n1", app);
     run(Command::new("psql").args(["-XAtc", statement, &url]), SOON).expect(0).stdout
 }
 
-fn shell(cluster: &Cluster, script: &str) -> String {
+pub fn shell(cluster: &Cluster, script: &str) -> String {
     cluster.ctl(&["run", "shop", "--no-tty", "--", "sh", "-c", script]).expect(0).stdout
 }
 

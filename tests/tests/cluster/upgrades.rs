@@ -25,7 +25,8 @@ const MIX: Mix = Mix { writers: 1, pause: Duration::from_millis(50), ..Mix::WRIT
 const AROUND: u64 = 200;
 const FIRST: &str = "84f727e";
 pub const SECOND: &str = "a995d0c";
-const LATEST: &str = "d8a6cfd";
+const THIRD: &str = "d8a6cfd";
+const LATEST: &str = "80ff9a4";
 
 /// The folder of a release in `RUNG_RELEASED`: its binaries, a large data set, and a script
 /// that checks the data.
@@ -54,7 +55,7 @@ pub fn programs(released: &Path, to: &Path) {
 #[ignore = "needs released binaries: RUNG_RELEASED=DIR scripts/test.sh long"]
 fn data_of_the_released_versions_opens() {
     // One after the other, since they use the same addresses.
-    [FIRST, SECOND, LATEST].into_iter().for_each(open_data_of);
+    [FIRST, SECOND, THIRD, LATEST].into_iter().for_each(open_data_of);
 }
 
 fn open_data_of(commit: &str) {
@@ -89,7 +90,10 @@ fn upgrade(cluster: &mut Cluster, node: &str) {
     cluster.install(&binaries());
     cluster.restart(node);
     cluster.wait_settled();
-    cluster.wait_healthy("hello", 3);
+    // Another app's operation may be running.
+    eventually("hello has 3 healthy instances", SOON, || {
+        cluster.healthy("hello").len() == 3 && cluster.app("hello").web.instances.len() == 3
+    });
     cluster.wait_serving(DATABASE, 2);
 }
 
@@ -269,6 +273,7 @@ fn the_latest_release_is_upgraded_node_by_node_with_every_store_in_use() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let queue_urls = nodes.map(|node| cluster.queue_url(node, "hello"));
     let mut written = Vec::new();
+    let (barrier, deploy) = start_waiting_deploy(&cluster);
 
     for node in nodes {
         eventually("the node can stop", SOON, || cluster.ctl(&["can-lose", node]).code == 0);
@@ -289,6 +294,10 @@ fn the_latest_release_is_upgraded_node_by_node_with_every_store_in_use() {
         load.go_on_for(20);
         load.stop().expect_no_failure(&format!("the upgrade of {node}"));
     }
+    cluster.ctl(&["op", "show", &deploy]).saying("running");
+    drop(barrier);
+    cluster.ctl(&["op", "watch", &deploy]).expect(0);
+    cluster.wait_healthy("late", 1);
     exchange_keys_and_objects(&cluster, &old, &mut written);
     runtime.block_on(async {
         let mut client = Amqp::open(&queue_urls[0], "backlog").await.unwrap();
@@ -303,6 +312,24 @@ fn the_latest_release_is_upgraded_node_by_node_with_every_store_in_use() {
         let stored = read_latest_rows(&doors[0].write).expect("the rows");
         assert_eq!(rows::check(&records.rows, &stored).faults, []);
     }
+}
+
+/// Starts a deploy whose process listens only once the socket is closed. Returns its operation.
+fn start_waiting_deploy(cluster: &Cluster) -> (TcpListener, String) {
+    let barrier = TcpListener::bind("127.0.0.1:0").unwrap();
+    let manifest = format!(
+        "name = 'late'\ndomain = 'late.test'\n[web]\ninstances = 1\nstart_timeout = '10min'\n\
+         command = 'curl -s {}; exec python3 -m http.server -b $HOST $PORT'",
+        barrier.local_addr().unwrap()
+    );
+    let manifest = crate::disaster::file(cluster, "late/rung.toml", &manifest);
+    cluster.ctl(&["deploy", &manifest, "--timeout", "2s"]);
+    let id = rung_tests::until("the deploy has started", SOON, || {
+        let listed = cluster.ctl(&["op", "ls", "-o", "json"]).stdout;
+        let all: Vec<rung_proto::api::Operation> = serde_json::from_str(&listed).ok()?;
+        Some(all.iter().find(|it| it.summary.contains("late"))?.id.to_string())
+    });
+    (barrier, id)
 }
 
 /// Through each node, reads what the previous one wrote to Redis and the bucket, and adds to it.

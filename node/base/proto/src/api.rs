@@ -45,6 +45,7 @@
 //! | `GET /api/v1/roles/dns/ds/DOMAIN[/RESOLVER]` | a [`Finding`] about its DS record |
 //! | `POST /api/v1/roles/dns/read` with a [`DnsText`] | a [`DnsRead`] |
 //! | `GET /api/v1/roles/web/cron` | a list of [`CronJob`] |
+//! | `GET /api/v1/roles/web/stores` | a list of [`StoreInfo`] |
 //! | `GET /api/v1/roles/web/releases/APP` | a list of [`AppRelease`], newest first |
 //! | `GET /api/v1/roles/web/releases/APP/history` | a list of [`ReleaseSummary`], newest first |
 //! | `GET /api/v1/roles/web/runs/APP` | a list of [`AppRun`], newest first |
@@ -109,6 +110,7 @@ mod routes;
 mod scaling;
 mod secondaries;
 mod shards;
+mod stores;
 mod tails;
 mod traces;
 mod upgrades;
@@ -173,6 +175,7 @@ pub use shards::{
     AdvisedStatement, HotShardKey, HotShardKeys, KeyPlace, KeyRequest, ShardAdvice, ShardChange,
     ShardInfo, ShardProposal, Shards, StatementFate, TableSpread, TableSpreadRequest,
 };
+pub use stores::{StoreInfo, StoreState};
 pub use tails::{Tail, TailPage, TailReplayed, TailRequest};
 pub use traces::{NameAnswer, TraceStep, Visit};
 pub use upgrades::{Binary, UpgradePhase, UpgradeRequest, UpgradeStatus};

@@ -325,6 +325,7 @@ impl Consensus {
             sleep,
             returning,
             heard: Mutex::default(),
+            copy_rate: Default::default(),
             timer,
             landing,
             machine_in_use,

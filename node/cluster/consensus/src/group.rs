@@ -68,6 +68,8 @@ pub(crate) struct GroupInner {
     pub(crate) returning: Returning,
     /// When the leader last sent something.
     pub(crate) heard: Mutex<Option<Instant>>,
+    /// In bytes per second; 0 for no limit.
+    pub(crate) copy_rate: std::sync::atomic::AtomicU64,
     /// Present if elections are adaptive.
     pub(crate) timer: Option<SharedTimer>,
     /// Where snapshots land, if not in files.

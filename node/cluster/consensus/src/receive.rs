@@ -1,10 +1,12 @@
 //! Receiving a snapshot on a stream.
 
 use std::io::{self, Write as _};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use openraft::Snapshot;
 use tokio::io::AsyncReadExt;
+use tokio::time::Instant;
 
 use crate::error::Refusal;
 use crate::group::Group;
@@ -20,6 +22,21 @@ use crate::status::GroupRole;
 /// A snapshot's stream that stands still for so long is given up.
 const STREAM_IDLE: Duration = Duration::from_secs(30);
 const PIECE: usize = 256 << 10;
+
+impl Group {
+    /// Limits how fast this replica copies the group's data. Log entries are not limited.
+    pub fn limit_copy_rate(&self, bytes_per_second: Option<u64>) {
+        self.0.copy_rate.store(bytes_per_second.unwrap_or(0), Ordering::Relaxed);
+    }
+
+    /// Waits until a copy of `bytes` that began at `started` is within that limit.
+    pub async fn pace_copy(&self, started: Instant, bytes: u64) {
+        let rate = self.0.copy_rate.load(Ordering::Relaxed);
+        if let Some(micros) = bytes.saturating_mul(1_000_000).checked_div(rate) {
+            tokio::time::sleep_until(started + Duration::from_micros(micros)).await;
+        }
+    }
+}
 
 /// Receives a snapshot and has the protocol take it over, or drop it.
 pub(crate) async fn snapshot(
@@ -114,6 +131,7 @@ async fn receive(
     let mut left = bytes.unwrap_or(u64::MAX);
     let mut piece = vec![0; PIECE];
     while left > 0 {
+        let started = Instant::now();
         let size = usize::try_from(left).unwrap_or(PIECE).min(PIECE);
         let read = tokio::select! {
             biased;
@@ -125,6 +143,7 @@ async fn receive(
         if read > 0 {
             write(&piece[..read])?;
             left -= read as u64;
+            group.pace_copy(started, read as u64).await;
         }
         if read < size {
             break;

@@ -171,6 +171,9 @@ pub fn plan(
         Change::RemoveDatabase { name, backup } => {
             databases::remove(name, backup.as_deref(), state)
         }
+        Change::RemoveVolume { app, accept_data_loss } => {
+            volumes::remove(app, *accept_data_loss, state)
+        }
         Change::ReplaceDatabase { name, by } => databases::replace(name, by, state),
         Change::ArchiveDatabase { database, archive } => {
             databases::archive(database, archive.clone(), state, view)

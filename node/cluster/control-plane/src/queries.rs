@@ -4,6 +4,7 @@
 pub mod bindings;
 pub mod capacity;
 pub mod databases;
+pub mod lifecycle;
 pub mod links;
 pub mod losses;
 pub mod operators;

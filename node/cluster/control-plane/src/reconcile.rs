@@ -52,6 +52,7 @@ pub fn reconcile(me: NodeId, state: &State, view: &View) -> Vec<Action> {
     commands.extend(crate::plans::previews::removal(state, view));
     commands.truncate(MAX_COMMANDS);
     commands.extend(crate::decisions::scheduler::changes(state, view));
+    commands.extend(databases::removals(state, view));
     actions.extend(commands.into_iter().map(Action::Propose));
     for record in state.operations.values() {
         if let Some(update) = operation::advance(record, state, view) {

@@ -43,7 +43,7 @@ impl Random {
 }
 
 pub fn node(number: u64, dc: &str) -> NodeRecord {
-    let address = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 10 + number as u8));
+    let address = IpAddr::V4(Ipv4Addr::from_bits(0x7f00_000a + number as u32));
     NodeRecord {
         id: NodeId(number),
         name: format!("n{number}"),

@@ -1,51 +1,62 @@
-//! A world in memory for tests: nodes that run instances slowly, die, pause and
-//! return, and a leader that looks at them through what it last heard.
+//! The simulator: the real plan, apply and reconcile code against modelled nodes.
 //!
-//! Every committed proposal is checked: a refusal changes nothing, what follows
-//! by deltas stays equal, no two operations have one subject, what is finished
-//! stays as it is.
-//!
-//! `RUNG_SEEDS=600` tries more seeds, `RUNG_TRACE=1` prints every entry of the log.
+//! The model is in `nodes`, `stores` and `jobs`. `histories` drives it with random changes and
+//! faults, and checks the `invariants`; the other modules are scripted scenarios.
+//! `docs/design/simulator.md` describes how to run and replay it.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::{Duration, Instant};
 
 use rung_proto::api::{Change, NodeState, StepState};
 use rung_proto::format::FORMAT;
-use rung_proto::soft::{InstanceState, InstanceStatus, Shared};
-use rung_proto::{Failure, InstanceId, NodeId, OperationId, Role};
+use rung_proto::soft::{InstanceState, InstanceStatus, NodeSoftState};
+use rung_proto::{Failure, GroupId, Incarnation, InstanceId, NodeId, OperationId, Role};
 
 use crate::apply::Machine;
 use crate::decisions::rollout::Verdict;
 use crate::plans::{Planned, Prepared, plan};
 use crate::queries::view::{Liveness, View};
 use crate::reconcile::{Action, reconcile};
-use crate::samples::{Random, create_cluster_in, node, proposal, view};
+use crate::samples::{Random, create_cluster_in, node, proposal};
 use crate::state::command::{Answer, Command, Outcome, Proposal};
 use crate::state::operation::OperationRecord;
-use crate::state::{Delta, State};
+use crate::state::{State, StoreKind};
 
+mod changes;
 mod faults;
+mod histories;
+mod invariants;
+mod jobs;
 mod losses;
 mod name_servers;
 mod nodes;
 mod operations;
 mod retiring;
+mod scheduling;
 mod stores;
 mod upgrade;
 mod variables;
 
-const TICK_MS: u64 = 100;
+const GIB: u64 = 1 << 30;
+const DISK: u64 = 1000 * GIB;
 
 /// A node as it really is.
 #[derive(Clone)]
 struct Node {
     alive: bool,
     paused: bool,
+    started_ms: u64,
     /// When it stopped answering.
     silent_since: Option<u64>,
-    /// The state as it followed it, and the deltas that it has not seen.
-    follows: State,
-    behind: VecDeque<Delta>,
+    /// The last state that it has received.
+    follows: Rc<State>,
+    /// The part of its report that does not follow from its processes and replicas.
+    report: NodeSoftState,
+    /// Disk space that other programs use.
+    other_bytes: u64,
+    /// The complete generations of volumes, with their apps.
+    volumes: BTreeMap<u64, (String, stores::Writes)>,
     processes: BTreeMap<InstanceId, Process>,
     broken: BTreeSet<Role>,
     /// Processes with these variables crash.
@@ -62,29 +73,35 @@ struct Process {
     bad: bool,
 }
 
-/// What the leader's node last heard.
-#[derive(Clone, Default)]
-struct Heard {
-    soft: BTreeMap<NodeId, Shared>,
-    members: BTreeMap<NodeId, Liveness>,
-}
-
 #[derive(Clone)]
-struct World {
+pub(crate) struct World {
     machine: Machine,
     now: u64,
     random: Random,
     nodes: BTreeMap<NodeId, Node>,
     voters: BTreeSet<NodeId>,
     leader: Option<NodeId>,
-    heard: Heard,
+    /// What the leader's node last heard.
+    heard: View,
+    tick_ms: u64,
+    groups: BTreeMap<GroupId, stores::Group>,
+    /// The writes in the backup, by folder.
+    backups: BTreeMap<String, stores::Writes>,
+    /// The percentage of the jobs of restores and upgrades that fail.
+    job_failures: u64,
+    /// When the control state or a group last changed.
+    changed_ms: u64,
+    /// The duration of each reconcile pass.
+    passes: Vec<Duration>,
+    /// Whether every entry is compared with the state before it, which is slow for large states.
+    checks_log: bool,
     /// When a change of voters that is under way takes effect.
     voter_change: Option<(u64, BTreeSet<NodeId>)>,
     next_election_ms: u64,
     /// Digests of releases whose processes crash.
     bad: BTreeSet<rung_proto::Digest>,
     /// Who follows the log by deltas only.
-    shadow: State,
+    shadow: Rc<State>,
     /// How often each step was finished: operation, whether undoing, step.
     steps: BTreeMap<(OperationId, bool, usize), u32>,
     /// Healthy instances that an app must have at every moment.
@@ -115,11 +132,18 @@ impl World {
             nodes: BTreeMap::new(),
             voters: BTreeSet::from([NodeId(1)]),
             leader: Some(NodeId(1)),
-            heard: Heard::default(),
+            heard: View::default(),
+            tick_ms: 100,
+            groups: BTreeMap::new(),
+            backups: BTreeMap::new(),
+            job_failures: 0,
+            changed_ms: 0,
+            passes: Vec::new(),
+            checks_log: true,
             voter_change: None,
             next_election_ms: 0,
             bad: BTreeSet::new(),
-            shadow: State::default(),
+            shadow: Rc::default(),
             steps: BTreeMap::new(),
             floors: BTreeMap::new(),
             runner_dies_after: None,
@@ -146,18 +170,25 @@ impl World {
         let outcome = if number == 1 {
             self.commit(create_cluster_in(self.format, record), None)
                 .expect("the cluster is created");
-            self.commit(Command::CreateToken { hash: token, expires_ms: u64::MAX, uses: 99 }, None)
+            self.commit(
+                Command::CreateToken { hash: token, expires_ms: u64::MAX, uses: 1000 },
+                None,
+            )
         } else {
-            let key = [number as u8; 32];
+            let mut key = [number as u8; 32];
+            key[0] = (number >> 8) as u8;
             self.commit(Command::AdmitNode { token, key, node: Box::new(record) }, None)
         };
         outcome.expect("the node joins");
         let node = Node {
             alive: true,
             paused: false,
+            started_ms: 0,
             silent_since: None,
-            follows: self.machine.state.clone(),
-            behind: VecDeque::new(),
+            follows: Rc::clone(&self.shadow),
+            report: nodes::hardware(NodeId(number)),
+            other_bytes: 0,
+            volumes: BTreeMap::new(),
             processes: BTreeMap::new(),
             broken: BTreeSet::new(),
             bad_env_version: None,
@@ -170,6 +201,10 @@ impl World {
         &self.machine.state
     }
 
+    fn node(&mut self, id: NodeId) -> &mut Node {
+        self.nodes.get_mut(&id).expect("a node")
+    }
+
     // The log.
 
     fn commit(&mut self, command: Command, if_index: Option<u64>) -> Outcome {
@@ -178,23 +213,22 @@ impl World {
         if std::env::var_os("RUNG_TRACE").is_some() {
             eprintln!("{} {:?}", self.now, entry.command);
         }
-        let before = self.machine.clone();
+        let before = self.checks_log.then(|| self.machine.clone());
         let (outcome, delta) = self.machine.apply(index, &entry);
-        if outcome.is_err() {
-            let mut unchanged = before.clone();
-            unchanged.state.index = index;
-            assert_eq!(unchanged, self.machine, "a refusal changed something: {entry:?}");
-        } else {
-            self.count_steps(&entry.command, &before.state);
+        if let Some(mut before) = before {
+            self.check_operations(&before.state);
+            if outcome.is_err() {
+                before.state.index = index;
+                assert_eq!(before, self.machine, "a refusal changed something: {entry:?}");
+            } else {
+                self.count_steps(&entry.command, &before.state);
+            }
         }
-        self.check_operations(&before.state);
-        self.shadow.follow(delta.clone()).expect("the delta is newer");
+        Rc::make_mut(&mut self.shadow).follow(delta).expect("the delta is newer");
         if index.is_multiple_of(32) {
-            assert_eq!(self.shadow, self.machine.state, "following by deltas differs");
+            assert_eq!(*self.shadow, self.machine.state, "following by deltas differs");
         }
-        for node in self.nodes.values_mut() {
-            node.behind.push_back(delta.clone());
-        }
+        self.changed_ms = self.now;
         self.committed += 1;
         outcome
     }
@@ -231,6 +265,9 @@ impl World {
         if let Some(node) = self.nodes.get_mut(&node) {
             node.alive = false;
             node.processes.clear();
+            node.report.restores.clear();
+            node.report.database_upgrades.clear();
+            node.report.incarnation.0 += 1;
             node.silent_since.get_or_insert(self.now);
         }
     }
@@ -244,6 +281,7 @@ impl World {
 
     fn return_to_life(&mut self, node: NodeId) {
         if let Some(node) = self.nodes.get_mut(&node) {
+            node.started_ms = node.silent_since.map_or(node.started_ms, |_| self.now);
             (node.alive, node.paused, node.silent_since) = (true, false, None);
         }
     }
@@ -255,9 +293,7 @@ impl World {
                 continue;
             }
             if !node.paused && self.random.chance(70) {
-                for delta in node.behind.drain(..) {
-                    node.follows.follow(delta).expect("deltas come in order");
-                }
+                node.follows = Rc::clone(&self.shadow);
             }
             node.processes.values_mut().for_each(|process| process.step(now, &mut self.random));
             if !node.paused {
@@ -267,10 +303,11 @@ impl World {
     }
 
     fn hear(&mut self, percent: u64) {
+        let mut reports = BTreeMap::new();
         for (id, node) in &self.nodes {
             // Down after two seconds of silence, as membership would say.
             let state = match node.silent_since {
-                None => Liveness { state: NodeState::Alive, since_ms: 0 },
+                None => Liveness { state: NodeState::Alive, since_ms: node.started_ms },
                 Some(since) if self.now - since < 2_000 => {
                     Liveness { state: NodeState::Suspect, since_ms: since }
                 }
@@ -278,15 +315,19 @@ impl World {
             };
             self.heard.members.insert(*id, state);
             if node.silent_since.is_none() && self.random.chance(percent) {
-                let mut said = node.says(*id);
-                said.databases = self.copies_on(*id);
-                said.limit_to(self.machine.state.format);
-                self.heard.soft.insert(*id, said);
+                reports.insert(*id, node.says());
             }
+        }
+        self.report_stores(&mut reports);
+        for (id, mut report) in reports {
+            report.limit_to(self.machine.state.format);
+            self.heard.soft.insert(id, report.into());
         }
         let removed: Vec<NodeId> = self.state().removed.keys().copied().collect();
         for id in removed {
             self.heard.members.remove(&id);
+            self.heard.soft.remove(&id);
+            self.nodes.remove(&id);
         }
     }
 
@@ -324,7 +365,7 @@ impl World {
 
     fn lead(&mut self) {
         let Some(leader) = self.leader else { return };
-        let state = self.machine.state.clone();
+        let state = Rc::clone(&self.shadow);
         let (view, mut actions) = (self.view(), Vec::new());
         // No app has traffic here, so every release passes its watch.
         for watching in crate::decisions::rollout::watching(&state) {
@@ -333,7 +374,9 @@ impl World {
                 actions.push(Action::Propose(Command::AdvanceOperation { id, update }));
             }
         }
+        let started = Instant::now();
         actions.extend(reconcile(leader, &state, &view));
+        self.passes.push(started.elapsed());
         self.check_placements(&actions);
         self.carry_out(actions.clone(), state.index);
         if self.two_leaders {
@@ -359,7 +402,12 @@ impl World {
             }
         }
         if !placements.is_empty() && !self.runner_died {
-            let _ = self.commit(Command::All(placements), Some(index));
+            let is_fresh = index == self.state().index;
+            let outcome = self.commit(Command::All(placements), Some(index));
+            assert!(
+                !is_fresh || outcome.is_ok(),
+                "the leader's decisions are refused: {outcome:?}"
+            );
             self.count_down();
         }
         for step in steps {
@@ -389,10 +437,13 @@ impl World {
     fn check_placements(&self, actions: &[Action]) {
         let view = self.view();
         for action in actions {
-            let Action::Propose(Command::PlaceInstance { node, .. }) = action else { continue };
+            let Action::Propose(Command::PlaceInstance { node, app, .. }) = action else {
+                continue;
+            };
+            let is_bound = self.state().apps[app].uses_volume();
             let record = &self.state().nodes[node];
-            assert!(!record.cordoned, "an instance was placed on a cordoned node");
-            assert!(!record.draining, "an instance was placed on a draining node");
+            assert!(is_bound || !record.cordoned, "an instance was placed on a cordoned node");
+            assert!(is_bound || !record.draining, "an instance was placed on a draining node");
             assert!(view.is_up(*node), "an instance was placed on a node that is down");
         }
     }
@@ -433,9 +484,16 @@ impl World {
     }
 
     fn tick(&mut self) {
-        self.now += TICK_MS;
+        self.tick_hearing(70);
+    }
+
+    /// The leader receives this percentage of the reports.
+    fn tick_hearing(&mut self, percent: u64) {
+        self.now += self.tick_ms;
         self.run_nodes();
-        self.hear(70);
+        self.run_jobs();
+        self.run_groups();
+        self.hear(percent);
         self.elect();
         self.change_voters();
         self.lead();
@@ -472,9 +530,10 @@ impl World {
         let seen = |(id, node): (&NodeId, &Node)| {
             // Its silence was noticed and the time of grace is over, too.
             node.silent_since.is_some_and(|since| self.now > since + 6_000)
-                || (self.answers(*id) && node.behind.is_empty() && node.reflects())
+                || (self.answers(*id) && node.follows.index == state.index && node.reflects())
         };
         self.voter_change.is_none()
+            && self.changed_ms < self.now
             && state.operations.values().all(|operation| operation.state.is_finished())
             && self.nodes.iter().all(seen)
             && reconcile(leader, state, &self.view()).is_empty()
@@ -487,7 +546,7 @@ impl World {
             self.tick();
             quiet = if self.is_quiet() { quiet + 1 } else { 0 };
             if quiet == 20 {
-                assert_eq!(self.shadow, self.machine.state);
+                assert_eq!(*self.shadow, self.machine.state);
                 return;
             }
         }

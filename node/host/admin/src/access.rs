@@ -122,6 +122,7 @@ pub fn of_change(change: &Change) -> Right<'_> {
         | Change::ConfigureDatabase { .. }
         | Change::UpgradeDatabase { .. }
         | Change::RemoveDatabase { .. }
+        | Change::RemoveVolume { .. }
         | Change::ReplaceDatabase { .. }
         | Change::ArchiveDatabase { archive: None, .. }
         | Change::Shards { .. }

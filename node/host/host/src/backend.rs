@@ -99,6 +99,7 @@ fn required_format(change: &Change) -> Option<(&'static str, u32)> {
         Change::RotatePasswords { .. } => Some(("rotating passwords", passwords::FORMAT)),
         Change::Restart { .. } => Some(("restarting an app", plan::RESTART_FORMAT)),
         Change::SetBlocked { .. } => Some(("blocking addresses", plan::BLOCK_FORMAT)),
+        Change::RemoveVolume { .. } => Some(("removing a volume", 18)),
         _ => None,
     }
 }

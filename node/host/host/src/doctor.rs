@@ -82,6 +82,10 @@ pub async fn examine(running: &Node, view: &View) -> Vec<Finding> {
         let next = format!("`ctl can-lose {}`, then `ctl rebalance` or `ctl move`", lost.name);
         findings.push(finding(Severity::Warning, "tolerance", lost.summary, &next));
     }
+    if let Some(split) = rung_control_plane::losses::split_majorities(&state, view) {
+        let next = "add a node in a third data center, or `ctl move` the majorities into one";
+        findings.push(finding(Severity::Warning, "tolerance", split, next));
+    }
     findings.extend(isolation_finding(&state, view));
     findings.extend(rung_control_plane::sandbox::finding(&state, view));
     findings.extend(running.roles.iter().flat_map(|role| role.findings(&state, view)));

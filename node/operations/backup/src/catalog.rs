@@ -52,13 +52,15 @@ pub struct CatalogStore {
     pub folder: String,
     pub shards: u32,
     pub postgres: PostgresRecord,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replica_count: Option<u32>,
 }
 
 impl Catalog {
     pub(crate) fn of(state: &State, mut secrets: OpenedSecrets) -> Self {
         let apps = state.apps.values().filter(|app| !app.removing);
         let apps: BTreeMap<_, _> = apps.map(|app| (app.name.clone(), settled(app))).collect();
-        secrets.env.retain(|app, _| apps.contains_key(app));
+        secrets.env.retain(|app, _| apps.contains_key(app) || state.retained_env.contains_key(app));
         // A later restore must not take such a store for the app's newest state.
         let stores = state.databases.values().filter(|store| !state.is_incomplete_restore(store));
         let stores = stores.filter(|store| !store.is_inactive()).map(|store| {
@@ -68,6 +70,7 @@ impl Catalog {
                 folder: store.backup_folder(),
                 shards: u32::try_from(store.shards.len()).unwrap_or(u32::MAX),
                 postgres: store.postgres.clone(),
+                replica_count: store.replica_count,
             };
             (store.name.clone(), entry)
         });
@@ -78,6 +81,7 @@ impl Catalog {
                 folder: volume.backup_folder(),
                 shards: 1,
                 postgres: PostgresRecord::default(),
+                replica_count: None,
             };
             let name = volume.store_name();
             (!state.is_being_restored(&name, volume.created_ms)).then_some((name, entry))

@@ -36,7 +36,7 @@ pub trait StoreRestore: Send + Sync {
         self.verify(folder, None)
     }
 
-    /// Replaces the contents of `store`, whose first shard has its primary on this node. No data
+    /// Replaces the contents of `store`, or builds its successor for a later switch. No data
     /// is written before it is verified, and repeating a call is safe. Returns the
     /// restored point.
     fn restore<'a>(

@@ -251,10 +251,16 @@ impl ReplicaActor {
                 self.backlog.postpone(stored, self.state.limits().repair_interval);
                 continue;
             }
-            let state = Arc::clone(&self.state);
-            cx.pipe(
-                async move { Message::Fetched(stored, Box::pin(state.fetch(stored.blob)).await) },
-            );
+            let (state, group) = (Arc::clone(&self.state), self.shard.group().clone());
+            cx.pipe(async move {
+                let started = tokio::time::Instant::now();
+                let result = Box::pin(state.fetch(stored.blob)).await;
+                if matches!(result, Ok(true)) {
+                    // The concurrent fetches share the limit.
+                    group.pace_copy(started, stored.blob.size * MAX_FETCHES as u64).await;
+                }
+                Message::Fetched(stored, result)
+            });
         }
     }
 

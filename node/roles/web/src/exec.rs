@@ -124,6 +124,11 @@ fn prepare(spec: &ExecSpec) -> Result<(), String> {
     limit(Resource::Nofile, spec.open_files).map_err(failed("limit open files"))?;
     descriptors::close_on_exec_from(3).map_err(|e| format!("cannot close descriptors: {e}"))?;
     enter_surroundings(spec)?;
+    if spec.volume.as_ref().is_some_and(|volume| volume.is_write_blocked) {
+        eprintln!("rung: the disk is nearly full, so writes to files fail; see `ctl doctor`");
+        crate::volume::space::ignore_size_signal();
+        limit(Resource::Fsize, 0).map_err(failed("block writes"))?;
+    }
     // A node that is not root may have been given some. Old kernels have none.
     let _ = rustix::thread::clear_ambient_capability_set();
     rustix::thread::set_no_new_privs(true).map_err(failed("set no_new_privs"))?;

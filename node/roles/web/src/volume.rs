@@ -7,6 +7,7 @@ mod freeze;
 mod index;
 mod mount;
 mod scan;
+pub mod space;
 pub mod write;
 
 use std::fs::File;

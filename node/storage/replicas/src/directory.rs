@@ -52,7 +52,7 @@ impl Storage {
 
     fn look_up(&self, kind: StoreKind, state: &State, view: &View) -> Directory {
         let mut databases = HashMap::new();
-        for record in state.stores(kind).filter(|store| !store.is_inactive()) {
+        for record in state.active_stores(kind) {
             let mut database = Database::default();
             for (number, shard) in record.shards.iter().filter(|(_, shard)| shard.founded) {
                 let place = self.place(shard, state, view);

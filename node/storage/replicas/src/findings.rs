@@ -1,6 +1,7 @@
 //! What `ctl doctor` says of the copies of databases.
 
 use rung_control_plane::databases::recovery;
+use rung_control_plane::lifecycle::lost_members;
 use rung_control_plane::state::StoreKind;
 use rung_control_plane::{State, View};
 use rung_host::doctor::finding;
@@ -34,7 +35,13 @@ pub fn stores(kind: StoreKind, state: &State, view: &View) -> Vec<Finding> {
             let message = format!("nothing can be written to {name}: {why}");
             let next = match group {
                 Some(record) if !serves && recovery::needs_operator(record, state, view) => {
-                    recovery::advice(&shard.database)
+                    recovery::advice(&shard.database, shard.shard)
+                }
+                Some(record)
+                    if state.backup.is_some() && lost_members(record, state, view).is_some() =>
+                {
+                    let app = state.databases[&shard.database].owner();
+                    format!("start its nodes; if they are lost, run `ctl backup restore {app}`")
                 }
                 _ if kind == StoreKind::Postgres => {
                     "start the node that hosts the database; `ctl logs db` shows the server log"

@@ -59,11 +59,9 @@ pub fn next_step(
             *node == me || has_log && blobs.is_complete(*node)
         }),
         able: of(&|node| {
-            view.is_up(*node)
-                && wanted.copies.contains(node)
-                && copy(node).is_some_and(|copy| {
-                    copy.kind == CopyKind::Replica && copy.state == CopyState::Serving
-                })
+            wanted.copies.contains(node)
+                && view.is_current(*node, shard.group)
+                && copy(node).is_some_and(|copy| copy.kind == CopyKind::Replica)
         }),
     };
     member_step(me, &wanted, &seen).filter(|step| match step {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::OptionFuture;
 use rung_consensus::GroupStatus;
+use rung_control_plane::lifecycle;
 use rung_proto::Failure;
 use rung_proto::api::ArchiveSetting;
 use rung_runtime::{Actor, Child, ChildSpec, Context, Task, TaskResult, Timer};
@@ -131,6 +132,9 @@ impl Actor for ReplicaActor {
         }
         if let Some(open) = &mut self.open {
             open.step.take_if(|step| step.is_finished());
+            let wanted = shard_of(&self.record, &now.state);
+            let rate = wanted.and_then(|it| lifecycle::copy_rate(it, &now.state, &now.view));
+            open.shard.group().limit_copy_rate(rate);
             open.change_members(&self.storage, &self.record, &now, cx);
             open.follow_archive_setting(&self.storage, &self.record, &now, cx);
         }
@@ -299,8 +303,8 @@ impl OpenShard {
         }
     }
 
-    /// Retains the log that is not archived or uploaded yet, and runs the archiver and the
-    /// uploader if this node is the writer.
+    /// Retains the log that is not replicated, archived or uploaded yet, and runs the archiver and
+    /// the uploader if this node is the writer.
     fn follow_archive_setting(
         &mut self,
         storage: &Storage,
@@ -311,7 +315,9 @@ impl OpenShard {
         let setting = now.state.databases.get(&record.database).and_then(|it| it.archive.as_ref());
         let archived = now.view.archive(record.group).map_or(0, |(_, archive)| archive.log_index);
         let uploaded = self.backup.reconcile(storage, (record, &self.shard), now, cx);
-        self.shard.keep_log_after(setting.map(|_| archived).into_iter().chain(uploaded).min());
+        let replicated = lifecycle::retained_log(storage.host.id, record.group, &now.view);
+        let needed = [setting.map(|_| archived), uploaded, replicated];
+        self.shard.keep_log_after(needed.into_iter().flatten().min());
         let setting = setting.filter(|_| now.view.archiver(record.group) == Some(storage.host.id));
         if self.archiver.as_ref().map(|(running, _)| running) != setting {
             cx.spawn(self.stop_archiver());

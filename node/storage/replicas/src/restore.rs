@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use rung_control_plane::databases::staging;
 use rung_control_plane::state::StoreKind;
 use rung_pages::{Options, PAGE_BYTES, PageStore, PagesError, Position};
 use rung_proto::api::RestoreDone;
@@ -17,7 +16,7 @@ use rung_shard::{Cancel, ReadLevel};
 use tokio::runtime::Handle;
 
 use self::image::{COUNTER_GAP, Counters, Image};
-use crate::backup::{self, local_shard, sharded};
+use crate::backup::{self, local_copy, local_shard, sharded};
 use crate::replicas::{LocalReplica, ReplicaRecord, Storage};
 use crate::work::blocking;
 
@@ -55,6 +54,10 @@ impl<'a> Destination<'a> {
         Self { storage, store, replacement: Replacement::new(storage, store) }
     }
 
+    pub fn for_step(storage: &'a Storage, store: &'a str) -> Self {
+        Self { storage, store, replacement: Replacement::for_step(storage, store) }
+    }
+
     /// The shards that can be installed separately.
     pub fn shards(&self) -> BTreeSet<u32> {
         self.replacement.iter().flat_map(|it| it.live().shards.keys()).copied().collect()
@@ -67,9 +70,13 @@ impl<'a> Destination<'a> {
             let file = blocking(move || fit_transaction(&image).map(|()| image.first)).await?;
             return backup::restore_in_transaction(storage, database, file).await;
         };
-        let is_sharded = sharded::last_shard(storage, database)? > 0;
+        let is_deferred = replacement.is_deferred();
+        let is_sharded = !is_deferred && sharded::last_shard(storage, database)? > 0;
         let files = image.files().count();
-        let counters = live_counters(storage, database).await?;
+        let counters = match live_counters(storage, database).await {
+            Err(_) if is_deferred => Counters::unreadable(),
+            counters => counters?,
+        };
         let (bytes, image) = blocking(move || {
             image.succeed(counters, &shards)?;
             Ok((image.bytes()?, image))
@@ -93,8 +100,11 @@ impl<'a> Destination<'a> {
             blocking(move || create_replica(&storage, record, &file, sequence, &runtime)).await?;
         }
         replacement.switch(bytes).await?;
+        if is_deferred {
+            return Ok(RestoreDone { position: String::new(), from_archive: None });
+        }
         // After the switch, a failed precondition would cause a second restore.
-        let first = local_shard(storage, database).map_err(|failure| {
+        let first = local_copy(storage, database, 0).map_err(|failure| {
             Failure::new(Code::OutcomeUnknown, "the restore is committed but was not confirmed")
                 .because(failure.what)
                 .next(format!("it finishes automatically; see `ctl db show {database}`"))
@@ -114,7 +124,7 @@ pub(crate) async fn rehearse(
     kind: StoreKind,
     mut image: Image,
 ) -> Result<(), Failure> {
-    let is_staged = kind.is_sql() && storage.host.control.state().format >= staging::FORMAT;
+    let is_staged = kind.is_staged(storage.host.control.state().format);
     blocking(move || {
         if !is_staged {
             // The backup is intact, so the trial must not request another one.
@@ -138,11 +148,11 @@ fn fit_transaction(image: &Image) -> Result<(), Failure> {
     }
     Err(Failure::new(Code::ArchiveUnusable, "the store is too large to restore")
         .because(format!("it needs one transaction, which is limited to {} GiB", max_bytes >> 30))
-        .next("for a database, upgrade all nodes first; keep queues and Redis below the limit"))
+        .next("upgrade all nodes first"))
 }
 
 async fn live_counters(storage: &Storage, database: &str) -> Result<Counters, Failure> {
-    let (shard, cancel) = (local_shard(storage, database)?, Cancel::new());
+    let (shard, cancel) = (local_copy(storage, database, 0)?, Cancel::new());
     let failed = |why: &dyn std::fmt::Display| backup::failed("the database was not restored", why);
     let read = shard.read(ReadLevel::Linearizable, READ_TIMEOUT, &cancel, |executor, _| {
         Counters::read(executor.connection())

@@ -1,6 +1,7 @@
 //! The shards of stores, as `ctl status` shows them.
 
 use rung_control_plane::databases::recovery;
+use rung_control_plane::lifecycle::ReplicaState;
 use rung_control_plane::state::{ShardRecord, StoreKind};
 use rung_control_plane::{State, View};
 use rung_proto::api::{DatabaseArchive, DatabaseReplica, DatabaseShard, Engine};
@@ -33,14 +34,13 @@ fn shard(
         if is_primary || copy.kind == CopyKind::Witness {
             continue;
         }
-        let shown = match copy.state {
-            _ if !view.is_up(node.id) => "down",
-            // It led, and has not said since what it has become.
-            CopyState::Serving if copy.kind == CopyKind::Primary => "catching-up",
-            CopyState::CatchingUp => "catching-up",
-            CopyState::Serving => "serving",
-            CopyState::Stopped => "stopped",
-            CopyState::Broken => "broken",
+        let shown = match ReplicaState::of(node.id, record.group, view) {
+            ReplicaState::Absent => "down",
+            // A former primary has not reported its new role yet.
+            ReplicaState::Current if copy.kind != CopyKind::Primary => "serving",
+            ReplicaState::Current | ReplicaState::Copying | ReplicaState::Leaving => "catching-up",
+            ReplicaState::Suspect if copy.state == CopyState::Broken => "broken",
+            ReplicaState::Suspect => "stopped",
         };
         replicas.push(DatabaseReplica {
             node: node.name.clone(),
@@ -105,7 +105,7 @@ pub fn warnings(state: &State, view: &View) -> Vec<String> {
                     "a majority of the replicas of {}/{number} is lost: it cannot accept writes; \
                      {}",
                     database.name,
-                    recovery::advice(&database.name)
+                    recovery::advice(&database.name, *number)
                 ));
             }
         }

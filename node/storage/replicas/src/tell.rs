@@ -132,7 +132,7 @@ fn serves(
     if !state.owns(me, kind.role()) {
         return false;
     }
-    let active = state.stores(kind).filter(|store| !store.is_inactive());
+    let active = state.active_stores(kind);
     let shards = active.flat_map(|store| store.shards.values());
     shards.filter(|shard| copies(shard, state).contains(&me)).all(|shard| {
         let copy = mine.get(&shard.group);

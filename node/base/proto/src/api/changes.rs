@@ -252,6 +252,12 @@ pub enum Change {
         #[serde(default)]
         backup: Option<String>,
     },
+    /// Deletes a volume that its app does not use.
+    RemoveVolume {
+        app: String,
+        #[serde(default)]
+        accept_data_loss: bool,
+    },
     /// Gives a database the place and the name of another one, which is deleted.
     ReplaceDatabase {
         name: String,

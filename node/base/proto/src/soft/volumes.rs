@@ -16,4 +16,8 @@ pub struct VolumeStatus {
     pub pause_ms: Option<u64>,
     /// Why it cannot be created or copied.
     pub problem: Option<String>,
+    /// The disk space that its files take, once measured.
+    pub bytes: Option<u64>,
+    /// Whether its app may not write, because the disk is nearly full.
+    pub is_write_blocked: bool,
 }

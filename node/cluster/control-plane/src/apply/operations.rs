@@ -188,7 +188,8 @@ impl Attempt<'_> {
         }
         self.cancel_runs(|run| run.operation == Some(record.id));
         record.failure = Some(failure);
-        let is_final = record.has_restored_app() || record.has_switched_database();
+        let is_final =
+            record.skips_rollback() || record.has_restored_app() || record.has_switched_database();
         record.undoing = !record.compensation.is_empty() && !is_final;
     }
 

@@ -17,6 +17,13 @@ impl Attempt<'_> {
         let current = staged.as_ref().and_then(|store| store.staging.as_ref());
         match command {
             StagingCommand::Begin(staging) if current != Some(staging) => {
+                let state = &self.machine.state;
+                let is_held = current.is_some_and(|it| {
+                    it.is_complete && it.operation.is_some_and(|id| state.is_running(id))
+                });
+                if is_held || staging.operation.is_some_and(|id| !state.is_running(id)) {
+                    return Err(superseded(live));
+                }
                 refuse_if_changed(live, staging)?;
                 self.discard_staged(&live.name);
                 self.create_staged(live, staging);
@@ -29,6 +36,18 @@ impl Attempt<'_> {
                     let what = format!("the restore of {} was aborted", live.name);
                     return refuse(Code::Precondition, what);
                 };
+                refuse_if_changed(live, staging)?;
+                if staging.operation.is_some() {
+                    let staging = Some(Staging { is_complete: true, ..staging.clone() });
+                    let held = DatabaseRecord { staging, ..staged.clone() };
+                    self.put(Update::Database(held.name.clone(), Some(Box::new(held))));
+                } else {
+                    self.switch_to_staged(live, staged);
+                }
+            }
+            StagingCommand::Activate => {
+                let complete = staged.as_ref().zip(current.filter(|it| it.is_complete));
+                let (staged, staging) = complete.ok_or_else(|| superseded(live))?;
                 refuse_if_changed(live, staging)?;
                 self.switch_to_staged(live, staged);
             }
@@ -57,11 +76,16 @@ impl Attempt<'_> {
         };
         staging.layout.iter().for_each(|layout| layout.apply(&mut staged));
         for shard in staged.shards.values_mut() {
+            if staging.lost.contains(&shard.group) {
+                (shard.placement, shard.witness) = Default::default();
+                shard.placement.replicas.insert(staging.node);
+            }
             *shard = ShardRecord {
                 founder: Some(staging.node),
                 placement: shard.placement.clone(),
                 witness: shard.witness,
-                generation: shard.generation + 1,
+                generation: shard.recovery.as_ref().map_or(shard.generation, |it| it.generation)
+                    + 1,
                 origin: shard.origin.or(Some(shard.group)).filter(|group| group.0 != 0),
                 ..ShardRecord::new(GroupId(self.next_id()))
             };
@@ -83,11 +107,16 @@ impl Attempt<'_> {
 }
 
 fn refuse_if_changed(live: &DatabaseRecord, staging: &Staging) -> Result<(), Failure> {
-    let is_recovering = live.shards.values().any(|shard| shard.recovery.is_some());
+    let is_recovering =
+        live.shards.values().any(|it| it.recovery.is_some() && !staging.lost.contains(&it.group));
     if live.groups() == staging.replaces && !is_recovering && !live.postgres.paused {
         return Ok(());
     }
-    Err(Failure::new(Code::Precondition, format!("{} was not restored", live.name))
+    Err(superseded(live))
+}
+
+fn superseded(live: &DatabaseRecord) -> Failure {
+    Failure::new(Code::Precondition, format!("{} was not restored", live.name))
         .because("another restore, a recovery, an upgrade or a change of its shards intervened")
-        .next("see `ctl op ls`, then try again"))
+        .next("see `ctl op ls`, then try again")
 }

@@ -16,6 +16,12 @@ impl Attempt<'_> {
         let mut volume = state.volumes.get(app).cloned().unwrap_or_else(new);
         let (limit, mut dropped) = (state.max_apps(), Vec::new());
         let is_full = state.volumes.len() >= limit && !state.volumes.contains_key(app);
+        let change = match (change, volume.incoming) {
+            (VolumeCommand::Activate, Some((new, VolumePhase::Restore { .. }))) => {
+                VolumeCommand::Commit { id: new.id }
+            }
+            _ => change,
+        };
         match (change, volume.incoming.take()) {
             (VolumeCommand::Begin { .. }, _) if is_full => {
                 return refuse(

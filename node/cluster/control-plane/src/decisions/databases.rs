@@ -27,10 +27,14 @@ pub(crate) fn changes(state: &State, view: &View) -> Vec<Command> {
             commands.extend(shard_change(database, *number, shard, &mut founders, &mut witnesses));
         }
     }
-    commands.extend(postgres::expirations(state, view));
-    commands.extend(staging::abandoned(state, view));
     commands.extend(forgotten(state, view));
     commands
+}
+
+/// The inactive stores to remove. These commands must come last: a later one that names such a
+/// store would be refused, and with it the whole entry.
+pub(crate) fn removals(state: &State, view: &View) -> Vec<Command> {
+    [postgres::expirations(state, view), staging::abandoned(state, view)].concat()
 }
 
 /// Groups of removed stores of which no node has anything left.

@@ -147,6 +147,3 @@ pub(crate) fn replicas_on(role: Role, node: NodeId, state: &State, view: &View) 
         late.map(|shard| format!("its replica of {shard} is catching up"))
     })
 }
-
-#[cfg(test)]
-mod tests;

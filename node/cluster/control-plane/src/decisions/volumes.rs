@@ -14,6 +14,7 @@ use crate::queries::volumes::{DOWN_MS, require_fence, status};
 use crate::state::command::Command;
 use crate::state::operation::app_subject;
 use crate::state::restore::RestoreTask;
+use crate::state::rules::reserved_bytes;
 use crate::state::{AppRecord, NodeRecord, Pin, State, VolumeCommand, VolumePhase, VolumeRecord};
 
 fn roles(manifest: Option<&Manifest>) -> &'static [Role] {
@@ -59,8 +60,18 @@ fn destinations(volume: &VolumeRecord, state: &State, view: &View) -> Vec<NodeId
     let mut nodes = candidates(&volume.app, manifest, state, view);
     nodes.retain(|node| {
         release.is_none_or(|it| !it.layers(view.platform(*node).unwrap_or_default()).is_empty())
+            && fits(volume, *node, state, view)
     });
     nodes
+}
+
+/// Whether a node has room for a volume, beside those that are on their way to it.
+fn fits(volume: &VolumeRecord, node: NodeId, state: &State, view: &View) -> bool {
+    let is_arriving = |it: &&VolumeRecord| it.incoming.is_some_and(|(new, _)| new.node == node);
+    let all = state.volumes.values().filter(is_arriving).chain([volume]);
+    let bytes: u64 = all.filter_map(|it| status(it.current?, view)?.bytes).sum();
+    let host = view.soft.get(&node).map(|soft| soft.host).unwrap_or_default();
+    is_arriving(&volume) || host.disk_available >= bytes + reserved_bytes(host.disk_total)
 }
 
 /// The next change of one volume, so that each choice of a node accounts for the previous one.
@@ -116,7 +127,8 @@ pub(crate) fn commit_restore(
     if !is_fenced {
         require_fence(app, state, view)?;
     }
-    Ok(Some(Command::Volume { app: app.to_owned(), change: VolumeCommand::Commit { id: new.id } }))
+    let change = VolumeCommand::Commit { id: new.id };
+    Ok((!point.defers_switch).then(|| Command::Volume { app: app.to_owned(), change }))
 }
 
 #[cfg(test)]

@@ -155,6 +155,10 @@ pub(super) fn rollback(
         return Err(Failure::new(Code::Precondition, format!("release {release} was never built"))
             .next("choose another release with --to"));
     }
+    if super::volumes::is_missing(&record.manifest, state) {
+        return Err(Failure::new(Code::Precondition, format!("release {release} needs a volume"))
+            .next("restore the volume from a backup, or deploy to create an empty one"));
+    }
     refuse_covered_domains(name, &record.manifest, state)?;
     crate::queries::services::check_callers(&record.manifest, state)?;
     refuse_without_hosts(&record.manifest, state, view)?;

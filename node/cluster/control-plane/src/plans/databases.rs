@@ -5,7 +5,7 @@ use rung_proto::{Code, Failure, Role};
 
 use super::{Planned, STEP_MS, find_node, recovery};
 use crate::decisions::formats;
-use crate::queries::databases::recovery::{Copies, advice};
+use crate::queries::databases::recovery::{Copies, advice, needs_operator};
 use crate::queries::databases::{cannot_lead, postgres};
 use crate::queries::view::View;
 use crate::state::command::{Command, DatabaseCommand};
@@ -92,28 +92,30 @@ pub(super) fn creation(
     if state.databases.contains_key(&name) {
         return Ok((Vec::new(), None));
     }
+    let commands = create_commands(app, kind, copies, verifier, state)?;
+    Ok((commands, Some(wait_step(app, kind))))
+}
+
+pub(super) fn create_commands(
+    app: &str,
+    kind: StoreKind,
+    want: u32,
+    verifier: Option<String>,
+    state: &State,
+) -> Result<Vec<Command>, Failure> {
     let verifier = verifier
         .ok_or_else(|| Failure::new(Code::Internal, "the database's password was not prepared"))?;
-    let mut commands = Vec::new();
-    let role = kind.role();
-    if state.role(role).want < copies {
-        commands.push(Command::SetRoleWant { role, want: copies });
-    }
-    let what = match kind {
-        StoreKind::Database | StoreKind::Postgres => format!("the database {app}"),
-        StoreKind::Queue => format!("the queues of {app}"),
-        StoreKind::Files => format!("the bucket of {app}"),
-        StoreKind::Redis => format!("the Redis of {app}"),
-        StoreKind::Volume => format!("the volume of {app}"),
-    };
-    let change = DatabaseCommand::Create { verifier, kind };
-    commands.push(Command::Database { database: name.clone(), change });
-    let wait = StepRecord::new(
-        format!("wait for {what}"),
-        Work::DatabaseServes { database: name },
-        STEP_MS,
-    );
-    Ok((commands, Some(wait)))
+    let (role, change) = (kind.role(), DatabaseCommand::Create { verifier, kind });
+    let scale = (state.role(role).want < want).then_some(Command::SetRoleWant { role, want });
+    Ok(scale
+        .into_iter()
+        .chain([Command::Database { database: kind.name_for(app), change }])
+        .collect())
+}
+
+pub(super) fn wait_step(app: &str, kind: StoreKind) -> StepRecord {
+    let serves = Work::DatabaseServes { database: kind.name_for(app) };
+    StepRecord::new(format!("wait for {}", kind.describe(app)), serves, STEP_MS)
 }
 
 /// The command that gives a new database its locale. An existing one must have it already.
@@ -392,8 +394,8 @@ pub(crate) fn cannot_promote(
         format!("{name} cannot become the primary of {}", database.name),
     )
     .because(reasons.collect::<Vec<_>>().join("; "))
-    .next(match Copies::of(record, state, view).majority_is_lost() {
-        true => advice(&database.name),
+    .next(match needs_operator(record, state, view) {
+        true => advice(&database.name, database.shard_number(record)),
         false => {
             "`ctl status` shows the replicas; promote a voting replica that is serving".to_owned()
         }

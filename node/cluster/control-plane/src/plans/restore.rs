@@ -5,22 +5,27 @@ use std::collections::BTreeSet;
 use rung_bundle::Manifest;
 use rung_proto::api::Purge;
 use rung_proto::run::RunKind;
-use rung_proto::{Code, Failure, NodeId};
+use rung_proto::{Code, Failure};
 
 use super::apps::{self, Order};
 use super::databases::{self, DEFAULT_COPIES, database_subject};
 use super::{Prepared, STEP_MS, runs, volumes};
 use crate::decisions::formats::waited_for;
-use crate::queries::databases::{lost_nodes, postgres};
+use crate::queries::databases::postgres;
+use crate::queries::databases::recovery::needs_operator;
+use crate::queries::lifecycle::lost_nodes;
 use crate::queries::view::View;
 use crate::state::command::{BackupCommand, Command, DatabaseCommand};
 use crate::state::database_upgrades::UpgradeCommand;
-use crate::state::operation::{NewOperation, StepRecord, Work, app_subject};
+use crate::state::operation::{Effect, NewOperation, StepRecord, Work, app_subject};
 use crate::state::restore::{
     self, BackedUpStore, ForeignTarget, Restore, RestoreJob, RestoreTask, RestoredApp, StorePoint,
 };
 use crate::state::rules::{Credential, rules};
-use crate::state::{AppRecord, DatabaseRecord, State, StoreKind, VolumePhase, formats, words};
+use crate::state::staging::{JOINT_FORMAT, StagingCommand};
+use crate::state::{
+    AppRecord, DatabaseRecord, State, StoreKind, VolumeCommand, VolumePhase, formats, words,
+};
 
 /// Plans a restore. `prepared` has the app's variables and the verifiers of its passwords.
 ///
@@ -44,12 +49,14 @@ pub fn restore(
         true => planner.replace(&mut operation)?,
         false => planner.create(&mut operation)?,
     }
-    let restores = request.stores.iter().map(|store| {
-        planner.job(format!("restore {}", planner.describe(store)), RestoreTask::Store, store)
-    });
-    operation.steps.extend(restores);
+
     if let Some(app) = &request.app {
         operation.steps.extend(planner.start(app));
+    } else if let Some((sealed, names)) = planner.prepared.env.filter(|it| !it.1.is_empty()) {
+        let app = request.name.clone();
+        let commands =
+            vec![Command::CreateApp { app: app.clone() }, Command::SetEnv { app, sealed, names }];
+        operation.steps.push(apply("restore the generated secrets of its data", commands));
     }
     if state.format >= restore::PARTIAL_FORMAT {
         let work = Work::RestoreComplete { missing: request.missing.clone() };
@@ -65,15 +72,9 @@ pub fn restore(
 /// The request for those stores that are lost, with the app as it is now.
 fn only_lost(request: &Restore, state: &State, view: &View) -> Result<Restore, Failure> {
     let name = &request.name;
-    let is_lost = |store: &BackedUpStore| match store.kind {
-        StoreKind::Volume => state
-            .volumes
-            .get(name)
-            .is_none_or(|it| crate::queries::volumes::outage(it, state, view).is_some()),
-        kind => state
-            .databases
-            .get(&kind.name_for(name))
-            .is_none_or(|it| lost_nodes(it, state, view).is_some()),
+    let is_lost = |store: &BackedUpStore| {
+        let store = store.kind.name_for(name);
+        state.backup_folder(&store).is_none() || lost_nodes(&store, state, view).is_some()
     };
     let mut narrowed = Restore { accept_data_loss: true, ..request.clone() };
     narrowed.stores.retain(is_lost);
@@ -88,6 +89,17 @@ fn only_lost(request: &Restore, state: &State, view: &View) -> Result<Restore, F
         narrowed.notes.push(warning.to_owned());
     }
     Ok(narrowed)
+}
+
+/// How a store is restored. Those that a failure can undo come first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Method {
+    Create,
+    /// Builds a new store, which one log entry switches to together with the others.
+    Stage,
+    Overwrite,
+    /// Removes the store, and fills an empty one.
+    Recreate,
 }
 
 struct Planner<'a> {
@@ -116,14 +128,7 @@ impl Planner<'_> {
     }
 
     fn describe(&self, store: &BackedUpStore) -> String {
-        let name = &self.request.name;
-        match store.kind {
-            StoreKind::Database | StoreKind::Postgres => format!("the database {name}"),
-            StoreKind::Queue => format!("the queues of {name}"),
-            StoreKind::Files => format!("the bucket of {name}"),
-            StoreKind::Redis => format!("the Redis of {name}"),
-            StoreKind::Volume => format!("the volume of {name}"),
-        }
+        store.kind.describe(&self.request.name)
     }
 
     /// Returns whether the restore replaces something.
@@ -140,7 +145,7 @@ impl Planner<'_> {
                 .because("a restore replaces its data, variables and current release")
                 .next("add --accept-data-loss, or restore under an unused name with --as NAME"));
         }
-        if self.request.app.is_none() && self.existing().is_some() {
+        if self.request.app.is_none() && self.existing().is_some_and(|it| !it.releases.is_empty()) {
             return Err(Failure::new(Code::Precondition, format!("{name} is an app"))
                 .because("the backup has only a database of that name")
                 .next("restore the database under an unused name with --as NAME"));
@@ -214,8 +219,33 @@ impl Planner<'_> {
             kind: store.kind,
             folder: store.folder.clone(),
             at_ms: self.request.at_ms.or(self.request.points.get(&store.folder).copied()),
+            defers_switch: self.method(store) == Method::Stage,
         };
         self.step(name, task(point))
+    }
+
+    fn fill(&self, store: &BackedUpStore) -> StepRecord {
+        self.job(format!("restore {}", self.describe(store)), RestoreTask::Store, store)
+    }
+
+    fn method(&self, store: &BackedUpStore) -> Method {
+        let (name, state) = (self.store_name(store), self.state);
+        let can_stage = state.format >= JOINT_FORMAT && store.kind.is_staged(state.format);
+        let Some(existing) = state.databases.get(&name) else {
+            return match state.volume_of_store(&name) {
+                Some(_) if can_stage => Method::Stage,
+                Some(_) => Method::Overwrite,
+                None => Method::Create,
+            };
+        };
+        // A database that has been upgraded since the backup loads a dump.
+        let is_same_version =
+            existing.postgres.major.is_none() || existing.postgres.major == store.postgres.major;
+        match can_hold(existing, store) {
+            true if can_stage && is_same_version => Method::Stage,
+            true if lost_nodes(&name, state, self.view).is_none() => Method::Overwrite,
+            _ => Method::Recreate,
+        }
     }
 
     /// Under an unused name. A failure removes the stores, so that no later deploy starts on
@@ -231,56 +261,118 @@ impl Planner<'_> {
             operation.steps.push(self.wait_for(store));
             operation.compensation.extend(databases::removal_steps(&self.store_name(store)));
         }
+        operation.steps.extend(self.request.stores.iter().map(|store| self.fill(store)));
         Ok(())
     }
 
-    /// Nothing changes before every backup is verified.
+    /// Nothing changes before every backup is verified, and no data before every new store is built.
     fn replace(&self, operation: &mut NewOperation) -> Result<(), Failure> {
-        let (name, stores, steps) =
-            (&self.request.name, &self.request.stores, &mut operation.steps);
-        for store in stores {
+        let mut stores = Vec::from_iter(self.request.stores.iter().map(|it| (self.method(it), it)));
+        stores.sort_by_key(|(method, _)| *method);
+        for (_, store) in &stores {
+            self.require_fence(store)?;
             let what = format!("verify the backup of {}", self.describe(store));
-            steps.push(self.job(what, RestoreTask::Verify, store));
+            operation.steps.push(self.job(what, RestoreTask::Verify, store));
         }
-        if let Some(app) = self.existing() {
-            let stop = Command::Backup(BackupCommand::StopApp { app: name.clone() });
-            steps.push(apply(format!("stop {name}"), vec![stop]));
-            let gone = Work::AppGone { app: name.clone() };
-            let budget_ms = STEP_MS.saturating_add(apps::drain_ms(app));
-            steps.push(StepRecord::new(format!("wait for {name} to stop"), gone, budget_ms));
-        }
-        for store in stores {
-            if store.kind == StoreKind::Volume {
-                steps.push(self.new_volume()?);
-                continue;
-            }
-            let (store_name, what) = (self.store_name(store), self.describe(store));
-            let existing = self.state.databases.get(&store_name);
-            let lost = existing.and_then(|it| lost_nodes(it, self.state, self.view));
-            self.require_fence(&what, lost.as_deref().unwrap_or_default())?;
-            match existing.filter(|existing| lost.is_none() && can_hold(existing, store)) {
-                Some(same) if same.postgres.settings == store.postgres.settings => {}
-                Some(_) => steps.push(apply(format!("configure {what}"), self.settings(store))),
-                None => {
-                    steps.extend(
-                        existing.into_iter().flat_map(|it| databases::removal_steps(&it.name)),
+        self.stop(operation)?;
+        let (mut switch, mut waits, mut irreversible) = (Vec::new(), Vec::new(), Vec::new());
+        for (method, store) in stores {
+            let steps =
+                if method <= Method::Stage { &mut operation.steps } else { &mut irreversible };
+            let (name, what) = (self.store_name(store), self.describe(store));
+            let existing = self.state.databases.get(&name);
+            let is_changed =
+                existing.is_some_and(|it| it.postgres.settings != store.postgres.settings);
+            let settings = is_changed.then(|| self.settings(store));
+            match method {
+                _ if store.kind == StoreKind::Volume => {
+                    steps.push(self.new_volume()?);
+                    let (app, change) = (self.request.name.clone(), VolumeCommand::Activate);
+                    switch.extend(
+                        (method == Method::Stage).then_some(Command::Volume { app, change }),
                     );
-                    steps.push(apply(format!("create {what}"), self.creation(store)?));
+                }
+                Method::Stage => {
+                    switch.push(
+                        self.change(store, DatabaseCommand::Staging(StagingCommand::Activate)),
+                    );
+                    switch.extend(settings.into_iter().flatten());
+                    let work = Work::StoreSwitched { store: name };
+                    waits.push(StepRecord::new(format!("wait for {what}"), work, STEP_MS));
+                }
+                Method::Create | Method::Overwrite => {
+                    steps.extend(settings.map(|it| apply(format!("configure {what}"), it)));
+                    steps.push(self.wait_for(store));
+                }
+                Method::Recreate => {
+                    let remove = vec![self.change(store, DatabaseCommand::Remove)];
+                    steps.push(apply(
+                        format!("recreate {what}"),
+                        [remove, self.creation(store)?].concat(),
+                    ));
+                    steps.extend(databases::removal_steps(&name).pop());
                     if existing.is_some_and(|it| it.archive.is_some()) {
                         let warning = format!(
                             "warning: {what} has no archive until `ctl db archive` sets one"
                         );
                         steps.push(apply(warning, Vec::new()));
                     }
+                    steps.push(self.wait_for(store));
                 }
             }
-            steps.push(self.wait_for(store));
+            steps.push(self.fill(store));
+        }
+        irreversible
+            .extend((!switch.is_empty()).then(|| apply("switch to the restored data", switch)));
+        let first =
+            irreversible.iter_mut().find(|it| !matches!(it.work, Work::DatabaseServes { .. }));
+        match first {
+            _ if self.state.format < JOINT_FORMAT => operation.compensation.clear(),
+            Some(step) => step.effect = Some(Effect::ReplacesData),
+            None => {}
+        }
+        operation.steps.extend(irreversible.into_iter().chain(waits));
+        Ok(())
+    }
+
+    /// Stops the app and creates the stores that it lacks. The rollback reverses both.
+    fn stop(&self, operation: &mut NewOperation) -> Result<(), Failure> {
+        let (name, mut commands, undo) =
+            (&self.request.name, Vec::new(), &mut operation.compensation);
+        for store in self.request.stores.iter().filter(|it| self.method(it) == Method::Create) {
+            if store.kind == StoreKind::Volume {
+                undo.push(volumes::removal_step(name));
+            } else {
+                commands.extend(self.creation(store)?);
+                undo.extend(databases::removal_steps(&self.store_name(store)));
+            }
+        }
+        let Some(app) = self.existing().filter(|_| self.request.app.is_some()) else {
+            operation
+                .steps
+                .extend((!commands.is_empty()).then(|| apply("create stores", commands)));
+            return Ok(());
+        };
+        commands.push(Command::Backup(BackupCommand::StopApp { app: name.clone() }));
+        operation.steps.push(apply(format!("stop {name}"), commands));
+        let (gone, budget_ms) =
+            (Work::AppGone { app: name.clone() }, STEP_MS.saturating_add(apps::drain_ms(app)));
+        operation.steps.push(StepRecord::new(format!("wait for {name} to stop"), gone, budget_ms));
+        if !app.restoring {
+            let pause =
+                |paused| Command::Backup(BackupCommand::SetPaused { app: name.clone(), paused });
+            undo.push(apply(
+                format!("start {name} unchanged"),
+                vec![pause(false), pause(app.paused)],
+            ));
         }
         Ok(())
     }
 
     /// Refuses to replace a store whose replicas may still be serving behind a partition.
-    fn require_fence(&self, what: &str, nodes: &[NodeId]) -> Result<(), Failure> {
+    fn require_fence(&self, store: &BackedUpStore) -> Result<(), Failure> {
+        let (name, what) = (self.store_name(store), self.describe(store));
+        let nodes = lost_nodes(&name, self.state, self.view).unwrap_or_default();
         let known = nodes.iter().filter_map(|node| self.state.nodes.get(node));
         let down: BTreeSet<&str> =
             known.filter(|it| !self.view.is_up(it.id)).map(|it| &*it.name).collect();
@@ -288,23 +380,26 @@ impl Planner<'_> {
             return Ok(());
         }
         let down = Vec::from_iter(down).join(", ");
-        Err(Failure::new(Code::DataLoss, format!("{what} has replicas on unreachable nodes: {down}"))
+        let mut next = "start those nodes; if they are lost, shut them down or isolate them, and add --confirm-fenced".to_owned();
+        let mut shards =
+            self.state.databases.get(&name).into_iter().flat_map(|it| it.shards.values());
+        if shards.any(|shard| needs_operator(shard, self.state, self.view)) {
+            next += "; `ctl recover --all` instead keeps the surviving replica, which may be newer";
+        }
+        Err(Failure::new(Code::DataLoss, format!("{what} is on unreachable nodes: {down}"))
             .because("they may have writes that no backup has, and the restore discards them")
-            .next("start those nodes; if they are lost, shut them down or isolate them, and add --confirm-fenced"))
+            .next(next))
     }
 
     fn new_volume(&self) -> Result<StepRecord, Failure> {
         let (name, is_fenced) = (&self.request.name, self.request.confirm_fenced);
-        if !is_fenced {
-            crate::queries::volumes::require_fence(name, self.state, self.view)?;
-        }
+
         let phase = VolumePhase::Restore { is_fenced };
         volumes::begin(name, self.manifest(), phase, self.state, self.view)
     }
 
     fn wait_for(&self, store: &BackedUpStore) -> StepRecord {
-        let serves = Work::DatabaseServes { database: self.store_name(store) };
-        StepRecord::new(format!("wait for {}", self.describe(store)), serves, STEP_MS)
+        databases::wait_step(&self.request.name, store.kind)
     }
 
     fn change(&self, store: &BackedUpStore, change: DatabaseCommand) -> Command {
@@ -319,8 +414,7 @@ impl Planner<'_> {
     fn creation(&self, store: &BackedUpStore) -> Result<Vec<Command>, Failure> {
         let (kind, role) = (store.kind, store.kind.role());
         let verifier = self.prepared.verifiers.get(&role).cloned();
-        let verifier =
-            verifier.ok_or_else(|| Failure::new(Code::Internal, "a password was not prepared"))?;
+
         let replicas = self.manifest().and_then(|manifest| match kind {
             StoreKind::Database | StoreKind::Postgres => manifest.db.map(|db| db.replicas),
             StoreKind::Queue => manifest.queues().map(|queue| queue.replicas),
@@ -329,13 +423,10 @@ impl Planner<'_> {
             StoreKind::Volume => None,
         });
         let want = replicas.map_or(DEFAULT_COPIES, |replicas| replicas + 1);
-        let mut commands = Vec::new();
-        if self.state.role(role).want < want {
-            commands.push(Command::SetRoleWant { role, want });
-        }
-        commands.push(self.change(store, DatabaseCommand::Create { verifier, kind }));
-        let count =
-            self.state.databases.get(&self.store_name(store)).and_then(|it| it.replica_count);
+        let mut commands =
+            databases::create_commands(&self.request.name, kind, want, verifier, self.state)?;
+        let existing = self.state.databases.get(&self.store_name(store));
+        let count = existing.map_or(store.replica_count, |it| it.replica_count);
         commands
             .extend(count.map(|_| self.change(store, DatabaseCommand::SetReplicaCount { count })));
         let locale = store.postgres.locale.map(|locale| DatabaseCommand::SetLocale { locale });

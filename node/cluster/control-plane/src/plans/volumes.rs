@@ -3,11 +3,11 @@
 use rung_bundle::Manifest;
 use rung_proto::{Code, Failure};
 
-use super::STEP_MS;
+use super::{Planned, STEP_MS};
 use crate::decisions::volumes;
 use crate::queries::view::View;
 use crate::state::command::Command;
-use crate::state::operation::{NewOperation, StepRecord, Work};
+use crate::state::operation::{NewOperation, StepRecord, Work, app_subject};
 use crate::state::{AppRecord, State, VolumeCommand, VolumePhase, VolumeRecord};
 
 fn step(name: String, app: &str, change: Option<VolumeCommand>) -> StepRecord {
@@ -75,6 +75,33 @@ pub(super) fn unmount_warnings(manifest: &Manifest, state: &State) -> Vec<StepRe
 
 pub(super) fn removal_step(app: &str) -> StepRecord {
     step(format!("delete the volume of {app}"), app, Some(VolumeCommand::Remove))
+}
+
+pub(super) fn remove(app: &str, accept_data_loss: bool, state: &State) -> Result<Planned, Failure> {
+    if !state.volumes.contains_key(app) {
+        return Err(Failure::new(Code::NotFound, format!("{app} has no volume"))
+            .next("`ctl volume ls` lists the volumes"));
+    }
+    if state.apps.get(app).is_some_and(AppRecord::uses_volume) {
+        return Err(Failure::new(Code::Precondition, format!("{app} uses its volume"))
+            .next(format!("deploy it without [volume], or run `ctl app rm {app} --with-data`")));
+    }
+    if !accept_data_loss {
+        return Err(Failure::new(
+            Code::DataLoss,
+            format!("this deletes all files of {app}'s volume"),
+        )
+        .next(format!("see `ctl volume show {app}`, then add --accept-data-loss")));
+    }
+    Ok(Some(NewOperation {
+        kind: "volume-remove".to_owned(),
+        summary: format!("delete the volume of {app}"),
+        result: format!("the volume of {app} was deleted"),
+        subjects: vec![app_subject(app)],
+        initial: Vec::new(),
+        steps: vec![removal_step(app)],
+        compensation: Vec::new(),
+    }))
 }
 
 /// Refuses an operation that would wait in vain for a process that needs a volume.

@@ -5,7 +5,6 @@
 //! has left the set keeps its replica for as long as the group counts on it.
 
 mod blobs;
-mod lost;
 pub(crate) mod node_removal;
 pub mod postgres;
 pub mod recovery;
@@ -15,13 +14,13 @@ mod votes;
 
 use std::collections::BTreeSet;
 
-use rung_proto::soft::{CopyKind, CopyState, CopyStatus};
+use rung_proto::soft::{CopyKind, CopyStatus};
 use rung_proto::{NodeId, Role};
 
+use crate::queries::lifecycle::ReplicaState;
 use crate::queries::view::View;
 use crate::state::{ShardRecord, State};
 pub use blobs::Blobs;
-pub(crate) use lost::lost_nodes;
 pub use spread::shards_told;
 pub(crate) use spread::{rows_that_would_go, slots_in_place, slots_placed};
 pub use votes::best_voters;
@@ -83,12 +82,10 @@ pub fn is_to_vote(
 ) -> bool {
     let current: BTreeSet<NodeId> = primary.voters.iter().copied().collect();
     let could = |other: &NodeId| {
-        let copy = || view.copy(*other, shard.group);
-        let works =
-            |copy: &CopyStatus| !matches!(copy.state, CopyState::Stopped | CopyState::Broken);
+        let replica = ReplicaState::of(*other, shard.group, view);
         current.contains(other)
             || *other == node
-            || (view.is_up(*other) && copy().is_some_and(works))
+            || !matches!(replica, ReplicaState::Absent | ReplicaState::Suspect)
     };
     let copies = copies(shard, state).into_iter().filter(could).collect();
     let best = best_voters(shard, None, &current, state);
@@ -109,15 +106,15 @@ pub fn cannot_lead(node: NodeId, shard: &ShardRecord, view: &View) -> Option<Str
     match copy.kind {
         CopyKind::Primary => Some("is the primary".to_owned()),
         CopyKind::Witness => Some("is a witness and stores only the log".to_owned()),
-        CopyKind::Replica => match copy.state {
-            CopyState::CatchingUp => Some(format!(
+        CopyKind::Replica => match ReplicaState::of(node, shard.group, view) {
+            ReplicaState::Copying => Some(format!(
                 "is catching up{}",
                 copy.lag_ms.map(|ms| format!(", {ms} ms behind")).unwrap_or_default()
             )),
-            CopyState::Stopped | CopyState::Broken => {
+            ReplicaState::Absent | ReplicaState::Suspect => {
                 Some(copy.problem.clone().unwrap_or_else(|| "has a failed replica".to_owned()))
             }
-            CopyState::Serving => match voters {
+            ReplicaState::Current | ReplicaState::Leaving => match voters {
                 Some(voters) if !voters.contains(&node) => Some("is not a voter yet".to_owned()),
                 Some(_) => None,
                 None => Some("must wait for its replication group to elect a primary".to_owned()),

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rung_proto::{Code, Failure, NodeId, Role};
 
-pub use self::tolerance::{FailureDomain, LostTolerance};
+pub use self::tolerance::{FailureDomain, LostTolerance, split_majorities};
 use crate::queries::links::CutLinks;
 use crate::queries::view::View;
 use crate::state::{NodeRecord, State, words};

@@ -3,15 +3,18 @@
 //! A node starts a `RestoreJob` when it is the job's executor and no other node reports it. It
 //! reports the outcome in its soft state, so a job runs again elsewhere if its node dies.
 
-use rung_proto::soft::{CopyState, RestoreStatus};
+use rung_proto::soft::RestoreStatus;
 use rung_proto::{Code, Failure, NodeId, OperationId};
 
 use crate::queries::databases::postgres;
+use crate::queries::lifecycle::{is_overdue, lost_nodes};
 use crate::queries::progress::Progress;
 use crate::queries::view::View;
-use crate::queries::volumes;
+use crate::queries::{roles, volumes};
 use crate::state::operation::Work;
 use crate::state::restore::{RestoreTask, StorePoint, restored_app};
+use crate::state::rules::ROOMY;
+use crate::state::staging::staged_name;
 use crate::state::words::utc;
 use crate::state::{AppRecord, DatabaseRecord, ReleaseRecord, State, StoreKind};
 
@@ -30,13 +33,15 @@ impl RestoreTask {
     pub fn executor(&self, state: &State, view: &View) -> Option<NodeId> {
         let primary = |point: &StorePoint| {
             let store = state.databases.get(&point.store).filter(|it| it.kind == point.kind)?;
-            let (node, copy) = view.primary(store.shards.get(&0)?.group)?;
-            (copy.state == CopyState::Serving).then_some(node)
+            view.serving_primary(store.shards.get(&0)?.group)
         };
         match self {
             Self::Store(point) if point.kind == StoreKind::Volume => {
                 Some(volumes::restore_target(&point.store, state)?.node)
                     .filter(|it| view.is_up(*it))
+            }
+            Self::Store(point) if point.defers_switch => {
+                primary(point).or_else(|| builder(point, state, view))
             }
             Self::Store(point) => primary(point),
             Self::Verify(point) if point.kind == StoreKind::Postgres => {
@@ -60,7 +65,26 @@ impl RestoreTask {
     }
 }
 
+/// The node that builds the successor of a store without a primary.
+fn builder(point: &StorePoint, state: &State, view: &View) -> Option<NodeId> {
+    let (store, role) = (state.databases.get(&point.store)?, point.kind.role());
+    let can_host = |node: &NodeId| {
+        store.kind != StoreKind::Postgres
+            || store.shards.values().all(|it| postgres::can_host(*node, store, it, state, view))
+    };
+    let nodes = roles::candidates(role, state, view).into_iter().map(|node| node.id);
+    nodes.filter(can_host).min_by_key(|it| (view.has_less_disk(*it, ROOMY), !state.owns(*it, role)))
+}
+
 impl State {
+    /// The running restore that waits for a staged store, to switch to it in a later step.
+    pub fn deferring_restore(&self, store: &str) -> Option<OperationId> {
+        self.operations.values().find_map(|operation| match &operation.restore_job()?.task {
+            RestoreTask::Store(it) if it.defers_switch && it.store == store => Some(operation.id),
+            _ => None,
+        })
+    }
+
     /// Whether a restore under this name would replace something.
     pub fn has_app_or_store(&self, name: &str) -> bool {
         self.apps.contains_key(name)
@@ -105,7 +129,15 @@ pub(crate) fn outcome(
     state: &State,
     view: &View,
 ) -> Result<String, Progress> {
-    let reports = task.reports(operation, view);
+    let mut reports = task.reports(operation, view);
+    let staging = state.databases.get(&staged_name(&task.key())).and_then(|it| it.staging.as_ref());
+    if let Some(staging) = staging.filter(|it| it.is_complete && it.operation == Some(operation)) {
+        // Only the restored time is still missing, and it is lost if that node has failed since.
+        reports.retain(|(node, it)| *node == staging.node && !matches!(it.outcome, Some(Err(_))));
+        if reports.is_empty() {
+            return Ok(String::new());
+        }
+    }
     // A second run must not replace data after the app has started.
     if let Some((node, _)) = reports.iter().find(|(_, report)| report.outcome.is_none()) {
         return Err(Progress::Waiting(format!("on {}", state.node_name(*node))));
@@ -123,7 +155,16 @@ pub(crate) fn outcome(
             Err(Progress::Failed(Failure::new(Code::NotFound, what)))
         }
         (None, _) if task.executor(state, view).is_some() => Err(Progress::Waiting(String::new())),
-        (None, _) => Err(Progress::Waiting("no node can run this step yet".to_owned())),
+        (None, _) => {
+            let target = volumes::restore_target(&task.key(), state).map(|it| vec![it.node]);
+            let needed = target.or_else(|| lost_nodes(&task.key(), state, view));
+            let failure = Failure::new(Code::Unreachable, "the nodes of this step are down")
+                .next("repeat the restore, which then uses other nodes");
+            Err(match needed.is_some_and(|nodes| is_overdue(&nodes, view)) {
+                true => Progress::Failed(failure),
+                false => Progress::Waiting("no node can run this step yet".to_owned()),
+            })
+        }
     }
 }
 

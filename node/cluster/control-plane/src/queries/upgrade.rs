@@ -4,7 +4,7 @@
 //! its current step, so a failed or canceled upgrade leaves nothing to clean up.
 
 use rung_proto::api::{Binary, StepState, UpgradePhase};
-use rung_proto::soft::{CopyKind, CopyState};
+use rung_proto::soft::CopyKind;
 use rung_proto::{GroupId, NodeId, OperationId, Role};
 
 use crate::queries::view::View;
@@ -115,10 +115,8 @@ pub(crate) fn successor(
     let (_, primary) = view.primary(group).filter(|(primary, _)| *primary == node)?;
     let dc = |id: &NodeId| state.nodes.get(id).map(|record| record.dc.as_str());
     let can_lead = |id: &NodeId| {
-        view.is_up(*id)
-            && view
-                .copy(*id, group)
-                .is_some_and(|it| it.kind == CopyKind::Replica && it.state == CopyState::Serving)
+        view.is_current(*id, group)
+            && view.copy(*id, group).is_some_and(|it| it.kind == CopyKind::Replica)
     };
     primary.voters.iter().copied().filter(can_lead).min_by_key(|id| (dc(id) != dc(&node), *id))
 }
@@ -132,5 +130,5 @@ pub(crate) fn holds_format(state: &State, view: &View) -> bool {
 /// The groups of which a node has a healthy replica or witness.
 pub(crate) fn healthy_replicas(node: NodeId, view: &View) -> Vec<GroupId> {
     let replicas = view.soft.get(&node).into_iter().flat_map(|soft| &soft.databases);
-    replicas.filter(|it| it.state == CopyState::Serving).map(|it| it.group).collect()
+    replicas.filter(|it| view.is_current(node, it.group)).map(|it| it.group).collect()
 }

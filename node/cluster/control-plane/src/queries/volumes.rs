@@ -130,7 +130,9 @@ pub(crate) fn drain_progress(node: NodeId, state: &State, view: &View) -> Option
                 utc(volume.next_move_ms())
             )
         }
-        (None, None) => format!("the volume of {app} needs a node that can run all its processes"),
+        (None, None) => {
+            format!("the volume of {app} needs a node that can run all its processes, and has room")
+        }
         (None, Some((new, phase))) => {
             let problem = status(new, view).and_then(|it| it.problem.as_deref());
             let usual =

@@ -1,5 +1,7 @@
 //! What nodes do and say: they start processes slowly, and end them when they are done.
 
+use rung_proto::run::{RunOutcome, RunPhase, RunResult, RunStatus};
+
 use super::*;
 
 impl Process {
@@ -28,13 +30,24 @@ impl Process {
     }
 }
 
+pub(super) fn hardware(node: NodeId) -> NodeSoftState {
+    let mut report = NodeSoftState::new(node, Incarnation(1));
+    let host = &mut report.host;
+    (host.disk_total, host.cores) = (DISK, 8);
+    (host.memory_total, host.memory_available) = (32 * GIB, 16 * GIB);
+    report
+}
+
 impl Node {
-    pub(super) fn says(&self, id: NodeId) -> Shared {
-        let state = &self.follows;
-        let mut soft = view(state).soft.remove(&id).unwrap_or_else(|| {
-            view(&crate::samples::cluster(&["east"]).state).soft[&NodeId(1)].clone()
-        });
-        soft.node = id;
+    pub(super) fn says(&self) -> NodeSoftState {
+        let (state, mut soft) = (&self.follows, self.report.clone());
+        soft.host.disk_available = DISK - self.other_bytes;
+        soft.purged = state.index;
+        for run in state.active_runs().filter(|run| run.node == Some(soft.node)) {
+            let ended = |_| RunPhase::Ended(RunResult::new(RunOutcome::Exited { code: 0 }, ""));
+            soft.runs
+                .push(RunStatus { id: run.id, phase: run.start.map_or(RunPhase::Ready, ended) });
+        }
         soft.applied_index = state.index;
         soft.format = self.format;
         soft.serving =

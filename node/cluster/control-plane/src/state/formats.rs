@@ -112,6 +112,13 @@ impl Command {
                 change: DatabaseCommand::Staging(staging::StagingCommand::Begin(begin)),
                 ..
             } if begin.layout.is_some() => crate::state::citus::FORMAT,
+            Command::Database {
+                change: DatabaseCommand::Staging(staging::StagingCommand::Activate),
+                ..
+            }
+            | Command::Volume { change: super::VolumeCommand::Activate, .. } => {
+                staging::JOINT_FORMAT
+            }
             Command::Database { change: DatabaseCommand::Staging(_), .. } => staging::FORMAT,
             Command::Database { change: DatabaseCommand::Replace { .. }, .. } => 6,
             Command::Database {
@@ -220,6 +227,7 @@ impl StepRecord {
             Work::DatabaseUpgrade(_) => database_upgrades::FORMAT,
             Work::Run { .. } | Work::RunsEnded { .. } | Work::Ended { .. } => 9,
             Work::Restore(_) => 10,
+            Work::StoreSwitched { .. } => staging::JOINT_FORMAT,
             Work::RestoreComplete { .. } => crate::state::restore::PARTIAL_FORMAT,
             Work::Certified { .. } | Work::SlotsPlaced { .. } => 5,
             Work::Converged { .. }

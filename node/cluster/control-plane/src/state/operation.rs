@@ -83,6 +83,8 @@ pub enum Work {
     Ended { id: OperationId },
     /// A node has done a part of a restore.
     Restore(Box<RestoreJob>),
+    /// All nodes serve the restored groups of a store.
+    StoreSwitched { store: String },
     /// Fails if a restore is incomplete. `missing` lists what was known to be at its start.
     RestoreComplete { missing: Vec<String> },
 }
@@ -120,6 +122,8 @@ pub enum Effect {
     AcceptsDataLoss,
     /// The app's current build may contain previous values of its variables.
     OutdatesBuild,
+    /// This step replaces data, so the operation cannot be rolled back once it has begun.
+    ReplacesData,
 }
 
 /// Operations from before this format record an [`Effect`] only as one of the suffixes below.
@@ -128,6 +132,10 @@ const DATA_LOSS_SUFFIX: &str = ", accepting a loss of data";
 const BUILD_SUFFIX: &str = "; public ones reach its pages with the next `ctl deploy`";
 
 impl StepRecord {
+    pub(crate) fn commands(&self) -> &[Command] {
+        if let Work::Apply(commands) = &self.work { commands } else { &[] }
+    }
+
     pub fn new(name: impl Into<String>, work: Work, budget_ms: u64) -> Self {
         Self {
             name: name.into(),
@@ -166,6 +174,7 @@ impl NewOperation {
         match effect {
             Effect::AcceptsDataLoss => self.summary.push_str(DATA_LOSS_SUFFIX),
             Effect::OutdatesBuild => self.result.push_str(BUILD_SUFFIX),
+            Effect::ReplacesData => {}
         }
         if let Some(step) = self.steps.last_mut().filter(|_| format >= EFFECT_FORMAT) {
             step.effect = Some(effect);
@@ -220,6 +229,7 @@ impl OperationRecord {
             (Some(stored), _) => stored == effect,
             (None, Effect::AcceptsDataLoss) => self.summary.ends_with(DATA_LOSS_SUFFIX),
             (None, Effect::OutdatesBuild) => self.result.ends_with(BUILD_SUFFIX),
+            (None, Effect::ReplacesData) => false,
         }
     }
 
@@ -284,6 +294,10 @@ pub fn app_subject(app: &str) -> String {
 }
 
 impl State {
+    pub fn is_running(&self, id: OperationId) -> bool {
+        self.operations.get(&id).is_some_and(|it| !it.state.is_finished())
+    }
+
     /// The app of a deploy, a rollback, a change of variables or a run.
     pub fn app_of_operation(&self, id: OperationId) -> Option<&str> {
         let record = self.operations.get(&id)?;

@@ -7,7 +7,7 @@ use rung_proto::api::{BackupTarget, StepState};
 use serde::{Deserialize, Serialize};
 
 use crate::state::command::{BackupCommand, Command};
-use crate::state::operation::{OperationRecord, StepRecord, Work};
+use crate::state::operation::{Effect, OperationRecord, StepRecord, Work};
 use crate::state::sealed::Sealed;
 use crate::state::{AppRecord, PostgresRecord, ReleaseRecord, Scale, StoreKind, WorkerRecord};
 
@@ -55,6 +55,8 @@ pub struct BackedUpStore {
     /// Where its data is in the target.
     pub folder: String,
     pub postgres: PostgresRecord,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replica_count: Option<u32>,
 }
 
 /// The backup target of another cluster.
@@ -113,6 +115,9 @@ pub struct StorePoint {
     pub kind: StoreKind,
     pub folder: String,
     pub at_ms: Option<u64>,
+    /// The task only builds the new store, and a later step switches to it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub defers_switch: bool,
 }
 
 impl OperationRecord {
@@ -122,6 +127,19 @@ impl OperationRecord {
             Work::Restore(job) => Some(job),
             _ => None,
         }
+    }
+
+    /// Whether a failed restore has nothing to roll back: it has not stopped the app yet, or has
+    /// begun to replace data.
+    pub(crate) fn skips_rollback(&self) -> bool {
+        // A step with commands either succeeds or changes nothing.
+        let has_begun = |step: &&StepRecord| {
+            step.state == StepState::Done
+                || step.state == StepState::Failed && step.commands().is_empty()
+        };
+        let begun = || self.steps.iter().filter(has_begun);
+        self.has_effect(Effect::ReplacesData)
+            && (begun().all(|it| it.commands().is_empty()) || begun().any(|it| it.effect.is_some()))
     }
 
     /// Whether all of an app's data is back. A later failure must not remove it again.

@@ -8,6 +8,13 @@ use crate::state::StoreKind;
 pub const NODE_GRACE_MS: u64 = 3_000;
 /// The part of its disk that a move should leave free on the target.
 pub const ROOMY: f64 = 0.15;
+/// A node sheds replicas when less than this part of its disk is free.
+pub const FULL: f64 = 0.10;
+
+/// The space that a new replica or volume must leave free on a disk.
+pub fn reserved_bytes(disk_total: u64) -> u64 {
+    (disk_total / 20).min(512 << 20)
+}
 
 /// What decides how many nodes have a role.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

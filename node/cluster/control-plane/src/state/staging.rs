@@ -3,13 +3,15 @@
 use std::collections::BTreeSet;
 
 use rung_proto::soft::CitusVersion;
-use rung_proto::{GroupId, Incarnation, NodeId};
+use rung_proto::{GroupId, Incarnation, NodeId, OperationId};
 use serde::{Deserialize, Serialize};
 
 use crate::state::{DatabaseRecord, ShardRecord};
 
 /// The cluster format that introduced staged stores.
 pub const FORMAT: u32 = 14;
+/// From this format, queues and Redis are staged too, and an app's stores switch together.
+pub const JOINT_FORMAT: u32 = 18;
 const PREFIX: &str = "restore/";
 
 /// One attempt to replace a database.
@@ -25,6 +27,15 @@ pub struct Staging {
     /// The default is that of the database.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub layout: Option<Box<Layout>>,
+    /// The restore that switches to it together with the app's other stores.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub operation: Option<OperationId>,
+    /// Whether it is complete and waits for that operation. It then does not depend on `node`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_complete: bool,
+    /// The groups that have lost their majority. Their successors are placed anew.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lost: Vec<GroupId>,
 }
 
 /// The shards of a restored PostgreSQL database. Citus's catalog refers to their numbers.
@@ -55,8 +66,11 @@ impl Layout {
 pub enum StagingCommand {
     /// Creates the staged store, and discards that of another attempt.
     Begin(Staging),
-    /// Replaces the database with the staged store that has these groups.
+    /// Replaces the database with the staged store that has these groups. If it has an
+    /// operation, this only marks it as complete.
     Switch(Vec<GroupId>),
+    /// Replaces the database with its complete staged store.
+    Activate,
     /// Removes the staged store of an attempt, unless it was switched to.
     Abort(Staging),
 }
@@ -69,6 +83,27 @@ pub fn staged_name(database: &str) -> String {
 /// The database that a store is going to replace, if it is a staged store.
 pub fn replaced_by(store: &str) -> Option<&str> {
     store.strip_prefix(PREFIX)
+}
+
+impl Staging {
+    pub fn new(
+        node: NodeId,
+        incarnation: Incarnation,
+        attempt: u64,
+        live: &DatabaseRecord,
+    ) -> Self {
+        let (layout, operation, is_complete, lost) = Default::default();
+        Self {
+            node,
+            incarnation,
+            attempt,
+            replaces: live.groups(),
+            layout,
+            operation,
+            is_complete,
+            lost,
+        }
+    }
 }
 
 impl DatabaseRecord {

@@ -94,6 +94,29 @@ impl StoreKind {
         }
     }
 
+    /// For example "the queues of shop".
+    pub(crate) fn describe(self, app: &str) -> String {
+        match self {
+            StoreKind::Database | StoreKind::Postgres => format!("the database {app}"),
+            StoreKind::Queue => format!("the queues of {app}"),
+            StoreKind::Files => format!("the bucket of {app}"),
+            StoreKind::Redis => format!("the Redis of {app}"),
+            StoreKind::Volume => format!("the volume of {app}"),
+        }
+    }
+
+    /// Whether a restore builds a new store beside the old one. A bucket is restored in place, so
+    /// that only the objects that differ are downloaded.
+    pub fn is_staged(self, format: u32) -> bool {
+        match self {
+            StoreKind::Database | StoreKind::Postgres | StoreKind::Volume => {
+                format >= super::staging::FORMAT
+            }
+            StoreKind::Queue | StoreKind::Redis => format >= super::staging::JOINT_FORMAT,
+            StoreKind::Files => false,
+        }
+    }
+
     /// Whether clients use it by SQL.
     pub fn is_sql(self) -> bool {
         self.role() == Role::Db
@@ -173,7 +196,7 @@ fn is_zero(number: &u32) -> bool {
 impl DatabaseRecord {
     /// The app that it belongs to, or the name of a database without one.
     pub fn owner(&self) -> &str {
-        self.name.split_once('/').map_or(&self.name, |(_, app)| app)
+        self.name.rsplit_once('/').map_or(&self.name, |(_, app)| app)
     }
 
     /// The number of one of its shards.
@@ -302,6 +325,11 @@ impl State {
     /// The stores of one kind.
     pub fn stores(&self, kind: StoreKind) -> impl Iterator<Item = &DatabaseRecord> {
         self.databases.values().filter(move |store| store.kind == kind)
+    }
+
+    /// The stores of one kind that clients can use.
+    pub fn active_stores(&self, kind: StoreKind) -> impl Iterator<Item = &DatabaseRecord> {
+        self.stores(kind).filter(|store| !store.is_inactive())
     }
 
     /// Whether an app has a store or a volume. They outlive the app.

@@ -64,6 +64,8 @@ pub enum VolumeCommand {
     Abort {
         id: u64,
     },
+    /// Makes the generation that a restore has filled current.
+    Activate,
     /// Deletes all generations.
     Remove,
 }

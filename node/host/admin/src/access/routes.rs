@@ -137,6 +137,7 @@ pub const ROUTES: &[Route] = &[
     get("roles/redis/{}/url", Operate).audited("read the URL of the Redis of {}"),
     // The roles web and worker.
     get("roles/web/cron", Status),
+    get("roles/web/stores", Status),
     get("roles/web/releases/{}", Inspect),
     get("roles/web/releases/{}/history", Inspect),
     get("roles/web/runs/{}", Inspect),

@@ -66,6 +66,12 @@ impl LeaderRequests {
             let variables = self.open_encoded(&env_purpose(&app), &record.sealed)?;
             opened.env.insert(app, variables);
         }
+        for (app, retained) in secrets.retained_env {
+            for (name, sealed) in retained {
+                let mut saved: Environment = self.open_encoded(&env_purpose(&app), &sealed)?;
+                opened.env.entry(app.clone()).or_default().extend(saved.remove_entry(&name));
+            }
+        }
         for (name, sealed) in secrets.tsig {
             let secret = self.open_encoded(&tsig_purpose(&name), &sealed)?;
             opened.tsig.insert(name, secret);

@@ -121,7 +121,14 @@ mod tests {
 
     fn store(kind: StoreKind, folder: &str) -> CatalogStore {
         let (owner, folder) = ("shop".to_owned(), folder.to_owned());
-        CatalogStore { owner, kind, folder, shards: 1, postgres: Default::default() }
+        CatalogStore {
+            owner,
+            kind,
+            folder,
+            shards: 1,
+            replica_count: None,
+            postgres: Default::default(),
+        }
     }
 
     /// The points of a database and a bucket, and the note.

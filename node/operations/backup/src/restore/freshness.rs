@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use rung_control_plane::lifecycle::lost_nodes;
 use rung_control_plane::restore::utc;
-use rung_control_plane::volumes::outage;
 use rung_proto::api::BackupProgress;
 use rung_proto::{Code, Failure};
 use rung_repository::Repository;
@@ -35,14 +35,12 @@ pub(super) async fn flush(backups: &Backups, app: &str, at_ms: Option<u64>) -> R
     Ok(())
 }
 
-/// Ignores a volume that is unavailable, because it will not upload.
+/// Ignores a store that is lost, because it will not upload.
 fn newest_ms(backups: &Backups, app: &str) -> Option<u64> {
     let (state, view) = (backups.host.control.state(), backups.host.view());
     let status = requests::current(backups);
     let stores = status.apps.iter().filter(|it| it.name == app).flat_map(|it| &it.stores);
-    let stores = stores.filter(|it| {
-        state.volume_of_store(&it.store).is_none_or(|it| outage(it, &state, &view).is_none())
-    });
+    let stores = stores.filter(|it| lost_nodes(&it.store, &state, &view).is_none());
     stores.chain(&status.configuration).map(|it| it.complete_ms).min().flatten()
 }
 

@@ -129,7 +129,7 @@ async fn run(
 ) -> Option<Result<u64, Failure>> {
     let (host, key) = (&backups.host, task.key());
     let (mut attempts, mut outage_attempts) = (0, 0);
-    let groups = || host.control.state().database(&key).map(|store| store.groups());
+    let groups = || host.control.state().databases.get(&key).map(|store| store.groups());
     let replaced = groups();
     loop {
         let request = LeaderRequest::RestoreSource { operation, key: key.clone() };

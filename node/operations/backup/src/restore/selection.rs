@@ -162,6 +162,7 @@ pub(super) fn request(
         kind: store.kind,
         folder: store.folder.clone(),
         postgres: store.postgres.clone(),
+        replica_count: store.replica_count,
     };
     let mut restore = Restore {
         original: name.to_owned(),

@@ -55,7 +55,11 @@ pub async fn make(home: &Home, new: NewDatabase) -> Result<(), Problem> {
 
 /// Copies the primary's files through the gate. An existing data directory stays as it is until
 /// the new one is complete.
-pub async fn clone(home: &Home, silence: Duration) -> Result<(), Error> {
+pub async fn clone(
+    home: &Home,
+    silence: Duration,
+    bytes_per_second: Option<u64>,
+) -> Result<(), Error> {
     let account = account()?;
     let major = Admin::through_gate(home).await?.major().await?;
     let program = version_of(major, &installed())?.program("pg_basebackup");
@@ -63,6 +67,7 @@ pub async fn clone(home: &Home, silence: Duration) -> Result<(), Error> {
     let mut command = command(&program, account, home.path());
     command.arg("-D").arg(data).arg("-h").arg(home.link());
     command.args(["-U", SUPERUSER, "-X", "stream", "-c", "fast", "--no-password"]);
+    command.args(bytes_per_second.map(|rate| format!("--max-rate={}k", rate >> 10)));
     if let Err(error) = transfer(command, silence).await {
         // The partial copy may have filled the disk.
         home.begin(account)?;

@@ -76,13 +76,17 @@ impl Replayed {
             && self.admin.ask(LOCALE).await? == Admin::connect(live).await?.ask(LOCALE).await?)
     }
 
-    /// Takes on the name and the archive of `database`, whose server runs in `live`.
+    /// Takes on the name and the archive of `database`, whose server runs in `live`. Without
+    /// that server, it continues the archive that the backup belongs to.
     ///
     /// # Errors
     /// When a server does not respond.
-    pub async fn succeed(&mut self, live: &Home, database: &str) -> Result<(), Problem> {
+    pub async fn succeed(&mut self, live: Option<&Home>, database: &str) -> Result<(), Problem> {
         self.rename(database).await?;
-        self.admin.succeed(&Admin::connect(live).await?).await
+        match live {
+            Some(live) => self.admin.succeed(&Admin::connect(live).await?).await,
+            None => self.admin.succeed(&self.admin).await,
+        }
     }
 
     async fn rename(&mut self, database: &str) -> Result<(), Problem> {

@@ -51,6 +51,8 @@ pub struct ServerConfig {
     pub me: NodeId,
     /// How to initialize the database, if this node may. Otherwise it clones the primary.
     pub create: Option<NewDatabase>,
+    /// Limits the first copy of the primary's files, in bytes per second.
+    pub copy_rate: Option<u64>,
     pub settings: watch::Receiver<ServerSettings>,
     /// How long replay may make no progress before the server is restarted. The timeouts of
     /// startup, `pg_rewind` and `pg_basebackup` are multiples of it.

@@ -47,7 +47,8 @@ pub async fn restore(
     dir: PathBuf,
     at: ArchiveMoment,
 ) -> Result<RestoreReport, Failure> {
-    let destination = Destination::new(replicas, database)?;
+    let replacement = rung_storage::Replacement::new(&replicas.storage, database);
+    let destination = Destination::new(replicas, database, replacement)?;
     let at_ms = match at {
         ArchiveMoment::Latest => None,
         ArchiveMoment::Time(ms) => Some(ms),
@@ -57,7 +58,8 @@ pub async fn restore(
         }
     };
     let scratch = replicas.scratch.allocate().await;
-    let (live, home, name) = (destination.live.clone(), scratch.home.clone(), database.to_owned());
+    let live = crate::backup::local_primary(replicas, database)?.home;
+    let (home, name) = (scratch.home.clone(), database.to_owned());
     let replay = async move {
         let next = format!("`ctl db archive ls {}` shows what can be restored", dir.display());
         let replayed = replay_archive(&live, &home, &name, (&dir, at_ms)).await;

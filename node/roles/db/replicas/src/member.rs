@@ -8,6 +8,7 @@ use futures_util::future::join_all;
 use rung_backup::Target;
 use rung_consensus::{Group, GroupConfig, OpenError};
 use rung_control_plane::databases::{MemberStep, postgres as plan};
+use rung_control_plane::lifecycle::copy_rate;
 use rung_control_plane::links::CutLinks;
 use rung_control_plane::state::{DatabaseRecord, ShardRecord};
 use rung_control_plane::upgrade::preferred_primary;
@@ -159,7 +160,10 @@ impl OpenReplica {
         };
         let voters = watch::Sender::new(group.status().borrow().voters.clone());
         let (settings, is_leader) = (watch::Sender::new(settings), watch::Sender::new(false));
+        let state = host.control.state();
+        let shard = crate::shards(&state).find(|(.., shard)| shard.group == group.id());
         let config = ServerConfig {
+            copy_rate: shard.and_then(|(.., shard)| copy_rate(shard, &state, &host.view())),
             home: home.clone(),
             database: database.to_owned(),
             me: host.id,

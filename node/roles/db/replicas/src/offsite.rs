@@ -68,7 +68,8 @@ async fn restore(
     at: Option<u64>,
     database: &str,
 ) -> Result<u64, Failure> {
-    let destination = Destination::new(replicas, database)?;
+    let replacement = rung_storage::Replacement::for_step(&replicas.storage, database);
+    let destination = Destination::new(replicas, database, replacement)?;
     if let Some(cut) = Cut::find(&folder, at).await.map_err(failure(NOT_RESTORED))? {
         let mut shards = Vec::new();
         for shard in cut.shards.keys() {
@@ -94,7 +95,7 @@ async fn replay_shard(
     folder: &Repository,
     cut: &Cut,
     shard: u32,
-    live: Option<(Home, String)>,
+    live: Option<(Option<Home>, String)>,
 ) -> Result<(Scratch, DataDirectory), Failure> {
     let host = &replicas.host;
     citus::require(&cut.citus, [host.id], &host.control.state(), &host.view())?;
@@ -104,7 +105,7 @@ async fn replay_shard(
     on_own_thread(Box::pin(async move {
         let mut replayed = backup.replay().await.map_err(unusable)?;
         if let Some((home, database)) = live {
-            replayed.succeed(&home, &database).await.map_err(local_failure)?;
+            replayed.succeed(home.as_ref(), &database).await.map_err(local_failure)?;
         }
         Ok((scratch, replayed.finish().await.map_err(local_failure)?))
     }))

@@ -9,11 +9,12 @@ use crate::Replicas;
 use crate::backup::{NOT_RESTORED, failed, local_primary, scratch_file};
 use crate::thread::on_own_thread;
 
-/// The database that a restore replaces. Its primary is on this node.
+/// The database that a restore replaces.
 pub struct Destination {
     replicas: Replicas,
     database: String,
-    pub live: Home,
+    /// Its primary, which must be on this node unless the switch is deferred.
+    pub live: Option<Home>,
     /// `None` until all nodes know staged stores.
     replacement: Option<Replacement>,
 }
@@ -25,9 +26,15 @@ enum Prepared {
 }
 
 impl Destination {
-    pub fn new(replicas: &Replicas, database: &str) -> Result<Self, Failure> {
-        let replacement = Replacement::new(&replicas.storage, database);
-        let live = local_primary(replicas, database)?.home;
+    pub fn new(
+        replicas: &Replicas,
+        database: &str,
+        replacement: Option<Replacement>,
+    ) -> Result<Self, Failure> {
+        let live = match local_primary(replicas, database) {
+            Err(_) if replacement.as_ref().is_some_and(Replacement::is_deferred) => None,
+            primary => Some(primary?.home),
+        };
         Ok(Self { replicas: replicas.clone(), database: database.to_owned(), live, replacement })
     }
 
@@ -38,23 +45,28 @@ impl Destination {
     ) -> Result<Vec<String>, Failure> {
         let Self { replicas, database, live, replacement } = self;
         let host = replicas.host.clone();
-        // A database that was created for this restore takes the version of its backup.
-        let is_placeholder = replacement.as_ref().map(Replacement::live).is_some_and(|store| {
-            store.postgres.major.is_none() && host.control.state().is_incomplete_restore(store)
+        // A new store takes the version of its backup, unless an upgrade has selected one.
+        let takes_version = replacement.as_ref().is_some_and(|it| {
+            it.live().postgres.major.is_none()
+                && (it.is_deferred() || host.control.state().is_incomplete_restore(it.live()))
         });
         let has_citus = replacement.as_ref().is_some_and(|it| it.live().postgres.citus.is_some());
         let prepared = on_own_thread(Box::pin(async move {
             let mut replayed = replay.await?;
-            let is_compatible = replayed.is_compatible_with(&live).await.map_err(local_failure)?;
-            if let Some(replacement) = replacement.filter(|_| is_compatible || is_placeholder) {
-                replayed.succeed(&live, &database).await.map_err(local_failure)?;
+            let is_deferred = replacement.as_ref().is_some_and(Replacement::is_deferred);
+            let is_compatible = match &live {
+                Some(live) => replayed.is_compatible_with(live).await.map_err(local_failure)?,
+                None => true,
+            };
+            if let Some(replacement) = replacement.filter(|_| is_compatible || takes_version) {
+                replayed.succeed(live.as_ref(), &database).await.map_err(local_failure)?;
                 let data = replayed.finish().await.map_err(local_failure)?;
                 return Ok(Prepared::Physical(data, Box::new(replacement)));
             }
-            if has_citus {
+            let Some(live) = live.filter(|_| !has_citus && !is_deferred) else {
                 return Err(failed(NOT_RESTORED, "the backup has another version or locale")
                     .next("restore it under an unused name"));
-            }
+            };
             let files = [scratch_file(&host, NOT_RESTORED)?, scratch_file(&host, NOT_RESTORED)?];
             replayed
                 .load_into(&live, &database, files)

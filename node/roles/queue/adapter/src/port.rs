@@ -55,7 +55,7 @@ impl Actor for AmqpPort {
         let (state, port) = (self.role.host.control.state(), &self.role.port);
         if let Some(server) = port.server() {
             server.set_users(users(&state));
-        } else if state.stores(StoreKind::Queue).next().is_none() {
+        } else if state.active_stores(StoreKind::Queue).next().is_none() {
             port.keep(None);
         } else if !self.retry.is_set() {
             match Server::start(config(&self.role), users(&state)) {
@@ -103,7 +103,7 @@ fn config(role: &QueueRole) -> ServerConfig {
 /// Each app has a user of its name, for the virtual host of that name.
 fn users(state: &State) -> Vec<UserRecord> {
     let mut users = Vec::new();
-    for store in state.stores(StoreKind::Queue) {
+    for store in state.active_stores(StoreKind::Queue) {
         let name = app_of(&store.name).to_owned();
         match store.verifier.parse() {
             Ok(verifier) => users.push(UserRecord { name, verifier }),

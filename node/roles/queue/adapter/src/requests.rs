@@ -69,7 +69,7 @@ fn list(role: &QueueRole) -> QueueList {
 /// Every queue, as its leader told of it; if there is none, as the last one did.
 fn queues(state: &State, view: &View) -> Vec<Queue> {
     let mut queues = Vec::new();
-    for store in state.stores(StoreKind::Queue) {
+    for store in state.active_stores(StoreKind::Queue) {
         let app = app_of(&store.name);
         let shard = store.shards.get(&0);
         let primary = shard.and_then(|shard| view.primary(shard.group)).map(|(node, _)| node);

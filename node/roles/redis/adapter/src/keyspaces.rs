@@ -107,7 +107,7 @@ impl Keyspaces {
             state.databases.contains_key(&store) && local == Some(replica.shard())
         });
         let mut apps = Vec::new();
-        for store in state.stores(StoreKind::Redis) {
+        for store in state.active_stores(StoreKind::Redis) {
             let (name, place) = (store.owner().to_owned(), place(&store.name));
             let limit = usize::try_from(limit(&state, &name)).unwrap_or(usize::MAX);
             let replica = place.and_then(|place| place.local.as_ref()).map(|shard| {
@@ -151,7 +151,7 @@ impl Keyspaces {
 
     fn server(&self, state: &State) -> std::io::Result<Option<Arc<Server>>> {
         let RedisRole { host, server, .. } = &*self.role;
-        if server.server().is_none() && state.stores(StoreKind::Redis).next().is_some() {
+        if server.server().is_none() && state.active_stores(StoreKind::Redis).next().is_some() {
             let (node, mesh) = (host.id, host.mesh.clone());
             let config = ServerConfig {
                 node,

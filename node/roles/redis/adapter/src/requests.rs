@@ -34,7 +34,7 @@ pub fn list(state: &State, view: &View) -> Vec<RedisInfo> {
             .find(|shard| shard.database == store.name)
             .map(|shard| Reports::new(store.owner(), state, view).correct(shard.clone())),
     };
-    state.stores(StoreKind::Redis).map(info).collect()
+    state.active_stores(StoreKind::Redis).map(info).collect()
 }
 
 /// `[redis] memory` of the current release, or else of the newest one that has the section.

@@ -125,6 +125,9 @@ impl NodeRole for WebRole {
         let ((verb, path), state) = (request.parts(), self.host.control.state());
         let response = match (verb, &path[..]) {
             (Verb::Get, ["cron"]) => json(&cron::jobs(&state)),
+            (Verb::Get, ["stores"]) => {
+                json(&rung_control_plane::lifecycle::stores(&state, &self.host.view()))
+            }
             (Verb::Get, ["unsaved", app]) => {
                 let app = (*app).to_owned();
                 return async move { json(&unsaved::current_findings(self, &app).await) }.boxed();

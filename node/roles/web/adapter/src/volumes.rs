@@ -3,6 +3,7 @@
 mod directory;
 mod findings;
 mod snapshots;
+mod space;
 mod transfer;
 mod uploader;
 
@@ -119,6 +120,8 @@ struct Manager {
     /// By generation.
     jobs: BTreeMap<u64, (Job, Child)>,
     poll: Timer,
+    /// Starts with the first volume.
+    space: Option<Child>,
 }
 
 pub fn spec(volumes: Arc<Volumes>) -> ChildSpec {
@@ -128,7 +131,7 @@ pub fn spec(volumes: Arc<Volumes>) -> ChildSpec {
         cx.watch(volumes.completed.subscribe(), || Message::Reconcile);
         cx.notify(Message::Reconcile);
         let poll = cx.timer(|| Message::Reconcile);
-        Manager { volumes: Arc::clone(&volumes), jobs: BTreeMap::new(), poll }
+        Manager { volumes: Arc::clone(&volumes), jobs: BTreeMap::new(), poll, space: None }
     };
     ChildSpec::actor("volumes", create).never_give_up()
 }
@@ -174,6 +177,9 @@ impl Manager {
             }
         });
         self.update_jobs(&assigned, cx);
+        if !all.is_empty() {
+            self.space.get_or_insert_with(|| cx.child(space::spec(Arc::clone(&volumes))));
+        }
         for (id, (app, is_complete)) in &all {
             self.poll.set_at_most(POLL_INTERVAL);
             // Complete data is deleted only on an explicit order.

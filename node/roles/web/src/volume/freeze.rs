@@ -17,7 +17,12 @@ const FREEZE_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The instances and runs that have mounted a volume.
-type Mounters = BTreeSet<InstanceId>;
+#[derive(Default)]
+pub(crate) struct Mounters {
+    pub ids: BTreeSet<InstanceId>,
+    pub is_write_blocked: bool,
+}
+
 /// While it is held, no process of the app starts and no health check runs.
 pub(crate) type Barrier = OwnedRwLockWriteGuard<Mounters>;
 
@@ -51,7 +56,7 @@ impl Drop for Frozen {
 impl WebRole {
     async fn volume_users(&self, app: &str) -> (Vec<Family>, Barrier) {
         let barrier = self.shared.volumes.of(app).write_owned().await;
-        (barrier.iter().filter_map(|id| self.shared.sessions.get(*id)).collect(), barrier)
+        (barrier.ids.iter().filter_map(|id| self.shared.sessions.get(*id)).collect(), barrier)
     }
 
     /// Whether no process has the app's volume mounted.

@@ -29,6 +29,8 @@ pub(crate) enum MountError {
 pub(crate) struct Mount {
     root: PathBuf,
     dirs: Vec<String>,
+    #[serde(default)]
+    pub is_write_blocked: bool,
 }
 
 /// Registers a process that is about to start. `None` if it has no volume.
@@ -44,9 +46,10 @@ pub(crate) async fn attach(
     let generation = spec.volume.ok_or(MountError::Missing)?;
     let root = std::path::absolute(super::path(&shared.config.data_dir, &spec.app, generation))?;
     let mut barrier = shared.volumes.of(&spec.app).write_owned().await;
-    barrier.retain(|id| shared.sessions.get(*id).is_some());
-    barrier.insert(spec.id);
-    let (mount, layers) = (Mount { root, dirs }, launch.layer_dirs.clone());
+    barrier.ids.retain(|id| shared.sessions.get(*id).is_some());
+    barrier.ids.insert(spec.id);
+    let is_write_blocked = barrier.is_write_blocked;
+    let (mount, layers) = (Mount { root, dirs, is_write_blocked }, launch.layer_dirs.clone());
     let own = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
     let prepare =
         move || mount.prepare(&layers, user.unwrap_or(own)).map(|()| Some((mount, barrier)));

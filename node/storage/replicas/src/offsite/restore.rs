@@ -224,7 +224,7 @@ impl StoreRestore for ShardRestore {
         store: &'a str,
     ) -> BoxFuture<'a, Result<u64, Failure>> {
         async move {
-            let destination = Destination::new(&self.0, store);
+            let destination = Destination::for_step(&self.0, store);
             let shards = destination.shards();
             let rebuilt = rebuild_shards(&self.0, &folder, at, &shards, Check::Structure).await?;
             destination.install(rebuilt.image.clone()).await?;

@@ -41,6 +41,13 @@ pub(super) struct Counters {
 }
 
 impl Counters {
+    /// An upper bound for a database that is lost: on average, the counters advance far less than
+    /// once per millisecond.
+    pub fn unreadable() -> Self {
+        let now = rung_host::clock::now_ms().cast_signed();
+        Self { version: now, changes: now }
+    }
+
     pub fn read(connection: &Connection) -> rusqlite::Result<Self> {
         Ok(Self { version: meta(connection, "version")?, changes: meta(connection, "changes")? })
     }

@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use rung_control_plane::databases::staging::{self, Layout, Replication, Staging, StagingCommand};
+use rung_control_plane::lifecycle::lost_members;
 use rung_control_plane::state::DatabaseRecord;
 use rung_host::Host;
 use rung_host::protocol::{LeaderAnswer, LeaderRequest};
-use rung_proto::soft::CopyState;
 use rung_proto::{Code, Failure, GroupId};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
@@ -36,18 +36,26 @@ pub struct Replacement {
 
 impl Replacement {
     /// Records the groups to replace, so it must precede the download of a backup. `None` if the
-    /// store is no database, or the cluster's format is too old.
+    /// store is restored in place.
     pub fn new(storage: &Storage, database: &str) -> Option<Self> {
         let (host, state) = (&storage.host, storage.host.control.state());
-        let live = state.database(database).filter(|_| state.format >= staging::FORMAT)?.clone();
-        let staging = Staging {
-            node: host.id,
-            incarnation: host.incarnation,
-            attempt: NEXT_ATTEMPT.fetch_add(1, Ordering::Relaxed),
-            replaces: live.groups(),
-            layout: None,
-        };
+        let live =
+            state.databases.get(database).filter(|it| it.kind.is_staged(state.format))?.clone();
+        let attempt = NEXT_ATTEMPT.fetch_add(1, Ordering::Relaxed);
+        let staging = Staging::new(host.id, host.incarnation, attempt, &live);
         Some(Self { storage: storage.clone(), live, staging, needs_abort: false })
+    }
+
+    /// Like [`Self::new`], for a step of `ctl backup restore`.
+    pub fn for_step(storage: &Storage, store: &str) -> Option<Self> {
+        let mut replacement = Self::new(storage, store)?;
+        replacement.staging.operation = storage.host.control.state().deferring_restore(store);
+        Some(replacement)
+    }
+
+    /// Whether an operation switches to the new store later. The old one may then be lost.
+    pub fn is_deferred(&self) -> bool {
+        self.staging.operation.is_some()
     }
 
     /// The database as of the start of the attempt.
@@ -66,12 +74,19 @@ impl Replacement {
     /// When the control group has no quorum, or the database's groups have changed.
     pub async fn stage(&mut self) -> Result<DatabaseRecord, Failure> {
         self.needs_abort = true;
+        if self.is_deferred() {
+            let (state, view) = (self.storage.host.control.state(), self.storage.host.view());
+            let lost =
+                self.live.shards.values().filter(|it| lost_members(it, &state, &view).is_some());
+            self.staging.lost = lost.map(|shard| shard.group).collect();
+        }
         let begin = StagingCommand::Begin(self.staging.clone());
         commit(&self.storage.host, &self.live.name, begin).await?;
         self.staged()
     }
 
-    /// Waits until the staged store of `bytes` is replicated, and switches the database to it.
+    /// Waits until the staged store of `bytes` is replicated, and switches the database to it
+    /// unless that is deferred.
     ///
     /// # Errors
     /// When it cannot be replicated. The database is unchanged unless the outcome is unknown.
@@ -88,7 +103,9 @@ impl Replacement {
             false => failure,
         })?;
         self.needs_abort = false;
-        match wait_until(STEP_TIMEOUT, || self.is_serving(&groups, index)).await {
+        match self.is_deferred()
+            || wait_until(STEP_TIMEOUT, || self.is_serving(&groups, index)).await
+        {
             true => Ok(()),
             false => Err(unknown("the restore is committed, but not all nodes serve it yet")),
         }
@@ -132,7 +149,10 @@ impl Replacement {
     async fn flush_backup(&self) {
         let (host, database) = (&self.storage.host, &self.live.name);
         let state = host.control.state();
-        if state.backup.is_none() || state.is_incomplete_restore(&self.live) {
+        if state.backup.is_none()
+            || !self.staging.lost.is_empty()
+            || state.is_incomplete_restore(&self.live)
+        {
             return;
         }
         let is_uploaded = |until_ms: u64| {
@@ -154,14 +174,9 @@ impl Replacement {
     /// Whether the new groups serve, and no node that is up routes clients to the previous ones.
     fn is_serving(&self, groups: &[GroupId], index: u64) -> bool {
         let (state, view) = (self.storage.host.control.state(), self.storage.host.view());
-        let has_primary = |group: &GroupId| {
-            let primary = view.primary(*group).map(|(_, primary)| primary);
-            primary
-                .is_some_and(|it| it.state == CopyState::Serving && it.database == self.live.name)
-        };
-        groups.iter().all(has_primary)
+        let store = state.databases.get(&self.live.name).filter(|it| it.groups() == groups);
+        store.is_some_and(|store| staging::has_switched(store, &state, &view))
             && state.nodes.keys().all(|node| !view.is_up(*node) || view.applied(*node) >= index)
-            && !staging::has_previous_replicas(&self.live, &state, &view)
     }
 }
 

@@ -6,7 +6,7 @@ use rung_proto::soft::CopyKind;
 use crate::queries::view::View;
 use crate::state::command::{Command, DatabaseCommand};
 use crate::state::rules::rules;
-use crate::state::staging::StagingCommand;
+use crate::state::staging::{StagingCommand, replaced_by};
 use crate::state::{DatabaseRecord, ShardRecord, State};
 
 /// Only the node with the restored files can create a staged group, so no other is ever assigned.
@@ -16,15 +16,19 @@ pub(super) fn founding(number: u32, shard: &ShardRecord, view: &View) -> Option<
     is_primary.then_some(DatabaseCommand::Founded { shard: number, node })
 }
 
-/// Aborts the attempts whose process is gone.
+/// Aborts the attempts whose process or operation has ended.
 pub(super) fn abandoned(state: &State, view: &View) -> Vec<Command> {
     let abort = |store: &DatabaseRecord| {
         let staging = store.staging.clone()?;
         let node = state.nodes.get(&staging.node);
         let is_gone = node.is_none_or(|node| node.incarnation > staging.incarnation)
             || view.is_gone(staging.node, rules(Role::Db).grace_ms);
-        let change = DatabaseCommand::Staging(StagingCommand::Abort(staging));
-        is_gone.then(|| Command::Database { database: store.owner().to_owned(), change })
+        let has_ended = staging.operation.is_some_and(|id| !state.is_running(id));
+        let database = replaced_by(&store.name)?.to_owned();
+        (has_ended || is_gone && !staging.is_complete).then(|| Command::Database {
+            database,
+            change: DatabaseCommand::Staging(StagingCommand::Abort(staging)),
+        })
     };
     state.databases.values().filter_map(abort).collect()
 }

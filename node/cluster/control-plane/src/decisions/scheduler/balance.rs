@@ -3,10 +3,8 @@
 use rung_proto::NodeId;
 
 use super::model::{Pool, Reason, Shard};
-use crate::state::rules::ROOMY;
+use crate::state::rules::{FULL, ROOMY};
 
-/// A node sheds replicas when less than this part of its disk is free.
-pub(super) const FULL: f64 = 0.10;
 /// The least gain of an optional move, as parts of the source's load and of the replica's.
 const MIN_GAIN: f64 = 0.04;
 const MIN_GAIN_OF_REPLICA: f64 = 0.25;

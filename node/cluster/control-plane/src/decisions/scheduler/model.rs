@@ -3,16 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use rung_proto::soft::{CopyKind, CopyState, CopyStatus, HostStatus};
+use rung_proto::soft::{CopyKind, CopyStatus, HostStatus};
 use rung_proto::{GroupId, NodeId, Role};
 
 use super::{DELAY_MS, is_awaited};
 use crate::decisions::placement;
 use crate::queries::databases::{postgres, voter_count};
+use crate::queries::lifecycle::ReplicaState;
 use crate::queries::links::CutLinks;
 use crate::queries::view::View;
 use crate::queries::{roles, upgrade};
 use crate::state::command::{Command, DatabaseCommand};
+use crate::state::rules::reserved_bytes;
 use crate::state::{DatabaseRecord, NodeRecord, ReplicaSet, ShardRecord, State, StoreKind};
 
 /// The load of an empty replica, in bytes. It spreads small stores by their number.
@@ -20,8 +22,6 @@ const REPLICA_BYTES: f64 = 64.0 * 1024.0 * 1024.0;
 /// The replicas that a node may be sending or receiving when a required or optional move starts.
 const MAX_TRANSFERS: usize = 8;
 const MAX_OPTIONAL_TRANSFERS: usize = 2;
-/// The disk space that a new replica must leave free, unless that exceeds a twentieth of the disk.
-const RESERVED_BYTES: f64 = 512.0 * 1024.0 * 1024.0;
 
 /// What all pools share. Nodes are addressed by their index in `nodes`.
 pub(super) struct Cluster<'a> {
@@ -226,7 +226,7 @@ fn observed_shards<'a>(state: &'a State, view: &'a View) -> Vec<Shard<'a>> {
 impl Node<'_> {
     /// Whether it has room for a new replica. A node that has not reported its size has.
     pub fn fits(&self, shard: &Shard) -> bool {
-        let reserve = RESERVED_BYTES.min(self.host.disk_total as f64 / 20.0);
+        let reserve = reserved_bytes(self.host.disk_total) as f64;
         self.host.disk_total == 0
             || self.free - shard.bytes >= reserve && self.free_memory >= shard.memory()
     }
@@ -256,11 +256,11 @@ impl Shard<'_> {
 
     /// Whether a node has all data, including a bucket's blobs.
     pub fn is_ready(&self, node: NodeId) -> bool {
-        self.state_on(node) == Some(CopyState::Serving) && self.is_member(node)
+        self.primary.is_some() && self.state_on(node) == ReplicaState::Current
     }
 
     pub fn has_failed(&self, node: NodeId) -> bool {
-        matches!(self.state_on(node), Some(CopyState::Stopped | CopyState::Broken))
+        self.state_on(node) == ReplicaState::Suspect
     }
 
     pub fn is_moving(&self) -> bool {
@@ -286,8 +286,9 @@ impl Shard<'_> {
         self.set.keeps(node) || self.record.witness == Some(node)
     }
 
-    fn state_on(&self, node: NodeId) -> Option<CopyState> {
-        self.reports.iter().find(|(it, _)| *it == node).map(|(_, status)| status.state)
+    fn state_on(&self, node: NodeId) -> ReplicaState {
+        let own = self.reports.iter().find(|(it, _)| *it == node).map(|(_, status)| *status);
+        ReplicaState::from_reports(node, own, self.primary.map(|(_, status)| status))
     }
 }
 

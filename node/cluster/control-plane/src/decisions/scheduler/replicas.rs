@@ -5,11 +5,10 @@ use std::collections::BTreeSet;
 
 use rung_proto::NodeId;
 
-use super::balance::FULL;
 use super::model::{Cluster, Pool, Reason, Shard};
 use crate::queries::databases::{MAX_VOTERS, copies, postgres};
 use crate::queries::roles::is_lost;
-use crate::state::rules::ROOMY;
+use crate::state::rules::{FULL, ROOMY};
 use crate::state::{Pin, ReplicaSet};
 
 /// A node's claim to a replica, from strongest to weakest.
@@ -26,6 +25,7 @@ enum Claim {
 
 impl Pool<'_, '_> {
     pub(super) fn repair(&mut self, max_moves: usize) {
+        (0..self.shards.len()).for_each(|index| self.abandon_needless_copy(index));
         let mut open = vec![0; self.cluster.data_centers];
         for node in self.members().filter(|node| self.shares[*node].is_open) {
             open[self.cluster.nodes[node].dc] += 1;
@@ -63,6 +63,31 @@ impl Pool<'_, '_> {
             if set != shard.set && self.place(index, set, Reason::Required) && may_grow {
                 nodes.into_iter().for_each(|node| self.admit(node));
             }
+        }
+    }
+
+    /// Keeps a replica that has returned and caught up before its replacement is complete.
+    fn abandon_needless_copy(&mut self, index: usize) {
+        let (shard, set) = (&self.shards[index], &self.shards[index].set);
+        let Some((_, primary)) = shard.primary.filter(|_| !shard.is_settled) else { return };
+        let is_chosen = |node: &NodeId| set.pinned.contains(node) || set.primary == Some(*node);
+        let new = set
+            .staying()
+            .find(|it| !(primary.voters.contains(it) || is_chosen(it) || shard.is_ready(*it)));
+        let mut old = self.cluster.indexes_of(primary.voters.iter().copied()).into_iter();
+        let has_returned = |node: &usize| {
+            let (id, share) = (self.id(*node), &self.shares[*node]);
+            let is_assigned = set.replicas.contains(&id) || shard.record.witness == Some(id);
+            !is_assigned
+                && shard.is_ready(id)
+                && share.is_open
+                && (share.is_member || self.may_grow())
+        };
+        if let Some((new, old)) = new.zip(old.find(has_returned)) {
+            let mut set = set.clone();
+            set.replicas = &set.replicas ^ &[new, self.id(old)].into();
+            self.place(index, set, Reason::Required);
+            self.admit(old);
         }
     }
 

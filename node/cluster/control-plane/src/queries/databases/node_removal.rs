@@ -8,11 +8,12 @@ use rung_proto::{Code, Failure, NodeId};
 
 use super::SETTLED_MS;
 use crate::queries::databases::recovery::missing_consent;
+use crate::queries::lifecycle::last_voters;
 use crate::queries::progress::Progress;
 use crate::queries::view::View;
+use crate::state::State;
 use crate::state::command::Command;
 use crate::state::operation::{Effect, OperationRecord, StepRecord, Work};
-use crate::state::{ShardRecord, State};
 
 /// Checks a new removal, and returns whether it may lose data.
 pub(crate) fn check_plan(
@@ -74,7 +75,7 @@ fn loss(node: NodeId, state: &State, view: &View) -> Option<Failure> {
     for store in state.databases.values() {
         for (number, shard) in store.shards.iter().filter(|(_, shard)| shard.founded) {
             let name = format!("{}/{number}", store.name);
-            let Some(voters) = voters(shard, view) else {
+            let Some(voters) = last_voters(shard, view) else {
                 reasons
                     .push(format!("no replica of {name} is reachable, and this node may have one"));
                 continue;
@@ -90,13 +91,4 @@ fn loss(node: NodeId, state: &State, view: &View) -> Option<Failure> {
     }
     let what = format!("removing {} may lose data", state.node_name(node));
     (!reasons.is_empty()).then(|| Failure::new(Code::DataLoss, what).because(reasons.join("; ")))
-}
-
-/// The voters in the most recent report of any replica, including those that are down.
-fn voters<'a>(shard: &ShardRecord, view: &'a View) -> Option<&'a [NodeId]> {
-    let reports = view.soft.keys().filter_map(|node| Some((*node, view.copy(*node, shard.group)?)));
-    let reports = reports.filter(|(_, report)| !report.voters.is_empty());
-    let newest =
-        reports.max_by_key(|(node, report)| (report.epoch, report.last, view.is_up(*node)));
-    newest.map(|(_, report)| &report.voters[..])
 }

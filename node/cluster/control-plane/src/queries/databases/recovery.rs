@@ -166,18 +166,18 @@ impl Copies {
 /// Whether nothing can be written to a shard before an operator starts nodes or gives
 /// up what they have.
 pub fn needs_operator(shard: &ShardRecord, state: &State, view: &View) -> bool {
-    let serves =
-        view.primary(shard.group).is_some_and(|(_, copy)| copy.state == CopyState::Serving);
+    let serves = view.serving_primary(shard.group).is_some();
     let copies = Copies::of(shard, state, view);
-    let is_lost = !copies.survivors.is_empty() && copies.majority_is_lost();
-    shard.founded && !serves && (is_lost || shard.recovery.is_some())
+    let is_lost = copies.majority_is_lost() || shard.recovery.is_some();
+    shard.founded && !serves && is_lost && !copies.survivors.is_empty()
 }
 
 /// What an operator does then.
-pub fn advice(database: &str) -> String {
+pub fn advice(database: &str, shard: u32) -> String {
+    let flag = if shard == 0 { String::new() } else { format!(" --shard {shard}") };
     format!(
         "start the nodes of the other replicas; if they are permanently lost, `ctl db recover \
-         {database}` shows the possible data loss"
+         {database}{flag}` shows the possible data loss"
     )
 }
 

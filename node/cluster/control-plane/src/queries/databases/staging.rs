@@ -7,9 +7,9 @@
 use std::collections::BTreeSet;
 
 use rung_proto::NodeId;
-use rung_proto::soft::CopyState;
 
 use super::{copies, postgres, voters};
+use crate::queries::lifecycle::ReplicaState;
 use crate::queries::view::View;
 use crate::state::{DatabaseRecord, ShardRecord, State, StoreKind};
 
@@ -21,6 +21,15 @@ pub fn has_previous_replicas(database: &DatabaseRecord, state: &State, view: &Vi
         database.shards.contains_key(&replica.shard)
             && state.is_dropped(replica.group, &database.name)
     })
+}
+
+/// Whether the groups of a restore serve under the store's name, and have replaced all others.
+pub fn has_switched(store: &DatabaseRecord, state: &State, view: &View) -> bool {
+    let serves = |shard: &ShardRecord| {
+        let mut up = view.replicas(shard.group).filter(|(node, _)| view.is_up(*node));
+        view.serving_primary(shard.group).is_some() && up.all(|(_, it)| it.database == store.name)
+    };
+    store.shards.values().all(serves) && !has_previous_replicas(store, state, view)
 }
 
 /// How far a staged store is replicated, from best to worst.
@@ -58,7 +67,7 @@ fn shard_replication(
 ) -> Replication {
     let problem = |node: &NodeId| match view.copy(*node, shard.group) {
         _ if !view.is_up(*node) => Some(format!("{} is down", state.node_name(*node))),
-        Some(replica) if matches!(replica.state, CopyState::Stopped | CopyState::Broken) => {
+        Some(replica) if ReplicaState::of(*node, shard.group, view) == ReplicaState::Suspect => {
             let why = replica.problem.as_deref().unwrap_or("its replica has stopped");
             Some(format!("{}: {why}", state.node_name(*node)))
         }
@@ -75,10 +84,8 @@ fn shard_replication(
         let problems: Vec<String> = wanted.iter().filter_map(problem).collect();
         return Replication::Blocked(problems.join("; "));
     }
-    let serves = |node: &&NodeId| {
-        primary.voters.contains(node)
-            && view.copy(**node, shard.group).is_some_and(|it| it.state == CopyState::Serving)
-    };
+    let serves =
+        |node: &&NodeId| primary.voters.contains(node) && view.is_current(**node, shard.group);
     match healthy.iter().filter(serves).count() >= needed {
         true => Replication::Complete,
         false => Replication::Copying,

@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rung_proto::soft::{CopyKind, CopyState};
+use rung_proto::soft::CopyKind;
 use rung_proto::{NodeId, Role};
 
 use crate::queries::databases::Blobs;
+use crate::queries::lifecycle::ReplicaState;
 use crate::queries::links::CutLinks;
 use crate::queries::roles::owners;
 use crate::queries::view::View;
@@ -57,11 +58,10 @@ pub(super) fn services<'a>(moment: Moment, state: &'a State, view: &View) -> Vec
         for (number, shard) in &store.shards {
             let voters = view.primary(shard.group).map_or(&[][..], |(_, it)| &it.voters[..]);
             let working = voters.iter().copied().filter(|node| {
-                view.copy(*node, shard.group).is_some_and(|replica| match replica.state {
-                    CopyState::Serving => true,
-                    CopyState::CatchingUp => moment == Moment::CaughtUp,
-                    CopyState::Stopped | CopyState::Broken => false,
-                })
+                match ReplicaState::of(*node, shard.group, view) {
+                    ReplicaState::Copying => moment == Moment::CaughtUp,
+                    replica => replica == ReplicaState::Current,
+                }
             });
             let kind = Kind::Shard(store, *number, shard);
             all.push(service(kind, voters.len(), working.clone().collect()));

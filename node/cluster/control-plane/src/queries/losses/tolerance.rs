@@ -88,6 +88,20 @@ impl FailureDomain {
     }
 }
 
+/// Describes a cluster of two data centers that has a majority in each, and so can lose neither.
+pub fn split_majorities(state: &State, view: &View) -> Option<String> {
+    let dcs: [String; 2] = state.data_centers().try_into().ok()?;
+    let (all, cuts) = (services(super::Moment::CaughtUp, state, view), CutLinks::default());
+    let [first, second] = dcs.map(|dc| {
+        let is_lost = |node: &NodeId| state.nodes.get(node).is_some_and(|it| it.dc == dc);
+        let mut whole =
+            all.iter().filter(|it| matches!(it.votes, 3 | 5) && it.nodes.len() == it.votes);
+        let service = whole.find(|it| !it.survives(is_lost, &cuts))?;
+        Some(format!("without {dc}, {}", service.outage(is_lost, state, view)))
+    });
+    Some(format!("neither data center can be lost: {}; {}", first?, second?))
+}
+
 /// A service's role, its configured number of members, and whether they need PostgreSQL.
 fn configured(service: &Service<'_>, state: &State) -> (Role, usize, bool) {
     match service.kind {

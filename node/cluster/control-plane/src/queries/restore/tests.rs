@@ -4,6 +4,7 @@ use rung_bundle::Instances;
 use rung_proto::Digest;
 use rung_proto::Role;
 use rung_proto::api::{BackupChange, Change, OperationState};
+use rung_proto::soft::CopyState;
 use rung_proto::soft::{InstanceState, InstanceStatus};
 
 use super::*;
@@ -13,9 +14,11 @@ use crate::plans::Prepared;
 use crate::reconcile::Action;
 use crate::samples::{Applies, cluster, kill, view, with_workers};
 use crate::state::WorkerRecord;
+use crate::state::command::DatabaseCommand;
 use crate::state::command::{Answer, Command};
 use crate::state::operation::OperationRecord;
 use crate::state::restore::{BackedUpStore, Restore, RestoreJob};
+use crate::state::staging::{Staging, StagingCommand};
 
 const POINT_MS: u64 = 1_790_000_000_007;
 const HOUR_MS: u64 = 3_600_000;
@@ -46,7 +49,12 @@ fn backup() -> Restore {
         workers: [("resize".to_owned(), WorkerRecord { want: 3, ..Default::default() })].into(),
         ..AppRecord::default()
     };
-    let store = |kind| BackedUpStore { kind, folder: String::new(), postgres: Default::default() };
+    let store = |kind| BackedUpStore {
+        kind,
+        replica_count: None,
+        folder: String::new(),
+        postgres: Default::default(),
+    };
     Restore {
         original: "shop".to_owned(),
         name: "shop".to_owned(),
@@ -137,7 +145,7 @@ impl World {
     /// The nodes do what the state specifies.
     fn follow(&mut self) {
         copies_follow(&self.machine, &mut self.view);
-        let state = &self.machine.state;
+        let state = &self.machine.state.clone();
         let health =
             if self.is_app_healthy { InstanceState::Healthy } else { InstanceState::Failed };
         for (node, soft) in &mut self.view.soft {
@@ -145,7 +153,8 @@ impl World {
             soft.instances =
                 here.map(|it| InstanceStatus::new(it.id, &it.app, it.release, health)).collect();
         }
-        for operation in state.operations.values().filter(|_| self.is_working) {
+        let is_working = self.is_working;
+        for operation in state.operations.values().filter(|_| is_working) {
             let Some(RestoreJob { task, .. }) = operation.restore_job() else { continue };
             let Some(node) = task.executor(state, &self.view) else { continue };
             if matches!(task, RestoreTask::Store(_)) {
@@ -155,12 +164,34 @@ impl World {
                 true => Err(Failure::new(self.damage, "damaged")),
                 false => Ok(POINT_MS),
             };
+            if outcome.is_ok() && state.deferring_restore(&task.key()).is_some() {
+                self.stage(node, &task.key());
+            }
             let report = RestoreStatus {
                 operation: operation.id,
                 store: task.key(),
                 outcome: Some(outcome),
             };
             self.view.soft.get_mut(&node).unwrap().restores = vec![report];
+        }
+    }
+
+    /// Builds a staged store.
+    fn stage(&mut self, node: NodeId, store: &str) {
+        let state = self.machine.state.clone();
+        let staging = Staging {
+            operation: state.deferring_restore(store),
+            ..Staging::new(node, state.nodes[&node].incarnation, 0, &state.databases[store])
+        };
+        let command =
+            |database: &str, change| Command::Database { database: database.to_owned(), change };
+        let (name, begin) =
+            (staged_name(store), DatabaseCommand::Staging(StagingCommand::Begin(staging)));
+        if !state.databases.contains_key(&name) {
+            self.apply(command(store, begin));
+            self.apply(command(&name, DatabaseCommand::Founded { shard: 0, node }));
+            let switch = StagingCommand::Switch(self.machine.state.databases[&name].groups());
+            self.apply(command(store, DatabaseCommand::Staging(switch)));
         }
     }
 
@@ -245,8 +276,27 @@ fn replacing_data_needs_consent_and_a_verified_backup() {
 }
 
 #[test]
+fn a_failure_after_the_first_store_leaves_the_app_as_it_was() {
+    let mut world = World { damaged: Some("queue/shop"), ..World::running() };
+    let before = world.machine.state.databases.clone();
+    assert_eq!(world.restore(&in_place()).unwrap().state, OperationState::RolledBack);
+    assert_eq!((&world.machine.state.databases, world.processes()), (&before, [2, 3]));
+}
+
+#[test]
+fn a_new_store_gets_the_replica_count_of_its_backup() {
+    let (mut world, mut saved) = (World::new(), backup());
+    saved.stores[0].replica_count = Some(1);
+    world.restore(&saved).unwrap();
+    assert_eq!(world.machine.state.databases["shop"].replica_count, Some(1));
+}
+
+#[test]
 fn a_half_replaced_app_stays_stopped_until_an_operator_decides() {
     let mut world = World { damaged: Some("queue/shop"), ..World::running() };
+    // This format replaces the stores one by one.
+    world.machine.state.format = 17;
+    world.view.soft.values_mut().for_each(|soft| soft.format = 17);
     assert_eq!(world.restore(&in_place()).unwrap().state, OperationState::Failed);
     assert_eq!(world.processes(), [0, 0]);
     assert!(warnings(&world.machine.state)[0].contains("did not finish"));
@@ -358,7 +408,7 @@ fn a_lost_store_is_created_anew_and_only_lost_keeps_the_others() {
     for request in [in_place(), only_lost] {
         let steps = plan_with_lost_database(&request, &[]).unwrap();
         let has = |text: &str| steps.iter().any(|step| step.contains(text));
-        assert!(has("create the database shop") && !has("create the queues"), "{steps:?}");
+        assert!(has("switch to the restored data") && !has("create"), "{steps:?}");
         assert_eq!(has("restore the queues of shop"), !request.only_lost);
         assert_eq!(has("its other stores were kept"), request.only_lost);
         let refused = plan_with_lost_database(&request, &[3]).unwrap_err();

@@ -92,6 +92,7 @@ pub(super) fn progress(work: &Work, undoing: bool, state: &State, view: &View) -
         // `advance` handles it, because it needs the operation.
         Work::DatabaseUpgrade(_) | Work::Watch(_) => Progress::Waiting(String::new()),
         Work::DatabaseGone { database } => database_gone(database, state, view),
+        Work::StoreSwitched { store } => store_switched(store, state, view),
         Work::Purged => purged(state, view),
         Work::SlotsPlaced { database } => databases::slots_placed(database, state, view),
         Work::Certified { domain, after } => certified(domain, *after, state),
@@ -159,12 +160,25 @@ fn database_serves(database: &str, state: &State, view: &View) -> Progress {
         {
             return Progress::Waiting(problem);
         }
-        let primary = view.primary(shard.group);
-        if !primary.is_some_and(|(_, copy)| copy.state == CopyState::Serving && shard.founded) {
+        if !shard.founded || view.serving_primary(shard.group).is_none() {
             return Progress::Waiting(format!("shard {number} has no primary yet"));
         }
     }
     Progress::Reached
+}
+
+fn store_switched(name: &str, state: &State, view: &View) -> Progress {
+    let is_pending = state.databases.get(name).is_some_and(|store| {
+        // Shards that were restored from one file have no slots until all have their schema.
+        let lacks_slots = store.kind == StoreKind::Database
+            && store.shards.len() > 1
+            && databases::shards_told(name, view).all(|shard| shard.slots.is_empty());
+        lacks_slots || !databases::staging::has_switched(store, state, view)
+    });
+    match is_pending {
+        true => Progress::Waiting("not all nodes serve the restored data yet".to_owned()),
+        false => database_serves(name, state, view),
+    }
 }
 
 fn database_gone(database: &str, state: &State, view: &View) -> Progress {

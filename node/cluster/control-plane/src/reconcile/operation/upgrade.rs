@@ -249,9 +249,7 @@ impl Check<'_> {
     fn returned(&self, node: NodeId, groups: &[GroupId]) -> Progress {
         let is_away = |group: &&GroupId| {
             self.view.copy(node, **group).is_some()
-                && self.view.primary(**group).is_none_or(|(primary, replica)| {
-                    primary != node || replica.state != CopyState::Serving
-                })
+                && self.view.serving_primary(**group) != Some(node)
         };
         let away = groups.iter().filter(is_away).count();
         waiting_for((away > 0 && self.elapsed_ms < RETURN_MS).then(|| format!("{away} left")))

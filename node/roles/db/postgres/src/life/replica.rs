@@ -159,9 +159,10 @@ impl Life {
             tracing::warn!(role = "db", database, "rebuilding a replica from its primary");
         }
         self.gate().await?.open(term.number, term.node);
+        let copy_rate = self.config.copy_rate.filter(|_| !home.has_data());
         let repaired = match repair {
             Repair::Rewind => rejoin::rewind(&home, term, silence).await,
-            Repair::Rebuild => rejoin::clone(&home, silence).await,
+            Repair::Rebuild => rejoin::clone(&home, silence, copy_rate).await,
         };
         match repaired {
             Err(rejoin::Error::Timeout { .. }) => self.health.extend_timeout(),

@@ -222,6 +222,7 @@ impl Lab {
     fn start_with(&self, number: u64, ledger: watch::Receiver<Ledger>) {
         let me = NodeId(number);
         let config = ServerConfig {
+            copy_rate: None,
             home: self.shared.home(me),
             database: DATABASE.to_owned(),
             me,

@@ -53,6 +53,16 @@ fn of_volume(volume: &VolumeRecord, state: &State, view: &View) -> Option<Findin
         ));
     }
     let (app, current) = (&volume.app, volume.current?);
+    let (node, report) = (state.node_name(current.node), status(current, view));
+    let size =
+        report.and_then(|it| it.bytes).map_or(String::new(), |it| format!(" ({} MiB)", it >> 20));
+    if report.is_some_and(|it| it.is_write_blocked) {
+        let message =
+            format!("the volume of {app}{size} rejects writes: the disk of {node} is nearly full");
+        let next =
+            format!("see `ctl top --stores`, and free space, as with `ctl run {app} -- rm FILE`");
+        return Some(finding(Severity::Problem, CHECK, message, &next));
+    }
     let (severity, detail, next) = if !state.apps.contains_key(app) {
         let next = format!("`ctl app rm {app} --with-data` deletes it");
         (Severity::Warning, "; its app was removed".to_owned(), next)
@@ -60,11 +70,10 @@ fn of_volume(volume: &VolumeRecord, state: &State, view: &View) -> Option<Findin
         let next = "`ctl backup setup TARGET --key-out FILE`".to_owned();
         (Severity::Warning, ", and has no backup".to_owned(), next)
     } else {
-        let pause_ms = status(current, view).and_then(|it| it.pause_ms);
+        let pause_ms = report.and_then(|it| it.pause_ms);
         let pause = pause_ms.map(|ms| format!("; the last backup paused the app for {ms} ms"));
         (Severity::Ok, pause.unwrap_or_default(), String::new())
     };
-    let node = state.node_name(current.node);
     let message = format!("the volume of {app} on {node} is not replicated{detail}");
     Some(finding(severity, CHECK, message, &next))
 }

@@ -14,7 +14,16 @@ const STAGED: &str = "restore/photos";
 fn attempt(machine: &Machine, attempt: u64) -> Staging {
     let (node, state) = (NodeId(2), &machine.state);
     let replaces = state.databases["photos"].groups();
-    Staging { node, incarnation: state.nodes[&node].incarnation, attempt, replaces, layout: None }
+    Staging {
+        operation: None,
+        is_complete: false,
+        lost: Vec::new(),
+        node,
+        incarnation: state.nodes[&node].incarnation,
+        attempt,
+        replaces,
+        layout: None,
+    }
 }
 
 fn applies(machine: &mut Machine, command: StagingCommand) -> bool {

@@ -33,7 +33,9 @@ fn run(new: NewOperation, machine: &mut Machine) {
 
 /// What the leader would do about databases.
 fn changes(machine: &Machine, view: &View) -> Vec<DatabaseCommand> {
-    let changes = crate::decisions::databases::changes(&machine.state, view).into_iter();
+    let changes = crate::decisions::databases::changes(&machine.state, view)
+        .into_iter()
+        .chain(crate::decisions::databases::removals(&machine.state, view));
     let of = |command| match command {
         Command::Database { change, .. } => Some(change),
         _ => None,

@@ -6,9 +6,10 @@
 
 use std::collections::BTreeSet;
 
-use rung_proto::soft::{CopyState, CopyStatus, RestoreStatus};
+use rung_proto::soft::{CopyStatus, RestoreStatus};
 use rung_proto::{Code, Failure, GroupId, NodeId, OperationId};
 
+use crate::queries::lifecycle::{is_overdue, lost_nodes};
 use crate::queries::progress::Progress;
 use crate::queries::view::View;
 use crate::state::database_upgrades::{UpgradeJob, UpgradeWork};
@@ -54,8 +55,7 @@ impl UpgradeJob {
         if let Self::Check { node, .. } = self {
             return view.is_up(*node).then_some(*node);
         }
-        let (node, primary) = view.primary(group(self.store(), state)?)?;
-        (primary.state == CopyState::Serving).then_some(node)
+        view.serving_primary(group(self.store(), state)?)
     }
 }
 
@@ -110,10 +110,9 @@ pub(super) fn replicated(
     view: &View,
 ) -> Progress {
     let voters: BTreeSet<NodeId> = primary.voters.iter().copied().collect();
-    let missing = super::copies(shard, state, view).into_iter().find(|node| {
-        let serves = view.copy(*node, shard.group).is_some_and(|it| it.state == CopyState::Serving);
-        !(serves && view.is_up(*node) && voters.contains(node))
-    });
+    let missing = super::copies(shard, state, view)
+        .into_iter()
+        .find(|node| !(view.is_current(*node, shard.group) && voters.contains(node)));
     let Some(node) = missing else { return Progress::Reached };
     let problem = view.copy(node, shard.group).and_then(|it| it.problem.as_deref());
     let name = state.node_name(node);
@@ -136,6 +135,14 @@ fn job_progress(id: JobId, job: &UpgradeJob, state: &State, view: &View) -> Prog
         },
         (None, UpgradeJob::Check { node, .. }) => {
             Progress::Waiting(format!("{} is down", state.node_name(*node)))
+        }
+        (None, _)
+            if lost_nodes(job.store(), state, view).is_some_and(|it| is_overdue(&it, view)) =>
+        {
+            Progress::Failed(
+                Failure::new(Code::Unreachable, format!("{} has lost its majority", job.store()))
+                    .next("restore it from a backup, or start its nodes and repeat the command"),
+            )
         }
         (None, _) => Progress::Waiting(format!("{} has no primary", job.store())),
     }

@@ -1,19 +1,22 @@
-mod world;
+//! Scenarios for the scheduler.
 
-use rung_proto::api::{Change, NodeState, Rebalance};
-use rung_proto::{Code, NodeId, Role};
+mod setup;
 
+use rung_proto::Code;
+use rung_proto::api::Rebalance;
+
+use self::setup::Cluster;
+use super::*;
+use crate::decisions::scheduler;
 use crate::samples::{ids, put_release};
-use crate::state::command::Command;
-use crate::state::{Pin, StoreKind};
-use world::{DISK, GIB, World};
+use crate::state::Pin;
 
 const DB: Role = Role::Db;
 
-fn with_shards(nodes: usize, dcs: u64, shards: u32) -> World {
-    let mut world = World::new(1, nodes, dcs);
-    world.apply(World::store("shop", StoreKind::Database, shards));
-    world.settle();
+fn with_shards(nodes: usize, dcs: u64, shards: u32) -> Cluster {
+    let mut world = Cluster::new(1, nodes, dcs);
+    world.apply(Cluster::store("shop", StoreKind::Database, shards));
+    world.converge();
     world
 }
 
@@ -30,10 +33,10 @@ fn promote(node: NodeId) -> Change {
     Change::Promote { node, database: None, shard: 0, consent: Default::default() }
 }
 
-fn outage(world: &mut World, nodes: &[NodeId]) {
+fn outage(world: &mut Cluster, nodes: &[NodeId]) {
     for state in [NodeState::Down, NodeState::Alive] {
         nodes.iter().for_each(|node| world.set_state(*node, state));
-        world.settle();
+        world.converge();
     }
 }
 
@@ -47,26 +50,27 @@ fn assert_even(what: &str, loads: &[u64], unit: u64) {
 
 /// Each app has a web process and four shards of random sizes. A fifth of the nodes join late,
 /// and then a fifth of one data center fails and returns.
-fn simulate(seed: u64, nodes: usize, apps: usize) -> World {
-    let mut world = World::new(seed, nodes * 4 / 5, 5);
+fn simulate(seed: u64, nodes: usize, apps: usize) -> Cluster {
+    let mut world = Cluster::new(seed, nodes * 4 / 5, 5);
     let app = |number| {
         let app = format!("app{number}");
-        let mut commands = World::store(&app, StoreKind::Database, 4);
+        let mut commands = Cluster::store(&app, StoreKind::Database, 4);
         commands.push(put_release(&app, 1, 1));
         commands.push(Command::SetCurrent { app: app.clone(), release: 1 });
         commands.push(Command::SetWebWant { app, want: 1 });
         commands
     };
     world.apply((0..apps).flat_map(app).collect());
-    world.settle();
+    world.converge();
+    let mut random = Random(seed);
     for group in world.groups.values_mut() {
-        group.bytes = world.random.between(GIB / 10, 10 * GIB);
+        group.bytes = random.between(GIB / 10, 10 * GIB);
     }
     world.grow(nodes, 5);
     world.run(pool(nodes as u32));
     outage(&mut world, &Vec::from_iter((2..=nodes as u64).step_by(25).map(NodeId)));
 
-    let (state, view) = (&world.machine.state, &world.view);
+    let (state, view) = (&world.machine.state, &world.view());
     assert_eq!((world.groups.len(), state.instances.len()), (apps * 4, apps));
     assert!(world.groups.values().all(|group| group.redundancy(state, view) == [3; 3]));
     assert_eq!(world.replicas().iter().sum::<u64>(), apps as u64 * 12);
@@ -89,7 +93,7 @@ fn a_cluster_converges_without_losing_redundancy() {
 #[test]
 #[ignore = "a measurement"]
 fn five_hundred_nodes_converge() {
-    let mut passes = simulate(0, 500, 1000).passes;
+    let mut passes = simulate(0, 500, 1000).passes.clone();
     passes.sort();
     let count = passes.len();
     println!("{count} passes: median {:.0?}, slowest {:.0?}", passes[count / 2], passes[count - 1]);
@@ -101,12 +105,12 @@ fn new_shards_grow_the_pool_unless_it_is_sized() {
     assert_eq!(world.replicas(), [2; 6]);
     world.run(pool(6));
     world.grow(9, 3);
-    world.apply(World::store("blog", StoreKind::Database, 2));
-    world.settle();
+    world.apply(Cluster::store("blog", StoreKind::Database, 2));
+    world.converge();
     assert_eq!(world.replicas(), [3, 3, 3, 3, 3, 3, 0, 0, 0]);
     world.run(Change::ScalePool { role: DB, size: None });
-    world.apply(World::store("wiki", StoreKind::Database, 3));
-    world.settle();
+    world.apply(Cluster::store("wiki", StoreKind::Database, 3));
+    world.converge();
     assert_eq!(world.replicas(), [3; 9]);
 }
 
@@ -122,7 +126,7 @@ fn a_pool_widens_and_narrows_a_few_moves_at_a_time() {
         world.run(pool(3));
         assert_eq!(world.replicas().iter().filter(|count| **count == 12).count(), 3);
         let refused =
-            crate::plans::plan(&pool(2), Default::default(), &world.machine.state, &world.view);
+            crate::plans::plan(&pool(2), Default::default(), &world.machine.state, &world.view());
         assert_eq!(refused.unwrap_err().code, Code::Precondition);
     }
 }
@@ -130,9 +134,9 @@ fn a_pool_widens_and_narrows_a_few_moves_at_a_time() {
 #[test]
 fn counts_are_set_for_one_database_or_all() {
     let mut world = with_shards(6, 3, 1);
-    world.apply(World::store("blog", StoreKind::Database, 1));
-    world.settle();
-    let counts = |world: &World| Vec::from_iter(world.groups.values().map(|it| it.holders.len()));
+    world.apply(Cluster::store("blog", StoreKind::Database, 1));
+    world.converge();
+    let counts = |world: &Cluster| Vec::from_iter(world.groups.values().map(|it| it.holders.len()));
     world.run(Change::ScaleDatabase { database: "blog".to_owned(), count: 5 });
     assert_eq!(counts(&world), [3, 5]);
     world.run(Change::ScaleRole { role: DB, count: 3 });
@@ -147,15 +151,15 @@ fn explicit_choices_hold_until_they_are_unpinned() {
     assert_eq!(world.replicas(), [0, 3, 3, 3, 3, 3, 3, 0]);
     world.run(Change::AddRole { node: "n8".to_owned(), role: DB });
     assert_eq!(world.replicas(), [0, 3, 3, 3, 3, 3, 3, 6]);
-    let first = |world: &World| world.groups.values().next().unwrap().clone();
-    let other = (2..=6).map(NodeId).find(|node| !first(&world).holders.contains(node)).unwrap();
+    let first = |world: &Cluster| world.groups.values().next().unwrap().clone();
+    let other = (2..=6).map(NodeId).find(|node| !first(&world).holders.contains_key(node)).unwrap();
     world.run(promote(other));
     assert_eq!(first(&world).primary, Some(other));
     world.set_state(other, NodeState::Down);
-    world.tick();
+    world.advance();
     assert_ne!(first(&world).primary, Some(other));
     world.set_state(other, NodeState::Alive);
-    world.settle();
+    world.converge();
     assert_eq!((first(&world).primary, world.replicas()[7]), (Some(other), 6));
     world.run(rebalance(Rebalance::Unpin));
     world.run(rebalance(Rebalance::Start));
@@ -168,29 +172,29 @@ fn optional_moves_wait_for_the_delay_the_setting_and_idle_primaries() {
     world.run(rebalance(Rebalance::Off));
     outage(&mut world, &[NodeId(4)]);
     assert_eq!(world.replicas(), [4, 4, 4, 0]);
-    assert_eq!(super::preview(&world.machine.state, &world.view).len(), 3);
+    assert_eq!(scheduler::preview(&world.machine.state, &world.view()).len(), 3);
     world.groups.values_mut().for_each(|group| group.is_busy = true);
     let primaries = world.primaries();
     world.set_state(NodeId(4), NodeState::Alive);
     world.run(rebalance(Rebalance::On));
-    assert!((0..10).all(|_| !world.tick()));
-    world.settle();
+    assert!((0..10).all(|_| !world.advance()));
+    world.converge();
     assert_eq!((world.replicas(), world.primaries()), (vec![3; 4], primaries));
     world.groups.values_mut().for_each(|group| group.is_busy = false);
-    world.settle();
+    world.converge();
     assert_eq!(world.primaries(), [1; 4]);
 }
 
 #[test]
 fn busy_queue_leaders_move_only_when_their_pool_is_scaled() {
-    let mut world = World::new(1, 3, 1);
+    let mut world = Cluster::new(1, 3, 1);
     for app in 0..6 {
-        world.apply(World::store(&format!("app{app}"), StoreKind::Queue, 1));
+        world.apply(Cluster::store(&format!("app{app}"), StoreKind::Queue, 1));
     }
-    world.settle();
+    world.converge();
     world.groups.values_mut().for_each(|group| group.is_busy = true);
     world.grow(6, 1);
-    world.settle();
+    world.converge();
     assert_eq!(world.primaries(), [2, 2, 2, 0, 0, 0]);
     let transient = |app| rung_proto::soft::QueueStatus {
         app: format!("app{app}"),
@@ -198,10 +202,10 @@ fn busy_queue_leaders_move_only_when_their_pool_is_scaled() {
         transient: true,
         ..Default::default()
     };
-    world.view.soft.values_mut().for_each(|soft| soft.queues = (0..6).map(transient).collect());
+    world.nodes.values_mut().for_each(|node| node.report.queues = (0..6).map(transient).collect());
     world.run(Change::ScalePool { role: Role::Queue, size: Some(6) });
     assert_eq!(world.primaries(), [2, 2, 2, 0, 0, 0]);
-    world.view.soft.values_mut().for_each(|soft| soft.queues.clear());
+    world.nodes.values_mut().for_each(|node| node.report.queues.clear());
     world.run(Change::ScalePool { role: Role::Queue, size: Some(6) });
     assert_eq!((world.replicas(), world.primaries()), (vec![3; 6], vec![1; 6]));
 }
@@ -211,24 +215,23 @@ fn a_filling_disk_sheds_only_as_much_as_it_must() {
     let mut world = with_shards(3, 1, 4);
     world.run(rebalance(Rebalance::Off));
     world.groups.values_mut().for_each(|group| group.bytes = 40 * GIB);
-    world.other_bytes.insert(NodeId(2), DISK - 190 * GIB);
+    world.node(NodeId(2)).other_bytes = DISK - 190 * GIB;
     world.grow(4, 1);
-    world.settle();
+    world.converge();
     assert_eq!(world.replicas(), [4, 2, 4, 2]);
 }
 
 #[test]
 fn a_full_disk_sheds_nothing_to_a_disk_of_unknown_size() {
     let mut world = with_shards(3, 1, 4);
-    world.other_bytes.insert(NodeId(2), DISK - 10 * GIB);
+    world.node(NodeId(2)).other_bytes = DISK - 10 * GIB;
     world.grow(4, 1);
-    world.report();
-    for _ in 0..20 {
-        world.view.soft.get_mut(&NodeId(4)).unwrap().host.disk_total = 0;
-        world.tick();
-    }
+    world.node(NodeId(4)).report.host.disk_total = 0;
+    world.hear(100);
+    world.converge();
     assert_eq!(world.replicas(), [4, 4, 4, 0]);
-    world.settle();
+    world.node(NodeId(4)).report.host.disk_total = DISK;
+    world.converge();
     assert!(world.replicas()[3] > 0);
 }
 
@@ -241,9 +244,13 @@ fn votes_return_to_a_data_center_after_a_drain() {
         for dc in ["dc0", "dc1", "dc2"] {
             world.run(Change::DrainDc { dc: dc.to_owned() });
             world.run(Change::UndrainDc { dc: dc.to_owned() });
-            world.settle();
+            world.converge();
             let group = world.groups.values().next().unwrap();
-            assert_eq!(group.redundancy(&world.machine.state, &world.view), [3; 3], "{count} {dc}");
+            assert_eq!(
+                group.redundancy(&world.machine.state, &world.view()),
+                [3; 3],
+                "{count} {dc}"
+            );
         }
     }
 }
@@ -252,22 +259,20 @@ fn votes_return_to_a_data_center_after_a_drain() {
 fn busy_primaries_leave_a_cut_link() {
     let mut world = with_shards(3, 3, 3);
     world.groups.values_mut().for_each(|group| group.is_busy = true);
-    world.view.soft.get_mut(&NodeId(1)).unwrap().unreachable = vec![NodeId(2)];
-    world.settle();
+    world.node(NodeId(1)).report.unreachable = vec![NodeId(2)];
+    world.converge();
     assert_eq!(world.primaries(), [0, 0, 3]);
 }
 
 #[test]
 fn an_upgrade_moves_and_drops_nothing() {
-    let mut world = World::new(1, 7, 3);
-    world.machine.state.format = 14;
-    world.view.soft.get_mut(&NodeId(1)).unwrap().format = 14;
+    let mut world = Cluster::in_format(14, 1, 7, 3);
     let pin = |node| Command::SetPin { node: NodeId(node), role: DB, pin: Some(Pin::Include) };
-    world.apply((1..=4).map(pin).chain(World::store("shop", StoreKind::Database, 3)).collect());
-    world.settle();
+    world.apply((1..=4).map(pin).chain(Cluster::store("shop", StoreKind::Database, 3)).collect());
+    world.converge();
     let before = world.groups.clone();
-    world.view.soft.get_mut(&NodeId(1)).unwrap().format = rung_proto::format::FORMAT;
-    world.settle();
+    world.nodes.values_mut().for_each(|node| node.format = FORMAT);
+    world.converge();
     assert_eq!(world.groups, before);
     let shards = &world.machine.state.databases["shop"].shards;
     assert!(shards.values().all(|shard| shard.placement.replicas == ids(&[1, 2, 3, 4])));
@@ -275,31 +280,31 @@ fn an_upgrade_moves_and_drops_nothing() {
 
 #[test]
 fn postgresql_uses_an_odd_number_of_nodes_with_its_version() {
-    let mut world = World::new(1, 5, 1);
-    let install = |world: &mut World, node, major| {
-        world.view.soft.get_mut(&NodeId(node)).unwrap().postgres = vec![major];
+    let mut world = Cluster::new(1, 5, 1);
+    let install = |world: &mut Cluster, node, major| {
+        world.node(NodeId(node)).report.postgres = vec![major];
     };
     for (node, major) in [(2, 16), (4, 15), (5, 15)] {
         install(&mut world, node, major);
     }
-    world.apply(World::store("shop", StoreKind::Postgres, 1));
-    world.settle();
+    world.apply(Cluster::store("shop", StoreKind::Postgres, 1));
+    world.converge();
     assert_eq!(world.replicas(), [0, 0, 0, 1, 0]);
     install(&mut world, 1, 15);
-    world.settle();
+    world.converge();
     assert_eq!(world.replicas(), [1, 0, 0, 1, 1]);
 }
 
 #[test]
 fn a_second_node_does_not_take_the_only_postgresql_replica() {
-    let mut world = World::new(1, 2, 1);
-    world.view.soft.values_mut().for_each(|soft| soft.postgres = vec![15]);
-    world.apply(World::store("shop", StoreKind::Postgres, 1));
-    world.settle();
+    let mut world = Cluster::new(1, 2, 1);
+    world.nodes.values_mut().for_each(|node| node.report.postgres = vec![15]);
+    world.apply(Cluster::store("shop", StoreKind::Postgres, 1));
+    world.converge();
     let before = world.replicas();
     let spare = if before[0] == 0 { "n1" } else { "n2" };
     world.run(Change::AddRole { node: spare.to_owned(), role: DB });
-    world.settle();
+    world.converge();
     assert_eq!(world.replicas(), before);
 }
 
@@ -309,20 +314,19 @@ fn every_replica_count_converges_in_unequal_data_centers() {
         let mut world = with_shards(5, dcs, 12);
         world.checks_redundancy = false;
         world.apply(vec![Command::SetRoleWant { role: DB, want }]);
-        world.settle();
+        world.converge();
         let shards = &world.machine.state.databases["shop"].shards;
         assert!(shards.values().all(|shard| shard.placement.replicas.len() == want as usize));
     }
 }
 
 /// Three nodes with a store of 40 GiB, and two new ones with this much free space.
-fn with_spare_disks(free: [u64; 2]) -> World {
+fn with_spare_disks(free: [u64; 2]) -> Cluster {
     let mut world = with_shards(3, 1, 1);
     world.groups.values_mut().for_each(|group| group.bytes = 40 * GIB);
-    world
-        .other_bytes
-        .extend([NodeId(4), NodeId(5)].into_iter().zip(free.map(|it| DISK - it * GIB)));
     world.grow(5, 1);
+    (4..).zip(free).for_each(|(node, gib)| world.node(NodeId(node)).other_bytes = DISK - gib * GIB);
+    world.hear(100);
     world
 }
 
@@ -331,7 +335,7 @@ fn a_drain_skips_a_disk_that_is_too_full() {
     for (free, expected) in [([30, 900], [1, 1, 0, 0, 1]), ([30, 50], [1, 1, 0, 0, 1])] {
         let mut world = with_spare_disks(free);
         world.apply(vec![Command::SetDraining { node: NodeId(3), on: true }]);
-        world.settle();
+        world.converge();
         assert_eq!(world.replicas(), expected, "{free:?}");
     }
 }
@@ -340,14 +344,14 @@ fn a_drain_skips_a_disk_that_is_too_full() {
 fn a_replica_stays_until_another_node_has_room() {
     let mut world = with_spare_disks([30, 40]);
     world.apply(vec![Command::SetDraining { node: NodeId(3), on: true }]);
-    world.settle();
+    world.converge();
     assert_eq!(world.replicas(), [1, 1, 1, 0, 0]);
-    let shortages = super::shortages(&world.machine.state, &world.view);
+    let shortages = scheduler::shortages(&world.machine.state, &world.view());
     assert_eq!(shortages, ["no node has room for a replica of shop (40960 MiB)"]);
-    world.other_bytes.remove(&NodeId(5));
-    world.settle();
+    world.node(NodeId(5)).other_bytes = 0;
+    world.converge();
     assert_eq!(world.replicas(), [1, 1, 0, 0, 1]);
-    assert!(super::shortages(&world.machine.state, &world.view).is_empty());
+    assert!(scheduler::shortages(&world.machine.state, &world.view()).is_empty());
 }
 
 #[test]
@@ -355,12 +359,44 @@ fn the_repair_delay_grows_with_the_data_to_copy() {
     for (bytes, expected_s) in [(0, 16), (100_000_000, 68), (40 * GIB, 300)] {
         let mut world = with_spare_disks([900, 900]);
         world.groups.values_mut().for_each(|group| group.bytes = bytes);
-        world.report();
+        world.hear(100);
         world.set_state(NodeId(3), NodeState::Down);
-        let since_ms = world.view.now_ms;
+        let since_ms = world.now;
         while world.machine.state.databases["shop"].shards[&0].placement.keeps(NodeId(3)) {
-            world.tick();
+            world.advance();
         }
-        assert_eq!((world.view.now_ms - since_ms) / 1000, expected_s, "{bytes} bytes");
+        assert_eq!((world.now - since_ms) / 1000, expected_s, "{bytes} bytes");
     }
+}
+
+#[test]
+fn a_copy_is_abandoned_when_the_replaced_node_returns() {
+    let mut world = with_spare_disks([900, 900]);
+    world.groups.values_mut().for_each(|group| group.is_slow = true);
+    world.set_state(NodeId(3), NodeState::Down);
+    assert!(
+        (0..200).any(|_| world.advance() && world.groups.values().any(|it| it.open.len() == 4))
+    );
+    world.set_state(NodeId(3), NodeState::Alive);
+    world.converge();
+    assert!(world.groups.values().all(|group| group.open == ids(&[1, 2, 3])));
+}
+
+#[test]
+fn only_an_optional_move_has_a_bandwidth_limit() {
+    let mut world = with_shards(3, 1, 4);
+    world.groups.values_mut().for_each(|group| group.is_slow = true);
+    world.grow(4, 1);
+    world.begin(&pool(4), Prepared::default()).unwrap();
+    let rates = |world: &mut Cluster| {
+        for _ in 0..5 {
+            world.advance();
+        }
+        let rates = stores::shards(world.state())
+            .map(|(_, it)| crate::lifecycle::copy_rate(it, world.state(), &world.view()));
+        BTreeSet::from_iter(rates.flatten())
+    };
+    assert_eq!(rates(&mut world), [64 << 20].into());
+    world.set_state(NodeId(2), NodeState::Down);
+    assert_eq!(rates(&mut world), [].into());
 }

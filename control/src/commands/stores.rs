@@ -1,0 +1,72 @@
+//! `ctl volume` and `ctl top --stores`.
+
+use rung_proto::api::{Change, StoreInfo};
+use rung_proto::{Code, Failure};
+
+use crate::args::VolumeCommand;
+use crate::client::Client;
+use crate::mutation;
+use crate::output::{Exit, Screen, Trouble};
+use crate::render::table::Table;
+use crate::render::text::{bytes, clean, words};
+
+const STORES: &str = "/api/v1/roles/web/stores";
+
+pub async fn list(screen: &Screen, client: &Client) -> Result<Exit, Trouble> {
+    let all: Vec<StoreInfo> = client.get(STORES).await?;
+    screen.show(
+        &all,
+        |all| all.iter().map(|it| it.name.clone()).collect(),
+        |all| screen.table(&table(all)),
+    );
+    Ok(Exit::Done)
+}
+
+pub async fn volume(
+    screen: &Screen,
+    client: &Client,
+    command: VolumeCommand,
+) -> Result<Exit, Trouble> {
+    let app = match command {
+        VolumeCommand::Ls => None,
+        VolumeCommand::Show { app } => Some(app),
+        VolumeCommand::Rm { app, accept_data_loss, options } => {
+            let change = Change::RemoveVolume { app, accept_data_loss };
+            return mutation::run(screen, client, change, &options).await;
+        }
+    };
+    let mut all: Vec<StoreInfo> = client.get(STORES).await?;
+    all.retain(|it| {
+        it.name.starts_with("volume/") && app.as_ref().is_none_or(|app| *app == it.app)
+    });
+    let table = screen.table(&table(&all));
+    match (app, all.first()) {
+        (None, _) => {
+            screen.show(&all, |all| all.iter().map(|it| it.app.clone()).collect(), |_| table)
+        }
+        (Some(app), Some(volume)) => screen.show(
+            volume,
+            |_| vec![app],
+            |it| format!("{table}directories: {}\n", clean(&words(&it.dirs))),
+        ),
+        (Some(app), None) => {
+            let failure = Failure::new(Code::NotFound, format!("{app} has no volume"));
+            return Err(failure.next("`ctl volume ls` lists the volumes").into());
+        }
+    }
+    Ok(Exit::Done)
+}
+
+fn table(stores: &[StoreInfo]) -> Table {
+    let mut table = Table::new(&["APP", "STORE", "STATE", "SIZE", "NODES"]);
+    for store in stores {
+        table.row(vec![
+            store.app.as_str().into(),
+            store.name.as_str().into(),
+            store.state.name().into(),
+            store.bytes.map_or_else(|| "-".to_owned(), bytes).into(),
+            words(&store.nodes).into(),
+        ]);
+    }
+    table
+}
