@@ -102,6 +102,22 @@ fn a_node_that_reboots_under_writes_needs_no_snapshot() {
     let mut cluster = Cluster::builder().nodes(3).start();
     cluster.create_database("shop", 2);
     sql(&cluster, "shop", "CREATE TABLE t (v text)");
+    // A small replica is replaced after 15 s.
+    for _ in 0..20 {
+        sql(&cluster, "shop", "INSERT INTO t VALUES (repeat('x', 10000000))");
+    }
+    let catch_up = |cluster: &Cluster| {
+        eventually("n3 has caught up", SOON, || {
+            cluster.shard("shop", &[]).is_some_and(|it| {
+                it.replicas.iter().filter(|replica| replica.position == it.position).count() == 2
+            })
+        })
+    };
+    catch_up(&cluster);
+    eventually("the size is reported", SOON, || stores(&cluster)[0].bytes > Some(190_000_000));
+    let replicas = fs::read_dir(cluster.data("n3").join("db")).unwrap().flatten();
+    let files = replicas.flat_map(|it| fs::read_dir(it.path().join("files"))).flatten().flatten();
+    let file = files.map(|it| it.path()).find(|it| it.extension() == Some("db".as_ref())).unwrap();
     cluster.kill("n3");
     // Several checkpoints, and more entries than a purge leaves.
     let inserts = "INSERT INTO t VALUES (repeat('x', 20000));\n".repeat(3000);
@@ -110,14 +126,8 @@ fn a_node_that_reboots_under_writes_needs_no_snapshot() {
     rung_tests::run(psql.args(["-Xqf", &script, &cluster.url("n1", "shop")]), 5 * SOON).expect(0);
     assert_eq!(sql(&cluster, "shop", "SELECT count(*) > 2900 FROM t"), "t\n");
     cluster.restart("n3");
-    eventually("n3 has caught up", SOON, || {
-        cluster.shard("shop", &[]).is_some_and(|it| {
-            it.replicas.iter().filter(|replica| replica.position == it.position).count() == 2
-        })
-    });
-    // A snapshot gets the next file number.
-    let mut replicas = fs::read_dir(cluster.data("n3").join("db")).unwrap().flatten();
-    assert!(replicas.any(|it| it.path().join("files/pages-1.db").exists()));
+    catch_up(&cluster);
+    assert!(file.exists(), "a snapshot has replaced the file");
 }
 
 #[test]

@@ -101,6 +101,7 @@ impl<'a> Destination<'a> {
         }
         replacement.switch(bytes).await?;
         if is_deferred {
+            tracing::info!(database, files, bytes, "staged a store from a backup");
             return Ok(RestoreDone { position: String::new(), from_archive: None });
         }
         // After the switch, a failed precondition would cause a second restore.

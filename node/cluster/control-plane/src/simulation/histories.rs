@@ -52,6 +52,7 @@ impl History {
         }
         self.wait(40);
         self.world.groups.values_mut().for_each(|it| it.bytes = random.pick(&[0, GIB, 10 * GIB]));
+        self.world.hear(100);
         self.back_up();
         self.wait(5);
         for event in events {
@@ -100,6 +101,12 @@ impl History {
         let (until, mut idle_ticks) = (self.world.now + MAX_SETTLE_MS, 0);
         for _ in 0..3000 {
             self.tick(&mut idle_ticks);
+            // A deploy cannot test the release of a stopped app, and a crashing app is retried
+            // until the cause is fixed.
+            for app in self.world.shadow.apps.values() {
+                let current = app.current.map(|number| app.releases[&number].digest);
+                self.world.bad.retain(|digest| Some(*digest) != current);
+            }
             if self.world.now > self.world.changed_ms + 600_000 && self.world.is_quiet() {
                 return;
             }

@@ -11,7 +11,7 @@ use crate::queries::{losses, restore, volumes};
 use crate::state::operation::Work;
 use crate::state::restore::RestoreTask;
 use crate::state::sealed::Sealed;
-use crate::state::{DatabaseRecord, Pin, ShardRecord};
+use crate::state::{Pin, ShardRecord};
 
 /// For this long after a fault, the leader may act on outdated reports.
 const STALE_MS: u64 = 14_000;
@@ -114,9 +114,9 @@ impl Checker {
         world.tick();
         self.check_data(world);
         if now > self.disturbed_ms + STALE_MS {
-            for (store, shard) in shards(&state) {
+            for (_, shard) in shards(&state) {
                 if let Some(group) = groups.get(&shard.group) {
-                    world.check_move(store, shard, group);
+                    world.check_move(&state, shard, group);
                 }
             }
         }
@@ -231,20 +231,21 @@ impl World {
 
     /// Invariant 3: no decision lowers redundancy, overfills a node, or copies data for a reboot.
     /// The arguments are from before the last tick.
-    fn check_move(&self, store: &DatabaseRecord, shard: &ShardRecord, group: &Group) {
-        let (state, name, role) = (self.state(), &store.name, store.kind.role());
+    fn check_move(&self, before: &State, shard: &ShardRecord, group: &Group) {
+        let state = self.state();
         let Some((store, next)) = shards(state).find(|(_, it)| it.group == shard.group) else {
             return;
         };
+        let (name, role) = (&store.name, store.kind.role());
         let (old, new) = (&shard.placement.replicas, &next.placement.replicas);
         if old == new || !shard.founded {
             return;
         }
         let may_stay = |node: &&NodeId| {
-            state
-                .nodes
-                .get(node)
-                .is_some_and(|it| !it.draining && it.pins.get(&role) != Some(&Pin::Exclude))
+            [before, state].iter().all(|state| {
+                let node = state.nodes.get(node);
+                node.is_some_and(|it| !it.draining && it.pins.get(&role) != Some(&Pin::Exclude))
+            })
         };
         let works = |node: &&NodeId| self.answers(**node) && group.is_current(node);
         let needed =
@@ -264,7 +265,9 @@ impl World {
                 node.0
             );
             let is_rebooting = |it: &NodeId| {
-                group.holders.contains_key(it)
+                // The leader cannot know of a copy that finished after the node's last report.
+                self.heard.soft[it].replica_use.iter().any(|used| used.group == shard.group)
+                    && group.holders.contains_key(it)
                     && self.nodes[it].silent_since.is_some_and(|since| self.now < since + 30_000)
             };
             assert!(

@@ -25,7 +25,7 @@ pub(super) fn abandoned(state: &State, view: &View) -> Vec<Command> {
             || view.is_gone(staging.node, rules(Role::Db).grace_ms);
         let has_ended = staging.operation.is_some_and(|id| !state.is_running(id));
         let database = replaced_by(&store.name)?.to_owned();
-        (has_ended || is_gone && !staging.is_complete).then(|| Command::Database {
+        (has_ended || is_gone && !staging.is_complete).then_some(Command::Database {
             database,
             change: DatabaseCommand::Staging(StagingCommand::Abort(staging)),
         })

@@ -40,6 +40,8 @@ pub(super) struct Node<'a> {
     pub host: HostStatus,
     /// Free disk space after all moves.
     pub free: f64,
+    /// The part of `free` that leaving replicas still occupy.
+    releasing: f64,
     /// Available memory after the replicas of Redis that are on their way.
     free_memory: f64,
     /// Replicas of all roles.
@@ -121,6 +123,7 @@ impl<'a> Cluster<'a> {
                 dc,
                 host,
                 free,
+                releasing: 0.0,
                 free_memory: host.memory_available as f64,
                 replicas: 0,
                 cut_links: links.count(record.id),
@@ -156,7 +159,7 @@ impl<'a> Cluster<'a> {
         if !shard.is_settled {
             let holders = shard.reports.iter().map(|(node, _)| *node);
             for node in self.indexes_of(holders.filter(|node| !shard.is_wanted(*node))) {
-                self.nodes[node].free += shard.bytes;
+                self.nodes[node].release(shard.bytes);
             }
         }
     }
@@ -199,6 +202,10 @@ fn observed_shards<'a>(state: &'a State, view: &'a View) -> Vec<Shard<'a>> {
     let groups: BTreeMap<GroupId, usize> =
         shards.iter().map(|shard| shard.record.group).zip(0..).collect();
     for soft in view.soft.values().filter(|soft| view.is_up(soft.node)) {
+        // A report from before a restart may list replicas that the node has deleted since.
+        if state.nodes.get(&soft.node).is_some_and(|it| it.incarnation > soft.incarnation) {
+            continue;
+        }
         for status in &soft.databases {
             let Some(shard) = groups.get(&status.group) else { continue };
             shards[*shard].reports.push((soft.node, status));
@@ -228,7 +235,13 @@ impl Node<'_> {
     pub fn fits(&self, shard: &Shard) -> bool {
         let reserve = reserved_bytes(self.host.disk_total) as f64;
         self.host.disk_total == 0
-            || self.free - shard.bytes >= reserve && self.free_memory >= shard.memory()
+            || self.free - self.releasing - shard.bytes >= reserve
+                && self.free_memory >= shard.memory()
+    }
+
+    fn release(&mut self, bytes: f64) {
+        self.free += bytes;
+        self.releasing += bytes;
     }
 
     fn receive(&mut self, shard: &Shard) {
@@ -446,7 +459,8 @@ impl<'a, 'c> Pool<'a, 'c> {
             let (share, node) = (&mut self.shares[*index], &mut self.cluster.nodes[*index]);
             share.load -= share.cost(bytes);
             share.shards.retain(|it| *it != shard);
-            (node.free, node.replicas) = (node.free + bytes, node.replicas - 1);
+            node.release(bytes);
+            node.replicas -= 1;
         }
         for index in to {
             let (share, node) = (&mut self.shares[*index], &mut self.cluster.nodes[*index]);

@@ -168,11 +168,17 @@ impl Pool<'_, '_> {
             return set;
         }
         let is_replaced = wanted.iter().all(|node| shard.is_ready(*node));
+        // A member of the pool that is down, but not lost yet, replaces no replica.
+        let is_short = !shard.is_postgres()
+            && wanted.len() < self.wanted_count(shard)
+            && self.members().any(|node| !self.cluster.view.is_up(self.id(node)));
         let is_needed = |node: &NodeId| {
             let is_primary = shard.leader() == Some(*node);
             shard.is_member(*node)
                 && !self.is_lost(*node)
-                && (!is_replaced || is_primary && self.waits_for_idle_primary(shard))
+                && (!is_replaced
+                    || is_short && !self.is_unwanted(*node)
+                    || is_primary && self.waits_for_idle_primary(shard))
         };
         set.leaving = set.replicas.difference(&wanted).copied().filter(is_needed).collect();
         set.replicas = &wanted | &set.leaving;

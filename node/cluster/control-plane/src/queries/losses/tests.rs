@@ -82,6 +82,15 @@ fn only_an_avoidable_dependency_is_a_lost_tolerance() {
 }
 
 #[test]
+fn majorities_in_both_of_two_data_centers_are_reported() {
+    let is_split = |voters: &[u64]| {
+        let (state, view) = sharded(&["east", "east", "west", "west"], &[ids(voters)]);
+        split_majorities(&state, &view).is_some()
+    };
+    assert!(is_split(&[1, 3, 4]) && !is_split(&[1, 2, 4]));
+}
+
+#[test]
 fn caches_lose_the_keys_of_nodes_that_are_lost() {
     let mut view = crate::samples::view(&cluster(&["east", "east", "west"]).state);
     let cache = |app: &str, keys| CacheStatus { app: app.to_owned(), keys, ..Default::default() };
