@@ -107,7 +107,9 @@ async fn with_room(group: &dyn Group, term: &Term) -> Option<NodeId> {
 /// Whether a copy can take over from a primary that `is_full` or not: one without room would
 /// only give the lead back to one that has some.
 fn can_lead(report: &Report, term: &Term, is_full: bool) -> bool {
-    report.doing == Doing::Follows { term: term.number } && (is_full || !report.is_full)
+    report.doing == Doing::Follows { term: term.number }
+        && (is_full || !report.is_full)
+        && !report.is_damaged
 }
 
 /// Another copy takes the lead while all is well: the old primary ends first, so that nobody

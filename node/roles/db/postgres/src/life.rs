@@ -1,5 +1,6 @@
 //! What a copy does with its server and its gate.
 
+mod damage;
 mod health;
 mod primary;
 mod replica;
@@ -42,7 +43,7 @@ pub struct Life {
     gate: Option<Gate>,
     health: Health,
     tuning: Tuning,
-    /// When it last gave up the lead because its server had crashed.
+    /// When it last gave up the lead because its server had crashed or hung.
     resigned: Option<Instant>,
 }
 

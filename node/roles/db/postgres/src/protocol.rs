@@ -49,6 +49,9 @@ pub struct Report {
     /// Present while its server is serving.
     #[serde(default)]
     pub settings: Option<LoadedSettings>,
+    /// It has read a damaged page, and should not be the primary.
+    #[serde(default)]
+    pub is_damaged: bool,
 }
 
 impl Report {

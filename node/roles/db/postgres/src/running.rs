@@ -320,6 +320,11 @@ impl Running {
         self.stop(&[signal, Signal::QUIT]).await;
     }
 
+    /// Kills a server that would not react to other signals.
+    pub async fn kill(mut self) {
+        self.stop(&[]).await;
+    }
+
     /// Stops it with a shutdown checkpoint, or immediately after a timeout.
     pub async fn shut_down(mut self, limit: Duration) -> Result<(), Problem> {
         self.child.signal(Signal::INT);

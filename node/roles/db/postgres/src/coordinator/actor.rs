@@ -116,7 +116,7 @@ impl Coordinator {
         };
         let (report, is_gone) = look_at(&*group, term.node).await;
         self.config.primary.send_replace(report.clone().unwrap_or_default());
-        match report.as_ref().map(|report| (&report.doing, report.is_full)) {
+        match report.as_ref().map(|report| (&report.doing, report.is_full || report.is_damaged)) {
             Some((Doing::Promoted { term: number, fork }, _)) if *number == term.number => {
                 self.last_healthy = Instant::now();
                 let began = Entry::Began { number: term.number, fork: *fork };
@@ -125,8 +125,8 @@ impl Coordinator {
                     return Duration::ZERO;
                 }
             }
-            Some((Doing::Leads { term: number, .. }, is_full)) if *number == term.number => {
-                let has_switched = self.switch_over(&ledger, term, is_full).await;
+            Some((Doing::Leads { term: number, .. }, must_move)) if *number == term.number => {
+                let has_switched = self.switch_over(&ledger, term, must_move).await;
                 self.last_healthy = Instant::now();
                 if has_switched {
                     return Duration::ZERO;
@@ -147,16 +147,16 @@ impl Coordinator {
         if term.fork.is_some() { LOOK } else { LOOK_SOON }
     }
 
-    /// Moves a healthy primary to the preferred node, or off a full disk. Returns whether it did.
-    async fn switch_over(&mut self, ledger: &Ledger, term: &Term, is_full: bool) -> bool {
+    /// Moves a primary to the preferred node, or off a full or bad disk. Returns whether it did.
+    async fn switch_over(&mut self, ledger: &Ledger, term: &Term, must_move: bool) -> bool {
         let group = &*self.config.group;
         let missed = self.missed_switchover.filter(|(_, at)| at.elapsed() < RESPITE);
         let is_candidate =
             |node: &NodeId| *node != term.node && missed.is_none_or(|(it, _)| it != *node);
         let preferred = self.config.preferred.borrow().filter(is_candidate);
-        let with_space = if is_full { with_room(group, term).await } else { None };
+        let with_space = if must_move { with_room(group, term).await } else { None };
         let Some(target) = with_space.or(preferred) else { return false };
-        if !ask_report(group, target).await.is_some_and(|it| can_lead(&it, term, is_full)) {
+        if !ask_report(group, target).await.is_some_and(|it| can_lead(&it, term, must_move)) {
             return false;
         }
         let appointed = hand_over(group, ledger, term, target).await;

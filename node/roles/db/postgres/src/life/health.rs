@@ -1,6 +1,6 @@
 //! Decides when restarting a replica's server no longer helps and the replica is rebuilt.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Exits in a row, without streaming in between, that lead to a rebuild. Each such rebuild that
 /// does not help quadruples the number.
@@ -9,6 +9,8 @@ const MAX_EXITS: u32 = 3;
 const MAX_STALLS: u32 = 2;
 /// Each stall doubles the timeout, so that slow work is eventually allowed to finish.
 const MAX_DOUBLINGS: u32 = 6;
+/// A rebuild fails if its source is damaged too. Without a pause, the two would take turns.
+const DAMAGE_BACKOFF: Duration = Duration::from_secs(600);
 
 /// The recent failures of one replica.
 #[derive(Debug)]
@@ -21,6 +23,7 @@ pub struct Health {
     /// The highest position that the current data directory has replayed.
     replayed: Option<u64>,
     needs_rebuild: bool,
+    failed_rebuild: Option<Instant>,
 }
 
 impl Health {
@@ -33,6 +36,7 @@ impl Health {
             stalls: 0,
             replayed: None,
             needs_rebuild: false,
+            failed_rebuild: None,
         }
     }
 
@@ -47,6 +51,14 @@ impl Health {
 
     pub fn request_rebuild(&mut self) {
         self.needs_rebuild = true;
+    }
+
+    pub fn rebuild_failed(&mut self) {
+        self.failed_rebuild = Some(Instant::now());
+    }
+
+    pub fn may_repair_damage(&self) -> bool {
+        self.failed_rebuild.is_none_or(|at| at.elapsed() > DAMAGE_BACKOFF)
     }
 
     /// The server exited or did not start.

@@ -5,6 +5,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::damage::{DAMAGED, DamageWatch, has_spare};
 use super::{LOOK, Life, goes_on, say};
 use crate::home::Home;
 use crate::ledger::{Ledger, Term};
@@ -16,6 +17,9 @@ use crate::{Problem, extensions, rejoin};
 
 /// A primary that takes longer to respond hangs, for example because its disk does.
 const HANGS: Duration = Duration::from_secs(2);
+/// How often a new connection is tried, and how long it may take.
+const CONNECT_INTERVAL: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(6);
 /// How long the first commit of a term may wait before that is reported.
 const ALONE: Duration = Duration::from_secs(2);
 /// Polls in a row with a waiting commit and no progress of the majority: five seconds.
@@ -62,13 +66,15 @@ impl Life {
         let mut voters = self.config.voters.clone();
         home.configure(me, &synchronous(&voters.borrow()))?;
         self.run(Mode::Primary).await?;
-        let Self { running: Some(running), report, tuning, config, .. } = self else {
+        let Self { running: Some(running), report, tuning, config, health, resigned, .. } = self
+        else {
             return Err(Problem::new("its server is not running"));
         };
         let (admin, waits) = (running.admin(&home).await?, running.waits());
         let started = running.started_with().clone();
         let leads = async {
             let (mut applied, mut commits) = (None, CommitWatch::default());
+            let mut damage = DamageWatch::new();
             loop {
                 let wanted = voters.borrow_and_update().clone();
                 if applied.as_ref() != Some(&wanted) {
@@ -93,9 +99,11 @@ impl Life {
                 }
                 applied = Some(wanted.clone());
                 let sample = async {
-                    Ok((admin.position().await?, admin.unconfirmed(wanted.len() / 2).await?))
+                    let is_damaged = damage.is_damaged(&admin).await;
+                    let position = admin.position().await?;
+                    Ok((position, admin.unconfirmed(wanted.len() / 2).await?, is_damaged))
                 };
-                let (position, unconfirmed) = unless_hung(sample).await?;
+                let (position, unconfirmed, is_damaged) = unless_hung(sample).await?;
                 extensions::follow_machine(&home, &admin).await;
                 let loaded = tuning.reload(&home, &admin, &started, Mode::Primary).await;
                 if tuning.is_restart_due(loaded.as_ref()) {
@@ -104,6 +112,13 @@ impl Life {
                 let mut now =
                     goes_on(&home, Doing::Leads { term: number, voters: wanted }, position);
                 now.settings = loaded;
+                if is_damaged {
+                    now.problem = Some(DAMAGED.to_owned());
+                    now.is_damaged = health.may_repair_damage() && has_spare(&admin).await;
+                }
+                if now.is_damaged {
+                    health.request_rebuild();
+                }
                 if commits.is_stalled(unconfirmed) {
                     (now.commits_stall, now.problem) = (true, Some(NO_MAJORITY.to_owned()));
                 }
@@ -117,22 +132,46 @@ impl Life {
             }
         };
         tokio::select! {
-            ended = leads => ended,
-            problem = running.ended() => Err(problem),
+            ended = leads => return ended,
+            problem = running.ended() => return Err(problem),
+            () = until_unreachable(&home, report, *resigned) => {}
         }
+        self.resigned = Some(Instant::now());
+        self.promise(number + 1)?;
+        self.say(Doing::Changes);
+        // Its open sessions work, so it would be kept as the primary if it still ran.
+        if let Some(running) = self.running.take() {
+            running.kill().await;
+        }
+        Err(Problem::new("its server accepts no new connections"))
     }
 
     /// Leaves the lead to a replica, which has less to replay than a server that has crashed.
     async fn resign_if_crashed(&mut self, term: &Term) -> Result<(), Problem> {
-        let has_others =
-            matches!(self.report().doing, Doing::Leads { voters, .. } if voters.len() > 2);
-        let may = has_others && self.resigned.is_none_or(|at| at.elapsed() > RESIGNS);
+        let may = may_resign(&self.report(), self.resigned);
         let Some(running) = self.running.as_mut().filter(|_| may) else { return Ok(()) };
         if running.has_crashed().await {
             self.resigned = Some(Instant::now());
             self.promise(term.number + 1)?;
         }
         Ok(())
+    }
+}
+
+fn may_resign(report: &Report, resigned: Option<Instant>) -> bool {
+    matches!(&report.doing, Doing::Leads { voters, .. } if voters.len() > 2)
+        && resigned.is_none_or(|at| at.elapsed() > RESIGNS)
+}
+
+/// Returns when a new connection hangs. A refusal, as at `max_connections`, does not count.
+async fn until_unreachable(home: &Home, report: &watch::Sender<Report>, resigned: Option<Instant>) {
+    loop {
+        sleep(CONNECT_INTERVAL).await;
+        let may = may_resign(&report.borrow(), resigned);
+        if may && timeout(rung_sched::stretch(CONNECT_TIMEOUT), Admin::connect(home)).await.is_err()
+        {
+            return;
+        }
     }
 }
 

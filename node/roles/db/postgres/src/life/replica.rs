@@ -8,6 +8,7 @@ use std::time::Duration;
 use rustix::process::Signal;
 use tokio::time::{sleep, timeout};
 
+use super::damage::{DAMAGED, DamageWatch, has_spare};
 use super::{LOOK, Life, REPLAY, goes_on, say};
 use crate::home::Home;
 use crate::ledger::{Ledger, Place, Term};
@@ -75,6 +76,7 @@ impl Life {
             admin.ask(crate::citus::DROP_LOGICAL_SLOTS).await?;
         }
         let replays = async {
+            let mut damage = DamageWatch::new();
             loop {
                 let position = admin.replayed().await?;
                 let is_streaming = admin.is_streaming().await?;
@@ -98,7 +100,17 @@ impl Life {
                 if tuning.is_restart_due(loaded.as_ref()) {
                     return Ok(());
                 }
-                let following = goes_on(&home, Doing::Follows { term }, position);
+                let mut following = goes_on(&home, Doing::Follows { term }, position);
+                if damage.is_damaged(&admin).await {
+                    if health.may_repair_damage()
+                        && let Ok(primary) = Admin::through_gate(&home).await
+                        && has_spare(&primary).await
+                    {
+                        health.request_rebuild();
+                        return Err(Problem::new(DAMAGED).into());
+                    }
+                    (following.is_damaged, following.problem) = (true, Some(DAMAGED.to_owned()));
+                }
                 say(report, Report { settings: loaded, ..following });
                 stall.unchanged_for += LOOK;
                 sleep(LOOK).await;
@@ -164,6 +176,9 @@ impl Life {
             Repair::Rewind => rejoin::rewind(&home, term, silence).await,
             Repair::Rebuild => rejoin::clone(&home, silence, copy_rate).await,
         };
+        if repair == Repair::Rebuild && repaired.is_err() && home.has_data() {
+            self.health.rebuild_failed();
+        }
         match repaired {
             Err(rejoin::Error::Timeout { .. }) => self.health.extend_timeout(),
             // If a rebuild is impossible, the old data directory gets another chance.

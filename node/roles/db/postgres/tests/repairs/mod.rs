@@ -89,3 +89,41 @@ async fn a_primary_whose_replicas_are_all_broken_reports_it_and_survives_a_crash
     load.go_on_for(10).await;
     lab.check(&load.stop().await).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn a_primary_that_accepts_no_connection_is_replaced() {
+    let (lab, load) = at_work(1, 10).await;
+    let _postmaster = lab.hang(1).await.remove(0);
+    lab.until(1, |it| matches!(it, Doing::Follows { .. } | Doing::Leads { term: 2.., .. })).await;
+    load.go_on_for(10).await;
+    lab.check(&load.stop().await).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn a_replica_or_primary_that_reads_a_damaged_page_is_rebuilt() {
+    let (lab, load) = at_work(1, 10).await;
+    for node in [2, 1] {
+        lab.ask(&format!("CREATE TABLE d{node} (n int)")).await.unwrap();
+        let location = format!(
+            "SELECT oid::int, pg_relation_filenode('d{node}')::int FROM pg_database \
+             WHERE datname = current_database()"
+        );
+        let (database, table) = lab.ask(&location).await.unwrap()[0];
+        let exists = format!("SELECT 0, 0 FROM pg_class WHERE relname = 'd{node}'");
+        while lab.ask_server(node, &exists).await.is_empty() {
+            load.go_on_for(1).await;
+        }
+        let file = lab.data(node).join(format!("base/{database}/{table}"));
+        std::fs::write(&file, [1; 8192]).unwrap();
+        let read = format!(
+            "DO $$ BEGIN PERFORM * FROM d{node}; EXCEPTION WHEN data_corrupted THEN NULL; END $$"
+        );
+        lab.ask_server(node, &read).await;
+        lab.until(node, |it| !matches!(it, Doing::Follows { .. } | Doing::Leads { .. })).await;
+        lab.until(node, follows).await;
+        assert_eq!(lab.ask_server(node, &format!("SELECT n, n FROM d{node}")).await, []);
+    }
+    lab.check(&load.stop().await).await;
+}
