@@ -107,7 +107,7 @@ impl Writer {
             self.commit(epoch, waiting(done));
         } else {
             self.roll_back();
-            self.core.answer_after_last(waiting(done));
+            self.core.answer_when_confirmed(waiting(done));
         }
     }
 
@@ -200,7 +200,7 @@ impl Writer {
                 )),
                 None => Err(panicked()),
             };
-            self.core.answer_after_last(waiting(vec![Done { job, result, kept: false }]));
+            self.core.answer_when_confirmed(waiting(vec![Done { job, result, kept: false }]));
         }
         Member::RolledBack
     }

@@ -2,19 +2,20 @@
 
 use std::ops::{Deref, DerefMut};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Instant;
 
 use rung_consensus::OwnCopy;
 use rung_pages::{Gate, Load, PageStore, PagesError, Position};
 use rung_proto::NodeId;
 use rung_sql::SequenceValues;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, mpsc, watch};
 
 use crate::archive::Hold;
 use crate::changes::ChangeLog;
 use crate::claims::Claims;
 use crate::config::ShardConfig;
+use crate::confirm::Unconfirmed;
 use crate::contention::Contention;
 use crate::desk::{CheckpointNeed, Desk, Waiting};
 use crate::error::ShardError;
@@ -55,6 +56,9 @@ pub(crate) struct Core {
     pub replacements: watch::Sender<u64>,
     pub readers: Arc<Readers>,
     pub outbox: Outbox,
+    pub unconfirmed: OnceLock<mpsc::Sender<Unconfirmed>>,
+    /// The last epoch that this replica led, or 0 once it has caught up with a successor.
+    pub led_epoch: AtomicU64,
     pub counts: Counts,
     /// Rung when a checkpoint was made, or was blocked.
     pub checkpointed: Notify,
@@ -155,6 +159,8 @@ impl Core {
             replacements: watch::Sender::new(0),
             desk: Mutex::new(desk),
             outbox: Outbox::default(),
+            unconfirmed: OnceLock::new(),
+            led_epoch: AtomicU64::new(0),
             counts: Counts::default(),
             checkpointed: Notify::new(),
             drafts: AtomicUsize::new(0),
@@ -280,6 +286,7 @@ impl Core {
             }
             let was_primary = desk.epoch().is_some();
             desk.state = state.clone();
+            self.led_epoch.fetch_max(desk.epoch().unwrap_or(0), Ordering::Relaxed);
             let ends = matches!(state, CopyState::Stopped(_));
             if was_primary {
                 self.meter.evict();

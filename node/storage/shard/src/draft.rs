@@ -92,7 +92,9 @@ pub(crate) struct Done {
 pub(crate) struct Draft {
     core: Arc<Core>,
     /// Of the primary that it began at.
-    epoch: u64,
+    pub epoch: u64,
+    /// It has run a write statement, even if that changed nothing.
+    pub has_write: bool,
     snapshot: Snapshot,
     position: Token,
     has_changed: bool,
@@ -185,7 +187,17 @@ impl Draft {
     fn on((snapshot, epoch, position): (Snapshot, u64, Token), steps: Steps) -> Self {
         let core = Arc::clone(&snapshot.core);
         let (has_changed, is_large, is_ahead) = (false, false, false);
-        Self { core, epoch, snapshot, position, has_changed, is_large, is_ahead, steps }
+        Self {
+            core,
+            epoch,
+            has_write: false,
+            snapshot,
+            position,
+            has_changed,
+            is_large,
+            is_ahead,
+            steps,
+        }
     }
 
     /// Whether a part may be executed here.
@@ -280,6 +292,7 @@ impl Draft {
         mut work: impl FnMut(&mut Executor, &Turn) -> R + Send + 'static,
     ) {
         if let Trial::Kept { key, outcome, part } = trial {
+            self.has_write |= !matches!(part, Part::RepeatableRead | Part::CommittedRead);
             if part == Part::Write {
                 self.steps.open();
             }

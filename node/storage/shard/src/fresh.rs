@@ -1,7 +1,8 @@
 //! How fresh a read is: waits until this copy has what the read must see.
 
+use std::sync::atomic::Ordering;
 use std::sync::{Mutex, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use rung_consensus::{Group, ReadError};
 use tokio::time::timeout_at;
@@ -10,6 +11,9 @@ use crate::core::Core;
 use crate::error::ShardError;
 use crate::read::ReadLevel;
 use crate::token::Token;
+
+/// After this, the caller may find another primary.
+const LEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// When this copy last asked the leader, and heard that a quorum follows it.
 #[derive(Default)]
@@ -37,7 +41,11 @@ impl Fresh {
     ) -> Result<(), ShardError> {
         match level {
             ReadLevel::Any => Ok(()),
-            ReadLevel::Session(token) => session(core, token, until).await,
+            ReadLevel::Leased => self.check_lease(core, group, until).await,
+            ReadLevel::Session(token) => {
+                session(core, token, until).await?;
+                self.check_lease(core, group, until).await
+            }
             ReadLevel::Linearizable => self.asked_since(group, Instant::now(), until).await,
             ReadLevel::Bounded(age) => {
                 let asked = Instant::now();
@@ -53,6 +61,38 @@ impl Fresh {
                 }
             }
         }
+    }
+
+    /// A former primary counts as one until it has caught up with its successor.
+    async fn check_lease(
+        &self,
+        core: &Core,
+        group: &Group,
+        until: Instant,
+    ) -> Result<(), ShardError> {
+        let led = core.led_epoch.load(Ordering::Relaxed);
+        if led == 0 {
+            return Ok(());
+        }
+        // Followers refuse their vote for this long after a heartbeat.
+        let (now, lease) = (Instant::now(), core.config.group.election.1);
+        let since = now.checked_sub(lease).unwrap_or(now);
+        let (is_leader, has_lease) = {
+            let status = group.status();
+            let status = status.borrow();
+            let is_recent = status.quorum_acknowledged.is_some_and(|at| at.into_std() > since);
+            // One of two voters cannot be replaced without its own vote.
+            (status.is_leader(), is_recent || status.voters.len() <= 2 && !status.changing)
+        };
+        if has_lease {
+            return Ok(());
+        }
+        let until = until.min(now + lease + LEASE_TIMEOUT);
+        self.asked_since(group, since, until).await.map_err(|_| ShardError::NoQuorum)?;
+        if !is_leader {
+            let _ = core.led_epoch.compare_exchange(led, 0, Ordering::Relaxed, Ordering::Relaxed);
+        }
+        Ok(())
     }
 
     /// Waits until a question that was sent at `since` or later is answered, and sends

@@ -136,7 +136,7 @@ async fn rest(core: &Core, until: Instant, to: NodeId) -> Result<(), HandOverErr
             let patience = core.config.limits.hand_over_patience;
             let has_waited = desk.paused.is_none_or(|since| since.elapsed() >= patience);
             let no_drafts = has_waited || core.drafts.load(Ordering::SeqCst) == 0;
-            if desk.is_at_rest() && no_drafts {
+            if desk.is_at_rest() && no_drafts && !core.has_unconfirmed() {
                 return Ok(());
             }
         }

@@ -11,6 +11,7 @@ use tokio::sync::oneshot;
 
 use crate::batch::panicked;
 use crate::cancel::Cancel;
+use crate::confirm::latest_epoch;
 use crate::core::Core;
 use crate::draft::{Draft, Trial, Tried};
 use crate::error::ShardError;
@@ -203,6 +204,12 @@ impl WriteTransaction {
     pub async fn commit(self, deadline: Duration) -> Result<Token, ShardError> {
         let until = Instant::now() + deadline;
         match self.state {
+            State::Draft(draft) if draft.only_reads() && draft.has_write => {
+                match latest_epoch(self.shard.core(), self.shard.group(), deadline).await {
+                    Some(latest) if latest <= draft.epoch => Ok(draft.position()),
+                    _ => Err(ShardError::Lost),
+                }
+            }
             // It has seen one snapshot.
             State::Draft(draft) if draft.only_reads() => Ok(draft.position()),
             State::Draft(draft) => self.shard.commit_draft(draft.into_steps()?, until).await,

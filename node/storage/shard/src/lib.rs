@@ -23,6 +23,7 @@ mod cancel;
 mod changes;
 mod claims;
 mod config;
+mod confirm;
 mod contention;
 mod core;
 mod desk;

@@ -155,7 +155,7 @@ impl Core {
                 self.claims.forget_after(store.tip().sequence);
                 let mut all = self.desk().in_flight.take_back();
                 all.extend(waiting);
-                self.answer_after_last(all);
+                self.answer_when_confirmed(all);
                 Ok(())
             }
             Err(error) => {

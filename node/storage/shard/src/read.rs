@@ -26,7 +26,9 @@ pub enum ReadLevel {
     /// counted from the sending of the last question that the leader, and a quorum
     /// behind it, has answered.
     Bounded(Duration),
-    /// Nothing is missing that the session has seen.
+    /// Like `Any`, but a primary whose lease has lapsed waits for a quorum's confirmation.
+    Leased,
+    /// Like `Leased`, and nothing is missing that the session has seen.
     Session(Token),
     /// Nothing is missing that was committed before the read began.
     Linearizable,

@@ -103,6 +103,7 @@ impl Shard {
             Ok(group) => group,
             Err(error) => return Err(open_error(&core, error)),
         };
+        crate::confirm::spawn(Arc::clone(&core), group.clone());
         writer_thread::enable(&core);
         tokio::spawn(trim::run(Arc::downgrade(&core), core.config.limits.trim_after));
         tokio::spawn(propose::propose_all(Arc::clone(&core), group.clone()));
@@ -227,6 +228,15 @@ impl Shard {
         let until = Instant::now() + deadline;
         self.reads()?;
         self.0.fresh.wait(&self.0.core, &self.0.group, ReadLevel::Linearizable, until).await
+    }
+
+    /// Waits until this replica may serve reads at [`ReadLevel::Leased`].
+    ///
+    /// # Errors
+    /// As [`Shard::read`].
+    pub async fn check_lease(&self, deadline: Duration) -> Result<(), ShardError> {
+        let until = Instant::now() + deadline;
+        self.0.fresh.wait(&self.0.core, &self.0.group, ReadLevel::Leased, until).await
     }
 
     /// Which tables were written when, of all that was committed before the question.

@@ -261,7 +261,7 @@ impl Writer {
             self.commit(epoch, vec![Waiting { kept, answer }]);
         } else {
             // What it says was read from what may not be settled.
-            self.core.answer_after_last(vec![Waiting { kept, answer }]);
+            self.core.answer_when_confirmed(vec![Waiting { kept, answer }]);
         }
     }
 

@@ -256,11 +256,12 @@ impl LocalSession {
     /// What a copy has to know, for what the session asks.
     fn level(&self, level: Level) -> Result<ReadLevel, Failure> {
         Ok(match level {
-            Level::Any | Level::Session(None) => ReadLevel::Any,
+            Level::Any => ReadLevel::Any,
+            Level::Session(None) => ReadLevel::Leased,
             Level::Bounded(age) => ReadLevel::Bounded(age),
             Level::Session(Some(token)) => ReadLevel::Session(token),
             Level::Linearizable => ReadLevel::Linearizable,
-            Level::Primary if Self::is_primary(&self.shard) => ReadLevel::Any,
+            Level::Primary if Self::is_primary(&self.shard) => ReadLevel::Leased,
             Level::Primary => {
                 return Err(Failure::not_done("this node is not the primary", None));
             }
@@ -305,6 +306,12 @@ impl LocalSession {
 
     /// Opens what the next statement needs: a draft, if it is `drafted`.
     async fn open(&mut self, open: Open, drafted: bool, bounds: &Bounds) -> Result<(), Failure> {
+        if !self.has_transaction()
+            && matches!(open, Open::Snapshot(Level::Primary) | Open::Writer { .. })
+            && Self::is_primary(&self.shard)
+        {
+            self.shard.check_lease(bounds.left()).await?;
+        }
         let (left, cancel) = (bounds.left(), &bounds.cancel);
         match open {
             Open::Nothing if self.has_transaction() => Ok(()),

@@ -230,11 +230,7 @@ impl Backend {
                 Err(failure) => return Err(failure),
             }
         }
-        let at_primary = match self.with_mark(level) {
-            Level::Session(token) => Level::Session(token),
-            level @ (Level::Linearizable | Level::Bounded(_)) => level,
-            _ => Level::Primary,
-        };
+        let at_primary = self.with_mark(level);
         operation.set_level(at_primary);
         let answer = match self.at_primary(operation.clone(), bounds).await {
             // The user's position predates a restore or a recovery. A client's own token is refused.

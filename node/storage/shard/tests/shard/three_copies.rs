@@ -4,8 +4,11 @@ use std::time::{Duration, Instant};
 
 use rung_consensus::OpenError;
 use rung_proto::NodeId;
-use rung_shard::{CopyState, First, HandOverError, ReadLevel, Shard, ShardError, Stop};
+use rung_shard::{
+    Cancel, CopyState, First, HandOverError, Length, Part, ReadLevel, Shard, ShardError, Stop,
+};
 
+use crate::drafts::{execute, trial_of};
 use crate::support::{Cluster, PATIENCE, eventually, fill, read, write, write_until};
 
 const COUNT: &str = "SELECT count(*) FROM t";
@@ -89,6 +92,31 @@ async fn an_undo_that_is_left_out_is_caught() {
         matches!(&*state.borrow(), CopyState::Stopped(Stop::Damaged(_)))
     })
     .await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replaced_primary_answers_no_empty_write_and_no_session_read() {
+    const LOGOUT: &str = "DELETE FROM t WHERE x = 1";
+    let cluster = Cluster::start(3).await;
+    let (old, shard) = cluster.primary().await;
+    write(&shard, "CREATE TABLE t(x)").await.unwrap();
+    let token = write(&shard, LOGOUT).await.unwrap();
+    let (cancel, short) = (Cancel::new(), Duration::from_millis(300));
+    let mut draft = shard.begin_draft(PATIENCE, &cancel).await.unwrap();
+    cluster.isolate(old);
+    let trial = trial_of(Part::RowWrite, LOGOUT);
+    let deleted =
+        draft.try_short(PATIENCE, &cancel, trial, |_| Length::Short, |it, _| execute(it, LOGOUT));
+    assert_eq!(deleted.await.unwrap().unwrap(), 0);
+    assert!(draft.commit(short).await.is_err());
+
+    write(&another_primary(&cluster, old).await, "INSERT INTO t VALUES (1)").await.unwrap();
+    assert!(write_until(&shard, LOGOUT, short).await.is_err());
+    for level in [ReadLevel::Leased, ReadLevel::Session(token)] {
+        assert_eq!(shard.read(level, short, &cancel, |_, _| ()).await, Err(ShardError::NoQuorum));
+    }
+    assert_eq!(read(&shard, ReadLevel::Any, COUNT).await, Ok(0));
     cluster.stop().await;
 }
 
