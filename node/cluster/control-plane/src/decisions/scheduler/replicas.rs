@@ -81,6 +81,7 @@ impl Pool<'_, '_> {
             !is_assigned
                 && shard.is_ready(id)
                 && share.is_open
+                && self.cluster.nodes[*node].free_share(0.0) >= FULL
                 && (share.is_member || self.may_grow())
         };
         if let Some((new, old)) = new.zip(old.find(has_returned)) {
