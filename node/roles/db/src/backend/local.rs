@@ -261,7 +261,7 @@ impl LocalSession {
             Level::Bounded(age) => ReadLevel::Bounded(age),
             Level::Session(Some(token)) => ReadLevel::Session(token),
             Level::Linearizable => ReadLevel::Linearizable,
-            Level::Primary if Self::is_primary(&self.shard) => ReadLevel::Leased,
+            Level::Primary if Self::is_primary(&self.shard) => ReadLevel::Any,
             Level::Primary => {
                 return Err(Failure::not_done("this node is not the primary", None));
             }
@@ -307,7 +307,7 @@ impl LocalSession {
     /// Opens what the next statement needs: a draft, if it is `drafted`.
     async fn open(&mut self, open: Open, drafted: bool, bounds: &Bounds) -> Result<(), Failure> {
         if !self.has_transaction()
-            && matches!(open, Open::Snapshot(Level::Primary) | Open::Writer { .. })
+            && matches!(open, Open::Writer { .. })
             && Self::is_primary(&self.shard)
         {
             self.shard.check_lease(bounds.left()).await?;
