@@ -3,6 +3,7 @@
 mod addresses;
 mod budget;
 mod edge;
+mod log_writer;
 mod options;
 mod reserve;
 mod restore;
@@ -124,7 +125,7 @@ fn start_logging(role_log: &Arc<RoleLog>) {
             tracing_subscriber::fmt::layer()
                 .json()
                 .with_current_span(false)
-                .with_writer(std::io::stderr),
+                .with_writer(|| log_writer::LogWriter),
         )
     };
     tracing_subscriber::registry()

@@ -10,11 +10,18 @@ const SOURCE: &str = r#"
 #include <dlfcn.h>
 #include <errno.h>
 #include <stdlib.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 static int fails(void) {
     const char *sign = getenv("RUNG_TEST_SYNC_FAILS");
-    return sign && access(sign, F_OK) == 0;
+    struct stat found;
+    /* The size of the file is the delay in milliseconds. */
+    for (long waited = 0; sign && stat(sign, &found) == 0; waited += 10) {
+        if (waited >= found.st_size) return found.st_size == 0;
+        usleep(10000);
+    }
+    return 0;
 }
 
 #define SYNC(name)                                             \
@@ -53,6 +60,17 @@ impl FailingSync {
         let shim = self.shim.to_str().expect("a plain path");
         let sign = self.sign.to_str().expect("a plain path");
         [(PRELOAD, shim), ("RUNG_TEST_SYNC_FAILS", sign)]
+    }
+
+    /// Delays each sync, until `fail(false)`.
+    ///
+    /// # Panics
+    /// When the file cannot be written.
+    pub fn delay(&self, millis: usize) {
+        let new = self.sign.with_extension("new");
+        fs::write(&new, vec![0; millis])
+            .and_then(|()| fs::rename(new, &self.sign))
+            .expect("a file");
     }
 
     /// From now on they fail, or no longer.

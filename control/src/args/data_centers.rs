@@ -165,6 +165,17 @@ pub enum ChaosCommand {
         #[arg(value_parser = parse_duration)]
         lasts: Duration,
     },
+    /// Stall a node's disk temporarily, so that the other nodes take over
+    #[command(after_help = "Only syncs of the node's write-ahead log stall.\n\nExample:\n  \
+        ctl chaos stall-disk n3 --for 30s")]
+    StallDisk {
+        /// Node name
+        node: String,
+        /// Duration of the stall
+        #[arg(long = "for", value_name = "TIME", default_value = "30s")]
+        #[arg(value_parser = parse_duration)]
+        lasts: Duration,
+    },
     /// Make an actor panic, so that its supervisor restarts it
     #[command(after_help = "`ctl top --tree` lists the actors.\n\nExamples:\n  \
         ctl chaos crash n2 leader\n  ctl chaos crash n2 role:control/leader")]

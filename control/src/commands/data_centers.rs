@@ -249,6 +249,7 @@ pub async fn chaos(
             (Fault::Kill { node }, std::time::Duration::ZERO)
         }
         ChaosCommand::Pause { node, lasts } => (Fault::Pause { node }, lasts),
+        ChaosCommand::StallDisk { node, lasts } => (Fault::StallDisk { node }, lasts),
         ChaosCommand::Crash { node, actor } => {
             (Fault::Crash { node, actor }, std::time::Duration::ZERO)
         }

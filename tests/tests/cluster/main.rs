@@ -89,6 +89,7 @@ mod shards;
 mod shared_directories;
 mod sql_clients;
 mod start_errors;
+mod storage_faults;
 mod store_lifecycle;
 mod taken_ports;
 mod telemetry;

@@ -224,6 +224,24 @@ pub struct AppLoad {
     pub unserved: u64,
 }
 
+/// A fault of a node's disk or data directory.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct StorageFault {
+    pub node: NodeId,
+    /// Distinguishes the faults of one node, such as `disk` and `clone`.
+    pub kind: String,
+    pub finding: Finding,
+}
+
+/// What a node knows about disks that have lost writes, as after a revert to a snapshot.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Reversions {
+    /// Identifies the last loss on this node.
+    pub own: Option<u64>,
+    /// A peer was recently unaware of its loss, and may have helped to elect a stale primary.
+    pub of_peer: bool,
+}
+
 /// All that a node says of itself. A higher (incarnation, version) replaces a
 /// lower one.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -336,6 +354,9 @@ pub struct NodeSoftState {
     /// Live members that this node has been unable to reach directly for several seconds.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unreachable: Vec<NodeId>,
+    /// Faults of this node's storage, and those that isolated nodes have reported to it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub storage_faults: Vec<StorageFault>,
 }
 
 impl NodeSoftState {
@@ -382,6 +403,7 @@ impl NodeSoftState {
             replica_use: Vec::new(),
             busy_databases: Vec::new(),
             unreachable: Vec::new(),
+            storage_faults: Vec::new(),
         }
     }
 

@@ -12,7 +12,7 @@ use std::time::{Duration, SystemTime};
 use rung_proto::{Code, Digest, Failure};
 
 use crate::archive::{ArchiveError, Limits, Summary};
-use crate::unpack::{Owner, unpack_if};
+use crate::unpack::{Owner, compare, unpack_if};
 
 const SUFFIX: &str = ".tar.zst";
 const TEMPORARY: &str = ".tmp-";
@@ -208,6 +208,32 @@ impl Store {
             }
         }
         Ok(freed)
+    }
+
+    /// Rewrites the files of an unpacked bundle that are missing or damaged, and returns their
+    /// paths. If the stored bundle is damaged, it is removed, so that it is fetched again.
+    ///
+    /// # Errors
+    /// When the bundle is missing or damaged, or the disk fails.
+    pub fn repair(
+        &self,
+        digest: Digest,
+        target: &Path,
+        owner: Owner,
+    ) -> Result<BTreeSet<String>, Failure> {
+        let pass = |rewrite: &BTreeSet<String>| -> Result<_, Failure> {
+            Ok(compare(self.open_bundle(digest)?, target, &self.limits, owner, rewrite)?)
+        };
+        let damaged = pass(&BTreeSet::new());
+        if damaged.as_ref().is_ok_and(BTreeSet::is_empty) {
+            return damaged;
+        }
+        let verified = self.renew(digest);
+        if matches!(verified, Err(StoreError::WrongDigest { .. })) {
+            self.remove(digest)?;
+        }
+        verified?;
+        damaged.and_then(|paths| pass(&paths).map(|_| paths))
     }
 
     /// Unpacks a stored bundle into the new directory `target`, which appears

@@ -5,6 +5,7 @@
 //! opened component by component without following links, in a new directory
 //! that is renamed into place once all is on the disk.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::fd::{AsFd, OwnedFd};
@@ -59,6 +60,54 @@ pub(crate) fn unpack_if<R: Read>(
     rustix::fs::sync();
     building.rename(target)?;
     Ok(summary)
+}
+
+/// Compares an unpacked bundle with the archive, and returns the paths that are missing or differ.
+/// Those in `rewrite` are replaced instead.
+pub(crate) fn compare(
+    mut bundle: impl Read,
+    target: &Path,
+    limits: &Limits,
+    owner: Owner,
+    rewrite: &BTreeSet<String>,
+) -> Result<BTreeSet<String>, ArchiveError> {
+    let root = OwnedFd::from(File::open(target).map_err(|error| write_error(target, error))?);
+    let mut damaged = BTreeSet::new();
+    visit(&mut bundle, limits, &mut |mut item| {
+        let (Item::Directory { path } | Item::File { path, .. } | Item::Symlink { path, .. }) =
+            item;
+        let parent = open_parent(&root, path);
+        if rewrite.contains(path) {
+            // If it remains, creating it fails.
+            let _ =
+                parent.and_then(|(dir, name)| rustix::fs::unlinkat(dir, name, AtFlags::empty()));
+            return write_item(&root, owner, item);
+        }
+        if !parent.is_ok_and(|(dir, name)| is_intact(&dir, name, &mut item).unwrap_or(false)) {
+            damaged.insert(path.to_owned());
+        }
+        if let Item::File { content, .. } = item {
+            io::copy(content, &mut io::sink()).map_err(ArchiveError::Damaged)?;
+        }
+        Ok(())
+    })?;
+    Ok(damaged)
+}
+
+fn is_intact(parent: &OwnedFd, name: &str, item: &mut Item<'_>) -> io::Result<bool> {
+    let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let open = || rustix::fs::openat(parent, name, flags, Mode::empty()).map(File::from);
+    Ok(match item {
+        Item::Directory { .. } => open()?.metadata()?.is_dir(),
+        Item::Symlink { target, .. } => {
+            rustix::fs::readlinkat(parent, name, Vec::new())?.as_bytes() == target.as_bytes()
+        }
+        Item::File { content, .. } => {
+            let (mut packed, mut found) = (blake3::Hasher::new(), blake3::Hasher::new());
+            packed.update_reader(content)?;
+            found.update_reader(open()?.take(packed.count() + 1))?.finalize() == packed.finalize()
+        }
+    })
 }
 
 fn write_error(path: &Path, source: io::Error) -> ArchiveError {

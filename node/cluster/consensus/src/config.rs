@@ -118,7 +118,8 @@ impl GroupConfig {
             // Until it is known that the replica has forgotten nothing; see
             // `returning`.
             enable_elect: false,
-            allow_log_reversion: Some(false),
+            // A follower whose disk lost entries receives them again; see `reversion`.
+            allow_log_reversion: Some(true),
             // A leader that is heard but hears nobody falls silent from time to
             // time, so that its followers may elect another.
             quorum_loss_probe_interval: Some(2 * millis(self.election.1)),

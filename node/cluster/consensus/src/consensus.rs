@@ -15,8 +15,8 @@ use openraft::storage::RaftLogStorage;
 use openraft::{Raft, RaftMetrics};
 use rung_proto::encoding;
 use rung_proto::{Generation, GroupId, NodeId};
-use rung_wal::Wal;
 use rung_wal::disk::Disk;
+use rung_wal::{GroupState, Wal, WalError};
 use tokio::io::AsyncWriteExt;
 use tokio::sync::{Notify, Semaphore, watch};
 
@@ -24,7 +24,7 @@ use crate::config::GroupConfig;
 use crate::election_timer::{IsEnabled, SharedTimer};
 use crate::error::{OpenError, Refusal};
 use crate::group::{Group, GroupInner};
-use crate::log::{GroupLog, drop_log, is_without_replica};
+use crate::log::{GroupLog, drop_log, is_without_replica, mark_returning};
 use crate::message::{Request, SnapshotHeader, decode_request};
 use crate::network::{ByteStream, Network};
 use crate::peer::{Peers, stream_answer};
@@ -34,6 +34,7 @@ use crate::receive;
 use crate::replica::{InUse, Replica, Unused};
 use crate::report::{keep_beating, status_of, watch_group};
 use crate::returning::{Return, Returning};
+use crate::reversion::IsVerifiedBy;
 use crate::shared_heartbeat::{HeartbeatReceiver, HeartbeatSender};
 use crate::sleep::Sleep;
 use crate::snapshot_store::SnapshotStore;
@@ -72,6 +73,9 @@ struct Inner {
     writers: Arc<Semaphore>,
     receivers: Semaphore,
     adaptive: OnceLock<IsEnabled>,
+    is_verified_by: OnceLock<IsVerifiedBy>,
+    /// Counts the calls of [`Consensus::distrust_logs`].
+    reversions: AtomicU64,
     /// Present once the task runs that wakes sleeping groups.
     heartbeats: OnceLock<HeartbeatReceiver>,
 }
@@ -128,6 +132,8 @@ impl Consensus {
             writers: Arc::new(Semaphore::new(SNAPSHOTS_AT_ONCE)),
             receivers: Semaphore::new(SNAPSHOTS_AT_ONCE),
             adaptive: OnceLock::new(),
+            is_verified_by: OnceLock::new(),
+            reversions: AtomicU64::new(0),
             heartbeats: OnceLock::new(),
         }))
     }
@@ -159,6 +165,26 @@ impl Consensus {
         }
     }
 
+    /// Guards elections against a disk that has lost writes. Votes are exchanged only with peers
+    /// for which `is_verified_by` holds, and a replica that is opened without a log does not vote
+    /// until it has caught up, because it may have had one.
+    pub fn guard_elections(&self, is_verified_by: impl Fn(NodeId) -> bool + Send + Sync + 'static) {
+        self.0.is_verified_by.get_or_init(|| Arc::new(is_verified_by));
+    }
+
+    /// Keeps each replica on this node out of elections until a leader has brought it up to date.
+    ///
+    /// # Errors
+    /// When the log fails.
+    pub async fn distrust_logs(&self) -> Result<(), WalError> {
+        let wal = self.wal();
+        let groups = wal.groups().into_iter().filter(|id| !wal.state(*id).corrupt);
+        futures_util::future::try_join_all(groups.map(|id| mark_returning(wal, id))).await?;
+        self.0.reversions.fetch_add(1, Ordering::SeqCst);
+        self.groups().iter().for_each(Group::abstain_until_current);
+        Ok(())
+    }
+
     /// Opens a group and, if it has no log yet, makes `voters` its first voters.
     /// This node must be one of them.
     ///
@@ -178,7 +204,7 @@ impl Consensus {
         state_machine: S,
         voters: &BTreeSet<NodeId>,
     ) -> Result<Group, OpenError> {
-        let group = self.open(config, state_machine).await?;
+        let group = self.open_with(config, Box::new(state_machine), |log| log).await?;
         match self.initialize(&group, voters).await {
             Ok(()) => Ok(group),
             Err(what) => {
@@ -215,7 +241,25 @@ impl Consensus {
         config: GroupConfig,
         state_machine: S,
     ) -> Result<Group, OpenError> {
-        self.open_with(config, Box::new(state_machine), |log| log).await
+        let (group, log) = (config.group, self.wal().state(config.group));
+        let durable = state_machine.own_copy().map(|own| own.durable.map(|at| at.index));
+        if self.0.is_verified_by.get().is_some() && log == GroupState::default() {
+            if durable.flatten().is_some() {
+                return Err(OpenError::Damaged { group, what: "its log is missing".to_owned() });
+            }
+            let marked = mark_returning(self.wal(), group).await;
+            marked.map_err(|error| OpenError::Failed { group, what: error.to_string() })?;
+        }
+        let snapshots = || self.0.config.disk.list(&self.dir(group));
+        match self.open_with(config, Box::new(state_machine), |log| log).await {
+            Err(OpenError::Failed { .. })
+                if durable.flatten() < log.purged_index
+                    && snapshots().is_ok_and(|it| it.is_empty()) =>
+            {
+                Err(OpenError::Damaged { group, what: "its data is older than its log".to_owned() })
+            }
+            opened => opened,
+        }
     }
 
     /// `wrap` exists so that a test can put a faulty log in the place of ours.
@@ -226,6 +270,7 @@ impl Consensus {
         wrap: impl FnOnce(GroupLog) -> L,
     ) -> Result<Group, OpenError> {
         let id = config.group;
+        let reversions = self.0.reversions.load(Ordering::SeqCst);
         let adaptive = self.0.adaptive.get().cloned();
         let mut raft_config =
             config.to_raft().map_err(|what| OpenError::Config { group: id, what })?;
@@ -263,6 +308,7 @@ impl Consensus {
             window: config.append_window,
             append_deadline: 4 * config.election_max(),
             is_muted: Arc::default(),
+            is_verified_by: self.0.is_verified_by.get().cloned(),
         };
         let raft = Raft::new(
             shared.node.0,
@@ -324,6 +370,7 @@ impl Consensus {
             status_sender,
             sleep,
             returning,
+            divergence: Mutex::default(),
             heard: Mutex::default(),
             copy_rate: Default::default(),
             timer,
@@ -334,6 +381,9 @@ impl Consensus {
         }));
         claim.taken = true;
         self.0.groups().insert(id, Slot::Open(group.clone()));
+        if self.0.reversions.load(Ordering::SeqCst) != reversions {
+            group.abstain_until_current();
+        }
         Ok(group)
     }
 
@@ -487,6 +537,9 @@ impl Consensus {
             return Err(Refusal::Impersonation);
         }
         let group = self.group(header.group).ok_or(Refusal::UnknownGroup(header.group))?;
+        if group.divergence().is_some() {
+            return Err(group.stop_as_diverged().await);
+        }
         let _permit = self.0.receivers.try_acquire().map_err(|_| {
             Refusal::Snapshot(format!(
                 "the node is already receiving {SNAPSHOTS_AT_ONCE} snapshots"

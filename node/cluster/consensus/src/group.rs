@@ -66,6 +66,7 @@ pub(crate) struct GroupInner {
     pub(crate) status_sender: Weak<watch::Sender<GroupStatus>>,
     pub(crate) sleep: Sleep,
     pub(crate) returning: Returning,
+    pub(crate) divergence: Mutex<Option<crate::Divergence>>,
     /// When the leader last sent something.
     pub(crate) heard: Mutex<Option<Instant>>,
     /// In bytes per second; 0 for no limit.
@@ -488,21 +489,31 @@ impl Group {
     ) -> Result<Answer, Refusal> {
         let raft = &self.0.raft;
         let stopped = |error: RaftError<Types>| Refusal::Stopped(error.to_string());
+        if self.0.peers.withholds_vote(from, &request) {
+            return Err(Refusal::Returning);
+        }
         if let Request::Vote { transfer: false, .. } | Request::PreVote { .. } = request
             && let Some(refusal) = self.vote_refusal()
         {
             return Ok(refusal);
         }
+        let may_elect = matches!(request, Request::Vote { .. } | Request::PreVote { .. })
+            && self.abstains()
+            && self.candidate_has_every_commit(from).await;
         match request {
+            Request::HasEveryCommit => Ok(Answer::Complete(self.has_every_commit())),
             Request::SharedHeartbeat { .. } => Err(Refusal::UnknownGroup(self.id())),
             Request::Vote { .. } | Request::PreVote { .. } | Request::Transfer { .. }
-                if self.0.returning.is_true() =>
+                if self.0.returning.is_true() && !may_elect =>
             {
                 Err(Refusal::Returning)
             }
             Request::Append { ballot, previous, commit, .. } => {
                 speaks_for_itself(from, &ballot)?;
                 self.hear(ballot.term);
+                if self.contradicts_commits(&ballot, previous, &entries).await? {
+                    return Ok(Answer::Conflict);
+                }
                 let rpc = AppendEntriesRequest {
                     vote: ballot.into(),
                     prev_log_id: previous.map(log_id),

@@ -33,6 +33,7 @@ mod receive;
 mod replica;
 mod report;
 mod returning;
+mod reversion;
 mod runtime;
 mod sending;
 mod shared_heartbeat;
@@ -57,6 +58,7 @@ pub use group::{Applied, Group};
 pub use mesh::{MeshNetwork, SNAPSHOT_STREAM};
 pub use message::{MAX_REQUEST, MessageError, check_request};
 pub use network::{ByteStream, Network, NetworkError};
+pub use reversion::Divergence;
 pub use runtime::seed_this_thread;
 pub use snapshot_format::{SnapshotDamage, check_snapshot};
 pub use state_machine::{

@@ -93,6 +93,11 @@ pub(crate) async fn drop_log(wal: &Wal, group: GroupId) -> Result<(), WalError> 
     wal.write(group, writes).await
 }
 
+/// Keeps a replica out of elections until it has caught up, also after a restart.
+pub(crate) async fn mark_returning(wal: &Wal, group: GroupId) -> Result<(), WalError> {
+    wal.write(group, vec![set(key::RETURNING, &true)]).await
+}
+
 /// The last entry of a group, purged or not.
 pub(crate) fn last_of(state: &GroupState) -> Option<Position> {
     match (state.last_header, state.last_index) {
@@ -217,6 +222,10 @@ impl GroupLog {
     /// The last entry that was noted as committed.
     pub(crate) fn committed(&self) -> Option<Position> {
         self.known().committed.as_ref().map(position)
+    }
+
+    pub(crate) fn ballot(&self) -> Option<Ballot> {
+        self.known().vote.as_ref().map(Ballot::from)
     }
 
     /// The term of the last vote that was saved, which happens before the vote takes effect.

@@ -126,6 +126,8 @@ pub(crate) enum Request {
         list: u64,
         groups: Option<GroupList>,
     },
+    /// Does every quorum include the replica, so that it has every commit? Since cluster format 18.
+    HasEveryCommit,
 }
 
 /// What it answers.

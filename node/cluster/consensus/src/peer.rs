@@ -51,6 +51,7 @@ pub(crate) struct Peers {
     pub append_deadline: Duration,
     /// Whether heartbeats are paused, so that the followers can elect another leader.
     pub is_muted: Arc<AtomicBool>,
+    pub is_verified_by: Option<crate::reversion::IsVerifiedBy>,
 }
 
 /// One replica's connection to another.
@@ -94,6 +95,12 @@ impl Peers {
         Generation(self.generation.load(Ordering::Acquire))
     }
 
+    /// Whether `request` belongs to an election, and `peer` may yet report a reversion.
+    pub(crate) fn withholds_vote(&self, peer: NodeId, request: &Request) -> bool {
+        matches!(request, Request::Vote { .. } | Request::PreVote { .. })
+            && self.is_verified_by.as_ref().is_some_and(|is_verified_by| !is_verified_by(peer))
+    }
+
     pub(crate) fn call(
         &self,
         to: NodeId,
@@ -104,6 +111,10 @@ impl Peers {
         let is_heartbeat = matches!(request, Request::Append { entries: 0, .. });
         if is_heartbeat && self.is_muted.load(Ordering::Relaxed) {
             let error = NetworkError::Unreachable(to, "heartbeats are paused".to_owned());
+            return std::future::ready(Err(rpc_error(&error))).boxed();
+        }
+        if self.withholds_vote(to, &request) {
+            let error = NetworkError::Unreachable(to, "it has not verified this node".to_owned());
             return std::future::ready(Err(rpc_error(&error))).boxed();
         }
         let deadline = match request {

@@ -36,6 +36,10 @@ impl Returning {
         Self(Arc::new(watch::Sender::new(returns)))
     }
 
+    pub(crate) fn set(&self, returns: bool) {
+        self.0.send_replace(returns);
+    }
+
     /// Whether the replica must stay out of elections.
     pub(crate) fn is_true(&self) -> bool {
         *self.0.borrow()
@@ -55,17 +59,19 @@ pub(crate) struct Return {
     returning: Returning,
     /// What must be applied here.
     goal: Option<u64>,
+    /// Whether the mark that the log had when it was opened is still there.
+    is_pending: bool,
 }
 
 impl Return {
     pub(crate) fn new(log: GroupLog, returning: Returning) -> Self {
-        Self { log, returning, goal: None }
+        Self { is_pending: log.was_dropped(), log, returning, goal: None }
     }
 
     /// Looks at a report of the protocol. Says whether the replica is complete
     /// and still has its mark.
     pub(crate) fn is_due(&mut self, report: &RaftMetrics<Types>) -> bool {
-        if !self.returning.is_true() {
+        if !self.is_pending {
             return false;
         }
         if self.goal.is_none() && report.vote.is_committed() {
@@ -81,9 +87,10 @@ impl Return {
     ///
     /// # Errors
     /// When the log fails, which also stops the group.
-    pub(crate) async fn finish(&self) -> io::Result<()> {
+    pub(crate) async fn finish(&mut self) -> io::Result<()> {
         self.log.has_returned().await?;
-        self.returning.0.send_replace(false);
+        self.returning.set(false);
+        self.is_pending = false;
         Ok(())
     }
 }

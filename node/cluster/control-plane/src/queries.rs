@@ -14,6 +14,7 @@ pub mod restore;
 pub mod roles;
 pub mod sandbox;
 pub mod services;
+pub mod storage;
 pub mod upgrade;
 pub mod view;
 pub mod volumes;

@@ -348,6 +348,11 @@ impl Mesh {
         self.inner.shapes.set(dc, shape);
     }
 
+    /// Drops all outgoing packets, so that peers treat this node as failed.
+    pub fn set_isolated(&self, is_isolated: bool) {
+        self.inner.shapes.is_isolated.store(is_isolated, Ordering::Relaxed);
+    }
+
     /// Ends all connections, tells the peers so, and stops listening.
     pub async fn close(&self) {
         const REASON: &str = "the node is shutting down";

@@ -132,6 +132,8 @@ pub(crate) struct LinkShapes {
     /// False while no link is shaped, so that a node without simulation pays
     /// one atomic load a packet.
     active: AtomicBool,
+    /// See [`crate::Mesh::set_isolated`].
+    pub(crate) is_isolated: AtomicBool,
     state: Mutex<ShapeState>,
     changed: Notify,
     lost: AtomicU64,
@@ -294,6 +296,9 @@ impl AsyncUdpSocket for ShapedSocket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+        if self.shapes.is_isolated.load(Ordering::Relaxed) {
+            return Ok(());
+        }
         if self.shapes.active.load(Ordering::Acquire)
             && self.shapes.take(transmit, &Arc::downgrade(&self.inner))
         {

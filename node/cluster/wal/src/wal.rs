@@ -55,6 +55,8 @@ struct Shared {
     config: WalConfig,
     failed: watch::Sender<Option<String>>,
     buffer: Mutex<Vec<u8>>,
+    /// See [`Wal::stall_syncs`].
+    stalled_until: Mutex<Option<Instant>>,
     /// Held until the log is closed.
     lock_file: Mutex<Option<Box<dyn Send + Sync>>>,
 }
@@ -101,6 +103,7 @@ impl Wal {
             config,
             failed: watch::Sender::new(None),
             buffer: Mutex::new(Vec::new()),
+            stalled_until: Mutex::new(None),
             lock_file: Mutex::new(Some(lock)),
         });
         let threads = start_driver(&shared)?;
@@ -169,6 +172,12 @@ impl Wal {
     /// Counters.
     pub fn stats(&self) -> WalStats {
         self.handle.shared.lock().stats()
+    }
+
+    /// Injects a fault: no sync returns for this long.
+    pub fn stall_syncs(&self, duration: Duration) {
+        let until = self.handle.shared.stalled_until.lock();
+        *until.unwrap_or_else(PoisonError::into_inner) = Some(Instant::now() + duration);
     }
 
     /// Holds the reason once the log is dead: then end the process.
@@ -364,6 +373,10 @@ impl Shared {
 
     fn sync_batch(&self, batch: WrittenBatch) {
         let started = Instant::now();
+        let stall = *self.stalled_until.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(left) = stall.and_then(|until| until.checked_duration_since(started)) {
+            thread::sleep(left);
+        }
         let result = batch.file.sync();
         let took = started.elapsed();
         self.with_core(|core| {

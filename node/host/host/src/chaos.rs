@@ -76,6 +76,10 @@ impl Chaos {
                 Ok(())
             }
             Fault::Pause { .. } => pause(lasts),
+            Fault::StallDisk { .. } => {
+                host.wal.stall_syncs(lasts);
+                Ok(())
+            }
             Fault::Crash { actor, .. } => host.actors.crash(actor).map_err(|error| {
                 let (code, next) = match error {
                     CrashError::NotFound(_) => {
@@ -147,7 +151,10 @@ fn meant<'a>(fault: &Fault, state: &'a State) -> Result<Vec<&'a NodeRecord>, Fai
             }
             Ok(state.nodes.values().filter(|node| between.contains(&node.dc)).collect())
         }
-        Fault::Kill { node } | Fault::Pause { node } | Fault::Crash { node, .. } => {
+        Fault::Kill { node }
+        | Fault::Pause { node }
+        | Fault::StallDisk { node }
+        | Fault::Crash { node, .. } => {
             let found = state.node_named(node);
             Ok(vec![found.ok_or_else(|| none(format!("there is no node {node}")))?])
         }

@@ -246,6 +246,13 @@ impl Control {
         self.consensus.close(GROUP).await;
     }
 
+    /// Deletes a log that is damaged or has diverged. The node stays a voter, and keeps its key.
+    pub(crate) async fn discard_log(&self) -> Result<(), Failure> {
+        let _alone = self.replica.lock().await;
+        self.refuse_sealed()?;
+        self.consensus.remove(GROUP).await.map_err(|error| open_failure(&error))
+    }
+
     /// Gives this node's replica up. The leader says so once it votes no more.
     ///
     /// # Errors

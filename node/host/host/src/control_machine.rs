@@ -28,6 +28,8 @@ pub struct Published {
     pub secrets: Arc<RwLock<Secrets>>,
     /// Set once the log has something that this program does not understand.
     outdated: Arc<AtomicBool>,
+    /// Set while the state has entries that the cluster has lost. A voter's state replaces it.
+    pub(crate) has_diverged: Arc<AtomicBool>,
 }
 
 impl Published {
@@ -37,6 +39,7 @@ impl Published {
             deltas: broadcast::Sender::new(DELTAS),
             secrets: Arc::default(),
             outdated: Arc::default(),
+            has_diverged: Arc::default(),
         }
     }
 

@@ -216,12 +216,12 @@ impl DataDir {
         self.read_json("node.json")
     }
 
-    /// Counts this start. The number is on the disk before it is used.
+    /// Counts this start, which follows `known`. The number is on the disk before it is used.
     ///
     /// # Errors
     /// When the disk fails.
-    pub fn next_incarnation(&self) -> Result<Incarnation, Failure> {
-        let last: u64 = self.read_json("incarnation")?.unwrap_or(0);
+    pub fn next_incarnation(&self, known: Incarnation) -> Result<Incarnation, Failure> {
+        let last: u64 = self.read_json("incarnation")?.unwrap_or(0).max(known.0);
         self.write_json("incarnation", &(last + 1))?;
         Ok(Incarnation(last + 1))
     }
@@ -286,7 +286,7 @@ mod tests {
     fn each_start_counts() {
         let place = tempfile::tempdir().unwrap();
         let directory = DataDir::open(place.path()).unwrap();
-        assert_eq!(directory.next_incarnation().unwrap(), Incarnation(1));
-        assert_eq!(directory.next_incarnation().unwrap(), Incarnation(2));
+        assert_eq!(directory.next_incarnation(Incarnation(0)).unwrap(), Incarnation(1));
+        assert_eq!(directory.next_incarnation(Incarnation(0)).unwrap(), Incarnation(2));
     }
 }

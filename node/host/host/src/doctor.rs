@@ -37,6 +37,10 @@ pub async fn examine(running: &Node, view: &View) -> Vec<Finding> {
         let next = "both nodes are up; check the route and the firewall between their mesh ports";
         findings.push(finding(Severity::Problem, "links", outage.summary, next));
     }
+    for fault in rung_control_plane::storage::faults(&state, view) {
+        warnings.retain(|warning| *warning != fault.finding.message);
+        findings.push(fault.finding.clone());
+    }
     for warning in warnings {
         findings.push(finding(Severity::Warning, "redundancy", warning, "`ctl status`"));
     }
@@ -111,7 +115,7 @@ pub async fn examine(running: &Node, view: &View) -> Vec<Finding> {
 /// Sorts causes before their effects: a full disk stops a database, which crashes a worker.
 fn causal_order(check: &str) -> u8 {
     match check {
-        "nodes" => 0,
+        "storage" | "nodes" => 0,
         "control" | "links" | "clock" | "certificate" | "disk" | "memory" => 1,
         "ports" | "addresses" | "limits" => 2,
         "roles" => 3,

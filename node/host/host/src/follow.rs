@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -108,7 +109,8 @@ async fn follow_one(control: &Control, mesh: &Mesh, source: NodeId) -> Result<()
 
 fn publish(control: &Control, state: &State) {
     control.published().state.send_if_modified(|known| {
-        let newer = state.is_newer_than(known);
+        let has_diverged = &control.published().has_diverged;
+        let newer = has_diverged.swap(false, Ordering::AcqRel) || state.is_newer_than(known);
         if newer {
             *known = Arc::new(state.clone());
         }

@@ -41,6 +41,7 @@ use crate::role_log::RoleLog;
 use crate::scaling::Scaling;
 use crate::settings::Settings;
 use crate::soft_state::SoftState;
+use crate::storage_health::{self, StorageHealth};
 use crate::streams::StreamTable;
 use crate::{follow, observe, services};
 
@@ -77,6 +78,7 @@ pub struct Host {
     pub offers: Offers,
     pub bindings: Bindings,
     pub chaos: Chaos,
+    pub storage_health: StorageHealth,
     pub role_log: Arc<RoleLog>,
     /// The last lines of others.
     pub(crate) kept_logs: KeptLogs,
@@ -106,6 +108,8 @@ pub(crate) fn found(cell: &HostCell) -> Option<Arc<Host>> {
 pub struct Opening {
     pub(crate) beginning: Beginning,
     pub(crate) recovery: Recovery,
+    /// Whether a peer has responded during the start.
+    pub(crate) has_peer: bool,
 }
 
 fn start_failure(what: &str, error: &dyn std::fmt::Display) -> Failure {
@@ -239,12 +243,15 @@ impl Host {
             data.make_private_dir(directory)?;
         }
         let addresses = Addresses::of(&beginning.settings);
-        let incarnation = data.next_incarnation()?;
         let published = Published::new(known_state(&data));
         let cell = HostCell::default();
         let generations = Generations::load(&data)?;
         let generation = Generation(generations.current);
         let (wal, recovery) = open_log(&data)?;
+        let known =
+            storage_health::startup::check(&beginning, &data, &wal, &published.current()).await?;
+        let recorded = published.current().nodes.get(&beginning.node).map(|it| it.incarnation);
+        let incarnation = data.next_incarnation(known.max(recorded).unwrap_or_default())?;
         let limits = NodeLimits::new(beginning.settings.limits);
         let parts = start_mesh(
             &beginning,
@@ -320,6 +327,7 @@ impl Host {
             streams: parts.streams,
             membership,
             consensus,
+            storage_health: StorageHealth::new(&wal),
             wal,
             control,
             soft,
@@ -341,7 +349,7 @@ impl Host {
         });
         // Set once, just above.
         let _ = cell.set(Arc::downgrade(&host));
-        Ok((host, Opening { beginning, recovery }))
+        Ok((host, Opening { beginning, recovery, has_peer: known.is_some() }))
     }
 
     /// Answers what other nodes call by this number; see [`service`] for those taken.

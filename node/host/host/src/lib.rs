@@ -55,6 +55,7 @@ mod services;
 pub mod settings;
 pub mod soft_state;
 mod status;
+pub mod storage_health;
 mod streams;
 pub mod tasks;
 pub mod timing;

@@ -44,6 +44,7 @@ impl Node {
             let node = Self { host, roles: roles.into() };
             node.host.supervise(soft_state::actor::spec(&node.host)).keep();
             services::register(&node)?;
+            crate::storage_health::start(&node.host, opening.has_peer).await?;
             opening::open(&node.host, &opening.beginning, &opening.recovery).await?;
             // Only now may a leader open or close this node's replica.
             services::register_control_group(&node.host)?;

@@ -56,6 +56,8 @@ pub mod service {
     pub const HISTORY: u16 = 24;
     /// A node's wall clock, from format 16 on.
     pub const CLOCK: u16 = 44;
+    /// The counter of disk heartbeats, from format 18 on.
+    pub const DISK_HEARTBEAT: u16 = 55;
     /// The files that an app has written into its own folder. From format 16 on.
     pub const UNSAVED_FILES: u16 = 41;
 }
@@ -104,6 +106,8 @@ pub const STREAM_FILES: StreamKind = StreamKind(11);
 #[serde(rename_all = "snake_case")]
 pub enum JoinRequest {
     Join(Box<Joiner>),
+    /// From a member that is not on the mesh: it is starting, or has isolated itself.
+    Storage(crate::storage_health::Notice),
     /// Who is known by its key asks for a certificate in place of one that has
     /// expired.
     Renew {

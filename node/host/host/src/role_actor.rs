@@ -19,6 +19,7 @@ pub(crate) fn spec(host: &Arc<Host>, role: &Arc<dyn NodeRole>) -> ChildSpec {
     let (host, kind, role) = (Arc::clone(host), role.role(), Arc::clone(role));
     let create = move |cx: &Context<RoleMessage>| {
         cx.watch(host.control.watch_state(), || RoleMessage::StateChanged);
+        cx.watch(host.storage_health.is_isolated.subscribe(), || RoleMessage::StateChanged);
         RoleActor {
             host: Arc::clone(&host),
             role: Arc::clone(&role),
@@ -95,7 +96,10 @@ impl RoleActor {
 
     async fn follow_ownership(&mut self, cx: &Context<RoleMessage>) {
         let role = self.role.role();
-        let owns = self.host.control.state().owns(self.host.id, role);
+        // Clients try another address only if this one refuses them.
+        let is_closed = matches!(role, Role::Dns | Role::Lb | Role::Cdn)
+            && *self.host.storage_health.is_isolated.borrow();
+        let owns = self.host.control.state().owns(self.host.id, role) && !is_closed;
         if owns && self.owned.is_none() {
             let specs = Arc::clone(&self.role).tasks();
             if !specs.is_empty() {

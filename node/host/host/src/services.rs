@@ -27,7 +27,7 @@ use crate::{follow, log_search, logs, traces};
 /// Bundles that peers make this node fetch at once.
 const FETCHES: usize = 4;
 
-fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, CallRefusal> {
+pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, CallRefusal> {
     encoding::decode(body).map_err(|error| {
         Failure::new(Code::Usage, "a request from another node cannot be decoded")
             .because(error)
@@ -276,8 +276,10 @@ pub(crate) fn join_handler(cell: HostCell) -> JoinHandler {
             let request: JoinRequest = encoding::decode(&body).map_err(|error| {
                 Failure::new(Code::Usage, "the join request cannot be read").because(error)
             })?;
-            tracing::info!(%address, "received a join request");
             let request = match request {
+                JoinRequest::Storage(notice) => {
+                    return crate::storage_health::serve_notice(&node, notice).await;
+                }
                 JoinRequest::Join(joiner) => {
                     check_clock(joiner.now_ms)?;
                     LeaderRequest::Admit(joiner)
@@ -287,6 +289,7 @@ pub(crate) fn join_handler(cell: HostCell) -> JoinHandler {
                     LeaderRequest::Renew { node, csr }
                 }
             };
+            tracing::info!(%address, "received a join request");
             match node.ask_leader(&request).await? {
                 LeaderAnswer::Welcome(welcome) => Ok(encode(&*welcome)),
                 _ => Err(Failure::new(Code::Internal, "the leader sent an unexpected response")),

@@ -110,7 +110,8 @@ fn operations(state: &State) -> Vec<Operation> {
 
 /// Single points of failure and what is not as wanted.
 fn warnings(state: &State, view: &View) -> Vec<String> {
-    let mut warnings = Vec::new();
+    let faults = rung_control_plane::storage::faults(state, view).into_iter();
+    let mut warnings = Vec::from_iter(faults.map(|fault| fault.finding.message.clone()));
     let up = |node: &&NodeId| view.is_up(**node);
     let voters_up = view.voters.iter().filter(up).count();
     if leader(view).is_none() {

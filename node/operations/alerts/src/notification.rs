@@ -119,6 +119,7 @@ fn next_step(alert: &Alert, started_at: &str) -> String {
         | AlertRule::RoleDown
         | AlertRule::LimitReached
         | AlertRule::LinkDown
+        | AlertRule::StorageFault
         | AlertRule::ToleranceLost => "ctl doctor".to_owned(),
     }
 }

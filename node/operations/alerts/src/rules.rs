@@ -73,6 +73,7 @@ pub(crate) fn evaluate(
         AlertRule::QueueGrowing => backlogs.evaluate(state, view, threshold),
         AlertRule::LimitReached => nodes::limits(state, view),
         AlertRule::LinkDown => nodes::links(state, view),
+        AlertRule::StorageFault => nodes::storage(state, view),
         AlertRule::ToleranceLost => nodes::tolerance(state, view),
         AlertRule::ProcessDown => processes::evaluate(state, view),
         AlertRule::StoreDown => tiers::stores(state, view),
@@ -90,6 +91,7 @@ pub(crate) fn resolve_delay_ms(rule: AlertRule) -> u64 {
         | AlertRule::ProcessDown
         | AlertRule::StoreDown
         | AlertRule::RoleDown
+        | AlertRule::StorageFault
         | AlertRule::LinkDown => 10_000,
         AlertRule::DiskFilling
         | AlertRule::BackupBehind
@@ -114,7 +116,10 @@ pub(crate) fn removal(alert: &Alert, state: &State) -> Option<&'static str> {
         AlertRule::StoreDown => {
             (state.databases.contains_key(&alert.subject), "the store was removed")
         }
-        AlertRule::NodeDown | AlertRule::DiskFilling | AlertRule::LimitReached => {
+        AlertRule::NodeDown
+        | AlertRule::DiskFilling
+        | AlertRule::LimitReached
+        | AlertRule::StorageFault => {
             let node = alert.node.as_ref().unwrap_or(&alert.subject);
             (state.node_named(node).is_some(), "the node was removed")
         }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
@@ -13,13 +13,21 @@ use rung_proto::Digest;
 
 use crate::Fetch;
 
+/// A verification stays valid for this multiple of its duration, so that starts share it.
+const VERIFICATION_VALIDITY: u32 = 20;
+
+#[derive(Default)]
+struct Use {
+    requested: Option<Instant>,
+    verified_until: Option<Instant>,
+}
+
 pub(crate) struct Releases {
     dir: PathBuf,
     store: Store,
     fetch: Fetch,
-    /// One at a time for each bundle; the others wait and find it done. The lock holds when
-    /// the bundle was last requested.
-    busy: Mutex<BTreeMap<Digest, Arc<tokio::sync::Mutex<Option<Instant>>>>>,
+    /// One at a time for each bundle; the others wait and find it done.
+    busy: Mutex<BTreeMap<Digest, Arc<tokio::sync::Mutex<Use>>>>,
 }
 
 impl Releases {
@@ -32,13 +40,18 @@ impl Releases {
     /// The directory of a release, fetched and unpacked if need be, all of it `owner`'s.
     pub async fn ready(&self, digest: Digest, owner: Owner) -> Result<PathBuf, String> {
         let turn = self.turn(digest);
-        let mut requested = turn.lock().await;
-        *requested = Some(Instant::now());
+        let mut usage = turn.lock().await;
+        let started = *usage.requested.insert(Instant::now());
+        let valid_until = || Some(started + started.elapsed() * VERIFICATION_VALIDITY);
         let target = self.dir.join(digest.to_string());
         match fs::symlink_metadata(&target) {
             Ok(found)
                 if owner.is_none_or(|(uid, gid)| (found.uid(), found.gid()) == (uid, gid)) =>
             {
+                if usage.verified_until < Some(started) {
+                    self.verify(digest, &target, owner).await?;
+                    usage.verified_until = valid_until();
+                }
                 return Ok(target);
             }
             // Its app had another user, in another life of this node.
@@ -56,14 +69,35 @@ impl Releases {
             .await
             .map_err(|error| format!("unpacking the bundle was interrupted: {error}"))?
             .map_err(|error| format!("the bundle {digest} could not be unpacked: {error}"))?;
+        usage.verified_until = valid_until();
         Ok(target)
+    }
+
+    /// Repairs an unpacked release from its bundle. If no node has that, the files are the last copy
+    /// and are used as they are.
+    async fn verify(&self, digest: Digest, target: &Path, owner: Owner) -> Result<(), String> {
+        if !self.store.has(digest)
+            && let Err(why) = (self.fetch)(digest).await
+        {
+            tracing::warn!(%digest, why, "a release cannot be verified without its bundle");
+            return Ok(());
+        }
+        let (store, target) = (self.store.clone(), target.to_owned());
+        let paths = tokio::task::spawn_blocking(move || store.repair(digest, &target, owner))
+            .await
+            .map_err(|error| format!("verifying the release was interrupted: {error}"))?
+            .map_err(|error| format!("the release {digest} could not be verified: {error}"))?;
+        if let Some(first) = paths.first() {
+            tracing::error!(%digest, first, files = paths.len(), "repaired a damaged release");
+        }
+        Ok(())
     }
 
     pub fn store(&self) -> Store {
         self.store.clone()
     }
 
-    fn turn(&self, digest: Digest) -> Arc<tokio::sync::Mutex<Option<Instant>>> {
+    fn turn(&self, digest: Digest) -> Arc<tokio::sync::Mutex<Use>> {
         let mut busy = self.busy.lock().unwrap_or_else(PoisonError::into_inner);
         Arc::clone(busy.entry(digest).or_default())
     }
@@ -79,13 +113,14 @@ impl Releases {
                 continue;
             };
             let turn = self.turn(digest);
-            let Ok(requested) = turn.try_lock() else { continue };
+            let Ok(usage) = turn.try_lock() else { continue };
             // Another collection may have removed it.
-            if requested.is_none_or(|requested| requested < computed) && entry.path().exists() {
+            if usage.requested.is_none_or(|requested| requested < computed) && entry.path().exists()
+            {
                 // Renamed first, so that a crash never leaves half of a release under its name.
                 let doomed = rung_bundle::store::temporary_beside(&entry.path());
                 fs::rename(entry.path(), &doomed)?;
-                drop(requested);
+                drop(usage);
                 fs::remove_dir_all(doomed)?;
             }
         }

@@ -157,6 +157,8 @@ impl PageStore {
             return Ok(false);
         }
         sync_main(&self.files, &self.images.main, &self.options)?;
+        let synced = self.images.checksums.sync(&self.options.disk);
+        synced.map_err(PagesError::io("sync", &self.files.checksums))?;
         self.set_marker(Marker { frames: 0, salts: [0; 8], ..self.marker })?;
         let (observer, files) = (&self.observer, &self.files);
         let emptied = self.gate.wait_until(patience, || empty_wal(observer, &files.main))?;

@@ -5,6 +5,8 @@ use std::path::Path;
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, OpenFlags, Result};
 
+use crate::{checksum_vfs, draft_vfs};
+
 /// The name under which the applying connection has the database attached. It
 /// must not run SQL on it: its schema cache knows nothing of replaced pages.
 pub(crate) const ATTACHED: &str = "shard";
@@ -43,10 +45,11 @@ pub(crate) fn open(main: &Path, vfs: Option<&str>, purpose: Purpose) -> Result<C
         Purpose::Read => OpenFlags::SQLITE_OPEN_READ_ONLY,
     };
     let flags = access | OpenFlags::SQLITE_OPEN_NO_MUTEX;
-    let connection = match vfs {
-        Some(vfs) => Connection::open_with_flags_and_vfs(main, flags, vfs)?,
-        None => Connection::open_with_flags(main, flags)?,
-    };
+    let mut vfs = checksum_vfs::over(vfs)?;
+    if purpose == Purpose::Draft {
+        vfs = draft_vfs::over(Some(&vfs))?;
+    }
+    let connection = Connection::open_with_flags_and_vfs(main, flags, vfs.as_str())?;
     configure(&connection)?;
     Ok(connection)
 }
@@ -55,10 +58,8 @@ pub(crate) fn open(main: &Path, vfs: Option<&str>, purpose: Purpose) -> Result<C
 pub(crate) fn connect_applier(main: &Path, vfs: Option<&str>) -> Result<Connection> {
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     // An attached file is opened by the VFS of the main one.
-    let connection = match vfs {
-        Some(vfs) => Connection::open_with_flags_and_vfs(":memory:", flags, vfs)?,
-        None => Connection::open_with_flags(":memory:", flags)?,
-    };
+    let vfs = checksum_vfs::over(vfs)?;
+    let connection = Connection::open_with_flags_and_vfs(":memory:", flags, vfs.as_str())?;
     configure(&connection)?;
     connection.execute(&format!("ATTACH ? AS {ATTACHED}"), [main.to_string_lossy()])?;
     connection.execute_batch(&format!(

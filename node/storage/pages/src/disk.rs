@@ -129,13 +129,19 @@ impl Disk {
         file.set_len(bytes)
     }
 
-    /// Changes the first bytes of a file.
-    pub(crate) fn overwrite(&self, _path: &Path, file: &File, bytes: &[u8]) -> io::Result<()> {
+    /// Changes some bytes of a file.
+    pub(crate) fn overwrite(
+        &self,
+        _path: &Path,
+        file: &File,
+        at: u64,
+        bytes: &[u8],
+    ) -> io::Result<()> {
         #[cfg(feature = "simulation")]
         if let Some(power) = &self.power {
-            power.write(_path, 0, bytes)?;
+            power.write(_path, at, bytes)?;
         }
-        file.write_all_at(bytes, 0)
+        file.write_all_at(bytes, at)
     }
 
     /// Gives a file a second name, where the file system knows such. A simulated disk does

@@ -18,8 +18,7 @@ impl Gate {
         let Some(snapshot) = reading.snapshot() else { return Ok(None) };
         let main = reading.main();
         let failed = PagesError::sqlite("open a connection for optimistic transactions", main);
-        let opened = draft_vfs::over(self.vfs()).and_then(|vfs| {
-            let connection = connection::open(main, Some(&vfs), Purpose::Draft)?;
+        let opened = connection::open(main, self.vfs(), Purpose::Draft).and_then(|connection| {
             if !is_shown(&connection, snapshot)? {
                 return Ok(None);
             }

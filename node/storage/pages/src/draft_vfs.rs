@@ -67,17 +67,30 @@ impl Inner {
 /// # Errors
 /// There is no such VFS, or no memory.
 pub(crate) fn over(base: Option<&str>) -> Result<String> {
+    register_once("draft", base, |vfs| {
+        vfs.szOsFile = size_of::<File>() as c_int;
+        vfs.xOpen = Some(open);
+        vfs.xDelete = Some(delete);
+    })
+}
+
+/// Registers a copy of `base` in which `adapt` has replaced `xOpen` and `xDelete`. Returns its name.
+pub(crate) fn register_once(
+    kind: &str,
+    base: Option<&str>,
+    adapt: fn(&mut sqlite3_vfs),
+) -> Result<String> {
     static REGISTERED: Mutex<Vec<String>> = Mutex::new(Vec::new());
-    let name = format!("rung-draft-{}", base.unwrap_or("system"));
+    let name = format!("rung-{kind}-{}", base.unwrap_or("system"));
     let mut registered = REGISTERED.lock().unwrap_or_else(PoisonError::into_inner);
     if !registered.contains(&name) {
-        register(base, &name)?;
+        register(base, &name, adapt)?;
         registered.push(name.clone());
     }
     Ok(name)
 }
 
-fn register(base: Option<&str>, name: &str) -> Result<()> {
+fn register(base: Option<&str>, name: &str, adapt: fn(&mut sqlite3_vfs)) -> Result<()> {
     let base = base.map(CString::new).transpose().map_err(|_| Error::InvalidQuery)?;
     let name = CString::new(name).map_err(|_| Error::InvalidQuery)?;
     // SAFETY: a registered VFS exists as long as the process. Ours is leaked with its
@@ -91,12 +104,10 @@ fn register(base: Option<&str>, name: &str) -> Result<()> {
             return Err(failed(ffi::SQLITE_NOTFOUND));
         }
         let mut vfs = *found;
-        vfs.szOsFile = size_of::<File>() as c_int;
         vfs.zName = name.into_raw();
         vfs.pNext = ptr::null_mut();
         vfs.pAppData = found.cast();
-        vfs.xOpen = Some(open);
-        vfs.xDelete = Some(delete);
+        adapt(&mut vfs);
         match ffi::sqlite3_vfs_register(Box::leak(Box::new(vfs)), 0) {
             ffi::SQLITE_OK => Ok(()),
             code => Err(failed(code)),
@@ -215,7 +226,7 @@ impl Inner {
 ///
 /// # Safety
 /// `vfs` is one that `register` made.
-unsafe fn base(vfs: *mut sqlite3_vfs) -> *mut sqlite3_vfs {
+pub(crate) unsafe fn base(vfs: *mut sqlite3_vfs) -> *mut sqlite3_vfs {
     // SAFETY: `register` put it there.
     unsafe { (*vfs).pAppData.cast() }
 }

@@ -128,6 +128,9 @@ impl PagesError {
         let path = path.to_path_buf();
         move |source| match source.kind() {
             io::ErrorKind::StorageFull => PagesError::DiskFull(path.clone()),
+            _ if source.get_ref().is_some_and(|it| it.is::<crate::checksums::PageDamage>()) => {
+                PagesError::Damaged { file: path.clone(), what: source.to_string() }
+            }
             _ => PagesError::Io { what, path: path.clone(), source },
         }
     }

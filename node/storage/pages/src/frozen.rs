@@ -191,7 +191,11 @@ impl Copies {
         let number = self.made.fetch_add(1, Ordering::Relaxed);
         let kept = Kept { places, file: None, slots: 0, next: 1, given_up: None };
         let frozen = Arc::new(Frozen {
-            images: Images { main: images.main.try_clone()?, wal: images.wal.try_clone()? },
+            images: Images {
+                main: images.main.try_clone()?,
+                wal: images.wal.try_clone()?,
+                checksums: Arc::clone(&images.checksums),
+            },
             size,
             kept: Mutex::new(kept),
             // Should its name survive a crash, the next start removes it.

@@ -62,6 +62,7 @@ pub(crate) struct State {
     pub snapshot: Option<Arc<SnapshotHandle>>,
     /// Nobody may begin any more.
     pub closed: bool,
+    pub checksums: Arc<crate::checksums::Checksums>,
 }
 
 impl Gate {
@@ -150,6 +151,11 @@ impl Gate {
     /// The position that a reading would begin at now.
     pub fn position(&self) -> Position {
         self.0.state.load().position
+    }
+
+    /// The first damaged page that a read of the current files has met.
+    pub fn damage(&self) -> Option<String> {
+        self.0.state.load().checksums.damage()
     }
 
     /// Readings that have begun and not ended.

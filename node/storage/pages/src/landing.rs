@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use crate::PAGE_BYTES;
+use crate::checksums::{Area, Checksums};
 use crate::disk::NewFile;
 use crate::error::PagesError;
 use crate::marker::Marker;
@@ -32,6 +34,8 @@ pub struct Arrival {
     main: NewFile,
     spool: Spool,
     first_index: u64,
+    checksums: Arc<Checksums>,
+    pages: usize,
     files: LandedFiles,
 }
 
@@ -39,6 +43,7 @@ pub struct Arrival {
 /// it unless [`PageStore::take_over`] takes it.
 pub struct Landed {
     header: SnapshotHeader,
+    checksums: Arc<Checksums>,
     files: LandedFiles,
     spool: Spool,
 }
@@ -67,8 +72,18 @@ impl Landing {
         let spool = Spool::new(dir.clone(), number, options.disk.clone());
         let files = LandedFiles { files: Files::new(&dir, number), dir, options, taken: false };
         let failed = files.failed();
-        let main = files.options.disk.create(&files.files.main).map_err(failed)?;
-        Ok(Arrival { decoder: StreamDecoder::new(), main, spool, first_index: 0, files })
+        let main = files.options.disk.create(&files.files.main).map_err(&failed)?;
+        let checksums = Checksums::open(&files.files, &self.options.checksums, &self.options.disk)
+            .map_err(failed)?;
+        Ok(Arrival {
+            decoder: StreamDecoder::new(),
+            main,
+            checksums,
+            pages: 0,
+            spool,
+            first_index: 0,
+            files,
+        })
     }
 }
 
@@ -79,14 +94,20 @@ impl Arrival {
     /// [`PagesError::Snapshot`]: they are not those of a snapshot. The disk failed or is
     /// full.
     pub fn write(&mut self, bytes: &[u8]) -> Result<(), PagesError> {
-        let Arrival { decoder, main, spool, first_index, files } = self;
+        let Arrival { decoder, main, spool, first_index, checksums, pages, files } = self;
         let failed = files.failed();
         decoder.push(bytes, &mut |piece| match piece {
             Piece::Header(header) => {
                 *first_index = header.parts.map_or(0, |pending| pending.first_index);
                 Ok(())
             }
-            Piece::Pages(images) => main.write_all(images).map_err(&failed),
+            Piece::Pages(images) => {
+                for image in images.chunks_exact(PAGE_BYTES) {
+                    checksums.write(Area::Main, *pages, image, || 0);
+                    *pages += 1;
+                }
+                main.write_all(images).map_err(&failed)
+            }
             Piece::Part(part, bytes) => spool.add(part, *first_index, bytes).map_err(&failed),
         })
     }
@@ -96,17 +117,18 @@ impl Arrival {
     /// # Errors
     /// [`PagesError::Snapshot`]: it is not whole. The disk failed or is full.
     pub fn finish(self) -> Result<Landed, PagesError> {
-        let Arrival { decoder, main, mut spool, files, .. } = self;
+        let Arrival { decoder, main, mut spool, checksums, files, .. } = self;
         let header = decoder.finish()?;
         let (disk, failed) = (&files.options.disk, files.failed());
         spool.pending = header.parts;
         spool.sync().map_err(&failed)?;
         main.sync().map_err(&failed)?;
+        checksums.sync(disk).map_err(&failed)?;
         let wal = &files.files.wal;
         disk.cut(wal, 0).map_err(&failed)?;
         disk.sync(wal, &File::open(wal).map_err(&failed)?).map_err(&failed)?;
         disk.sync_dir(&files.dir).map_err(&failed)?;
-        Ok(Landed { header, files, spool })
+        Ok(Landed { header, checksums, files, spool })
     }
 
     /// Bytes that must come before anything is to be done; 0 at the end.
@@ -176,10 +198,10 @@ impl PageStore {
     }
 
     fn replace(&mut self, landed: Landed) -> Result<(), PagesError> {
-        let Landed { header, files: mut landed, spool } = landed;
+        let Landed { header, checksums, files: mut landed, spool } = landed;
         let files = landed.files.clone();
         let (main, disk) = (open_main(&files)?, &self.options.disk);
-        let open = Connections::open(&files, main, disk)?.start(&files, disk)?;
+        let open = Connections::open(&files, main, checksums, disk)?.start(&files, disk)?;
         let marker = Marker {
             file: files.number,
             log_index: header.log_index,

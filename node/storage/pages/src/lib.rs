@@ -22,6 +22,8 @@ mod apply;
 pub mod archive;
 mod capture;
 mod checkpoint;
+mod checksum_vfs;
+mod checksums;
 mod connection;
 mod delta;
 mod disk;

@@ -6,6 +6,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use crate::checksums::Checksums;
 use crate::connection;
 use crate::error::PagesError;
 use crate::frozen::Copies;
@@ -32,6 +33,9 @@ impl PageStore {
         let marker = match read_marker(dir, &options)? {
             // The log has everything, so it matters to nobody what the files hold.
             Some(marker) if !marker.is_of_an_empty_database() => marker,
+            None if has_data(dir) => {
+                return Err(missing_or(io::ErrorKind::NotFound.into(), &dir.join(MARKER)));
+            }
             _ => make_empty(dir, &options)?,
         };
         let files = Files::new(dir, marker.file);
@@ -43,8 +47,14 @@ impl PageStore {
             spool.resume(pending, bytes).map_err(PagesError::io(what, dir))?;
         }
         let main = open_main(&files)?;
+        // SQLite would take it for a new database.
+        if main.metadata().is_ok_and(|it| it.len() == 0) {
+            return Err(PagesError::Damaged { file: files.main, what: "it is empty".to_owned() });
+        }
         cut_wal(&files, &marker, &options)?;
-        let connections = Connections::open(&files, main, disk)?;
+        let checksums = Checksums::open(&files, &options.checksums, disk)
+            .map_err(PagesError::io("read", &files.checksums))?;
+        let connections = Connections::open(&files, main, checksums.clone(), disk)?;
         let marker = complete(dir, &files, &connections, marker, &options)?;
         let open = connections.start(&files, disk)?;
         let state = State {
@@ -53,6 +63,7 @@ impl PageStore {
             position: marker.position,
             snapshot: Some(open.snapshot),
             closed: false,
+            checksums,
         };
         Ok(PageStore {
             dir: dir.to_path_buf(),
@@ -87,6 +98,14 @@ fn read_marker(dir: &Path, options: &Options) -> Result<Option<Marker>, PagesErr
         what: error.to_string(),
     };
     bytes.map(|bytes| Marker::decode(&bytes).map_err(damaged)).transpose()
+}
+
+/// Whether a main file has more than its first page, which implies that there was a marker.
+fn has_data(dir: &Path) -> bool {
+    fs::read_dir(dir).into_iter().flatten().flatten().any(|file| {
+        file.path().extension().is_some_and(|it| it == "db")
+            && file.metadata().is_ok_and(|it| it.len() > crate::PAGE_BYTES as u64)
+    })
 }
 
 /// Without a marker nothing has ever been durable here: start from nothing.
@@ -139,8 +158,8 @@ pub(crate) fn remove_others(
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let ours = ["pages-", "parts-"].iter().any(|prefix| name.starts_with(prefix))
             || name.ends_with(".new");
-        let kept =
-            [&files.main, &files.wal, &files.wal_again].contains(&&path) || Some(&*path) == parts;
+        let kept = [&files.main, &files.wal, &files.wal_again, &files.checksums].contains(&&path)
+            || Some(&*path) == parts;
         if ours && !kept {
             options.disk.remove(&path).map_err(failed(&path))?;
         }
@@ -217,6 +236,10 @@ fn complete(
             return Err(in_use(files));
         }
         sync_main(files, &connections.main, options)?;
+        connections
+            .checksums
+            .sync(&options.disk)
+            .map_err(PagesError::io("sync", &files.checksums))?;
         write_marker(dir, &complete, options)?;
     }
     if empty_wal(&connections.observer, &files.main)? { Ok(complete) } else { Err(in_use(files)) }

@@ -4,10 +4,12 @@ use std::collections::VecDeque;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use rusqlite::{Connection, ErrorCode};
 
+use crate::checksums::Checksums;
 use crate::connection::{self, ATTACHED, Purpose};
 use crate::disk::Disk;
 use crate::error::PagesError;
@@ -33,6 +35,8 @@ pub struct Options {
     pub max_transaction_pages: u32,
     /// How long a checkpoint waits for readings to end. Only writing waits with it.
     pub reader_patience: Duration,
+    /// Whether pages are verified. It can be set at any time, and must not be cleared.
+    pub checksums: Arc<AtomicBool>,
     /// Where the files are.
     pub disk: Disk,
     /// Steps to leave out, to see that tests notice.
@@ -47,6 +51,7 @@ impl Default for Options {
             in_flight_bytes: 64 << 20,
             max_transaction_pages: 1 << 20,
             reader_patience: Duration::from_millis(50),
+            checksums: Arc::default(),
             disk: Disk::system(),
             #[cfg(feature = "simulation")]
             faults: Faults::default(),
@@ -148,6 +153,7 @@ pub(crate) struct Files {
     pub wal: PathBuf,
     /// Another name of the `-wal`, under which it stays when another process removes it.
     pub wal_again: PathBuf,
+    pub checksums: PathBuf,
 }
 
 impl Files {
@@ -155,7 +161,8 @@ impl Files {
         let main = dir.join(format!("pages-{number}.db"));
         let wal = dir.join(format!("pages-{number}.db-wal"));
         let wal_again = dir.join(format!("pages-{number}.db-kept"));
-        Files { number, main, wal, wal_again }
+        let checksums = dir.join(format!("pages-{number}.db-sums"));
+        Files { number, main, wal, wal_again, checksums }
     }
 }
 
@@ -286,6 +293,7 @@ impl PageStore {
             position: self.position,
             snapshot,
             closed: false,
+            checksums: Arc::clone(&self.images.checksums),
         });
     }
 }
@@ -312,13 +320,19 @@ pub(crate) fn take_snapshot(observer: &Connection) -> rusqlite::Result<SnapshotH
 pub(crate) struct Connections {
     /// The main file, which is marked as in use by this.
     pub main: File,
+    pub checksums: Arc<Checksums>,
     pub applier: Connection,
     pub observer: Connection,
     pub pin: Connection,
 }
 
 impl Connections {
-    pub fn open(files: &Files, main: File, disk: &Disk) -> Result<Connections, PagesError> {
+    pub fn open(
+        files: &Files,
+        main: File,
+        checksums: Arc<Checksums>,
+        disk: &Disk,
+    ) -> Result<Connections, PagesError> {
         let failed = |what| PagesError::sqlite(what, &files.main);
         let observer = connection::connect(&files.main, disk.vfs(), Purpose::Write)
             .map_err(failed("open the database"))?;
@@ -326,12 +340,12 @@ impl Connections {
             .map_err(failed("open the database for replay"))?;
         let pin = connection::connect(&files.main, disk.vfs(), Purpose::Read)
             .map_err(failed("open the database for reading"))?;
-        Ok(Connections { main, applier, observer, pin })
+        Ok(Connections { main, checksums, applier, observer, pin })
     }
 
     /// Takes over a database whose `-wal` is empty, and begins a new one.
     pub fn start(self, files: &Files, disk: &Disk) -> Result<Open, PagesError> {
-        let Connections { main, applier, observer, pin } = self;
+        let Connections { main, checksums, applier, observer, pin } = self;
         let failed = |what| PagesError::sqlite(what, &files.main);
         let size: u32 = observer
             .query_row("PRAGMA main.page_count", [], |row| row.get(0))
@@ -339,7 +353,7 @@ impl Connections {
         disk.link(&files.wal, &files.wal_again).map_err(PagesError::io("link", &files.wal))?;
         begin_wal(&applier, files, disk)?;
         let wal = File::open(&files.wal).map_err(PagesError::io("open", &files.wal))?;
-        let images = Arc::new(Images { main, wal });
+        let images = Arc::new(Images { main, wal, checksums });
         let mut index = WalIndex::empty(size);
         let frames = wal_frames(&observer, &files.main)?;
         index.absorb(&images.wal, frames).map_err(PagesError::io("read frames of", &files.wal))?;

@@ -6,7 +6,9 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::sync::Arc;
 
+use crate::checksums::{Area, Checksums};
 use crate::disk::Disk;
 use crate::page::{PAGE_BYTES, page_offset};
 
@@ -54,6 +56,7 @@ pub(crate) struct WalIndex {
 pub(crate) struct Images {
     pub main: File,
     pub wal: File,
+    pub checksums: Arc<Checksums>,
 }
 
 impl WalIndex {
@@ -113,6 +116,19 @@ impl WalIndex {
 impl Images {
     /// Reads one image, or several that follow each other in the main file. Beyond the end of the main file pages are all zero.
     pub fn read(&self, page: u32, place: Place, image: &mut [u8]) -> io::Result<()> {
+        self.read_unverified(page, place, image)?;
+        for (page, image) in (page..).zip(image.chunks_exact_mut(PAGE_BYTES)) {
+            let (area, number) = match place {
+                Place::Frame(frame) => (Area::Wal, frame),
+                Place::Main => (Area::Main, page),
+            };
+            let again = |image: &mut [u8]| self.read_unverified(page, place, image);
+            self.checksums.verify(area, number as usize - 1, image, again)?;
+        }
+        Ok(())
+    }
+
+    fn read_unverified(&self, page: u32, place: Place, image: &mut [u8]) -> io::Result<()> {
         match place {
             Place::Frame(frame) => {
                 let start = HEADER_BYTES + u64::from(frame - 1) * FRAME_BYTES;
@@ -181,7 +197,7 @@ fn turn_if(disk: &Disk, wal: &Path, is_due: impl Fn(&[u8]) -> bool) -> io::Resul
     file.read_exact_at(&mut magic, 0)?;
     if is_due(&magic) {
         turn(&mut magic);
-        disk.overwrite(wal, &file, &magic)?;
+        disk.overwrite(wal, &file, 0, &magic)?;
     }
     Ok(())
 }

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use rung_consensus::{GroupConfig, OpenError};
 use rung_control_plane::state::StoreKind;
+use rung_control_plane::storage;
 use rung_proto::soft::CopyState;
 use rung_proto::{Code, Failure, Generation, GroupId, encoding};
 use rung_shard::{CopyState as ShardState, First, Shard, ShardConfig, Stop};
@@ -137,7 +138,23 @@ impl Storage {
         };
         let state = shard.state().borrow().clone();
         shard.close().await;
+        if let Some(divergence) = shard.group().divergence() {
+            return match self.keep_diverged(&record, divergence).await {
+                Ok(file) => self.put_failed(
+                    record,
+                    CopyState::Broken,
+                    format!("it had writes that its primary lacks, which are saved in {file}"),
+                ),
+                Err(failure) => self.put_failed(record, CopyState::Stopped, failure.to_string()),
+            };
+        }
         match state {
+            // Replaying the log may repair it, and its other pages can still be served.
+            ShardState::Stopped(Stop::Damaged(why))
+                if shard.damage().is_some() && !shard.is_expendable() =>
+            {
+                self.put_failed(record, CopyState::Stopped, why);
+            }
             ShardState::Stopped(why) if why != Stop::Closed => {
                 self.put_failed(record, stopped_as(&why), why.to_string());
             }
@@ -217,13 +234,18 @@ impl Storage {
         self.put_opened(record, opened);
     }
 
-    /// Notifies a replica once all nodes match regular expressions in the same way.
+    /// Enables the features of a replica that depend on the cluster format.
     pub(crate) fn propagate_format(&self, replica: &LocalReplica) {
         const REGEX_FORMAT: u32 = 14;
         if let Some(shard) = &replica.shard
             && self.host.control.state().format >= REGEX_FORMAT
         {
             shard.set_cluster_upgraded();
+        }
+        if let Some(shard) = &replica.shard
+            && self.host.control.state().format >= storage::FORMAT
+        {
+            shard.enable_checksums();
         }
     }
 

@@ -9,7 +9,7 @@
 
 use std::path::{Path, PathBuf};
 
-use rung_consensus::{Consensus, Position as LogPosition};
+use rung_consensus::{Consensus, Divergence, Position as LogPosition};
 use rung_control_plane::State;
 use rung_control_plane::databases::staging::replaced_by;
 use rung_control_plane::state::{RecoveryRecord, RetiredGroup, ShardRecord};
@@ -258,6 +258,7 @@ impl Storage {
             group: record.group,
             committed: record.accepted.and_then(|accepted| accepted.committed).max(noted),
             retired,
+            has_diverged: false,
         };
         let consensus = self.host.consensus.clone();
         let runtime = Handle::current();
@@ -268,6 +269,50 @@ impl Storage {
             "saved the unreplicated writes of a replica"
         );
         Ok(())
+    }
+
+    /// Saves the commits of a closed replica that its primary lacks. Returns the file's name.
+    pub(crate) async fn keep_diverged(
+        &self,
+        record: &ReplicaRecord,
+        divergence: Divergence,
+    ) -> Result<String, Failure> {
+        let ReplicaRecord { database, shard, group, generation, .. } = record.clone();
+        let (dir, files) = (self.private_dir(tail::DIRECTORY).await?, self.files(group));
+        let (node, consensus, runtime) =
+            (self.host.id, self.host.consensus.clone(), Handle::current());
+        blocking(move || {
+            let find_fork = || -> Result<Position, FormerError> {
+                let mut former = Former::open(&files, &consensus, group, runtime.clone())?;
+                // No replica has this position, so without a fork the whole database is saved.
+                let mut common = Position { generation: u64::MAX, ..Position::default() };
+                while Some(former.log_index()) <= divergence.fork {
+                    common = former.position();
+                    if former.advance()?.is_none() {
+                        break;
+                    }
+                }
+                Ok(common)
+            };
+            let end = position(find_fork().map_err(|error| failed(&error))?);
+            let last = LogPlace { term: end.epoch, index: divergence.fork.unwrap_or(0) };
+            let fork = SealedCopy { generation, last, end, committed: end };
+            let (retired, committed) =
+                (RetiredGroup { group, generation, fork }, Some(divergence.committed));
+            let source = tail::Source {
+                files,
+                dir,
+                node,
+                database,
+                shard,
+                group,
+                committed,
+                retired,
+                has_diverged: true,
+            };
+            tail::extract(&source, &consensus, runtime)
+        })
+        .await
     }
 
     /// Keeps the files of a copy that cannot be read, for whoever wants to try.

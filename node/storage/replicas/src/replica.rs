@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::future::OptionFuture;
 use rung_consensus::GroupStatus;
 use rung_control_plane::lifecycle;
+use rung_control_plane::storage::needs_replica;
 use rung_proto::Failure;
 use rung_proto::api::ArchiveSetting;
 use rung_runtime::{Actor, Child, ChildSpec, Context, Task, TaskResult, Timer};
@@ -122,6 +123,7 @@ impl Actor for ReplicaActor {
         }
         if let Some(replica) = &replica {
             self.record.database.clone_from(&replica.record.database);
+            self.handle_damage(replica, &now);
         }
         let shard = replica.and_then(|replica| replica.shard);
         if self.open.as_ref().map(|open| &open.shard) != shard.as_ref() {
@@ -168,6 +170,24 @@ impl ReplicaActor {
         let timeout = if open.shard.status().reading > 0 { MAX_READ_DRAIN } else { MIN_READ_DRAIN };
         self.recheck.set(MIN_READ_DRAIN);
         self.draining_since.get_or_insert_with(Instant::now).elapsed() < timeout
+    }
+
+    /// Reports damage, and lets it stop the replica if the others are a majority.
+    fn handle_damage(&self, replica: &LocalReplica, now: &Observed) {
+        let host = &self.storage.host;
+        let Some(wanted) = shard_of(&self.record, &now.state) else { return };
+        let has_peers = now.view.replicas(wanted.group).any(|(node, _)| node != host.id);
+        let is_expendable = has_peers && !needs_replica(host.id, wanted, &now.view);
+        replica.shard.iter().for_each(|shard| shard.set_expendable(is_expendable));
+        let damage = match &replica.problem {
+            Some((rung_proto::soft::CopyState::Broken, why)) => Some(why.clone()),
+            _ => replica.shard.as_ref().and_then(Shard::damage),
+        };
+        if let Some(what) = damage {
+            // The rest is advice that Rung follows automatically.
+            let what = what.split(';').next().unwrap_or_default();
+            host.report_damage(&self.record.database, what, is_expendable);
+        }
     }
 
     fn awaits_retry(&self) -> bool {

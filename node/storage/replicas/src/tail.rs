@@ -18,6 +18,7 @@ use std::path::{Path, PathBuf};
 use rung_consensus::{Consensus, Position as LogPosition};
 use rung_control_plane::state::RetiredGroup;
 use rung_host::clock::now_ms;
+use rung_host::storage_health::DIVERGED;
 use rung_pages::{PagesError, Reader, Reading};
 use rung_proto::api::{Tail, TailPage};
 use rung_proto::soft::CopyPosition;
@@ -57,6 +58,8 @@ pub struct Source {
     /// The last entry that was known to be committed.
     pub committed: Option<LogPosition>,
     pub retired: RetiredGroup,
+    /// The generation continues, under a primary that lacks these writes.
+    pub has_diverged: bool,
 }
 
 /// The database as it was at one position, while the log is applied further.
@@ -101,7 +104,10 @@ pub fn extract(source: &Source, consensus: &Consensus, runtime: Handle) -> Resul
     let mut former =
         Former::open(&source.files, consensus, source.group, runtime).map_err(failed)?;
     let views = walk(&mut former, source).map_err(failed)?;
-    let stem = file_stem(&source.database, source.shard, source.retired.generation);
+    let mut stem = file_stem(&source.database, source.shard, source.retired.generation);
+    if source.has_diverged {
+        stem += &format!("-{DIVERGED}-{}", views.end.position.sequence);
+    }
     let name = format!("{stem}-{}{SUFFIX}", source.node);
     write(&name, source, &views).map_err(failed)?;
     Ok(name)

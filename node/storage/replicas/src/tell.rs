@@ -179,6 +179,7 @@ fn copy_status(
         sealed: copy.sealed,
         archive: None,
         scrub: None,
+        abstains: false,
     };
     if let Some(sealed) = &copy.sealed {
         (told.epoch, told.sequence) = (sealed.committed.epoch, sealed.committed.sequence);
@@ -186,6 +187,7 @@ fn copy_status(
     let mut is_alone = false;
     if let Some(group) = consensus.group(record.group) {
         told.snapshot_bytes = group.snapshot_bytes();
+        told.abstains = group.abstains();
         let status = group.status();
         let status = status.borrow();
         told.epoch = status.term;
@@ -217,7 +219,7 @@ fn copy_status(
             (told.kind, told.state, told.epoch) = (CopyKind::Primary, CopyState::CatchingUp, epoch);
         }
         ShardState::Follower { .. } => {
-            told.state = if is_complete(&told, primary) {
+            told.state = if is_complete(&told, primary) && !told.abstains {
                 CopyState::Serving
             } else {
                 CopyState::CatchingUp

@@ -12,6 +12,8 @@ use rung_proto::{Generation, NodeId};
 pub struct ShardConfig {
     /// The copy's own directory; made if there is none.
     pub dir: PathBuf,
+    /// See [`rung_pages::Options::checksums`].
+    pub checksums: std::sync::Arc<std::sync::atomic::AtomicBool>,
     /// Its Raft group. All copies should use the same timeouts.
     pub group: GroupConfig,
     /// This node.
@@ -35,6 +37,7 @@ impl ShardConfig {
     pub fn new(dir: PathBuf, group: GroupConfig, node: NodeId) -> Self {
         Self {
             dir,
+            checksums: Default::default(),
             group,
             node,
             generation: Generation(1),

@@ -78,6 +78,8 @@ pub(crate) struct Core {
     pub keeps_room: AtomicBool,
     /// See [`crate::Shard::set_cluster_upgraded`].
     pub is_cluster_upgraded: AtomicBool,
+    /// See [`crate::Shard::set_expendable`].
+    pub is_expendable: AtomicBool,
 }
 
 /// The file while it is worked on.
@@ -172,6 +174,7 @@ impl Core {
             sequences,
             keeps_room: AtomicBool::new(false),
             is_cluster_upgraded: AtomicBool::new(false),
+            is_expendable: AtomicBool::new(false),
             config,
         })
     }

@@ -26,6 +26,7 @@ mod config;
 mod confirm;
 mod contention;
 mod core;
+mod damage;
 mod desk;
 mod directory;
 mod draft;

@@ -217,7 +217,7 @@ impl Shard {
         self.0.fresh.wait(&self.0.core, &self.0.group, level, until).await?;
         let read = read_once(&self.0.core, until, cancel, work).await;
         self.0.core.counts.reads.fetch_add(1, Ordering::Relaxed);
-        read
+        self.stop_if_damaged().and(read)
     }
 
     /// Waits until this replica has applied everything that was committed before the call.
@@ -270,6 +270,7 @@ impl Shard {
     }
 
     fn reads(&self) -> Result<(), ShardError> {
+        self.stop_if_damaged()?;
         match &*self.0.core.state.borrow() {
             CopyState::Stopped(stop) => Err(ShardError::Stopped(stop.to_string())),
             _ => Ok(()),
@@ -319,8 +320,8 @@ impl Shard {
         mut work: impl FnMut(&mut Executor) -> Verdict<R> + Send + 'static,
     ) -> Result<(R, Token), ShardError> {
         let mut boxed: Write = Box::new(move |executor| match work(executor) {
-            Verdict::Keep(result) => Verdict::Keep(Box::new(result) as Boxed),
-            Verdict::Undo(result) => Verdict::Undo(Box::new(result) as Boxed),
+            Verdict::Keep(result) => Verdict::Keep(Box::new((result, true)) as Boxed),
+            Verdict::Undo(result) => Verdict::Undo(Box::new((result, false)) as Boxed),
         });
         self.check_room()?;
         self.taken(until).await;
@@ -336,7 +337,13 @@ impl Shard {
                 None => core.submit(job),
             }
             match job::wait(answer, stage, until, cancel.clone()).await? {
-                Written::Done(result, token) => return Ok((unboxed(result), token)),
+                Written::Done(result, token) => {
+                    let (result, is_kept): (R, bool) = unboxed(result);
+                    if !is_kept {
+                        self.stop_if_damaged()?;
+                    }
+                    return Ok((result, token));
+                }
                 Written::Waits(work, ended) => {
                     until_ended(ended, patience.min(until), cancel).await?;
                     boxed = work;
@@ -487,6 +494,7 @@ impl Shard {
     }
 
     fn check_room(&self) -> Result<(), ShardError> {
+        self.stop_if_damaged()?;
         if self.keeps_room() { Err(ShardError::DiskFull) } else { Ok(()) }
     }
 
@@ -548,6 +556,7 @@ fn unboxed<R: 'static>(result: Boxed) -> R {
 fn open_core(config: ShardConfig) -> Result<Arc<Core>, OpenError> {
     let options = Options {
         checkpoint_bytes: config.limits.checkpoint_bytes,
+        checksums: Arc::clone(&config.checksums),
         #[cfg(feature = "simulation")]
         disk: config.disk.clone(),
         #[cfg(feature = "simulation")]

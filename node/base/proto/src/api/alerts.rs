@@ -24,10 +24,11 @@ pub enum AlertRule {
     ProcessDown,
     StoreDown,
     RoleDown,
+    StorageFault,
 }
 
 impl AlertRule {
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::NodeDown,
         Self::QuorumLost,
         Self::ErrorRate,
@@ -42,6 +43,7 @@ impl AlertRule {
         Self::ProcessDown,
         Self::StoreDown,
         Self::RoleDown,
+        Self::StorageFault,
     ];
 
     pub fn name(self) -> &'static str {
@@ -60,12 +62,14 @@ impl AlertRule {
             Self::ProcessDown => "process-down",
             Self::StoreDown => "store-down",
             Self::RoleDown => "role-down",
+            Self::StorageFault => "storage-fault",
         }
     }
 
     /// The cluster format that introduced the rule.
     pub fn format(self) -> u32 {
         match self {
+            Self::StorageFault => 18,
             Self::ProcessDown | Self::StoreDown | Self::RoleDown => 16,
             Self::LinkDown | Self::ToleranceLost => 15,
             Self::LimitReached => 14,
@@ -87,6 +91,7 @@ impl AlertRule {
             Self::BackupBehind => (Some(Threshold::Ms(15 * MINUTE_MS)), MINUTE_MS),
             Self::CertificateExpiring => (Some(Threshold::Ms(14 * 24 * 60 * MINUTE_MS)), MINUTE_MS),
             Self::CronFailed => (None, 0),
+            Self::StorageFault => (None, 10_000),
             Self::ToleranceLost => (None, 5 * MINUTE_MS),
             Self::QueueGrowing => (Some(Threshold::Ms(5 * MINUTE_MS)), MINUTE_MS),
         };

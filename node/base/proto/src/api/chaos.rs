@@ -22,6 +22,8 @@ pub enum Fault {
     Kill { node: String },
     /// The node's process stands still.
     Pause { node: String },
+    /// Syncs of the node's write-ahead log do not return.
+    StallDisk { node: String },
     /// An actor panics. It is specified by its path, or by a name that is unique on the node.
     Crash { node: String, actor: String },
 }

@@ -123,6 +123,9 @@ pub struct CopyStatus {
     /// The last scrub that this node began as the primary.
     #[serde(default)]
     pub scrub: Option<ScrubStatus>,
+    /// It may lack writes that it acknowledged, so it takes no part in elections yet.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub abstains: bool,
 }
 
 /// The PostgreSQL server of one database on a node.

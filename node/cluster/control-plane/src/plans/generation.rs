@@ -36,6 +36,9 @@ pub struct Told {
     /// One that it has accepted and that has not begun.
     pub accepted: Option<u64>,
     pub replica: Option<Replica>,
+    /// Its replica takes no part in elections, because its disk lost writes.
+    #[serde(default)]
+    pub abstains: bool,
 }
 
 /// How a generation begins.
@@ -69,7 +72,8 @@ pub fn plan(
         .next("start a node that was a control voter"));
     };
     let seen = seen(&replicas, &most.voters, state);
-    let there = most.voters.iter().filter(|voter| replicas.contains_key(voter)).count();
+    let votes = |voter: &&NodeId| replicas.contains_key(voter) && !told[voter].abstains;
+    let there = most.voters.iter().filter(votes).count();
     let has_begun = told.values().any(|told| told.accepted.is_some());
     if there * 2 > most.voters.len() && !has_begun {
         let what = "a majority of the control group's voters is reachable";

@@ -83,6 +83,7 @@ impl Control {
             generation: current,
             accepted: accepted.as_ref().map(|accepted| accepted.generation),
             replica: None,
+            abstains: self.group().is_some_and(|group| group.abstains()),
         };
         if self.consensus.has_replica(GROUP) {
             let log =

@@ -1,17 +1,21 @@
-//! Drops this node's replica of the control group when the group no longer includes it.
+//! Drops this node's replica of the control group when the group no longer includes it, and
+//! rebuilds a voter's replica that is missing, is damaged or has diverged.
 //!
-//! That happens when the node was replaced while it was down, when the leader that opened the
+//! It is excluded if the node was replaced while it was down, when the leader that opened the
 //! replica died before adding it, or when the request to leave was lost. The replica's own log
 //! cannot show any of these, so the actor queries the other members.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use rung_consensus::{GroupRole, GroupStatus};
+use rung_control_plane::storage::FORMAT;
 use rung_proto::Role;
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 
 use crate::host::{Host, OUTDATED};
+use crate::storage_health::DIVERGED;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
@@ -47,9 +51,12 @@ impl Actor for ControlReplica {
 impl ControlReplica {
     async fn check(&mut self) -> TaskResult {
         let (host, excluded_at) = (&self.host, self.excluded_at.take());
-        let Some(group) = host.control.group() else { return Ok(()) };
+        let Some(group) = host.control.group() else { return rebuild(host).await };
         let status = group.status().borrow().clone();
         if let GroupRole::Stopped(why) = &status.role {
+            if group.divergence().is_some() {
+                return set_aside(host).await;
+            }
             if !host.control.published().is_outdated() {
                 // It neither votes nor follows. A restart finds out what is on the disk.
                 tracing::error!(
@@ -83,4 +90,37 @@ impl ControlReplica {
         }
         Ok(())
     }
+}
+
+async fn set_aside(host: &Host) -> TaskResult {
+    let state = host.control.state();
+    host.data.write_json(&format!("control/{DIVERGED}-{}.json", state.index), &*state)?;
+    host.control.published().has_diverged.store(true, Ordering::Release);
+    Ok(host.control.discard_log().await?)
+}
+
+/// Replaces the replica by an empty one once a leader with a quorum can fill it.
+async fn rebuild(host: &Host) -> TaskResult {
+    let control = &host.control;
+    let is_due = || {
+        control.group().is_none()
+            && control.leadership().voters.contains(&host.id)
+            && control.state().format >= FORMAT
+            && control.accepted_generation().is_none()
+            && !control.published().is_outdated()
+            && !control.published().has_diverged.load(Ordering::Acquire)
+    };
+    if !is_due() || host.is_member().await != Some(true) || !is_due() {
+        return Ok(());
+    }
+    if control.cluster_key().is_none() {
+        host.report_broken(Role::Control, "its cluster key is missing".to_owned());
+        return Ok(());
+    }
+    tracing::warn!("rebuilding the control log from the leader");
+    control.discard_log().await?;
+    control.open().await?;
+    host.report_mended(Role::Control);
+    host.report_damage("the control log", "it could not be used", true);
+    Ok(())
 }

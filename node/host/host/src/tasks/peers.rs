@@ -69,6 +69,14 @@ impl Peers {
         if state.removed.contains_key(&self.host.id) {
             crate::removal::exit(&self.host);
         }
+        if let Some(me) =
+            state.nodes.get(&self.host.id).filter(|me| me.incarnation > self.host.incarnation)
+        {
+            // No peer was reachable when this reverted directory was started.
+            let _ = self.host.data.next_incarnation(me.incarnation);
+            tracing::error!("the cluster knows a later start of this node; the process exits");
+            std::process::exit(1);
+        }
         for &node in state.removed.keys() {
             if self.removed.insert(node) {
                 self.host.membership.remove(node).await;

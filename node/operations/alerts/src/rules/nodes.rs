@@ -1,5 +1,5 @@
-//! Rules about nodes: `node-down`, `link-down`, `disk-filling`, `limit-reached`, and the end of
-//! `quorum-lost`.
+//! Rules about nodes: `node-down`, `link-down`, `disk-filling`, `limit-reached`, `storage-fault`,
+//! and the end of `quorum-lost`.
 
 use rung_control_plane::links::CutLinks;
 use rung_control_plane::losses::FailureDomain;
@@ -43,6 +43,23 @@ pub(super) fn links(state: &State, view: &View) -> Verdicts {
     for outage in CutLinks::of(view).outages(state) {
         let breach = Breach { summary: outage.summary, ..Breach::default() };
         verdicts.insert(outage.subject, Verdict::Breached(breach));
+    }
+    verdicts
+}
+
+pub(super) fn storage(state: &State, view: &View) -> Verdicts {
+    let mut verdicts = Verdicts::new();
+    for alert in state.firing_alerts().filter(|alert| alert.rule == AlertRule::StorageFault) {
+        let node = alert.node.as_ref().and_then(|name| state.node_named(name));
+        if let Some(node) = node.filter(|node| view.is_up(node.id)) {
+            let reason = format!("{} no longer reports the fault", node.name);
+            verdicts.insert(alert.subject.clone(), Verdict::Clear(reason));
+        }
+    }
+    for fault in rung_control_plane::storage::faults(state, view) {
+        let (name, summary) = (state.node_name(fault.node), fault.finding.message.clone());
+        let breach = Breach { summary, node: Some(name.clone()), ..Breach::default() };
+        verdicts.insert(format!("{name}/{}", fault.kind), Verdict::Breached(breach));
     }
     verdicts
 }

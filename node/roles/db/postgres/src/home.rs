@@ -32,6 +32,8 @@ const STANDBY: &str = "standby.signal";
 const JOINING: &str = "joining";
 /// The term before which the copy takes nothing.
 const PROMISE: &str = "promise";
+/// The node's last reversion when the data directory was created.
+const REVERSION: &str = "reversion";
 
 /// The directory of a copy.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -309,6 +311,37 @@ impl Home {
             true => Ok(()),
             false => self.write(PROMISE, term.to_string()),
         }
+    }
+
+    /// For a stale replica, which may have forgotten its promise anyway.
+    pub(crate) fn reset_damaged_promise(&self) -> Result<(), Problem> {
+        self.promise().map(drop).or_else(|_| self.write(PROMISE, "0"))
+    }
+
+    /// Whether the data directory predates the node's last reversion.
+    pub(crate) fn is_stale(&self, reversion: Option<u64>) -> bool {
+        reversion.is_some_and(|id| {
+            fs::read_to_string(self.0.join(REVERSION)).ok() != Some(id.to_string())
+        })
+    }
+
+    /// Records that the data directory has everything that this reversion lost.
+    ///
+    /// # Errors
+    /// When the disk fails.
+    pub fn mark_current(&self, reversion: Option<u64>) -> Result<(), Problem> {
+        let Some(id) = reversion else { return Ok(()) };
+        self.prepare()?;
+        self.write(REVERSION, id.to_string())
+    }
+
+    /// Moves the data directory beside the replica's own, where nothing deletes it.
+    ///
+    /// # Errors
+    /// When the disk fails.
+    pub fn set_aside(&self, term: u64) -> Result<PathBuf, Problem> {
+        let aside = self.0.with_extension(format!("diverged-{term}"));
+        fs::rename(self.data(), &aside).map_err(self.failed()).map(|()| aside)
     }
 
     /// Removes everything.

@@ -23,6 +23,7 @@ use crate::settings::tuning::Tuning;
 use crate::settings::{FOR_ANY, synchronous};
 use crate::sql::Admin;
 use crate::step::{Step, step};
+pub use damage::scrub;
 use health::Health;
 
 /// How often a copy looks how far it is.
@@ -95,6 +96,13 @@ impl Life {
     }
 
     fn say_promise(&self) -> Result<u64, Problem> {
+        let is_stale = self.config.home.is_stale(self.config.reversions.borrow().own);
+        self.report.send_if_modified(|report| {
+            std::mem::replace(&mut report.is_stale, is_stale) != is_stale
+        });
+        if is_stale {
+            self.config.home.reset_damaged_promise()?;
+        }
         let promise = self.config.home.promise()?;
         self.report.send_if_modified(|report| report.promise.replace(promise) != Some(promise));
         Ok(promise)
@@ -110,12 +118,22 @@ impl Life {
         tracing::debug!(role = "db", node = %self.config.me, ?step, "running a replica step");
         let ended = match step {
             Step::Wait => std::future::pending().await,
+            Step::Promote(term) | Step::Lead(term) if self.report().is_stale => {
+                self.resign_as_stale(&term, ledger).await
+            }
             Step::Promote(term) => self.promote(&term, ledger).await,
             Step::Lead(term) => Err(self.lead(&term, ledger).await),
             Step::Follow(term) => Err(self.follow(&term, ledger).await),
             Step::Hold => self.hold(ledger).await,
         };
         ended.unwrap_or_else(|problem| problem)
+    }
+
+    /// Replicas may have WAL that this server has lost, so it must not write any.
+    async fn resign_as_stale(&mut self, term: &Term, ledger: &Ledger) -> Result<Problem, Problem> {
+        self.promise(term.number + 1)?;
+        self.end(Signal::QUIT).await;
+        self.hold(ledger).await
     }
 
     async fn gate(&mut self) -> Result<&Gate, Problem> {
@@ -374,7 +392,7 @@ fn goes_on(home: &Home, doing: Doing, position: u64) -> Report {
 /// Tells how the copy is. What it has promised stays.
 fn say(report: &watch::Sender<Report>, mut now: Report) {
     report.send_if_modified(|report| {
-        now.promise = report.promise;
+        (now.promise, now.is_stale) = (report.promise, report.is_stale);
         let differs = *report != now;
         *report = now;
         differs

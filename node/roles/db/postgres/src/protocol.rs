@@ -52,6 +52,9 @@ pub struct Report {
     /// It has read a damaged page, and should not be the primary.
     #[serde(default)]
     pub is_damaged: bool,
+    /// Its disk has lost writes, so its position says nothing about acknowledged commits.
+    #[serde(default)]
+    pub is_stale: bool,
 }
 
 impl Report {

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use rung_proto::NodeId;
 use rung_proto::api::Locale;
+use rung_proto::soft::Reversions;
 use rung_runtime::{Actor, ChildSpec, Context, Inbox, Reply, TaskResult, Timer};
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
@@ -61,6 +62,9 @@ pub struct ServerConfig {
     pub ledger: watch::Receiver<Ledger>,
     /// The replicas that count toward a majority.
     pub voters: watch::Receiver<BTreeSet<NodeId>>,
+    pub reversions: watch::Receiver<Reversions>,
+    /// The period and the bytes per second of scrubs.
+    pub scrub: Option<(Duration, u64)>,
     pub cluster: Arc<dyn Cluster>,
     /// The runtime that relays WAL, which must not wait for this actor's file operations.
     pub relay_runtime: Handle,
@@ -131,6 +135,7 @@ async fn beat(heartbeat: watch::Sender<Instant>, report: watch::Sender<Report>) 
 enum ServerMessage {
     Request(Question, Reply<Result<Answer, Problem>>),
     LedgerChanged,
+    Reverted,
     Retry,
     /// The activity with this start time has failed, or was canceled.
     ActivityEnded(Instant, Option<Problem>),
@@ -144,6 +149,7 @@ struct Activity {
 }
 
 struct ServerActor {
+    reversions: watch::Receiver<Reversions>,
     ledger: watch::Receiver<Ledger>,
     /// `None` while `activity` has it.
     life: Option<Box<Life>>,
@@ -161,8 +167,13 @@ impl ServerActor {
         // A database that has served is never initialized again, even if its files are gone.
         config.create = config.create.filter(|_| report.borrow().position == 0);
         cx.watch(config.ledger.clone(), || ServerMessage::LedgerChanged);
+        cx.watch(config.reversions.clone(), || ServerMessage::Reverted);
+        if let Some((period, rate)) = config.scrub {
+            cx.spawn(crate::life::scrub(config.home.clone(), period, rate));
+        }
         Self {
             ledger: config.ledger.clone(),
+            reversions: config.reversions.clone(),
             life: Some(Box::new(Life::new(config, report))),
             activity: None,
             retry: cx.timer(|| ServerMessage::Retry),
@@ -230,7 +241,8 @@ impl Actor for ServerActor {
             }
             // The running activity began with this ledger.
             ServerMessage::LedgerChanged if !self.ledger.has_changed().unwrap_or(false) => {}
-            ServerMessage::LedgerChanged => {
+            ServerMessage::Reverted if self.reversions.borrow().own.is_none() => {}
+            ServerMessage::LedgerChanged | ServerMessage::Reverted => {
                 self.interrupt().await?;
                 self.retry_delay = MIN_RETRY_DELAY;
                 self.resume(cx);

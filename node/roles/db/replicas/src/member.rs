@@ -14,8 +14,9 @@ use rung_control_plane::state::{DatabaseRecord, ShardRecord};
 use rung_control_plane::upgrade::preferred_primary;
 use rung_host::Host;
 use rung_postgres::{
-    CoordinatorConfig, Doing, Entry, Home, Lease, Ledger, NewDatabase, Place, PositionProbe,
-    Report, ServerConfig, ServerHandle, ServerSettings, Term, UploadStatus, coordinator,
+    Answer, CoordinatorConfig, Doing, Entry, Home, Lease, Ledger, NewDatabase, Place,
+    PositionProbe, Problem, Question, Report, RequestError, ServerConfig, ServerHandle,
+    ServerSettings, Term, UploadStatus, coordinator,
 };
 use rung_proto::api::ArchiveSetting;
 use rung_proto::soft::{ArchiveStatus, CopyKind, CopyState, CopyStatus};
@@ -80,6 +81,16 @@ impl Member {
         self.server.current_report()
     }
 
+    /// Handles a coordinator's request. A stale replica is sealed, but does not count.
+    pub async fn answer(&self, question: Question) -> Result<Answer, RequestError> {
+        match self.server.answer(question).await? {
+            Answer::Sealed(_) | Answer::Rewinding { .. } if self.report().is_stale => {
+                Err(Problem("its disk has lost writes".to_owned()).into())
+            }
+            answer => Ok(answer),
+        }
+    }
+
     pub fn is_primary(&self) -> bool {
         matches!(self.report().doing, Doing::Leads { .. })
     }
@@ -109,7 +120,17 @@ pub async fn open_group(
     let (sender, ledger) = watch::channel(Ledger::default());
     let group = match may_create && !host.consensus.has_replica(id) {
         true => host.consensus.create(config, LedgerMachine(sender), &[host.id].into()).await?,
-        false => host.consensus.open(config, LedgerMachine(sender)).await?,
+        false => match host.consensus.open(config.clone(), LedgerMachine(sender.clone())).await {
+            Err(OpenError::Damaged { what, .. })
+                if host.control.state().format >= rung_control_plane::storage::FORMAT
+                    && host.view().serving_primary(id).is_some_and(|node| node != host.id) =>
+            {
+                host.report_damage(&database, &what, true);
+                host.consensus.remove(id).await?;
+                host.consensus.open(config, LedgerMachine(sender)).await?
+            }
+            opened => opened?,
+        },
     };
     Ok((group, ledger))
 }
@@ -172,6 +193,11 @@ impl OpenReplica {
             stall_timeout: STALL_TIMEOUT,
             ledger: ledger.clone(),
             voters: voters.subscribe(),
+            reversions: host.storage_health.reversions.subscribe(),
+            scrub: host
+                .settings
+                .scrub_every_ms
+                .map(|ms| (Duration::from_millis(ms), host.settings.scrub_rate << 20)),
             cluster: Arc::new(WalSource { host: Arc::clone(&host), group: group.id() }),
             relay_runtime: Handle::current(),
         };

@@ -50,7 +50,7 @@ pub async fn serve(replicas: Replicas, call: IncomingCall) -> Result<Bytes, Call
         Failure::new(Code::Usage, "a request from another node cannot be decoded").because(error)
     })?;
     let result = match replicas.member(group) {
-        Some(member) => member.server.answer(question).await,
+        Some(member) => member.answer(question).await,
         None => Err(RequestError::NotRunning),
     };
     let response = Response(result.map_err(|error| RemoteError(error.to_string())));
@@ -101,7 +101,7 @@ impl Group for Peers {
     fn ask(&self, node: NodeId, question: Question) -> BoxFuture<'_, Result<Answer, RequestError>> {
         Box::pin(async move {
             if node == self.host.id {
-                return self.member.server.answer(question).await;
+                return self.member.answer(question).await;
             }
             let request = Request { group: self.member.group.id(), question };
             let body = Bytes::from(encoding::encode(&request));

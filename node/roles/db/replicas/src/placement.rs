@@ -129,6 +129,7 @@ mod tests {
                 sealed: None,
                 archive: None,
                 scrub: None,
+                abstains: false,
             });
             view.soft.insert(node, soft.into());
             view.members.insert(node, Liveness { state: NodeState::Alive, since_ms: 0 });

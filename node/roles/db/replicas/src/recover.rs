@@ -193,5 +193,6 @@ pub fn status(
         sealed: Some(SealedCopy { generation, last, end, committed: end }),
         archive: None,
         scrub: None,
+        abstains: false,
     })
 }

@@ -80,6 +80,19 @@ impl Actor for ReplicaActor {
         // PostgreSQL would keep running and keep its place as the primary, but never serve again.
         let role = self.open.as_ref().map(|it| it.member.group.status().borrow().role.clone());
         if let Some(GroupRole::Stopped(reason)) = role {
+            if let Some(group) = self
+                .open
+                .as_ref()
+                .map(|it| it.member.group.clone())
+                .filter(|it| it.divergence().is_some())
+            {
+                // Both histories may use the same timelines, so the data cannot be rewound.
+                self.close().await?;
+                let (home, term) = (self.replicas.home(group.id()), group.status().borrow().term);
+                blocking(move || Ok(home.has_data().then(|| home.set_aside(term)).transpose()?))
+                    .await?;
+                self.delete(group.id()).await?;
+            }
             return Err(ReplicaError::GroupStopped(reason).into());
         }
         let now = Arc::clone(&self.observed.borrow());
@@ -210,6 +223,11 @@ impl ReplicaActor {
         (self.group, self.claim) = (None, None);
         self.claim = Some(self.replicas.claims.claim(group).await);
         self.group = Some(group);
+        if begin.is_some() {
+            let (home, reversion) =
+                (self.replicas.home(group), host.storage_health.reversions.borrow().own);
+            blocking(move || Ok(home.mark_current(reversion)?)).await?;
+        }
         let opening = open_group(Arc::clone(host), self.name.clone(), group, begin.is_some());
         let opened = self.work.run(opening).await??;
         let settings =

@@ -23,6 +23,14 @@ pub fn publish(replicas: &Replicas, state: &State) {
         let open =
             snapshot.member.as_ref().and_then(|it| status(&database.name, number, shard, it));
         let restarting = snapshot.restarting.filter(|it| generation(shard, it.group).is_some());
+        if snapshot.member.as_ref().is_some_and(|it| it.report().is_damaged) {
+            let is_rebuilt = !rung_control_plane::storage::needs_replica(
+                replicas.host.id,
+                shard,
+                &replicas.host.view(),
+            );
+            replicas.host.report_damage(&database.name, "a page has a wrong checksum", is_rebuilt);
+        }
         statuses.extend(sealed.or(open).or(restarting));
         servers.extend(snapshot.member.filter(|it| it.group.id() == shard.group).and_then(server));
     }
@@ -67,9 +75,10 @@ fn generation(shard: &ShardRecord, group: GroupId) -> Option<u64> {
 fn status(database: &str, number: u32, shard: &ShardRecord, member: &Member) -> Option<CopyStatus> {
     let generation = generation(shard, member.group.id())?;
     let (report, raft) = (member.report(), member.group.status().borrow().clone());
+    let abstains = report.is_stale || member.group.abstains();
     let (kind, state) = match (&report.doing, &report.problem) {
         (Doing::Leads { .. }, _) => (CopyKind::Primary, CopyState::Serving),
-        (Doing::Follows { .. }, _) => (CopyKind::Replica, CopyState::Serving),
+        (Doing::Follows { .. }, _) if !abstains => (CopyKind::Replica, CopyState::Serving),
         (_, None) => (CopyKind::Replica, CopyState::CatchingUp),
         (_, Some(_)) => (CopyKind::Replica, CopyState::Stopped),
     };
@@ -93,6 +102,7 @@ fn status(database: &str, number: u32, shard: &ShardRecord, member: &Member) -> 
         sealed: None,
         archive: member.archive.borrow().clone(),
         scrub: None,
+        abstains,
     })
 }
 

@@ -82,6 +82,17 @@ impl LocalSession {
         operation: Operation,
         bounds: &Bounds,
     ) -> Result<Answer, Failure> {
+        if let Operation::Read { call, level: Level::Primary }
+        | Operation::Run { call, open: Open::Snapshot(Level::Primary) } = &operation
+            && Self::is_primary(&self.shard)
+            && call
+                .context
+                .settings
+                .get("rung.read")
+                .is_none_or(|it| it.trim().eq_ignore_ascii_case("session"))
+        {
+            self.shard.check_lease(bounds.left()).await?;
+        }
         match operation {
             Operation::Describe { call, level } => {
                 let level = self.level(level)?;

@@ -79,6 +79,7 @@ mod tests {
             witness: None,
             archive: None,
             scrub: None,
+            abstains: false,
         }
     }
 

@@ -356,3 +356,38 @@ fn a_damaged_wal_below_the_marker_is_an_error_that_names_it() {
     let opened = PageStore::open(&dir, Options::default());
     assert!(matches!(opened.err(), Some(PagesError::Damaged { .. })));
 }
+
+#[test]
+fn a_flipped_bit_is_neither_read_nor_copied() {
+    for (file, is_reopened) in
+        [("pages-1.db-wal", false), ("pages-1.db", false), ("pages-1.db", true)]
+    {
+        let checksums = std::sync::Arc::new(true.into());
+        let mut group = Group::new(1, Options { checksums, ..Options::default() });
+        let primary = group.promote(0, 1);
+        group.run(&primary, TABLE);
+        group.run(&primary, "INSERT INTO t(v) VALUES ('needle')");
+        drop(primary);
+        if file == "pages-1.db" {
+            assert_eq!(group.checkpoint(0), Checkpoint::Done);
+        }
+        let dir = group.copies[0].dir.clone();
+        let bytes = std::fs::read(dir.join(file)).unwrap();
+        let at = bytes.windows(6).rposition(|it| it == b"needle").unwrap();
+        let opened = std::fs::File::options().write(true).open(dir.join(file)).unwrap();
+        std::os::unix::fs::FileExt::write_all_at(&opened, b"o", at as u64).unwrap();
+        let reopened = is_reopened.then(|| {
+            group.copies.clear();
+            PageStore::open(&dir, Options::default()).unwrap()
+        });
+        let store = match &reopened {
+            Some(store) => store,
+            None => group.store(0),
+        };
+        let reader = store.gate().connect().unwrap().connection;
+        let error = reader.query_row("SELECT v FROM t", [], |_| Ok(())).unwrap_err();
+        assert_eq!(error.sqlite_error_code(), Some(rusqlite::ErrorCode::DatabaseCorrupt));
+        assert!(store.gate().damage().unwrap().contains("wrong checksum"));
+        std::io::copy(&mut store.snapshot().unwrap(), &mut std::io::sink()).unwrap_err();
+    }
+}

@@ -97,6 +97,7 @@ pub(crate) fn peer(generation: u64, group: GroupId) -> Shared {
         sealed: None,
         archive: None,
         scrub: None,
+        abstains: false,
     };
     NodeSoftState { databases: vec![copy], ..NodeSoftState::new(NodeId(2), Incarnation(1)) }.into()
 }

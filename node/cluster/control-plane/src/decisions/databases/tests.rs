@@ -78,6 +78,7 @@ pub(crate) fn copy(group: GroupId, kind: CopyKind, voters: &[NodeId]) -> CopySta
         sealed: None,
         archive: None,
         scrub: None,
+        abstains: false,
     }
 }
 

@@ -10,11 +10,11 @@ fn place(term: u64, index: u64) -> LogPlace {
 fn told(last: LogPlace) -> Told {
     let voters = [1, 2, 3].map(NodeId).into();
     let replica = Replica { last, committed: Some(place(1, 2)), voters };
-    Told { generation: 1, accepted: None, replica: Some(replica) }
+    Told { generation: 1, accepted: None, abstains: false, replica: Some(replica) }
 }
 
 fn nobody() -> Told {
-    Told { generation: 1, accepted: None, replica: None }
+    Told { generation: 1, accepted: None, abstains: false, replica: None }
 }
 
 fn state() -> State {

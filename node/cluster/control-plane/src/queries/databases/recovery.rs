@@ -24,6 +24,8 @@ pub struct Copies {
     pub voters: BTreeSet<NodeId>,
     /// The other voters, and the last batch that each was known to have, if one was.
     pub lost: Vec<(NodeId, Option<u64>)>,
+    /// The number of surviving voters that take no part in elections.
+    pub abstaining: usize,
     /// They are servers of PostgreSQL, which count bytes of their log and no batches.
     pub on_postgres: bool,
 }
@@ -61,6 +63,10 @@ impl Copies {
         let first = survivors.iter().find(|(_, copy)| !copy.voters.is_empty());
         let voters: BTreeSet<NodeId> =
             first.into_iter().flat_map(|(_, copy)| copy.voters.iter().copied()).collect();
+        let abstaining = survivors
+            .iter()
+            .filter(|(it, copy)| copy.abstains && voters.contains(&it.node))
+            .count();
         let survivors: Vec<Survivor> =
             survivors.into_iter().map(|(survivor, _)| survivor).collect();
         let is_lost = |node: &&NodeId| survivors.iter().all(|survivor| survivor.node != **node);
@@ -70,12 +76,12 @@ impl Copies {
         };
         let lost = voters.iter().filter(is_lost).map(|node| (*node, had(node))).collect();
         let on_postgres = state.kind_of(shard) == StoreKind::Postgres;
-        Self { survivors, voters, lost, on_postgres }
+        Self { survivors, voters, lost, abstaining, on_postgres }
     }
 
     /// Whether those that can be reached cannot elect a primary.
     pub fn majority_is_lost(&self) -> bool {
-        let there = self.voters.len() - self.lost.len();
+        let there = self.voters.len() - self.lost.len() - self.abstaining;
         there * 2 <= self.voters.len()
     }
 

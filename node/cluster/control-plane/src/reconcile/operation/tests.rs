@@ -27,6 +27,7 @@ fn copy_that_has_taken_over(bytes: u64) -> CopyStatus {
         sealed: None,
         archive: None,
         scrub: None,
+        abstains: false,
     }
 }
 

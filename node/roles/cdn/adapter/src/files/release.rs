@@ -75,7 +75,9 @@ impl ReleaseFiles {
         let index = move || {
             let parent = data.make_private_dir(DIRECTORY).map_err(io::Error::other)?;
             let target = parent.join(digest.to_string());
-            if !target.is_dir() {
+            if target.is_dir() {
+                store.repair(digest, &target, None).map_err(io::Error::other)?;
+            } else {
                 store.unpack(digest, &target, None).map_err(io::Error::other)?;
             }
             let Some(resolved) = resolve(&target.canonicalize()?, &dir) else {

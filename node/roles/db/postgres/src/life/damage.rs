@@ -4,6 +4,11 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::SUPERUSER;
+use crate::account::account;
+use crate::home::Home;
+use crate::install::{installed, version_of};
+use crate::process::{command, run};
 use crate::sql::Admin;
 
 pub const DAMAGED: &str = "a page is damaged (checksum failure); without an intact replica to \
@@ -39,4 +44,24 @@ impl DamageWatch {
 /// Whether commits would continue while one server is rebuilt.
 pub async fn has_spare(primary: &Admin) -> bool {
     matches!(primary.ask(HAS_SPARE).await, Ok(Some(_)))
+}
+
+/// Has the server read all pages periodically. It counts checksum failures, as for any query.
+pub async fn scrub(home: Home, period: Duration, bytes_per_second: u64) {
+    let read_all = || async {
+        let program = version_of(home.major()?, &installed())?.program("pg_basebackup");
+        let mut backup = command(&program, account()?, home.path());
+        backup.arg("-h").arg(home.run()).args(["-U", SUPERUSER, "--no-password", "-c", "fast"]);
+        backup.args(["--target=blackhole", "-X", "none", "--no-manifest"]);
+        backup.arg(format!("--max-rate={}k", (bytes_per_second >> 10).clamp(32, 1 << 20)));
+        run(backup).await
+    };
+    loop {
+        tokio::time::sleep(period).await;
+        if home.is_whole()
+            && let Err(problem) = read_all().await
+        {
+            tracing::warn!(role = "db", %problem, "a scrub failed");
+        }
+    }
 }

@@ -40,7 +40,7 @@ impl Life {
         let number = term.number;
         self.reap().await;
         let is_open = self.gate().await?.is_open(number);
-        let is_fit = self.config.home.is_whole() && !self.health.needs_rebuild();
+        let is_fit = self.config.home.is_whole() && !self.needs_rebuild();
         if !is_open || self.running.is_none() || !is_fit {
             self.say(Doing::Changes);
             // After a restart the group's ledger may end with a term that this replica led.
@@ -59,6 +59,10 @@ impl Life {
                 Err(Problem::new("the primary has removed WAL that this replica needs"))
             }
         }
+    }
+
+    fn needs_rebuild(&self) -> bool {
+        self.health.needs_rebuild() || self.report().is_stale
     }
 
     /// Reports the position of a standby whose gate is open, for as long as it makes progress.
@@ -138,7 +142,7 @@ impl Life {
         ledger: &Ledger,
     ) -> Result<Option<Repair>, Problem> {
         let home = self.config.home.clone();
-        if self.health.needs_rebuild() {
+        if self.needs_rebuild() {
             return Ok(Some(Repair::Rebuild));
         }
         if !home.is_whole() {
@@ -166,6 +170,12 @@ impl Life {
     async fn repair(&mut self, repair: Repair, term: &Term) -> Result<(), Problem> {
         self.end(Signal::INT).await;
         let (home, silence) = (self.config.home.clone(), self.health.timeout() * 3);
+        let reversions = *self.config.reversions.borrow();
+        if repair == Repair::Rewind && reversions.of_peer {
+            let (database, aside) = (&self.config.database, home.set_aside(term.number)?);
+            tracing::error!(role = "db", database, ?aside, "set aside WAL that the primary lacks");
+            return Ok(());
+        }
         if repair == Repair::Rebuild && home.has_data() {
             let database = &self.config.database;
             tracing::warn!(role = "db", database, "rebuilding a replica from its primary");
@@ -178,6 +188,10 @@ impl Life {
         };
         if repair == Repair::Rebuild && repaired.is_err() && home.has_data() {
             self.health.rebuild_failed();
+        }
+        if repair == Repair::Rebuild && repaired.is_ok() {
+            home.mark_current(reversions.own)?;
+            self.say_promise()?;
         }
         match repaired {
             Err(rejoin::Error::Timeout { .. }) => self.health.extend_timeout(),

@@ -222,6 +222,8 @@ impl Lab {
     fn start_with(&self, number: u64, ledger: watch::Receiver<Ledger>) {
         let me = NodeId(number);
         let config = ServerConfig {
+            reversions: watch::Sender::default().subscribe(),
+            scrub: None,
             copy_rate: None,
             home: self.shared.home(me),
             database: DATABASE.to_owned(),

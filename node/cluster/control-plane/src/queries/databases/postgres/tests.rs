@@ -62,6 +62,7 @@ fn copy(machine: &Machine, kind: CopyKind) -> CopyStatus {
         sealed: None,
         archive: None,
         scrub: None,
+        abstains: false,
     }
 }
 

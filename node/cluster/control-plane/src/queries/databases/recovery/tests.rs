@@ -55,6 +55,7 @@ fn copy(group: GroupId, kind: CopyKind, (index, sequence): (u64, u64)) -> CopySt
         sealed: None,
         archive: None,
         scrub: None,
+        abstains: false,
     }
 }
 

@@ -1,0 +1,291 @@
+//! The fault matrix of `docs/design/failures.md`, and reverts that coincide with other outages.
+
+mod site;
+
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
+use std::process::Command;
+
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+use rung_proto::api::NodeState;
+use rung_test_support::{seed, skipped};
+use rung_tests::cluster::SOON;
+use rung_tests::failing_sync::FailingSync;
+use rung_tests::{Cluster, eventually, postgres, run, until};
+
+use site::{MARKER, Site};
+
+const NODES: [&str; 3] = ["n1", "n2", "n3"];
+
+#[derive(Clone, Copy, PartialEq, Debug)]
+enum Fault {
+    Hang,
+    Slow,
+    IoError,
+    BitFlip,
+    Truncation,
+    Deletion,
+    Revert,
+}
+
+fn shell(cluster: &Cluster, node: &str, script: &str) -> String {
+    run(Command::new("sh").args(["-ec", script, "sh"]).arg(cluster.data(node)), SOON)
+        .expect(0)
+        .stdout
+}
+
+/// Kills a node, and waits until its PostgreSQL servers have exited too.
+fn crash(cluster: &mut Cluster, node: &str) {
+    cluster.kill(node);
+    let servers = "readlink /proc/[0-9]*/cwd | grep \"^$1/pg\" || true";
+    eventually("its servers exit", SOON, || shell(cluster, node, servers).is_empty());
+}
+
+fn snapshot(cluster: &mut Cluster, node: &str) {
+    crash(cluster, node);
+    shell(cluster, node, "cp -a $1 $1.snapshot");
+    cluster.restart(node);
+}
+
+fn revert(cluster: &mut Cluster, node: &str) {
+    crash(cluster, node);
+    shell(cluster, node, "rm -r $1; mv $1.snapshot $1");
+}
+
+/// Damages the files of all stores, logs and releases.
+fn damage(cluster: &Cluster, node: &str, fault: Fault, random: &mut StdRng) {
+    let find = "find $1/wal $1/groups $1/db $1/pg $1/files $1/bundles $1/web/releases \
+                -ignore_readdir_race -type f ! -empty";
+    for path in shell(cluster, node, find).lines() {
+        let (Ok(bytes), Ok(file)) = (fs::read(path), File::options().write(true).open(path)) else {
+            continue;
+        };
+        let flip = |at: usize| file.write_all_at(&[bytes[at] ^ 1], at as u64).unwrap();
+        let used = || bytes.chunks(512).rposition(|it| it != [0; 512]).map_or(0, |last| last * 512);
+        match fault {
+            Fault::Deletion => fs::remove_file(path).unwrap(),
+            Fault::Truncation => file.set_len(random.random_range(0..=used()) as u64).unwrap(),
+            _ if path.contains("/wal/") || path.contains("/bundles/") => {
+                flip(random.random_range(0..=used()))
+            }
+            _ => memchr::memmem::find_iter(&bytes, MARKER).for_each(flip),
+        }
+    }
+}
+
+/// One column: the fault hits the node with all primaries, and then a node with only replicas.
+fn column(fault: Fault) {
+    if skipped(postgres::missing()) {
+        return;
+    }
+    let (mut site, mut random) = (Site::start(), StdRng::seed_from_u64(seed()));
+    let dir = site.cluster.dir().to_owned();
+    let [target, key] = ["target", "key"].map(|it| dir.join(it).display().to_string());
+    site.ctl(&["backup", "setup", &target, "--key-out", &key]);
+    let disk = FailingSync::build(&dir);
+    for (victim, primary) in [("n2", "n2"), ("n3", "n1")] {
+        match fault {
+            Fault::Hang | Fault::Slow | Fault::IoError => {
+                site.cluster.stop(victim);
+                site.cluster.restart_with(victim, &disk.variables());
+            }
+            Fault::Revert => snapshot(&mut site.cluster, victim),
+            _ => {}
+        }
+        while (site.cluster.leader() == victim) != (victim == primary) {
+            site.wait_whole();
+            let leader = site.cluster.leader();
+            site.ctl(&["chaos", "pause", &leader, "--for", "5s"]);
+            eventually("another node leads", SOON, || site.cluster.leader() != leader);
+        }
+        site.wait_whole();
+        site.promote(primary);
+        site.write();
+
+        println!("{fault:?} on {victim}, with the primaries on {primary}");
+        match fault {
+            Fault::Hang => disk.delay(600_000),
+            Fault::Slow => disk.delay(700),
+            Fault::IoError => disk.fail(true),
+            Fault::BitFlip => damage(&site.cluster, victim, fault, &mut random),
+            Fault::Truncation | Fault::Deletion => {
+                crash(&mut site.cluster, victim);
+                damage(&site.cluster, victim, fault, &mut random);
+                site.cluster.restart(victim);
+            }
+            Fault::Revert => {
+                revert(&mut site.cluster, victim);
+                site.cluster.restart(victim);
+            }
+        }
+        site.write();
+        match fault {
+            Fault::Hang | Fault::Slow => site.wait_reported("the node is isolated"),
+            Fault::IoError => drop(eventually("it exits", SOON, || !site.cluster.is_up(victim))),
+            Fault::BitFlip => {}
+            _ => site.wait_reported(&format!("the disk of {victim} lost synced writes")),
+        }
+        site.ctl(&["backup", "now"]);
+        let (backed_up, time) =
+            (site.written.clone(), shell(&site.cluster, victim, "date -u +%FT%T.%3NZ"));
+        site.verify();
+
+        match fault {
+            Fault::Hang | Fault::Slow | Fault::IoError => disk.fail(false),
+            // Caches would hide the rest of the damage.
+            Fault::BitFlip if site.cluster.is_up(victim) => crash(&mut site.cluster, victim),
+            _ => {}
+        }
+        if !site.cluster.is_up(victim) {
+            site.cluster.restart(victim);
+        }
+        site.wait_whole();
+        site.write();
+        site.promote(victim);
+        site.verify();
+        site.verify_release(victim);
+        site.ctl(&["backup", "now"]);
+        for app in ["shop", "blog"] {
+            site.ctl(&["backup", "restore", app, "--at", time.trim(), "--accept-data-loss"]);
+        }
+        site.written = backed_up;
+        site.verify();
+        site.wait_whole();
+    }
+}
+
+#[test]
+fn a_hung_disk() {
+    column(Fault::Hang);
+}
+
+#[test]
+#[ignore = "long"]
+fn a_slow_disk() {
+    column(Fault::Slow);
+}
+
+#[test]
+#[ignore = "long"]
+fn an_io_error() {
+    column(Fault::IoError);
+}
+
+#[test]
+fn flipped_bits() {
+    column(Fault::BitFlip);
+}
+
+#[test]
+#[ignore = "long"]
+fn truncated_files() {
+    column(Fault::Truncation);
+}
+
+#[test]
+#[ignore = "long"]
+fn deleted_files() {
+    column(Fault::Deletion);
+}
+
+#[test]
+#[ignore = "long"]
+fn a_reverted_snapshot() {
+    column(Fault::Revert);
+}
+
+#[test]
+#[ignore = "long"]
+fn writes_that_an_unnoticed_revert_lost_are_set_aside() {
+    if skipped(postgres::missing()) {
+        return;
+    }
+    let mut site = Site::start();
+    site.promote("n1");
+    site.cluster.stop("n2");
+    site.cluster.wait_state("n2", NodeState::Left);
+    // Without a restart, so that the terms stay as they are.
+    let pid = site.cluster.pid("n3");
+    shell(
+        &site.cluster,
+        "n3",
+        &format!("kill -STOP {pid}; cp -a $1 $1.snapshot || true; kill -CONT {pid}"),
+    );
+    let before = site.written.clone();
+    (0..3).for_each(|_| site.write());
+    crash(&mut site.cluster, "n1");
+    revert(&mut site.cluster, "n3");
+    ["n2", "n3"].into_iter().for_each(|node| site.cluster.restart(node));
+    let lost = std::mem::replace(&mut site.written, before);
+    site.via = "n2".to_owned();
+    site.verify();
+    site.cluster.restart("n1");
+    site.wait_reported("n1 had writes that the cluster lost");
+    eventually("an alert fires", SOON, || site.ctl(&["alert", "ls"]).contains("n1/diverged"));
+    site.wait_whole();
+    shell(
+        &site.cluster,
+        "n1",
+        &format!("grep -qr {MARKER}-2 $1/pg/*diverged*; ls $1/control/diverged*"),
+    );
+    let tail = shell(&site.cluster, "n1", "cd $1/tails; ls shop-*.tail");
+    site.promote("n1");
+    site.cluster.ctl(&["db", "tail", "replay", "shop", tail.trim()]).expect(0);
+    assert_eq!(site.sql("shop", "SET rung.read = linearizable; SELECT v FROM t"), lost.values);
+}
+
+#[test]
+#[ignore = "long"]
+fn all_nodes_return_from_snapshots_of_different_moments() {
+    if skipped(postgres::missing()) {
+        return;
+    }
+    let mut site = Site::start();
+    for node in NODES {
+        site.write();
+        snapshot(&mut site.cluster, node);
+        site.wait_whole();
+    }
+    NODES.into_iter().for_each(|node| revert(&mut site.cluster, node));
+    NODES.into_iter().rev().for_each(|node| site.cluster.restart(node));
+    site.via = "n3".to_owned();
+    site.wait_reported("ctl recover --all");
+    site.cluster
+        .ctl_of("n3", &["recover", "--all", "--accept-data-loss", "--confirm-fenced"])
+        .expect(0);
+    site.wait_whole();
+    site.verify();
+}
+
+#[test]
+#[ignore = "long"]
+fn a_clone_is_refused_and_a_stall_of_all_disks_moves_nothing() {
+    let mut cluster = Cluster::builder().nodes(3).argument("--simulate-links").start();
+    let doctor = |cluster: &Cluster, text| {
+        until(text, SOON, || {
+            Some(cluster.ctl(&["doctor", "-o", "json"])).filter(|it| it.says(text))
+        })
+    };
+    cluster.ctl(&["chaos", "stall-disk", "n3", "--for", "10s"]).expect(0);
+    doctor(&cluster, "the node is isolated");
+    eventually("n3 returns", SOON, || cluster.problems("n1").is_empty());
+
+    snapshot(&mut cluster, "n3");
+    let (data, ip) =
+        (format!("{}.snapshot", cluster.data("n3").display()), cluster.ip("n4").to_string());
+    cluster.refused(&["--data", &data, "--bind", &ip]).saying("is a clone of n3");
+    doctor(&cluster, "a clone of n3");
+
+    for node in NODES {
+        cluster.ctl(&["chaos", "stall-disk", node, "--for", "10s"]).expect(0);
+    }
+    doctor(&cluster, "nothing has moved");
+    eventually("the stall ends", SOON, || {
+        let report = cluster.ctl(&["doctor", "-o", "json"]);
+        assert!(!report.says("isolated"), "{report}");
+        !report.says("the disk of")
+    });
+    cluster.stop("n3");
+    cluster.refused(&["--data", &data]).saying("is a clone of n3");
+}
