@@ -2,6 +2,7 @@
 
 mod site;
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::process::Command;
@@ -44,7 +45,7 @@ fn crash(cluster: &mut Cluster, node: &str) {
 
 fn snapshot(cluster: &mut Cluster, node: &str) {
     crash(cluster, node);
-    shell(cluster, node, "cp -a $1 $1.snapshot");
+    shell(cluster, node, "rm -rf $1.snapshot; cp -a $1 $1.snapshot");
     cluster.restart(node);
 }
 
@@ -83,23 +84,30 @@ fn column(fault: Fault) {
     let dir = site.cluster.dir().to_owned();
     let [target, key] = ["target", "key"].map(|it| dir.join(it).display().to_string());
     site.ctl(&["backup", "setup", &target, "--key-out", &key]);
-    let disk = FailingSync::build(&dir);
-    for (victim, primary) in [("n2", "n2"), ("n3", "n1")] {
-        match fault {
-            Fault::Hang | Fault::Slow | Fault::IoError => {
-                site.cluster.stop(victim);
-                site.cluster.restart_with(victim, &disk.variables());
+    let disks = BTreeMap::from(NODES.map(|node| {
+        let dir = dir.join(format!("disk-{node}"));
+        fs::create_dir(&dir).unwrap();
+        (node, FailingSync::build(&dir))
+    }));
+    let other = |than: &str| NODES.into_iter().rfind(|it| *it != than).unwrap();
+    for is_leader in [true, false] {
+        // A restart moves the leadership, so any node may have it afterwards.
+        let follower = other(&site.cluster.leader());
+        for node in NODES.into_iter().filter(|it| is_leader || *it == follower) {
+            match fault {
+                Fault::Hang | Fault::Slow | Fault::IoError => {
+                    site.cluster.stop(node);
+                    site.cluster.restart_with(node, &disks[node].variables());
+                }
+                Fault::Revert => snapshot(&mut site.cluster, node),
+                _ => {}
             }
-            Fault::Revert => snapshot(&mut site.cluster, victim),
-            _ => {}
-        }
-        while (site.cluster.leader() == victim) != (victim == primary) {
             site.wait_whole();
-            let leader = site.cluster.leader();
-            site.ctl(&["chaos", "pause", &leader, "--for", "5s"]);
-            eventually("another node leads", SOON, || site.cluster.leader() != leader);
         }
-        site.wait_whole();
+        let leader = site.cluster.leader();
+        let victim = if is_leader { &leader } else { follower };
+        let (primary, disk) = (if is_leader { victim } else { other(victim) }, &disks[victim]);
+        site.via = other(victim).to_owned();
         site.promote(primary);
         site.write();
 

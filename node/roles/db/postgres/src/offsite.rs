@@ -7,6 +7,7 @@ mod base;
 mod cut;
 mod layout;
 mod plan;
+mod records;
 mod restore;
 mod retention;
 mod source;
@@ -46,6 +47,8 @@ pub enum OffsiteError {
     NoQuorum,
     #[error("the server removed WAL before it was uploaded, so a new base backup is needed")]
     WalRemoved,
+    #[error("the primary's WAL is damaged, so a new base backup is needed; check its disk")]
+    WalDamaged,
     #[error("the backup does not cover that time; {}", describe(.0))]
     NotCovered(Vec<RangeInclusive<u64>>),
     #[error("the backup is incomplete: {0} is missing")]
@@ -82,6 +85,7 @@ async fn list_chains(folder: &Repository) -> Result<Vec<layout::Chain>, OffsiteE
 /// For the fuzzer: any listing yields an error, or a plan whose WAL has no gap.
 #[doc(hidden)]
 pub fn fuzz_backup_listing(names: &str) {
+    records::fuzz(names.as_bytes());
     let _ = (cut::time(names), serde_json::from_str::<Cut>(names));
     let chains = layout::chains(names.lines().map(|name| (name, 1)));
     let times = plan::ranges(&chains).into_iter().map(|range| Some(*range.start()));

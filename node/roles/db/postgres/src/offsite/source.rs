@@ -10,6 +10,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 use super::layout::Point;
+use super::records::Verifier;
 use super::{COMPRESSION, OffsiteError, blocking};
 use crate::archive::now_ms;
 use crate::home::Home;
@@ -32,6 +33,7 @@ pub struct Source {
     pub forks: Vec<(u32, u64)>,
     /// The slot retains the WAL from about this position.
     retained: u64,
+    verifier: Option<Verifier>,
 }
 
 impl Source {
@@ -47,7 +49,7 @@ impl Source {
             _ => blocking(move || Ok(fs::read_to_string(path)?)).await?,
         };
         let forks = places(&history);
-        Ok(Self { admin, home: home.clone(), timeline, history, forks, retained })
+        Ok(Self { admin, home: home.clone(), timeline, history, forks, retained, verifier: None })
     }
 
     /// The end of the primary's WAL now. It may not be on a quorum yet.
@@ -91,25 +93,40 @@ impl Source {
         Ok(())
     }
 
-    /// Compresses a range of one segment. Returns `None` if the server has removed the segment.
-    pub async fn read(&self, range: Range<u64>) -> Result<Option<Vec<u8>>, OffsiteError> {
+    /// Verifies and compresses a range of one segment.
+    pub async fn read(&mut self, range: Range<u64>) -> Result<Vec<u8>, OffsiteError> {
+        if range.is_empty() {
+            return Ok(zstd::bulk::compress(&[], COMPRESSION)?);
+        }
         let name = segment_in_history(self.timeline, &self.forks, range.start);
         let path = self.home.data().join(WAL).join(name);
-        blocking(move || match read_segment(&path, range) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            bytes => Ok(Some(zstd::bulk::compress(&bytes?, COMPRESSION)?)),
+        let verifier = self.verifier.take().filter(|it| it.position() == range.start);
+        let verifier = verifier.unwrap_or_else(|| Verifier::before(range.start));
+        let (verifier, compressed) = blocking(move || {
+            let bytes = match read_segment(&path, verifier.position()..range.end) {
+                Err(error) if error.kind() == ErrorKind::NotFound => Err(OffsiteError::WalRemoved)?,
+                bytes => bytes?,
+            };
+            let wanted = &bytes[(range.start - verifier.position()) as usize..];
+            Ok((verifier.verify(&bytes), zstd::bulk::compress(wanted, COMPRESSION)?))
         })
-        .await
+        .await?;
+        if verifier.is_none() {
+            tracing::error!(role = "db", "the WAL is damaged; starting a new backup");
+            // A chain starts with a whole segment.
+            self.admin.ask("SELECT pg_switch_wal()").await?;
+            return Err(OffsiteError::WalDamaged);
+        }
+        self.verifier = verifier;
+        Ok(compressed)
     }
 }
 
 fn read_segment(path: &Path, range: Range<u64>) -> io::Result<Vec<u8>> {
     let mut bytes = vec![0; (range.end - range.start) as usize];
-    if !bytes.is_empty() {
-        File::open(path)?.read_exact_at(&mut bytes, range.start % crate::timelines::SEGMENT)?;
-        // The server renames a segment before it reuses the file.
-        fs::metadata(path)?;
-    }
+    File::open(path)?.read_exact_at(&mut bytes, range.start % crate::timelines::SEGMENT)?;
+    // The server renames a segment before it reuses the file.
+    fs::metadata(path)?;
     Ok(bytes)
 }
 

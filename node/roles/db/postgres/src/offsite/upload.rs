@@ -146,10 +146,11 @@ impl Uploader {
             tracing::warn!(role = "db", "the backup is damaged; starting a new one");
             *head = Head::after(Some(head.id), options, point);
         }
-        if !head.upload_wal(options, source, point, is_flush, status).await? {
+        let uploaded = head.upload_wal(options, source, point, is_flush, status).await;
+        if matches!(uploaded, Err(OffsiteError::WalRemoved | OffsiteError::WalDamaged)) {
             *head = Head::after(Some(head.id), options, source.current().await?);
-            return Err(OffsiteError::WalRemoved);
         }
+        uploaded?;
         head.finish_base(options, point).await?;
         if head.base.is_some() {
             status.send_modify(|status| {
@@ -229,7 +230,7 @@ impl Head {
         Ok(head)
     }
 
-    /// Uploads the WAL up to a confirmed point. Returns false if the server no longer has it.
+    /// Uploads the WAL up to a confirmed point.
     async fn upload_wal(
         &mut self,
         options: &UploadOptions,
@@ -237,7 +238,7 @@ impl Head {
         point: Point,
         is_flush: bool,
         status: &watch::Sender<UploadStatus>,
-    ) -> Result<bool, OffsiteError> {
+    ) -> Result<(), OffsiteError> {
         let is_marker_due =
             is_flush || point.ms.saturating_sub(self.point_ms) >= MARKER_INTERVAL_MS;
         let mut needs_marker = is_marker_due && self.base.is_some();
@@ -245,12 +246,10 @@ impl Head {
             let pending = point.position.saturating_sub(self.position);
             status.send_modify(|status| status.pending_bytes = pending);
             if pending == 0 && !needs_marker {
-                return Ok(true);
+                return Ok(());
             }
             let chunk = next_chunk(self.position, point, self.base.is_some());
-            let Some(bytes) = source.read(chunk.start..chunk.end.position).await? else {
-                return Ok(false);
-            };
+            let bytes = source.read(chunk.start..chunk.end.position).await?;
             if !self.has_history && source.timeline > 1 {
                 let name = self.id.history(source.timeline);
                 options.folder.put(&name, source.history.clone().into()).await?;

@@ -1,6 +1,7 @@
 //! Off-site backups into a directory, and restores from them.
 
 use std::fs;
+use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Arc;
@@ -243,4 +244,35 @@ async fn a_backup_survives_an_outage_of_its_target_and_restarts_when_its_wal_is_
     target.folder.put(&target.names(".json").await[0], manifest.into()).await.unwrap();
     let error = target.restore(&lab, 1, None).await.unwrap_err();
     assert!(error.to_string().contains("needs PostgreSQL 99"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_damaged_wal_starts_a_new_chain() {
+    let (lab, target) = (Lab::found().await, Target::new().await);
+    let superuser = |sql: &str| psql(&lab, 1, ("rung_node", "postgres"), sql);
+    lab.ask("CREATE TABLE t (v text)").await.unwrap();
+    // Records of every size, which cross pages, segments and uploaders.
+    for sizes in ["generate_series(0, 3000)", "abs(20000000)", "abs(1)"] {
+        let mut uploader = Uploader::start(&lab, 1, &target, HOUR_MS);
+        uploader.catch_up().await;
+        superuser("SELECT pg_switch_wal()");
+        superuser(&format!(
+            "SELECT count(pg_logical_emit_message(true, '', repeat('x', n))) FROM {sizes} n"
+        ));
+        uploader.catch_up().await;
+    }
+    assert_eq!(fs::read_dir(target.path("db")).unwrap().count(), 1);
+
+    // The server rewrites its last page, so the value must be on an earlier one.
+    lab.ask("INSERT INTO t VALUES ('acknowledged')").await.unwrap();
+    superuser("SELECT pg_logical_emit_message(true, '', repeat('x', 20000))");
+    let name = superuser("SELECT pg_walfile_name(pg_current_wal_lsn())");
+    let path = lab.home(1).data().join("pg_wal").join(name);
+    let at = fs::read(&path).unwrap().windows(12).position(|it| it == b"acknowledged").unwrap();
+    fs::File::options().write(true).open(path).unwrap().write_all_at(b"A", at as u64).unwrap();
+    Uploader::start(&lab, 1, &target, HOUR_MS).catch_up().await;
+    assert_eq!(fs::read_dir(target.path("db")).unwrap().count(), 2);
+    create_copy(&lab, 1);
+    target.restore(&lab, 1, None).await.unwrap();
+    assert_eq!(psql(&lab, 1, ("copy", "copy"), "TABLE t"), "acknowledged");
 }
