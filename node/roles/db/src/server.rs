@@ -376,6 +376,12 @@ impl Server {
         all.get(database).map_or(0, |progress| Arc::strong_count(&progress.sessions) - 1)
     }
 
+    /// The number of this node's pooled clients that keep their sessions, for each reason.
+    pub fn pinned_clients(&self, database: &str) -> Vec<(&'static str, usize)> {
+        let all = self.shared.progress.lock().unwrap_or_else(PoisonError::into_inner);
+        all.get(database).map(|progress| progress.pools.pinned()).unwrap_or_default()
+    }
+
     /// How often `max_connections` or a pool's timeout has denied a client a session.
     pub fn postgres_sessions_refused(&self) -> u64 {
         self.shared.sessions_refused.load(Ordering::Relaxed)

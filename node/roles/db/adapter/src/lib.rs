@@ -169,6 +169,9 @@ impl NodeRole for DbRole {
         findings.extend(rung_storage::findings::stores(StoreKind::Postgres, state, view));
         findings.extend(rung_postgres_replicas::findings(state, view));
         findings.extend(shard_findings::findings(state, view));
+        findings.extend(
+            self.port.server().iter().flat_map(|it| pooling::pinned(self.host.name(), state, it)),
+        );
         findings.extend(few_files(self.host.name(), open_files::limit()));
         findings
     }

@@ -5,7 +5,9 @@ use std::collections::HashMap;
 use rung_control_plane::State;
 use rung_control_plane::state::{DatabaseRecord, StoreKind};
 use rung_db::Server;
+use rung_host::doctor::finding;
 use rung_host::limits::Usage;
+use rung_proto::api::{Finding, Severity};
 use rung_proto::soft::LimitStatus;
 
 const DEFAULT_MAX_CONNECTIONS: usize = 200;
@@ -35,4 +37,23 @@ pub fn usage(state: &State, server: &Server) -> Option<Usage> {
     let (used, max) = all.max_by_key(|(used, max)| used * 1000 / max)?;
     let usage = Usage::new(LimitStatus::POSTGRES, "max_connections", used as u64, max as u64);
     Some(Usage { refused: server.postgres_sessions_refused(), ..usage })
+}
+
+/// This node's pinned clients. They are a warning once they fill the share that is left for them.
+pub fn pinned(node: &str, state: &State, server: &Server) -> Vec<Finding> {
+    let describe = |database: &DatabaseRecord| {
+        let (name, pins) = (&database.name, server.pinned_clients(&database.name));
+        let total = pins.iter().map(|(_, count)| *count).reduce(|all, more| all + more)?;
+        let is_many = total * 4 * state.nodes.len() >= max_connections(database);
+        let reasons = Vec::from_iter(pins.iter().map(|(why, count)| format!("{count} with {why}")));
+        let message = format!("pinned clients of {name} on {node}: {}", reasons.join(", "));
+        let severity = if is_many { Severity::Warning } else { Severity::Ok };
+        Some(finding(
+            severity,
+            "databases",
+            message,
+            "release that state after use, or run DISCARD ALL",
+        ))
+    };
+    state.sql_databases().filter_map(describe).collect()
 }

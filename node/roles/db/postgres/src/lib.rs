@@ -62,6 +62,7 @@ pub use home::Home;
 pub use install::{Installation, OLDEST, installed};
 pub use lease::Lease;
 pub use ledger::{Entry, Ledger, Place, Term};
+pub use memory::pins::inspect_session;
 pub use memory::pooled::{ServerState, StatefulNames};
 #[cfg(feature = "simulation")]
 pub use mistakes::{Mistake, mistake};

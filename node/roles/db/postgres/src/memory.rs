@@ -16,7 +16,9 @@ use crate::wire::{HEADER, Malformed, header};
 
 mod outcome;
 mod parameters;
+pub mod pins;
 pub mod pooled;
+mod shapes;
 mod statements;
 
 /// So much of a request is read, in bytes. Of a longer one, only that it is one.
@@ -41,6 +43,10 @@ type Setting = (Box<[u8]>, Box<[u8]>);
 struct Request {
     /// Its Parse and Close messages that have no response yet.
     steps: VecDeque<statements::Step>,
+    /// For a pooled client: the statement of each Describe without a response, if it is known.
+    described: VecDeque<Box<[u8]>>,
+    /// For a pooled client: the portal and the statement of the last Bind.
+    bound: (Box<[u8]>, Box<[u8]>),
     /// Messages of the extended protocol that were sent, and that have completed.
     sent: usize,
     completed: usize,
@@ -69,6 +75,9 @@ pub struct Memory {
     /// a message that was too long.
     statements: BTreeMap<Box<[u8]>, Bytes>,
     kept: usize,
+    shapes: BTreeMap<Box<[u8]>, shapes::Shape>,
+    /// The custom settings that a pooled client has named in `set_config`.
+    configured: BTreeSet<Box<[u8]>>,
     /// Those that leave something behind when they are executed.
     marked: BTreeMap<Box<[u8]>, Vec<Trace>>,
     settings: Vec<Setting>,
@@ -115,6 +124,8 @@ impl Default for Memory {
         Self {
             statements: BTreeMap::new(),
             kept: 0,
+            shapes: BTreeMap::new(),
+            configured: BTreeSet::new(),
             marked: BTreeMap::new(),
             settings: Vec::new(),
             unsettled: Vec::new(),
@@ -172,8 +183,9 @@ impl Memory {
 
     /// Whether [`Self::add_settings`] describes all state that a query's result may depend on.
     fn is_state_known(&self) -> bool {
-        let affects_results =
-            |tie| matches!(tie, &(Tie::Temporary | Tie::Setting | Tie::Statement));
+        let affects_results = |tie| {
+            matches!(tie, &(Tie::Temporary | Tie::Setting | Tie::Configuration | Tie::Statement))
+        };
         !self.has_local_settings && !self.ties.iter().any(affects_results)
     }
 
@@ -306,6 +318,23 @@ impl Memory {
                 let (name, _) = split(split(body).1);
                 let traces = self.traces_of(name, Some(&request));
                 request.traces.extend(traces);
+                if self.pooled.is_some() {
+                    request.bound = (split(body).0.into(), name.into());
+                }
+            }
+            b'D' if self.pooled.is_some() => {
+                let name: Box<[u8]> = match split(body).0 {
+                    [b'S', name @ ..] => name.into(),
+                    [b'P', portal @ ..] if *portal == *request.bound.0 => {
+                        std::mem::take(&mut request.bound.1)
+                    }
+                    _ => Box::default(),
+                };
+                // Later ones repeat a batch's statements.
+                if request.sent < MAX_ASKED {
+                    request.size += name.len();
+                    request.described.push_back(name);
+                }
             }
             b'C' if body.first() == Some(&b'S') => {
                 request.add_step(split(&body[1..]).0, None, Vec::new());
@@ -339,6 +368,7 @@ impl Memory {
             (self.unanswered.is_all, self.unanswered.is_repeated) = (false, false);
         }
         self.track_statements(kind, body);
+        self.track_shapes(kind, body);
         self.track_autocommit_response(kind, body);
         match kind {
             b'S' => {
@@ -414,6 +444,13 @@ impl Memory {
         match trace {
             // Some of it may have been done.
             Trace::Bind(tie) => drop(self.ties.insert(tie)),
+            Trace::Configure(name)
+                if self.pooled.is_some() && self.configured.len() < MAX_SETTINGS =>
+            {
+                self.configured.insert(name);
+                self.ties.insert(Tie::Configuration);
+            }
+            Trace::Configure(_) => drop(self.ties.insert(Tie::Setting)),
             Trace::SetLocal => self.has_local_settings = true,
             Trace::RollbackTo if !self.unsettled.is_empty() => {
                 self.ties.insert(Tie::Setting);
@@ -434,6 +471,7 @@ impl Memory {
             Trace::DiscardAll => {
                 self.forget_all();
                 self.settings.clear();
+                self.configured.clear();
                 self.ties.clear();
             }
             Trace::Lasts => {}

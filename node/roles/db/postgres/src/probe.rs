@@ -18,13 +18,13 @@ const POSITION: &str = "SELECT CASE WHEN pg_is_in_recovery() THEN pg_last_wal_re
                         ELSE pg_current_wal_flush_lsn() END - '0/0'";
 
 /// The app's functions. Those of extensions have no source here.
-const FUNCTIONS: &str = "SELECT p.proname AS name,
+pub(crate) const FUNCTIONS: &str = "SELECT p.proname AS name,
         CASE WHEN NOT EXISTS (SELECT FROM pg_catalog.pg_depend d
                               WHERE d.classid = p.tableoid AND d.objid = p.oid AND d.deptype = 'e')
         THEN COALESCE(pg_catalog.pg_get_function_sqlbody(p.oid), p.prosrc) END AS source
     FROM pg_catalog.pg_proc p WHERE p.oid >= 16384";
 /// Matches the source of a function that may change the state of its session.
-const CHANGES_STATE: &str = r"$re$(?x)
+pub(crate) const CHANGES_STATE: &str = r"$re$(?x)
       \mset_config\M | \mpg_settings\M | \mpg_(try_)?advisory_lock | \mpg_temp\M
     | \mtemp(orary)?\s+(table|view|sequence)\M
     | ((^|;|\m(begin|then|else|loop)\M|--[^\n]*\n|\*/)\s*|['$])

@@ -180,7 +180,7 @@ impl Relay {
                 server.write_all(&edited).await?;
                 server.flush().await
             };
-            if length > 0 && sent.await.is_err() {
+            if !edited.is_empty() && sent.await.is_err() {
                 // Why it ended is on its way to the client.
                 return std::future::pending().await;
             }

@@ -11,6 +11,8 @@ pub enum Tie {
     Listens,
     Cursor,
     Setting,
+    /// A pooled client has called `set_config` with known names, whose values were not read yet.
+    Configuration,
     Statement,
     Transaction,
     Function,
@@ -24,7 +26,7 @@ impl Tie {
             Self::Lock => "advisory locks",
             Self::Listens => "LISTEN registrations",
             Self::Cursor => "cursors WITH HOLD",
-            Self::Setting => "settings that cannot be restored",
+            Self::Setting | Self::Configuration => "settings that cannot be restored",
             Self::Statement => "prepared statements that cannot be restored",
             Self::Transaction => "an open transaction",
             Self::Function => "state that a function of the database may have changed",
@@ -42,6 +44,8 @@ pub enum Trace {
     },
     /// It changes a setting until the transaction ends.
     SetLocal,
+    /// It may change this setting to a value that only the server knows.
+    Configure(Box<[u8]>),
     ResetAll,
     Bind(Tie),
     Free(Tie),
@@ -212,7 +216,8 @@ fn set_config(mut words: Words<'_>) -> Option<Trace> {
     let name = words.next().unwrap_or_default();
     let name = name.strip_prefix(b"'").and_then(|name| name.strip_suffix(b"'"));
     let is_reported = name.is_some_and(|name| REPORTED.iter().any(|it| is(name, it)));
-    if is_reported && words.follows(",") {
+    let is_literal = words.follows(",");
+    if is_reported && is_literal {
         return None;
     }
     let (mut depth, mut last): (usize, [&[u8]; 2]) = (1, [b"", b""]);
@@ -226,7 +231,17 @@ fn set_config(mut words: Words<'_>) -> Option<Trace> {
         last = [last[1], word];
     }
     let is_local = last[0] == b"," && is(last[1], "true");
-    Some(if is_local { Trace::SetLocal } else { Trace::Bind(Tie::Setting) })
+    Some(match name.filter(|name| is_literal && is_plain_setting(name)) {
+        _ if is_local => Trace::SetLocal,
+        Some(name) => Trace::Configure(name.to_ascii_lowercase().into()),
+        None => Trace::Bind(Tie::Setting),
+    })
+}
+
+/// Whether the name of a setting needs no quoting.
+pub(crate) fn is_plain_setting(name: &[u8]) -> bool {
+    (1..=200).contains(&name.len())
+        && name.iter().all(|byte| byte.is_ascii_alphanumeric() || b"._".contains(byte))
 }
 
 fn setting(words: &mut Words<'_>, begin: usize, resets: bool) -> Option<Trace> {
@@ -452,13 +467,13 @@ mod tests {
             ("WITH a AS (SELECT pg_try_advisory_lock(1)) SELECT * FROM a", Tie::Lock),
             ("LISTEN news", Tie::Listens),
             ("DECLARE c CURSOR WITH HOLD FOR SELECT 1", Tie::Cursor),
-            ("SELECT set_config('app.user', 'true', false)", Tie::Setting),
+            ("SELECT set_config('app.' || 'user', 'true', false)", Tie::Setting),
             ("SELECT set_config($1, $2, $3)", Tie::Setting),
-            ("SELECT set_config('search_path', 'a', false)", Tie::Setting),
-            ("SELECT pg_catalog.\"set_config\"('a.b', 'c', NOT true)", Tie::Setting),
-            ("SELECT set_config('timezone', set_config('a.b', 'UTC', false), true)", Tie::Setting),
-            ("/* /* */ ' */ SELECT a$b$, E''''\\'', set_config('a.b', 'c', false)", Tie::Setting),
-            ("DECLARE c CURSOR FOR SELECT set_config('a.b', 'c', false)", Tie::Setting),
+            ("SELECT set_config(name, 'a', false)", Tie::Setting),
+            ("SELECT pg_catalog.\"set_config\"($1, 'c', NOT true)", Tie::Setting),
+            ("SELECT set_config('timezone', set_config($1, 'UTC', false), true)", Tie::Setting),
+            ("/* /* */ ' */ SELECT a$b$, E''''\\'', set_config($1, 'c', false)", Tie::Setting),
+            ("DECLARE c CURSOR FOR SELECT set_config($1, 'c', false)", Tie::Setting),
             ("UPDATE pg_catalog.pg_settings SET setting = 'a' WHERE name = $1", Tie::Setting),
             ("SET search_path FROM CURRENT", Tie::Setting),
             ("INSERT INTO pg_temp.t VALUES (1)", Tie::Temporary),

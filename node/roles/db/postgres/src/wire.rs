@@ -167,6 +167,8 @@ pub const UNSURE: &[u8] = b"RSyncRepWaitForLSN\0";
 const ENDS: [&[u8]; 3] = [b"57P01", b"57P02", b"57P03"];
 /// What is looked into is shorter, in bytes.
 pub const MAX_READ: usize = 4096;
+/// More than PostgreSQL's limits on parameters and columns allow.
+const MAX_DESCRIPTION: usize = 512 * 1024;
 
 impl Answers {
     /// Whether part of a message has been taken and the rest has not.
@@ -188,7 +190,8 @@ impl Answers {
             }
             let rest = &input[taken.length..];
             let Some((kind, length)) = header(rest)? else { return Ok(taken) };
-            let is_read = b"13CNESZ".contains(&kind) && length <= MAX_READ;
+            let is_read = b"13CNESZ".contains(&kind) && length <= MAX_READ
+                || b"tT".contains(&kind) && memory.pooled.is_some() && length <= MAX_DESCRIPTION;
             let read = if is_read || memory.is_in_prelude() { length } else { 0 };
             let Some(body) = rest.get(HEADER..HEADER + read) else { return Ok(taken) };
             if kind == b'N' && body.windows(UNSURE.len()).any(|part| part == UNSURE) {

@@ -1,6 +1,6 @@
 //! A client that borrows a server session for each transaction.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::mem::{swap, take};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -8,7 +8,9 @@ use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use futures_util::FutureExt;
-use rung_postgres::{End, Relay, ServerState, Startup, StatefulNames, is_one_request};
+use rung_postgres::{
+    End, Relay, ServerState, Startup, StatefulNames, Tie, inspect_session, is_one_request,
+};
 use rung_sql::{SqlError, SqlState};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::OnceCell;
@@ -41,6 +43,8 @@ pub struct Pools {
     replica: Arc<Pool>,
     profiles: Mutex<HashMap<Startup, Weak<Profile>>>,
     catalog: Mutex<Catalog>,
+    /// Each pinned client holds a clone.
+    pins: Mutex<BTreeMap<Tie, Arc<()>>>,
 }
 
 #[derive(Default)]
@@ -63,6 +67,17 @@ impl Pools {
             profiles.insert(startup, Arc::downgrade(&profile));
             profile
         })
+    }
+
+    fn pin(&self, tie: Tie) -> Arc<()> {
+        Arc::clone(self.pins.lock().unwrap_or_else(PoisonError::into_inner).entry(tie).or_default())
+    }
+
+    /// The number of pinned clients for each reason.
+    pub fn pinned(&self) -> Vec<(&'static str, usize)> {
+        let pins = self.pins.lock().unwrap_or_else(PoisonError::into_inner);
+        let counts = pins.iter().map(|(tie, pin)| (tie.text(), Arc::strong_count(pin) - 1));
+        counts.filter(|(_, count)| *count > 0).collect()
     }
 
     fn catalog(&self) -> MutexGuard<'_, Catalog> {
@@ -249,6 +264,7 @@ impl PooledClient {
             Err(Refused::ByNode(error)) => return Err(Some(fatal(&error))),
             Err(Refused::ByServer(message)) => return Err(Some(message)),
         };
+        let mut _pin;
         server.state = loop {
             let session = &mut server.session;
             swap(&mut session.relay, &mut self.relay);
@@ -260,12 +276,22 @@ impl PooledClient {
                 End::Moves => return Ok(()),
                 end => return Err(last_words(end)),
             }
+            let tie = self.relay.memory().tie();
+            if tie.is_some() {
+                let inspection =
+                    timeout(WAIT_TIMEOUT, inspect_session(&mut session.server, &self.relay));
+                let Ok(Ok(notifications)) = Box::pin(inspection).await else {
+                    return Err(tie.map(End::Tied).and_then(last_words));
+                };
+                respond(client, &mut BytesMut::new(), &notifications).await?;
+            }
             let mut memory = self.relay.memory();
             if memory.pooled.as_mut().is_some_and(|pooled| take(&mut pooled.has_created)) {
                 let mut catalog = self.progress.pools.catalog();
                 *catalog = Catalog { names: None, version: catalog.version + 1 };
             }
             let detached = memory.detach();
+            _pin = memory.tie().map(|tie| self.progress.pools.pin(tie));
             drop(memory);
             match detached {
                 Some(state) => break state,

@@ -24,7 +24,7 @@ const STATE: &str = "SELECT concat_ws('|', current_user, current_setting('search
     (SELECT count(*) FROM pg_listening_channels()),
     (SELECT count(*) FROM pg_cursors WHERE is_holdable))";
 const PID: &str = "SELECT pg_backend_pid()";
-/// Statements whose effects cannot be moved to another session.
+/// Statements whose effects cannot be repeated from their text.
 const PINNING: [&str; 5] = [
     "CREATE TEMP TABLE scratch ()",
     "SELECT pg_advisory_lock_shared(1)",
@@ -61,6 +61,8 @@ fn clients_of_a_postgresql_server_are_isolated_with_and_without_pooling() {
     cluster.nodes[0].server().set_pool_sizes([("app".to_owned(), 1)].into());
     hidden_state_is_reset(&cluster);
     pinned_clients_leave_the_pool(&cluster);
+    released_state_unpins_and_settings_follow(&cluster);
+    migrations_invalidate_statements_as_on_a_direct_session(&cluster, &postgres);
     waiting_clients_can_prepare_and_cancel(&cluster, &mut admin);
     for round in 0..size(3, 60) {
         random_requests_match_direct_sessions(&cluster, &postgres, seed() + round);
@@ -143,6 +145,69 @@ fn pinned_clients_leave_the_pool(cluster: &Cluster) {
     }
 }
 
+fn released_state_unpins_and_settings_follow(cluster: &Cluster) {
+    let mut other = cluster.client();
+    let clean = other.value(STATE);
+    for (statements, tenant) in [
+        ([PINNING[0], "DROP TABLE scratch"], ""),
+        ([PINNING[1], "SELECT pg_advisory_unlock_shared(1)"], ""),
+        ([PINNING[3], "UNLISTEN news"], ""),
+        ([PINNING[4], "CLOSE held"], ""),
+        (["SET ROLE pg_monitor", "SELECT set_config('app.tenant', 'zoë''s', false)"], "zoë's"),
+        (["SET app.tenant = 1", "SELECT enter()"], "5"),
+        (["SELECT 1", "INSERT INTO visits SELECT"], "5"),
+        (["SELECT 1", "TABLE visits"], ""),
+    ] {
+        let mut client = cluster.client();
+        for statement in statements {
+            client.run(statement);
+        }
+        let state = client.value(STATE);
+        assert_eq!(client.value(PID), other.value(PID), "{statements:?}");
+        assert_eq!((&other.value(STATE), client.value(STATE)), (&clean, state));
+        assert_eq!(
+            client.value("SELECT coalesce(current_setting('app.tenant', true), '')"),
+            tenant
+        );
+    }
+    let mut client = cluster.client();
+    client.run("SELECT set_config('app.' || 'other', '1', false)");
+    assert_ne!(client.value(PID), other.value(PID));
+    let pinned = cluster.nodes[0].server().pinned_clients("app");
+    assert_eq!(pinned, [("settings that cannot be restored", 1)]);
+}
+
+fn migrations_invalidate_statements_as_on_a_direct_session(cluster: &Cluster, postgres: &Postgres) {
+    let prepare = |client: &mut Client| {
+        client.write(|out| {
+            frontend::parse("a", "INSERT INTO prices VALUES (1) RETURNING *", [], out).unwrap();
+            frontend::describe(b'S', "a", out).unwrap();
+            frontend::sync(out);
+        });
+        assert_eq!(kinds(&client.until_ready()), "1tTZ");
+    };
+    for migration in ["ADD note text", "ALTER price TYPE float8", "ALTER price SET DEFAULT 2"] {
+        let [pooled, direct] = [cluster.address(), postgres.address].map(|address| {
+            let [mut old, mut new] =
+                [(); 2].map(|()| Client::connect(address, "app", PASSWORD, &[]).unwrap());
+            new.run("DROP TABLE IF EXISTS prices; CREATE TABLE prices (price bigint)");
+            prepare(&mut old);
+            new.run(&format!("ALTER TABLE prices {migration}"));
+            prepare(&mut new);
+            let results = [(); 2].map(|()| {
+                old.write(|out| {
+                    execute("a", out);
+                    frontend::sync(out);
+                });
+                let replies = old.until_ready();
+                (kinds(&replies), replies.iter().find(|it| it.kind == b'E').map(|it| it.state()))
+            });
+            (results, new.value("SELECT count(*) FROM prices"))
+        });
+        assert_eq!(pooled, direct, "{migration}");
+    }
+}
+
 fn waiting_clients_can_prepare_and_cancel(cluster: &Cluster, admin: &mut Client) {
     let (mut busy, mut waiting) = (cluster.client(), cluster.client());
     start_sleeping(&mut busy, admin);
@@ -190,7 +255,12 @@ fn random_request(random: &mut StdRng, out: &mut BytesMut) {
     for step in 0..random.random_range(1..4) {
         let name = ["", "a", "b"][random.random_range(0..3)];
         match random.random_range(0..8) {
-            0..3 => frontend::parse(name, text(random), [], out).unwrap(),
+            0..3 => {
+                frontend::parse(name, text(random), [], out).unwrap();
+                if random.random_bool(0.5) {
+                    frontend::describe(b'S', name, out).unwrap();
+                }
+            }
             3..6 => execute(name, out),
             // In a failed transaction, the server cannot parse a statement to describe it.
             6 if is_first && step == 0 => frontend::describe(b'S', name, out).unwrap(),

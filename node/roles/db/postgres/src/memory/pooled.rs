@@ -18,10 +18,11 @@ use std::time::Instant;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::parameters::Parameters;
+use super::shapes::{Shape, changed_error, hash_columns};
 use super::{Memory, Request, put, split};
 use crate::sql::quoted;
 use crate::traces::{REPORTED, Tie, Trace, traces};
-use crate::wire::{Answers, HEADER, header};
+use crate::wire::{Answers, HEADER, error_code, header};
 
 /// `DISCARD ALL` without the loss of prepared statements and plans, and the statements' names.
 const RESET: [(&str, &str); 6] = [
@@ -52,7 +53,7 @@ pub struct ServerState {
     defaults: Parameters,
     reported: Parameters,
     /// Parse messages, each with a time before the server parsed it.
-    statements: BTreeMap<Name, (Bytes, Instant)>,
+    statements: BTreeMap<Name, (Bytes, Instant, Option<Shape>)>,
     /// The settings under which all of `statements` were parsed, if they did not change.
     settings: Option<Vec<Vec<u8>>>,
     /// The server has exactly `statements` and those of the prelude.
@@ -83,6 +84,19 @@ struct Pending {
     resolves: bool,
 }
 
+/// The comparison of a statement that was parsed again with its [`Shape`].
+#[derive(Debug, Default)]
+enum Check {
+    #[default]
+    Idle,
+    /// The client's message waits for the response to an inserted Parse, and then to a Describe.
+    Parsing(Name),
+    Describing(Name),
+    Changed(Name),
+    /// The statement was closed, so that the client's message fails.
+    Failing,
+}
+
 /// The additional state of a pooled client.
 #[derive(Debug, Default)]
 pub struct Pooled {
@@ -109,6 +123,9 @@ pub struct Pooled {
     /// The newest request drops all named statements.
     drops_all: bool,
     is_pinned: bool,
+    check: Check,
+    /// What the session holds may have changed; see [`super::pins`].
+    pub(super) needs_inspection: bool,
     /// The client may have created a function or a trigger.
     pub has_created: bool,
     /// The next message waits until earlier requests have completed.
@@ -121,6 +138,12 @@ impl Pooled {
         &mut self.server.buffer
     }
 
+    /// Records a ParameterStatus that the client receives with its next response.
+    pub(super) fn report_later(&mut self, body: &[u8]) {
+        self.server.reported.insert(split(body).0, split(split(body).1).0);
+        self.must_report = true;
+    }
+
     /// Follows SQL statements that drop prepared statements.
     pub(super) fn settle(&mut self, trace: &Trace, has_failed: bool) {
         match trace {
@@ -129,6 +152,7 @@ impl Pooled {
                 self.server.is_prepared = false;
                 self.missing.retain(|name, _| has_failed || name.is_empty());
             }
+            Trace::Bind(_) | Trace::Configure(_) => self.needs_inspection = true,
             _ => {}
         }
     }
@@ -200,10 +224,19 @@ impl Memory {
         let mut server = take(&mut pooled.server);
         if let Some(began) = pooled.began {
             let has = |name: &Name| !name.is_empty() && !pooled.missing.contains_key(name);
-            server.statements.retain(|name, (parse, _)| self.statements.get(name) == Some(&*parse));
+            server
+                .statements
+                .retain(|name, (parse, ..)| self.statements.get(name) == Some(&*parse));
             for (name, parse) in self.statements.iter().filter(|(name, _)| has(name)) {
-                if !server.statements.contains_key(name) {
-                    server.statements.insert(name.clone(), (parse.clone(), began));
+                let shape = self.shapes.get(name);
+                match server.statements.get_mut(name) {
+                    Some((.., known)) if known.as_ref() == shape => {}
+                    Some((.., known)) => *known = shape.cloned(),
+                    None => drop(
+                        server
+                            .statements
+                            .insert(name.clone(), (parse.clone(), began, shape.cloned())),
+                    ),
                 }
             }
             server.settings.take_if(|before| *before != settings);
@@ -216,7 +249,7 @@ impl Memory {
         let Ok(Some((b'P', length))) = header(request) else { return false };
         let is_alone = request.get(HEADER + length..) == Some(&b"S\0\0\0\x04"[..]);
         let name = split(&request[HEADER..]).0;
-        let fits = request.len() <= super::MAX_READ.min(super::MAX_KEPT - self.kept)
+        let fits = request.len() <= super::MAX_READ.min(super::MAX_KEPT.saturating_sub(self.kept))
             && self.statements.len() < super::MAX_ASKED;
         if !is_alone || !fits || name.is_empty() || self.statements.contains_key(name) {
             return false;
@@ -233,7 +266,11 @@ impl Memory {
     pub(crate) fn is_idle(&self) -> bool {
         let Some(pooled) = &self.pooled else { return false };
         let is_done = self.is_between() && !self.is_over && !pooled.is_sending;
-        is_done && (!pooled.is_pinned || pooled.has_created || self.tie().is_none())
+        is_done
+            && (!pooled.is_pinned
+                || pooled.has_created
+                || pooled.needs_inspection
+                || self.tie().is_none())
     }
 
     pub(crate) fn is_in_prelude(&self) -> bool {
@@ -321,9 +358,10 @@ impl Memory {
             pooled.prelude += 1;
         };
         discard(b"");
-        server.statements.retain(|name, (parse, parsed)| {
+        server.statements.retain(|name, (parse, parsed, shape)| {
             let is_shared = has_same_settings
                 && Some(*parsed) > pooled.last_parse
+                && self.shapes.get(name).is_none_or(|told| shape.as_ref() == Some(told))
                 && self.statements.get(name) == Some(&*parse);
             if !is_shared {
                 discard(name);
@@ -356,6 +394,10 @@ impl Memory {
         let bound = name.filter(|it| kind == b'B' && !it.is_empty() && !pooled.stateful.is_empty());
         let is_stateful =
             pooled.is_stateful(bound.and_then(|name| self.statement(name)).unwrap_or(text));
+        let may_unpin = pooled.is_pinned
+            && super::pins::may_release(
+                name.and_then(|it| self.statement(it)).filter(|_| kind == b'B').unwrap_or(text),
+            );
         let executed = name.filter(|_| kind == b'B');
         let effects = match executed {
             Some(name) => self.traces_of(name, self.next.as_ref()),
@@ -385,9 +427,17 @@ impl Memory {
         });
         let is_missing = dropped.clone().chain(name).any(|name| pooled.missing.contains_key(name));
         let is_pipelined = !self.asked.is_empty() || self.asked_also > 0;
-        pooled.is_stalled = is_pipelined && (pooled.prelude > 0 || is_missing || is_undecided);
+        pooled.is_stalled = is_pipelined && (pooled.prelude > 0 || is_missing || is_undecided)
+            || matches!(pooled.check, Check::Parsing(_) | Check::Describing(_));
         if pooled.is_stalled {
             return false;
+        }
+        pooled.needs_inspection |= may_unpin;
+        if let Check::Changed(name) = &mut pooled.check {
+            let name = take(name);
+            close(&mut out, &name);
+            pooled.expect(&name, true, false);
+            pooled.check = Check::Failing;
         }
         if is_stateful {
             self.next.get_or_insert_default().traces.push(Trace::Bind(Tie::Function));
@@ -402,9 +452,21 @@ impl Memory {
             }
             Some(name) => {
                 close(&mut out, name);
-                out.extend_from_slice(&pooled.missing[name]);
+                let shape = self.shapes.get(name).cloned().unwrap_or_default();
+                shape.write_parse(&pooled.missing[name], &mut out);
+                // After an error the server skips everything up to the Sync.
+                let is_checked = shape.columns.is_some()
+                    && matches!(pooled.check, Check::Idle)
+                    && !self.next.get_or_insert_default().has_failed;
                 pooled.expect(name, true, false);
-                pooled.expect(name, true, true);
+                pooled.expect(name, true, !is_checked);
+                if is_checked {
+                    put(&mut out, b'D', &[b"S", name, b"\0"].concat());
+                    put(&mut out, b'H', b"");
+                    pooled.edits.push((at..at, out));
+                    (pooled.check, pooled.is_stalled) = (Check::Parsing(name.into()), true);
+                    return false;
+                }
             }
             None => {}
         }
@@ -436,7 +498,28 @@ impl Memory {
                 pooled.server.reported.insert(name, value);
                 self.reported.get(name).is_some_and(|known| **known == *value)
             }
-            b'E' => false,
+            b'E' => {
+                match take(&mut pooled.check) {
+                    Check::Failing if error_code(body) == Some(b"26000") => {
+                        pooled.edits.push((at..at + HEADER + body.len(), changed_error()))
+                    }
+                    Check::Idle | Check::Parsing(_) => {}
+                    // The statement may be left over.
+                    _ => pooled.server.is_prepared = false,
+                }
+                false
+            }
+            b't' => matches!(pooled.check, Check::Describing(_)),
+            b'T' | b'n' if let Check::Describing(name) = &mut pooled.check => {
+                let name = take(name);
+                if self.shapes.get(&name).and_then(|it| it.columns) == Some(hash_columns(body)) {
+                    pooled.missing.remove(&name);
+                    pooled.check = Check::Idle;
+                } else {
+                    pooled.check = Check::Changed(name);
+                }
+                true
+            }
             _ if pooled.prelude > 0 => {
                 pooled.prelude -= usize::from(matches!(kind, b'C' | b'3'));
                 true
@@ -447,6 +530,11 @@ impl Memory {
                 is_next.then(|| pooled.pending.pop_front()).flatten().is_some_and(|step| {
                     if step.resolves {
                         pooled.missing.remove(&step.name);
+                    }
+                    if pooled.pending.is_empty()
+                        && let Check::Parsing(name) = &mut pooled.check
+                    {
+                        pooled.check = Check::Describing(take(name));
                     }
                     step.is_inserted
                 })
@@ -498,12 +586,12 @@ fn set(name: &str, value: &[u8]) -> Vec<u8> {
     format!("SET {name} = E{}", quoted(&value, '\'')).into_bytes()
 }
 
-fn parse(out: &mut BytesMut, name: &[u8], text: &[u8]) {
+pub(super) fn parse(out: &mut BytesMut, name: &[u8], text: &[u8]) {
     put(out, b'P', &[name, b"\0", text, &[0; 3]].concat());
 }
 
 /// Bind and Execute for the unnamed portal, with parameters in binary format.
-fn execute(out: &mut BytesMut, statement: &str, parameters: &[&[u8]]) {
+pub(super) fn execute(out: &mut BytesMut, statement: &str, parameters: &[&[u8]]) {
     let values: usize = parameters.iter().map(|value| 4 + value.len()).sum();
     out.put_u8(b'B');
     out.put_u32((14 + statement.len() + values) as u32);
@@ -519,6 +607,6 @@ fn execute(out: &mut BytesMut, statement: &str, parameters: &[&[u8]]) {
     put(out, b'E', &[0; 5]);
 }
 
-fn close(out: &mut BytesMut, name: &[u8]) {
+pub(super) fn close(out: &mut BytesMut, name: &[u8]) {
     put(out, b'C', &[&b"S"[..], name, b"\0"].concat());
 }

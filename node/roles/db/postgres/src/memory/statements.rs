@@ -91,6 +91,7 @@ impl Memory {
     }
 
     pub(super) fn forget(&mut self, name: &[u8]) {
+        self.forget_shape(name);
         self.kept -= self.statements.remove(name).map_or(0, |message| message.len());
     }
 
@@ -98,6 +99,7 @@ impl Memory {
         // `DEALLOCATE ALL` does not drop the unnamed statement.
         self.statements.retain(|name, _| name.is_empty());
         self.marked.retain(|name, _| name.is_empty());
+        self.shapes.clear();
         self.kept = self.statements.values().map(Bytes::len).sum();
     }
 }

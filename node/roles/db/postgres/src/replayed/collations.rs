@@ -44,13 +44,26 @@ const USE_APP_SEARCH_PATH: &str = r#"
             AND starts_with(setting, 'search_path=')
         ORDER BY setrole DESC, setdatabase DESC LIMIT 1), '"$user", public'), false)"#;
 
+/// From version 17 on, `REINDEX` ignores the session's search path, but not a function's own.
+const INDEX_FUNCTIONS: &str = "
+    SELECT DISTINCT p.oid::regprocedure FROM pg_index
+    JOIN pg_depend ON classid = 'pg_class'::regclass AND objid = indexrelid
+    JOIN pg_proc p ON refclassid = 'pg_proc'::regclass AND refobjid = p.oid
+    WHERE current_setting('server_version_num')::int >= 170000 AND NOT EXISTS (
+        SELECT FROM unnest(proconfig) setting WHERE starts_with(setting, 'search_path='))";
+
 /// `admin` is connected to the app's database. `REINDEX` runs functions as the table's owner, and
 /// no statement under the app's search path has an unqualified name.
 pub(super) async fn refresh(admin: &Admin) -> Result<(), Problem> {
     let (indexes, versions) = (admin.rows(REINDEX).await?, admin.rows(RECORD_VERSIONS).await?);
+    let functions = admin.rows(INDEX_FUNCTIONS).await?.concat();
+    let alter =
+        |how| Vec::from_iter(functions.iter().map(|it| format!("ALTER FUNCTION {it} {how}")));
+    let (set, reset) = (alter("SET search_path FROM CURRENT"), alter("RESET search_path"));
     admin.ask(USE_APP_SEARCH_PATH).await?;
-    for statement in &[indexes.concat(), versions.concat()].concat() {
+    admin.ask("SET citus.enable_ddl_propagation = off").await?;
+    for statement in &[set, indexes.concat(), reset, versions.concat()].concat() {
         admin.ask_long(statement).await.map_err(|problem| Problem::because(statement, problem))?;
     }
-    admin.ask("SET search_path = pg_catalog").await.map(drop)
+    admin.ask("SET search_path = pg_catalog; RESET citus.enable_ddl_propagation").await.map(drop)
 }
