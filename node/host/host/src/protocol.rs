@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
 use rung_control_plane::bindings::{ByRole, password_fields};
 use rung_control_plane::command::AlertCommand;
@@ -107,7 +108,7 @@ pub const STREAM_FILES: StreamKind = StreamKind(11);
 pub enum JoinRequest {
     Join(Box<Joiner>),
     /// From a member that is not on the mesh: it is starting, or has isolated itself.
-    Storage(crate::storage_health::Notice),
+    Storage(Notice),
     /// Who is known by its key asks for a certificate in place of one that has
     /// expired.
     Renew {
@@ -116,6 +117,41 @@ pub enum JoinRequest {
         csr: Vec<u8>,
         now_ms: u64,
     },
+}
+
+/// A request on the channel for joins, which is open to anyone. Only members know the IDs of runs.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Notice {
+    /// Asks for the node's last known start.
+    Starting(NodeId),
+    /// A copy of the receiver's data directory was started at this address.
+    Clone(Runs, std::net::SocketAddr),
+    /// Reports a slow disk, and asks how the receiver's compares.
+    Disk { node: NodeId, runs: Runs, symptom: Symptom, is_isolated: bool },
+}
+
+/// The random ID of a run, and the counter. Without the ID, a node could count past its loss.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Stamp(pub(crate) u64, pub(crate) u64);
+
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Runs {
+    /// The last stamp of each recent run, the current one last.
+    pub(crate) recent: Vec<Stamp>,
+    /// The runs whose loss the node has dealt with.
+    pub(crate) lost: Vec<u64>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Symptom {
+    /// No sync has returned for this long.
+    Stalled(Duration),
+    /// Syncs keep taking this long.
+    Slow(Duration),
+    /// The node is isolated, and waits until the disk has been healthy for this long.
+    Recovering(Duration),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -23,13 +23,10 @@ use rung_proto::{Code, Failure, NodeId, encoding};
 use rung_runtime::{Inbox, Reply};
 use rung_transport::{IncomingCall, join_request};
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use crate::host::Host;
-use crate::protocol::{Contact, JoinRequest, service};
-use history::Runs;
-use latency::Symptom;
+use crate::protocol::{Contact, JoinRequest, Notice, service};
 use monitor::Message;
 
 /// Part of the name of every file that holds writes which the cluster has lost.
@@ -37,18 +34,6 @@ pub const DIVERGED: &str = "diverged";
 /// How long a fault stays visible after Rung has dealt with it.
 const RETENTION: Duration = Duration::from_secs(600);
 const CALL_TIMEOUT: Duration = Duration::from_millis(1500);
-
-/// A request on the channel for joins, which is open to anyone. Only members know the IDs of runs.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Notice {
-    /// Asks for the node's last known start.
-    Starting(NodeId),
-    /// A copy of the receiver's data directory was started at this address.
-    Clone(Runs, SocketAddr),
-    /// Reports a slow disk, and asks how the receiver's compares.
-    Disk { node: NodeId, runs: Runs, symptom: Symptom, is_isolated: bool },
-}
 
 /// The published state of the `storage-health` actor, and its address.
 pub struct StorageHealth {

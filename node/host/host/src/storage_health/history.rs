@@ -6,24 +6,14 @@ use rung_proto::{GroupId, NodeId, encoding};
 use rung_wal::{Wal, WalError, Write};
 use serde::{Deserialize, Serialize};
 
+pub(super) use crate::protocol::{Runs, Stamp};
+
 /// The history is metadata of this group, which has no Raft log.
 const GROUP: GroupId = GroupId(u64::MAX);
 const KEY: u8 = 0;
 const MAX_RUNS: usize = 16;
 /// The log limits metadata to 4 KiB.
 const MAX_STORED_PEERS: usize = 64;
-
-/// The random ID of a run, and the counter. Without the ID, a node could count past its loss.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Stamp(u64, u64);
-
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Runs {
-    /// The last stamp of each recent run, the current one last.
-    recent: Vec<Stamp>,
-    /// The runs whose loss the node has dealt with.
-    lost: Vec<u64>,
-}
 
 impl Runs {
     pub(super) fn current(&self) -> Option<Stamp> {

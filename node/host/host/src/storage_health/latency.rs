@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+pub(super) use crate::protocol::Symptom;
+
 /// Time is counted in samples, so that a pause of the process adds nothing.
 pub(super) const SAMPLE: Duration = Duration::from_millis(250);
 const STALL: Duration = Duration::from_secs(2);
@@ -15,17 +17,6 @@ const SLOW_PERIOD: Duration = Duration::from_secs(10);
 const PEER_FACTOR: u32 = 10;
 /// How long the disk must be healthy before the node returns. It quadruples with each relapse.
 const PROBATION: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(600));
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Symptom {
-    /// No sync has returned for this long.
-    Stalled(Duration),
-    /// Syncs keep taking this long.
-    Slow(Duration),
-    /// The node is isolated, and waits until the disk has been healthy for this long.
-    Recovering(Duration),
-}
 
 /// A peer's response to a symptom.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

@@ -79,7 +79,6 @@ mod tests {
             witness: None,
             archive: None,
             scrub: None,
-            abstains: false,
         }
     }
 

@@ -17,6 +17,8 @@ static CRC32C: Crc<u32, Table<16>> = Crc::<u32, Table<16>>::new(&CRC_32_ISCSI);
 /// Reads consecutive ranges of WAL. A record may span any number of them.
 pub struct Verifier {
     position: u64,
+    /// Records that end before this are not wanted, so their checksums do not matter.
+    start: u64,
     /// False until the first page header has shown where a record begins.
     is_synchronized: bool,
     /// The rest of a segment is unused after a switch record.
@@ -33,9 +35,16 @@ fn field<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
 
 impl Verifier {
     /// Starts at the page that contains a position.
-    pub fn before(position: u64) -> Self {
-        let position = position - position % PAGE;
-        Self { position, is_synchronized: false, unused_until: 0, remaining: 0, record: None }
+    pub fn before(start: u64) -> Self {
+        let position = start - start % PAGE;
+        Self {
+            position,
+            start,
+            is_synchronized: false,
+            unused_until: 0,
+            remaining: 0,
+            record: None,
+        }
     }
 
     pub fn position(&self) -> u64 {
@@ -88,7 +97,8 @@ impl Verifier {
         }
         if let Some((header, mut digest)) = self.record.take_if(|_| self.remaining == 0) {
             digest.update(&header[..CHECKSUM_OFFSET]);
-            if digest.finalize().to_ne_bytes() != header[CHECKSUM_OFFSET..] {
+            let is_wanted = self.position + part.len() as u64 > self.start;
+            if is_wanted && digest.finalize().to_ne_bytes() != header[CHECKSUM_OFFSET..] {
                 return None;
             }
             let is_switch = (header[16] & 0xf0, header[17]) == (0x40, 0);
