@@ -36,6 +36,7 @@ def start(stack: ExitStack, binaries: Path, cores: list[int], busy: int) -> Clus
         os.sched_setaffinity(0, cores[:1] if number <= busy else cores[1:])
         if number > busy:
             memory = tempfile.TemporaryDirectory(dir="/dev/shm")
+            Path(memory.name).chmod(0o755)
             (rung.folder / f"n{number}").symlink_to(stack.enter_context(memory))
         stack.callback(rung.add_node().stop)
     wait_for("the roles to be placed", rung.is_settled)

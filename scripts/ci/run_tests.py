@@ -34,6 +34,7 @@ SAMPLE_SECONDS = 0.5
 # Only the order depends on this: these jobs take longest, so they start first.
 SLOWEST = re.compile(
     r"actors::|test copies|test db|upgrades::|wagtail|autoscaling|was_paused|under_load|cluster shard|runs::failover"
+    r"|storage_faults::"
 )
 # These jobs saturate the CPUs on purpose, so nothing runs beside them.
 EXCLUSIVE = re.compile(
