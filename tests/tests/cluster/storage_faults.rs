@@ -137,8 +137,8 @@ fn column(fault: Fault) {
         site.ctl(&["backup", "now"]);
         let (backed_up, time) =
             (site.written.clone(), shell(&site.cluster, victim, "date -u +%FT%T.%3NZ"));
-// Only the period between two backups is certain to be restorable.
-site.ctl(&["backup", "now"]);
+        // Only the period between two backups is certain to be restorable.
+        site.ctl(&["backup", "now"]);
         site.verify();
 
         match fault {
