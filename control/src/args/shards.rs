@@ -2,7 +2,7 @@
 
 use clap::Subcommand;
 
-use super::{ChangeOptions, Patience};
+use super::ChangeOptions;
 
 #[derive(Subcommand, Debug)]
 pub enum ShardCommand {
@@ -39,7 +39,8 @@ pub enum ShardCommand {
         other tables with the same key. To set the key in a migration, use\n  \
         COMMENT ON TABLE orders IS 'shard key: customer_id'\n\
         or, on PostgreSQL, create_distributed_table. There the key is one column, and\n\
-        tables whose foreign keys include it are distributed together.\n\n\
+        tables whose foreign keys include it are distributed together, and --dry-run\n\
+        rehearses the change on a temporary copy of the schema.\n\n\
         Example:\n  \
         ctl shard key photos orders customer_id"
     )]
@@ -51,7 +52,7 @@ pub enum ShardCommand {
         /// Key columns, separated by commas; each must be a NOT NULL integer, string or UUID
         column: String,
         #[command(flatten)]
-        patience: Patience,
+        options: ChangeOptions,
     },
     /// Make a small table a reference table, which is replicated to every shard
     #[command(after_help = "Example:\n  ctl shard reference photos countries")]
@@ -61,16 +62,30 @@ pub enum ShardCommand {
         /// Table name
         table: String,
         #[command(flatten)]
-        patience: Patience,
+        options: ChangeOptions,
     },
     /// Distribute each schema of a PostgreSQL database, for apps with one per tenant
     #[command(
-        after_help = "Every schema except public is stored as a whole on one shard. Sessions that\n\
-        start afterwards distribute new schemas automatically.\n\n\
+        after_help = "Every schema except public is stored as a whole on one shard. A new schema\n\
+        stays on shard 0 until you run this again. --dry-run rehearses the change on a\n\
+        temporary copy of the schema.\n\n\
         Example:\n  \
         ctl shard schemas shop"
     )]
     Schemas {
+        /// Database name
+        database: String,
+        #[command(flatten)]
+        options: ChangeOptions,
+    },
+    /// Make the tables of a sharded PostgreSQL database ordinary again
+    #[command(
+        after_help = "This copies all rows to shard 0 and removes the other shards. Reads and writes\n\
+        of a table wait while it is copied.\n\n\
+        Example:\n  \
+        ctl shard undo shop"
+    )]
+    Undo {
         /// Database name
         database: String,
         #[command(flatten)]

@@ -2,12 +2,14 @@
 
 use http::Method;
 use rung_proto::api::{
-    Change, Engine, HotShardKeys, KeyPlace, KeyRequest, ShardAdvice, ShardChange, Shards, Status,
-    TableSpread, TableSpreadRequest,
+    Change, ChangeAnswer, ChangeRequest, Engine, HotShardKeys, KeyPlace, KeyRequest, ShardAdvice,
+    ShardChange, ShardRehearsal, Shards, Status, TableSpread, TableSpreadRequest,
 };
+use rung_proto::{Code, Failure};
 
-use crate::args::{ChangeOptions, Patience, ShardCommand};
+use crate::args::{ChangeOptions, ShardCommand};
 use crate::client::Client;
+use crate::deadline::Deadline;
 use crate::mutation;
 use crate::output::{Exit, Screen, Trouble};
 use crate::render::shards;
@@ -40,20 +42,25 @@ pub async fn run(screen: &Screen, client: &Client, command: ShardCommand) -> Res
             screen.show(&hot, names, |hot| shards::hot(screen, hot));
             return Ok(Exit::Done);
         }
-        ShardCommand::Key { database, table, column, patience } => {
+        ShardCommand::Key { database, table, column, options } => {
             let request = TableSpreadRequest { table, spread: TableSpread::Key(column) };
-            return spread(screen, client, database, request, patience).await;
+            return spread(screen, client, database, request, &options).await;
         }
-        ShardCommand::Reference { database, table, patience } => {
+        ShardCommand::Reference { database, table, options } => {
             let request = TableSpreadRequest { table, spread: TableSpread::Reference };
-            return spread(screen, client, database, request, patience).await;
+            return spread(screen, client, database, request, &options).await;
         }
         ShardCommand::Locate { database, table, key } => {
             let place = locate(client, &database, table, key).await?;
             screen.show(&place, |place| vec![place.shard.to_string()], shards::place);
             return Ok(Exit::Done);
         }
-        ShardCommand::Schemas { database, options } => (database, ShardChange::Schemas, options),
+        ShardCommand::Schemas { database, options } => {
+            return convert(screen, client, database, ShardChange::Schemas, &options).await;
+        }
+        ShardCommand::Undo { database, options } => {
+            return convert(screen, client, database, ShardChange::Undo, &options).await;
+        }
         ShardCommand::Enable { database, options } => (database, ShardChange::Enable, options),
         ShardCommand::Split { database, shard, options } => {
             (database, ShardChange::Split { shard }, options)
@@ -93,14 +100,51 @@ async fn spread(
     client: &Client,
     database: String,
     request: TableSpreadRequest,
-    patience: Patience,
+    options: &ChangeOptions,
 ) -> Result<Exit, Trouble> {
     if is_postgres(client, &database).await? {
-        let change = Change::Shards { database, change: ShardChange::Distribute(request) };
-        let options = ChangeOptions { dry_run: false, if_index: None, patience };
-        return mutation::run(screen, client, change, &options).await;
+        return convert(screen, client, database, ShardChange::Distribute(request), options).await;
+    }
+    if options.dry_run || options.if_index.is_some() {
+        let what = "for this command, --dry-run and --if-index need a PostgreSQL database";
+        let next = format!("`ctl shard advise {database}` shows the effects of shard keys");
+        return Err(Failure::new(Code::Usage, what).next(next).into());
     }
     show(screen, &client.change(Method::POST, &path(&database, "/tables"), &request).await?)
+}
+
+/// Changes how tables are distributed. A dry run and an undo first show the effects on the app.
+async fn convert(
+    screen: &Screen,
+    client: &Client,
+    database: String,
+    change: ShardChange,
+    options: &ChangeOptions,
+) -> Result<Exit, Trouble> {
+    let path = path(&database, "/rehearse");
+    let whole = Change::Shards { database, change: change.clone() };
+    if !options.dry_run && change != ShardChange::Undo {
+        return mutation::run(screen, client, whole, options).await;
+    }
+    let (deadline, if_index) = (Deadline::start(options.patience), options.if_index);
+    let request = ChangeRequest { dry_run: true, if_index, ..mutation::request(whole.clone()) };
+    let plan = mutation::send(screen, client, &request, deadline).await?;
+    if matches!(plan, ChangeAnswer::Plan { .. }) {
+        let rehearsal: ShardRehearsal = client.long_change(&path, &change).await?;
+        let text = shards::rehearsal(&rehearsal, change == ShardChange::Undo);
+        if !options.dry_run {
+            text.lines().for_each(|line| screen.note(line));
+            return mutation::run(screen, client, whole, options).await;
+        }
+        if screen.is_json() {
+            let mut plan = serde_json::json!(plan);
+            plan["rehearsal"] = serde_json::json!(rehearsal);
+            screen.json(&plan);
+            return Ok(Exit::PlanHasChanges);
+        }
+        screen.show(&rehearsal, |_| Vec::new(), |_| text);
+    }
+    mutation::conclude(screen, client, plan, deadline).await
 }
 
 fn show(screen: &Screen, all: &Shards) -> Result<Exit, Trouble> {

@@ -1,12 +1,12 @@
 //! Shards of a database.
 
 use rung_proto::api::{
-    HotShardKeys, KeyPlace, ShardAdvice, ShardInfo, ShardProposal, StatementFate, TableSpread,
-    TableSpreadRequest,
+    HotShardKeys, KeyPlace, ShardAdvice, ShardInfo, ShardProposal, ShardRehearsal, StatementFate,
+    TableSpread, TableSpreadRequest,
 };
 
 use super::table::{Cell, Table, Tone};
-use super::text::{bytes, counted, percent};
+use super::text::{bytes, clean, counted, percent};
 use crate::output::Screen;
 
 /// Statements that do not suit a proposal; more are not shown.
@@ -124,4 +124,30 @@ fn commands(database: &str, proposal: &ShardProposal) -> String {
 /// Where a key is.
 pub fn place(place: &KeyPlace) -> String {
     format!("shard {}, slot {}\n", place.shard, place.slot)
+}
+
+pub fn rehearsal(rehearsal: &ShardRehearsal, is_undo: bool) -> String {
+    let ShardRehearsal { migration, lost, weakened, managed, refused, accepted, unknown } =
+        rehearsal;
+    let section = |title: &str, lines: &[String], end: &str| {
+        let lines: Vec<_> = lines.iter().map(|line| format!("  {}{end}\n", clean(line))).collect();
+        if lines.is_empty() { String::new() } else { format!("{title}:\n{}\n", lines.concat()) }
+    };
+    if is_undo {
+        return section("these constraints still include the shard key afterwards", weakened, "");
+    }
+    let errors = refused.iter().flat_map(|it| {
+        let text = it.text.split_whitespace().collect::<Vec<_>>().join(" ");
+        [text, format!("  {} (calls: {})", it.error, it.calls)]
+    });
+    let refused = refused.len();
+    [
+        section("run this migration first", migration, ";"),
+        section("lost", lost, ""),
+        section("weakened or changed", weakened, ""),
+        section("undistributed tables that Citus would manage", managed, ""),
+        section("statements that would fail", &errors.collect::<Vec<_>>(), ""),
+        format!("recorded statements: {accepted} accepted, {refused} refused, {unknown} unknown\n"),
+    ]
+    .concat()
 }

@@ -9,29 +9,29 @@ use rung_proto::api::Shards;
 use rung_tests::{Cluster, Run, eventually, http, run};
 
 const TIMEOUT: Duration = Duration::from_secs(600);
-const SOON: Duration = Duration::from_secs(60);
+pub const SOON: Duration = Duration::from_secs(60);
 
-fn start() -> (Cluster, String) {
+pub fn start() -> (Cluster, String) {
     let cluster = Cluster::builder().nodes(3).start();
     cluster.database_on_with_others("postgres", "shop");
     let url = cluster.url("n1", "shop");
     (cluster, url)
 }
 
-fn ctl(cluster: &Cluster, line: &str) -> Run {
+pub fn ctl(cluster: &Cluster, line: &str) -> Run {
     run(&mut cluster.ctl_command("n1", &line.split(' ').collect::<Vec<_>>()), TIMEOUT)
 }
 
-fn psql(url: &str, sql: &str) -> Run {
+pub fn psql(url: &str, sql: &str) -> Run {
     run(Command::new("psql").args(["-XAtq", "-c", sql, url]), SOON)
 }
 
 #[track_caller]
-fn query(url: &str, sql: &str) -> String {
+pub fn query(url: &str, sql: &str) -> String {
     psql(url, sql).expect(0).stdout.trim().to_owned()
 }
 
-fn slots(cluster: &Cluster) -> Vec<u32> {
+pub fn slots(cluster: &Cluster) -> Vec<u32> {
     let listed = ctl(cluster, "shard ls shop -o json").expect(0).json();
     let listed: Shards = serde_json::from_value(listed).expect("shards");
     listed.shards.iter().map(|shard| shard.slots).collect()
@@ -39,7 +39,7 @@ fn slots(cluster: &Cluster) -> Vec<u32> {
 
 #[test]
 #[ignore = "citus"]
-fn balances_agree_through_splits_and_a_merge_under_load() {
+fn balances_agree_through_splits_a_merge_and_an_undo_under_load() {
     let (cluster, url) = start();
     let pgbench = |options: &str| {
         run(Command::new("pgbench").args(options.split(' ')).arg(&url), TIMEOUT).expect(0)
@@ -69,14 +69,15 @@ fn balances_agree_through_splits_and_a_merge_under_load() {
     under_load("shard merge shop 2");
     assert_eq!(slots(&cluster), [4096, 6144, 6144]);
     under_load("shard isolate shop pgbench_branches 1");
+    under_load("shard undo shop");
     assert_eq!(query(&url, "SELECT count(*) FROM pgbench_history"), acknowledged.to_string());
     let total = query(&url, "SELECT sum(delta) FROM pgbench_history");
     for table in ["accounts", "tellers", "branches"] {
         let sum = format!("SELECT sum({}balance) FROM pgbench_{table}", &table[..1]);
         assert_eq!(query(&url, &sum), total, "{table}");
     }
-    eventually("the merged shard's files are deleted", SOON, || {
-        fs::read_dir(cluster.data("n1").join("pg")).expect("a directory").count() == 4
+    eventually("the merged shards' files are deleted", SOON, || {
+        fs::read_dir(cluster.data("n1").join("pg")).expect("a directory").count() == 1
     });
 }
 
@@ -247,6 +248,8 @@ fn a_django_app_with_a_schema_per_tenant_migrates_and_serves_on_three_shards() {
     }
     assert_eq!(slots(&cluster), [5462; 3]);
     sign_up("d");
+    assert_eq!(query(&url, "SELECT count(*) FROM citus_schemas"), "3", "a new schema stays local");
+    ctl(&cluster, "shard schemas shop").expect(0);
     let settings = fs::read_to_string(site.join("settings.py")).expect("the settings");
     let settings = settings.replace(r#".auth""#, r#".auth", "django.contrib.sessions""#);
     fs::write(site.join("settings.py"), settings).expect("the settings");

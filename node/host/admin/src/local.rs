@@ -155,7 +155,7 @@ fn allowed(path: &[&str]) -> Option<&'static str> {
         | ["databases", _, "url" | "tails" | "shards" | "metrics" | "settings"] => "GET",
         ["databases", _, "backup" | "restore" | "restore-archive" | "move" | "scrub"]
         | ["databases", _, "tails", "replay"]
-        | ["databases", _, "shards", "tables" | "locate"]
+        | ["databases", _, "shards", "tables" | "locate" | "rehearse"]
         | ["archives" | "recover" | "chaos"] => "POST",
         ["can-lose", _, ..] | ["traces", _] | ["runs", _, "attach"] => "GET",
         ["databases", _, "tails", _] | ["databases", _, "shards", "advice" | "hot"] => "GET",

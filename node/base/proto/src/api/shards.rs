@@ -23,6 +23,34 @@ pub enum ShardChange {
     Schemas,
     /// On PostgreSQL: adds a shard for the rows of one key value.
     IsolateKey(KeyRequest),
+    /// On PostgreSQL: makes all tables ordinary again, and removes every shard but 0.
+    Undo,
+}
+
+/// The effects that a [`ShardChange`] would have on an app.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct ShardRehearsal {
+    /// The statements that must run before the change.
+    pub migration: Vec<String>,
+    /// Constraints and triggers that the migration drops.
+    pub lost: Vec<String>,
+    /// Constraints that it changes, or that still include a shard key after an undo.
+    pub weakened: Vec<String>,
+    /// Undistributed tables that Citus would manage, because of a foreign key.
+    pub managed: Vec<String>,
+    /// Recorded statements that would fail, the most frequent first.
+    pub refused: Vec<RefusedStatement>,
+    /// The number of recorded statements that Citus can plan.
+    pub accepted: u32,
+    /// The number of those that cannot be tried without their values.
+    pub unknown: u32,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct RefusedStatement {
+    pub text: String,
+    pub calls: u64,
+    pub error: String,
 }
 
 /// How a table is to be spread.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use rung_proto::api::ShardChange;
+use rung_proto::api::{ShardChange, TableSpread};
 use rung_proto::soft::CitusVersion;
 use rung_proto::{Code, Failure, NodeId, Role};
 
@@ -38,7 +38,9 @@ pub(super) fn change(
             plan.job(format!("check {table}"), CitusJob::CheckTable(request.clone()));
             plan.enable(database.postgres.citus.as_ref())?;
             plan.job(format!("distribute {table}"), CitusJob::Distribute(request.clone()));
-            ("table", format!("distribute {table} of {name}"), format!("{table} is distributed"))
+            let is_reference = request.spread == TableSpread::Reference;
+            let result = if is_reference { "a reference table" } else { "distributed" };
+            ("table", format!("distribute {table} of {name}"), format!("{table} is {result}"))
         }
         ShardChange::Schemas => {
             plan.job("check the schemas", CitusJob::CheckSchemas);
@@ -65,6 +67,15 @@ pub(super) fn change(
             plan.steps.extend(removal(name, *shard));
             let result = format!("shard {shard} of {name} was merged into the remaining shards");
             ("merge", format!("merge shard {shard} of {name} into the others"), result)
+        }
+        ShardChange::Undo if !database.postgres.citus_confirmed => return Ok(None),
+        ShardChange::Undo => {
+            plan.job("check the free space of shard 0", CitusJob::CheckSpace);
+            plan.job("copy all rows into ordinary tables", CitusJob::Undistribute);
+            let workers = database.shards.keys().filter(|shard| **shard != 0);
+            plan.steps.extend(workers.flat_map(|shard| removal(name, *shard)));
+            let result = format!("{name} has only ordinary tables");
+            ("undo", format!("undo the sharding of {name}"), result)
         }
         ShardChange::Isolate { .. } => {
             return Err(Failure::new(Code::Usage, "PostgreSQL isolates key values, not slots")

@@ -59,6 +59,7 @@ pub(super) fn change(
         ShardChange::Enable
         | ShardChange::Distribute(_)
         | ShardChange::Schemas
+        | ShardChange::Undo
         | ShardChange::IsolateKey(_) => {
             Err(Failure::new(Code::Precondition, "this change needs a PostgreSQL database")
                 .because(format!("{name} uses the embedded engine"))

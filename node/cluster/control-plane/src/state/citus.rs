@@ -9,6 +9,8 @@ use crate::state::database_upgrades::{UpgradeJob, UpgradeWork};
 use crate::state::operation::{OperationRecord, StepRecord, Work};
 
 pub const FORMAT: u32 = 15;
+/// The format of `ctl shard undo` and of pending reference tables.
+pub const UNDO_FORMAT: u32 = 18;
 
 /// A step of enabling Citus for a database.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -62,6 +64,16 @@ pub enum CitusJob {
     Drain {
         shard: u32,
     },
+    /// Fails unless every replica of shard 0 has space for all rows.
+    CheckSpace,
+    /// Makes all tables ordinary tables of shard 0.
+    Undistribute,
+}
+
+impl CitusJob {
+    pub(crate) fn format(&self) -> u32 {
+        if matches!(self, Self::CheckSpace | Self::Undistribute) { UNDO_FORMAT } else { FORMAT }
+    }
 }
 
 impl OperationRecord {

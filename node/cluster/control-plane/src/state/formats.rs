@@ -222,7 +222,7 @@ impl StepRecord {
             Work::Watch(_) => crate::state::rollout::FORMAT,
             Work::Purged => 4,
             Work::DatabaseConfigured { .. } => 8,
-            Work::DatabaseUpgrade(UpgradeWork::Job(UpgradeJob::Citus { .. })) => citus::FORMAT,
+            Work::DatabaseUpgrade(UpgradeWork::Job(UpgradeJob::Citus { job, .. })) => job.format(),
             Work::ShardReplicated { .. } => citus::FORMAT,
             Work::DatabaseUpgrade(_) => database_upgrades::FORMAT,
             Work::Run { .. } | Work::RunsEnded { .. } | Work::Ended { .. } => 9,

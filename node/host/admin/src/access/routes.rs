@@ -107,6 +107,7 @@ pub const ROUTES: &[Route] = &[
     get("roles/db/{}/tails/*", Admin).audited("read unreplicated writes of the database {}"),
     get("roles/db/{}/url", Operate).audited("read the password of the database {}"),
     post("roles/db/{}/shards/locate", Operate),
+    post("roles/db/{}/shards/rehearse", Admin).audited("rehearse sharding the database {}"),
     post("roles/db/{}/shards/tables", Admin).audited("set a shard key of the database {}"),
     post("roles/db/{}/tails/replay", Admin).audited("replay writes into the database {}"),
     post("roles/db/{}/backup", Admin).audited("back up the database {}"),

@@ -30,6 +30,9 @@ pub async fn answer(role: &DbRole, request: RoleRequest) -> Result<Bytes, Failur
     if let [name, "shards", ..] = request.parts().1[..]
         && let Some(database) = state.database(name).filter(|it| it.kind == StoreKind::Postgres)
     {
+        if let (Verb::Post, [_, _, "rehearse"]) = (request.parts().0, &request.parts().1[..]) {
+            return json(&Box::pin(citus::rehearse(replicas, database, request.json()?)).await?);
+        }
         let query = Box::pin(postgres_shards(role, database, &request));
         return tokio::time::timeout(SHARD_QUERY_TIMEOUT, query).await.map_err(|_| {
             Failure::new(Code::Unreachable, format!("{name} did not respond"))

@@ -7,13 +7,19 @@
 
 mod advice;
 mod barrier;
+mod conversion;
 mod endpoint;
+mod inventory;
+mod migration;
 mod moves;
 mod placement;
+mod rehearsal;
 mod schema;
 mod session;
 mod setup;
 mod tables;
+mod trial;
+mod undo;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -22,9 +28,11 @@ use rung_proto::soft::CitusVersion;
 
 pub use advice::advise;
 pub use barrier::QuorumBarrier;
+pub use conversion::Conversion;
 pub(crate) use endpoint::parse_any;
 pub use endpoint::{Endpoint, Route, Router};
 pub use placement::Placements;
+pub use rehearsal::Rehearsal;
 pub use schema::Schema;
 pub use session::{Login, Session};
 
@@ -94,6 +102,13 @@ pub(crate) async fn start_maintenance(home: &Home, database: &str) {
 /// A string constant, whatever `standard_conforming_strings` is.
 fn literal(text: &str) -> String {
     format!("E{}", crate::settings::quoted(text))
+}
+
+/// Replaces `$1` in a query with an array of tables, whose names are quoted for SQL.
+fn with_tables(query: &str, tables: &[String]) -> String {
+    let names: Vec<_> = tables.iter().map(|name| literal(name)).collect();
+    // With the parentheses, because a name must not end up in a comment.
+    query.replace("($1)", &format!("(ARRAY[{}]::regclass[])", names.join(", ")))
 }
 
 /// The arguments that name a shard in Citus's functions.

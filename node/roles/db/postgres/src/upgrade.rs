@@ -52,7 +52,7 @@ pub enum UpgradeError {
 /// The way to the primary of the old version.
 pub struct Source {
     /// The directory of its socket.
-    sockets: PathBuf,
+    pub(crate) sockets: PathBuf,
     _gate: Option<Gate>,
 }
 
@@ -78,7 +78,7 @@ impl Source {
     }
 
     /// Sessions are short, because `idle_session_timeout` would end one during the dump.
-    async fn admin(&self) -> Result<Admin, Problem> {
+    pub(crate) async fn admin(&self) -> Result<Admin, Problem> {
         Admin::at(&self.sockets).await
     }
 }

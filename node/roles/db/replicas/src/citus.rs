@@ -2,6 +2,7 @@
 
 pub(crate) mod endpoints;
 pub(crate) mod jobs;
+mod rehearsal;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -21,6 +22,8 @@ use tokio::net::UnixStream;
 use tokio::time::{sleep, timeout};
 
 use crate::{Replicas, replica_name, statements};
+
+pub use rehearsal::rehearse;
 
 /// How long a connection waits for a shard without a primary.
 const PRIMARY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -149,18 +152,24 @@ pub async fn list(replicas: &Replicas, database: &DatabaseRecord) -> Result<Shar
     Ok(Shards { database: database.name.clone(), shards: shards.collect(), tables })
 }
 
-/// Shard keys that suit the statements on all replicas.
-pub async fn advise(
-    replicas: &Replicas,
-    database: &DatabaseRecord,
-) -> Result<ShardAdvice, Failure> {
-    let schema = Schema::read(&session(replicas, database, 0, Login::App).await?).await?;
+/// The top statements of all replicas, with their numbers of calls.
+async fn recorded_calls(replicas: &Replicas, database: &DatabaseRecord) -> BTreeMap<String, u64> {
     let mut calls = BTreeMap::new();
     for statement in statements::everywhere(replicas, MAX_STATEMENTS).await {
         if statement.database == database.name {
             *calls.entry(statement.text).or_default() += statement.calls;
         }
     }
+    calls
+}
+
+/// Shard keys that suit the statements on all replicas.
+pub async fn advise(
+    replicas: &Replicas,
+    database: &DatabaseRecord,
+) -> Result<ShardAdvice, Failure> {
+    let schema = Schema::read(&session(replicas, database, 0, Login::App).await?).await?;
+    let calls = recorded_calls(replicas, database).await;
     let analysis =
         tokio::task::spawn_blocking(move || rung_postgres::citus::advise(&schema, &calls));
     let mut proposals = analysis

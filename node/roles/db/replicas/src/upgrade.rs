@@ -3,7 +3,7 @@
 //!
 //! It stores nothing. After a crash or a failover, a job starts again on its executor.
 
-mod job;
+pub(crate) mod job;
 
 use std::collections::BTreeMap;
 use std::time::Duration;

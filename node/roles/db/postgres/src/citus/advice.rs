@@ -10,7 +10,8 @@ use rung_proto::api::{
     AdvisedStatement, ShardProposal, StatementFate, TableSpread, TableSpreadRequest,
 };
 
-use super::schema::{Keys, Schema, Table, refuse};
+use super::migration::Migration;
+use super::schema::{Keys, Schema, Table};
 
 const MAX_CANDIDATES: usize = 50;
 
@@ -120,7 +121,7 @@ fn proposal(schema: &Schema, statements: &[Statement<'_>], keys: &Keys<'_>) -> S
         calls: it.calls,
         fate: it.fate(keys),
     };
-    let refusal = refuse("these tables", schema.obstacles(keys)).err();
+    let refusal = Migration::for_keys(schema, keys).refuse("these tables").err();
     ShardProposal {
         tables,
         statements: statements.iter().map(advised).collect(),

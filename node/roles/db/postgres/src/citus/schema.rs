@@ -1,4 +1,4 @@
-//! The tables of a database, and what prevents Citus from distributing them.
+//! The tables of a database, and how they are distributed.
 
 use std::collections::BTreeMap;
 
@@ -9,16 +9,20 @@ use serde::Deserialize;
 use super::Session;
 use crate::sql::quoted;
 
-/// A refusal lists at most this many obstacles.
-const MAX_OBSTACLES: usize = 20;
-
+/// Reference tables that are not replicated yet; see [`Session::distribute`].
+pub(super) const PENDING: &str = "
+    SELECT tgrelid::regclass FROM pg_trigger t
+    JOIN pg_description ON (classoid, objoid) = (t.tableoid, t.oid)
+    WHERE tgname = 'rung_two_phase' AND NOT relation_is_a_known_shard(tgrelid)
+        AND tgrelid NOT IN (SELECT logicalrelid FROM pg_dist_partition)";
 const DISTRIBUTIONS: &str = "
     SELECT logicalrelid::text AS table, CASE
         WHEN partkey IS NOT NULL
             THEN json_build_object('key', column_to_column_name(logicalrelid, partkey))
         WHEN repmodel = 't' THEN to_json('reference'::text)
+        WHEN colocationid = 0 THEN to_json('first'::text)
         ELSE to_json('schema'::text) END AS spread
-    FROM pg_dist_partition WHERE colocationid <> 0 OR partkey IS NOT NULL";
+    FROM pg_dist_partition";
 
 /// A reason for a refusal, and the migration that removes it.
 pub(super) type Obstacle = (String, String);
@@ -32,12 +36,18 @@ pub(super) struct Table {
     pub unqualified: String,
     pub schema: String,
     pub columns: Vec<Column>,
-    unique_keys: Vec<UniqueKey>,
+    pub unique_keys: Vec<UniqueKey>,
     pub foreign_keys: Vec<ForeignKey>,
     /// Those that apply however it is distributed.
     pub obstacles: Vec<Obstacle>,
     /// `None` if it is only on shard 0.
     pub spread: Option<TableSpread>,
+    /// Whether it is among [`PENDING`].
+    #[serde(default)]
+    pub is_pending: bool,
+    /// Whether Citus manages it although it is only on shard 0.
+    #[serde(default)]
+    pub is_managed: bool,
 }
 
 #[derive(Debug, Deserialize)]
@@ -47,11 +57,11 @@ pub(super) struct Column {
 }
 
 #[derive(Debug, Deserialize)]
-struct UniqueKey {
-    name: String,
-    is_constraint: bool,
-    definition: String,
-    columns: Vec<String>,
+pub(super) struct UniqueKey {
+    pub name: String,
+    pub is_constraint: bool,
+    pub definition: String,
+    pub columns: Vec<String>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -59,30 +69,17 @@ pub(super) struct ForeignKey {
     pub name: String,
     pub target: String,
     pub definition: String,
-    /// Whether an action such as `ON DELETE SET NULL` writes to all its columns.
-    changes_columns: bool,
+    /// Whether an action such as `ON DELETE SET NULL` writes to its columns.
+    pub changes_columns: bool,
+    /// The end of its definition, without such actions.
+    pub safe_options: String,
     /// Each column with the one that it references.
-    columns: Vec<(String, String)>,
+    pub columns: Vec<(String, String)>,
 }
 
 impl Table {
     pub fn type_of(&self, column: &str) -> Option<&str> {
         self.columns.iter().find(|it| it.name == column).map(|it| it.type_name.as_str())
-    }
-
-    pub fn drop_constraint(&self, name: &str) -> String {
-        format!("ALTER TABLE {} DROP CONSTRAINT {name}", self.name)
-    }
-
-    fn unique_obstacle(&self, unique: &UniqueKey, key: &str) -> Obstacle {
-        let UniqueKey { name, definition, .. } = unique;
-        let operator = if definition.starts_with("EXCLUDE") { " WITH =" } else { "" };
-        let widened = definition.replacen(" (", &format!(" ({}{operator}, ", quoted(key, '"')), 1);
-        let migration = match unique.is_constraint {
-            true => format!("{}, ADD CONSTRAINT {name} {widened}", self.drop_constraint(name)),
-            false => format!("DROP INDEX {name}; {widened}"),
-        };
-        (format!("{name} does not include {key}"), migration)
     }
 }
 
@@ -100,7 +97,15 @@ impl Schema {
             tables.into_iter().map(|it| (it.name.clone(), it)).collect();
         if session.has_citus().await? {
             for row in session.records::<TableSpreadRequest>(DISTRIBUTIONS).await? {
-                tables.entry(row.table).and_modify(|table| table.spread = Some(row.spread));
+                tables.entry(row.table).and_modify(|table| match row.spread {
+                    TableSpread::First => table.is_managed = true,
+                    spread => table.spread = Some(spread),
+                });
+            }
+            for name in session.rows(PENDING).await?.concat() {
+                tables.entry(name).and_modify(|table| {
+                    (table.spread, table.is_pending) = (Some(TableSpread::Reference), true);
+                });
             }
         }
         Ok(Self { tables })
@@ -145,70 +150,55 @@ impl Schema {
                     }
                 }
             }
-            if keys.len() == known {
-                return keys;
+            if keys.len() > known {
+                continue;
             }
+            // A foreign key can be widened if its table also has the key column of its target.
+            let widened = self.links().find_map(|(table, link, target)| {
+                let key = *keys.get(&*target.name)?;
+                let is_free = table.spread.is_none() && !keys.contains_key(&*table.name);
+                let has_key = key != "id"
+                    && table.type_of(key).is_some()
+                    && link.columns.iter().all(|it| it.0 != key);
+                (is_free && has_key).then_some((&*table.name, key))
+            });
+            let Some((table, key)) = widened else { return keys };
+            keys.insert(table, key);
         }
     }
 
-    /// What prevents these shard keys, if the other tables that they reference are on every shard.
-    pub(super) fn obstacles(&self, keys: &Keys<'_>) -> Vec<Obstacle> {
-        let key_of = |table: &Table| match &table.spread {
-            Some(TableSpread::Key(key)) => Some(key.clone()),
-            _ => keys.get(&*table.name).map(|key| (*key).to_owned()),
-        };
-        let mut found = Vec::new();
-        for (table, link, target) in self.links() {
-            if !keys.contains_key(&*table.name) && !keys.contains_key(&*target.name) {
-                continue;
+    /// The constraints, triggers and inheritance that a migration can change: pairs of a label and
+    /// the rest of a description.
+    pub(super) fn rules(&self) -> BTreeMap<String, String> {
+        let mut rules = BTreeMap::new();
+        for table in self.tables.values() {
+            let unique = table.unique_keys.iter().map(|it| (&it.name, &it.definition));
+            let foreign = table.foreign_keys.iter().map(|it| (&it.name, &it.definition));
+            for (name, definition) in unique.chain(foreign) {
+                rules.insert(format!("{name} on {}:", table.name), format!(" {definition}"));
             }
-            let (name, key) = (&link.name, key_of(table));
-            let pair = link.columns.iter().find(|(own, _)| Some(own) == key.as_ref());
-            match (pair, key_of(target)) {
-                (Some((own, _)), _) if link.changes_columns => {
-                    found.push((
-                        format!("an action of {name} changes {own}"),
-                        table.drop_constraint(name),
-                    ));
-                }
-                (_, None) => {}
-                (Some((own, other)), Some(wanted)) if *other == wanted => {
-                    if let Some(wanted) =
-                        target.type_of(other).filter(|it| Some(*it) != table.type_of(own))
-                    {
-                        let migration = format!(
-                            "ALTER TABLE {} ALTER {} TYPE {wanted}",
-                            table.name,
-                            quoted(own, '"')
-                        );
-                        found.push((format!("{name} joins keys of different types"), migration));
-                    }
-                }
-                (_, Some(wanted)) => {
-                    let why =
-                        format!("{name} does not match a shard key to {}.{wanted}", target.name);
-                    found.push((why, table.drop_constraint(name)));
-                }
-            }
+            rules.extend(table.obstacles.iter().map(|it| (it.0.clone(), String::new())));
         }
-        for (name, key) in keys {
-            let table = &self.tables[*name];
-            let narrow =
-                table.unique_keys.iter().filter(|it| !it.columns.iter().any(|it| it == key));
-            found.extend(narrow.map(|unique| table.unique_obstacle(unique, key)));
-            found.extend(table.obstacles.iter().cloned());
+        rules
+    }
+
+    /// The constraints that have a shard key among several columns.
+    pub fn widened(&self) -> Vec<String> {
+        let mut found = Vec::new();
+        for table in self.tables.values() {
+            let Some(TableSpread::Key(key)) = &table.spread else { continue };
+            let unique = table.unique_keys.iter().filter(|it| it.definition.contains(", "));
+            let foreign = table
+                .foreign_keys
+                .iter()
+                .filter(|it| it.columns.len() > 1 && it.columns.iter().any(|it| it.0 == *key));
+            let all = unique
+                .map(|it| (&it.name, &it.definition))
+                .chain(foreign.map(|it| (&it.name, &it.definition)));
+            found.extend(
+                all.map(|(name, definition)| format!("{name} on {}: {definition}", table.name)),
+            );
         }
         found
     }
-}
-
-/// Fails if there are obstacles.
-pub(super) fn refuse(what: &str, obstacles: Vec<Obstacle>) -> Result<(), Failure> {
-    if obstacles.is_empty() {
-        return Ok(());
-    }
-    let (reasons, migration): (Vec<_>, Vec<_>) = obstacles.into_iter().take(MAX_OBSTACLES).unzip();
-    Err(Failure::new(Code::Precondition, format!("Citus cannot distribute {what}"))
-        .because(reasons.join("; "))
-        .next(format!("migrate first: {}", migration.join("; "))))
 }

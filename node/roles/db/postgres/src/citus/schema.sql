@@ -16,8 +16,12 @@ SELECT c.oid::regclass::text AS name, relname AS unqualified, quote_ident(nspnam
     ARRAY(SELECT json_build_object(
               'name', quote_ident(conname), 'target', confrelid::regclass::text,
               'definition', pg_get_constraintdef(k.oid),
-              'changes_columns', confupdtype IN ('c', 'n', 'd')
-                  OR confdeltype IN ('n', 'd') AND confdelsetcols IS NULL,
+              'changes_columns', confupdtype IN ('c', 'n', 'd') OR confdeltype IN ('n', 'd'),
+              'safe_options', concat(CASE confupdtype WHEN 'r' THEN ' ON UPDATE RESTRICT' END,
+                  ' ON DELETE ' || CASE confdeltype WHEN 'c' THEN 'CASCADE' WHEN 'r' THEN 'RESTRICT' END,
+                  CASE WHEN condeferrable THEN ' DEFERRABLE' END,
+                  CASE WHEN condeferred THEN ' INITIALLY DEFERRED' END,
+                  CASE WHEN NOT convalidated THEN ' NOT VALID' END),
               'columns', ARRAY(SELECT json_build_array(a.attname, b.attname)
                                FROM unnest(conkey, confkey) pair (own, other)
                                JOIN pg_attribute a ON (a.attrelid, a.attnum) = (conrelid, own)

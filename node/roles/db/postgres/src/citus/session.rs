@@ -6,6 +6,7 @@ use rung_proto::{Code, Failure};
 use rung_runtime::Task;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
+use tokio_postgres::types::Type;
 use tokio_postgres::{Client, NoTls, SimpleQueryMessage};
 
 use crate::SUPERUSER;
@@ -71,6 +72,19 @@ impl Session {
 
     pub(super) async fn execute(&self, sql: &str) -> Result<(), Failure> {
         self.rows(sql).await.map(drop)
+    }
+
+    /// Citus cannot propagate DDL from a query with several statements.
+    pub(super) async fn execute_each(&self, queries: &[String]) -> Result<(), Failure> {
+        for query in queries {
+            self.execute(query).await?;
+        }
+        Ok(())
+    }
+
+    /// Fails unless `sql` is a single valid statement.
+    pub(super) async fn parameter_types(&self, sql: &str) -> Result<Vec<Type>, Failure> {
+        Ok(self.client.prepare(sql).await.map_err(|error| failure(&error))?.params().to_vec())
     }
 
     /// The first column of the first row.

@@ -1,4 +1,4 @@
-//! Creates the extension and registers shards. This needs the superuser.
+//! Creates the extension and registers shards. Most of this needs the superuser.
 
 use rung_proto::{Code, Failure};
 
@@ -24,8 +24,58 @@ const UNSAFE_EXPRESSIONS: &str = "
     LIMIT 1";
 const UNSAFE_DETAIL: &str = "Citus would run that function as the superuser";
 const UNSAFE_HINT: &str = "use only immutable built-in functions there, or a CHECK on the table";
+/// The statements that create the app's extensions, in the order of their dependencies.
+const EXTENSIONS: &str = "
+    SELECT CASE WHEN nspname !~ '^pg_' THEN format('CREATE SCHEMA IF NOT EXISTS %I', nspname) END,
+        format('CREATE EXTENSION IF NOT EXISTS %I SCHEMA %I CASCADE', extname, nspname)
+    FROM pg_extension e JOIN pg_namespace n ON n.oid = extnamespace
+    WHERE extname !~ '^(citus|plpgsql$)' ORDER BY e.oid";
+/// Citus propagates an extension or a function when it is created again. These queries return the
+/// statement for each that it does not know.
+const UNSHARED: &str = "
+    SELECT format('SELECT %L', format('CREATE EXTENSION IF NOT EXISTS %I SCHEMA %s', extname,
+        extnamespace::regnamespace))
+    FROM pg_extension WHERE extname !~ '^(citus|plpgsql$)'
+        AND (tableoid, oid) NOT IN (SELECT classid, objid FROM pg_dist_object) ORDER BY oid;
+    SELECT format('SELECT pg_get_functiondef(%s)', oid) FROM pg_proc
+    WHERE pg_get_userbyid(proowner) = current_database() AND prokind = 'f'
+        AND prorettype <> 'trigger'::regtype AND NOT pg_is_other_temp_schema(pronamespace)
+        AND (tableoid, oid) NOT IN (SELECT classid, objid FROM pg_dist_object
+            UNION ALL SELECT classid, objid FROM pg_depend WHERE deptype IN ('e', 'i'))
+    ORDER BY oid";
 
 impl Session {
+    /// As the app: creates the coordinator's extensions on a worker. If Citus did that, they would
+    /// belong to the superuser, and the app could not update or drop them.
+    pub async fn copy_extensions(&self, worker: &Self) -> Result<(), Failure> {
+        worker.execute("SET citus.enable_ddl_propagation = off").await?;
+        for row in self.rows(EXTENSIONS).await? {
+            worker.execute_if_possible(&row.join("; ")).await?;
+        }
+        Ok(())
+    }
+
+    /// As the app: propagates the extensions and functions that are older than Citus. Queries need
+    /// them on every shard, but Citus copies only those that a table's definition uses.
+    pub async fn share_objects(&self) -> Result<(), Failure> {
+        self.execute("SET check_function_bodies = off").await?;
+        for query in self.rows(UNSHARED).await?.concat() {
+            self.execute_if_possible(&self.first(&query).await?.unwrap_or_default()).await?;
+        }
+        Ok(())
+    }
+
+    /// An object that cannot be copied fails only the queries that need it on another shard.
+    async fn execute_if_possible(&self, sql: &str) -> Result<(), Failure> {
+        match self.execute(sql).await {
+            Err(failure) if failure.code != Code::Unreachable => {
+                tracing::warn!(role = "db", %failure, "an object was not copied to other shards");
+                Ok(())
+            }
+            result => result,
+        }
+    }
+
     /// Refuses a database whose definitions would let the app act as the superuser.
     pub async fn check_expressions(&self) -> Result<(), Failure> {
         match self.first(UNSAFE_EXPRESSIONS).await? {
@@ -79,11 +129,18 @@ impl Session {
         .await
     }
 
-    /// On the registered coordinator: includes undistributed tables in two-phase commits.
+    /// On the registered coordinator: includes undistributed tables in two-phase commits, and
+    /// protects their identity sequences.
     pub async fn enable_two_phase_commit(&self) -> Result<(), Failure> {
-        let is_installed = "SELECT 1 FROM pg_event_trigger WHERE evtname = 'rung_new_tables'";
-        if self.first(is_installed).await?.is_none() {
-            self.execute(include_str!("two_phase.sql")).await?;
+        for (trigger, script) in [
+            ("rung_new_tables", include_str!("two_phase.sql")),
+            ("rung_identities", include_str!("identities.sql")),
+        ] {
+            let is_installed =
+                format!("SELECT 1 FROM pg_event_trigger WHERE evtname = '{trigger}'");
+            if self.first(&is_installed).await?.is_none() {
+                self.execute(script).await?;
+            }
         }
         let tables = "SELECT oid FROM pg_class \
                       WHERE relkind IN ('r', 'p') AND citus.rung_needs_trigger(oid)";

@@ -3,138 +3,130 @@
 use rung_proto::api::{TableSpread, TableSpreadRequest};
 use rung_proto::{Code, Failure};
 
-use super::schema::{Keys, Schema, Table, refuse};
-use super::{Session, literal};
+use super::conversion::{Conversion, TRUNCATE_LOCAL};
+use super::migration::Migration;
+use super::schema::{Keys, PENDING, Schema, Table};
+use super::{Session, literal, with_tables};
 use crate::sql::quoted;
 
-/// Schemas with objects of extensions are shared by all tenants.
-const NEXT_SCHEMA: &str = "
+/// Schemas with objects of extensions, or with the pending reference tables `$1`, are shared.
+const TENANT_SCHEMAS: &str = "
     SELECT quote_ident(nspname) FROM pg_namespace n
     WHERE nspname <> 'public' AND pg_get_userbyid(nspowner) = current_database()
       AND n.oid NOT IN (SELECT schemaid FROM pg_dist_schema)
       AND n.oid NOT IN (SELECT extnamespace FROM pg_extension)
-      AND n.oid NOT IN (SELECT relnamespace FROM pg_dist_partition
-                        JOIN pg_class c ON c.oid = logicalrelid WHERE colocationid <> 0)
-    ORDER BY 1 LIMIT 1";
-/// Needed to change foreign keys to reference tables in the transaction that copies rows.
-const SEQUENTIAL: &str = "SET LOCAL citus.multi_shard_modify_mode = sequential";
+      AND n.oid NOT IN (SELECT relnamespace FROM pg_class WHERE oid = ANY ($1)
+          OR oid IN (SELECT logicalrelid FROM pg_dist_partition WHERE colocationid <> 0))
+    ORDER BY 1";
+/// Policies that read a setting by a computed name, directly or in the app's functions.
+const UNTRACKED_POLICIES: &str = r#"
+    WITH RECURSIVE code (policy, source) AS (
+        SELECT format('the policy %I on %s', polname, polrelid::regclass),
+            concat(pg_get_expr(polqual, polrelid), ' ', pg_get_expr(polwithcheck, polrelid))
+        FROM pg_policy WHERE coalesce(pg_partition_root(polrelid), polrelid::regclass) = ANY ($1)
+        UNION SELECT policy, pg_get_functiondef(oid) FROM code, pg_proc
+        WHERE pg_get_userbyid(proowner) = current_database() AND prokind = 'f'
+            AND source ~* ($$\m$$ || regexp_replace(proname, $$\W$$, '.', 'g') || $$"?\s*\($$))
+    SELECT policy FROM code WHERE source ~* $$\mcurrent_setting"?\s*\((?!\s*'[^']*'(::text)?\s*[,)])$$"#;
 
 impl Session {
-    /// Distributes a table. Citus cannot propagate DDL from a query with several statements.
-    pub async fn distribute(&self, request: &TableSpreadRequest) -> Result<(), Failure> {
-        for query in self.plan_table(request).await? {
-            self.execute(&query).await?;
-        }
-        Ok(())
-    }
-
-    /// Returns the queries that distribute a table.
-    pub async fn plan_table(&self, request: &TableSpreadRequest) -> Result<Vec<String>, Failure> {
-        self.check_expressions().await?;
+    /// Distributes a table, together with the pending reference tables.
+    ///
+    /// Citus rebuilds and restricts every table that foreign keys tie to a reference table. With
+    /// `may_defer`, such a reference table is pending until the first table or schema is sharded.
+    pub async fn distribute(
+        &self,
+        request: &TableSpreadRequest,
+        may_defer: bool,
+    ) -> Result<(), Failure> {
+        let mut conversion = self.plan_table(request).await?;
         let schema = Schema::read(self).await?;
         let table = schema.find(&request.table)?;
-        let name = &table.name;
-        match (&table.spread, &request.spread) {
-            (Some(current), wanted) if current == wanted => {
-                // An earlier attempt may have been interrupted before its last query.
-                Ok(Vec::from_iter(
-                    (!has_links(&schema, table)).then(|| truncate_local(&literal(name))),
-                ))
-            }
-            (Some(_), _) => Err(Failure::new(
-                Code::Precondition,
-                format!("{name} is already distributed differently"),
-            )
-            .next(format!("run SELECT undistribute_table({}) first", quoted(name, '\'')))),
-            (None, TableSpread::Key(key)) => self.plan_key(&schema, table, key).await,
-            (None, TableSpread::Reference) => {
-                refuse(name, table.obstacles.clone())?;
-                let name = literal(name);
-                Ok(vec![format!(
-                    "{SEQUENTIAL}; SELECT create_reference_table({name}); {}",
-                    truncate_local(&name)
-                )])
-            }
-            (None, TableSpread::First | TableSpread::Schema) => {
-                Err(Failure::new(Code::Usage, "specify a shard key or a reference table"))
-            }
+        let has_links =
+            schema.links().any(|(from, _, to)| from.name == table.name || to.name == table.name);
+        if conversion.tables.is_empty() {
+            // An earlier attempt may have been interrupted after its commit.
+            let unfinished = Vec::from_iter((!has_links).then(|| table.name.clone()));
+            return self.execute(&with_tables(TRUNCATE_LOCAL, &unfinished)).await;
         }
+        let is_sharded =
+            |it: &Table| matches!(it.spread, Some(TableSpread::Key(_) | TableSpread::Schema));
+        if request.spread != TableSpread::Reference || schema.tables.values().any(is_sharded) {
+            for pending in
+                schema.tables.values().filter(|it| it.is_pending && it.name != table.name)
+            {
+                conversion.add(pending, &TableSpread::Reference);
+            }
+        } else if may_defer && has_links && !table.is_managed {
+            return self.defer_reference(table).await;
+        }
+        self.check_policy_settings(&conversion.tables).await?;
+        self.convert(&conversion).await
     }
 
-    async fn plan_key(
-        &self,
-        schema: &Schema,
-        table: &Table,
-        key: &str,
-    ) -> Result<Vec<String>, Failure> {
-        let name = table.name.as_str();
-        if table.type_of(key).is_none() {
-            return Err(Failure::new(
-                Code::Usage,
-                format!("{key} cannot be the shard key of {name}"),
-            )
-            .next("on PostgreSQL, specify one existing column that is not generated"));
+    /// The mark follows the table through renames, and is not dumped.
+    pub(super) async fn defer_reference(&self, table: &Table) -> Result<(), Failure> {
+        self.execute(&format!("COMMENT ON TRIGGER rung_two_phase ON {} IS 'reference'", table.name))
+            .await
+    }
+
+    /// Returns the conversion that distributes a table.
+    pub async fn plan_table(&self, request: &TableSpreadRequest) -> Result<Conversion, Failure> {
+        self.check_expressions().await?;
+        let schema = Schema::read(self).await?;
+        let (mut migration, conversion, keys) = schema.plan_table(request)?;
+        for (reason, statement) in self.null_keys(&keys).await? {
+            migration.alter(reason, statement);
         }
-        let keys = schema.with_related(Keys::from([(name, key)]));
-        let mut obstacles = schema.obstacles(&keys);
-        for (name, key) in &keys {
+        migration.refuse(&schema.find(&request.table)?.name)?;
+        self.check_policy_settings(&conversion.tables).await?;
+        let is_member = |table: &Table| keys.contains_key(&*table.name);
+        require_references(&schema, |table, target| {
+            is_member(table) && !is_member(target) && target.spread.is_none()
+        })?;
+        Ok(conversion)
+    }
+
+    /// For each shard key with NULL values, that fact and the outline of a statement.
+    pub(super) async fn null_keys(
+        &self,
+        keys: &Keys<'_>,
+    ) -> Result<Vec<(String, String)>, Failure> {
+        let mut found = Vec::new();
+        for (name, key) in keys {
             let column = quoted(key, '"');
             let nulls = format!("SELECT 1 FROM {name} WHERE {column} IS NULL LIMIT 1");
             if self.first(&nulls).await?.is_some() {
-                let migration = format!("UPDATE {name} SET {column} = ... WHERE {column} IS NULL");
-                obstacles.push((format!("{name}.{key} has NULL values"), migration));
+                let statement = format!("UPDATE {name} SET {column} = ... WHERE {column} IS NULL");
+                found.push((format!("{name}.{key} has NULL values"), statement));
             }
         }
-        refuse(name, obstacles)?;
-        let is_member = |table: &Table| keys.contains_key(&*table.name);
-        require_references(schema, |table, target| {
-            is_member(table) && !is_member(target) && target.spread.is_none()
-        })?;
-        if !has_links(schema, table) {
-            // Writes wait. `create_distributed_table_concurrently` never catches up with updates
-            // of rows that stay on the coordinator: their new tables get a primary key too late.
-            let (name, key) = (literal(name), literal(key));
-            let create = format!("SELECT create_distributed_table({name}, {key})");
-            return Ok(vec![create, truncate_local(&name)]);
-        }
-        // No foreign key is ever unenforced, at the price of locking the tables during the copy.
-        let names: Vec<&str> = keys.keys().copied().collect();
-        let mut sql = vec![format!("BEGIN; {SEQUENTIAL}"), format!("LOCK {}", names.join(", "))];
-        let links: Vec<_> = schema
-            .links()
-            .filter(|(table, _, target)| is_member(table) || is_member(target))
-            .collect();
-        sql.extend(links.iter().map(|(table, link, _)| table.drop_constraint(&link.name)));
-        for (name, key) in &keys {
-            let (name, key) = (literal(name), literal(key));
-            sql.extend([
-                format!("SELECT create_distributed_table({name}, {key})"),
-                truncate_local(&name),
-            ]);
-        }
-        sql.extend(links.iter().map(|(table, link, _)| {
-            format!("ALTER TABLE {} ADD CONSTRAINT {} {}", table.name, link.name, link.definition)
-        }));
-        sql.push("COMMIT".to_owned());
-        Ok(sql)
+        Ok(found)
+    }
+
+    async fn check_policy_settings(&self, tables: &[String]) -> Result<(), Failure> {
+        let Some(policy) = self.first(&with_tables(UNTRACKED_POLICIES, tables)).await? else {
+            return Ok(());
+        };
+        Err(Failure::new(Code::Precondition, format!("{policy} computes the name of a setting"))
+            .because(
+                "that setting may not reach the shards, where the policy would admit wrong rows",
+            )
+            .next("use a constant name, as in current_setting('app.tenant')"))
     }
 
     /// Fails if Citus would refuse a table outside the schema `public`.
     pub async fn check_schemas(&self) -> Result<(), Failure> {
         self.check_expressions().await?;
         let schema = Schema::read(self).await?;
-        let moves = |table: &Table| table.schema != "public" && table.spread.is_none();
-        let mut obstacles = Vec::new();
-        for (table, link, target) in schema.links() {
-            if moves(target) && table.schema != target.schema {
-                let why = format!("{} references the schema {}", table.name, target.schema);
-                obstacles.push((why, table.drop_constraint(&link.name)));
-            }
-        }
-        obstacles.extend(
-            schema.tables.values().filter(|it| moves(it)).flat_map(|it| it.obstacles.clone()),
-        );
-        refuse("the schemas", obstacles)?;
+        schema.plan_schemas().refuse("the schemas")?;
+        let tables: Vec<_> = schema
+            .tables
+            .values()
+            .filter(|it| moves(it) || it.is_pending)
+            .map(|it| it.name.clone())
+            .collect();
+        self.check_policy_settings(&tables).await?;
         require_references(&schema, |table, target| {
             moves(table)
                 && table.schema != target.schema
@@ -142,36 +134,89 @@ impl Session {
         })
     }
 
-    /// Distributes one more schema, and those that later sessions create. Returns whether all are.
-    pub async fn distribute_schemas(&self, database: &str) -> Result<bool, Failure> {
-        let Some(schema) = self.first(NEXT_SCHEMA).await? else {
-            let database = quoted(database, '"');
-            self.execute(&format!(
-                "SET LOCAL citus.enable_ddl_propagation = off;
-                 ALTER DATABASE {database} SET citus.enable_schema_based_sharding = on"
-            ))
-            .await?;
+    /// Distributes one more schema, and returns whether none was left. With pending reference
+    /// tables it distributes all at once, or Citus would first rebuild the tables of the others.
+    pub async fn distribute_schemas(&self) -> Result<bool, Failure> {
+        let tables = self.rows(PENDING).await?.concat();
+        let mut schemas = self.rows(&with_tables(TENANT_SCHEMAS, &tables)).await?.concat();
+        if schemas.is_empty() {
             return Ok(true);
+        } else if tables.is_empty() {
+            schemas.truncate(1);
+        }
+        let reference = |name: &String| format!("SELECT create_reference_table({})", literal(name));
+        let mut conversion = Conversion {
+            commands: tables.iter().map(reference).collect(),
+            tables,
+            is_replay: false,
         };
-        let schema = literal(&schema);
-        self.execute(&format!(
-            "{SEQUENTIAL}; SELECT citus_schema_distribute({schema});
-             {} FROM pg_dist_partition JOIN pg_dist_schema USING (colocationid)
-             WHERE schemaid = {schema}::regnamespace",
-            truncate_local("logicalrelid")
-        ))
-        .await?;
-        Ok(false)
+        for schema in &schemas {
+            let tables = format!(
+                "SELECT oid::regclass FROM pg_class WHERE relnamespace = {}::regnamespace
+                 AND relkind IN ('r', 'p') AND NOT relispartition",
+                literal(schema)
+            );
+            conversion.tables.extend(self.rows(&tables).await?.concat());
+            conversion.add_schema(schema);
+        }
+        self.convert(&conversion).await.map(|()| false)
     }
 }
 
-fn has_links(schema: &Schema, table: &Table) -> bool {
-    schema.links().any(|(from, _, to)| from.name == table.name || to.name == table.name)
+impl Schema {
+    pub(super) fn plan_table<'a>(
+        &'a self,
+        request: &'a TableSpreadRequest,
+    ) -> Result<(Migration, Conversion, Keys<'a>), Failure> {
+        let table = self.find(&request.table)?;
+        let (mut migration, mut conversion) = (Migration::default(), Conversion::default());
+        let (name, mut keys) = (table.name.as_str(), Keys::new());
+        match (table.spread.as_ref().filter(|_| !table.is_pending), &request.spread) {
+            (Some(current), wanted) if current == wanted => {}
+            (Some(_), _) => {
+                let what = format!("{name} is already distributed differently");
+                return Err(
+                    Failure::new(Code::Precondition, what).next("run `ctl shard undo` first")
+                );
+            }
+            (None, TableSpread::Key(key)) if table.type_of(key).is_none() => {
+                let what = format!("{key} cannot be the shard key of {name}");
+                return Err(Failure::new(Code::Usage, what)
+                    .next("on PostgreSQL, specify one existing column that is not generated"));
+            }
+            (None, TableSpread::Key(key)) => {
+                keys = self.with_related(Keys::from([(name, key.as_str())]));
+                migration = Migration::for_keys(self, &keys);
+                for (name, key) in &keys {
+                    conversion.add(&self.tables[*name], &TableSpread::Key((*key).to_owned()));
+                }
+            }
+            (None, TableSpread::Reference) => {
+                migration.prepare(table);
+                conversion.add(table, &request.spread);
+            }
+            (None, TableSpread::First | TableSpread::Schema) => {
+                return Err(Failure::new(Code::Usage, "specify a shard key or a reference table"));
+            }
+        }
+        Ok((migration, conversion, keys))
+    }
+
+    pub(super) fn plan_schemas(&self) -> Migration {
+        let mut migration = Migration::default();
+        for (table, link, target) in self.links() {
+            if moves(target) && table.schema != target.schema {
+                let why = format!("{} references the schema {}", table.name, target.schema);
+                migration.drop_link(why, table, link);
+            }
+        }
+        self.tables.values().filter(|it| moves(it)).for_each(|table| migration.prepare(table));
+        migration
+    }
 }
 
-/// Citus leaves the original rows on the coordinator, where they would violate later constraints.
-fn truncate_local(table: &str) -> String {
-    format!("SELECT truncate_local_data_after_distributing_table({table})")
+pub(super) fn moves(table: &Table) -> bool {
+    table.schema != "public" && table.spread.is_none()
 }
 
 /// Refuses a foreign key whose target would be missing on other shards.

@@ -151,10 +151,7 @@ async fn a_refused_table_is_accepted_after_the_suggested_migration() {
     let refusal = app.plan_table(&request).await.unwrap_err();
     assert_eq!(refusal.why.split("; ").count(), 4, "{refusal}");
     app.rows(refusal.next.strip_prefix("migrate first: ").unwrap()).await.unwrap();
-    assert_eq!(
-        app.plan_table(&request).await.unwrap().concat().matches("create_distributed").count(),
-        2
-    );
+    assert_eq!(app.plan_table(&request).await.unwrap().tables, ["customers", "orders"]);
     for (change, reason) in [
         (
             "CREATE TABLE c (id int PRIMARY KEY); ALTER TABLE orders ADD c int REFERENCES c",

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rung_control_plane::databases::postgres::citus::CitusJob;
+use rung_control_plane::databases::postgres::citus::{CitusJob, UNDO_FORMAT};
 use rung_control_plane::state::DatabaseRecord;
 use rung_postgres::citus::{Login, Placements, Session};
 use rung_proto::{Code, Failure};
@@ -22,6 +22,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Lets reads that were planned before a move reach the source before it is dropped.
 const STEP_DELAY: Duration = Duration::from_millis(250);
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(120);
+/// An undo stores the rows in a temporary table, in their own table, and in the WAL.
+const UNDO_SPACE_FACTOR: u64 = 3;
 
 /// Runs on the coordinator's primary. The runner aborts it when that moves.
 pub async fn run(replicas: &Replicas, store: &str, job: &CitusJob) -> Result<(), Failure> {
@@ -69,15 +71,24 @@ async fn step(
     let is_done = match job {
         CitusJob::CheckTable(request) => app.plan_table(request).await.map(|_| true)?,
         CitusJob::CheckSchemas => app.check_schemas().await.map(|()| true)?,
+        CitusJob::CheckSpace | CitusJob::Undistribute if !app.has_citus().await? => true,
+        CitusJob::CheckSpace => {
+            check_space(replicas, database, app.distributed_bytes().await?).map(|()| true)?
+        }
+        CitusJob::Undistribute => Box::pin(app.undistribute(&superuser, &database.name)).await?,
         CitusJob::Install => {
             for shard in database.shards.keys() {
                 install(replicas, database, *shard).await?;
             }
             superuser.register(0).await?;
+            app.share_objects().await?;
             superuser.enable_two_phase_commit().await.map(|()| true)?
         }
-        CitusJob::Distribute(request) => app.distribute(request).await.map(|()| true)?,
-        CitusJob::DistributeSchemas => app.distribute_schemas(&database.name).await?,
+        CitusJob::Distribute(request) => {
+            let may_defer = replicas.host.control.state().format >= UNDO_FORMAT;
+            Box::pin(app.distribute(request, may_defer)).await.map(|()| true)?
+        }
+        CitusJob::DistributeSchemas => Box::pin(app.distribute_schemas()).await?,
         CitusJob::Fill { shard, from } => {
             join(replicas, database, &superuser, *shard).await?;
             let shards = begin_move(replicas, database, &app).await?;
@@ -109,6 +120,22 @@ async fn step(
     };
     superuser.wait_for_majority().await?;
     Ok(is_done)
+}
+
+fn check_space(replicas: &Replicas, database: &DatabaseRecord, bytes: u64) -> Result<(), Failure> {
+    let (view, needed) = (replicas.host.view(), bytes.saturating_mul(UNDO_SPACE_FACTOR));
+    let has_replica =
+        |node| database.shards.get(&0).is_some_and(|it| view.copy(node, it.group).is_some());
+    let mut nodes = view.soft.values().filter(|it| has_replica(it.node));
+    let Some(full) = nodes.find(|it| it.host.disk_available < needed) else { return Ok(()) };
+    let (node, free) =
+        (replicas.host.control.state().node_name(full.node), full.host.disk_available);
+    Err(Failure::new(
+        Code::DiskFull,
+        format!("{node} has no space for all rows of {}", database.name),
+    )
+    .because(format!("it needs {} MiB of free space, and has {} MiB", needed >> 20, free >> 20))
+    .next("free disk space there, then try again"))
 }
 
 /// Returns the sessions for [`Session::commit_move`].
@@ -146,7 +173,15 @@ async fn install(
     shard: u32,
 ) -> Result<(), Failure> {
     let superuser = session(replicas, database, shard, Login::Superuser).await?;
-    timeout(INSTALL_TIMEOUT, superuser.install(&database.name, shard))
+    let work = async {
+        superuser.install(&database.name, shard).await?;
+        if shard == 0 {
+            return Ok(());
+        }
+        let worker = session(replicas, database, shard, Login::App).await?;
+        session(replicas, database, 0, Login::App).await?.copy_extensions(&worker).await
+    };
+    timeout(INSTALL_TIMEOUT, Box::pin(work))
         .await
         .map_err(|_| Failure::new(Code::Unreachable, format!("shard {shard} does not respond")))?
 }

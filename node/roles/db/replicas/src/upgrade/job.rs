@@ -24,10 +24,10 @@ const MAX_ATTEMPTS: u32 = 4;
 
 /// The primary of a store in one term.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Primary {
-    group: GroupId,
-    node: NodeId,
-    term: u64,
+pub struct Primary {
+    pub group: GroupId,
+    pub node: NodeId,
+    pub term: u64,
 }
 
 /// The servers that a job works with. They are the same unless it copies.
@@ -125,7 +125,7 @@ async fn attempt(
     }
 }
 
-fn connect(replicas: &Replicas, primary: Primary, scratch: &Home) -> Result<Source, Problem> {
+pub fn connect(replicas: &Replicas, primary: Primary, scratch: &Home) -> Result<Source, Problem> {
     let Primary { group, node, term } = primary;
     if node == replicas.host.id {
         return Ok(Source::local(&replicas.home(group)));
