@@ -1,4 +1,4 @@
-//! The warnings of a deploy about ports that nodes cannot open.
+//! The warnings of a deploy about ports that nodes cannot open, and settings without effect.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,6 +14,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(15);
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Distinguishes them from the other warnings of the status.
 const MARKER: &str = ": cannot listen on ";
+const NO_EFFECT: &str = " has no effect, ";
 
 /// Warns during and after `deploy`, because a node opens a port only when an app first needs it.
 pub async fn warn_during<T>(
@@ -33,7 +34,7 @@ pub async fn warn_during<T>(
         never = poll => never,
     };
     warn(screen, client, &mut shown).await;
-    if !shown.is_empty() {
+    if shown.iter().any(|warning| warning.contains(MARKER)) {
         screen.note("  fix: clients cannot connect until these ports are free; see `ctl doctor`");
     }
     result
@@ -44,7 +45,9 @@ async fn warn(screen: &Screen, client: &Client, shown: &mut BTreeSet<String>) {
     let status = timeout(TIMEOUT, client.get::<Status>("/api/v1/status")).await;
     let Ok(Ok(status)) = status else { return };
     for warning in status.warnings {
-        if warning.contains(MARKER) && shown.insert(warning.clone()) {
+        if (warning.contains(MARKER) || warning.contains(NO_EFFECT))
+            && shown.insert(warning.clone())
+        {
             screen.note(&format!("warning: {}", clean(&warning)));
         }
     }

@@ -208,6 +208,20 @@ def cluster_jobs(program: str, folder: Path, environment: dict[str, str]) -> lis
     return jobs
 
 
+def differential_jobs(python: str, environment: dict[str, str]) -> list[Job]:
+    """A short comparison with plain PostgreSQL, and a long one for each mode."""
+    command = [python, "tests/differential/main.py"]
+    variables = environment | {"PYTHONPATH": "scripts/bench"}
+    short = [*command, "pooled-replicas", "--statements", "1500"]
+    jobs = [Job("cluster differential short", short, ROOT, variables)]
+    routing = [python, "tests/differential/routing.py"]
+    jobs.append(Job("cluster differential routing", routing, ROOT, variables, is_ignored=True))
+    for mode in ("pooled", "replicas", "pooled-replicas", "sharded"):
+        name = "cluster citus differential" if mode == "sharded" else f"cluster differential {mode}"
+        jobs.append(Job(name, [*command, mode], ROOT, variables, is_ignored=True))
+    return jobs
+
+
 def find_jobs(artifacts: Path, environment: dict[str, str]) -> list[Job]:
     clusters: list[Job] = []
     units: list[Job] = []
@@ -238,6 +252,7 @@ def find_jobs(artifacts: Path, environment: dict[str, str]) -> list[Job]:
         Job("quick start", [python, "tests/quick_start.py"], ROOT, with_binaries),
         Job("isolation", isolation, ROOT, with_binaries),
         Job("notes-python", [python, "-m", "unittest"], ROOT / "examples/notes-python"),
+        *differential_jobs(python, with_binaries),
     ]
     # Programs that compute are spread evenly between the clusters, which mostly wait.
     units.sort(key=lambda job: job.name)

@@ -102,12 +102,8 @@ pub async fn run(screen: &Screen, client: &Client, command: DbCommand) -> Result
                     embedded.chain(top.postgres.iter().map(|one| one.text.clone())).collect()
                 },
                 |top| {
-                    let tables = databases::top(top).map(|table| screen.table(&table));
-                    tables
-                        .into_iter()
-                        .filter(|table| !table.is_empty())
-                        .collect::<Vec<_>>()
-                        .join("\n")
+                    let tables = databases::top(top).into_iter().map(|table| screen.table(&table));
+                    tables.filter(|table| !table.is_empty()).collect::<Vec<_>>().join("\n")
                 },
             );
         }

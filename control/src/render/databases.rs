@@ -135,7 +135,7 @@ pub fn ranges(content: &ArchiveContent) -> Table {
 }
 
 /// What nodes serve, the costliest statements, and the last slow ones.
-pub fn top(top: &DatabaseTop) -> [Table; 4] {
+pub fn top(top: &DatabaseTop) -> Vec<Table> {
     let mut nodes = Table::new(&[
         "NODE",
         "CLIENTS",
@@ -181,7 +181,33 @@ pub fn top(top: &DatabaseTop) -> [Table; 4] {
             one.text.as_str().into(),
         ]);
     }
-    [nodes, statements, postgres_statements(top), slow]
+    let reads = (!top.replica_reads.is_empty()).then(|| replica_reads(top));
+    [nodes].into_iter().chain(reads).chain([statements, postgres_statements(top), slow]).collect()
+}
+
+/// The sums over all nodes.
+fn replica_reads(top: &DatabaseTop) -> Table {
+    let mut table = Table::new(&["DATABASE", "READS", "SHARE", "SERVED BY", "REASON"]);
+    for nodes in top.replica_reads.chunk_by(|a, b| a.database == b.database) {
+        let mut counts = std::collections::BTreeMap::from([(
+            "",
+            nodes.iter().map(|it| it.on_replicas).sum::<u64>(),
+        )]);
+        for (reason, count) in nodes.iter().flat_map(|it| &it.on_primary) {
+            *counts.entry(reason).or_default() += count;
+        }
+        let total = counts.values().sum::<u64>().max(1);
+        for (reason, count) in counts {
+            table.row(vec![
+                nodes[0].database.as_str().into(),
+                count.to_string().into(),
+                format!("{}%", count * 100 / total).into(),
+                if reason.is_empty() { "replicas" } else { "primary" }.into(),
+                reason.into(),
+            ]);
+        }
+    }
+    table
 }
 
 fn postgres_statements(top: &DatabaseTop) -> Table {

@@ -32,6 +32,7 @@
 //! | `GET /api/v1/databases/D/shards/hot` | [`HotShardKeys`] |
 //! | `POST /api/v1/databases/D/shards/tables` with a [`TableSpreadRequest`] | the same |
 //! | `POST /api/v1/databases/D/shards/locate` with a [`KeyRequest`] | a [`KeyPlace`] |
+//! | `POST /api/v1/databases/D/shards/rehearse` with a [`ShardChange`] | a [`ShardRehearsal`] |
 //! | `GET /api/v1/databases` | a [`DatabaseTop`] |
 //! | `GET /api/v1/routes?app=&since=&sort=` | a [`TrafficTop`] |
 //! | `GET /api/v1/roles/cdn/ORDER/MOST` | a [`CdnStored`] |
@@ -147,7 +148,8 @@ pub use chaos::{ChaosDone, Fault, FaultRequest};
 pub use cron::{CronJob, FinishedRun};
 pub use databases::{
     BackupDone, BackupRequest, DatabaseReplica, DatabaseShard, DatabaseTop, DatabaseUrl, Engine,
-    HotKey, HotKeys, MoveDone, MoveRequest, RestoreDone, SlowStatement, SqlNode, StatementTop,
+    HotKey, HotKeys, MoveDone, MoveRequest, ReplicaReads, RestoreDone, SlowStatement, SqlNode,
+    StatementTop,
 };
 pub use dns::{DnsChange, DnsDiff, DnsRead, DnsRecord, DnsServerName, DnsText, DnsZone};
 pub use files::{BucketAccess, BucketInfo};
@@ -172,8 +174,9 @@ pub use routes::{COMPARED_REQUESTS, ClientTop, RouteOrder, RouteTop, TrafficTop}
 pub use scaling::Scaling;
 pub use secondaries::{Secondary, SecondaryChange, TsigAlgorithm, TsigSecret};
 pub use shards::{
-    AdvisedStatement, HotShardKey, HotShardKeys, KeyPlace, KeyRequest, ShardAdvice, ShardChange,
-    ShardInfo, ShardProposal, Shards, StatementFate, TableSpread, TableSpreadRequest,
+    AdvisedStatement, HotShardKey, HotShardKeys, KeyPlace, KeyRequest, RefusedStatement,
+    ShardAdvice, ShardChange, ShardInfo, ShardProposal, ShardRehearsal, Shards, StatementFate,
+    TableSpread, TableSpreadRequest,
 };
 pub use stores::{StoreInfo, StoreState};
 pub use tails::{Tail, TailPage, TailReplayed, TailRequest};

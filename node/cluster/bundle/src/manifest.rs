@@ -227,6 +227,7 @@ impl Manifest {
         let is_new_cache = |cache: Cache| cache.scope == CacheScope::Cluster || cache.headroom > 0;
         match (is_newest, is_new) {
             _ if web.request_queue.is_some() || web.auto_rollback.is_some() => 18,
+            _ if self.db.is_some_and(|db| db.replica_reads) => 18,
             _ if self.sandbox.is_some() => Self::SANDBOX_FORMAT,
             _ if self.has_page_or_build_hooks() => 17,
             _ if self.db.is_some_and(|db| !db.limits.is_empty()) => 17,

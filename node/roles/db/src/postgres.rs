@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
+use rung_postgres::reads::session_defaults;
 use rung_postgres::{
     Begun, CancelKey, Connection, End, Lease, Relay, ServerSocket, Startup, Turn, connect_as_app,
     when_woken,
@@ -30,6 +31,8 @@ mod outlived;
 mod pool;
 mod pooled;
 mod progress;
+mod reads;
+mod replicas;
 mod shelf;
 mod streams;
 
@@ -37,6 +40,8 @@ use cancel::{cancel, is_still_serving};
 use outlived::Outlived;
 pub(crate) use pooled::PooledClient;
 use progress::{Progress, Way};
+pub use reads::ReadTargets;
+use reads::Router;
 use shelf::AppShelf;
 pub(crate) use streams::serve_stream;
 pub use streams::shard_header;
@@ -64,6 +69,9 @@ const READER: u64 = u64::MAX;
 const MONITOR: u64 = u64::MAX - 1;
 /// In the place of a term: the superuser of a sharded database, at a serving primary (format 15).
 const PEER: u64 = u64::MAX - 2;
+/// Added to a term: the app at that term's primary, or at a replica that follows it (format 18).
+const PRIMARY_OF: u64 = 1 << 62;
+const REPLICA_OF: u64 = 1 << 63;
 
 /// How far the servers of databases are, by the names of these.
 pub(crate) type ProgressOfAll = Mutex<HashMap<String, Arc<Progress>>>;
@@ -93,9 +101,19 @@ pub struct PostgresPlace {
     pub copy: Option<PathBuf>,
     /// Whether the database runs Citus.
     pub sharded: bool,
+    /// The term whose primary this node's replica follows.
+    pub follows: Option<u64>,
+    /// Present with `[db] reads = "replicas"`.
+    pub read_targets: Option<Arc<ReadTargets>>,
 }
 
 impl PostgresPlace {
+    /// This node's server, if it has the role and the term; see [`PRIMARY_OF`].
+    fn socket_in_term(&self, who: u64) -> Option<&PathBuf> {
+        let primary = self.socket.as_ref().filter(|_| self.serves && who == PRIMARY_OF | self.term);
+        primary.or(self.copy.as_ref().filter(|_| self.follows == Some(who ^ REPLICA_OF)))
+    }
+
     /// Whether sessions on the server of that node can stay where they are.
     fn is_at(&self, node: NodeId, reads: bool, me: NodeId) -> bool {
         match reads {
@@ -119,8 +137,12 @@ pub(crate) struct ServerSession {
     startup: Startup,
     relay: Relay,
     group: GroupId,
+    /// It has the layer of [`rung_postgres::sharded`].
+    sharded: bool,
     /// Counts it in [`Progress::sessions`].
     _counted: Option<Arc<()>>,
+    /// See [`session_defaults`].
+    defaults: Option<i64>,
 }
 
 impl ServerSession {
@@ -128,6 +150,7 @@ impl ServerSession {
     fn is_current(&self, shared: &Shared) -> bool {
         let places = shared.config.postgres.borrow();
         let place = places.get(&self.startup.database).filter(|it| it.group == self.group);
+        let place = place.filter(|it| it.sharded == self.sharded);
         place.is_some_and(|place| place.is_at(self.node, self.reads, shared.config.node))
     }
 }
@@ -155,7 +178,15 @@ pub(crate) async fn begin(
     // The rest is for what came before.
     let patience = shared.config.limits.startup / 2;
     let (relay, reads) = (new_relay(shared, &startup), only_reads(&startup));
-    let (session, mut greeting) = begin_with(shared, startup, relay, reads, patience).await?;
+    let (mut session, mut greeting) = begin_with(shared, startup, relay, reads, patience).await?;
+    if reads::targets(shared, &session.startup).is_some() {
+        let Ok(defaults) = timeout(patience, session_defaults(&mut session.server)).await else {
+            let error = SqlError::new(SqlState::CANNOT_CONNECT_NOW, "the server does not respond");
+            return Err(Refused::ByNode(error.hint("run `ctl doctor`, then reconnect")));
+        };
+        // The relay replaces a connection that was lost.
+        session.defaults = defaults.unwrap_or_default();
+    }
     let real = session.key.filter(|_| shared.format.load(Ordering::Relaxed) >= REAL_PROCESS_IDS);
     place.cancel_key(real.map(|key| key.process)).encode(&mut greeting);
     greeting.extend_from_slice(READY);
@@ -195,6 +226,7 @@ async fn begin_with(
     let until = Instant::now() + patience;
     let mut places = shared.config.postgres.clone();
     loop {
+        let mut sharded = false;
         let begun = async {
             places.mark_unchanged();
             let group = place_of(shared, &startup.database)?.group;
@@ -209,6 +241,11 @@ async fn begin_with(
             let begun = rung_postgres::log_in(&mut server, &startup).await;
             let begun = begun.map_err(failed)?;
             if let Begun::Ready { greeting, .. } = &begun {
+                sharded = place_of(shared, &startup.database)?.sharded;
+                if sharded {
+                    let cache = Arc::clone(&progress_of(shared, &startup.database).sharded);
+                    server = rung_postgres::sharded::wrap(server, &startup, greeting, cache);
+                }
                 let tie = rung_postgres::go_on(&mut server, greeting, &relay).await;
                 if let Some(tie) = tie.map_err(failed)? {
                     return Ok((server, (node, group), Err(tie)));
@@ -217,7 +254,8 @@ async fn begin_with(
             Ok::<_, String>((server, (node, group), Ok(begun)))
         };
         let left = until.saturating_duration_since(Instant::now());
-        let why = match timeout(left, begun).await {
+        let begun = timeout(left, begun).await;
+        let why = match begun {
             Ok(Ok((server, (node, group), Ok(Begun::Ready { greeting, key })))) => {
                 let count = || Arc::clone(&progress_of(shared, &startup.database).sessions);
                 let counted = (!reads).then(count);
@@ -230,7 +268,9 @@ async fn begin_with(
                     startup,
                     relay,
                     group,
+                    sharded,
                     _counted: counted,
+                    defaults: None,
                 };
                 return Ok((session, greeting));
             }
@@ -315,7 +355,7 @@ async fn reach(
 /// Connects to a server on this node. Only the node's own connections can become the superuser.
 async fn connect_here(socket: &Path, who: u64) -> std::io::Result<ServerSocket> {
     ServerSocket::new(match who {
-        CLIENT | READER => connect_as_app(socket).await?,
+        CLIENT | READER | PRIMARY_OF..PEER => connect_as_app(socket).await?,
         _ => UnixStream::connect(socket).await?,
     })
 }
@@ -330,8 +370,18 @@ pub(crate) async fn serve(
 ) {
     let (mut client, mut said) = wire.into_parts();
     let mut shutdown = shared.shutdown.subscribe();
+    let mut router = Router::new(shared, &session.startup, session.defaults);
     let last_words = loop {
         let end = relay(shared, &mut client, &mut said, &mut session, place).await;
+        if end == End::Idle {
+            let routed = router.respond(&mut client, &mut said, &session.relay, place).await;
+            if let Some(response) = routed
+                && pooled::respond(&mut client, &mut said, &response).await.is_err()
+            {
+                return;
+            }
+            continue;
+        }
         if end != End::Moves {
             break last_words(end);
         }
@@ -377,6 +427,7 @@ async fn relay(
     session: &mut ServerSession,
     place: &Place,
 ) -> End {
+    let sharded = session.sharded;
     let ServerSession { server, node, reads, is_behind, key, startup, relay, .. } = session;
     let (me, node, at_copy) = (shared.config.node, *node, *reads);
     let database = &startup.database;
@@ -384,7 +435,7 @@ async fn relay(
     let ends = async { drop(shutdown.wait_for(|ends| *ends).await) };
     let leaves = async {
         let is_there = |it: &Arc<PostgresPlaces>| {
-            it.get(database).is_some_and(|it| it.is_at(node, at_copy, me))
+            it.get(database).is_some_and(|it| it.is_at(node, at_copy, me) && it.sharded == sharded)
         };
         drop(places.wait_for(|places| !is_there(places)).await);
     };

@@ -382,6 +382,12 @@ impl Server {
         all.get(database).map(|progress| progress.pools.pinned()).unwrap_or_default()
     }
 
+    /// Where the queries of this node's clients ran, for each database that reads from replicas.
+    pub fn replica_reads(&self, node: &str) -> Vec<rung_proto::api::ReplicaReads> {
+        let all = self.shared.progress.lock().unwrap_or_else(PoisonError::into_inner);
+        all.iter().filter_map(|(database, it)| it.replicas.report(node, database)).collect()
+    }
+
     /// How often `max_connections` or a pool's timeout has denied a client a session.
     pub fn postgres_sessions_refused(&self) -> u64 {
         self.shared.sessions_refused.load(Ordering::Relaxed)

@@ -105,6 +105,18 @@ pub struct DatabaseTop {
     /// Statements of databases on PostgreSQL, by total time, highest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub postgres: Vec<PostgresStatement>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub replica_reads: Vec<ReplicaReads>,
+}
+
+/// Where the queries of one node's clients ran, with `[db] reads = "replicas"`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ReplicaReads {
+    pub node: String,
+    pub database: String,
+    pub on_replicas: u64,
+    /// By reason. A transaction counts once.
+    pub on_primary: std::collections::BTreeMap<String, u64>,
 }
 
 /// The shard keys of a database that take most time on one node.

@@ -25,6 +25,9 @@ pub struct Db {
     pub locale: Option<Locale>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pool: Option<TransactionPool>,
+    /// Whether queries on `DATABASE_URL` are spread over the PostgreSQL replicas.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub replica_reads: bool,
     /// The memory and CPU of each PostgreSQL server.
     #[serde(default, skip_serializing_if = "ResourceLimits::is_empty")]
     pub limits: ResourceLimits,
@@ -45,6 +48,7 @@ pub(super) struct RawDb {
     locale: Option<Spanned<String>>,
     pool: Option<Spanned<String>>,
     pool_size: Option<Spanned<u16>>,
+    reads: Option<Spanned<String>>,
     memory: Option<Spanned<String>>,
     cpu: Option<Spanned<f64>>,
 }
@@ -84,7 +88,20 @@ pub(super) fn db_of(raw: &RawDb, limits: ResourceLimits) -> Result<Db, (usize, S
         };
         parsed.map_err(|message| (locale.span().start, message))
     });
-    Ok(Db { replicas, engine, locale: locale.transpose()?, pool: pool_of(raw, engine)?, limits })
+    let replica_reads = match raw.reads.as_ref().map(|it| (it.get_ref().as_str(), it.span().start))
+    {
+        None | Some(("primary", _)) => false,
+        Some(("replicas", _)) => true,
+        Some((_, at)) => return Err((at, "expected \"primary\" or \"replicas\"".to_owned())),
+    };
+    Ok(Db {
+        replicas,
+        replica_reads,
+        engine,
+        locale: locale.transpose()?,
+        pool: pool_of(raw, engine)?,
+        limits,
+    })
 }
 
 fn pool_of(

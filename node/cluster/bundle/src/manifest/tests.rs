@@ -217,6 +217,7 @@ fn pooling_needs_postgresql_and_format_15() {
     for (text, expected) in [
         (with("pool = 'statement'"), "expected \"transaction\""),
         (with("pool_size = 7"), "needs pool"),
+        (with("reads = 'replica'"), "or \"replicas\""),
         (with("pool = 'transaction'\npool_size = 0"), "between 1 and"),
         (with("pool = 'transaction'").replace("postgres", "embedded"), "needs engine"),
     ] {
@@ -245,7 +246,8 @@ fn an_engine_is_named_or_left_to_the_database() {
     let with = |lines: &str| format!("{HELLO}[db]\n{lines}\n");
     let db = |lines| parse_manifest(&with(lines)).unwrap();
     let limits = crate::ResourceLimits::NONE;
-    let default = Db { replicas: 2, engine: None, locale: None, pool: None, limits };
+    let default =
+        Db { replicas: 2, engine: None, locale: None, pool: None, replica_reads: false, limits };
     assert_eq!(db("").db, Some(default));
     assert_eq!(db("").format(), 1);
     let postgres = db("engine = \"postgres\"");

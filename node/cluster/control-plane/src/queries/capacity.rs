@@ -199,6 +199,16 @@ impl Tier<'_> {
             }
             totals.into_iter().max_by_key(|(_, amount)| *amount).map(|(key, _)| key)
         };
+        if (role, resource) == (Role::Db, Resource::Cpu)
+            && let Some(database) = largest(Resource::Disk).and_then(|it| state.databases.get(it.0))
+            && database.kind == crate::state::StoreKind::Postgres
+            && database.shards.values().all(|shard| shard.citus_major.is_none())
+            && state.replica_count(database) > 1
+            && let Some(db) = state.apps.get(&database.name).and_then(|app| app.manifest()?.db)
+            && !db.replica_reads
+        {
+            return Some(format!("deploy {} with `[db] reads = \"replicas\"`", database.name));
+        }
         let wider = owners(role, state, view).len() + 1;
         let command = match role {
             Role::Web | Role::Worker if resource == Resource::Cpu => {

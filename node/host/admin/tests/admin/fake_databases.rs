@@ -100,6 +100,7 @@ fn database_top() -> DatabaseTop {
         errors: 0,
     };
     DatabaseTop {
+        replica_reads: Vec::new(),
         nodes: vec![node],
         statements: vec![statement],
         slow: Vec::new(),

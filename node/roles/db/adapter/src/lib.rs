@@ -152,6 +152,7 @@ impl NodeRole for DbRole {
         }
         status.db.sort_by(|a, b| (&a.database, a.shard).cmp(&(&b.database, b.shard)));
         status.warnings.extend(rung_storage::status::warnings(state, view));
+        status.warnings.extend(pooling::unused_replica_reads(state));
     }
 
     fn addresses(&self) -> Vec<SocketAddr> {

@@ -57,3 +57,15 @@ pub fn pinned(node: &str, state: &State, server: &Server) -> Vec<Finding> {
     };
     state.sql_databases().filter_map(describe).collect()
 }
+
+/// Warnings about apps that enable replica reads on a database that does not support them.
+pub fn unused_replica_reads(state: &State) -> impl Iterator<Item = String> {
+    state.sql_databases().filter_map(|database| {
+        let name = &database.name;
+        state.apps.get(name)?.manifest()?.db.filter(|db| db.replica_reads)?;
+        let is_sharded = database.shards.values().any(|shard| shard.citus_major.is_some());
+        (is_sharded || database.kind != StoreKind::Postgres).then(|| {
+            format!("{name}: [db] reads has no effect, because it needs unsharded PostgreSQL")
+        })
+    })
+}

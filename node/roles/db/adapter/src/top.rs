@@ -78,6 +78,7 @@ pub fn here(role: &DbRole, most: usize) -> DatabaseTop {
             .collect(),
         hot: state.databases.values().filter_map(|database| hot(&server, database)).collect(),
         postgres: Vec::new(),
+        replica_reads: server.replica_reads(role.host.name()),
     }
 }
 
@@ -107,9 +108,11 @@ pub async fn gather(role: &DbRole, most: usize) -> DatabaseTop {
         all.statements.extend(answer.statements);
         all.slow.extend(answer.slow);
         all.hot.extend(answer.hot);
+        all.replica_reads.extend(answer.replica_reads);
     }
     all.nodes.sort_by(|a, b| a.node.cmp(&b.node));
     all.statements.sort_by(|a, b| b.total_ms.total_cmp(&a.total_ms));
+    all.replica_reads.sort_by(|a, b| (&a.database, &a.node).cmp(&(&b.database, &b.node)));
     all.slow.sort_by_key(|slow| slow.at_ms);
     all
 }

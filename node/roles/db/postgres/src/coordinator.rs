@@ -88,8 +88,9 @@ async fn recall_copies(group: &dyn Group, term: &Term) -> bool {
     let reports = join_all(others.map(|node| ask_report(group, *node))).await;
     let holds = |report: &Report| report.doing == Doing::Holds;
     if term.fork.is_some() && reports.iter().flatten().any(holds) {
-        tracing::info!(role = "db", term = term.number, "replicas are waiting for an aborted term");
-        let _ = group.propose(Entry::Keep { number: term.number + 1 }).await;
+        let error = group.propose(Entry::Keep { number: term.number + 1 }).await.err();
+        let term = term.number;
+        tracing::info!(role = "db", term, ?error, "replicas are waiting for an aborted term");
         return false;
     }
     reports.iter().all(Option::is_some)

@@ -18,6 +18,7 @@ mod outcome;
 mod parameters;
 pub mod pins;
 pub mod pooled;
+pub mod routed;
 mod shapes;
 mod statements;
 
@@ -43,9 +44,9 @@ type Setting = (Box<[u8]>, Box<[u8]>);
 struct Request {
     /// Its Parse and Close messages that have no response yet.
     steps: VecDeque<statements::Step>,
-    /// For a pooled client: the statement of each Describe without a response, if it is known.
+    /// The statement of each Describe without a response, if it is known.
     described: VecDeque<Box<[u8]>>,
-    /// For a pooled client: the portal and the statement of the last Bind.
+    /// The portal and the statement of the last Bind.
     bound: (Box<[u8]>, Box<[u8]>),
     /// Messages of the extended protocol that were sent, and that have completed.
     sent: usize,
@@ -92,6 +93,8 @@ pub struct Memory {
     /// What the server tells of settings.
     reported: parameters::Parameters,
     ties: BTreeSet<Tie>,
+    /// Ties that the open transaction has released, and that a rollback restores.
+    released: BTreeSet<Tie>,
     /// As the last ReadyForQuery says.
     status: u8,
     asked: VecDeque<Request>,
@@ -117,6 +120,14 @@ pub struct Memory {
     pub pooled: Option<Box<pooled::Pooled>>,
     /// The server exited with `57P01`: at a shutdown, or because of `pg_terminate_backend`.
     pub was_terminated: bool,
+    /// Replacements in the bytes that were parsed last.
+    edits: Vec<(std::ops::Range<usize>, BytesMut)>,
+    /// Its queries may run on replicas.
+    is_routed: bool,
+    /// Only a replica has parsed the unnamed statement.
+    lacks_unnamed: bool,
+    /// It has named `synchronous_commit`, so a read index may lack its commits.
+    may_commit_async: bool,
 }
 
 impl Default for Memory {
@@ -135,6 +146,7 @@ impl Default for Memory {
             autocommit: outcome::Autocommit::default(),
             reported: parameters::Parameters::default(),
             ties: BTreeSet::new(),
+            released: BTreeSet::new(),
             status: b'I',
             asked: VecDeque::new(),
             asked_also: 0,
@@ -149,6 +161,10 @@ impl Default for Memory {
             told: None,
             pooled: None,
             was_terminated: false,
+            edits: Vec::new(),
+            is_routed: false,
+            lacks_unnamed: false,
+            may_commit_async: false,
         }
     }
 }
@@ -300,6 +316,7 @@ impl Memory {
         if self.is_sharded {
             self.track_autocommit_request(kind, body);
         }
+        self.may_commit_async |= self.is_routed && routed::mentions(body, b"synchronous_commit");
         let mut request = self.next.take().unwrap_or_default();
         match kind {
             b'Q' => {
@@ -318,11 +335,9 @@ impl Memory {
                 let (name, _) = split(split(body).1);
                 let traces = self.traces_of(name, Some(&request));
                 request.traces.extend(traces);
-                if self.pooled.is_some() {
-                    request.bound = (split(body).0.into(), name.into());
-                }
+                request.bound = (split(body).0.into(), name.into());
             }
-            b'D' if self.pooled.is_some() => {
+            b'D' => {
                 let name: Box<[u8]> = match split(body).0 {
                     [b'S', name @ ..] => name.into(),
                     [b'P', portal @ ..] if *portal == *request.bound.0 => {
@@ -434,13 +449,18 @@ impl Memory {
         // What a failed transaction has set is undone, also by COMMIT.
         if commits && self.status != b'E' {
             unsettled.into_iter().for_each(|setting| self.set(setting));
+            self.released.clear();
         }
+        self.ties.append(&mut self.released);
         self.status = b'I';
     }
 
     /// `status` is that of the transaction after the whole request.
     fn leave(&mut self, trace: Trace, has_failed: bool, status: u8) {
         self.pooled.iter_mut().for_each(|pooled| pooled.settle(&trace, has_failed));
+        if trace == Trace::RollbackTo {
+            self.ties.append(&mut self.released);
+        }
         match trace {
             // Some of it may have been done.
             Trace::Bind(tie) => drop(self.ties.insert(tie)),
@@ -465,6 +485,9 @@ impl Memory {
             Trace::RollbackTo => self.status = b'T',
             Trace::Set { name, statement } => self.unsettled.push((name, statement)),
             Trace::ResetAll => self.unsettled.push((RESET_ALL.into(), RESET_ALL.into())),
+            Trace::Free(tie @ (Tie::Temporary | Tie::Listens)) => {
+                self.released.extend(self.ties.take(&tie))
+            }
             Trace::Free(tie) => drop(self.ties.remove(&tie)),
             Trace::Forget(name) => self.forget(&name),
             Trace::ForgetAll => self.forget_all(),
@@ -492,10 +515,8 @@ impl Memory {
         }
     }
 
-    /// What a new session has to be told to be what this one was, in parts that end with a
-    /// ReadyForQuery each, and whether each of these must go well.
-    pub fn to_say(&self, new: &Self) -> Vec<(BytesMut, bool)> {
-        let mut parts = Vec::new();
+    /// The statements that give a new session this one's settings.
+    fn settings_query(&self, new: &Self) -> Vec<u8> {
         let again = self.settings.iter().flat_map(|(_, statement)| [&statement[..], b";\n"]);
         let mut query: Vec<u8> = again.flatten().copied().collect();
         for name in REPORTED {
@@ -507,6 +528,14 @@ impl Memory {
                 query.extend(format!("SELECT set_config({name}, {value}, false);\n").bytes());
             }
         }
+        query
+    }
+
+    /// What a new session has to be told to be what this one was, in parts that end with a
+    /// ReadyForQuery each, and whether each of these must go well.
+    pub fn to_say(&self, new: &Self) -> Vec<(BytesMut, bool)> {
+        let mut parts = Vec::new();
+        let mut query = self.settings_query(new);
         if !query.is_empty() {
             query.push(0);
             let mut message = BytesMut::new();
@@ -519,7 +548,13 @@ impl Memory {
         for (statements, must) in [(named, true), (unnamed, false)] {
             if !statements.is_empty() {
                 let mut messages = BytesMut::new();
-                statements.iter().for_each(|(_, message)| messages.extend_from_slice(message));
+                for (name, message) in statements {
+                    self.shapes
+                        .get(name)
+                        .cloned()
+                        .unwrap_or_default()
+                        .write_parse(message, &mut messages);
+                }
                 put(&mut messages, b'S', b"");
                 parts.push((messages, must));
             }

@@ -41,7 +41,7 @@ pub enum End {
     Tied(Tie),
     /// The server is gone or is to be left, and another one can go on.
     Moves,
-    /// A pooled client is between two transactions.
+    /// A pooled client is between two transactions, or the next request of another must be routed.
     Idle,
 }
 
@@ -144,6 +144,11 @@ impl Relay {
         }
     }
 
+    fn needs_routing(&self) -> bool {
+        let memory = self.memory();
+        memory.pooled.is_none() && memory.is_between() && self.spared.routes_reads()
+    }
+
     async fn requests(
         &self,
         said: &mut BytesMut,
@@ -151,7 +156,12 @@ impl Relay {
         mut server: impl AsyncWrite + Unpin,
         turn: Option<&Turn<'_>>,
     ) -> End {
+        // The caller has routed what it passes in.
+        let mut is_routed = true;
         loop {
+            if !std::mem::take(&mut is_routed) && !said.is_empty() && self.needs_routing() {
+                return End::Idle;
+            }
             if !said.is_empty() && self.spared.take(said, &self.memory).await {
                 continue;
             }

@@ -84,7 +84,9 @@ where
             return Ok(Some(Tie::Statement));
         }
     }
-    Ok(None)
+    let Some(describe) = former.memory().describe_statements() else { return Ok(None) };
+    let descriptions = exchange_for(server, &describe, b"T").await?;
+    Ok((!former.memory().has_columns(&descriptions)).then_some(Tie::Statement))
 }
 
 /// Queries an idle session for the names whose use ties a pooled client to its session.
@@ -107,7 +109,15 @@ where
 }
 
 /// Sends a request and returns the rows and errors of its response.
-async fn exchange<S>(server: &mut S, request: &[u8]) -> io::Result<Vec<BytesMut>>
+pub(crate) async fn exchange<S>(server: &mut S, request: &[u8]) -> io::Result<Vec<BytesMut>>
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+{
+    exchange_for(server, request, b"DE").await
+}
+
+/// Sends a request and returns the messages of these kinds in its response.
+async fn exchange_for<S>(server: &mut S, request: &[u8], kinds: &[u8]) -> io::Result<Vec<BytesMut>>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
@@ -118,7 +128,7 @@ where
         let message = message(server, &mut input).await?;
         match message[0] {
             b'Z' => return Ok(response),
-            b'D' | b'E' => response.push(message),
+            kind if kinds.contains(&kind) => response.push(message),
             _ => {}
         }
     }

@@ -43,6 +43,11 @@ pub trait Shelf: Send + Sync {
 
     /// Counts statements that the server has completed, and that have failed.
     fn count(&self, completed: u64, failed: u64);
+
+    /// Whether the client's queries may run on replicas.
+    fn routes_reads(&self) -> bool {
+        false
+    }
 }
 
 /// An answer that is on its way to a client, and is to be kept.
@@ -78,6 +83,10 @@ impl Spared {
         if let Some(shelf) = self.shelf.as_ref().filter(|_| completed + failed > 0) {
             shelf.count(completed, failed);
         }
+    }
+
+    pub fn routes_reads(&self) -> bool {
+        self.shelf.as_ref().is_some_and(|shelf| shelf.routes_reads())
     }
 
     fn heard(&self) -> std::sync::MutexGuard<'_, Option<Heard>> {

@@ -10,7 +10,7 @@ use crate::probe::stateful_functions_query;
 use crate::sql::{Admin, quoted};
 
 /// Longer statements are truncated to this many characters.
-const MAX_TEXT: usize = 1000;
+pub(crate) const MAX_TEXT: usize = 1000;
 
 impl Admin {
     /// Installs the view of `pg_stat_statements` in the node's own database. Serving does not
@@ -38,7 +38,8 @@ pub async fn top_statements(
     let query = format!(
         "SELECT left(query, {MAX_TEXT}), calls, rows, total_exec_time, max_exec_time \
          FROM pg_stat_statements JOIN pg_roles ON oid = userid \
-         WHERE rolname = {} AND query !~ 'pg_last_wal_replay_lsn|rung_reset|rung_stateful' \
+         WHERE rolname = {} AND query !~ 'pg_last_wal_replay_lsn|rung_reads|rung_reset|rung_stateful' \
+         AND query !~ 'rung_settings|rung_catalog' \
          ORDER BY total_exec_time DESC LIMIT {limit}",
         quoted(database, '\'')
     );

@@ -80,7 +80,7 @@ pub fn traces(text: &[u8]) -> Vec<Trace> {
     found
 }
 
-fn is(word: &[u8], expected: &str) -> bool {
+pub(crate) fn is(word: &[u8], expected: &str) -> bool {
     word.eq_ignore_ascii_case(expected.as_bytes())
 }
 
@@ -176,7 +176,7 @@ fn statement(words: &mut Words<'_>, found: &mut Vec<Trace>) {
     calls(words, found);
 }
 
-fn unquoted(word: &[u8]) -> &[u8] {
+pub(crate) fn unquoted(word: &[u8]) -> &[u8] {
     let inner = word.strip_prefix(b"\"").and_then(|word| word.strip_suffix(b"\""));
     inner.filter(|inner| !inner.is_empty()).unwrap_or(word)
 }
@@ -298,7 +298,7 @@ fn deallocate(words: &mut Words<'_>) -> Option<Trace> {
 /// The words of a text: names, numbers, what is between quotes, and single signs. Comments
 /// and space are between them. They end with their statement.
 #[derive(Clone)]
-struct Words<'a> {
+pub(crate) struct Words<'a> {
     text: &'a [u8],
     at: usize,
     /// The semicolon of the statement has been read.
@@ -306,12 +306,12 @@ struct Words<'a> {
 }
 
 impl<'a> Words<'a> {
-    fn new(text: &'a [u8]) -> Self {
+    pub fn new(text: &'a [u8]) -> Self {
         Self { text, at: 0, has_ended: false }
     }
 
     /// Goes on with the next statement, and says where it begins.
-    fn begin(&mut self) -> usize {
+    pub fn begin(&mut self) -> usize {
         self.has_ended = false;
         self.skip_space();
         self.at
@@ -322,7 +322,7 @@ impl<'a> Words<'a> {
         self.text.get(self.at..).unwrap_or_default()
     }
 
-    fn is_at_end(&self) -> bool {
+    pub fn is_at_end(&self) -> bool {
         self.at >= self.text.len()
     }
 
@@ -353,7 +353,10 @@ impl<'a> Words<'a> {
         loop {
             let rest = self.rest();
             match rest {
-                [b'-', b'-', ..] => self.skip_to(2, b"\n"),
+                [b'-', b'-', ..] => {
+                    self.at +=
+                        rest.iter().position(|it| b"\r\n".contains(it)).unwrap_or(rest.len());
+                }
                 [b'/', b'*', ..] => self.skip_comment(),
                 [byte, ..] if byte.is_ascii_whitespace() => self.at += 1,
                 _ => return,
@@ -362,7 +365,7 @@ impl<'a> Words<'a> {
     }
 
     /// Whether this word is next, which is read then.
-    fn follows(&mut self, expected: &str) -> bool {
+    pub fn follows(&mut self, expected: &str) -> bool {
         let mut next = self.clone();
         let follows = next.next().is_some_and(|word| is(word, expected));
         if follows {

@@ -109,6 +109,14 @@ pub fn header(bytes: &[u8]) -> Result<Option<(u8, usize)>, Malformed> {
     Ok(Some((kind, usize::try_from(body).map_err(|_| Malformed)?)))
 }
 
+/// The complete messages at the start of the bytes: each kind, and the message with its header.
+pub fn messages(mut bytes: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
+    std::iter::from_fn(move || {
+        let (kind, length) = header(bytes).ok()??;
+        Some((kind, bytes.split_off(..HEADER + length)?))
+    })
+}
+
 /// Whether the bytes are exactly one request: a Query, or messages up to a Sync.
 pub fn is_one_request(mut bytes: &[u8]) -> bool {
     while let Ok(Some((kind, length))) = header(bytes) {
@@ -191,7 +199,7 @@ impl Answers {
             let rest = &input[taken.length..];
             let Some((kind, length)) = header(rest)? else { return Ok(taken) };
             let is_read = b"13CNESZ".contains(&kind) && length <= MAX_READ
-                || b"tT".contains(&kind) && memory.pooled.is_some() && length <= MAX_DESCRIPTION;
+                || b"tT".contains(&kind) && length <= MAX_DESCRIPTION;
             let read = if is_read || memory.is_in_prelude() { length } else { 0 };
             let Some(body) = rest.get(HEADER..HEADER + read) else { return Ok(taken) };
             if kind == b'N' && body.windows(UNSURE.len()).any(|part| part == UNSURE) {
@@ -223,6 +231,7 @@ impl Answers {
 pub fn parse_any(bytes: &[u8]) {
     let _ = (CancelKey::decode(bytes), error_code(bytes));
     crate::citus::parse_any(bytes);
+    crate::sharded::parse_any(bytes);
     let answers = |size: usize| {
         let (mut answers, mut memory) = (Answers::default(), Memory::default());
         let (mut input, mut passed) = (Vec::new(), 0);
@@ -263,6 +272,7 @@ pub fn parse_any(bytes: &[u8]) {
         let Ok(taken) = Answers::default().take(part, &mut pooled) else { break };
         pooled.edited(&part[..taken.length]);
     }
+    crate::memory::routed::parse_any(bytes);
     let all = bytes.len().max(1);
     assert_eq!(answers(all).ok(), answers(3).ok());
     assert_eq!(requests(all).ok(), requests(3).ok());

@@ -131,8 +131,15 @@ fn place(
         (true, None) => Some("it has no primary"),
         (true, Some(_)) => None,
     };
+    let streaming = streaming_replicas(me, shard.group, &assigned, view);
     PostgresPlace {
         group: shard.group,
+        follows: match doing {
+            Some(Doing::Follows { term }) => Some(term),
+            _ => None,
+        },
+        read_targets: read_targets(me, database, shard, &streaming, state, view)
+            .map(std::sync::Arc::new),
         node: primary.map(|(node, _)| node),
         socket: term.as_ref().map(|_| socket()),
         term: term.map_or(0, |term| term.number),
@@ -146,7 +153,7 @@ fn place(
             _ if shard.citus_major.is_some() => None,
             true => Some(me),
             false if leads => None,
-            false => nearby_replica(me, shard.group, assigned, state, view),
+            false => nearby_replica(me, streaming, state),
         },
         copy: follows.then(socket),
         sharded: shard.citus_major.is_some(),
@@ -156,25 +163,66 @@ fn place(
 /// Sessions leave between transactions and wait, as in a failover. Replication continues.
 fn without_clients(place: PostgresPlace) -> PostgresPlace {
     let problem = Some("it is paused for an upgrade".to_owned());
-    PostgresPlace { node: None, serves: false, problem, reads_at: None, copy: None, ..place }
+    PostgresPlace {
+        node: None,
+        serves: false,
+        problem,
+        reads_at: None,
+        copy: None,
+        read_targets: None,
+        ..place
+    }
 }
 
 /// The replica that a node without one reads from: in its own data center if possible, and
 /// spread over the replicas.
-fn nearby_replica(
+fn nearby_replica(me: NodeId, streaming: Vec<NodeId>, state: &State) -> Option<NodeId> {
+    let dc = |node: NodeId| state.nodes.get(&node).map(|node| &node.dc);
+    streaming.into_iter().min_by_key(|node| (dc(*node) != dc(me), node.0 ^ me.0))
+}
+
+/// The reachable replicas that follow the current primary.
+fn streaming_replicas(
     me: NodeId,
     group: GroupId,
-    assigned: BTreeSet<NodeId>,
-    state: &State,
+    assigned: &BTreeSet<NodeId>,
     view: &View,
-) -> Option<NodeId> {
-    let (_, primary) = view.primary(group)?;
-    let dc = |node: NodeId| state.nodes.get(&node).map(|node| &node.dc);
+) -> Vec<NodeId> {
+    let Some((_, primary)) = view.primary(group) else { return Vec::new() };
     let streaming = (CopyKind::Replica, CopyState::Serving, primary.epoch);
     let is_streaming = |node: &NodeId| {
         view.reaches(me, *node)
             && view.copy(*node, group).is_some_and(|it| (it.kind, it.state, it.epoch) == streaming)
     };
-    let candidates = assigned.into_iter().filter(is_streaming);
-    candidates.min_by_key(|node| (dc(*node) != dc(me), node.0 ^ me.0))
+    assigned.iter().copied().filter(is_streaming).collect()
+}
+
+/// The servers for `[db] reads = "replicas"`: those in this node's data center, if it has any.
+fn read_targets(
+    me: NodeId,
+    database: &str,
+    shard: &ShardRecord,
+    streaming: &[NodeId],
+    state: &State,
+    view: &View,
+) -> Option<rung_db::ReadTargets> {
+    if !state.apps.get(database)?.manifest()?.db?.replica_reads || shard.citus_major.is_some() {
+        return None;
+    }
+    let (primary, term) = view.primary(shard.group).map_or((me, 0), |(node, it)| (node, it.epoch));
+    let dc = |node: &NodeId| state.nodes.get(node).map(|node| &node.dc);
+    let has_local = streaming.iter().chain([&primary]).any(|node| dc(node) == dc(&me));
+    let is_near = |node: &NodeId| !has_local || dc(node) == dc(&me);
+    let setting = state.databases.get(database)?.postgres.settings.get("max_connections");
+    let max_connections =
+        setting.and_then(|it| it.parse().ok()).unwrap_or(rung_postgres::MAX_CONNECTIONS);
+    Some(rung_db::ReadTargets {
+        group: shard.group,
+        term,
+        primary,
+        includes_primary: is_near(&primary),
+        replicas: streaming.iter().copied().filter(is_near).collect(),
+        // Pools for `DATABASE_REPLICA_URL` may take three quarters.
+        max_sessions: (max_connections as usize / 5 / state.nodes.len().max(1)).max(2),
+    })
 }

@@ -27,6 +27,14 @@ pub struct Profile {
     pub greeting: OnceCell<BytesMut>,
 }
 
+/// The startup parameters that must be equal for clients to share a session.
+pub fn shared_parameters(mut startup: Startup) -> Startup {
+    startup.settings.retain(|(name, _)| name != "application_name");
+    // Some drivers send them in random order.
+    startup.settings.sort_by_key(|(name, _)| name.to_ascii_lowercase());
+    startup
+}
+
 pub struct PooledSession {
     pub session: ServerSession,
     pub state: ServerState,

@@ -16,8 +16,9 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::OnceCell;
 use tokio::time::{sleep, timeout};
 
-use super::pool::{Pool, PooledSession, Profile, Slot};
+use super::pool::{Pool, PooledSession, Profile, Slot, shared_parameters};
 use super::progress::Progress;
+use super::reads::Router;
 use super::{
     READY, Refused, begin_with, close, last_words, new_relay, only_reads, place_of, progress_of,
 };
@@ -56,10 +57,8 @@ struct Catalog {
 }
 
 impl Pools {
-    fn profile(&self, mut startup: Startup) -> Arc<Profile> {
-        startup.settings.retain(|(name, _)| name != "application_name");
-        // Some drivers send them in random order.
-        startup.settings.sort_by_key(|(name, _)| name.to_ascii_lowercase());
+    fn profile(&self, startup: Startup) -> Arc<Profile> {
+        let startup = shared_parameters(startup);
         let mut profiles = self.profiles.lock().unwrap_or_else(PoisonError::into_inner);
         profiles.get(&startup).and_then(Weak::upgrade).unwrap_or_else(|| {
             let profile = Arc::new(Profile { startup: startup.clone(), greeting: OnceCell::new() });
@@ -214,6 +213,7 @@ impl PooledClient {
         let mut shutdown = self.shared.shutdown.subscribe();
         let mut stops =
             rung_postgres::when_woken(async { drop(shutdown.wait_for(|it| *it).await) });
+        let mut router = Router::new(&self.shared, &self.profile.startup, None);
         let last_words = loop {
             if input.is_empty() {
                 input.reserve(READ_BYTES);
@@ -225,7 +225,11 @@ impl PooledClient {
             if input.starts_with(b"X") {
                 return;
             }
-            if let Err(last_words) = self.transaction(&mut client, &mut input, place).await {
+            let served = match router.respond(&mut client, &mut input, &self.relay, place).await {
+                Some(response) => respond(&mut client, &mut input, &response).await,
+                None => self.transaction(&mut client, &mut input, place).await,
+            };
+            if let Err(last_words) = served {
                 break last_words;
             }
         };
@@ -317,7 +321,7 @@ impl PooledClient {
 }
 
 /// Responds to the request in `input` without a server.
-async fn respond(
+pub(super) async fn respond(
     client: &mut (impl AsyncWrite + Unpin),
     input: &mut BytesMut,
     response: &[u8],

@@ -39,6 +39,8 @@ pub struct Progress {
     /// Each session on the primary that passes through this node holds a clone.
     pub sessions: Arc<()>,
     pub pools: super::pooled::Pools,
+    pub sharded: Arc<rung_postgres::sharded::CatalogCache>,
+    pub replicas: Arc<super::replicas::Replicas>,
 }
 
 /// How far a server is.

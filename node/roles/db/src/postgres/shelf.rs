@@ -55,6 +55,10 @@ impl Shelf for AppShelf {
         self.shared.statistics.relayed(completed, failed);
     }
 
+    fn routes_reads(&self) -> bool {
+        super::reads::targets(&self.shared, &self.startup).is_some()
+    }
+
     fn time(&self, statement: &[u8]) -> Option<Duration> {
         rung_sql::kept_for(std::str::from_utf8(statement).ok()?)
     }

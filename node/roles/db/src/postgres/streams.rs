@@ -12,8 +12,8 @@ use tokio::io::copy_bidirectional_with_sizes;
 use tokio::sync::watch;
 
 use super::{
-    CLIENT, CODE_NOT_HERE, MONITOR, PEER, PIECE, PostgresPlaces, READER, connect_here,
-    parse_header, pass_on, server_header,
+    CLIENT, CODE_NOT_HERE, MONITOR, PEER, PIECE, PRIMARY_OF, PostgresPlaces, READER, REPLICA_OF,
+    connect_here, parse_header, pass_on, server_header,
 };
 use crate::server::Shared;
 
@@ -57,6 +57,10 @@ pub(crate) async fn serve_stream(shared: Arc<Shared>, header: Bytes, mut stream:
             CLIENT | PEER => Some((primary.filter(|_| place.serves)?, place.lease.as_ref(), term)),
             READER => Some((place.copy.as_ref()?, None, term)),
             MONITOR => Some((primary?, None, term)),
+            PRIMARY_OF..REPLICA_OF => {
+                Some((place.socket_in_term(term)?, place.lease.as_ref(), term))
+            }
+            REPLICA_OF..PEER => Some((place.socket_in_term(term)?, None, term)),
             _ => Some((primary.filter(|_| place.term == term)?, None, term)),
         }
     });

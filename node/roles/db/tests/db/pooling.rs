@@ -53,6 +53,8 @@ fn clients_of_a_postgresql_server_are_isolated_with_and_without_pooling() {
         problem: None,
         reads_at: None,
         copy: None,
+        follows: None,
+        read_targets: None,
     };
     let places = watch::Sender::new(Arc::new(PostgresPlaces::from([("app".to_owned(), place)])));
     let cluster = Cluster::start(2, 1, |config| config.postgres = places.subscribe());

@@ -315,6 +315,7 @@ fn a_deploy_of_an_app_with_a_database_waits_for_it_first() {
         engine: None,
         locale: None,
         pool: None,
+        replica_reads: false,
         limits: Default::default(),
     });
     let prepared =

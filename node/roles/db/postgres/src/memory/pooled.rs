@@ -11,7 +11,6 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::hash::{BuildHasher, RandomState};
 use std::mem::take;
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -118,8 +117,6 @@ pub struct Pooled {
     confirmed: usize,
     /// The server omits a parameter that it has already reported to another client.
     must_report: bool,
-    /// Replacements in the bytes that were parsed last.
-    edits: Vec<(Range<usize>, BytesMut)>,
     /// The newest request drops all named statements.
     drops_all: bool,
     is_pinned: bool,
@@ -203,6 +200,7 @@ impl Memory {
     /// Assigns a server session. Nothing is sent to it before the client's next message.
     pub fn attach(&mut self, server: ServerState, stateful: StatefulNames) {
         let Some(pooled) = &mut self.pooled else { return };
+        self.edits.clear();
         **pooled = Pooled {
             server,
             stateful,
@@ -279,12 +277,12 @@ impl Memory {
 
     /// Applies the insertions and removals to the bytes that were parsed last.
     pub(crate) fn edited<'a>(&mut self, bytes: &'a [u8]) -> Cow<'a, [u8]> {
-        let Some(pooled) = self.pooled.as_mut().filter(|it| !it.edits.is_empty()) else {
+        if self.edits.is_empty() {
             return Cow::Borrowed(bytes);
-        };
-        let inserted: usize = pooled.edits.iter().map(|(_, it)| it.len()).sum();
+        }
+        let inserted: usize = self.edits.iter().map(|(_, it)| it.len()).sum();
         let (mut out, mut copied) = (Vec::with_capacity(bytes.len() + inserted), 0);
-        for (range, replacement) in pooled.edits.drain(..) {
+        for (range, replacement) in self.edits.drain(..) {
             out.extend_from_slice(&bytes[copied..range.start]);
             out.extend_from_slice(&replacement);
             copied = range.end;
@@ -375,7 +373,10 @@ impl Memory {
     /// Inserts what the server needs before the client's message at offset `at`. Returns false if
     /// that depends on the outcome of an earlier request, so that the message must wait.
     pub(super) fn prepare_for(&mut self, kind: u8, body: &[u8], at: usize) -> bool {
-        let Some(pooled) = &self.pooled else { return true };
+        let Some(pooled) = &self.pooled else {
+            self.restore_unnamed(kind, body, at);
+            return true;
+        };
         // The rest of a failed COPY has no response, so nothing would flush that of a prelude.
         if pooled.began.is_none() && b"dcf".contains(&kind) {
             return true;
@@ -463,7 +464,7 @@ impl Memory {
                 if is_checked {
                     put(&mut out, b'D', &[b"S", name, b"\0"].concat());
                     put(&mut out, b'H', b"");
-                    pooled.edits.push((at..at, out));
+                    self.edits.push((at..at, out));
                     (pooled.check, pooled.is_stalled) = (Check::Parsing(name.into()), true);
                     return false;
                 }
@@ -484,14 +485,17 @@ impl Memory {
             pooled.last_parse = Some(Instant::now());
         }
         if !out.is_empty() {
-            pooled.edits.push((at..at, out));
+            self.edits.push((at..at, out));
         }
         true
     }
 
     /// Whether the server's message at offset `at` is removed from the client's response.
     pub(crate) fn hides(&mut self, kind: u8, body: &[u8], at: usize) -> bool {
-        let Some(pooled) = self.pooled.as_deref_mut() else { return false };
+        let Some(pooled) = self.pooled.as_deref_mut() else {
+            self.hide_restored(kind, at);
+            return false;
+        };
         let is_hidden = match kind {
             b'S' if !body.is_empty() => {
                 let (name, value) = (split(body).0, split(split(body).1).0);
@@ -501,7 +505,7 @@ impl Memory {
             b'E' => {
                 match take(&mut pooled.check) {
                     Check::Failing if error_code(body) == Some(b"26000") => {
-                        pooled.edits.push((at..at + HEADER + body.len(), changed_error()))
+                        self.edits.push((at..at + HEADER + body.len(), changed_error()))
                     }
                     Check::Idle | Check::Parsing(_) => {}
                     // The statement may be left over.
@@ -548,7 +552,7 @@ impl Memory {
                 pooled.confirmed = 0;
                 pooled.pending.clear();
                 if take(&mut pooled.must_report) && self.reported != pooled.server.reported {
-                    pooled.edits.push((at..at, changes(&self.reported, &pooled.server.reported)));
+                    self.edits.push((at..at, changes(&self.reported, &pooled.server.reported)));
                     self.reported.clone_from(&pooled.server.reported);
                 }
                 false
@@ -556,10 +560,10 @@ impl Memory {
             _ => false,
         };
         let end = at + HEADER + body.len();
-        match pooled.edits.last_mut() {
+        match self.edits.last_mut() {
             _ if !is_hidden => {}
             Some((previous, _)) if previous.end == at => previous.end = end,
-            _ => pooled.edits.push((at..end, BytesMut::new())),
+            _ => self.edits.push((at..end, BytesMut::new())),
         }
         is_hidden
     }
@@ -586,12 +590,12 @@ fn set(name: &str, value: &[u8]) -> Vec<u8> {
     format!("SET {name} = E{}", quoted(&value, '\'')).into_bytes()
 }
 
-pub(super) fn parse(out: &mut BytesMut, name: &[u8], text: &[u8]) {
+pub(crate) fn parse(out: &mut BytesMut, name: &[u8], text: &[u8]) {
     put(out, b'P', &[name, b"\0", text, &[0; 3]].concat());
 }
 
 /// Bind and Execute for the unnamed portal, with parameters in binary format.
-pub(super) fn execute(out: &mut BytesMut, statement: &str, parameters: &[&[u8]]) {
+pub(crate) fn execute(out: &mut BytesMut, statement: &str, parameters: &[&[u8]]) {
     let values: usize = parameters.iter().map(|value| 4 + value.len()).sum();
     out.put_u8(b'B');
     out.put_u32((14 + statement.len() + values) as u32);

@@ -1,7 +1,8 @@
-//! The parameter and result types that a pooled client was told for its prepared statements.
+//! The parameter and result types that a client was told for its prepared statements.
 //!
 //! A driver decodes rows by them, so a statement that is parsed again on another session must have
-//! the same. Otherwise it fails as it would have on the original session.
+//! the same. Otherwise it fails in a pool as it would have on the original session, and a
+//! failover closes an unpooled session.
 
 use std::hash::{DefaultHasher, Hasher};
 
@@ -75,6 +76,22 @@ impl Memory {
             self.kept += body.len();
             shape.parameters = Some(Bytes::copy_from_slice(body));
         }
+    }
+
+    /// A request that describes the statements whose columns the client knows.
+    pub(crate) fn describe_statements(&self) -> Option<BytesMut> {
+        let mut out = BytesMut::new();
+        for (name, _) in self.shapes.iter().filter(|(_, shape)| shape.columns.is_some()) {
+            put(&mut out, b'D', &[b"S", &name[..], b"\0"].concat());
+        }
+        put(&mut out, b'S', b"");
+        (out.len() > HEADER).then_some(out)
+    }
+
+    /// Whether the response to that request has the same columns.
+    pub(crate) fn has_columns(&self, descriptions: &[BytesMut]) -> bool {
+        let told = self.shapes.values().filter_map(|shape| shape.columns);
+        told.eq(descriptions.iter().map(|message| hash_columns(&message[HEADER..])))
     }
 
     pub(super) fn forget_shape(&mut self, name: &[u8]) {

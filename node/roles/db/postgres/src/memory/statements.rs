@@ -14,11 +14,19 @@ pub struct Step {
     traces: Vec<Trace>,
     /// How many messages of the request precede it.
     position: usize,
+    /// The client has not sent it.
+    pub(super) is_inserted: bool,
 }
 
 impl Request {
     pub(super) fn add_step(&mut self, name: &[u8], parse: Option<Bytes>, traces: Vec<Trace>) {
-        self.steps.push_back(Step { name: name.into(), parse, traces, position: self.sent });
+        self.steps.push_back(Step {
+            name: name.into(),
+            parse,
+            traces,
+            position: self.sent,
+            is_inserted: false,
+        });
     }
 
     pub(super) fn step_for(&self, name: &[u8]) -> Option<&Step> {
@@ -79,7 +87,7 @@ impl Memory {
         }
     }
 
-    fn keep(&mut self, name: Box<[u8]>, message: Bytes) {
+    pub(super) fn keep(&mut self, name: Box<[u8]>, message: Bytes) {
         self.forget(&name);
         if self.kept + message.len() > MAX_KEPT || self.statements.len() > MAX_ASKED {
             self.forget_all();
@@ -91,6 +99,7 @@ impl Memory {
     }
 
     pub(super) fn forget(&mut self, name: &[u8]) {
+        self.lacks_unnamed &= !name.is_empty();
         self.forget_shape(name);
         self.kept -= self.statements.remove(name).map_or(0, |message| message.len());
     }

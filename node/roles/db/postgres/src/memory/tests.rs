@@ -234,3 +234,18 @@ fn an_error_of_citus_is_withheld_if_a_shard_may_have_committed() {
         }
     }
 }
+
+#[test]
+fn a_rollback_restores_temporary_tables_and_channels() {
+    for (create, release) in
+        [("CREATE TEMP TABLE t ()", "DISCARD TEMP"), ("LISTEN a", "UNLISTEN *")]
+    {
+        for end in ["ROLLBACK", "ROLLBACK TO s; COMMIT", "COMMIT"] {
+            let mut story = Story::default();
+            story.query(create, "I");
+            story.query(&format!("BEGIN; SAVEPOINT s; {release}"), "T");
+            story.query(end, "I");
+            assert_eq!(story.0.may_move(), end == "COMMIT", "{release}; {end}");
+        }
+    }
+}
