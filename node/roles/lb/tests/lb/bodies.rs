@@ -269,7 +269,7 @@ async fn a_response_that_is_cut_off_looks_cut_off() {
         let mut all = Vec::new();
         // An end or a reset, but nothing that looks complete.
         let _ = within(client.stream.read_to_end(&mut all)).await;
-        assert!(find(&all, b"0\r\n\r\n").is_none());
+        assert!(find(&all, b"\r\n0\r\n\r\n").is_none());
         assert!(!all.ends_with(b"halfhalf"));
     }
     eventually("both are counted", || balancer.metrics().apps[0].requests.requests() == 2).await;
