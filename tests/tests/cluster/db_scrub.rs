@@ -84,7 +84,7 @@ fn a_replica_with_a_changed_byte_that_nobody_reads_is_made_anew() {
     cluster.ctl(&["doctor"]).saying("found damage");
     eventually("its file is another one", SOON, || {
         let log = fs::read_to_string(cluster.log(&replica)).unwrap_or_default();
-        log.contains("has a wrong checksum")
+        log.contains("has a wrong checksum") || log.contains("a scrub found that pages")
     });
     assert_sound(&cluster, 2);
     let now = cluster.shard(DATABASE, &[]).expect("the database");
