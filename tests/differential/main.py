@@ -148,7 +148,8 @@ def compare(options, rung, urls, stack):
     execute(oracle, ZONE, schema(options.mode), *ROW_SECURITY)
     if options.mode == "sharded":
         _, admin = stack.enter_context(plain_server("--shared_preload_libraries=citus"))
-        execute(admin, SCHEMA, DISTRIBUTE)
+        # Without rows, no duplicate key can precede the refusal of a later statement.
+        execute(admin, SCHEMA, "TRUNCATE items", DISTRIBUTE)
         citus = PsycopgAutocommit(admin)
     sessions = [Session(driver, (oracle, url), citus, counts) for url in urls for driver in DRIVERS]
     workload = Workload(options.seed, sessions, options.mode)
