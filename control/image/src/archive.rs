@@ -39,9 +39,8 @@ struct DockerManifest {
 }
 
 impl Archive {
-    pub fn open(path: &Path, limits: &Limits) -> Result<Self, ImageError> {
+    pub fn new(mut file: File, path: &Path, limits: &Limits) -> Result<Self, ImageError> {
         let unreadable = |source| ImageError::Read { path: path.to_owned(), source };
-        let mut file = File::open(path).map_err(unreadable)?;
         let kind = file.metadata().map_err(unreadable)?.file_type();
         if kind.is_dir() {
             return Err(unreadable(std::io::ErrorKind::IsADirectory.into()));

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use rung_bundle::{ManifestError, PackError};
 use rung_proto::{Code, Failure};
 
+use crate::engine::{EngineError, INSTALL_ENGINE};
 use crate::registry::RegistryError;
 
 /// Why an image cannot be deployed.
@@ -15,6 +16,14 @@ pub enum ImageError {
     Reference { reference: String, why: &'static str },
     #[error("cannot read {path}: {source}")]
     Read { path: PathBuf, source: io::Error },
+    #[error("cannot read {path}: {source}")]
+    Input { path: PathBuf, source: io::Error },
+    #[error("[image] has neither dockerfile nor reference")]
+    NoSource,
+    #[error("the cluster's format does not support containers yet")]
+    OldCluster,
+    #[error(transparent)]
+    Engine(#[from] EngineError),
     #[error("{0} is not an image archive: it has neither index.json nor manifest.json")]
     NotAnImage(PathBuf),
     #[error("the archive does not contain {0:?}")]
@@ -87,6 +96,19 @@ impl From<ImageError> for Failure {
             ImageError::Registry(_) => {
                 (Code::Unreachable, "try again, or deploy an archive from `docker save`")
             }
+            ImageError::Input { .. } => (
+                Code::InvalidManifest,
+                "correct the path in [image]; it is relative to the manifest",
+            ),
+            ImageError::NoSource => (Code::InvalidManifest, "set one of them, or add --image"),
+            ImageError::OldCluster => {
+                (Code::Precondition, "finish upgrading the cluster, or set container = false")
+            }
+            ImageError::Engine(EngineError::Unknown(_)) => (Code::Usage, "unset RUNG_ENGINE"),
+            ImageError::Engine(EngineError::Failed(..)) => {
+                (Code::InvalidBundle, "see its output above; RUNG_ENGINE selects another engine")
+            }
+            ImageError::Engine(_) => (Code::Precondition, INSTALL_ENGINE),
             ImageError::Spool(_) => (Code::DiskFailed, "set TMPDIR to a folder with free space"),
             ImageError::NoCommand | ImageError::Settings(_) => {
                 (Code::InvalidManifest, "set [web] command in rung.toml, or correct the image")

@@ -1,12 +1,13 @@
-//! Converts an OCI image into a layer, for `ctl deploy --image`.
+//! Converts an OCI image into layers, for `ctl deploy`.
 //!
-//! The image comes from an archive or a registry. Its layers are applied to an index in memory,
-//! with file contents in one unnamed temporary file, so no path of the image ever reaches the
-//! file system. Nodes receive an ordinary layer and know nothing about OCI.
+//! The image comes from an archive, a registry or a container engine. Its layers are applied to an
+//! index in memory, with file contents in one unnamed temporary file, so no path of the image ever
+//! reaches the file system. Nodes receive ordinary layers and know nothing about OCI.
 //!
 //! All functions block.
 
 mod archive;
+mod engine;
 mod entries;
 mod error;
 mod manifest;
@@ -18,18 +19,19 @@ mod stream;
 mod tests;
 mod tree;
 
-use std::io::Write;
+use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use rung_bundle::Limits;
-use rung_proto::Digest;
 
+pub use engine::{Engine, EngineError, INSTALL_ENGINE};
 pub use error::ImageError;
-pub use manifest::Template;
-pub use oci::{Config, architecture};
+pub use manifest::{Mode, Recipe, Template};
+pub use oci::{Config, Healthcheck, architecture};
 pub use reference::Reference;
 pub use registry::{Challenge, RegistryError, RegistryOptions};
 pub use tree::Tree;
+pub use tree::split::Layer;
 
 use archive::Archive;
 use oci::Store;
@@ -71,28 +73,6 @@ pub struct Image {
     limits: Limits,
 }
 
-/// The layer that [`Image::flatten`] wrote.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Flattened {
-    pub digest: Digest,
-    /// The compressed size.
-    pub bytes: u64,
-    pub entries: usize,
-    pub warnings: Vec<String>,
-}
-
-/// The step that [`Image::flatten`] begins.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Progress {
-    /// `layer` counts from one, and `size` is its stored size.
-    Reading {
-        layer: usize,
-        layers: usize,
-        size: u64,
-    },
-    Compressing,
-}
-
 impl Image {
     /// Selects the Linux image for `architecture`, such as `amd64`.
     ///
@@ -104,40 +84,47 @@ impl Image {
         options: &RegistryOptions,
         limits: &Limits,
     ) -> Result<Self, ImageError> {
-        let (store, (config, layers)): (Box<dyn Store>, _) = match source {
+        match source {
             Source::Archive(path) => {
-                let mut archive = Archive::open(path, limits)?;
-                let image = archive.image(architecture)?;
-                (Box::new(archive), image)
+                let file = File::open(path)
+                    .map_err(|source| ImageError::Read { path: path.clone(), source })?;
+                Self::from_archive(file, path, architecture, limits)
             }
             Source::Registry(reference) => {
                 let mut registry = Registry::new(reference, options)?;
                 let root = registry.root()?;
-                let image = oci::resolve(&mut registry, &root, architecture)?;
-                (Box::new(registry), image)
+                let (config, layers) = oci::resolve(&mut registry, &root, architecture)?;
+                Ok(Self { config, layers, store: Box::new(registry), limits: *limits })
             }
-        };
-        Ok(Self { config, layers, store, limits: *limits })
+        }
     }
 
-    /// Writes the image's root file system to `out` as a layer of `app`. Nothing is written
-    /// until all digests are verified.
+    /// Reads an open archive. Errors refer to it as `name`.
+    ///
+    /// # Errors
+    /// See [`Image::open`].
+    pub fn from_archive(
+        file: File,
+        name: &Path,
+        architecture: &str,
+        limits: &Limits,
+    ) -> Result<Self, ImageError> {
+        let mut archive = Archive::new(file, name, limits)?;
+        let (config, layers) = archive.image(architecture)?;
+        Ok(Self { config, layers, store: Box::new(archive), limits: *limits })
+    }
+
+    /// Verifies and applies all layers. Before each, `progress` receives the stored bytes that
+    /// have been read, and their total.
     ///
     /// # Errors
     /// When a layer cannot be read, is damaged, or exceeds the limits.
-    pub fn flatten(
-        &mut self,
-        app: &str,
-        out: impl Write,
-        progress: &mut dyn FnMut(Progress),
-    ) -> Result<Flattened, ImageError> {
+    pub fn flatten(&mut self, progress: &mut dyn FnMut(u64, u64)) -> Result<Tree, ImageError> {
+        let size =
+            |layers: &[oci::Layer]| layers.iter().map(|it| it.size).fold(0, u64::saturating_add);
         let mut tree = Tree::new(&self.limits)?;
         for (index, layer) in self.layers.iter().enumerate() {
-            progress(Progress::Reading {
-                layer: index + 1,
-                layers: self.layers.len(),
-                size: layer.size,
-            });
+            progress(size(&self.layers[..index]), size(&self.layers));
             if layer.size > self.limits.decompressed {
                 return Err(ImageError::TooLarge {
                     what: "bytes",
@@ -156,7 +143,6 @@ impl Image {
             }
         }
         tree.create_directory(&self.config.workdir)?;
-        progress(Progress::Compressing);
-        tree.write(app, out)
+        Ok(tree)
     }
 }

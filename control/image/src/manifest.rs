@@ -1,14 +1,49 @@
 //! Combines the user's `rung.toml` with an image's configuration.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use rung_bundle::manifest::MAX_BYTES;
 use rung_bundle::{Manifest, ManifestError, check_variable, parse_manifest, text};
 use rung_proto::Digest;
+use serde::Deserialize;
 use toml::de::DeTable;
 use toml::{Table, Value};
 
 use crate::{Config, ImageError};
+
+/// How a release is stored and run.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Mode {
+    /// A process in a single layer, as clusters before format 18 require.
+    Legacy,
+    /// An ordinary process of the app's user, which owns every file.
+    Process,
+    Container,
+}
+
+/// The keys of `[image]` that only `ctl` reads. Paths are relative to the manifest.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct Recipe {
+    pub dockerfile: Option<String>,
+    pub context: Option<String>,
+    pub target: Option<String>,
+    pub args: BTreeMap<String, String>,
+    pub reference: Option<String>,
+    /// Local files and directories, by their path in the image.
+    pub copy: BTreeMap<String, String>,
+}
+
+const RECIPE_KEYS: [&str; 6] = ["dockerfile", "context", "target", "args", "reference", "copy"];
+/// The longest duration that a manifest accepts.
+const MAX_MS: i64 = 3_600_000;
+
+#[derive(Deserialize)]
+struct Sections {
+    #[serde(default)]
+    image: Recipe,
+}
 
 /// A valid `rung.toml`, except that `[web] command` may be missing.
 #[derive(Clone, Debug)]
@@ -16,10 +51,18 @@ pub struct Template {
     table: Table,
     /// The file as parsed, with placeholders for the image and a missing command.
     pub manifest: Manifest,
+    pub recipe: Recipe,
     needs_command: bool,
 }
 
 impl Template {
+    /// Whether a `rung.toml` has an `[image]` section that `ctl` must complete.
+    pub fn applies_to(bytes: &[u8]) -> bool {
+        let table = text::decode(bytes).ok().and_then(|text| text.parse::<Table>().ok());
+        let image = table.as_ref().and_then(|table| table.get("image"));
+        image.is_some_and(|image| image.get("layer").or(image.get("layers")).is_none())
+    }
+
     /// # Errors
     /// When the file is invalid. Line numbers refer to the user's file.
     pub fn read(bytes: &[u8]) -> Result<Self, ManifestError> {
@@ -28,34 +71,68 @@ impl Template {
             return Err(error(None, "the file is larger than 64 KiB"));
         }
         let text = text::decode(bytes).map_err(|it| error(Some(it.line), &it.what()))?;
-        let line_at = |offset: usize| text.bytes().take(offset).filter(|b| *b == b'\n').count() + 1;
-        let syntax =
-            |it: toml::de::Error| error(it.span().map(|span| line_at(span.start)), it.message());
+        let syntax = |it: toml::de::Error| {
+            error(it.span().map(|span| line_at(&text, span.start)), it.message())
+        };
         let spanned = DeTable::parse(&text).map_err(syntax)?.into_inner();
-        let web = spanned.get("web").map(|web| web.get_ref());
+        let recipe = toml::from_str::<Sections>(&text).map_err(syntax)?.image;
+        let get = |section: &str, key: &str| spanned.get(section)?.get_ref().get(key);
+        let any = |keys: &[&str]| keys.iter().find_map(|key| get("image", key));
         let conflicts = [
-            (spanned.get("image"), "`ctl deploy --image` generates [image]; remove it"),
+            (any(&["layer", "layers"]), "`ctl deploy` generates this key; remove it"),
+            match recipe.dockerfile {
+                Some(_) => (any(&["reference"]), "set either dockerfile or reference"),
+                None => (any(&["context", "target", "args"]), "this key needs dockerfile"),
+            },
             (spanned.get("build"), "an image is already built; remove [build]"),
             (spanned.get("static"), "an image has no static files; remove [static]"),
-            (web.and_then(|web| web.get("document_root")), "an image runs its own web server"),
+            (get("web", "document_root"), "an image runs its own web server"),
         ];
         if let Some((Some(value), message)) = conflicts.iter().find(|it| it.0.is_some()) {
-            return Err(error(Some(line_at(value.span().start)), message));
+            return Err(error(Some(line_at(&text, value.span().start)), message));
         }
-        let placeholder = placeholder(&text, &spanned);
-        let (offset, addition) = placeholder.unwrap_or((0, ""));
-        let mut complete = text.clone();
-        complete.insert_str(offset, addition);
-        // Directories are absolute only in a manifest with an image.
-        complete += &format!("\n[image]\nlayer = '{}'", Digest([0; 32]));
-        let manifest = parse_manifest(&complete).map_err(|mut error| {
-            let added = addition.matches('\n').count();
-            error.line =
-                error.line.map(|line| line.min(line_at(offset).max(line.saturating_sub(added))));
-            error
+        let mut table: Table = text.parse().map_err(syntax)?;
+        if let Some(Value::Table(image)) = table.get_mut("image") {
+            image.retain(|key, _| !RECIPE_KEYS.contains(&key));
+        }
+        let has = |key: &str| table.contains_key(key);
+        let is_web = has("web") || has("domain") || !(has("worker") || has("cron"));
+        let needs_command = is_web && get("web", "command").is_none();
+
+        let mut complete = table.clone();
+        set_default(&mut complete, "image", "layer", Digest([0; 32]).to_string());
+        set_default(&mut complete, "image", "container", true);
+        if needs_command {
+            set_default(&mut complete, "web", "command", "x");
+        }
+        let complete = complete.to_string();
+        let manifest = parse_manifest(&complete).map_err(|it| {
+            let position = DeTable::parse(&complete).ok().and_then(|generated| {
+                let is_at_error = |offset| Some(line_at(&complete, offset)) == it.line;
+                locate(generated.get_ref(), &spanned, &is_at_error)
+            });
+            error(position.map(|offset| line_at(&text, offset)), &it.message)
         })?;
-        let table = text.parse().map_err(syntax)?;
-        Ok(Self { table, manifest, needs_command: placeholder.is_some() })
+        Ok(Self { table, manifest, recipe, needs_command })
+    }
+
+    /// Selects the mode, given the cluster's default for `container`. Old clusters have none.
+    ///
+    /// # Errors
+    /// When the cluster does not support the manifest's choice.
+    pub fn mode(&self, default: Option<bool>) -> Result<Mode, ImageError> {
+        match (self.image_key("container").and_then(Value::as_bool), default) {
+            (Some(true), None) => Err(ImageError::OldCluster),
+            (_, None) => Ok(Mode::Legacy),
+            (Some(true), _) => Ok(Mode::Container),
+            // A container cannot listen on the node's addresses.
+            (None, Some(true)) if !self.manifest.web.allow_public_listen => Ok(Mode::Container),
+            _ => Ok(Mode::Process),
+        }
+    }
+
+    fn image_key(&self, key: &str) -> Option<&Value> {
+        self.table.get("image")?.get(key)
     }
 
     pub fn app(&self) -> &str {
@@ -71,32 +148,83 @@ impl Template {
     ///
     /// # Errors
     /// When neither has a command, or the image's settings exceed the manifest's limits.
-    pub fn complete(&self, config: &Config, layer: Digest) -> Result<String, ImageError> {
-        let mut table = self.table.clone();
-        let mut set_default = |section: &str, key: &str, value: Value| {
-            let section = table.entry(section).or_insert_with(|| Table::new().into());
-            if let Some(section) = section.as_table_mut() {
-                section.entry(key).or_insert(value);
-            }
-        };
-        set_default("image", "layer", layer.to_string().into());
-        set_default("image", "workdir", config.workdir.as_str().into());
-        if self.needs_command {
-            set_default("web", "command", shell_line(&config.argv)?.into());
+    pub fn complete(
+        &self,
+        config: &Config,
+        layers: &[Digest],
+        mode: Mode,
+    ) -> Result<String, ImageError> {
+        let table = &mut self.table.clone();
+        match &Vec::from_iter(layers.iter().map(Digest::to_string))[..] {
+            [layer] => set_default(table, "image", "layer", layer.as_str()),
+            layers => set_default(table, "image", "layers", layers.to_vec()),
         }
-        if let (Some(port), 1) = (config.tcp_ports.first(), config.tcp_ports.len())
+        set_default(table, "image", "workdir", config.workdir.as_str());
+        if mode == Mode::Container {
+            self.add_container(table, config);
+        } else if let Some(Value::Table(image)) = table.get_mut("image") {
+            image.remove("container");
+        }
+        if self.needs_command {
+            set_default(table, "web", "command", self.command(config, mode)?);
+        }
+        let exposed = config.tcp_ports.first().copied().filter(|_| config.tcp_ports.len() == 1);
+        // An image's health check often names the default of its PORT.
+        let preset = config.env.get("PORT").filter(|_| mode == Mode::Container);
+        if let Some(port @ 1..) = exposed.or_else(|| preset?.parse().ok())
             && self.takes_port()
         {
-            set_default("web", "port", i64::from(*port).into());
+            set_default(table, "web", "port", i64::from(port));
         }
         for (name, value) in &config.env {
             if check_variable(name, value).is_ok() {
-                set_default("env", name, value.as_str().into());
+                set_default(table, "env", name, value.as_str());
             }
         }
         let text = table.to_string();
         parse_manifest(&text).map_err(|error| ImageError::Settings(error.message))?;
         Ok(text)
+    }
+
+    fn add_container(&self, table: &mut Table, config: &Config) {
+        let check = &config.healthcheck;
+        let time = |ms: i64| Value::from(format!("{}ms", ms.min(MAX_MS)));
+        let [interval, timeout, start] =
+            [check.interval, check.timeout, check.start_period].map(|ns| ns / 1_000_000);
+        let text = |text: &str| (!text.is_empty()).then(|| Value::from(text));
+        for (key, value) in [
+            ("container", Some(Value::from(true))),
+            ("entrypoint", Some(config.entrypoint.clone().into())),
+            ("user", text(&config.user)),
+            ("stop_signal", text(&config.stop_signal)),
+            ("healthcheck", check.test.clone().map(Value::from)),
+            ("health_interval", (interval > 0).then(|| time(interval))),
+            ("health_timeout", (timeout > 0).then(|| time(timeout))),
+            ("health_retries", (check.retries > 0).then(|| check.retries.into())),
+        ] {
+            if let Some(value) = value {
+                set_default(table, "image", key, value);
+            }
+        }
+        if start > 0 && self.manifest.has_web() {
+            let usual = self.manifest.web.start_timeout().as_millis() as i64;
+            set_default(table, "web", "start_timeout", time(start + usual));
+        }
+    }
+
+    /// The image's command. In a container, the node prepends the entry point.
+    fn command(&self, config: &Config, mode: Mode) -> Result<String, ImageError> {
+        let entrypoint = match self.image_key("entrypoint").and_then(Value::as_array) {
+            // As under Docker, another entry point discards CMD.
+            Some(own) if !own.is_empty() => return Ok(shell_line(&[])),
+            Some(_) => &[][..],
+            None => &config.entrypoint[..],
+        };
+        match [entrypoint, &config.command[..]].concat() {
+            argv if argv.iter().all(String::is_empty) => Err(ImageError::NoCommand),
+            _ if mode == Mode::Container => Ok(shell_line(&config.command)),
+            argv => Ok(shell_line(&argv)),
+        }
     }
 
     /// The image's settings that the app cannot rely on.
@@ -130,30 +258,32 @@ impl Template {
     }
 }
 
-/// Where and how to insert a command, if the app needs the image's. An app without `[web]` needs
-/// it unless it has no domain and runs workers or cron jobs.
-fn placeholder(text: &str, root: &DeTable<'_>) -> Option<(usize, &'static str)> {
-    let Some((key, web)) = root.iter().find(|(key, _)| key.get_ref() == "web") else {
-        let has = |key: &str| root.contains_key(key);
-        let is_web = has("domain") || !(has("worker") || has("cron"));
-        return is_web.then_some((text.len(), "\n[web]\ncommand = 'x'"));
-    };
-    let table = web.get_ref().as_table().filter(|table| !table.contains_key("command"))?;
-    let (before, after) = text.split_at_checked(key.span().start)?;
-    Some(if text.get(web.span())?.starts_with('{') {
-        (web.span().start + 1, if table.is_empty() { "command = 'x'" } else { "command = 'x'," })
-    } else if before.trim_end_matches([' ', '\t']).ends_with('[') {
-        match after.find('\n') {
-            Some(end) => (before.len() + end + 1, "command = 'x'\n"),
-            None => (text.len(), "\ncommand = 'x'"),
-        }
-    } else {
-        (before.len(), "web.command = 'x'\n")
+fn set_default(table: &mut Table, section: &str, key: &str, value: impl Into<Value>) {
+    if let Value::Table(section) = table.entry(section).or_insert_with(|| Table::new().into()) {
+        section.entry(key).or_insert(value.into());
+    }
+}
+
+fn line_at(text: &str, offset: usize) -> usize {
+    text.bytes().take(offset).filter(|byte| *byte == b'\n').count() + 1
+}
+
+/// Finds a key of `generated` by its offset, and returns the offset of the same key in `own`.
+fn locate(
+    generated: &DeTable<'_>,
+    own: &DeTable<'_>,
+    is_wanted: &dyn Fn(usize) -> bool,
+) -> Option<usize> {
+    generated.iter().find_map(|(key, value)| {
+        let (own_key, own_value) = own.iter().find(|it| it.0.get_ref() == key.get_ref())?;
+        let tables = value.get_ref().as_table().zip(own_value.get_ref().as_table());
+        let nested = tables.and_then(|(generated, own)| locate(generated, own, is_wanted));
+        nested.or_else(|| is_wanted(key.span().start).then(|| own_key.span().start))
     })
 }
 
 /// With `exec`, the program replaces the shell and receives signals directly.
-fn shell_line(argv: &[String]) -> Result<String, ImageError> {
+fn shell_line(argv: &[String]) -> String {
     let quote = |word: &String| {
         let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./=:,@%+".contains(c);
         match !word.is_empty() && word.chars().all(is_plain) {
@@ -161,12 +291,7 @@ fn shell_line(argv: &[String]) -> Result<String, ImageError> {
             false => format!("'{}'", word.replace('\'', r"'\''")),
         }
     };
-    // `ENTRYPOINT [""]` resets the entry point of a base image.
-    let words: Vec<String> = argv.iter().skip_while(|word| word.is_empty()).map(quote).collect();
-    if words.is_empty() {
-        return Err(ImageError::NoCommand);
-    }
-    Ok(format!("exec {}", words.join(" ")))
+    argv.iter().fold("exec".to_owned(), |line, word| format!("{line} {}", quote(word)))
 }
 
 #[cfg(test)]
@@ -176,16 +301,29 @@ mod tests {
     const HEAD: &str = "name = 'shop'\ndomain = 'shop.test'\n";
 
     fn completed(text: &str) -> Manifest {
-        let env = [("A", "image"), ("B", "x\"\ny"), ("PORT", "1"), ("RUNG_X", "1"), ("a.b", "1")];
-        let config = Config {
-            argv: ["serve", "it's $HOME", ""].map(String::from).into(),
-            env: env.map(|(name, value)| (name.to_owned(), value.to_owned())).into(),
-            workdir: "/srv".to_owned(),
-            tcp_ports: [80].into(),
-            volumes: Vec::new(),
-        };
+        let json = serde_json::json!({ "os": "linux", "architecture": "amd64", "config": {
+            "Entrypoint": ["serve"], "Cmd": ["it's $HOME", ""], "WorkingDir": "/srv",
+            "Env": ["A=image", "B=x\"\ny", "PORT=1", "RUNG_X=1", "a.b=1"],
+            "ExposedPorts": { "80/tcp": {} }, "User": "app", "StopSignal": "SIGQUIT",
+            "Healthcheck": { "Test": ["CMD-SHELL", "a || b"], "StartPeriod": 2_000_000_000 },
+        }});
+        let config = crate::oci::parse_config(json.to_string().as_bytes(), "amd64").unwrap().0;
         let template = Template::read(text.as_bytes()).unwrap();
-        parse_manifest(&template.complete(&config, Digest([7; 32])).unwrap()).unwrap()
+        let mode = template.mode(Some(false)).unwrap();
+        parse_manifest(&template.complete(&config, &[Digest([7; 32])], mode).unwrap()).unwrap()
+    }
+
+    #[test]
+    fn a_container_takes_the_settings_of_the_image() {
+        let text = format!("{HEAD}[image]\ndockerfile = 'D'\nargs.A = 'b'\ncontainer = true\n");
+        let Manifest { web, image, .. } = completed(&text);
+        assert_eq!(web.command, r"exec 'it'\''s $HOME' ''");
+        assert_eq!(web.start_timeout_ms, Some(122_000));
+        let it = image.unwrap().container.unwrap();
+        assert_eq!((&*it.user, &*it.entrypoint[0], it.stop_signal), ("app", "serve", 3));
+        assert_eq!(it.healthcheck.unwrap().command, ["/bin/sh", "-c", "a || b"]);
+        assert_eq!(completed(&format!("{text}entrypoint = ['own']")).web.command, "exec");
+        assert!(Template::read(text.as_bytes()).unwrap().mode(None).is_err());
     }
 
     #[test]
@@ -210,13 +348,8 @@ mod tests {
     fn only_volumes_outside_the_stored_directories_are_lost() {
         let text = format!("{HEAD}[files]\ndirs = ['/data/']");
         assert_eq!(completed(&text).bucket.unwrap().dirs, ["/data"]);
-        let config = Config {
-            argv: Vec::new(),
-            env: Default::default(),
-            workdir: "/".to_owned(),
-            tcp_ports: Default::default(),
-            volumes: ["/data", "/data/a", "/database"].map(String::from).into(),
-        };
+        let volumes = ["/data", "/data/a", "/database"].map(String::from).into();
+        let config = Config { volumes, ..Config::default() };
         let warnings = Template::read(text.as_bytes()).unwrap().warnings(&config);
         assert!(warnings[0].contains(r#"["/database"]"#), "{warnings:?}");
     }
@@ -231,6 +364,8 @@ mod tests {
             ("web = { health = 'up' }", 3),
             ("[db]\nreplicas = 9", 4),
             ("\n[build]", 4),
+            ("[image]\ndockerfile = 'a'\nreference = 'b'", 5),
+            ("[image]\nreference = 'b'\ndockerfil = 'a'", 5),
             ("[web]\n= 1", 4),
         ] {
             let error = Template::read(format!("{HEAD}{rest}").as_bytes()).unwrap_err();

@@ -36,13 +36,28 @@ pub(crate) struct Layer {
 /// How an image's author wants it to run.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Config {
-    /// `Entrypoint`, followed by `Cmd`.
-    pub argv: Vec<String>,
+    pub entrypoint: Vec<String>,
+    pub command: Vec<String>,
+    pub user: String,
+    pub stop_signal: String,
+    pub healthcheck: Healthcheck,
     pub env: BTreeMap<String, String>,
     /// An absolute, normalized path.
     pub workdir: String,
     pub tcp_ports: BTreeSet<u16>,
     pub volumes: Vec<String>,
+}
+
+/// Docker's `HEALTHCHECK`. Times are in nanoseconds, and zero selects the default.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct Healthcheck {
+    /// In a [`Config`], the program and its arguments.
+    pub test: Option<Vec<String>>,
+    pub interval: i64,
+    pub timeout: i64,
+    pub start_period: i64,
+    pub retries: i64,
 }
 
 /// An index or a manifest.
@@ -80,6 +95,10 @@ struct RawConfig {
 struct RawSettings {
     entrypoint: Option<Vec<String>>,
     cmd: Option<Vec<String>>,
+    user: Option<String>,
+    stop_signal: Option<String>,
+    healthcheck: Option<Healthcheck>,
+    shell: Option<Vec<String>>,
     env: Option<Vec<String>>,
     working_dir: Option<String>,
     exposed_ports: Option<BTreeMap<String, IgnoredAny>>,
@@ -209,8 +228,25 @@ pub(crate) fn parse_config(
     let variable = |pair: &String| pair.split_once('=').map(|(a, b)| (a.to_owned(), b.to_owned()));
     let tcp_port = |port: &String| port.strip_suffix("/tcp").unwrap_or(port).parse().ok();
     let ports = settings.exposed_ports.unwrap_or_default();
+    let mut healthcheck = settings.healthcheck.unwrap_or_default();
+    let shell = settings.shell.unwrap_or_else(|| vec!["/bin/sh".into(), "-c".into()]);
+    healthcheck.test = match healthcheck.test.as_deref() {
+        Some([kind, words @ ..]) if kind == "CMD" => Some(words.to_vec()),
+        Some([kind, words @ ..]) if kind == "CMD-SHELL" => Some([&shell[..], words].concat()),
+        _ => None,
+    };
     let config = Config {
-        argv: settings.entrypoint.into_iter().chain(settings.cmd).flatten().collect(),
+        // `ENTRYPOINT [""]` resets the entry point of a base image.
+        entrypoint: settings
+            .entrypoint
+            .into_iter()
+            .flatten()
+            .skip_while(String::is_empty)
+            .collect(),
+        command: settings.cmd.unwrap_or_default(),
+        user: settings.user.unwrap_or_default(),
+        stop_signal: settings.stop_signal.unwrap_or_default(),
+        healthcheck,
         env: settings.env.iter().flatten().filter_map(variable).collect(),
         workdir: format!("/{}", normalize(&settings.working_dir.unwrap_or_default())),
         tcp_ports: ports.keys().filter_map(tcp_port).filter(|port| *port != 0).collect(),

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use std::time::Duration;
 
-use rung_bundle::archive::{Item, visit};
+use rung_bundle::archive::{Item, visit, visit_with_attributes};
 use serde_json::{Value, json};
 use tar::EntryType;
 
@@ -37,6 +37,8 @@ fn layer(entries: &[&str]) -> Vec<u8> {
             header.set_link_name_literal(rest).unwrap();
         }
         header.set_entry_type(kind);
+        header.set_uid(33);
+        header.set_mtime(7);
         header.set_mode(if entry.contains('*') { 0o4755 } else { 0o644 });
         header.set_size(content.len() as u64);
         header.set_cksum();
@@ -45,10 +47,11 @@ fn layer(entries: &[&str]) -> Vec<u8> {
     builder.into_inner().unwrap()
 }
 
-/// Lists a layer in the notation of [`layer`], as a node would read it.
-fn listing(bytes: &[u8]) -> Vec<String> {
+/// Lists a tree in the notation of [`layer`], as a node would read it.
+fn listing(tree: Tree) -> Vec<String> {
+    let layers = tree.write("shop", Mode::Legacy).unwrap();
     let mut lines = Vec::new();
-    visit(bytes, &Limits::default(), &mut |item| {
+    visit(&layers[0].file, &Limits::default(), &mut |item| {
         lines.push(match item {
             Item::Directory { path } => format!("{path}/"),
             Item::Symlink { path, target } => format!("{path}->{target}"),
@@ -65,10 +68,9 @@ fn listing(bytes: &[u8]) -> Vec<String> {
 }
 
 fn flatten(layers: &[&[&str]], limits: &Limits) -> Result<Vec<String>, ImageError> {
-    let (mut tree, mut out) = (Tree::new(limits)?, Vec::new());
+    let mut tree = Tree::new(limits)?;
     layers.iter().try_for_each(|entries| tree.apply(&layer(entries)[..]))?;
-    tree.write("shop", &mut out)?;
-    Ok(listing(&out))
+    Ok(listing(tree))
 }
 
 fn flat(layers: &[&[&str]]) -> Vec<String> {
@@ -98,6 +100,24 @@ fn hard_links_keep_their_content_and_devices_are_skipped() {
     let long = format!("{}=4", "n".repeat(200));
     let lower: &[&str] = &["a=1", "b=>a", "p*2", "q=>./p", "d/r=>p", "null!", "bad\n=1", &long];
     assert_eq!(flat(&[lower, &["a=3"]]), ["a=3", "b=1", "d/", "d/r*2", &long, "p*2", "q->p"]);
+}
+
+#[test]
+fn every_layer_has_the_owners_and_modes_of_its_entries_and_their_parents() {
+    let (mut tree, mut lines) = (Tree::new(&Limits::default()).unwrap(), Vec::new());
+    tree.apply(&layer(&["a/", &format!("a/big={}", "x".repeat(9 << 20))])[..]).unwrap();
+    tree.apply(&layer(&["a/b/su*1"])[..]).unwrap();
+    for layer in tree.write("shop", Mode::Container).unwrap() {
+        let read = visit_with_attributes(layer.file, &Limits::default(), &mut |item, it| {
+            if let Item::File { content, .. } = item {
+                std::io::read_to_string(content).unwrap();
+            }
+            lines.push(format!("{}:{:o}@{}", it.uid, it.mode, it.mtime));
+            Ok(())
+        });
+        read.unwrap();
+    }
+    assert_eq!(lines.join(" "), "0:644@0 33:644@0 33:644@7 0:644@0 33:644@0 0:755@0 33:4755@7");
 }
 
 #[test]
@@ -220,11 +240,9 @@ fn load(
     options: &RegistryOptions,
 ) -> Result<Vec<String>, ImageError> {
     let mut image = Image::open(source, architecture, options, &Limits::default())?;
-    assert_eq!(image.config.argv, ["run", "it"]);
+    assert_eq!([&image.config.entrypoint[0], &image.config.command[0]], ["run", "it"]);
     assert_eq!((&image.config.tcp_ports, &*image.config.workdir), (&[80].into(), "/srv"));
-    let mut out = Vec::new();
-    image.flatten("shop", &mut out, &mut |_| {})?;
-    Ok(listing(&out))
+    image.flatten(&mut |_, _| {}).map(listing)
 }
 
 fn load_archive(bytes: &[u8], architecture: &str) -> Result<Vec<String>, ImageError> {

@@ -1,18 +1,22 @@
 //! The root file system that results from applying an image's layers in order.
 
-use std::collections::{BTreeMap, HashMap};
+pub(crate) mod split;
+
+use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::io::{self, Read, Seek};
+use std::os::unix::fs::FileExt;
+use std::path::Path;
 
 use rung_bundle::Limits;
 use rung_bundle::archive::{check_path, check_target};
-use rung_bundle::layer::MARKER;
-use rung_bundle::writer::Writer;
+use rung_bundle::owners::Attributes;
 use tar::EntryType;
 
 use crate::entries::{Meter, normalize, split};
-use crate::{Flattened, ImageError, stream};
+use crate::{ImageError, stream};
 
+const IMPLIED_DIRECTORY: Attributes = Attributes { uid: 0, gid: 0, mode: 0o755, mtime: 0 };
 const WHITEOUT: &str = ".wh.";
 const OPAQUE: &str = ".wh..wh..opq";
 /// The same limit as Linux has for one path.
@@ -33,6 +37,7 @@ pub struct Tree {
 
 struct Node {
     kind: Kind,
+    attributes: Attributes,
     /// The last layer that wrote this entry or one below it. Whiteouts hide only lower layers.
     layer: usize,
 }
@@ -129,7 +134,13 @@ impl Tree {
         if !matches!(kind, Kind::Directory) {
             self.remove(&path, usize::MAX);
         }
-        self.insert(&path, kind)
+        let header = entry.header();
+        let [uid, gid] =
+            [header.uid(), header.gid()].map(|id| u32::try_from(id.unwrap_or(0)).unwrap_or(0));
+        // Python and PHP validate caches by the times of files. Other times only change digests.
+        let mtime = if let Kind::File { .. } = kind { header.mtime().unwrap_or(0) } else { 0 };
+        let mode = header.mode().unwrap_or(IMPLIED_DIRECTORY.mode);
+        self.insert(&path, kind, Attributes { uid, gid, mode, mtime })
     }
 
     fn skip(&mut self, name: String) {
@@ -204,19 +215,20 @@ impl Tree {
     fn create_directories(&mut self, resolved: &str) -> Result<(), ImageError> {
         let mut path = resolved;
         while !path.is_empty() {
-            match self.nodes.get(path) {
-                Some(Node { kind: Kind::Directory, layer }) if *layer == self.layer => break,
-                Some(Node { kind: Kind::Directory, .. }) | None => {}
+            let attributes = match self.nodes.get(path) {
+                Some(Node { kind: Kind::Directory, layer, .. }) if *layer == self.layer => break,
+                Some(Node { kind: Kind::Directory, attributes, .. }) => *attributes,
                 Some(_) => return Err(invalid(resolved, "a component is not a directory")),
-            }
-            self.insert(path, Kind::Directory)?;
+                None => IMPLIED_DIRECTORY,
+            };
+            self.insert(path, Kind::Directory, attributes)?;
             path = split(path).0;
         }
         Ok(())
     }
 
-    fn insert(&mut self, path: &str, kind: Kind) -> Result<(), ImageError> {
-        self.nodes.insert(path.to_owned(), Node { kind, layer: self.layer });
+    fn insert(&mut self, path: &str, kind: Kind, attributes: Attributes) -> Result<(), ImageError> {
+        self.nodes.insert(path.to_owned(), Node { kind, attributes, layer: self.layer });
         if self.nodes.len() > self.limits.entries {
             return Err(ImageError::TooLarge {
                 what: "entries",
@@ -246,43 +258,45 @@ impl Tree {
         }
     }
 
-    /// Writes the tree as a layer of `app`.
-    ///
-    /// Layers have no hard links, so each becomes a copy. Links to a program in the same
-    /// directory become symbolic links instead, because BusyBox and Git have hundreds.
+    /// Lays a file or directory of this machine over `target`, owned by root and readable by all.
     ///
     /// # Errors
-    /// When the layer exceeds the limits, or `out` fails.
-    pub fn write(mut self, app: &str, out: impl Write) -> Result<Flattened, ImageError> {
-        self.remove(MARKER, usize::MAX);
-        let mut writer = Writer::layer(out, app, &self.limits)?;
-        let mut programs = HashMap::new();
-        for (path, node) in &self.nodes {
-            match node.kind {
-                Kind::Directory => writer.directory(path)?,
-                Kind::Symlink(ref target) => writer.symlink(path, target)?,
-                Kind::File { offset, size, executable } => {
-                    let (directory, name) = split(path);
-                    if executable && size > 0 {
-                        let first = *programs.entry((directory, offset)).or_insert(name);
-                        if first != name {
-                            writer.symlink(path, first)?;
-                            continue;
-                        }
-                    }
-                    self.spool.seek(SeekFrom::Start(offset)).map_err(ImageError::Spool)?;
-                    writer.file(path, executable, size, &self.spool)?;
-                }
+    /// When `path` cannot be read, or the result exceeds the limits.
+    pub fn copy(&mut self, path: &Path, target: &str) -> Result<(), ImageError> {
+        let target = self.resolve(target)?;
+        let pack = || {
+            let (path, mut tar) = (path.canonicalize()?, tar::Builder::new(tempfile::tempfile()?));
+            tar.mode(tar::HeaderMode::Deterministic);
+            tar.follow_symlinks(false);
+            match path.is_dir() {
+                true => tar.append_dir_all(&target, path)?,
+                false => tar.append_path_with_name(path, &target)?,
             }
-        }
-        let (digest, bytes) = writer.finish()?;
-        let warnings = self.skipped.iter().map(|(count, first)| {
+            let mut file = tar.into_inner()?;
+            file.rewind().map(|()| file)
+        };
+        self.apply(pack().map_err(|source| ImageError::Input { path: path.to_owned(), source })?)
+    }
+
+    /// The path of a file with exactly this content, unless that is empty.
+    pub fn find(&self, content: &[u8]) -> Option<&str> {
+        let mut buffer = vec![0; content.len()];
+        self.nodes.iter().find_map(|(path, node)| {
+            let Kind::File { offset, size: size @ 1.., .. } = node.kind else { return None };
+            let is_read = size == content.len() as u64
+                && self.spool.read_exact_at(&mut buffer, offset).is_ok();
+            (is_read && buffer == content).then_some(path.as_str())
+        })
+    }
+
+    /// Reports the entries that were skipped.
+    pub fn warning(&self) -> Option<String> {
+        self.skipped.as_ref().map(|(count, first)| {
             format!(
                 "skipped {count} of the image's entries, such as {first:?}: names must be UTF-8 \
                  without control characters, at most 1024 bytes long and 64 levels deep"
             )
-        });
-        Ok(Flattened { digest, bytes, entries: self.nodes.len(), warnings: warnings.collect() })
+        })
     }
 }
 

@@ -28,11 +28,13 @@ pub struct DeployArguments {
     /// release; the file is never packed
     #[arg(long, value_name = "FILE")]
     pub env_file: Option<PathBuf>,
-    /// Run this OCI image, from an archive or a registry; only rung.toml is read from the directory
+    /// Run this OCI image, from an archive or a registry, instead of building the directory
     #[arg(long, value_name = "FILE|REFERENCE")]
     pub image: Option<String>,
     #[command(flatten)]
     pub variant: Variant,
+    #[command(flatten)]
+    pub unsaved: UnsavedOptions,
     #[command(flatten)]
     pub options: ChangeOptions,
 }
@@ -52,4 +54,14 @@ pub struct Variant {
     /// preview
     #[arg(long, value_name = "TIME")]
     pub expires: Option<String>,
+}
+
+#[derive(Args, Clone, Debug, Default)]
+pub struct UnsavedOptions {
+    /// With `check = true`: discard a database or uploads that the app wrote outside a volume
+    #[arg(long)]
+    pub accept_data_loss: bool,
+    /// The instance whose files a new volume starts with, if several have some
+    #[arg(long, value_name = "ID|none")]
+    pub adopt: Option<String>,
 }

@@ -24,20 +24,22 @@ pub async fn run(
     client: &Client,
     arguments: DeployArguments,
 ) -> Result<Exit, Trouble> {
-    let DeployArguments { folder: path, env_file, image, variant, options } = arguments;
+    let DeployArguments { folder: path, env_file, image, variant, unsaved, options } = arguments;
     let selected = variant::select(&path, &variant, image.is_some())?;
     let variant::Selected { folder, rung_toml, notes } = &selected;
     notes.iter().for_each(|note| screen.note(&clean(note)));
     let set = env_file.as_deref().map(|path| read_variables(screen, path)).transpose()?;
     // Standard input may be redirected from a file in the folder.
-    let excluded =
-        env_file.map(|path| if path == Path::new("-") { "/dev/stdin".into() } else { path });
+    let excluded = env_file
+        .clone()
+        .map(|path| if path == Path::new("-") { "/dev/stdin".into() } else { path });
     let excluded = excluded.into_iter().chain(path.is_file().then_some(path));
-    let source =
-        ReleaseSource { commit: super::releases::commit(folder).await, image: image.clone() };
-    let (packed, file) = match image {
-        Some(image) => super::image::pack(screen, client, folder, rung_toml, &image).await?,
-        None => pack(screen, folder.clone(), rung_toml.clone(), excluded.collect()).await?,
+    let mut source = ReleaseSource { commit: super::releases::commit(folder).await, image };
+    let (packed, file) = if source.image.is_some() || rung_image::Template::applies_to(rung_toml) {
+        Box::pin(super::image::pack(screen, client, folder, rung_toml, &mut source.image, env_file))
+            .await?
+    } else {
+        pack(screen, folder.clone(), rung_toml.clone(), excluded.collect()).await?
     };
     describe(screen, &packed);
     if let Some(build) = &packed.manifest.build {
@@ -51,8 +53,11 @@ pub async fn run(
         false => Change::DeployWithEnv { bundle, set },
         true => Change::Deploy { bundle },
     };
-    let deploy =
-        supersede::run(screen, client, &packed.manifest.name, change, Some(source), &options);
+    let mut request = crate::mutation::request(change);
+    request.source = Some(Box::new(source));
+    Box::pin(crate::unsaved::protect(screen, client, &packed.manifest, &unsaved, &mut request))
+        .await?;
+    let deploy = supersede::run(screen, client, &packed.manifest.name, request, &options);
     closed_ports::warn_during(screen, client, Box::pin(deploy)).await
 }
 

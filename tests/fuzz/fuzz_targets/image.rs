@@ -6,7 +6,7 @@ use std::io::Write;
 use libfuzzer_sys::fuzz_target;
 use rung_bundle::{ArchiveError, Limits, inspect};
 use rung_image::{
-    Challenge, Config, Image, ImageError, Reference, RegistryOptions, Source, Template, Tree,
+    Challenge, Config, Image, ImageError, Mode, Reference, RegistryOptions, Source, Template, Tree,
 };
 
 const LIMITS: Limits =
@@ -14,14 +14,13 @@ const LIMITS: Limits =
 
 fuzz_target!(|input: &[u8]| {
     let Some((kind, input)) = input.split_first() else { return };
-    let mut layer = Vec::new();
     let result = match kind % 3 {
         0 => return strings(input),
-        1 => entry_list(&String::from_utf8_lossy(input), &mut layer),
-        _ => archive(input, &mut layer),
+        1 => entry_list(&String::from_utf8_lossy(input)),
+        _ => archive(input),
     };
-    if result.is_ok() {
-        let read = inspect(&layer[..], &LIMITS);
+    for layer in result.and_then(|tree| tree.write("app", Mode::Container)).unwrap_or_default() {
+        let read = inspect(layer.file, &LIMITS);
         assert!(matches!(read, Ok(_) | Err(ArchiveError::TooLarge { .. })), "{read:?}");
     }
 });
@@ -34,13 +33,15 @@ fn strings(input: &[u8]) {
         assert!(text.len() > 400 || again.is_ok_and(|it| it.to_string() == reference.to_string()));
     }
     if let Ok(template) = Template::read(input) {
-        let config = Config { argv: vec!["a b".into()], workdir: "/".into(), ..Config::default() };
-        template.complete(&config, rung_proto::Digest([0; 32])).unwrap();
+        let config =
+            Config { command: vec!["a b".into()], workdir: "/".into(), ..Config::default() };
+        let text = template.complete(&config, &[rung_proto::Digest([0; 32])], Mode::Container);
+        assert!(text.is_ok() || template.manifest.container().is_none(), "{text:?}");
     }
 }
 
 /// Layers are separated by empty lines. A line is a tar type flag, a path, and a link's target.
-fn entry_list(text: &str, out: &mut Vec<u8>) -> Result<(), ImageError> {
+fn entry_list(text: &str) -> Result<Tree, ImageError> {
     let mut tree = Tree::new(&LIMITS)?;
     for layer in text.split("\n\n") {
         let mut tar = tar::Builder::new(Vec::new());
@@ -59,13 +60,13 @@ fn entry_list(text: &str, out: &mut Vec<u8>) -> Result<(), ImageError> {
         }
         tree.apply(&tar.into_inner().unwrap()[..])?;
     }
-    tree.write("app", out).map(drop)
+    Ok(tree)
 }
 
-fn archive(bytes: &[u8], out: &mut Vec<u8>) -> Result<(), ImageError> {
+fn archive(bytes: &[u8]) -> Result<Tree, ImageError> {
     let mut file = tempfile::NamedTempFile::new().unwrap();
     file.write_all(bytes).unwrap();
     let source = Source::Archive(file.path().to_owned());
     let mut image = Image::open(&source, "amd64", &RegistryOptions::from_env(), &LIMITS)?;
-    image.flatten("app", out, &mut |_| {}).map(drop)
+    image.flatten(&mut |_, _| {})
 }

@@ -30,6 +30,7 @@ while (my $client = $server->accept) {
 const MANIFEST: &str = r#"
 name = "shop"
 domain = "shop.test"
+image.container = false
 [db]
 [release]
 command = "psql $DATABASE_URL -c 'CREATE TABLE IF NOT EXISTS visits (path text)'"
@@ -114,7 +115,8 @@ fn a_debian_image_serves_requests_and_reaches_its_database() {
         &format!("sandbox = true\n{MANIFEST}[env]\nGREETING = 'registry'\n"),
     );
     let reference = format!("{}/acme/shop:1", image.serve());
-    cluster.ctl(&["deploy", &path, "--image", &reference]).expect(0).saying("pulling");
+    let deploy = cluster.ctl(&["deploy", &path, "--image", &reference]);
+    deploy.expect(0).saying("pulling").saying("uploading 0 of");
     assert_ne!(visit(&cluster, "it's $me registry"), "it's $me registry 1\n");
 }
 

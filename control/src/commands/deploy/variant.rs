@@ -47,7 +47,7 @@ pub fn select(path: &Path, variant: &Variant, is_image: bool) -> Result<Selected
     } else {
         (path, rung_bundle::pack::manifest_file(path)?)
     };
-    let parse = |bytes: &[u8]| match is_image {
+    let parse = |bytes: &[u8]| match is_image || Template::applies_to(bytes) {
         true => Template::read(bytes).map(|template| template.manifest),
         false => read_manifest(bytes),
     };

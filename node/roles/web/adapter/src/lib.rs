@@ -2,11 +2,14 @@
 //! tells the others how they are.
 
 mod attach;
+mod corrections;
 mod cron;
+mod images;
 mod metrics;
 mod platform;
 mod reconciler;
 mod releases;
+mod retention;
 mod service_filters;
 mod status;
 mod unsaved;
@@ -62,11 +65,11 @@ impl NodeRole for WebRole {
     }
 
     fn everywhere(self: Arc<Self>) -> Vec<ChildSpec> {
-        let (publisher, scanner) = (Arc::clone(&self), Arc::clone(&self));
+        let publisher = Arc::clone(&self);
         // They stop in reverse order, so the publisher reports the last change.
         vec![
             endless("web-status", move || Arc::clone(&publisher).publish()),
-            endless("web-unsaved", move || unsaved::publish(Arc::clone(&scanner))),
+            retention::spec(Arc::clone(&self.host)),
             self.web.actor().role(Role::Web),
             volumes::spec(Arc::clone(&self.volumes)),
             reconciler::spec(self).role(Role::Web),
@@ -130,7 +133,29 @@ impl NodeRole for WebRole {
             }
             (Verb::Get, ["unsaved", app]) => {
                 let app = (*app).to_owned();
-                return async move { json(&unsaved::current_findings(self, &app).await) }.boxed();
+                return Box::pin(async move {
+                    let reports = unsaved::current(&self.host, &app, &[]).await?;
+                    json(&unsaved::warnings(&state, reports.iter()))
+                });
+            }
+            (Verb::Post, ["unsaved", app]) => {
+                let (app, dirs) = ((*app).to_owned(), request.json::<Vec<String>>());
+                return async move { json(&unsaved::current(&self.host, &app, &dirs?).await?) }
+                    .boxed();
+            }
+            (Verb::Post, ["variables", app]) => {
+                let (app, tunnels) = ((*app).to_owned(), request.json());
+                return Box::pin(async move {
+                    let release = state.apps.get(&app).and_then(|it| it.current).unwrap_or(0);
+                    let environment = self.host.app_environment(&state, &app, release).await?;
+                    json(&environment.for_client(tunnels?))
+                });
+            }
+            (Verb::Get, ["images", app]) => json(&images::container_default(&state, app)),
+            (Verb::Post, ["images", app]) => {
+                let (app, layers) = ((*app).to_owned(), request.json());
+                return async move { json(&images::reuse(&self.host, &state, &app, layers?).await) }
+                    .boxed();
             }
             (Verb::Get, ["releases", app]) => {
                 releases::releases(&state, app).and_then(|releases| json(&releases))
@@ -154,6 +179,7 @@ impl NodeRole for WebRole {
             status::limit_findings(state, view),
             unsaved::findings(state, view),
             cron::findings(state),
+            corrections::findings(state),
             volumes::findings(state, view),
         ]
         .concat()
@@ -240,6 +266,7 @@ impl WebRole {
             mine.platform.clone_from(&platform);
             mine.apps_share_user = apps_share_user;
             mine.sandbox_error = web.sandbox_error();
+            mine.container_error = web.container_error();
         });
         if web.isolates_ports() {
             host.guard_service_listeners(rung_web::WebRole::exclude_apps);
@@ -252,7 +279,7 @@ impl WebRole {
                 here.web.attach(InstanceId(u64::from_be_bytes(id)), stream);
             }
         })?;
-        unsaved::serve(&role)?;
+        unsaved::serve(host)?;
         let here = Arc::clone(&role);
         host.serve_streams(STREAM_HTTP, move |_, header, stream| {
             here.web.serve_stream(&header, stream);
