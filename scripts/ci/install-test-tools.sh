@@ -45,6 +45,7 @@ install_tools() {
     have dig || missing+=(bind9-dnsutils)
     have python3 || missing+=(python3)
     have setpriv || missing+=(util-linux)
+    have buildah || missing+=(buildah)
     have openssl || missing+=(openssl)
     have shellcheck || missing+=(shellcheck)
     # Debian's /usr/bin/psql and pgbench are there before the programs are.
@@ -60,6 +61,8 @@ install_tools() {
     have xz || missing+=(xz-utils)
     have jq || missing+=(jq)
     have zstd || missing+=(zstd)
+    have pasta || missing+=(passt)
+    have busybox || missing+=(busybox-static)
     # An S3 client, and the reference implementation of the backups' encryption.
     have rclone || missing+=(rclone)
     have age || missing+=(age)
@@ -70,6 +73,7 @@ install_tools() {
     ruby -e 'require "active_record"; require "pg"' 2>/dev/null ||
         missing+=(ruby-activerecord ruby-pg)
     compgen -G '/usr/sbin/php-fpm*' >/dev/null || missing+=(php-fpm)
+    [ -x /usr/sbin/apache2 ] || missing+=(apache2-bin)
     # For builds from source.
     shared bundle || missing+=(ruby-bundler)
     shared composer || missing+=(composer)

@@ -148,6 +148,7 @@ impl Gateway {
             ("DOCUMENT_URI".into(), [name.as_slice(), &script.path_info].concat()),
             ("SCRIPT_FILENAME".into(), [root, &name].concat()),
             ("SCRIPT_NAME".into(), name),
+            ("QUERY_STRING".into(), script.query.clone().into_bytes()),
         ];
         if !script.path_info.is_empty() {
             params.push(("PATH_INFO".into(), script.path_info.clone()));
@@ -177,7 +178,6 @@ fn request_params(head: &Parts, peers: Peers, length: u64) -> Vec<(String, Vec<u
         ("REQUEST_METHOD", Some(head.method.to_string())),
         ("REQUEST_SCHEME", Some(if https { "https" } else { "http" }.to_owned())),
         ("REQUEST_URI", head.uri.path_and_query().map(ToString::to_string)),
-        ("QUERY_STRING", Some(head.uri.query().unwrap_or_default().to_owned())),
         ("HTTPS", https.then(|| "on".to_owned())),
         ("CONTENT_TYPE", get("content-type").map(str::to_owned)),
         (

@@ -1,13 +1,19 @@
 //! Maps a request path to a file or script, and decides which files are private.
 
 use std::ffi::OsStr;
+use std::fs::File;
+use std::io::Read;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use hyper::StatusCode;
 use percent_encoding::percent_decode_str;
+use rung_bundle::pack::is_database_name;
 
-use crate::htaccess::Access;
+use crate::htaccess::{Access, Diversion, Request};
+
+/// As in Apache.
+const MAX_REWRITES: usize = 10;
 
 /// Extensions of PHP source, besides those that begin with `php`.
 const SOURCE_EXTENSIONS: [&str; 8] =
@@ -27,6 +33,7 @@ pub(crate) enum Route {
     Script(Script),
     /// A directory was requested without its trailing slash.
     AddSlash,
+    Redirect(StatusCode, String),
 }
 
 pub(crate) struct Script {
@@ -34,18 +41,19 @@ pub(crate) struct Script {
     pub path: PathBuf,
     /// The decoded rest of the request path: empty, or beginning with a slash.
     pub path_info: Vec<u8>,
+    pub query: String,
 }
 
 impl Site {
     /// Decides by the file that a request finally resolves to, so that neither an index file nor
     /// a link can get an upload executed.
-    pub fn route(&self, request_path: &str) -> Result<Route, StatusCode> {
-        let route = route(&self.root, request_path)?;
+    pub fn route(&self, request: &Request) -> Result<Route, StatusCode> {
+        let route = route(&self.root, request)?;
         let path = match &route {
             _ if self.shared.is_empty() => return Ok(route),
             Route::File(path) | Route::Upload(path) => path.canonicalize(),
             Route::Script(script) => self.root.join(&script.path).canonicalize(),
-            Route::AddSlash => return Ok(route),
+            Route::AddSlash | Route::Redirect(..) => return Ok(route),
         };
         let real = path.map_err(|_| StatusCode::NOT_FOUND)?;
         let name = real.file_name().unwrap_or_default().as_bytes();
@@ -60,17 +68,87 @@ impl Site {
     }
 }
 
+/// Applies `.htaccess`. Only a request for an existing file is rewritten or redirected, because
+/// the front controller gets the others.
+fn route(root: &Path, request: &Request) -> Result<Route, StatusCode> {
+    let mut path: Vec<u8> = percent_decode_str(request.head.uri.path()).collect();
+    let mut query = request.head.uri.query().unwrap_or_default().to_owned();
+    // A rule against bots or foreign addresses must not stop the instance.
+    let is_health_check = request.header("user-agent") == "rung-health"
+        && request.header("x-forwarded-for").is_empty();
+    let mut is_final = false;
+    for pass in 0..MAX_REWRITES {
+        let traverses = path.split(|byte| *byte == b'/').any(|segment| segment == b"..");
+        if !path.starts_with(b"/") || path.contains(&0) || traverses {
+            return Err(StatusCode::BAD_REQUEST);
+        }
+        let mut access = Access::open(root, request, &path);
+        access.query.clone_from(&query);
+        access.set("REDIRECT_STATUS", if pass > 0 { "200" } else { "" }.to_owned());
+        let found = find(root, &path, access.appends_php());
+        let is_index = access.file.is_dir() && matches!(found, Ok(Some(_)));
+        if !is_index && access.denies() {
+            return Err(StatusCode::FORBIDDEN);
+        }
+        let (named, is_exempt) =
+            (access.file.clone(), is_final || is_health_check && !access.is_data_file);
+        match if is_exempt { None } else { access.diversion() } {
+            Some(Diversion::Refuse(status)) => return Err(status),
+            _ if pass == 0 && !is_index && !named.is_file() => {}
+            Some(Diversion::Redirect(status, target)) => {
+                return Ok(Route::Redirect(status, target));
+            }
+            Some(Diversion::Rewrite(target)) => {
+                (path, query, is_final) = (target.into_bytes(), access.query, access.is_final);
+                continue;
+            }
+            None => {}
+        }
+        let front = || root.join("index.php").is_file().then(|| script("index.php".into(), b""));
+        let mut route = found?.or_else(front).ok_or(StatusCode::NOT_FOUND)?;
+        let file = match &mut route {
+            Route::Script(script) => {
+                script.query = query;
+                root.join(&script.path)
+            }
+            Route::File(file) => file.clone(),
+            // The client's own path may already end with a slash.
+            _ if pass > 0 => {
+                path.push(b'/');
+                continue;
+            }
+            _ => return Ok(route),
+        };
+        if file != named {
+            check_implied(root, request, &file, is_index && !is_exempt)?;
+        } else if access.is_data_file && is_database(&file) && !access.names_file() {
+            return Err(StatusCode::NOT_FOUND);
+        }
+        return Ok(route);
+    }
+    eprintln!("rung: the rewrite rules in .htaccess loop for {:?}", request.head.uri.path());
+    Err(StatusCode::INTERNAL_SERVER_ERROR)
+}
+
+/// Applies the rules of a file that the request does not name, such as an index.
+fn check_implied(
+    root: &Path,
+    request: &Request,
+    file: &Path,
+    is_index: bool,
+) -> Result<(), StatusCode> {
+    let mut access =
+        Access::open(root, request, file.strip_prefix(root).unwrap_or(file).as_os_str().as_bytes());
+    let is_refused =
+        access.denies() || is_index && matches!(access.diversion(), Some(Diversion::Refuse(_)));
+    if is_refused { Err(StatusCode::FORBIDDEN) } else { Ok(()) }
+}
+
 /// Walks down from `root`, one segment at a time. Only the segments that it looks up on disk
 /// can be private, so `/index.php/.NET` and `/wiki/.NET` reach the app.
-fn route(root: &Path, request_path: &str) -> Result<Route, StatusCode> {
-    let decoded: Vec<u8> = percent_decode_str(request_path).collect();
+fn find(root: &Path, decoded: &[u8], appends_php: bool) -> Result<Option<Route>, StatusCode> {
     let is_slash = |byte: &u8| *byte == b'/';
-    let traverses = decoded.split(is_slash).any(|segment| segment == b"..");
-    if !decoded.starts_with(b"/") || decoded.contains(&0) || traverses {
-        return Err(StatusCode::BAD_REQUEST);
-    }
-    let (mut relative, mut access) = (PathBuf::new(), Access::default().enter(root));
-    let mut rest = decoded.as_slice();
+    let (mut relative, mut rest) = (PathBuf::new(), decoded);
     while let Some(after_slash) = rest.strip_prefix(b"/") {
         let name = after_slash.split(is_slash).next().unwrap_or_default();
         rest = &after_slash[name.len()..];
@@ -83,53 +161,43 @@ fn route(root: &Path, request_path: &str) -> Result<Route, StatusCode> {
             return Err(StatusCode::NOT_FOUND);
         }
         if path.is_dir() {
-            access = access.enter(&path);
             continue;
         }
-        if access.appends_php()
+        if appends_php
             && matches!(rest, b"" | b"/")
             && !name.contains(&b'.')
             && !path.exists()
             && path.with_extension("php").is_file()
         {
-            return match access.denies_file(&[name, b".php"].concat()) {
-                true => Err(StatusCode::FORBIDDEN),
-                false => Ok(script(relative.with_extension("php"), b"")),
-            };
+            return Ok(Some(script(relative.with_extension("php"), b"")));
         }
         return match (path.is_file(), name.ends_with(b".php")) {
-            (true, _) if access.denies_file(name) => Err(StatusCode::FORBIDDEN),
-            (false, _) if access.denies_directory() => Err(StatusCode::FORBIDDEN),
-            (true, true) => Ok(script(relative, rest)),
+            (true, true) => Ok(Some(script(relative, rest))),
             (false, true) => Err(StatusCode::NOT_FOUND),
             (true, false) if is_source(name) => Err(StatusCode::NOT_FOUND),
-            (true, false) if rest.is_empty() => Ok(Route::File(path)),
-            _ => front_controller(root),
+            (true, false) if rest.is_empty() => Ok(Some(Route::File(path))),
+            _ => Ok(None),
         };
     }
     let mut index = ["index.php", "index.html"].into_iter();
-    match index.find(|name| root.join(&relative).join(name).is_file()) {
-        Some(name) if access.denies_file(name.as_bytes()) => Err(StatusCode::FORBIDDEN),
-        None if access.denies_directory() => Err(StatusCode::FORBIDDEN),
-        None => front_controller(root),
-        Some(_) if !decoded.ends_with(b"/") => Ok(Route::AddSlash),
-        Some(name @ "index.php") => Ok(script(relative.join(name), b"")),
-        Some(name) => Ok(Route::File(root.join(relative).join(name))),
-    }
+    Ok(index.find(|name| root.join(&relative).join(name).is_file()).map(|name| match name {
+        _ if !decoded.ends_with(b"/") => Route::AddSlash,
+        "index.php" => script(relative.join(name), b""),
+        _ => Route::File(root.join(&relative).join(name)),
+    }))
 }
 
 fn script(path: PathBuf, path_info: &[u8]) -> Route {
-    Route::Script(Script { path, path_info: path_info.to_vec() })
+    Route::Script(Script { path, path_info: path_info.to_vec(), query: String::new() })
 }
 
-fn front_controller(root: &Path) -> Result<Route, StatusCode> {
-    if !root.join("index.php").is_file() {
-        return Err(StatusCode::NOT_FOUND);
-    }
-    if Access::default().enter(root).denies_file(b"index.php") {
-        return Err(StatusCode::FORBIDDEN);
-    }
-    Ok(script("index.php".into(), b""))
+/// By its name, or by the header of a SQLite database, write-ahead log or journal.
+fn is_database(path: &Path) -> bool {
+    let headers: [&[u8]; 3] = [b"SQLite format 3\0", b"\x37\x7f\x06", b"\xd9\xd5\x05\xf9"];
+    let mut start = [0; 16];
+    is_database_name(&path.file_name().unwrap_or_default().to_string_lossy())
+        || File::open(path).and_then(|mut file| file.read_exact(&mut start)).is_ok()
+            && headers.iter().any(|header| start.starts_with(header))
 }
 
 /// Dotfiles, and the project files that are exposed when the app's folder is the document root.

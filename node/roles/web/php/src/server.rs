@@ -12,7 +12,7 @@ use bytes::Bytes;
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
-use hyper::header::{CONTENT_TYPE, HeaderName, HeaderValue, LOCATION};
+use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderName, HeaderValue, LOCATION};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Request, StatusCode};
@@ -26,7 +26,7 @@ use tokio::time::{sleep, timeout};
 use crate::fpm::Fpm;
 use crate::gateway::{Gateway, Peers};
 use crate::route::{Route, Site};
-use crate::{Env, Error, cannot, files};
+use crate::{Env, Error, cannot, files, htaccess};
 
 const MAX_CONNECTIONS: usize = 4096;
 /// Above the load balancer's limit, because it adds some.
@@ -129,8 +129,15 @@ async fn connection(
 }
 
 async fn respond(gateway: &Gateway, peers: Peers, request: Request<Incoming>) -> Response {
+    let (head, body) = request.into_parts();
+    let Some((route, routed)) =
+        route(&gateway.site, htaccess::Request::new(head, peers.remote.ip())).await
+    else {
+        return plain(StatusCode::INTERNAL_SERVER_ERROR);
+    };
+    let (is_personal, request) = (routed.is_personal.get(), Request::from_parts(routed.head, body));
     let uri = request.uri();
-    match route(&gateway.site, uri.path()).await {
+    let mut response = match route {
         Ok(Route::Script(script)) => gateway.run(&script, peers, request).await,
         Ok(Route::File(path)) => files::respond(&path, request.method(), request.headers()),
         Ok(Route::Upload(path)) => {
@@ -145,18 +152,29 @@ async fn respond(gateway: &Gateway, peers: Peers, request: Request<Incoming>) ->
             set(&mut response, LOCATION, &format!("/{path}/{query}"));
             response
         }
+        Ok(Route::Redirect(status, target)) => {
+            let mut response = plain(status);
+            set(&mut response, LOCATION, &target);
+            response
+        }
         Err(status) => plain(status),
+    };
+    if is_personal {
+        response.headers_mut().append(CACHE_CONTROL, HeaderValue::from_static("private"));
     }
+    response
 }
 
 /// A lookup in a shared directory waits for the network, and must not delay other requests.
-async fn route(site: &Arc<Site>, path: &str) -> Result<Route, StatusCode> {
+async fn route(
+    site: &Arc<Site>,
+    request: htaccess::Request,
+) -> Option<(Result<Route, StatusCode>, htaccess::Request)> {
     if site.shared.is_empty() {
-        return site.route(path);
+        return Some((site.route(&request), request));
     }
-    let (site, path) = (Arc::clone(site), path.to_owned());
-    let routed = tokio::task::spawn_blocking(move || site.route(&path)).await;
-    routed.unwrap_or(Err(StatusCode::INTERNAL_SERVER_ERROR))
+    let site = Arc::clone(site);
+    tokio::task::spawn_blocking(move || (site.route(&request), request)).await.ok()
 }
 
 /// A response whose body only names its status.

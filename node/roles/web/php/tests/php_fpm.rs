@@ -3,6 +3,7 @@
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
+use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
@@ -401,4 +402,59 @@ fn a_rewrite_rule_can_hide_the_extension_of_scripts() {
         assert_eq!(server.expect(path, &[], 200, &[]), body, "{path}");
     }
     server.expect("/a/cron", &[], 403, &[]);
+}
+
+#[test]
+fn databases_need_a_grant_by_name_and_a_script_can_guard_files() {
+    let rules = "<Files open.db>\nRequire ip 127\n</Files>\n<If \"a && b\">\n<Files b.*>\nDeny from all\n\
+        </Files>\n</If>\nRewriteEngine On\nRewriteRule ^(.*)\\.pdf$ index.php?file=$1 [QSA]";
+    let files = [("index.php", VARIABLES), (".htaccess", rules), ("store", "SQLite format 3\0")];
+    let Some(server) = Server::start(&files, &[]) else { return };
+    for (name, status) in
+        [("a.db-wal", 404), ("open.db", 200), ("a.pdf", 200), ("b.csv", 403), ("b.css", 200)]
+    {
+        write(server.dir.path(), name, "");
+        server.expect(&format!("/{name}"), &[], status, &[]);
+    }
+    server.expect("/store", &[], 404, &[]);
+    server.expect("/open.db", &["-i"], 200, &["cache-control: private"]);
+    server.expect("/open.db", &["-HX-Forwarded-For: 192.0.2.1"], 403, &[]);
+    server.expect("/a.pdf?b", &[], 200, &["QUERY_STRING=file=a&b"]);
+}
+
+/// Each line of the cases is an `.htaccess` file. What follows `=>` is that of its subdirectory.
+#[test]
+fn a_file_is_served_exactly_if_apache_serves_it() {
+    let Some(server) = Server::start(&[("index.php", "front")], &[]) else { return };
+    let (dir, mut paths) = (server.dir.path(), Vec::new());
+    for (number, case) in include_str!("htaccess.txt").lines().enumerate() {
+        for (text, directory) in case.split(" => ").zip(["", "sub/"]) {
+            write(dir, &format!("{number}/{directory}.htaccess"), text.replace("; ", "\n"));
+        }
+        for name in ["a.txt", "b.css", "sub/a.txt", "sub//B.MD", "sub/index.html"] {
+            write(dir, &format!("{number}/{name}"), "content");
+            paths.push((format!("/{number}/{}", name.trim_end_matches("index.html")), case));
+        }
+    }
+    let address = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let mut config = format!(
+        "ServerName a\nListen {address}\nUser nobody\nGroup nogroup\nPidFile pid\nErrorLog log\n\
+         DocumentRoot {dir:?}\n<Directory {dir:?}>\nAllowOverride All\n</Directory>\n"
+    );
+    let modules = "mpm_prefork authz_core authz_host authz_user authn_core auth_basic access_compat alias dir rewrite setenvif";
+    for name in modules.split(' ') {
+        config += &format!("LoadModule {name}_module /usr/lib/apache2/modules/mod_{name}.so\n");
+    }
+    write(dir, "httpd.conf", config);
+    let mut apache = Command::new("/usr/sbin/apache2");
+    let Ok(child) = apache.args(["-X", "-f", "httpd.conf", "-d"]).arg(dir).process_group(0).spawn()
+    else {
+        return skip("apache2-bin is not installed; scripts/test.sh installs it");
+    };
+    let (dir, address) = (tempfile::tempdir().unwrap(), address.to_string());
+    let apache = Server { child, dir, address, log: channel().1 };
+    apache.expect("/index.php", &["--retry", "6", "--retry-connrefused"], 200, &[]);
+    let serves = |server: &Server, path: &str| server.curl(path, &[]).1 == "content";
+    paths.retain(|(path, _)| serves(&server, path) != serves(&apache, path));
+    assert_eq!(paths, []);
 }
