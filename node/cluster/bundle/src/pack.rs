@@ -16,6 +16,11 @@ use crate::manifest::{self, Manifest, ManifestError, read_manifest};
 use crate::writer::Writer;
 use crate::{scripts, text};
 
+mod exposure;
+
+pub use exposure::is_database_name;
+
+const MAX_WARNINGS: usize = 20;
 /// A folder with this file in it is a cache, by bford.info/cachedir.
 const CACHE_TAG: &str = "CACHEDIR.TAG";
 
@@ -157,9 +162,18 @@ pub fn pack_with<W: Write>(
         path if path.ends_with(".env") && !path.contains('/') => {
             Some(format!("{path} is part of the bundle; add it to .rungignore if it holds secrets"))
         }
-        _ => foreign_environment(folder, entry),
+        path => foreign_environment(folder, entry).or(exposure::warning(folder, &manifest, path)),
     });
-    let warnings = warnings.collect();
+    let files = found.iter().filter(|entry| !matches!(entry.kind, FoundKind::Directory));
+    let hidden = manifest.hidden_files(files.map(|entry| entry.path.as_str()));
+    let unlisted = git.and_then(|git| git.error).map(|error| {
+        format!("Git failed, so tracked files that match an ignore pattern are left out: {error}")
+    });
+    let mut warnings: Vec<_> = unlisted.into_iter().chain(hidden).chain(warnings).collect();
+    if warnings.len() > MAX_WARNINGS {
+        let more = warnings.split_off(MAX_WARNINGS).len();
+        warnings.push(format!("{more} more warnings about files are not shown"));
+    }
     Ok(Packed { digest, bytes, entries: found.len() + 1, manifest, warnings })
 }
 
@@ -289,6 +303,7 @@ fn collect(
         let is_directory = metadata.is_dir();
         let is_ignored = match (ignore.verdict(&path, is_directory), git.as_mut()) {
             (None, Some(git)) => git.excludes(&path, is_directory)?,
+            (Some(false), Some(git)) if is_directory => git.include(&path).map(|()| false)?,
             (verdict, _) => verdict == Some(true),
         };
         if is_ignored || (is_directory && is_build_output(&full)) {

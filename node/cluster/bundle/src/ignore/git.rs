@@ -1,4 +1,5 @@
-//! What Git ignores: untracked files that a `.gitignore` in or above the app's folder names.
+//! What Git ignores: the untracked files that Git lists as ignored, and those that a `.gitignore`
+//! names in a form that Git misreads, or outside a repository.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -8,14 +9,23 @@ use super::{MAX_BYTES, NAMED_CLASS, Pattern, last_match, parse_line};
 use crate::pack::read_small;
 use crate::{PackError, text};
 
+const IGNORED: &str = "--others --ignored --exclude-standard --directory";
+
 #[derive(Debug, Default)]
 pub struct GitIgnore {
+    folder: PathBuf,
     /// The top of the repository, or else the app's folder.
     top: PathBuf,
     /// The path from `top` to the app's folder, with a final slash unless it is empty.
     prefix: String,
     /// Relative to the app's folder, as is `partial`.
     tracked: BTreeSet<String>,
+    /// What Git itself lists. This covers `info/exclude`, `core.excludesFile` and submodules.
+    ignored: BTreeSet<String>,
+    /// Why Git did not list the files of a repository.
+    pub(crate) error: Option<String>,
+    /// After such an error, the patterns of the exclude files.
+    fallback: Vec<Pattern>,
     /// Ignored directories that contain tracked files.
     partial: BTreeSet<String>,
     /// By directory, relative to `top`.
@@ -30,19 +40,52 @@ impl GitIgnore {
     pub fn open(folder: &Path) -> Result<Self, PackError> {
         let folder = folder.canonicalize().unwrap_or_else(|_| folder.to_owned());
         let top = folder.ancestors().find(|it| it.join(".git").exists());
-        let tracked = top.map(|_| tracked_files(&folder)).unwrap_or_default();
+        let is_repository = top.is_some();
         let top = top.unwrap_or(&folder).to_owned();
         let inner = folder.strip_prefix(&top).map(Path::to_owned).unwrap_or_default();
-        let mut git = Self { top, tracked, ..Self::default() };
+        let mut git = Self { top, folder: folder.clone(), ..Self::default() };
+        if is_repository {
+            git.tracked = git.list("", "--recurse-submodules");
+        }
+        let error = git.error.clone();
         for name in &inner {
             let path = name.to_str().map(|name| format!("{}{name}", git.prefix));
             match path {
                 Some(path) if !git.matches(&path, true)? => git.prefix = path + "/",
                 // A folder that the repository ignores as a whole is a project of its own.
-                _ => return Ok(Self { top: folder, tracked: git.tracked, ..Self::default() }),
+                _ => {
+                    let (prefix, patterns) = Default::default();
+                    return Ok(Self { top: folder, prefix, patterns, ..git });
+                }
+            }
+        }
+        if is_repository {
+            git.ignored = git.list("", IGNORED);
+        }
+        // Only the first error loses tracked files. The second occurs below an excluded directory.
+        if std::mem::replace(&mut git.error, error).is_some() {
+            for path in global_excludes().into_iter().chain([git.top.join(".git/info/exclude")]) {
+                git.fallback.extend(read(&path)?);
             }
         }
         Ok(git)
+    }
+
+    /// Runs `git ls-files` in a subdirectory, which is empty or ends with a slash.
+    fn list(&mut self, directory: &str, options: &str) -> BTreeSet<String> {
+        let mut git = Command::new("git");
+        git.args(["-c", "core.fsmonitor=", "ls-files", "-z"]).args(options.split(' '));
+        let error = match git.current_dir(self.folder.join(directory)).stdin(Stdio::null()).output()
+        {
+            Ok(output) if output.status.success() => {
+                let names = String::from_utf8_lossy(&output.stdout);
+                return names.split_terminator('\0').map(|it| format!("{directory}{it}")).collect();
+            }
+            Ok(output) => String::from_utf8_lossy(&output.stderr).into_owned(),
+            Err(error) => format!("cannot run git: {error}"),
+        };
+        self.error = Some(error.split_whitespace().take(60).collect::<Vec<_>>().join(" "));
+        BTreeSet::new()
     }
 
     pub fn is_tracked(&self, path: &str) -> bool {
@@ -59,16 +102,33 @@ impl GitIgnore {
         }
         let parent = path.rsplit_once('/').map_or("", |(parent, _)| parent);
         let full = format!("{}{path}", self.prefix);
-        if !self.partial.contains(parent) && !self.matches(&full, is_directory)? {
+        let below = format!("{path}/");
+        // Git also lists a directory that is not ignored if all its entries are, followed by those.
+        let mut listed =
+            self.ignored.range(below.clone()..).take_while(|it| it.starts_with(&below));
+        let is_listed =
+            self.ignored.contains(path) || listed.next() == Some(&below) && listed.next().is_none();
+        if !is_listed && !self.partial.contains(parent) && !self.matches(&full, is_directory)? {
+            if is_directory && self.folder.join(path).join(".git").exists() {
+                let nested = self.list(&below, IGNORED);
+                self.ignored.extend(nested);
+            }
             return Ok(false);
         }
-        let below = format!("{path}/");
         let next = self.tracked.range(below.clone()..).next();
         let has_tracked = next.is_some_and(|it| it.starts_with(&below));
         if has_tracked {
             self.partial.insert(path.to_owned());
         }
         Ok(!has_tracked)
+    }
+
+    /// Includes an ignored directory. If it has tracked files, Git has listed the others one by one.
+    pub(crate) fn include(&mut self, directory: &str) -> Result<(), PackError> {
+        if self.matches(&format!("{}{directory}", self.prefix), true)? {
+            self.ignored.retain(|path| !Path::new(path).starts_with(directory));
+        }
+        Ok(())
     }
 
     /// The nearest file with a matching pattern decides.
@@ -86,7 +146,7 @@ impl GitIgnore {
                 return Ok(found);
             }
         }
-        Ok(false)
+        Ok(last_match(&self.fallback, &names, is_directory) == Some(true))
     }
 }
 
@@ -111,10 +171,12 @@ fn read(path: &Path) -> Result<Vec<Pattern>, PackError> {
     Ok(patterns)
 }
 
-fn tracked_files(folder: &Path) -> BTreeSet<String> {
-    let mut git = Command::new("git");
-    git.args(["-c", "core.fsmonitor=", "ls-files", "-z", "--recurse-submodules"]);
-    let output = git.current_dir(folder).stdin(Stdio::null()).output();
-    let names = output.map(|output| output.stdout).unwrap_or_default();
-    String::from_utf8_lossy(&names).split_terminator('\0').map(str::to_owned).collect()
+fn global_excludes() -> Option<PathBuf> {
+    let output = Command::new("git").args(["config", "--path", "core.excludesFile"]).output();
+    if let Some(output) = output.ok().filter(|it| it.status.success()) {
+        return Some(String::from_utf8_lossy(&output.stdout).trim_end().into());
+    }
+    let variable = |name| std::env::var_os(name).filter(|it| !it.is_empty()).map(PathBuf::from);
+    let home = variable("HOME").map(|home| home.join(".config"));
+    Some(variable("XDG_CONFIG_HOME").or(home)?.join("git/ignore"))
 }

@@ -187,6 +187,12 @@ fn an_included_gitignore_packs_what_git_lists() {
     write("db/.gitignore", "!/schema.sql\n");
     git("init -q ..");
     git("add -f dist/a/kept");
+    for path in ["notes/a", "new/a.pem", "new/b.txt", "logs/a.pem"] {
+        write(path, "");
+    }
+    write("../.git/info/exclude", "notes/\n");
+    write("../.git/own", "*.pem\n");
+    git(&format!("config core.excludesFile {}/.git/own", repository.path().display()));
     assert!(files().contains(&"dump.sql".into()), "existing apps are packed as before");
 
     write(".rungignore", ignore::INCLUDE_GITIGNORE);
@@ -195,5 +201,26 @@ fn an_included_gitignore_packs_what_git_lists() {
     listed.sort_unstable();
     assert_eq!(files(), listed);
     write(".rungignore", &format!("{}\n!/dist", ignore::INCLUDE_GITIGNORE));
-    assert!(files().contains(&"dist/a/new".into()));
+    assert!(files().contains(&"dist/a/new".into()) && names(&app).contains(&"logs".into()));
+
+    write("../.git/index", "damaged");
+    assert!(!files().contains(&"notes/a".into()));
+    assert!(pack_to_vec(&app, &Limits::default()).unwrap().0.warnings[0].contains("Git failed"));
+}
+
+#[test]
+fn private_files_that_become_public_get_a_warning() {
+    let app = tempfile::tempdir().unwrap();
+    for (name, text) in [
+        ("rung.toml", "name = 'a'\ndomain = 'a.test'\nstatic.dir = '.'"),
+        ("rung_settings.py", "MIDDLEWARE = [*MIDDLEWARE, \"rung_settings.serve_media\"]"),
+        (".htaccess", "Deny from all"),
+        ("a.SQL.gz", ""),
+        ("a.sql.js", ""),
+    ] {
+        fs::write(app.path().join(name), text).unwrap();
+    }
+    let warnings = pack_to_vec(app.path(), &Limits::default()).unwrap().0.warnings;
+    let paths: Vec<_> = warnings.iter().filter_map(|it| it.split(' ').next()).collect();
+    assert_eq!(paths, [".htaccess", "a.SQL.gz", "rung_settings.py"]);
 }
