@@ -18,6 +18,7 @@ mod java;
 mod node;
 mod php;
 mod python;
+pub mod resolved;
 mod ruby;
 mod source;
 #[cfg(test)]
@@ -143,6 +144,8 @@ impl Step {
 pub struct Plan {
     pub steps: Vec<Step>,
     is_custom: bool,
+    /// The first lines of the build's [record](resolved).
+    inherited: Vec<String>,
 }
 
 impl Plan {
@@ -155,7 +158,7 @@ impl Plan {
             }
         }
         let mut script = parts.join("\n");
-        script += "steps() {\n";
+        script += &format!("begin_record {}\nsteps() {{\n", quote(&self.inherited.join("\n")));
         // A custom command manages the dependency directories itself.
         if !self.is_custom {
             for directory in DEPENDENCY_DIRS {
@@ -167,7 +170,8 @@ impl Plan {
         for step in &self.steps {
             script += &format!("step {}\n{}\n", quote(&step.name), step.command);
         }
-        script + "remove_unused_tools\n}\n" + if self.is_custom { "steps\n" } else { "run_steps\n" }
+        script += "remove_unused_tools\nwrite_record\n}\n";
+        script + if self.is_custom { "steps\n" } else { "run_steps\n" }
     }
 }
 
@@ -184,6 +188,17 @@ pub fn plan(folder: &Path, build: &Build) -> Result<Plan, PlanError> {
 /// # Errors
 /// When nothing is detected, or a project, lock or version file is invalid.
 pub fn plan_source(source: &dyn Source, command: Option<&str>) -> Result<Plan, PlanError> {
+    let filtered = resolved::Filtered::new(source);
+    let (steps, inherited) = match steps(&filtered, command) {
+        // The app has switched to a builder that it did not use before.
+        Err(PlanError::NothingDetected) => (steps(source, command)?, Vec::new()),
+        steps => (steps?, filtered.inherited()),
+    };
+    let plan = Plan { steps, is_custom: command.is_some(), inherited };
+    if plan.script().len() > MAX_SCRIPT_BYTES { Err(PlanError::TooLarge) } else { Ok(plan) }
+}
+
+fn steps(source: &dyn Source, command: Option<&str>) -> Result<Vec<Step>, PlanError> {
     let mut steps = Vec::new();
     let app = app::App::read(source);
     let languages = [
@@ -213,8 +228,7 @@ pub fn plan_source(source: &dyn Source, command: Option<&str>) -> Result<Plan, P
     }
     steps.extend(app.hooks());
     steps.sort_by_key(|step| step.phase);
-    let plan = Plan { steps, is_custom: command.is_some() };
-    if plan.script().len() > MAX_SCRIPT_BYTES { Err(PlanError::TooLarge) } else { Ok(plan) }
+    Ok(steps)
 }
 
 /// The steps for an app that needs nothing but its runtime.

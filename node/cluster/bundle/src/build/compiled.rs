@@ -1,7 +1,7 @@
 //! Go and Rust: binaries go to `bin`, intermediate files to the cache.
 
 use super::source::broken_lock;
-use super::version::{Dialect, Wanted, directive};
+use super::version::{Dialect, Wanted, directive, mise_pin};
 use super::{Phase, PlanError, Source, Step};
 
 const LIBRARY: &str = include_str!("compiled.sh");
@@ -15,6 +15,10 @@ pub(super) fn go(source: &dyn Source) -> Result<Vec<Step>, PlanError> {
     let mut wanted = Wanted::any("Go");
     let minimum = directive(&module, "go").map(|version| format!(">={version}"));
     wanted.constrain("go.mod", minimum.as_deref(), Dialect::Other)?;
+    // As in Go itself, a newer version in go.mod takes precedence.
+    if let Some((path, version)) = mise_pin(source, "go") {
+        wanted.prefer(path, &version.split('.').take(2).collect::<Vec<_>>().join("."));
+    }
     Ok(vec![
         wanted.check(LIBRARY, "go_check"),
         Step::call(Phase::Compile, "compile Go programs into bin/", LIBRARY, ["go_build"]),

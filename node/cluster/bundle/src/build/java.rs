@@ -1,9 +1,11 @@
 //! Java and other JVM languages: Maven or Gradle builds `bin/app.jar`.
 
-use super::version::{Dialect, Wanted, version_file};
+use super::version::{Dialect, Wanted, mise_pin, version_file};
 use super::{Phase, PlanError, Source, Step};
 
 const LIBRARY: &str = include_str!("java.sh");
+pub(super) const FILES: [&str; 5] =
+    ["pom.xml", "build.gradle.kts", "build.gradle", "settings.gradle.kts", "settings.gradle"];
 
 /// Settings that select the JDK itself.
 const TOOLCHAINS: [&str; 3] = ["java.runtime.version", "JavaLanguageVersion.of", "jvmToolchain"];
@@ -19,9 +21,7 @@ const LEVELS: [&str; 6] = [
 ];
 
 pub(super) fn steps(source: &dyn Source) -> Result<Vec<Step>, PlanError> {
-    let files =
-        ["pom.xml", "build.gradle.kts", "build.gradle", "settings.gradle.kts", "settings.gradle"];
-    let Some(path) = files.into_iter().find(|path| source.has(path)) else { return Ok(Vec::new()) };
+    let Some(path) = FILES.into_iter().find(|path| source.has(path)) else { return Ok(Vec::new()) };
     let mut steps = vec![wanted(source, path)?.check(LIBRARY, "java_check")];
     let is_maven = path == "pom.xml";
     let program = if is_maven && source.has("mvnw") && source.has(".mvn/wrapper") {
@@ -57,6 +57,8 @@ fn wanted(source: &dyn Source, path: &str) -> Result<Wanted, PlanError> {
     ];
     if let Some((path, Some(version))) = pins.into_iter().find(|pin| pin.1.is_some()) {
         wanted.pin(path, version, 1)?;
+    } else if let Some((path, version)) = mise_pin(source, "java") {
+        wanted.pin(path, &version, 1)?;
     } else if let Some(level) = setting(&project, &LEVELS) {
         wanted.constrain(path, Some(&format!(">={level}")), Dialect::Other)?;
         // Annotation processors and bytecode libraries often fail on a newer JDK.

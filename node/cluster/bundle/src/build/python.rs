@@ -5,7 +5,7 @@ use serde_json::Value;
 use super::app::App;
 use super::source::{broken_lock, resolve, strings};
 use super::version::{Dialect, Wanted, version_file};
-use super::{Phase, PlanError, Source, Step};
+use super::{Phase, PlanError, Source, Step, resolved};
 
 mod compatibility;
 mod pipfile;
@@ -16,7 +16,7 @@ const MAX_INPUTS: usize = 500;
 const MAX_REQUIREMENTS_BYTES: usize = 1 << 20;
 
 /// Where a project without `requirements.txt` lists its dependencies for production.
-const OTHER_REQUIREMENTS: [&str; 6] = [
+pub(super) const OTHER_REQUIREMENTS: [&str; 6] = [
     "requirements/production.txt",
     "requirements/prod.txt",
     "requirements-production.txt",
@@ -56,6 +56,9 @@ fn plan(source: &dyn Source, pyproject: &Value, install: &Install) -> Result<Vec
         Step::call(Phase::Install, name, LIBRARY, words).installing(".venv", &install.inputs),
         Step::call(Phase::Compile, "compile Python bytecode", LIBRARY, ["python_compile"]),
     ];
+    if !install.origin.ends_with(".lock") && !install.requirements.contains("--hash") {
+        steps[1].command.insert_str(0, &format!("keep_packages {}\n", packages_key(source)));
+    }
     let settings = django_settings(source);
     let sets = |name| settings.iter().any(|(_, text)| assigns(text, name));
     if let Some(manage) = manage_py(source).filter(|_| sets("STATIC_ROOT")) {
@@ -64,6 +67,16 @@ fn plan(source: &dyn Source, pyproject: &Value, install: &Install) -> Result<Vec
         steps.push(Step::call(Phase::Assets, "collect Django's static files", LIBRARY, words));
     }
     Ok(steps)
+}
+
+pub(super) fn declaring_files() -> impl Iterator<Item = &'static str> {
+    ["requirements.txt", "Pipfile"].into_iter().chain(PROJECT_FILES).chain(OTHER_REQUIREMENTS)
+}
+
+/// Unlike the key of an install step, this does not depend on the version of Rung or on the node.
+pub(super) fn packages_key(source: &dyn Source) -> blake3::Hash {
+    let files: Vec<_> = declaring_files().filter_map(|path| source.read(path).ok()?).collect();
+    blake3::hash(&files.concat())
 }
 
 /// In other folders than these two, `manage.py` may belong to an example, unless `ctl init` has
@@ -124,8 +137,10 @@ impl Install {
         } else if source.has("requirements.txt") {
             install = Self::from_file(source, "requirements.txt", Package::None)?;
         } else if !is_declared && (source.has("Pipfile") || source.has("Pipfile.lock")) {
-            let (origin, text) = pipfile::requirements(source)?;
+            let (origin, text, groups) = pipfile::requirements(source)?;
             install = Self::from_text(source, origin, package, &text)?;
+            install.call[0] = "from_pipfile".into();
+            install.call.extend(groups);
         } else if let Some(path) = other {
             install = Self::from_file(source, path, package)?;
         } else if package != Package::None {
@@ -173,9 +188,10 @@ impl Install {
         }
         requirement_inputs(source, path, text, &mut install.inputs, &mut install.requirements)?;
         let (mut kept, mut changed) = (Vec::new(), Vec::new());
+        let repairs_pins = resolved::repairs_pins(source);
         let is_system = text.lines().any(|it| it.starts_with("python-apt=="));
         for line in text.lines() {
-            let portable = compatibility::portable(line)
+            let portable = compatibility::portable(line, repairs_pins)
                 .filter(|it| !(is_system && compatibility::is_ubuntu_package(it)));
             changed.extend((portable != Some(line)).then(|| normalize(line)));
             kept.extend(portable);

@@ -76,7 +76,32 @@ python_tool() {
     launcher "$1" "$1" "$tool" "$settings"
 }
 
+# keep_packages KEY: the packages of the current release are kept while KEY stays the same.
+keep_packages() {
+    packages_key=$1
+    sed -n "s/^packages $1 //p" "$work/previous" | tr ' ' '\n' | grep . >"$work/kept" || true
+}
+
+installed_packages() {
+    find .venv/lib/*/site-packages -maxdepth 1 -name '*.dist-info' | LC_ALL=C sort |
+        sed -E 's|.*/([^-]*)-(.*)\.dist-info|\1==\2|' | grep -Ev '^(pip|setuptools|wheel)=' || true
+}
+
 try_install() {
+    if [ -s "$work/kept" ]; then
+        echo "Installing the package versions of the current release"
+        if run_installer -c "$work/kept" "$@" >"$work/attempt" 2>&1; then cat "$work/attempt" && return; fi
+        warn "those versions cannot be installed, so they are resolved again"
+        : >"$work/kept"
+    fi
+    run_installer "$@"
+}
+
+repairs_pins() {
+    grep -qx repair-pins "$work/record"
+}
+
+run_installer() {
     if [ -n "$uv" ]; then
         "$uv" pip install --python .venv/bin/python "$@"
     elif [ -n "$legacy" ]; then
@@ -113,7 +138,9 @@ as_ascii() {
 # `pip freeze` also records environments whose versions contradict each other. The last install
 # names no versions, so it keeps the installed ones that fit.
 from_file() {
-    if try_install -r "$1" || with_post_release "$1"; then return; fi
+    if try_install -r "$1"; then return; fi
+    repairs_pins || report_failed_install
+    if with_post_release "$1"; then return; fi
     grep -Eq 'ResolutionImpossible|No solution found' "$work/log" || report_failed_install
     pip_install --no-deps -r "$1"
     warn "the versions in ${1%.rung} conflict, so some are replaced; correct that file"
@@ -122,11 +149,42 @@ from_file() {
     rm "$1.names"
 }
 
-# Adds packages without changing the version of any installed one.
+# Adds packages without changing the version of an installed one, or overwriting its module.
 install_undeclared() {
-    find .venv/lib/*/site-packages -maxdepth 1 -name '*.dist-info' |
-        sed -E 's|.*/([^-]*)-(.*)\.dist-info|\1==\2|' | grep -Ev '^(pip|setuptools|wheel)=' >"$work/installed" || true
-    try_install -c "$work/installed" -r "$1" || warn "the packages in $1 cannot be installed"
+    installed_packages >"$work/installed"
+    as_ascii "$1" >"$1.missing"
+    as_ascii "$1" | sed -n 's/.* # provides \([A-Za-z0-9_]*\)$/\1/p' | while read -r module; do
+        for path in .venv/lib/*/site-packages/"$module" .venv/lib/*/site-packages/"$module.py"; do
+            [ ! -e "$path" ] || sed -i "/ # provides $module\$/d" "$1.missing"
+        done
+    done
+    try_install -c "$work/installed" -r "$1.missing" || warn "the packages in $1 cannot be installed"
+    rm "$1.missing"
+}
+
+# from_pipfile PATH REQUIREMENTS GROUP...: an installer chooses freely among several indexes, so
+# each group is first installed from its own. The hashes would not fit into this script.
+from_pipfile() {
+    origin=$1 requirements=$2
+    shift 2
+    for group; do
+        printf '%s\n' "$group" | tee "$work/group" | .venv/bin/python -E -c '
+import sys
+del sys.path[0]
+import json, re
+lock = json.loads(open(sys.argv[1], "rb").read()) if sys.argv[1].endswith(".lock") else {}
+for line in sys.stdin:
+    entry = lock.get("default", {}).get(re.match(r"[\w.-]*", line).group(), {})
+    print(" --hash=".join([line.strip()] + entry.get("hashes", [])))' "$origin" >"$work/hashed"
+        (
+            case $group in --index-url*) unset UV_DEFAULT_INDEX UV_INDEX_URL UV_INDEX UV_EXTRA_INDEX_URL ;; esac
+            if try_install --no-deps -r "$work/hashed"; then exit; fi
+            repairs_pins || report_failed_install
+            warn "the files that $origin names cannot be installed; retrying without their hashes"
+            try_install --no-deps -r "$work/group" || [ "${group#--index-url}" = "$group" ] || report_failed_install
+        )
+    done
+    from_text "$origin" "$requirements"
 }
 
 # from_text PATH REQUIREMENTS: installs a converted copy of the file at PATH.
@@ -201,6 +259,7 @@ python_install() {
 }
 
 python_compile() {
+    [ -z "${packages_key:-}" ] || echo "packages $packages_key $(installed_packages | xargs)" >"$work/packages"
     find_source . -name '*.py' -print0 | compile_bytecode -f --invalidation-mode checked-hash
 }
 

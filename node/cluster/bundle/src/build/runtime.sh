@@ -9,6 +9,21 @@ mkdir -p "$work/bin"
 case :$PATH: in *":$runtime/bin:"*) ;; *) PATH=$runtime/bin:$PATH ;; esac
 PATH=$work/bin:$PATH
 
+# begin_record LINES: the record is described in resolved.rs.
+begin_record() {
+    if [ -f .rung-resolved ]; then mv .rung-resolved "$work/previous"; else : >"$work/previous"; fi
+    printf '%s\n' "$1" >"$work/record"
+    : >"$work/packages"
+    sed -n 's/^ignore \([^ ]*\).*/Ignoring \1, as the current release does. To use it, deploy once with an empty file .rung-resolved./p' "$work/record"
+}
+
+# PHP follows the node, whose php-fpm serves the app.
+write_record() {
+    for name in nodejs openjdk python ruby; do
+        [ ! -s "$work/used-$name" ] || echo "runtime $name $(cat "$work/used-$name")"
+    done | cat "$work/record" - "$work/packages" >.rung-resolved
+}
+
 # write_file PATH LINE...
 write_file() (
     path=$1
@@ -105,6 +120,27 @@ use_prefix() {
     version=$(find "$prefix/conda-meta" -name "$1-[0-9]*" | sed "s/.*\/$1-\([0-9.]*\).*/\1/")
 }
 
+# Sets $kept to the series of $package in the current release, and $kept_range, unless the app's
+# requirement has changed.
+find_kept_series() {
+    kept='' kept_range=''
+    read -r _ _ previous required <<END
+$(grep "^runtime $package " "$work/previous")
+END
+    if [ "$previous" = - ]; then
+        [ -d "$prefix" ] || kept_range=$ranges
+    elif [ "$required" = "$ranges" ] || { [ "$required" = - ] && satisfies "$previous" "$ranges"; }; then
+        major=${previous%%.*} minor=$(echo "$previous" | cut -d . -f 2)
+        case $package in
+        python | ruby) kept=$major.$minor start=$((major * 1000000 + minor * 1000)) size=1000 ;;
+        *) kept=$major start=$((major * 1000000)) size=1000000 ;;
+        esac
+        # A requirement that limits the series further has more exact candidates.
+        if satisfies "$kept.999.999" "$ranges"; then kept_range=$start:$((start + size)); fi
+        if [ "${ranges%%:*}" -gt "$start" ]; then kept_range=${kept_range:+${ranges%%:*}:$((start + size))}; fi
+    fi
+}
+
 # select_runtime PACKAGE PROGRAMS PROBE WANTED RANGES CANDIDATE...
 # Sets $program and $version, and $prefix unless the runtime is the node's. A candidate is either
 # ranges, which the function PROBE looks for on the node, or a conda version specification.
@@ -117,9 +153,12 @@ select_runtime() {
     maven | gradle) prefix=$RUNG_CACHE/tools/$package options=--no-deps ;;
     *) prefix=${RUNG_RUNTIME:+$runtime/$package} ;;
     esac
+    find_kept_series
+    [ -z "$kept_range" ] || set -- "$kept_range" ${kept:+"$kept.*" "$ranges"} "$@"
     if [ -f "$work/retry-$package" ]; then
         set -- "$(cat "$work/retry-$package").*"
-    elif [ "$(cat "$prefix/.rung-key" 2>/dev/null)" = "$wanted" ]; then
+    elif [ "$(cat "$prefix/.rung-key" 2>/dev/null)" = "$wanted" ] &&
+        ls "$prefix/conda-meta/$package-${kept:+$kept.}"* >/dev/null 2>&1; then
         selected="from conda-forge, cached"
         set --
     fi
@@ -143,6 +182,7 @@ select_runtime() {
     [ -z "$prefix" ] || use_prefix "$package" "$programs"
     printf 'Using %s %s %s\n' "${program##*/}" "$version" "$selected"
     satisfies "$version" "$ranges" || printf 'warning: %s is not available; using %s\n' "$wanted" "$version"
+    case $version. in "${kept:-$version}".*) ;; *) warn "the current release has $package $kept; this one gets $version" ;; esac
     echo "$version $ranges" >"$work/used-$package"
 }
 

@@ -106,7 +106,11 @@ fn versions_follow_from_pins_ranges_and_dependencies() {
     let engines = |range| format!(r#"{{"engines": {{"node": "{range}"}}}}"#);
     let (exact, ancient, word) = (engines("14.15.0"), engines("0.10.x"), engines("latest"));
     let scripts = r#"{"dependencies": {"react-scripts": "^3.4.1"}}"#;
-    let cases: [(Files, &str); 12] = [
+    let cases: [(Files, &str); 16] = [
+        (&[("package.json", "{}"), ("mise.toml", "tools.node = ['24', '20']")], "24 (mise.toml)"),
+        (&[("Gemfile", ""), (".mise.toml", "tools.ruby.version = '3.4'")], "3.4 (.mise.toml)"),
+        (&[("pom.xml", ""), ("mise.toml", "tools.java = 'temurin-17'")], "'Java 17 (mise.toml)'"),
+        (&[("package.json", "{}"), ("mise.toml", "tools.node = 'lts'")], "'Node.js' '0:"),
         (&[("requirements.txt", "Django==6.1")], "'3012000:1000000000' '>=3.12.0,<3.13.0a0'"),
         (&[("requirements.txt", "-r a.txt"), ("a.txt", "Django==2.0.3")], "<3.8 (django)"),
         (
@@ -136,9 +140,11 @@ fn python_dependencies_are_found_in_every_layout() {
     let pipfile = ("Pipfile", "[packages]\nA_b = '*'\nc = { version = '>1', extras = ['d'] }");
     let lock = r#"{"default": {"a-b": {"version": "==2", "markers": "m"}}, "develop": {"e": {}}}"#;
     let server = ("rung.toml", "web.command = 'cd a&&gunicorn -k uvicorn.workers.UvicornWorker'");
-    let cases: [(Files, &str); 10] = [
+    let old = ("requirements.txt", "pycairo==1\npsycopg2==2.5.4");
+    let cases: [(Files, &str); 11] = [
         (&[("requirements.txt", "a\npycairo==1\npython-apt==2\nb")], "'a\nb'"),
-        (&[("requirements.txt", "pycairo==1\npsycopg2==2.5.4")], "'pycairo==1\npsycopg2==2.7.7'"),
+        (&[old, (resolved::FILE_NAME, "repair-pins")], "'pycairo==1\npsycopg2==2.7.7'"),
+        (&[old], "'from_file'"),
         (&[("pyproject.toml", poetry)], "'none' '' 'from_poetry'"),
         (&[("pyproject.toml", poetry), ("src/my_shop/a.py", "")], "'editable' '' 'from_package'"),
         (&[pipfile], "'A_b\nc[d]>1'"),

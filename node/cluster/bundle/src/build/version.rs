@@ -9,6 +9,15 @@ const WEIGHTS: [u64; 3] = [1_000_000, 1_000, 1];
 const ANY: Range<u64> = 0..1_000_000_000;
 const MAX_TEXT_BYTES: usize = 256;
 const MAX_RANGES: usize = 64;
+/// In order of precedence.
+pub(super) const MISE_FILES: [&str; 6] = [
+    ".mise.toml",
+    "mise.toml",
+    ".mise/config.toml",
+    "mise/config.toml",
+    ".config/mise.toml",
+    ".config/mise/config.toml",
+];
 
 type Ranges = Vec<Range<u64>>;
 
@@ -103,13 +112,16 @@ impl Wanted {
         self.add(path, text, numbers.map(|numbers| vec![series(&numbers, significant)]))
     }
 
-    /// Adds the pin that asdf's `.tool-versions` has for `plugin`.
+    /// Adds the pin that `mise.toml`, or else asdf's `.tool-versions`, has for `plugin`.
     pub(super) fn pin_from_tool_versions(
         &mut self,
         source: &dyn Source,
         plugin: &str,
         significant: usize,
     ) -> Result<(), PlanError> {
+        if let Some((path, version)) = mise_pin(source, plugin) {
+            return self.pin(path, &version, significant);
+        }
         let text = source.text(".tool-versions")?.unwrap_or_default();
         match directive(&text, plugin) {
             None | Some("system" | "latest" | "lts") => Ok(()),
@@ -176,6 +188,21 @@ pub(super) fn matches(version: &str, range: &str) -> bool {
     let releases = series(&numbers, 3);
     let release = if version.contains('*') { releases.end - 1 } else { releases.start };
     constraint(range, Dialect::Npm).is_some_and(|all| all.iter().any(|it| it.contains(&release)))
+}
+
+/// The file and the version with which mise pins a tool. Aliases such as `lts` pin nothing.
+pub(super) fn mise_pin(source: &dyn Source, tool: &str) -> Option<(&'static str, String)> {
+    let short = tool.trim_end_matches("js");
+    let (path, entry) = MISE_FILES.into_iter().find_map(|path| {
+        let tools = &source.toml(path).ok()??["tools"];
+        let entry = tools.get(tool).or(tools.get(short)).or(tools.get(format!("core:{short}")))?;
+        Some((path, entry.get(0).unwrap_or(entry).clone()))
+    })?;
+    let text = entry.as_str().or(entry["version"].as_str())?.trim_start_matches("prefix:");
+    // A vendor may come first, as in `temurin-21`.
+    let mut parts = text.split('-').take(if tool == "java" { 3 } else { 1 });
+    let version = parts.find(|part| numbers(part).is_some_and(|it| !it.is_empty()))?;
+    Some((path, version.to_owned()))
 }
 
 /// The first word of a file such as `.nvmrc`, ignoring comments.

@@ -156,8 +156,11 @@ impl Reconciler {
                 env = environment.for_process(run.id);
             }
             let current = state.apps.get(&run.app).and_then(|app| app.releases.get(&app.current?));
+            let built = current
+                .and_then(|it| it.builds.get(&self.role.platform).or(it.builds.values().next()));
+            let previous = built.map(|it| it.layers.clone()).unwrap_or_default();
             let current = current.map(|release| release.layers(&self.role.platform));
-            let build = BuildContext { format: state.format, current };
+            let build = BuildContext { format: state.format, current, previous };
             specs.push(InstanceSpec {
                 id: run.id,
                 app: run.app.clone(),

@@ -59,6 +59,8 @@ pub struct BuildContext {
     pub format: u32,
     /// The layers of the app's current release on this platform, if it has a current release.
     pub current: Option<Vec<Digest>>,
+    /// The layers of a build of that release, from another platform if this one has none.
+    pub previous: Vec<Digest>,
 }
 
 /// What the cluster wants of an instance, in the order of urgency. It never decreases.

@@ -4,12 +4,14 @@
 //! `cache/APP/dependencies` holds the dependency and runtime directories of the last build.
 //! `cache/APP/layer` and `cache/APP/runtime-layer` hold their fingerprints and digests.
 
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::io::Write;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
 use rung_bundle::Owner;
+use rung_bundle::build::resolved;
 use rung_bundle::layer::{self, DEPENDENCY_DIRS, Part, RUNTIME_DIR};
 use rung_proto::Digest;
 
@@ -63,6 +65,7 @@ impl Builder {
         let (cache, installed) = on_disk(restore).await?;
         let layers = async {
             restore_runtime(execution, &cache, user).await?;
+            restore_record(execution, &cache.folder, user).await?;
             execution.logged(Process { program, cache: files, ..Process::default() }).await?;
             execution.report("==> store the result\n");
             let archive = private.join("layer");
@@ -128,6 +131,44 @@ impl Builder {
         packed?;
         (self.publish)(Layer::Packed(path)).await.map_err(failed)
     }
+}
+
+/// Passes on what the build of the current release resolved, unless the source has its own record.
+async fn restore_record(execution: &Execution, folder: &Path, user: Owner) -> Step<()> {
+    let (releases, path) = (&execution.launch.shared.releases, folder.join(resolved::FILE_NAME));
+    let run = execution.launch.spec.run.as_ref();
+    let mut layers = run.map(|run| run.build.previous.clone()).unwrap_or_default();
+    layers.truncate(Part::Runtime as usize);
+    if layers.is_empty() || tokio::fs::symlink_metadata(&path).await.is_ok() {
+        return Ok(());
+    }
+    let store = releases.store();
+    let read = async move {
+        for &digest in &layers {
+            if !store.has(digest) {
+                releases.ready(digest, user).await.map_err(io::Error::other)?;
+            }
+        }
+        let read = move || {
+            let files: Result<Vec<_>, _> = layers.iter().map(|it| store.open_bundle(*it)).collect();
+            resolved::read(files.map_err(io::Error::other)?, store.limits())
+                .map_err(io::Error::other)
+        };
+        tokio::task::spawn_blocking(read).await?
+    };
+    // A deploy must be able to replace a release that is lost.
+    let record = read.await.unwrap_or_else(|error: io::Error| {
+        execution.report(&format!(
+            "warning: the current release cannot be read, so versions are selected again: {error}\n"
+        ));
+        Vec::new()
+    });
+    on_disk(move || {
+        let mut file = fs::File::create_new(path)?;
+        file.set_permissions(fs::Permissions::from_mode(0o644))?;
+        file.write_all(&record)
+    })
+    .await
 }
 
 /// Gives a builder without a cache the runtimes of the current release, so that their versions do

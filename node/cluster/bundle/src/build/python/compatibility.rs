@@ -80,7 +80,7 @@ pub(super) fn is_ubuntu_package(line: &str) -> bool {
 }
 
 /// A line of a requirements file as it applies on a node, if it does.
-pub(super) fn portable(line: &str) -> Option<&str> {
+pub(super) fn portable(line: &str, repairs_pins: bool) -> Option<&str> {
     let name = super::normalize(line);
     if line.contains([';', '\\']) {
         return Some(line);
@@ -89,11 +89,12 @@ pub(super) fn portable(line: &str) -> Option<&str> {
         if path.trim_end().ends_with("/work")
             || path.contains("/work/") && path.contains('_') && !path.contains('$')
         {
-            return portable(package);
+            return portable(package, repairs_pins);
         }
     }
     // These neither compile against PostgreSQL 10 or newer, nor have wheels.
-    if name == "psycopg2" && line.split_once("==").is_some_and(|it| matches(it.1.trim(), "<2.7")) {
+    let is_old = || line.split_once("==").is_some_and(|it| matches(it.1.trim(), "<2.7"));
+    if repairs_pins && name == "psycopg2" && is_old() {
         return Some("psycopg2==2.7.7");
     }
     let is_foreign = UNINSTALLABLE.split(' ').any(|it| it == name) || name.starts_with("pyobjc-");

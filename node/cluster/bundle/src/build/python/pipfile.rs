@@ -1,28 +1,48 @@
 //! Converts `Pipfile.lock` or `Pipfile` to a requirements file. Pipenv itself no longer runs on
 //! the Python versions that many of them name.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use serde_json::Value;
 
+use super::compatibility::portable;
 use crate::build::source::{broken_lock, strings};
 use crate::build::{PlanError, Source};
 
-/// The file that was read, and the requirements without development packages.
-pub(super) fn requirements(source: &dyn Source) -> Result<(&'static str, String), PlanError> {
+/// The file that was read, and the requirements without development packages. Those that name an
+/// index or have hashes follow again, in groups that can be installed together.
+pub(super) fn requirements(
+    source: &dyn Source,
+) -> Result<(&'static str, String, Vec<String>), PlanError> {
     let pipfile = source.toml("Pipfile")?.unwrap_or_default();
     let lock = source.json("Pipfile.lock").map_err(broken_lock("pipenv lock"))?.unwrap_or_default();
-    let mut lines = Vec::new();
-    for (position, index) in pipfile["source"].as_array().into_iter().flatten().enumerate() {
+    let indexes = pipfile["source"].as_array().or(lock["_meta"]["sources"].as_array());
+    let indexes = || indexes.into_iter().flatten();
+    let option = |position: usize, index: &Value| {
         // The default index is left to the node, which may have a mirror.
         let is_custom = |url: &&str| !url.contains("//pypi.org/") && !url.contains(".python.org/");
-        let option = if position == 0 { "--index-url" } else { "--extra-index-url" };
-        lines.extend(index["url"].as_str().filter(is_custom).map(|url| format!("{option} {url}")));
-    }
+        let name = if position == 0 { "--index-url" } else { "--extra-index-url" };
+        index["url"].as_str().filter(is_custom).map(|url| format!("{name} {url}\n"))
+    };
+    let all: String = indexes().enumerate().filter_map(|(at, index)| option(at, index)).collect();
     let locked = || lock["default"].as_object().into_iter().flatten();
-    let names: std::collections::BTreeSet<_> = locked().map(|it| super::normalize(it.0)).collect();
+    let names: BTreeSet<_> = locked().map(|it| super::normalize(it.0)).collect();
     let declared = pipfile["packages"].as_object().into_iter().flatten();
     let unlocked = declared.filter(|(name, _)| !names.contains(&super::normalize(name)));
-    lines.extend(locked().chain(unlocked).map(|(name, entry)| requirement(name, entry)));
-    Ok((if lock.is_null() { "Pipfile" } else { "Pipfile.lock" }, lines.join("\n")))
+    let (mut lines, mut groups) = (Vec::new(), BTreeMap::new());
+    for (name, entry) in locked().chain(unlocked) {
+        let line = requirement(name, entry);
+        let index = entry.get("index").and_then(|name| indexes().find(|it| it["name"] == *name));
+        let has_hashes = strings(&entry["hashes"]).next().is_some() && entry["version"].is_string();
+        let is_restricted = has_hashes || index.is_some() && indexes().count() > 1;
+        if is_restricted && !line.contains('/') && portable(&line, false).is_some() {
+            let options = index.map_or(all.clone(), |index| option(0, index).unwrap_or_default());
+            *groups.entry((options.clone(), has_hashes)).or_insert(options) += &format!("{line}\n");
+        }
+        lines.push(line);
+    }
+    let origin = if lock.is_null() { "Pipfile" } else { "Pipfile.lock" };
+    Ok((origin, all + &lines.join("\n"), groups.into_values().collect()))
 }
 
 fn requirement(name: &str, entry: &Value) -> String {

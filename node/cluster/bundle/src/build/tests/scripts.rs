@@ -11,7 +11,7 @@ use rung_test_support::skip;
 
 use super::Files;
 use crate::Limits;
-use crate::build::{Folder, plan_source};
+use crate::build::{Folder, plan_source, resolved};
 use crate::layer::{self, DEPENDENCY_DIRS, Part, RUNTIME_DIR};
 
 /// Writes a wheel. It is also a build backend that installs `src` as an editable package.
@@ -30,6 +30,8 @@ def write(directory, name, version, files, more=""):
 def build_editable(directory, config_settings=None, metadata_directory=None):
     return write(directory, "shop", 1, {"shop.pth": os.path.abspath("src")})
 "#;
+
+const REPAIR_PINS: Files = &[(resolved::FILE_NAME, "repair-pins")];
 
 struct Builder {
     root: tempfile::TempDir,
@@ -108,6 +110,18 @@ impl Builder {
         assert_eq!(self.dependencies(), before, "{output}");
     }
 
+    /// Builds with the record of the previous build, but without its Python packages.
+    #[track_caller]
+    fn redeploy(&self, files: Files) -> String {
+        let (mut layers, limits) = ([Vec::new(), Vec::new()], Limits::default());
+        for (bytes, part) in layers.iter_mut().zip(Part::ALL) {
+            layer::pack(&self.app, "a", part, bytes, &limits).unwrap();
+        }
+        let record = resolved::read(layers.iter().map(Vec::as_slice), &limits).unwrap();
+        self.run("rm -rf .venv").unwrap();
+        self.build(files, &[(resolved::FILE_NAME, &String::from_utf8(record).unwrap())]).unwrap()
+    }
+
     fn dependencies(&self) -> Digest {
         layer::pack(&self.app, "a", Part::Dependencies, Vec::new(), &Limits::default()).unwrap()
     }
@@ -142,19 +156,55 @@ fn pip_reinstalls_only_when_a_requirements_file_changes() {
 }
 
 #[test]
-fn conflicting_pins_are_a_warning_and_undeclared_packages_change_no_version() {
+fn only_old_apps_get_pins_repaired_and_undeclared_packages_change_no_version() {
     let Some(builder) = Builder::with(&["python3"]) else { return };
     let wheels = "for n in 1, 2:\n write('../wheels', 'lib', n, {'lib.py': f'N = {n}'})\n \
         write('../wheels', 'top', n, {'top.py': f'N = {n}'}, f'Requires-Dist: lib=={n}')";
     builder.run(&format!("python3 - <<'END'\n{WHEEL}\n{wheels}\nEND")).unwrap();
-    let output = builder.build(&[("requirements.txt", "lib==1\ntop==2")], &[]).unwrap();
+    builder.build(&[("requirements.txt", "lib==1\ntop==2")], &[]).unwrap_err();
+    let output = builder.build(&[("requirements.txt", "lib==1\ntop==2")], REPAIR_PINS).unwrap();
     assert!(output.contains("warning: the versions in requirements.txt conflict"), "{output}");
     builder.prints("python -c 'import lib, top; print(lib.N == top.N)'", "True");
-    builder
-        .build(&[("requirements.txt", "lib==1"), ("rung-requirements.txt", "top")], &[])
-        .unwrap();
+    let extra = ("rung-requirements.txt", "top # provides top\r\nfork # provides lib\r\n");
+    builder.build(&[("requirements.txt", "lib==1"), extra], &[]).unwrap();
     builder.prints("python -c 'import lib, top; print(lib.N, top.N)'", "1 1");
     builder.build(&[("requirements.txt", "lib==3")], &[]).unwrap_err();
+}
+
+#[test]
+fn unpinned_packages_keep_their_versions_until_the_requirements_change() {
+    let Some(builder) = Builder::with(&["python3"]) else { return };
+    let wheels = "for n in 1, 2: write('../wheels', 'lib', n, {'lib.py': f'print({n})'})";
+    builder.run(&format!("python3 - <<'END'\n{WHEEL}\n{wheels}\nEND")).unwrap();
+    builder.build(&[("requirements.txt", "lib==1")], &[]).unwrap();
+    builder.run("rm .rung-resolved; printf lib >requirements.txt").unwrap();
+    for (requirement, version) in [("lib", "1"), ("lib", "1"), ("lib>0", "2")] {
+        builder.redeploy(&[("requirements.txt", requirement)]);
+        builder.prints("python -m lib", version);
+    }
+}
+
+#[test]
+fn a_pipfile_lock_selects_the_index_and_the_file() {
+    let Some(mut builder) = Builder::with(&["python3"]) else { return };
+    builder.prelude = "unset PIP_NO_INDEX; export HERE=$HOME".into();
+    let indexes = "for n in 'abc':\n os.makedirs(f'{n}/lib')\n \
+        wheel = write(f'{n}/lib', 'lib', 1, {'lib.py': f'print({n!r})'})\n \
+        open(f'{n}/lib/index.html', 'w').write(f'<a href={wheel}>')";
+    let script = format!("cd; python3 - <<'END'\n{WHEEL}\n{indexes}\nEND\nsha256sum b/lib/*.whl");
+    let hash = format!("sha256:{:.64}", builder.run(&script).unwrap());
+    let source = |name| format!("[[source]]\nname = '{name}'\nurl = 'file://${{HERE}}/{name}'\n");
+    let build = |index: &str| {
+        let lib = serde_json::json!({"version": "==1", "index": index, "hashes": [hash]});
+        let lock = serde_json::json!({"default": {"lib": lib}}).to_string();
+        builder.build(
+            &[("Pipfile", &["a", "b", "c"].map(source).concat())],
+            &[("Pipfile.lock", &lock)],
+        )
+    };
+    build("b").unwrap();
+    builder.prints("python -m lib", "b");
+    assert!(build("a").unwrap_err().contains(&hash[7..]));
 }
 
 #[test]
@@ -162,7 +212,7 @@ fn a_post_release_replaces_a_removed_version() {
     let Some(builder) = Builder::with(&["python3"]) else { return };
     let wheels = "for n in '1.post1', '2': write('../wheels', 'lib', n, {'lib.py': f'N = {n!r}'})";
     builder.run(&format!("python3 - <<'END'\n{WHEEL}\n{wheels}\nEND")).unwrap();
-    let output = builder.build(&[("requirements.txt", "Lib==1\r\n")], &[]).unwrap();
+    let output = builder.build(&[("requirements.txt", "Lib==1\r\n")], REPAIR_PINS).unwrap();
     assert!(output.contains("==1 is no longer published"), "{output}");
     builder.prints("python -c 'import lib; print(lib.N)'", "1.post1");
 }

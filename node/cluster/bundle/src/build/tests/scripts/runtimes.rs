@@ -85,3 +85,17 @@ fn data_directories_exist_and_a_site_must_have_its_page() {
     assert!(output.contains("did not create dist/index.html"), "{output}");
     assert!(output.contains("Pages: ./a b/index.html"), "{output}");
 }
+
+#[test]
+fn a_deployed_app_keeps_its_builders_and_its_runtime_until_it_changes_them() {
+    let builder = builder();
+    let package = ("package.json", r#"{"dependencies": {"react-scripts": "3"}}"#);
+    builder.run("touch package.json pom.xml Pipfile; echo \"tools.node='16'\" >mise.toml").unwrap();
+    for (pin, expected) in [("16", "v90.1.0"), ("16", "v90.1.0"), ("16.1", "v16.1.0")] {
+        let mise = format!("tools.node = '{pin}'");
+        let output =
+            builder.redeploy(&[package, ("pom.xml", pin), ("Pipfile", ""), ("mise.toml", &mise)]);
+        assert!(output.contains("Ignoring pom.xml") && !output.contains("Python"), "{output}");
+        builder.prints("node", expected);
+    }
+}
