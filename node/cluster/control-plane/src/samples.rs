@@ -71,13 +71,7 @@ pub fn manifest(name: &str, instances: u32) -> Manifest {
 
 /// A release whose bundle's digest is all `byte`.
 pub fn release(name: &str, byte: u8, instances: u32) -> ReleaseRecord {
-    ReleaseRecord {
-        digest: Digest([byte; 32]),
-        size: 1000,
-        manifest: manifest(name, instances),
-        created_ms: 1,
-        builds: Default::default(),
-    }
+    ReleaseRecord::new(Digest([byte; 32]), 1000, manifest(name, instances), 1)
 }
 
 /// The same with workers called `resize`, and queues for them.

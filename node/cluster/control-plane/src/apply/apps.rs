@@ -26,7 +26,8 @@ impl Attempt<'_> {
             Command::PutRelease { app, release, digest, size, manifest } => {
                 let record =
                     ReleaseRecord::new(*digest, *size, (**manifest).clone(), self.proposal.at_ms);
-                self.put_release(app, *release, record)
+                let format = Some(self.machine.state.format).filter(|format| *format >= 18);
+                self.put_release(app, *release, ReleaseRecord { format, ..record })
             }
             Command::SetTarget { app, dc, release } => {
                 let mut app = self.app(app)?;
@@ -121,6 +122,7 @@ impl Attempt<'_> {
             Command::ResetApp { app } => {
                 let record = self.stopped_app(app)?;
                 self.retain_staged_env(&record);
+                self.close_preview_hosts(&record);
                 let AppRecord { name, env_version, env_names, last_release, expires_ms, .. } =
                     record;
                 self.remove_runs_of(app);
@@ -136,6 +138,7 @@ impl Attempt<'_> {
             }
             Command::RemoveApp { app } => {
                 let record = self.stopped_app(app)?;
+                self.close_preview_hosts(&record);
                 self.retain_current_env(&record);
                 self.retain_staged_env(&record);
                 self.remove_runs_of(app);
@@ -153,6 +156,15 @@ impl Attempt<'_> {
                 Ok(())
             }
             _ => refuse(Code::Internal, "the command does not apply to an app"),
+        }
+    }
+
+    /// Keeps requests for a removed preview from reaching a sole app or a wildcard domain.
+    fn close_preview_hosts(&mut self, app: &AppRecord) {
+        if app.expires_ms.is_some() && self.machine.state.format >= 18 {
+            for host in app.releases.values().flat_map(|release| release.manifest.hosts()) {
+                self.put(Update::GoneHost(host));
+            }
         }
     }
 

@@ -55,6 +55,9 @@ pub struct ReleaseRecord {
     /// The results of `[build]`, by platform.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub builds: BTreeMap<String, BuildRecord>,
+    /// The cluster format at the time of its deploy. Since format 18.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub format: Option<u32>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -68,7 +71,7 @@ pub struct BuildRecord {
 impl ReleaseRecord {
     /// A release that has not been built.
     pub fn new(digest: Digest, size: u64, manifest: Manifest, created_ms: u64) -> Self {
-        Self { digest, size, manifest, created_ms, builds: BTreeMap::new() }
+        Self { digest, size, manifest, created_ms, builds: BTreeMap::new(), format: None }
     }
 
     /// What its processes run in on a platform, the top layer first. Empty if it needs a build
@@ -78,7 +81,7 @@ impl ReleaseRecord {
             (Some(_), _) => {
                 self.builds.get(platform).map(|it| it.layers.clone()).unwrap_or_default()
             }
-            (None, Some(image)) => vec![image.layer],
+            (None, Some(image)) => image.layers().collect(),
             (None, None) => vec![self.digest],
         }
     }
@@ -86,7 +89,7 @@ impl ReleaseRecord {
     /// Every stored bundle and layer that it needs.
     pub fn digests(&self) -> impl Iterator<Item = Digest> {
         let built = self.builds.values().flat_map(|build| build.layers.iter().copied());
-        let image = self.manifest.image.as_ref().map(|image| image.layer);
+        let image = self.manifest.image.iter().flat_map(|image| image.layers());
         std::iter::once(self.digest).chain(image).chain(built)
     }
 }

@@ -33,13 +33,8 @@ fn record(number: u8, dc: &str) -> NodeRecord {
 /// The nodes n1 and n2 in `east`, n3 in `west`, and the app `photos`.
 fn state() -> State {
     let manifest = "name = \"photos\"\ndomain = \"photos.test\"\n[web]\ncommand = \"./run\"\n";
-    let release = ReleaseRecord {
-        digest: Digest([1; 32]),
-        size: 1,
-        manifest: rung_bundle::parse_manifest(manifest).unwrap(),
-        created_ms: 1,
-        builds: Default::default(),
-    };
+    let manifest = rung_bundle::parse_manifest(manifest).unwrap();
+    let release = ReleaseRecord::new(Digest([1; 32]), 1, manifest, 1);
     let app = AppRecord {
         history: Default::default(),
         password_change: None,
