@@ -92,7 +92,7 @@ impl<'a> Site<'a> {
         }
         let path = join(self.root, "rung_settings.py");
         config.note(format!(
-            "Review {path}. It overrides DEBUG, SECRET_KEY, ALLOWED_HOSTS and the storage settings."
+            "Review {path}. It sets DEBUG, ALLOWED_HOSTS, the storage, and a SECRET_KEY if none is passed."
         ));
         config.files.insert(path, text);
     }
@@ -109,12 +109,18 @@ impl<'a> Site<'a> {
         Some(format!("[ -s {stored} ] || cp {file} {stored}"))
     }
 
-    /// The production variant of the module that `manage.py` selects.
+    /// The module that the server's entry point selects, or else `manage.py`. Only a module for
+    /// development or a base module is replaced with its production variant.
     fn settings_module(&self, project: &Project) -> String {
-        let manage = project.text(&join(self.root, "manage.py"));
+        let entries =
+            [(self.package, "wsgi.py"), (self.package, "asgi.py"), (self.root, "manage.py")];
+        let code = entries.map(|(directory, name)| project.text(&join(directory, name))).concat();
         let default = format!("{}.settings", split(self.package).1);
-        let named = find(r"DJANGO_SETTINGS_MODULE`[\s,\]=]+`([\w.]+)`", &manage);
-        let path = named.unwrap_or(&default).replace('.', "/");
+        let named = find(r"DJANGO_SETTINGS_MODULE`[\s,\]=]+`([\w.]+)`", &code).unwrap_or(&default);
+        if !contains(r"\b(settings|base|common|dev\w*|local|test\w*)$", named) {
+            return named.to_owned();
+        }
+        let path = named.replace('.', "/");
         let parents =
             [path.as_str(), split(&path).0].into_iter().filter(|it| it.contains("settings"));
         let mut variants = parents.flat_map(|it| ["production", "prod"].map(|name| join(it, name)));
@@ -155,14 +161,16 @@ impl<'a> Site<'a> {
         }
         let own = self.directory("MEDIA_ROOT", settings).filter(|it| project.is_data_directory(it));
         let dir = own.unwrap_or_else(|| "uploads".into());
-        let mut text = format!("\nMEDIA_ROOT = _os.path.join(_top, \"{dir}\")\n");
+        let text = format!("\nMEDIA_ROOT = _os.path.join(_top, \"{dir}\")\n");
         // Wagtail checks permissions for documents, which are in the same directory.
         if config.uses("wagtail") {
             config
                 .note(format!("To serve images, set up django-storages, or publish {dir}/images."));
         } else if project.mentions(&["urls.py"], r"static\(\s*(\w+\.)?MEDIA_URL") {
-            text += include_str!("templates/settings_media.py.in");
-            config.note(format!("Everything in {dir} is public at MEDIA_URL, as in urls.py."));
+            config.note(format!(
+                "`static(MEDIA_URL)` in urls.py needs DEBUG, so uploads stay private.\n\
+                 If everything in {dir} is public, add a route to django.views.static.serve."
+            ));
         }
         config.uploads.insert(dir);
         text

@@ -15,10 +15,6 @@ const WELL_KNOWN: &str = "axios bcryptjs body-parser cookie-parser cors dotenv e
 /// Development dependencies whose installation downloads or compiles a program, and often fails.
 const TEST_BROWSERS: &str = "chromedriver geckodriver karma-phantomjs-launcher phantomjs-prebuilt";
 const ASSET_TOOLS: &str = "grunt-sass gulp-image gulp-imagemin gulp-sass node-sass";
-const PUBLIC_MIRROR: &str = r"resolved.*(npm\.taobao\.org|(nlark|npmmirror)\.com|cnpmjs\.org)";
-/// Unlike node-sass, sass does not pass its options to the middleware's callback.
-const ADAPT_SASS_MIDDLEWARE: &str = "sed -i 's/this.options.sourceMap/cssPath + \".map\"/' \
-    node_modules/node-sass-middleware/middleware.js";
 const WATCH_NOTE: &str =
     "In watch mode, the build would never finish. [build] before turns it off.";
 
@@ -69,20 +65,6 @@ pub fn complete(project: &Project, config: &mut Config) {
     }
     edits.extend(remove_unused_tools(project, &package, config));
     let declared = package.to_string();
-    if contains(r"`node-sass-middleware`:|`gulp-sass`:`[~^]?[1-4]\.", &declared)
-        && !contains("`node-sass`:", &declared)
-        && !edits.iter().any(|it| it.contains("gulp-sass"))
-    {
-        edits.push(
-            r#"p.overrides = Object.assign({"node-sass": "npm:sass@1.32"}, p.overrides)"#.into(),
-        );
-        config.note(
-            "node-sass does not install on current Node.js. [build] before has npm use sass.",
-        );
-        if declared.contains("node-sass-middleware") {
-            config.after_build.push(ADAPT_SASS_MIDDLEWARE.into());
-        }
-    }
     let mut missing = undeclared(project, &package);
     let runs_tsx = matches!(&config.web, Some(Web::Command(it)) if contains("(^| )tsx ", it));
     missing.extend((runs_tsx && !contains("`tsx`:", &declared)).then_some("tsx"));
@@ -153,12 +135,6 @@ fn remove_unused_tools(project: &Project, package: &Value, config: &Config) -> V
 
 fn adapt_to_old_lock(project: &Project, package: &Value, path: &str, config: &mut Config) {
     let lock = project.text(path);
-    if contains(PUBLIC_MIRROR, &lock) {
-        config.before_build.push(format!("sed -i -E '/{PUBLIC_MIRROR}/d' {path}"));
-        config.note(format!(
-            "{path} names a public mirror. [build] before selects the node's registry."
-        ));
-    }
     // On later versions, the compiler of Vue 2.5 never exits, webpack 4 lacks its hash function,
     // and npm takes optional packages of an old lock file for required.
     let is_old = lock.contains("/vue-template-compiler-2.5.")
@@ -166,7 +142,7 @@ fn adapt_to_old_lock(project: &Project, package: &Value, path: &str, config: &mu
             && lock.contains("\"lockfileVersion\": 1")
             && contains(r"/webpack-[1-4]\.", &lock);
     let engine = package["engines"]["node"].as_str();
-    let needs_another = !project.paths(r"^\.(nvmrc|node-version|tool-versions)$").is_empty()
+    let needs_another = !project.paths(r"^\.(nvmrc|node-version|tool-v)|mise\.toml$").is_empty()
         || engine.is_some_and(|it| !contains(r"^>=? *(\d|1[0-3])\b[\d.x]*$", it))
         || contains("openssl-legacy|`(node-sass|gulp|vite)`", &package.to_string());
     if is_old && !needs_another {

@@ -161,6 +161,7 @@ fn undeclared(project: &Project, declared: &str) -> String {
         // Several packages provide each of these modules.
         let shared = find("bootstrap$|decouple|dotenv|^jwt|psycopg|slugify|^django$", module);
         let is_declared = package.split('[').next().is_some_and(|it| names.contains(it))
+            || names.contains(module)
             || module == "rest_framework_jwt" && declared.contains("-jwt")
             || shared.is_some_and(|it| declared.contains(it));
         // Flask-Session stores its data in a directory with its own name.
@@ -179,6 +180,10 @@ fn undeclared(project: &Project, declared: &str) -> String {
             }
             _ => format!("{package}\n"),
         };
+        // The build skips the line if another package has installed the module.
+        if !declared.is_empty() {
+            text.insert_str(text.len() - 1, &format!(" # provides {module}"));
+        }
     }
     // The project may declare a package, but only for development.
     let groups = project.texts(r"^(pyproject\.toml|Pipfile|requirements[-_/]dev\w*\.txt)$");

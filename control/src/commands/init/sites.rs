@@ -8,6 +8,8 @@ use super::config::{Build, Config, StaticFiles};
 use super::project::{FRONT_END, Pattern, Project, contains, find, is_plain, join, split};
 
 const MAX_PACKAGES: usize = 20;
+/// The project files of servers that are not detected.
+const OTHER_SERVERS: &str = r"^(mix\.exs|rebar\.config|gleam\.toml|project\.clj|deps\.edn|build\.(sbt|zig)|Package\.swift|shard\.yml|cpanfile|dune-project|[^/]+\.(cabal|nimble|[cf]sproj|sln))$";
 const INDEX: Option<&str> = Some("index.html");
 
 /// Name, pattern of the build script, default output directory, and fallback page.
@@ -30,6 +32,7 @@ const BUNDLERS: [(&str, &str, &str, Option<&str>); 13] = [
 /// Configures the output of a JavaScript build script. Returns whether it is a site.
 pub fn bundled(project: &Project, build: &str, config: &mut Config) -> Result<bool, PlanError> {
     let found = BUNDLERS.into_iter().find(|(_, command, ..)| contains(command, build));
+    let found = found.filter(|_| project.paths(OTHER_SERVERS).is_empty());
     let Some((name, _, default, fallback)) = found else { return Ok(false) };
     let mut settings = project.texts(
         r"^(config/|webpack/)?((vite|astro|vue|eleventy|docusaurus)\.config|\.eleventy|webpack[\w.]*)\.[cm]?[jt]s$",
@@ -143,9 +146,32 @@ pub fn generated(project: &Project, config: &mut Config) -> bool {
     true
 }
 
+/// Whether the repository has a server, whose pages are only its templates or its manual.
+fn has_server(project: &Project) -> bool {
+    let code = r"^([^/]+/){0,2}[^/]+\.(go|rs|ex|cs|cgi|jsp|aspx?)$|^deno\.json|^Cargo\.toml";
+    let listens =
+        r"\b(Deno|Bun)\.serve\(|\b(serve_forever|run_app|Flask|FastAPI|get_[wa]sgi_application)\(";
+    let dockerfile = project.texts(r"^(Docker|Container)file$");
+    let last_stage = find(r"(?is).*^FROM (.*)", &dockerfile).unwrap_or_default();
+    let serves_files =
+        r"\A.*(nginx|httpd|caddy)|^(CMD|ENTRYPOINT).*(httpd|http.server|jekyll|hugo|mkdocs)";
+    !project.paths(&format!("{OTHER_SERVERS}|{code}")).is_empty()
+        || project.mentions(&[".js", ".ts", ".py"], listens)
+        || contains("(?i)^(EXPOSE|CMD|ENTRYPOINT) ", last_stage)
+            && !contains(serves_files, last_stage)
+}
+
+/// Removes the files in subdirectories that belong to a server, and so mark no app of their own.
+pub fn exclude_parts(project: &Project, markers: &mut Vec<&str>) {
+    let (has_server, is_other) = (has_server(project), !project.paths(OTHER_SERVERS).is_empty());
+    markers.retain(|path| !(is_other || has_server && contains(r"\.html$|^docs?/", path)));
+}
+
 /// HTML pages that are part of the source. Returns whether there are any.
 pub fn plain(project: &Project, config: &mut Config) -> bool {
-    if generated(project, config) {
+    if has_server(project) {
+        return false;
+    } else if generated(project, config) {
         return true;
     }
     let roots =
