@@ -464,6 +464,25 @@ is_member() { # TARGET DIR
     ssh -n "${ssh_options[@]}" "$1" "grep -qsE '\"joined\": *true' $(printf %q "$2/data/node.json")"
 }
 
+# Prints the hosts with the members of the cluster first, so that new hosts join instead of
+# creating a second cluster. Without a reachable member, an unreachable host may be one.
+members_first() { # HOSTS DIR
+    local line name target status members=() others=() unreachable=()
+    while read -r line; do
+        read -r name _ _ target _ <<<"$line"
+        status=0
+        is_member "$target" "$2/$name" || status=$?
+        case $status in
+        0) members+=("$line") ;;
+        255) unreachable+=("$line") ;;
+        *) others+=("$line") ;;
+        esac
+    done <<<"$1"
+    [ ${#members[@]} != 0 ] || [ ${#unreachable[@]} = 0 ] ||
+        die "cannot reach ${unreachable[0]%% *} to check whether it has a cluster; nothing was changed"
+    printf '%s\n' "${members[@]}" "${others[@]}" "${unreachable[@]}"
+}
+
 send_token() { # FIRST_TARGET FIRST_DIR TARGET DIR
     local token
     token=$(remote_ctl "$1" "$2" token create --ttl 1h) || die "$1 could not create a join token"
@@ -500,9 +519,13 @@ wait_until_healthy() { # NAME TARGET DIR HEALTH_BEFORE
         now=$(remote_health "$2" "$3" 2>/dev/null) || now=''
         missing=$(printf '%s\n' "$name is alive" "$before" | grep -v ' has incarnation ' | grep -vxF -e "$now" -e '') ||
             break
-        [ "$SECONDS" -lt "$end" ] ||
+        if [ "$SECONDS" -ge "$end" ]; then
+            # shellcheck disable=SC2029
+            ssh -n "${ssh_options[@]}" "$2" \
+                "tail -n 4 $(printf %q "$3/rungd.log") 2>/dev/null || journalctl -q -o cat -n 10 -u rungd" >&2 || true
             die "stopped at $name, and left the remaining hosts unchanged; see its log (journalctl -u rungd," \
                 "or $3/rungd.log). Still waiting until: ${missing%%$'\n'*}"
+        fi
         sleep 0.5
     done
     # DNS omitted this node while it was down. Those responses must expire before the next restart.
@@ -525,6 +548,7 @@ ssh_cluster() {
     local list
     list=$(hosts_of "$hosts") || exit 1
     [ -n "$list" ] || die "there is no host in $hosts"
+    list=$(members_first "$list" "$dir") || exit 1
     build
     staging=$(mktemp -d)
     trap 'rm -rf "$staging"' EXIT
@@ -555,7 +579,8 @@ ssh_cluster() {
     if [ -n "$app" ]; then
         local folder
         folder=$(app_folder "$staging" "$app") || exit 1
-        tar -C "$folder" -cf - . | ssh "${ssh_options[@]}" "$first" "mkdir -p $first_dir/app && tar -C $first_dir/app -xf -"
+        tar -C "$folder" -cf - . | ssh "${ssh_options[@]}" "$first" \
+            "cd $(printf %q "$first_dir") && rm -rf app && mkdir app && tar -C app -xf -"
         ssh "${ssh_options[@]}" "$first" "$first_dir/ctl --data $first_dir/data deploy $first_dir/app"
     fi
     warn_of_two_nodes "$count"
