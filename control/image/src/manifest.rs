@@ -285,6 +285,11 @@ fn locate(
 /// With `exec`, the program replaces the shell and receives signals directly.
 fn shell_line(argv: &[String]) -> String {
     let quote = |word: &String| {
+        // A command cannot contain the tabs and line breaks of a script.
+        if word.contains(['\t', '\n']) {
+            let escaped = word.replace('\\', r"\\").replace('\t', r"\t").replace('\n', r"\n");
+            return format!("\"$(printf %b '{}')\"", escaped.replace('\'', r"'\''"));
+        }
         let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./=:,@%+".contains(c);
         match !word.is_empty() && word.chars().all(is_plain) {
             true => word.clone(),
@@ -342,6 +347,14 @@ mod tests {
         assert_eq!((manifest.web.command.as_str(), manifest.web.port), ("own", None));
         assert!(!manifest.env.contains_key("A"));
         assert!(!completed("name = 'a'\n[worker.w]\ncommand = 'x'").has_web());
+    }
+
+    #[test]
+    fn a_script_of_several_lines_passes_through_the_shell_unchanged() {
+        let argv = ["printf", "%s", "a\t'b' \\n \"$c\"\n%d"].map(String::from);
+        let line = shell_line(&argv);
+        let output = std::process::Command::new("sh").args(["-c", &line]).output().unwrap();
+        assert!(!line.contains(char::is_control) && output.stdout == argv[2].as_bytes(), "{line}");
     }
 
     #[test]
