@@ -46,28 +46,34 @@ impl Contexts {
         })
     }
 
-    /// Replaces the file atomically. Only its owner can read it.
     pub fn save(&self, path: &Path) -> Result<(), Failure> {
-        let write = || {
-            // A dotfile manager may have linked it.
-            let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
-            let directory = path.parent().unwrap_or(Path::new("."));
-            DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
-            let mut file = tempfile::NamedTempFile::new_in(directory)?;
-            file.write_all(toml::to_string(self).map_err(io::Error::other)?.as_bytes())?;
-            file.as_file().sync_all()?;
-            file.persist(&path).map(drop).map_err(io::Error::from)
-        };
-        write().map_err(|error| {
-            Failure::new(Code::DiskFailed, format!("{} cannot be written", path.display()))
-                .because(error)
-        })
+        let failed =
+            |error| Failure::new(Code::Internal, "cannot encode the logins").because(error);
+        write_private(path, &toml::to_string(self).map_err(failed)?)
     }
 
     pub fn endpoint(&self, name: &str) -> Result<Endpoint, Failure> {
         let context = self.contexts.get(name).ok_or_else(|| missing(name))?;
         Endpoint::new(&context.url, parse_token(&context.token)?)
     }
+}
+
+/// Replaces a file atomically. Only its owner can read it.
+pub fn write_private(path: &Path, text: &str) -> Result<(), Failure> {
+    let write = || {
+        // A dotfile manager may have linked it.
+        let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
+        let directory = path.parent().unwrap_or(Path::new("."));
+        DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+        let mut file = tempfile::NamedTempFile::new_in(directory)?;
+        file.write_all(text.as_bytes())?;
+        file.as_file().sync_all()?;
+        file.persist(&path).map(drop).map_err(io::Error::from)
+    };
+    write().map_err(|error| {
+        Failure::new(Code::DiskFailed, format!("{} cannot be written", path.display()))
+            .because(error)
+    })
 }
 
 pub fn missing(name: &str) -> Failure {

@@ -6,7 +6,7 @@ use clap::Args;
 
 use super::ChangeOptions;
 
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 #[command(
     after_help = "The directory must contain a rung.toml with the app's name and start command. A\n\
     release that does not become healthy is rolled back, and its last log lines are\n\
@@ -39,7 +39,7 @@ pub struct DeployArguments {
     pub options: ChangeOptions,
 }
 
-#[derive(Args, Debug, Default)]
+#[derive(Args, Clone, Debug, Default)]
 pub struct Variant {
     /// Deploy as a separate app, with its own stores and secrets
     #[arg(long = "as", value_name = "APP")]

@@ -1,5 +1,6 @@
 //! `ctl deploy`: packs a folder, uploads the bundle, and deploys it.
 
+pub(super) mod project;
 mod variant;
 
 use std::collections::BTreeMap;
@@ -12,6 +13,7 @@ use rung_proto::api::{Change, ReleaseSource};
 use rung_proto::{Code, Digest, Failure};
 use tokio::sync::watch;
 
+pub use self::project::run;
 use super::deploy_env::{self, SKIPPED_VARIABLES};
 use crate::args::DeployArguments;
 use crate::client::Client;
@@ -19,16 +21,16 @@ use crate::output::{Exit, Screen, Trouble};
 use crate::render::text::{bytes, clean};
 use crate::{closed_ports, env_file, meter, supersede};
 
-pub async fn run(
+async fn deploy_app(
     screen: &Screen,
     client: &Client,
     arguments: DeployArguments,
+    set: BTreeMap<String, String>,
 ) -> Result<Exit, Trouble> {
     let DeployArguments { folder: path, env_file, image, variant, unsaved, options } = arguments;
     let selected = variant::select(&path, &variant, image.is_some())?;
     let variant::Selected { folder, rung_toml, notes } = &selected;
     notes.iter().for_each(|note| screen.note(&clean(note)));
-    let set = env_file.as_deref().map(|path| read_variables(screen, path)).transpose()?;
     // Standard input may be redirected from a file in the folder.
     let excluded = env_file
         .clone()
@@ -44,11 +46,10 @@ pub async fn run(
     describe(screen, &packed);
     if let Some(build) = &packed.manifest.build {
         show_build_plan(screen, &selected, build)?;
-        deploy_env::check_public(screen, client, folder, &packed.manifest, set.as_ref()).await?;
+        deploy_env::check_public(screen, client, folder, &packed.manifest, Some(&set)).await?;
     }
     let bundle = upload(screen, client, file, packed.bytes).await?;
-    let set =
-        deploy_env::complete(screen, client, &packed.manifest, set.unwrap_or_default()).await?;
+    let set = deploy_env::complete(screen, client, &packed.manifest, set).await?;
     let change = match set.is_empty() {
         false => Change::DeployWithEnv { bundle, set },
         true => Change::Deploy { bundle },

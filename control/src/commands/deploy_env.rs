@@ -45,17 +45,21 @@ pub async fn complete(
     let stored = stored(client, manifest).await?;
     for (name, length) in &manifest.env_random {
         if !set.contains_key(name) && stored.iter().all(|it| it.name != *name) {
-            let mut bytes = vec![0; usize::from(*length)];
-            let filled = SystemRandom::new().fill(&mut bytes);
-            filled.map_err(|error| Trouble::internal("cannot generate a secret", error))?;
-            set.insert(name.clone(), URL_SAFE_NO_PAD.encode(&bytes)[..bytes.len()].to_owned());
+            set.insert(name.clone(), generate(*length)?);
             screen.note(&format!("{name} is not set, so it gets a random value"));
         }
     }
     Ok(set)
 }
 
-async fn stored(client: &Client, manifest: &Manifest) -> Result<Vec<EnvName>, Failure> {
+pub fn generate(length: u8) -> Result<String, Trouble> {
+    let mut bytes = vec![0; usize::from(length)];
+    let filled = SystemRandom::new().fill(&mut bytes);
+    filled.map_err(|error| Trouble::internal("cannot generate a secret", error))?;
+    Ok(URL_SAFE_NO_PAD.encode(&bytes)[..bytes.len()].to_owned())
+}
+
+pub async fn stored(client: &Client, manifest: &Manifest) -> Result<Vec<EnvName>, Failure> {
     match client.get(&format!("/api/v1/apps/{}/env", manifest.name)).await {
         Err(failure) if failure.code == Code::NotFound => Ok(Vec::new()),
         result => result,

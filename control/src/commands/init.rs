@@ -3,6 +3,7 @@
 mod asset_paths;
 mod config;
 mod constraints;
+mod declared;
 mod django;
 mod frameworks;
 mod letter_case;
@@ -19,12 +20,14 @@ mod storage;
 mod tests;
 mod variables;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::OpenOptions;
 use std::io::{self, Write};
 use std::path::Path;
 
 use rung_bundle::build::{Folder, PlanError, Source, plan_source};
 use rung_bundle::{check_name, ignore, parse_manifest};
+use rung_compose::to_name;
 use rung_proto::{Code, Failure};
 use serde::Serialize;
 
@@ -40,6 +43,11 @@ const MANIFEST: &str = "rung.toml";
 struct Report {
     name: String,
     detected: Vec<&'static str>,
+    compose_files: Vec<String>,
+    /// What each declared service became.
+    services: BTreeMap<String, String>,
+    /// The variables that the first deploy needs.
+    required: BTreeSet<String>,
     created: Vec<String>,
     /// Files that already existed.
     unchanged: Vec<String>,
@@ -67,24 +75,38 @@ fn init(arguments: &InitArguments) -> Result<Report, Failure> {
         Failure::new(Code::Usage, "the app's name is invalid").because(why).next("set --name")
     })?;
     let project = Project::read(&folder, source)?;
-    let mut config = detect(&project, &domain).map_err(|error| {
-        let advice = "correct that file and run `ctl init` again";
-        Failure::new(Code::Usage, "the app cannot be inspected").because(error).next(advice)
-    })?;
-    if !config.is_runnable() {
+    let (detected, empty) = (detect(&project, Config::new(&domain)), Config::new(&domain));
+    let hints = detected.as_ref().unwrap_or(&empty);
+    let declared = declared::read(arguments, &folder, &project, &name, hints)?;
+    let mut config = match &declared {
+        Some(declared) => declared::detect_source(declared, &project, &domain).transpose()?,
+        None => Some(detected?),
+    };
+    if let Some(config) = config.as_mut().filter(|config| !config.is_runnable()) {
         let apps = nested_apps(&project);
         if let ([directory], false) = (apps.as_slice(), source.has(MANIFEST)) {
             let folder = arguments.folder.join(directory);
-            let mut report =
-                init(&InitArguments { folder, name: Some(name), domain: Some(domain) })?;
+            let mut report = init(&InitArguments {
+                folder,
+                name: Some(name),
+                domain: Some(domain),
+                ..arguments.clone()
+            })?;
             for path in report.created.iter_mut().chain(&mut report.unchanged) {
                 *path = format!("{directory}/{path}");
             }
             return Ok(report);
         }
-        explain_missing_command(&apps, &mut config);
+        explain_missing_command(&apps, config);
     }
-    let manifest = config.manifest(&name);
+    let Some(mut config) = config else {
+        let mut report = Report { name, ..Report::default() };
+        let manifest = declared::write(declared.unwrap_or_default(), "", &folder, &mut report)?;
+        report.create(&folder, MANIFEST, &manifest)?;
+        report.suggest_deploy(&arguments.folder, false);
+        return Ok(report);
+    };
+    let mut manifest = config.manifest(&name);
     parse_manifest(&manifest).map_err(|error| {
         Failure::new(Code::Usage, "the generated rung.toml would be invalid")
             .because(error.message)
@@ -92,6 +114,9 @@ fn init(arguments: &InitArguments) -> Result<Report, Failure> {
     })?;
 
     let mut report = Report { name, ..Report::default() };
+    if let Some(declared) = declared {
+        manifest = declared::write(declared, &manifest, &folder, &mut report)?;
+    }
     let is_new_app = report.create(&folder, MANIFEST, &manifest)?;
     if is_new_app {
         for (path, text) in &config.files {
@@ -120,19 +145,21 @@ fn init(arguments: &InitArguments) -> Result<Report, Failure> {
             some_of(&paths)
         ));
     }
-    let secrets = if suggests_env_file(&project, &folder, &mut config) {
-        format!(" --env-file {}", shell_word(&arguments.folder.join(".env").to_string_lossy()))
-    } else {
-        String::new()
-    };
-    let folder = shell_word(&arguments.folder.to_string_lossy());
-    report.next.push(format!("ctl deploy {folder}{secrets}"));
+    report.suggest_deploy(&arguments.folder, suggests_env_file(&project, &folder, &mut config));
     report.next.extend(config.first_run.map(|run| format!("ctl run {} -- {run}", report.name)));
-    Ok(Report { detected: config.detected, notes: config.notes, ..report })
+    report.notes.extend(config.notes);
+    Ok(Report { detected: config.detected, ..report })
 }
 
-fn detect(project: &Project, domain: &str) -> Result<Config, PlanError> {
-    let (source, mut config) = (project.source, Config::new(domain));
+fn detect(project: &Project, config: Config) -> Result<Config, Failure> {
+    run_detectors(project, config).map_err(|error| {
+        let advice = "correct that file and run `ctl init` again";
+        Failure::new(Code::Usage, "the app cannot be inspected").because(error).next(advice)
+    })
+}
+
+fn run_detectors(project: &Project, mut config: Config) -> Result<Config, PlanError> {
+    let source = project.source;
     // The first to find a web process wins. Node.js comes last, since other apps use it for assets.
     python::detect(project, &mut config)?;
     frameworks::ruby(project, &mut config)?;
@@ -164,12 +191,6 @@ fn detect(project: &Project, domain: &str) -> Result<Config, PlanError> {
             Err(error) => config.note(format!("The build will fail: {error}; {}.", error.advice())),
         }
     }
-    if project.has("Dockerfile") || project.has("Containerfile") {
-        config.note(
-            "Rung does not build Dockerfiles. To use this one, build and push the image, and run\n\
-             `ctl deploy --image IMAGE` without [build] and [web] command.",
-        );
-    }
     node::front_end_directory(project, &mut config);
     letter_case::add_aliases(project, &mut config);
     asset_paths::add_copies(project, &mut config);
@@ -191,6 +212,7 @@ fn nested_apps<'a>(project: &'a Project) -> Vec<&'a str> {
     if files.is_empty() {
         files = project.paths(r"/.*\.(php|html)$");
     }
+    sites::exclude_parts(project, &mut files);
     for directory in files.into_iter().map(|path| split(path).0).take(100) {
         if !parts.is_in(directory) && !apps.iter().any(|it| Path::new(directory).starts_with(it)) {
             apps.push(directory);
@@ -239,6 +261,19 @@ pub(super) fn some_of(names: &[&str]) -> String {
 }
 
 impl Report {
+    fn suggest_deploy(&mut self, folder: &Path, has_env_file: bool) {
+        let word = |path: &Path| shell_word(&path.to_string_lossy());
+        let mut file = has_env_file.then(|| word(&folder.join(".env")));
+        if !self.required.is_empty() {
+            // A Dockerfile may copy every file of the folder into the image.
+            let outside = word(&folder.join(format!("../{}.env", self.name)));
+            let names = Vec::from_iter(self.required.clone()).join(", ");
+            self.notes.push(format!("Set these in {}: {names}.", file.get_or_insert(outside)));
+        }
+        let option = file.map(|file| format!(" --env-file {file}")).unwrap_or_default();
+        self.next.push(format!("ctl deploy {}{option}", word(folder)));
+    }
+
     /// Writes a file unless it exists. Returns whether it did.
     fn create(&mut self, folder: &Path, name: &str, text: &str) -> Result<bool, Failure> {
         let path = folder.join(name);
@@ -266,14 +301,6 @@ fn default_name(folder: &Path) -> String {
     to_name(&folder.file_name().unwrap_or_default().to_string_lossy())
 }
 
-/// The closest valid name of an app or worker; empty if `text` has no ASCII letter or digit.
-fn to_name(text: &str) -> String {
-    let words = text.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
-    let mut name = words.collect::<Vec<_>>().join("-").to_ascii_lowercase();
-    name.truncate(63);
-    name.trim_end_matches('-').to_owned()
-}
-
 /// `text` as one shell word, quoted only if necessary.
 fn shell_word(text: &str) -> String {
     if text.chars().all(|c| c.is_alphanumeric() || "-_./:".contains(c)) {
@@ -284,6 +311,8 @@ fn shell_word(text: &str) -> String {
 
 fn render(report: &Report) -> String {
     let mut lines = Vec::new();
+    lines.extend(report.compose_files.iter().map(|file| format!("Read {file}")));
+    lines.extend(report.services.iter().map(|(name, result)| format!("Service {name}: {result}")));
     if !report.detected.is_empty() {
         lines.push(format!("Detected {}", report.detected.join(", ")));
     }

@@ -6,7 +6,6 @@ use super::project::{PHP, PYTHON, Pattern, Project, contains, find, is_plain, jo
 const MAX_DIRECTORIES: usize = 6;
 
 pub fn detect(project: &Project, config: &mut Config) {
-    compose(project, config);
     config.bucket |=
         config.uses("storages aws-sdk-s3 league/flysystem-aws-s3-v3 @aws-sdk/client-s3");
     config.redis |= config.uses("redis ioredis bull bullmq rq sidekiq resque predis/predis");
@@ -75,28 +74,6 @@ fn create_subdirectories(project: &Project, config: &mut Config) {
 pub fn data_directory(project: &Project) -> &'static str {
     let is_taken = !project.paths(r"^data(/[^.]|$)").is_empty();
     if is_taken { "volume-data" } else { "data" }
-}
-
-fn compose(project: &Project, config: &mut Config) {
-    let text = project.texts(r"^(docker-)?compose\.ya?ml$");
-    let mut others = Vec::new();
-    for image in Pattern::new(r"\bimage: *`?(?:[\w.-]+/)*([\w.-]+)").all(&text).take(20) {
-        match image {
-            // A framework's database follows from its driver.
-            "postgres" | "postgresql" if config.postgres || !config.has_framework_storage => {
-                config.postgres = true
-            }
-            "redis" | "valkey" => config.redis = true,
-            _ => others.push(image),
-        }
-    }
-    if !others.is_empty() {
-        config.note(format!(
-            "The Compose file also runs {}. Deploy each image that the app needs with\n\
-             `ctl deploy --image` and `[web] private = true`, and name it in [services].",
-            others.join(", ")
-        ));
-    }
 }
 
 /// Puts each SQLite file on a volume: with its directory if that holds only data, or else by a link.

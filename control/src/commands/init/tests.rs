@@ -16,7 +16,7 @@ fn folder(files: Files) -> (TempDir, InitArguments) {
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, text).unwrap();
     }
-    (root, InitArguments { folder, name: None, domain: None })
+    (root, InitArguments { folder, ..InitArguments::default() })
 }
 
 /// The manifest, the ignore file and the printed report.

@@ -37,7 +37,7 @@ pub use cache::{Cache, CacheScope, Eviction};
 pub use db::{Db, TransactionPool};
 pub use env::{EnvRef, MAX_VARIABLE_BYTES, MAX_VARIABLES, ResolveError, UrlPart, check_variable};
 pub use files::Files;
-pub use image::Image;
+pub use image::{Container, Healthcheck, Image};
 pub use limits::ResourceLimits;
 pub use metrics::MAX_METRICS;
 pub use proxy::Proxy;
@@ -113,6 +113,9 @@ pub struct Manifest {
     /// The lengths of the secrets that `ctl deploy` generates if they are unset.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub env_random: BTreeMap<String, u8>,
+    /// The variables without which `ctl deploy` refuses to start.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub env_required: Vec<String>,
     /// Variables that take their value from another variable.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub env_refs: BTreeMap<String, EnvRef>,
@@ -153,6 +156,11 @@ impl Manifest {
     /// Whether its processes are isolated from the node's files and from other apps' ports.
     pub fn is_sandboxed(&self) -> bool {
         self.sandbox == Some(true)
+    }
+
+    /// Its settings as a container, if its image runs as one.
+    pub fn container(&self) -> Option<&Container> {
+        self.image.as_ref()?.container.as_deref()
     }
 
     /// Whether the app has web processes.
@@ -228,6 +236,9 @@ impl Manifest {
         match (is_newest, is_new) {
             _ if web.request_queue.is_some() || web.auto_rollback.is_some() => 18,
             _ if self.db.is_some_and(|db| db.replica_reads) => 18,
+            _ if self.env_refs.values().any(|it| it.template.is_some()) => 18,
+            _ if !self.env_required.is_empty() => 18,
+            _ if self.image.as_ref().is_some_and(|image| image.has_new_keys) => 18,
             _ if self.sandbox.is_some() => Self::SANDBOX_FORMAT,
             _ if self.has_page_or_build_hooks() => 17,
             _ if self.db.is_some_and(|db| !db.limits.is_empty()) => 17,
@@ -440,6 +451,7 @@ pub fn parse_manifest(text: &str) -> Result<Manifest, ManifestError> {
     let web = raw.web.map_or_else(|| Ok(Web::absent()), |web| web::web(reader, web, has_static))?;
     let has_processes = has_background || web.has_processes();
     let env_random = random::take(reader, &mut raw.env)?;
+    let env_required = random::take_required(reader, &mut raw.env)?;
     let (env, env_refs) = env::env(reader, raw.env)?;
     let metrics = metrics::metrics(text, raw.metrics, raw.db.is_some())?;
     let db = raw.db.map(|db| {
@@ -457,6 +469,7 @@ pub fn parse_manifest(text: &str) -> Result<Manifest, ManifestError> {
         web,
         env,
         env_random,
+        env_required,
         env_refs,
         services: raw.services.map(|raw| services::links(reader, &raw)).transpose()?,
         ttl_ms: reader.lifetime(&raw.expires)?,

@@ -17,7 +17,12 @@ const MAX_NAME_BYTES: usize = 128;
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct EnvRef {
+    /// Empty with a template.
+    #[serde(default)]
     pub from: String,
+    /// A string in which `${NAME}` and `${NAME.part}` are replaced. `$$` is a dollar sign.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub template: Option<String>,
     /// `None` for the whole value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub part: Option<UrlPart>,
@@ -49,6 +54,8 @@ pub enum ResolveError {
     Unset(String),
     #[error("{0} is not a URL, so it has no parts")]
     NotUrl(String),
+    #[error("expected ${{NAME}}, ${{NAME.part}} or $$ in a template of at most 16 KiB")]
+    Template,
 }
 
 impl EnvRef {
@@ -57,6 +64,9 @@ impl EnvRef {
     /// # Errors
     /// When the source is not set, or a part is requested of a value that is no URL.
     pub fn resolve(&self, variables: &BTreeMap<String, String>) -> Result<String, ResolveError> {
+        if let Some(template) = &self.template {
+            return expand(template, |reference| reference.resolve(variables));
+        }
         let value = variables.get(&self.from);
         let value = value.ok_or_else(|| ResolveError::Unset(self.from.clone()))?;
         if let Some(scheme) = &self.scheme {
@@ -68,8 +78,34 @@ impl EnvRef {
     }
 }
 
+fn expand(
+    mut template: &str,
+    mut resolve: impl FnMut(EnvRef) -> Result<String, ResolveError>,
+) -> Result<String, ResolveError> {
+    let mut value = String::new();
+    while let Some((before, after)) = template.split_once('$')
+        && value.len() <= MAX_VARIABLE_BYTES
+    {
+        value += before;
+        if let Some(rest) = after.strip_prefix('$') {
+            value.push('$');
+            template = rest;
+            continue;
+        }
+        let braced = after.strip_prefix('{').and_then(|it| it.split_once('}'));
+        let (name, rest) = braced.ok_or(ResolveError::Template)?;
+        let (from, part) = name.split_once('.').map_or((name, None), |it| (it.0, Some(it.1)));
+        let part = part.map(|it| UrlPart::deserialize(Value::from(it))).transpose();
+        let part = part.map_err(|_| ResolveError::Template)?;
+        value += &resolve(EnvRef { from: from.to_owned(), template: None, part, scheme: None })?;
+        template = rest;
+    }
+    value += template;
+    (value.len() <= MAX_VARIABLE_BYTES).then_some(value).ok_or(ResolveError::Template)
+}
+
 impl UrlPart {
-    fn of(self, url: &str) -> Option<String> {
+    pub fn of(self, url: &str) -> Option<String> {
         let (scheme, rest) = url.split_once("://")?;
         let rest = rest.split(['?', '#']).next()?;
         let (authority, name) = rest.split_once('/').unwrap_or((rest, ""));
@@ -112,7 +148,7 @@ pub(super) fn env(reader: Reader<'_>, raw: RawEnv) -> Result<Variables, Manifest
                 Value::Boolean(flag) => flag.to_string(),
                 Value::Table(_) => {
                     check_variable(name, "")?;
-                    references.insert(name.clone(), reference(value, &raw)?);
+                    references.insert(name.clone(), reference(name, value, &raw)?);
                     return Ok(());
                 }
                 _ => return Err("expected a string, an integer or a boolean".to_owned()),
@@ -125,23 +161,43 @@ pub(super) fn env(reader: Reader<'_>, raw: RawEnv) -> Result<Variables, Manifest
     Ok((plain, references))
 }
 
-fn reference(table: &Value, all: &RawEnv) -> Result<EnvRef, String> {
+fn reference(name: &str, table: &Value, all: &RawEnv) -> Result<EnvRef, String> {
     let reference = EnvRef::deserialize(table.clone()).map_err(|it| it.message().to_owned())?;
-    check_variable_name(&reference.from)?;
+    if let Some(template) = &reference.template {
+        if table.as_table().is_some_and(|keys| keys.len() > 1) {
+            return Err("`template` cannot be combined with other keys".to_owned());
+        }
+        check_variable(name, template)?;
+        let mut sources = Vec::new();
+        let expanded = expand(template, |source| {
+            sources.push(source.from);
+            Ok(String::new())
+        });
+        expanded.map_err(|error| error.to_string())?;
+        sources.iter().try_for_each(|source| check_source(source, all))?;
+        return Ok(reference);
+    }
     if let Some(scheme) = &reference.scheme {
         check_scheme(scheme)?;
         if reference.part.is_some() {
             return Err("`scheme` applies to the whole URL; remove it or `part`".to_owned());
         }
     }
-    let changes_own_scheme = |source: &Value| {
-        let from = source.get("from").and_then(Value::as_str);
-        from == Some(reference.from.as_str()) && source.get("scheme").is_some()
-    };
-    if all.get(reference.from.as_str()).is_some_and(|it| it.is_table() && !changes_own_scheme(it)) {
-        return Err(format!("{} also uses `from`; name its source instead", reference.from));
-    }
+    check_source(&reference.from, all)?;
     Ok(reference)
+}
+
+fn check_source(name: &str, all: &RawEnv) -> Result<(), String> {
+    check_variable_name(name)?;
+    let rewrites_itself = |source: &Value| {
+        let text = |key: &str| source.get(key).and_then(Value::as_str).unwrap_or_default();
+        text("from") == name && source.get("scheme").is_some()
+            || ['.', '}'].iter().any(|end| text("template").contains(&format!("${{{name}{end}")))
+    };
+    if all.get(name).is_some_and(|it| it.is_table() && !rewrites_itself(it)) {
+        return Err(format!("{name} also uses `from` or `template`; name its source instead"));
+    }
+    Ok(())
 }
 
 /// RFC 3986, plus the underscore of SQLAlchemy's driver names.
@@ -219,7 +275,12 @@ mod tests {
         assert_eq!(resolve(&[("URL", "a://b:1")]).as_deref(), Ok("b"));
         assert_eq!(resolve(&[("URL", "secret")]), Err(ResolveError::NotUrl("URL".into())));
         assert_eq!(resolve(&[]), Err(ResolveError::Unset("URL".into())));
+        let manifest = read("U = { template = 'x://${U.address}/$$1' }").unwrap();
+        let value = manifest.env_refs["U"].resolve(&[("U".into(), "a://b:1/0".into())].into());
+        assert_eq!((value.as_deref(), manifest.format()), (Ok("x://b:1/$1"), 18));
         for (line, cause) in [
+            ("H = { template = '${URL.hots}' }", "in a template"),
+            ("H = { template = '${G}' }\nG = { from = 'URL' }", "also uses `from`"),
             ("H = { from = 'URL', part = 'hots' }", "unknown variant `hots`"),
             ("H = { form = 'URL' }", "unknown field `form`"),
             ("H = { from = 'H' }", "also uses `from`"),

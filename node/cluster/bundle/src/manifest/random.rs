@@ -1,11 +1,27 @@
-//! `[env] NAME = { random = 64 }`: secrets that the first deploy generates.
+//! Secrets in `[env]`: the first deploy generates `{ random = 64 }`, and needs `{ required = true }`.
 
 use std::collections::BTreeMap;
 
 use super::env::{RawEnv, check_variable};
 use super::{ManifestError, Reader};
 
-/// Removes these variables from `[env]`, and returns their lengths.
+/// Removes the required variables from `[env]`, and returns their names.
+pub(super) fn take_required(
+    reader: Reader<'_>,
+    raw: &mut RawEnv,
+) -> Result<Vec<String>, ManifestError> {
+    let expected = toml::Table::from_iter([("required".to_owned(), toml::Value::from(true))]);
+    let required = raw.extract_if(.., |_, value| value.get("required").is_some());
+    let names = required.map(|(name, value)| {
+        reader.read(&name, |name| match value.as_table() == Some(&expected) {
+            true => check_variable(name, "").map(|()| name.clone()),
+            false => Err("expected only { required = true }".to_owned()),
+        })
+    });
+    names.collect()
+}
+
+/// Removes the random variables from `[env]`, and returns their lengths.
 pub(super) fn take(
     reader: Reader<'_>,
     raw: &mut RawEnv,
