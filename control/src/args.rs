@@ -48,7 +48,7 @@ pub use self::dashboard::DashboardArguments;
 pub use self::data_centers::{ChaosCommand, DcCommand, LinkArguments};
 pub use self::databases::DbCommand;
 pub use self::db_upgrade::DbUpgradeArguments;
-pub use self::deploy::{DeployArguments, Variant};
+pub use self::deploy::{DeployArguments, UnsavedOptions, Variant};
 pub use self::dns::{DnsCommand, DnsImport};
 pub use self::files::{CopyArguments, FilesCommand};
 pub use self::history::HistoryArguments;
@@ -124,6 +124,7 @@ Nodes and roles:
   role         Assign a role to a node, or remove it
   move         Move a role to another node
   scale        Set the number of processes, replicas or nodes of a role
+  grow         Spread every tier over the nodes that were added
   rebalance    Even out replicas, primaries and processes now
   token        Manage join tokens
   upgrade      Upgrade rungd on all nodes, one at a time
@@ -477,6 +478,17 @@ pub enum Command {
         /// App name; optional if there is only one
         #[arg(long)]
         app: Option<String>,
+        #[command(flatten)]
+        options: ChangeOptions,
+    },
+    /// Spread every tier over the nodes that were added
+    #[command(
+        after_help = "Run it under load: idle load balancers and processes are not scaled.\n\n\
+        Examples:\n  \
+        ctl grow --dry-run\n  \
+        ctl grow"
+    )]
+    Grow {
         #[command(flatten)]
         options: ChangeOptions,
     },

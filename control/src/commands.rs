@@ -20,6 +20,7 @@ mod dns;
 mod explain;
 mod files;
 mod geo;
+mod grow;
 mod history;
 mod image;
 mod init;
@@ -101,7 +102,9 @@ pub async fn run_with(
         Command::Deploy(arguments) => deploy::run(screen, &client()?, arguments).await,
         Command::Rollback { app, to, options } => {
             let change = Change::Rollback { app: app.clone(), release: to };
-            supersede::run(screen, &client()?, &app, change, None, &options).await
+            let client = client()?;
+            crate::unsaved::warn(screen, &client, &app).await;
+            supersede::run(screen, &client, &app, mutation::request(change), &options).await
         }
         Command::Restart { app, options } => {
             let client = client()?;
@@ -145,6 +148,7 @@ pub async fn run_with(
             let change = nodes::limit_to_database(change, database)?;
             mutation::run(screen, &client()?, change, &options).await
         }
+        Command::Grow { options } => grow::run(screen, &client()?, &options).await,
         Command::Rebalance { setting, options } => {
             let change = nodes::rebalance(setting, options.dry_run);
             mutation::run(screen, &client()?, change, &options).await

@@ -1,11 +1,11 @@
 #!/usr/bin/python3
-"""Grows one cluster under a fixed load, and measures its busiest node at each size.
+"""Grows one site with `ctl grow` under a fixed load, and measures its busiest node at each size.
 
     scripts/bench/bench-scale-out.py [--bin target/release] [--plot docs/scale-out.svg]
 
-The app `site` serves pages and has a cache and a sharded database. Each other app has a queue, a
-bucket and Redis. The script fails if a request does. It needs Debian's python3-psycopg and
-python3-pika, and two otherwise idle cores.
+The site has the request mix of docs/how-to/plan-capacity.md and a sharded database. The script
+fails if a request does. It needs Debian's python3-psycopg and python3-pika, two otherwise idle
+cores, and TMPDIR on a real disk.
 """
 
 import argparse
@@ -19,7 +19,6 @@ import subprocess
 import sys
 import threading
 import time
-from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -27,62 +26,66 @@ from pathlib import Path
 import psycopg
 from harness import Cluster, Node, cluster, wait_for
 
-# Requests per second, and the bytes of each value.
-SITE_LOAD = {"page": (32, 4096), "cache": (20, 256), "db": (12, 256)}
-APP_LOAD = {"redis": (1, 256), "queue": (1, 256), "files": (1, 4096)}
-KEYS, CLIENTS, OBJECT_MIB = 2400, 64, 1
-# Longer than replication groups take to fall asleep.
-SETTLE_SECONDS = 6
-# Twelve nodes on two cores wait for the CPU as long as distant ones for the network.
-NODE_OPTIONS = ("--round-trip", "400ms")
+CLIENTS, ASSETS, ROWS_PER_MIB = 64, 3, 1024
+# Longer than replication groups and idle shards take to fall asleep.
+SETTLE_SECONDS = 12
+MANIFEST = """name = "site"
+domain = "site.test"
+web = { command = "exec /usr/bin/python3 app.py", instances = 3 }
+[cdn]
+[db]
+[cache]
+[queue]
+[files]
+[redis]
+[env]
+"""
 
 
 class Load:
-    """Sends requests on a fixed schedule to random load balancers, without retries."""
+    """Requests pages and their assets on a fixed schedule, without retries."""
 
-    def __init__(self, apps: list[str], factor: float) -> None:
-        mixes = [("site", SITE_LOAD), *((app, APP_LOAD) for app in apps)]
-        self.mix = [
-            (app, tier, size)
-            for app, mix in mixes
-            for tier, (rate, size) in mix.items()
-            for _ in range(rate)
-        ]
-        random.shuffle(self.mix)
-        self.rate = len(self.mix) * factor
+    def __init__(self, rate: float) -> None:
+        self.rate = rate
         self.balancers: list[Node] = []
         self.latencies: list[float] = []
         self.failures: list[str] = []
 
-    def request(self, app: str, path: str, due: float) -> None:
+    def request(self, number: int, due: float) -> None:
         server = http.client.HTTPConnection(random.choice(self.balancers).address, 8080, timeout=30)
+        assets = [("GET", f"/asset{it}") for it in range(ASSETS)]
         try:
             # A load balancer may repeat a GET, which would hide failures and write twice.
-            server.request("POST", path, headers={"Host": f"{app}.test"})
-            response = server.getresponse()
-            body = response.read()
-            if response.status != 200:
-                raise http.client.HTTPException(response.status, body[:400])
+            for method, path in [("POST", f"/{number}"), *assets]:
+                server.request(method, path, headers={"Host": "site.test"})
+                response = server.getresponse()
+                body = response.read()
+                if response.status != 200:
+                    raise http.client.HTTPException(response.status, body[:400])
         except (OSError, http.client.HTTPException) as error:
-            self.failures.append(f"{time.strftime('%T')} {app}{path}: {error!r}")
+            self.failures.append(f"{time.strftime('%T')} page {number}: {error!r}")
             print(self.failures[-1], file=sys.stderr)
         server.close()
         self.latencies.append(time.monotonic() - due)
 
-    def is_on_time(self) -> bool:
-        return max(self.latencies[-10:], default=0) < 1
+    @contextlib.contextmanager
+    def phase(self, name: str) -> Iterator[None]:
+        start, first = time.monotonic(), len(self.latencies)
+        yield
+        if times := sorted(self.latencies[first:]):
+            p50, p99 = (times[len(times) * it // 100] * 1000 for it in (50, 99))
+            print(f"{name}: {time.monotonic() - start:.0f} s, p50 {p50:.0f} ms, p99 {p99:.0f} ms")
 
     @contextlib.contextmanager
     def running(self) -> Iterator[None]:
-        stop, start, counts = threading.Event(), time.monotonic(), Counter[str]()
+        stop, start = threading.Event(), time.monotonic()
 
         def schedule() -> None:
-            for number, (app, tier, size) in enumerate(itertools.cycle(self.mix)):
+            for number in itertools.count():
                 due = start + number / self.rate
                 if stop.wait(due - time.monotonic()):
                     return
-                counts[tier] += 1
-                clients.submit(self.request, app, f"/{tier}/{counts[tier] % KEYS}/{size}", due)
+                clients.submit(self.request, number, due)
 
         with ThreadPoolExecutor(CLIENTS) as clients:
             scheduler = clients.submit(schedule)
@@ -98,40 +101,34 @@ class Load:
                 scheduler.result()
 
 
-def deploy(rung: Cluster, app: str, sections: str) -> None:
-    folder = rung.folder / app
+def create_site(rung: Cluster, shards: int, rows: int) -> None:
+    folder = rung.folder / "site"
     folder.mkdir()
     shutil.copy(Path(__file__).with_name("scale_out_app.py"), folder / "app.py")
-    web = '[web]\ncommand = "exec /usr/bin/python3 app.py"\nbalance = "round-robin"\ninstances = 1'
-    (folder / "rung.toml").write_text(f'name = "{app}"\ndomain = "{app}.test"\n{web}\n{sections}')
+    (folder / "rung.toml").write_text(f'{MANIFEST}KEYS = "{rows}"')
     rung.ctl("deploy", str(folder))
-
-
-def create_site(rung: Cluster, shards: int, mib: int) -> None:
-    deploy(rung, "site", "[db]\n[cache]")
     with psycopg.connect(rung.ctl("db", "url", "site").strip(), autocommit=True) as db:
-        db.execute("CREATE TABLE items (owner int, id int, body bytea, PRIMARY KEY (owner, id))")
-        rung.ctl("shard", "key", "site", "items", "owner")
+        db.execute("CREATE TABLE items (id int PRIMARY KEY, body bytea)")
+        rung.ctl("shard", "key", "site", "items", "id")
         for _ in range(shards - 1):
             rung.ctl("shard", "split", "site")
-        with db.cursor().copy("COPY items FROM STDIN") as copy:
-            for row in range(max(KEYS, mib * 1024)):
-                copy.write_row((row % KEYS, row // KEYS, os.urandom(1000)))
+        for first in range(0, rows, ROWS_PER_MIB):
+            with db.cursor().copy("COPY items FROM STDIN") as copy:
+                for row in range(first, first + ROWS_PER_MIB):
+                    copy.write_row((row, os.urandom(1000)))
 
 
-def grow(rung: Cluster, load: Load, size: int) -> None:
-    """Adds one node at a time. All nodes share this machine's CPUs, so each step waits for the
-    requests that the previous one has delayed."""
-    for count in range(min(len(rung.nodes) + 1, size), size + 1):
-        commands = [f"scale {role} {count}" for role in ("lb", "cache", "web --app site")]
-        if count > len(rung.nodes):
-            rung.add_node(*NODE_OPTIONS)
-            commands += [f"scale {it} --pool {count}" for it in ("db", "queue", "files", "redis")]
-        for command in [*commands, "rebalance"]:
-            wait_for("the load to catch up", load.is_on_time)
-            rung.ctl(*command.split())
-        load.balancers = list(rung.nodes)
-    wait_for("the load to catch up", load.is_on_time)
+def balancers(rung: Cluster) -> list[Node]:
+    names = [node["name"] for node in rung.status()["nodes"] if "lb" in node["roles"]]
+    return [node for node in rung.nodes if node.name in names]
+
+
+def grow(rung: Cluster, size: int) -> None:
+    while len(rung.nodes) < size:
+        rung.add_node()
+    wait_for("the nodes to join", rung.is_settled)
+    ctl = [str(rung.folder / "ctl"), "--data", str(rung.nodes[0].data)]
+    subprocess.run([*ctl, "grow", "--timeout", "1h"], check=True)
 
 
 def cpu_seconds(pid: int) -> float:
@@ -151,14 +148,12 @@ def cpu_per_minute(nodes: list[Node], seconds: float) -> list[float]:
     return [(cpu_seconds(it.process.pid) - was) * 60 / seconds for it, was in zip(nodes, before)]
 
 
-def disk_mib(*folders: Path) -> float:
-    usage = subprocess.run(["du", "-sck", *folders], capture_output=True, check=False)
-    return int(usage.stdout.split()[-2]) / 1024
-
-
-def stored_mib(node: Node) -> float:
-    """The files of all replicas, without the node's preallocated log and its disk reserve."""
-    return disk_mib(node.data / "db", node.data / "files")
+def database_mib(node: Node, pattern: str) -> float:
+    """The size of these files in the node's replicas of the database."""
+    # A replica's record has the name of its store as a MessagePack string.
+    records = node.data.glob("db/*/copy")
+    folders = [it.parent for it in records if b"\xa4site" in it.read_bytes()]
+    return sum(file.stat().st_size for it in folders for file in it.rglob(pattern)) / (1 << 20)
 
 
 def plot(title: str, panels: dict[str, list[list[float]]]) -> str:
@@ -189,45 +184,39 @@ def plot(title: str, panels: dict[str, list[list[float]]]) -> str:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--bin", type=Path, default=os.environ.get("RUNG_BIN", "target/release"))
-    parser.add_argument("--nodes", type=int, nargs="+", default=[3, 6, 12])
-    parser.add_argument("--apps", type=int, default=12, help="also the number of shards")
-    parser.add_argument("--mib", type=int, default=24, help="of the database and of each bucket")
-    parser.add_argument("--load", type=float, default=0.5, help="multiplies the request rates")
-    parser.add_argument("--seconds", type=float, default=30, help="of each measurement")
+    parser.add_argument("--nodes", type=int, nargs="+", default=[3, 9])
+    parser.add_argument("--shards", type=int, default=3, help="at the start")
+    parser.add_argument("--mib", type=int, default=384, help="of the database")
+    parser.add_argument("--rate", type=float, default=25, help="dynamic requests per second")
+    parser.add_argument("--seconds", type=float, default=60, help="of each measurement")
     parser.add_argument("--plot", type=Path)
     options = parser.parse_args()
     random.seed(0)
-    apps = [f"app{number}" for number in range(options.apps)]
-    load, stored, cpu = Load(apps, options.load), [], []
-    with cluster(options.bin, nodes=3, options=NODE_OPTIONS) as rung:
-        with ThreadPoolExecutor(1) as background:
-            site = background.submit(create_site, rung, options.apps, options.mib)
-            for app in apps:
-                deploy(rung, app, "[queue]\n[files]\n[redis]")
-            site.result()
-        grow(rung, load, 3)
-        for app, number in itertools.product(apps, range(options.mib // OBJECT_MIB)):
-            load.request(app, f"/files/{KEYS + number}/{OBJECT_MIB << 20}", time.monotonic())
+    load, stored, cpu = Load(options.rate), [], []
+    with cluster(options.bin, nodes=3) as rung:
+        create_site(rung, options.shards, options.mib * ROWS_PER_MIB)
+        load.balancers = balancers(rung)
         for size in options.nodes:
             with load.running():
-                start, first = time.monotonic(), len(load.latencies)
-                grow(rung, load, size)
-                print(f"{size} nodes after {time.monotonic() - start:.0f} s")
-                busy = cpu_per_minute(rung.nodes, options.seconds)
+                # `ctl grow` plans from the load that the nodes have measured.
+                time.sleep(options.seconds)
+                with load.phase(f"growing to {size} nodes"):
+                    grow(rung, size)
+                load.balancers = balancers(rung)
+                with load.phase(f"on {size} nodes"):
+                    busy = cpu_per_minute(rung.nodes, options.seconds)
             idle = cpu_per_minute(rung.nodes, options.seconds / 2)
             cpu.append([total - base for total, base in zip(busy, idle)])
-            stored.append([stored_mib(node) for node in rung.nodes])
-            times = sorted(load.latencies[first:])
-            print(f"  p99 {times[len(times) * 99 // 100]:.3f} s, slowest {times[-1]:.3f} s")
-            rows = {"MiB": stored[-1], "CPU s/min above idle": cpu[-1], "idle": idle}
-            rows["MiB of the data directory"] = [disk_mib(node.data) for node in rung.nodes]
+            wal = [database_mib(node, "*.db-wal") for node in rung.nodes]
+            stored.append([database_mib(node, "*.db") + it for node, it in zip(rung.nodes, wal)])
+            rows = {"MiB": stored[-1], "of it WAL": wal, "CPU above idle": cpu[-1], "idle": idle}
             for name, values in rows.items():
                 print(f"  {name}:", *(f"{value:.2f}" for value in values), flush=True)
     title = (
         f"{load.rate:.0f} requests a second: {len(load.failures)} of {len(load.latencies):,} failed"
     )
     panels = {
-        "MiB of replicas on each node": stored,
+        "MiB of the database on each node": stored,
         "CPU seconds a minute above idle on each node": cpu,
     }
     print(title)

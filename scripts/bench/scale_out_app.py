@@ -1,4 +1,4 @@
-"""The app of bench-scale-out.py. `POST /TIER/KEY/BYTES` writes a value and reads it back.
+"""The app of bench-scale-out.py. `POST /NUMBER` does the work of one dynamic request.
 
 It keeps its connections open and never retries, so every error of a store fails a request.
 """
@@ -7,6 +7,7 @@ import hashlib
 import hmac
 import http.client
 import os
+import random
 import socket
 import time
 from collections import defaultdict
@@ -14,12 +15,15 @@ from collections.abc import Generator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from urllib.parse import urlsplit
 
-if "DATABASE_URL" in os.environ:
-    import psycopg
-else:
-    import pika  # type: ignore[import-untyped]
+import pika  # type: ignore[import-untyped]
+import psycopg
 
-# Each value that is sent to a session is written under its key, and the session yields what it read.
+KEYS, CACHED_KEYS, READS = int(os.environ["KEYS"]), 500, 5
+# The mix of docs/how-to/plan-capacity.md: one in so many requests writes so many bytes.
+WRITES = {"db": (5, 1000), "redis": (5, 256), "queue": (20, 256), "files": (500, 1 << 20)}
+ASSET = os.urandom(100 << 10)
+
+# A session writes the value that it is sent. For an empty one, it yields what the key holds.
 Session = Generator[bytes, tuple[int, bytes], None]
 
 
@@ -27,8 +31,11 @@ def database() -> Session:
     with psycopg.connect(os.environ["DATABASE_URL"], autocommit=True) as db:
         key, value = yield b""
         while True:
-            db.execute("UPDATE items SET body = %s WHERE owner = %s AND id = 0", (value, key))
-            rows = db.execute("SELECT body FROM items WHERE owner = %s AND id = 0", (key,))
+            if value:
+                update = "UPDATE items SET body = %s WHERE id = %s RETURNING body"
+                rows = db.execute(update, (value, key))
+            else:
+                rows = db.execute("SELECT body FROM items WHERE id = %s", (key,))
             key, value = yield rows.fetchall()[0][0]
 
 
@@ -47,8 +54,7 @@ def resp(variable: str) -> Session:
         call(f"AUTH {url.username} {url.password}")
         key, value = yield b""
         while True:
-            call(f"SET {key} {value.decode()}")
-            key, value = yield call(f"GET {key}")
+            key, value = yield call(f"SET {key} {value.decode()}" if value else f"GET {key}")
 
 
 def queue() -> Session:
@@ -87,13 +93,16 @@ def s3(method: str, key: int, body: bytes = b"") -> bytes:
     )
     connection = http.client.HTTPConnection(host)
     connection.request(method, path, body, headers)
-    return connection.getresponse().read()
+    response = connection.getresponse()
+    if response.status != 200:
+        raise ConnectionError(response.read())
+    return response.read()
 
 
 def files() -> Session:
     key, value = yield b""
     while True:
-        key, value = yield s3("PUT", key, value) or s3("GET", key)
+        key, value = yield s3("PUT", key, value)
 
 
 TIERS = {
@@ -106,30 +115,43 @@ TIERS = {
 idle: dict[str, list[Session]] = defaultdict(list)
 
 
-def round_trip(tier: str, key: int, value: bytes) -> None:
+def use(tier: str, key: int, size: int = 0) -> bytes:
     try:
         session = idle[tier].pop()
     except IndexError:
         next(session := TIERS[tier]())
-    result = session.send((key, value))
+    result = session.send((key, os.urandom(size // 2).hex().encode()))
     idle[tier].append(session)
-    if result != value and (tier, result) != ("cache", b""):
-        raise ValueError(f"read {result[:300]!r}")
+    return result
+
+
+def work(number: int) -> None:
+    for _ in range(READS):
+        use("db", random.randrange(KEYS))
+        if not use("cache", key := random.randrange(CACHED_KEYS)):
+            use("cache", key, 256)
+    for offset, (tier, (period, size)) in enumerate(WRITES.items()):
+        if number % period == offset:
+            use(tier, random.randrange(KEYS), size)
 
 
 class Handler(BaseHTTPRequestHandler):
     protocol_version, wbufsize = "HTTP/1.1", -1
 
+    def do_GET(self) -> None:
+        self.respond(200, ASSET, "public, max-age=86400")
+
     def do_POST(self) -> None:
-        _, tier, key, size = self.path.split("/")
-        status, body = 200, os.urandom(int(size) // 2).hex().encode()
         try:
-            if tier != "page":
-                round_trip(tier, int(key), body)
-                body = b"ok"
+            work(int(self.path[1:]))
         except Exception as error:  # noqa: BLE001
-            status, body = 500, repr(error).encode()
+            self.respond(500, repr(error).encode())
+        else:
+            self.respond(200, ASSET[:4096])
+
+    def respond(self, status: int, body: bytes, caching: str = "no-store") -> None:
         self.send_response_only(status)
+        self.send_header("Cache-Control", caching)
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()
         self.wfile.write(body)

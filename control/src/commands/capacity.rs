@@ -37,5 +37,6 @@ fn report(screen: &Screen, tiers: &[TierCapacity]) -> String {
         ]);
         advice += &format!("  {:<6}  {}\n", clean(&it.tier), clean(&it.next));
     }
+    advice += "After adding nodes, `ctl grow` widens all tiers at once.\n";
     format!("{}\n{advice}", screen.table(&table))
 }

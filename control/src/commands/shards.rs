@@ -15,7 +15,7 @@ use crate::output::{Exit, Screen, Trouble};
 use crate::render::shards;
 use crate::wire::encode;
 
-fn path(database: &str, what: &str) -> String {
+pub(super) fn path(database: &str, what: &str) -> String {
     format!("/api/v1/databases/{}/shards{what}", encode(database))
 }
 

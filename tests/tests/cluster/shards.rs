@@ -346,3 +346,33 @@ fn no_row_is_lost_or_doubled_when_nodes_die_while_rows_move() {
     println!("{acknowledged} orders while nodes died; the longest took {longest:?}");
     assert!(acknowledged > size(50, 100));
 }
+
+#[test]
+#[ignore = "long"]
+fn growing_splits_a_database_with_a_key_and_frees_the_space_that_moved() {
+    let cluster = Cluster::builder().nodes(3).start();
+    cluster.create_database("shop", 1);
+    let door = cluster.doors("n1", "shop").write;
+    let rows = "CREATE TABLE notes (id int PRIMARY KEY, body text);
+        INSERT INTO notes SELECT n, repeat('x', 20000) FROM generate_series(1, 900) AS n";
+    on(&door, async |client| client.batch_execute(&format!("{TABLES}; {rows}")).await.unwrap());
+    cluster.ctl(&["grow", "--dry-run"]).expect(3).saying("shop needs a shard key");
+    cluster.ctl(&["shard", "reference", "shop", "countries"]).expect(0);
+    for (table, key) in [("notes", "id"), ("customers", "id"), ("orders", "n")] {
+        cluster.ctl(&["shard", "key", "shop", table, key]).expect(0);
+    }
+    cluster.ctl(&["grow"]).expect(1).saying("orders_customer_id_fkey");
+    cluster.ctl(&["shard", "key", "shop", "orders", "customer_id"]).expect(0);
+    let largest_file = || {
+        let mut find = std::process::Command::new("find");
+        find.arg(cluster.dir()).args(["-name", "pages-*.db", "-printf", "%s\n"]);
+        let sizes = rung_tests::run(&mut find, SOON).stdout;
+        sizes.lines().map(|size| size.parse::<u64>().unwrap()).max().unwrap()
+    };
+    eventually("the rows are in the file", SOON, || largest_file() > 17_000_000);
+    let writers = Writers::start(&cluster, 1);
+    cluster.ctl(&["grow"]).expect(0).saying("split shop into 3 shards");
+    writers.check(&door);
+    eventually("the file has shrunk", SOON, || largest_file() < 9_000_000);
+    cluster.ctl(&["grow"]).expect(0).saying("nothing to do");
+}

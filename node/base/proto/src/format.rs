@@ -22,7 +22,7 @@
 //! | 15 | 0.4 | replica sets, pools, rebalancing, homes of public roles, cut links, shared heartbeats, soft state changes, transaction pooling, Citus |
 //! | 16 | 0.4 | language runtimes, release checks, private services, volumes, expiring apps, process alerts, heartbeats |
 //! | 17 | 0.4 | sandboxes, memory and CPU limits of databases |
-//! | 18 | 0.5 | watched rollouts, blocked addresses, settings of the request queue, retained variables, effects of steps, restores that switch all stores at once, undoing of sharding |
+//! | 18 | 0.5 | watched rollouts, blocked addresses, settings of the request queue, retained variables, effects of steps, restores that switch all stores at once, undoing of sharding, `ctl grow` |
 
 /// The newest format that this program understands.
 pub const FORMAT: u32 = 18;

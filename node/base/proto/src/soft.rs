@@ -25,7 +25,7 @@ pub use databases::{
 };
 pub use files::{BucketStatus, FailedWrite, RestoreStatus, UnsavedFiles};
 pub use limits::LimitStatus;
-pub use placement::ReplicaUse;
+pub use placement::{ReplicaUse, RoleCpu};
 pub use redis::RedisStatus;
 pub use shared::Shared;
 pub use volumes::VolumeStatus;
@@ -320,6 +320,9 @@ pub struct NodeSoftState {
     /// Why this node cannot enforce all of `sandbox = true`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sandbox_error: Option<String>,
+    /// Why this node runs containers as plain images.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub container_error: Option<String>,
     /// The replicas of buckets here.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub buckets: Vec<BucketStatus>,
@@ -347,6 +350,8 @@ pub struct NodeSoftState {
     pub closed_ports: Vec<(Role, Finding)>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub replica_use: Vec<ReplicaUse>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub role_cpu: Vec<RoleCpu>,
     /// The PostgreSQL databases whose switchover would close a session of this node. Only the
     /// client's node knows a session's state, so primaries include this in [`ReplicaUse::busy`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -390,6 +395,7 @@ impl NodeSoftState {
             platform: String::new(),
             apps_share_user: false,
             sandbox_error: None,
+            container_error: None,
             buckets: Vec::new(),
             redis: Vec::new(),
             unsaved: Vec::new(),
@@ -401,6 +407,7 @@ impl NodeSoftState {
             limits: Vec::new(),
             closed_ports: Vec::new(),
             replica_use: Vec::new(),
+            role_cpu: Vec::new(),
             busy_databases: Vec::new(),
             unreachable: Vec::new(),
             storage_faults: Vec::new(),
@@ -413,6 +420,7 @@ impl NodeSoftState {
         let known = |role: Role| role.format() <= format;
         self.broken_roles.retain(|(role, _)| known(*role));
         self.serving.retain(|role| known(*role));
+        self.role_cpu.retain(|cpu| cpu.role.is_none_or(known));
         for actor in &mut self.actors {
             actor.role = actor.role.filter(|role| known(*role));
         }

@@ -11,6 +11,7 @@ use crate::state::formats::not_yet;
 use crate::state::operation::NewOperation;
 use crate::state::{AppRecord, NodeRecord, Pin, ReleaseRecord, State};
 
+mod adoption;
 mod alerts;
 mod apps;
 mod backups;
@@ -25,6 +26,7 @@ mod deploy;
 mod edges;
 pub mod generation;
 mod geo;
+mod grow;
 mod maintenance;
 mod nodes;
 mod operators;
@@ -48,6 +50,7 @@ pub(crate) use databases::cannot_promote;
 pub use deploy::record_source;
 pub use restart::RESTART_FORMAT;
 pub use restore::restore;
+pub(crate) use shards::split_into;
 
 /// A change that, as planned, makes the operation; or there is nothing to do.
 pub type Planned = Option<NewOperation>;
@@ -113,6 +116,7 @@ pub fn plan(
             scheduling::scale_database(database, *count, state, view)
         }
         Change::Rebalance { action } => scheduling::rebalance(*action, state, view),
+        Change::Grow { split } => grow::plan(split, state, view),
         Change::AddRole { node, role } => roles::add_role(node, *role, state, view),
         Change::RemoveRole { node, role } => roles::remove_role(node, *role, state, view),
         Change::Move { role, node, from } => {

@@ -3,7 +3,9 @@
 
 pub mod bindings;
 pub mod capacity;
+pub(crate) mod cpu;
 pub mod databases;
+pub(crate) mod growth;
 pub mod lifecycle;
 pub mod links;
 pub mod losses;

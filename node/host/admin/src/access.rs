@@ -34,7 +34,7 @@ impl Right<'_> {
     pub fn check(self, operator: &Operator) -> Result<(), Failure> {
         let (role, apps) = (operator.grant.role, &operator.grant.apps);
         let is_admin = role == OperatorRole::Admin;
-        let deploys = |app: &str| role == OperatorRole::Deployer && apps.contains(app);
+        let deploys = |app: &str| role == OperatorRole::Deployer && operator.grant.covers_app(app);
         let needed = match self {
             Self::Status => return Ok(()),
             Self::Local => return Err(only_local()),
@@ -80,6 +80,9 @@ pub fn of_change(change: &Change) -> Right<'_> {
         | Change::ScaleProcesses { app: Some(app), .. }
         | Change::Purge { purge: Purge::App(app) } => Right::Operate(app),
 
+        // The leader limits a deployer to previews.
+        Change::RemoveAppAndData { app, backup: None } => Right::Operate(app),
+
         Change::Deploy { .. }
         | Change::DeployWithEnv { .. }
         | Change::CancelOperation { .. }
@@ -98,6 +101,7 @@ pub fn of_change(change: &Change) -> Right<'_> {
         | Change::ScalePool { .. }
         | Change::ScaleDatabase { .. }
         | Change::Rebalance { .. }
+        | Change::Grow { .. }
         | Change::AddRole { .. }
         | Change::RemoveRole { .. }
         | Change::Move { .. }

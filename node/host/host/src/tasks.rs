@@ -3,6 +3,7 @@
 mod control_replica;
 mod links;
 mod peers;
+mod role_cpu;
 mod sampler;
 mod state_cache;
 

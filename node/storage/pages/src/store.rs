@@ -101,6 +101,9 @@ pub struct Load {
     pub checkpoint_due: bool,
 }
 
+/// A database that has shrunk by this many pages is checkpointed at once.
+const MIN_FREED_PAGES: u32 = 256;
+
 /// A commit of the primary that the log has not committed.
 pub(crate) struct InFlight {
     pub change: Change,
@@ -230,6 +233,8 @@ impl PageStore {
         let in_flight_bytes = frames as u64 * crate::page::PAGE_BYTES as u64;
         let wal_bytes = u64::from(self.index.frames) * crate::wal_file::FRAME_BYTES;
         let most = self.options.checkpoint_bytes;
+        // Only a checkpoint returns the space of truncated pages to the file system.
+        let has_shrunk = self.index.peak_size.saturating_sub(self.index.size) >= MIN_FREED_PAGES;
         Load {
             in_flight: self.in_flight.len(),
             in_flight_bytes,
@@ -237,7 +242,7 @@ impl PageStore {
             stop_writing: in_flight_bytes >= self.options.in_flight_bytes
                 || wal_bytes >= most.saturating_mul(4)
                 || self.broken.is_some(),
-            checkpoint_due: wal_bytes >= most,
+            checkpoint_due: wal_bytes >= most || has_shrunk,
         }
     }
 

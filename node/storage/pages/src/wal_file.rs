@@ -50,6 +50,8 @@ pub(crate) struct WalIndex {
     pub salts: Salts,
     /// Pages of the database.
     pub size: u32,
+    /// The largest `size` since the last checkpoint.
+    pub peak_size: u32,
 }
 
 /// The two files, for reading.
@@ -62,7 +64,7 @@ pub(crate) struct Images {
 impl WalIndex {
     /// Of an empty `-wal`.
     pub fn empty(size: u32) -> WalIndex {
-        WalIndex { newest: HashMap::new(), frames: 0, salts: [0; 8], size }
+        WalIndex { newest: HashMap::new(), frames: 0, salts: [0; 8], size, peak_size: size }
     }
 
     pub fn place(&self, page: u32) -> Place {
@@ -84,6 +86,7 @@ impl WalIndex {
             change.pages.insert(page, (frame, before));
         }
         (self.frames, self.salts, self.size) = (frames, salts, size_after);
+        self.peak_size = self.peak_size.max(size_after);
         Ok(change)
     }
 

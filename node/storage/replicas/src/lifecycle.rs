@@ -276,7 +276,10 @@ impl Storage {
         let mut config = ShardConfig::new(dir, group, self.host.id);
         config.generation = Generation(record.generation);
         config.number = u16::try_from(record.shard).unwrap_or(u16::MAX);
-        if record.final_name().starts_with(&StoreKind::Queue.name_for("")) {
+        let mut kinds = [StoreKind::Queue, StoreKind::Files, StoreKind::Redis].into_iter();
+        let kind = kinds.find(|kind| record.final_name().starts_with(&kind.name_for("")));
+        config.role = kind.unwrap_or(StoreKind::Database).role();
+        if kind == Some(StoreKind::Queue) {
             config.limits.checkpoint_bytes = QUEUE_CHECKPOINT_BYTES;
         }
         Shard::open(config, &self.host.consensus, first).await

@@ -19,6 +19,7 @@ use crate::replicas::Storage;
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum time between two measurements of a replica. An idle one is not measured again.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(10);
+const RATE_PERIOD: Duration = Duration::from_secs(30);
 const MAX_CONCURRENT: usize = 16;
 const READ_TIMEOUT: Duration = Duration::from_millis(500);
 const MIN_STEP_BYTES: u64 = 64 << 10;
@@ -62,6 +63,20 @@ enum Message {
 struct Sample {
     started: Option<Instant>,
     result: Option<(Version, Measurement)>,
+    /// When the present period of `write_rate` began, and the replica's position then.
+    period: Option<(Instant, u64)>,
+    write_rate: u32,
+}
+
+impl Sample {
+    fn count_writes(&mut self, position: u64) {
+        let (start, first) = *self.period.get_or_insert((Instant::now(), position));
+        if start.elapsed() >= RATE_PERIOD {
+            let minutes = start.elapsed().as_secs_f64() / 60.0;
+            self.write_rate = (position.saturating_sub(first) as f64 / minutes) as u32;
+            self.period = Some((Instant::now(), position));
+        }
+    }
 }
 
 struct Reporter {
@@ -97,7 +112,13 @@ impl Reporter {
             (self.storage.host.soft.mine(), std::mem::take(&mut self.samples));
         let mut due = Vec::new();
         for replica in &mine.databases {
-            let sample = previous.remove(&replica.group).unwrap_or_default();
+            let mut sample = previous.remove(&replica.group).unwrap_or_default();
+            if replica.kind == CopyKind::Primary {
+                let is_postgres = mine.postgres_servers.iter().any(|it| it.group == replica.group);
+                sample.count_writes(replica.sequence / if is_postgres { 1024 } else { 1 });
+            } else {
+                (sample.period, sample.write_rate) = (None, 0);
+            }
             let version = (replica.kind, replica.sequence);
             if replica.sequence > 0
                 && sample.result.is_none_or(|(measured, _)| measured != version)
@@ -146,7 +167,8 @@ impl Reporter {
                 && (closes_sessions
                     || self.has_busy_clients(replica, view.as_ref())
                     || is_restoring());
-            ReplicaUse { group: replica.group, bytes: rounded(bytes + blobs), busy }
+            let write_rate = self.samples.get(&replica.group).map_or(0, |it| it.write_rate);
+            ReplicaUse { group: replica.group, bytes: rounded(bytes + blobs), busy, write_rate }
         };
         let reports: Vec<ReplicaUse> = mine.databases.iter().map(report).collect();
         if mine.replica_use != reports || mine.busy_databases != databases {
@@ -172,8 +194,7 @@ impl Reporter {
 }
 
 impl Storage {
-    /// The size of the pages that a local replica uses. Its file does not shrink when rows move to
-    /// another shard. `None` if it cannot be read.
+    /// The size of the pages that a local replica uses. `None` if it cannot be read.
     pub async fn data_bytes(&self, group: GroupId) -> Option<u64> {
         const QUERY: &str = "SELECT (page_count - freelist_count) * page_size
             FROM pragma_page_count, pragma_freelist_count, pragma_page_size";

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use rung_consensus::GroupConfig;
-use rung_proto::{Generation, NodeId};
+use rung_proto::{Generation, NodeId, Role};
 
 /// Which copy, and how it behaves.
 #[derive(Clone, Debug)]
@@ -22,6 +22,8 @@ pub struct ShardConfig {
     pub generation: Generation,
     /// The number of the shard in its database.
     pub number: u16,
+    /// Names its threads, so that their CPU time counts for this role.
+    pub role: Role,
     /// What is bounded, and by how much.
     pub limits: Limits,
     /// The disk under `dir`.
@@ -42,6 +44,7 @@ impl ShardConfig {
             node,
             generation: Generation(1),
             number: 0,
+            role: Role::Db,
             limits: Limits::default(),
             #[cfg(feature = "simulation")]
             disk: rung_pages::Disk::system(),

@@ -145,7 +145,7 @@ impl Core {
             write_lock: WriteLock::default(),
             store: Mutex::new(Some(store)),
             bell: WriterSignal::new(core.clone()),
-            readers: Arc::new(Readers::new(gate.clone(), &config.limits, &sequences)),
+            readers: Arc::new(Readers::new(config.role, gate.clone(), &config.limits, &sequences)),
             gate,
             meter: Meter::default(),
             history: AtomicU64::new(0),

@@ -6,6 +6,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Instant;
 
 use rung_pages::{Gate, PagesError, Reader, ReaderTicket, Reading};
+use rung_proto::Role;
 use rung_sql::{Executor, SequenceValues};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
@@ -52,6 +53,7 @@ type Task = Box<dyn FnOnce() + Send>;
 
 /// The readers of one copy.
 pub(crate) struct Readers {
+    role: Role,
     gate: Gate,
     permits: Arc<Semaphore>,
     /// Of drafts.
@@ -87,7 +89,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Readers {
-    pub fn new(gate: Gate, limits: &Limits, sequences: &SequenceValues) -> Self {
+    pub fn new(role: Role, gate: Gate, limits: &Limits, sequences: &SequenceValues) -> Self {
         let idle = Arc::<Mutex<Vec<Idle>>>::default();
         // The gate is part of what is kept, so it must not own it.
         let kept = Arc::downgrade(&idle);
@@ -99,6 +101,7 @@ impl Readers {
             }
         });
         Self {
+            role,
             gate,
             permits: Arc::new(Semaphore::new(limits.readers)),
             drafts: Arc::new(Semaphore::new(limits.drafts)),
@@ -369,7 +372,7 @@ impl Readers {
             threads.running += 1;
             let readers = Arc::clone(self);
             let spawned = std::thread::Builder::new()
-                .name("shard-read".to_owned())
+                .name(format!("{}-read", self.role))
                 .spawn(move || readers.work());
             if let Err(error) = spawned {
                 threads.running -= 1;

@@ -57,7 +57,7 @@ impl WriterSignal {
             return;
         }
         let for_thread = Arc::clone(&core);
-        let thread = std::thread::Builder::new().name("shard-write".to_owned());
+        let thread = std::thread::Builder::new().name(format!("{}-write", core.config.role));
         match thread.spawn(move || writer::run(&for_thread)) {
             Ok(thread) => desk.thread = Some(thread),
             Err(error) => {

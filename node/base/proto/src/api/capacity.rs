@@ -16,8 +16,11 @@ pub struct TierCapacity {
     /// The free share of the bottleneck after the loss of the largest node; negative if the rest
     /// would not suffice. For a single node, it is the share that is free now.
     pub headroom: f64,
-    /// `cpu`, `memory`, `disk`, `quota`, or the name of a node limit.
+    /// `cpu`, `thread`, `memory`, `disk`, `quota`, or the name of a node limit.
     pub bottleneck: String,
     /// What relieves the bottleneck, with commands in backticks.
     pub next: String,
+    /// What `ctl grow` leaves to the operator.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub decisions: Vec<String>,
 }

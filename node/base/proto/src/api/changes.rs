@@ -108,6 +108,11 @@ pub enum Change {
     Rebalance {
         action: Rebalance,
     },
+    /// `ctl grow`. Only a database's own catalog records its shard keys, so the client lists the
+    /// databases that may be split.
+    Grow {
+        split: Vec<String>,
+    },
     AddRole {
         node: String,
         role: Role,
@@ -329,6 +334,9 @@ pub struct ChangeRequest {
     /// For the release history, if the change is a deploy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source: Option<Box<super::ReleaseSource>>,
+    /// For a deploy: the ID of the unsaved files with which new directories of the volume start.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub adopt: Option<Box<str>>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

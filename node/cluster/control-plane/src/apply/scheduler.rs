@@ -12,6 +12,7 @@ impl Attempt<'_> {
         let mut settings = self.machine.state.scheduling.clone();
         match *command {
             SchedulerCommand::SetPaused(paused) => settings.paused = paused,
+            SchedulerCommand::SetHot(ref hot) => settings.hot.clone_from(hot),
             SchedulerCommand::Request => settings.requested_ms = Some(self.proposal.at_ms),
             SchedulerCommand::SetPool { role, record } => {
                 settings.pools.insert(role, record);

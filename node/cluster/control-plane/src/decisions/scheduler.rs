@@ -49,6 +49,9 @@ fn plan(
         pool.balance_replicas(max_moves);
         pool.balance_primaries(max_moves);
         visit(&pool);
+        if max_moves != MAX_PREVIEW {
+            cluster.forget_waiting_moves();
+        }
     }
 }
 

@@ -16,6 +16,7 @@ const CANCELABLE: &[&str] = &[
     "rollback",
     "env",
     "restart",
+    "grow",
     "rotate",
     "run",
     "cron-run",
@@ -108,7 +109,7 @@ pub(super) fn cancel(id: OperationId, state: &State) -> Result<Planned, Failure>
         return Err(Failure::new(Code::Precondition, format!("operation {id} cannot be canceled"))
             .because(
                 "only deploys, rollbacks, restarts, changes of variables or passwords, runs, \
-                 restores, upgrades, drains and node removals can",
+                 restores, upgrades, drains, node removals and `ctl grow` can",
             )
             .next(format!("wait for it with `ctl op watch {id}`")));
     }

@@ -7,9 +7,11 @@ use rung_proto::{Code, Failure};
 
 use super::databases::{database_subject, find_database, find_shard};
 use super::{Planned, STEP_MS};
+use crate::queries::growth::shard_sizes;
 use crate::queries::view::View;
 use crate::state::command::{Command, DatabaseCommand};
 use crate::state::operation::{NewOperation, StepRecord, Work};
+use crate::state::rules::MAX_COMPACTED_BYTES;
 use crate::state::{DatabaseRecord, MAX_SHARDS, SLOTS, State, StoreKind, ranges};
 
 pub(super) fn change(
@@ -37,23 +39,23 @@ pub(super) fn change(
             let wanted = match shard {
                 Some(shard) => {
                     find_shard(database, *shard)?;
-                    halved(owners.clone(), *shard, new)
+                    halved(owners, *shard, new)
                 }
-                None => evened(owners.clone(), &numbers(database, Some(new), None)),
+                None => evened(owners, &numbers(database, Some(new), None)),
             };
             let from = shard.map_or_else(|| "all shards".to_owned(), |it| format!("shard {it}"));
             let summary = format!("split {name}: move rows from {from} to shard {new}");
-            Ok(Some(with_new(database, new, &owners, &wanted, summary)))
+            Ok(Some(with_new(database, &[new], &[&wanted], summary)))
         }
         ShardChange::Isolate { slot } => {
             let new = next(database)?;
-            let mut wanted = owners.clone();
+            let mut wanted = owners;
             let place = wanted.get_mut(usize::from(*slot)).ok_or_else(|| {
                 Failure::new(Code::Usage, format!("slots are numbered from 0 to {}", SLOTS - 1))
             })?;
             *place = new;
             let summary = format!("move slot {slot} of {name} to the dedicated shard {new}");
-            Ok(Some(with_new(database, new, &owners, &wanted, summary)))
+            Ok(Some(with_new(database, &[new], &[&wanted], summary)))
         }
         ShardChange::Merge { shard } => merge(database, *shard, owners),
         ShardChange::Enable
@@ -66,6 +68,47 @@ pub(super) fn change(
                 .next("set shard keys with `ctl shard key`, then run `ctl shard split`"))
         }
     }
+}
+
+/// Adds shards until there are `count`. On PostgreSQL it adds one.
+pub(crate) fn split_into(
+    name: &str,
+    count: u32,
+    state: &State,
+    view: &View,
+) -> Result<Planned, Failure> {
+    let database = find_database(Some(name), state)?;
+    let missing = (count as usize).saturating_sub(database.shards.len());
+    if missing == 0 {
+        return Ok(None);
+    }
+    if database.kind != StoreKind::Database || database.is_inactive() {
+        return change(name, &ShardChange::Split { shard: None }, state, view);
+    }
+    let new = Vec::from_iter((next(database)?..MAX_SHARDS).take(missing));
+    let before = database.slot_owners();
+    let slots = |owners: &[u32], shard: u32| owners.iter().filter(|it| **it == shard).count();
+    // An isolated key keeps its shard to itself.
+    let shards = database.shards.keys().chain(&new).copied();
+    let shards = Vec::from_iter(shards.filter(|shard| slots(&before, *shard) != 1));
+    let mut wanted = before.clone();
+    let shared = Vec::from_iter(wanted.iter_mut().filter(|owner| shards.contains(owner)));
+    let even = evened(shared.iter().map(|owner| **owner).collect(), &shards);
+    shared.into_iter().zip(even).for_each(|(owner, shard)| *owner = shard);
+
+    // Only a small file is compacted. A large shard that gives away most of its rows therefore
+    // lends the rest to the new shards, and takes it back into its compacted file.
+    let mut interim = wanted.clone();
+    for (shard, bytes) in shard_sizes(database, view) {
+        let kept = slots(&wanted, shard);
+        if bytes > MAX_COMPACTED_BYTES && kept * 5 <= slots(&before, shard) * 2 {
+            let lent = interim.iter_mut().filter(|owner| **owner == shard).enumerate().skip(1);
+            lent.for_each(|(index, owner)| *owner = new[index * new.len() / kept]);
+        }
+    }
+    let mut assignments = vec![&interim[..], &wanted[..]];
+    assignments.dedup();
+    Ok(Some(with_new(database, &new, &assignments, format!("split {name} into {count} shards"))))
 }
 
 fn merge(database: &DatabaseRecord, shard: u32, owners: Vec<u32>) -> Result<Planned, Failure> {
@@ -161,39 +204,45 @@ fn moved(name: &str) -> StepRecord {
     StepRecord::new("wait until all rows are on their assigned shards", work, STEP_MS)
 }
 
+/// Adds shards, and moves the rows to each assignment of slots in turn.
 fn with_new(
     database: &DatabaseRecord,
-    new: u32,
-    before: &[u32],
-    wanted: &[u32],
+    new: &[u32],
+    assignments: &[&[u32]],
     summary: String,
 ) -> NewOperation {
     let name = &database.name;
     let command = |change| Command::Database { database: name.clone(), change };
     let serves = Work::DatabaseServes { database: name.clone() };
     let apply = |what: &str, command| StepRecord::new(what, Work::Apply(vec![command]), STEP_MS);
-    let drop = command(DatabaseCommand::DropShard { shard: new });
+    let added = match new {
+        [shard] => format!("shard {shard}"),
+        _ => "each new shard".to_owned(),
+    };
+    let mut steps = vec![
+        StepRecord::new(format!("wait for {added}"), serves, STEP_MS),
+        StepRecord {
+            name: format!("wait until {added} has the schema and reference tables"),
+            ..moved(name)
+        },
+    ];
+    for owners in assignments {
+        let assign = apply(&format!("assign slots to {added}"), set_slots(name, owners));
+        steps.extend([assign, moved(name)]);
+    }
+    let restore = set_slots(name, &database.slot_owners());
+    let mut compensation =
+        vec![apply("restore the previous slot assignment", restore), moved(name)];
+    let drops = new.iter().map(|&shard| command(DatabaseCommand::DropShard { shard }));
+    compensation.extend(drops.map(|drop| apply("remove the new shard", drop)));
     NewOperation {
         kind: "shard-split".to_owned(),
         summary,
-        result: format!("shard {new} was added to {name}"),
+        result: format!("{added} was added to {name}"),
         subjects: vec![database_subject(name)],
-        initial: vec![command(DatabaseCommand::AddShard { shard: new })],
-        steps: vec![
-            StepRecord::new(format!("wait for shard {new}"), serves, STEP_MS),
-            // It has the schema and the reference tables then.
-            StepRecord {
-                name: format!("wait until shard {new} has the schema and reference tables"),
-                ..moved(name)
-            },
-            apply("assign slots to the new shard", set_slots(name, wanted)),
-            moved(name),
-        ],
-        compensation: vec![
-            apply("restore the previous slot assignment", set_slots(name, before)),
-            moved(name),
-            apply("remove the new shard", drop),
-        ],
+        initial: new.iter().map(|&shard| command(DatabaseCommand::AddShard { shard })).collect(),
+        steps,
+        compensation,
     }
 }
 

@@ -2,16 +2,22 @@
 
 use std::collections::BTreeMap;
 
-use rung_proto::Role;
 use rung_proto::api::TierCapacity;
 use rung_proto::soft::NodeSoftState;
+use rung_proto::{NodeId, Role};
 
+use crate::queries::cpu::{self, RoleUse};
+use crate::queries::growth::Growth;
 use crate::queries::roles::{candidates, owners};
 use crate::queries::view::View;
 use crate::state::rules::rules;
 use crate::state::{State, StoreKind, role_of};
 
-/// The tiers of apps, then those of `rungd` in descending order of their usual CPU use.
+/// Tiers with no more headroom than this are all full, and are ranked by their own use.
+const EXHAUSTED: f64 = 0.1;
+/// A thread that is less busy is not reported, in thousandths of a core.
+const BUSY_THREAD: u32 = 500;
+
 const TIERS: [Role; 10] = {
     use Role::{Cache, Cdn, Db, Dns, Files, Lb, Queue, Redis, Web, Worker};
     [Web, Worker, Db, Lb, Files, Queue, Redis, Cache, Cdn, Dns]
@@ -36,7 +42,7 @@ struct Use {
 struct Bottleneck {
     name: String,
     headroom: f64,
-    /// The tier's share of the use, which ranks tiers that run on the same machines.
+    /// The tier's largest share of a node, which ranks tiers that run on the same machines.
     share: f64,
     next: String,
 }
@@ -44,12 +50,14 @@ struct Bottleneck {
 struct Tier<'a> {
     role: Role,
     nodes: Vec<&'a NodeSoftState>,
+    cpu: &'a BTreeMap<(NodeId, Role), RoleUse>,
     state: &'a State,
     view: &'a View,
 }
 
 /// The tiers that have a running node, the one with the least headroom first.
 pub fn tiers(state: &State, view: &View) -> Vec<TierCapacity> {
+    let cpu = &cpu::by_role(state, view);
     let report = |role| {
         let mut nodes: Vec<&NodeSoftState> = Vec::new();
         for node in owners(role, state, view).into_iter().filter(|node| view.is_up(*node)) {
@@ -57,10 +65,11 @@ pub fn tiers(state: &State, view: &View) -> Vec<TierCapacity> {
                 nodes.push(soft);
             }
         }
-        Tier { role, nodes, state, view }.report()
+        Tier { role, nodes, cpu, state, view }.report()
     };
     let mut tiers: Vec<_> = TIERS.into_iter().filter_map(report).collect();
-    tiers.sort_by(|a, b| a.0.headroom.total_cmp(&b.0.headroom).then(b.1.total_cmp(&a.1)));
+    let rank = |tier: &TierCapacity| tier.headroom.max(EXHAUSTED);
+    tiers.sort_by(|a, b| rank(&a.0).total_cmp(&rank(&b.0)).then(b.1.total_cmp(&a.1)));
     tiers.into_iter().map(|(tier, _)| tier).collect()
 }
 
@@ -77,7 +86,11 @@ impl Tier<'_> {
         let disk = rules(self.role).holds_copies.then_some(Resource::Disk);
         let resources = [Resource::Cpu, Resource::Memory].into_iter().chain(disk);
         let all = resources.filter_map(|it| self.bottleneck(it)).chain(self.limits());
-        let first = all.min_by(|a, b| a.headroom.total_cmp(&b.headroom))?;
+        let first = self
+            .busy_thread()
+            .into_iter()
+            .chain(all)
+            .min_by(|a, b| a.headroom.total_cmp(&b.headroom))?;
         let used = |resource| {
             let uses = self.uses(resource);
             ratio(sum(&uses, |it| it.used), sum(&uses, |it| it.total))
@@ -91,6 +104,7 @@ impl Tier<'_> {
             headroom: first.headroom,
             bottleneck: first.name,
             next: first.next,
+            decisions: Growth::of(self.role, self.state, self.view).decisions,
         };
         Some((tier, first.share))
     }
@@ -136,18 +150,14 @@ impl Tier<'_> {
                 Resource::Memory => (host.memory_total as f64, host.memory_available as f64),
                 Resource::Disk => (host.disk_total as f64, host.disk_available as f64),
             };
-            let used = total - free;
             let own = if resource == Resource::Cpu && !matches!(self.role, Role::Web | Role::Worker)
             {
-                // The roles share one process, so the first is charged all that apps do not use.
-                let first = TIERS[2..].iter().find(|role| self.state.owns(node.node, **role));
-                let apps = node.instances.iter().filter_map(|it| it.usage);
-                let rest = used - apps.map(|it| f64::from(it.millicpus)).sum::<f64>();
-                if first == Some(&self.role) { rest.max(0.0) } else { 0.0 }
+                self.role_use(node).total
             } else {
                 self.consumers(node, resource).iter().map(|it| it.2 as f64).sum()
             };
-            Use { total, used, own }
+            // The machine's CPU use is averaged over a longer time than the tier's.
+            Use { total, used: (total - free).max(own.min(total)), own }
         };
         self.nodes.iter().map(of).collect()
     }
@@ -176,9 +186,30 @@ impl Tier<'_> {
         Some(Bottleneck {
             name: name.to_owned(),
             headroom: ((1.0 - fullest) * 100.0).round() / 100.0,
-            share: ratio(sum(&uses, |it| it.own), used),
+            share: uses.iter().map(|it| ratio(it.own, it.total)).fold(0.0, f64::max),
             next: self.relief(resource).unwrap_or_else(|| "use larger machines".to_owned()),
         })
+    }
+
+    fn role_use(&self, node: &NodeSoftState) -> RoleUse {
+        self.cpu.get(&(node.node, self.role)).copied().unwrap_or_default()
+    }
+
+    /// A thread can be full while its machine has idle cores.
+    fn busy_thread(&self) -> Option<Bottleneck> {
+        let threads = self.nodes.iter().flat_map(|node| {
+            let processes = self.consumers(node, Resource::Cpu).into_iter().map(|it| it.2 as u32);
+            let processes = processes.filter(|it| cpu::ONE_THREAD.contains(it));
+            processes.chain([self.role_use(node).busiest_thread])
+        });
+        let busiest = threads.max().filter(|it| *it >= BUSY_THREAD)?.min(1000);
+        let Bottleneck { share, next, .. } = self.bottleneck(Resource::Cpu)?;
+        let next = match self.role {
+            Role::Queue | Role::Redis => "divide the app, or use an outside service".to_owned(),
+            _ => next,
+        };
+        let headroom = f64::from((1000 - busiest) / 10) / 100.0;
+        Some(Bottleneck { name: "thread".to_owned(), headroom, share, next })
     }
 
     /// The configured number of replicas of each of the tier's shards.

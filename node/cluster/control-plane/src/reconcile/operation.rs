@@ -8,6 +8,7 @@
 
 mod partial_restore;
 mod progress;
+mod split;
 mod upgrade;
 
 use rung_proto::api::StepState;
@@ -15,11 +16,13 @@ use rung_proto::{Code, Failure};
 
 use crate::decisions::databases::recovery;
 use crate::decisions::{rollout, runs, volumes};
+use crate::plans::split_into;
 use crate::queries::progress::Progress;
 use crate::queries::view::View;
 use crate::queries::volumes::is_moving;
 use crate::queries::{databases, restore};
 use crate::state::State;
+use crate::state::command::Command;
 use crate::state::operation::{OperationRecord, StepUpdate, Work};
 use progress::{progress, reached};
 
@@ -64,7 +67,17 @@ fn next_update(operation: &OperationRecord, state: &State, view: &View) -> Optio
         return Some(StepUpdate { commands, ..update(StepState::Done, String::new()) });
     }
     if step.state == StepState::Waiting {
-        return Some(update(StepState::Running, String::new()));
+        let mut start = update(StepState::Running, String::new());
+        if let Work::Split { database, shards } = &step.work {
+            if split::last_operation(database, state).is_some_and(|it| !it.state.is_finished()) {
+                return None;
+            }
+            match split_into(database, *shards, state, view) {
+                Ok(new) => start.commands.extend(new.map(Box::new).map(Command::StartOperation)),
+                Err(failure) => start.failure = Some(failure),
+            }
+        }
+        return Some(start);
     }
     let progress = match &step.work {
         Work::ChooseSurvivor { database, shard, generation } => {
@@ -98,6 +111,7 @@ fn next_update(operation: &OperationRecord, state: &State, view: &View) -> Optio
             };
             rollout::progress(watch, step, || progress(&converged, false, state, view), view)
         }
+        Work::Split { database, shards } => split::progress(operation.id, database, *shards, state),
         Work::Run { .. } => runs::progress(step.run, state),
         work => progress(work, operation.undoing, state, view),
     };

@@ -66,6 +66,7 @@ generators! { any;
     1 Rebalance {
         action: any.random.pick(&[Rebalance::Start, Rebalance::On, Rebalance::Off, Rebalance::Unpin])
     }
+    3 Grow { split: Vec::from_iter(any.flag().then(|| any.database())) }
     2 AddRole { node: any.node(), role: any.role() }
     2 RemoveRole { node: any.node(), role: any.role() }
     2 Move { role: any.role(), node: any.node(), from: None }

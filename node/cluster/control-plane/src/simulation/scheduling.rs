@@ -1,5 +1,6 @@
 //! Scenarios for the scheduler.
 
+mod growth;
 mod setup;
 
 use rung_proto::Code;

@@ -364,6 +364,7 @@ fn report(
         group: id,
         bytes: group.bytes,
         busy: leads && group.is_busy,
+        write_rate: 0,
     });
     soft.host.disk_available = soft.host.disk_available.saturating_sub(group.bytes);
     match store.kind {

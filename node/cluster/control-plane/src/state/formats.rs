@@ -82,6 +82,9 @@ impl Command {
             | Command::AssignRole { role, .. }
             | Command::ReleaseRole { role, .. } => role.format(),
             Command::StartOperation(new) => new.format(),
+            Command::Scheduler(super::command::SchedulerCommand::SetHot(_)) => {
+                Scheduling::GROW_FORMAT
+            }
             Command::Decide { decision: Decision::Start(new), .. } => {
                 new.format().max(idempotency::FORMAT)
             }
@@ -161,6 +164,7 @@ impl Command {
             Command::Purge(_) => 4,
             Command::Dns { change, .. } => change.format(),
             Command::Certificates(_) => 5,
+            Command::PutOperator(it) if it.grant.apps.iter().any(|app| app.ends_with('*')) => 18,
             Command::PutOperator(operator) if operator.grant.require_sandbox => {
                 rung_bundle::Manifest::SANDBOX_FORMAT
             }
@@ -220,6 +224,7 @@ impl StepRecord {
             }
             Work::Balanced { .. } => Scheduling::FORMAT,
             Work::Watch(_) => crate::state::rollout::FORMAT,
+            Work::Split { .. } => Scheduling::GROW_FORMAT,
             Work::Purged => 4,
             Work::DatabaseConfigured { .. } => 8,
             Work::DatabaseUpgrade(UpgradeWork::Job(UpgradeJob::Citus { job, .. })) => job.format(),

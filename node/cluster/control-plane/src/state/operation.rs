@@ -67,6 +67,8 @@ pub enum Work {
     Purged,
     /// Every shard of the database has the rows that it should, and no others.
     SlotsPlaced { database: String },
+    /// Starts a split into this many shards as an operation of its own, and waits for it.
+    Split { database: String, shards: u32 },
     /// The domain has a certificate that came after that entry of the log.
     Certified { domain: String, after: u64 },
     /// No instance or run of the app is left.

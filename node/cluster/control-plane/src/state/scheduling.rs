@@ -20,6 +20,9 @@ pub struct Scheduling {
     /// The time of the latest `ctl rebalance`.
     pub requested_ms: Option<u64>,
     pub pools: BTreeMap<Role, PoolRecord>,
+    /// The shards that `ctl grow` found hot, by store. Their primaries are kept apart.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub hot: BTreeMap<String, BTreeSet<u32>>,
 }
 
 /// The pool of a store role. Its members are the role's owners.
@@ -79,6 +82,12 @@ impl ReplicaSet {
 impl Scheduling {
     /// The format that introduced the scheduler.
     pub const FORMAT: u32 = 15;
+    /// The format that introduced `ctl grow`.
+    pub const GROW_FORMAT: u32 = 18;
+
+    pub fn is_hot(&self, store: &str, shard: u32) -> bool {
+        self.hot.get(store).is_some_and(|shards| shards.contains(&shard))
+    }
 
     pub(super) fn is_default(&self) -> bool {
         *self == Self::default()

@@ -5,6 +5,11 @@ pub fn count(number: u64, what: &str) -> String {
     if number == 1 { format!("1 {what}") } else { format!("{number} {what}s") }
 }
 
+/// "0.25 cores".
+pub fn cores(millicpus: f64) -> String {
+    format!("{:.2} cores", millicpus / 1000.0)
+}
+
 /// "40 ms", "2.5 s", "12 s", "5 min".
 pub fn duration(ms: u64) -> String {
     match ms {

@@ -1,11 +1,12 @@
 //! Publishes the machine's CPU, memory, disk and network figures as soft state.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rung_admin::host::Sampler;
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult};
 
+use super::role_cpu::{self, Meter};
 use crate::host::Host;
 use crate::soft_state::Urgency;
 
@@ -18,7 +19,8 @@ pub(super) fn spec(host: &Arc<Host>) -> ChildSpec {
     let host = Arc::clone(host);
     ChildSpec::actor("host", move |cx| {
         cx.every(INTERVAL, || Sample);
-        HostSampler { host: Arc::clone(&host), sampler: Sampler::new(host.data.path()) }
+        let (sampler, meter) = (Sampler::new(host.data.path()), Meter::default());
+        HostSampler { host: Arc::clone(&host), sampler, meter }
     })
 }
 
@@ -27,6 +29,7 @@ struct Sample;
 struct HostSampler {
     host: Arc<Host>,
     sampler: Sampler,
+    meter: Meter,
 }
 
 impl Actor for HostSampler {
@@ -43,6 +46,9 @@ impl Actor for HostSampler {
             }
             mine.actors = restarted;
         });
+        let counters = tokio::task::spawn_blocking(role_cpu::read).await?;
+        let role_cpu = self.meter.add(Instant::now(), &counters);
+        self.host.soft.report(Urgency::Batched, |mine| mine.role_cpu = role_cpu);
         Ok(())
     }
 }

@@ -9,6 +9,7 @@ use futures_util::future::join_all;
 use rung_control_plane::View;
 use rung_control_plane::databases::shards_told;
 use rung_control_plane::databases::staging::has_previous_replicas;
+use rung_control_plane::rules::{MAX_COMPACTED_BYTES, reserved_bytes};
 use rung_control_plane::state::{DatabaseRecord, StoreKind};
 use rung_db::{Kept, Operator, Server, ShardKeeper};
 use rung_host::soft_state::Urgency;
@@ -153,6 +154,14 @@ async fn step(role: &DbRole, server: &Weak<Server>, keepers: &mut Keepers) -> Ve
         let status =
             ShardStatus { slots: keeper.slots().to_string(), ..status(name, *number, bytes, kept) };
         let is_balanced = status.misplaced == 0 && status.problem.is_none();
+        if is_balanced
+            && keeper.has_shrunk()
+            && group.is_some_and(|group| may_compact(group, bytes, &view))
+            && let Err(error) = keeper.compact().await
+        {
+            let (database, shard) = (&status.database, status.shard);
+            tracing::warn!(role = "db", database, shard, %error, "cannot compact a split shard");
+        }
         *last = is_balanced.then(|| BalancedStep {
             status: status.clone(),
             at,
@@ -162,6 +171,13 @@ async fn step(role: &DbRole, server: &Weak<Server>, keepers: &mut Keepers) -> Ve
         status
     });
     join_all(steps).await
+}
+
+/// A compaction writes the data to a temporary file, the log, its spool and SQLite's WAL.
+fn may_compact(group: GroupId, bytes: u64, view: &View) -> bool {
+    let mut hosts = view.replicas(group).map(|(node, _)| view.soft[&node].host);
+    bytes <= MAX_COMPACTED_BYTES
+        && hosts.all(|host| host.disk_available >= 4 * bytes + reserved_bytes(host.disk_total))
 }
 
 /// The slots that each shard should have.

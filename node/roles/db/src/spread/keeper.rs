@@ -35,6 +35,9 @@ const COMPARE: Duration = Duration::from_secs(1);
 /// How long writers of unique values may have to wait behind a reservation.
 const RESERVE_WAIT: Duration = Duration::from_millis(200);
 
+/// How long writers may have to wait for a compaction, before it is rolled back.
+const COMPACTION_LIMIT: Duration = Duration::from_secs(10);
+
 /// Where a shard is after a step.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Kept {
@@ -56,6 +59,8 @@ pub struct ShardKeeper {
     reserved: Option<Instant>,
     /// Whether the shard was found free of the damage that older versions could do.
     is_audited: bool,
+    /// The slots that it has given away since its last compaction.
+    given: usize,
     slots: SlotSet,
 }
 
@@ -75,6 +80,7 @@ impl ShardKeeper {
             compared: None,
             reserved: None,
             is_audited: false,
+            given: 0,
             slots: SlotSet::default(),
         }
     }
@@ -82,6 +88,23 @@ impl ShardKeeper {
     /// The slots that the shard had in the last step. It serves them even if that step failed.
     pub fn slots(&self) -> &SlotSet {
         &self.slots
+    }
+
+    /// Whether the shard has given away enough slots for a compaction to pay.
+    pub fn has_shrunk(&self) -> bool {
+        !self.slots.is_empty() && self.given * 16 >= self.slots.len()
+    }
+
+    /// Rewrites the shard's file without the space of the rows that have left.
+    ///
+    /// # Errors
+    /// When that fails or takes too long. It is not repeated until more slots have left.
+    pub fn compact(&mut self) -> BoxFuture<'_, Result<(), SqlError>> {
+        self.given = 0;
+        Box::pin(async move {
+            let vacuum = Operation::Alone(statement_call(&self.context, "VACUUM FULL", None)?);
+            self.shard(self.shard).perform(vacuum, Some(COMPACTION_LIMIT)).await.map(drop)
+        })
     }
 
     fn shard(&mut self, shard: u16) -> &mut Backend {
@@ -174,6 +197,7 @@ impl ShardKeeper {
             }
             self.tell(self.shard, &format!("RUNG SHARD GIVE {first} {last} {to}")).await?;
             self.slots.remove(first, last);
+            self.given += usize::from(last - first) + 1;
             let bytes = self.deliver(first, last, to).await?;
             self.at_once = match bytes {
                 bytes if bytes < PARCEL.start => (self.at_once * 2).min(MOST_SLOTS),

@@ -11,6 +11,11 @@ const MIN_GAIN_OF_REPLICA: f64 = 0.25;
 /// The emptiest nodes of each data center that are tried as targets.
 const TARGETS: usize = 6;
 
+/// Whether a replica that adds `cost` leaves the target clearly below the source's present load.
+fn is_clear_gain(source: f64, target: f64, cost: f64) -> bool {
+    source - target - cost >= (source * MIN_GAIN).max(cost * MIN_GAIN_OF_REPLICA)
+}
+
 impl Pool<'_, '_> {
     /// Moves the largest replicas off nodes whose disk is filling.
     pub(super) fn shed(&mut self, max_moves: usize) {
@@ -47,14 +52,15 @@ impl Pool<'_, '_> {
         })
     }
 
-    /// Moves replicas from the fullest members to the emptiest. Each move lowers the larger of
-    /// the two loads, so the process ends.
+    /// Moves replicas from the fullest members to the emptiest. Each move evens out the pool, or
+    /// evens out the nodes' whole load at no cost to the pool, so the process ends.
     pub(super) fn balance_replicas(&mut self, max_moves: usize) {
         let mut nodes: Vec<usize> = self.members().filter(|it| self.shares[*it].is_open).collect();
         let mut is_done = vec![false; self.shares.len()];
         for _ in 0..max_moves {
-            nodes
-                .sort_by_key(|it| (self.shares[*it].load as u64, self.cluster.nodes[*it].replicas));
+            nodes.sort_by_key(|it| {
+                (self.shares[*it].load as u64, self.cluster.nodes[*it].load() as u64)
+            });
             let mut taken = vec![0; self.cluster.data_centers];
             let mut targets = nodes.clone();
             targets.retain(|node| {
@@ -77,9 +83,14 @@ impl Pool<'_, '_> {
     fn best_shard(&self, from: usize, to: usize) -> Option<usize> {
         let (source, target) = (&self.shares[from], &self.shares[to]);
         let gap = source.load - target.load;
-        let is_gain =
-            |cost: f64| gap - cost >= (source.load * MIN_GAIN).max(cost * MIN_GAIN_OF_REPLICA);
-        if !is_gain(target.cost(0.0)) {
+        let (giver, taker) = (&self.cluster.nodes[from], &self.cluster.nodes[to]);
+        let is_gain = |bytes: f64| {
+            // How much less of its pool the replica shares a node with. A byte allows for rounding.
+            let relief = gap - source.cost(bytes);
+            relief > 1.0 && is_clear_gain(source.load, target.load, target.cost(bytes))
+                || relief > -1.0 && is_clear_gain(giver.load(), taker.load(), taker.cost(bytes))
+        };
+        if !is_gain(0.0) {
             return None;
         }
         // Where all disks are short of space, a target need only be as good as the source.
@@ -90,7 +101,7 @@ impl Pool<'_, '_> {
             let is_free = shard.is_settled && shard.set.handover.is_none();
             let fits = self.cluster.nodes[to].free_share(shard.bytes) >= min_free;
             let is_allowed = is_free && fits && !(leads && shard.is_busy);
-            (is_allowed && is_gain(cost) && self.may_move(shard, from, to))
+            (is_allowed && is_gain(shard.bytes) && self.may_move(shard, from, to))
                 .then(|| (!leads, !shard.is_planned, cost.min(gap - cost) as u64, *index))
         };
         source.shards.iter().filter_map(rank).max().map(|(.., index)| index)

@@ -44,8 +44,13 @@ pub(super) struct Node<'a> {
     releasing: f64,
     /// Available memory after the replicas of Redis that are on their way.
     free_memory: f64,
-    /// Replicas of all roles.
-    pub replicas: usize,
+    /// The weight of its replicas of all roles, and the part of it whose moves have not started.
+    weight: f64,
+    waiting_weight: f64,
+    /// The average node's capacity divided by its own.
+    scale: f64,
+    /// Its primaries of hot shards, of all roles.
+    pub hot_primaries: usize,
     /// The number of nodes that cannot reach it.
     pub cut_links: usize,
     transfers: usize,
@@ -60,6 +65,7 @@ pub(super) struct Shard<'a> {
     pub bytes: f64,
     /// A handover would close sessions or abort transactions.
     pub is_busy: bool,
+    pub is_hot: bool,
     /// The group has exactly its recorded members, and all are ready.
     pub is_settled: bool,
     /// An operation relies on its placement.
@@ -77,9 +83,8 @@ pub(super) struct Share {
     pub is_open: bool,
     pub load: f64,
     pub shards: Vec<usize>,
-    /// The average node's capacity divided by this node's, for data and for CPU.
-    data_scale: f64,
-    cpu_scale: f64,
+    /// The average node's capacity divided by this node's.
+    scale: f64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -125,7 +130,10 @@ impl<'a> Cluster<'a> {
                 free,
                 releasing: 0.0,
                 free_memory: host.memory_available as f64,
-                replicas: 0,
+                weight: 0.0,
+                waiting_weight: 0.0,
+                scale: 1.0,
+                hot_primaries: 0,
                 cut_links: links.count(record.id),
                 transfers: 0,
             }
@@ -134,19 +142,32 @@ impl<'a> Cluster<'a> {
         let indexes = state.nodes.keys().copied().zip(0..).collect();
         let (data_centers, shards) = (dcs.len(), BTreeMap::new());
         let mut cluster = Self { state, view, nodes, data_centers, links, indexes, shards };
-        for shard in observed_shards(state, view) {
+        let shards = observed_shards(state, view);
+        let scales = scales(&cluster.nodes, &shards, |host| host.disk_total);
+        cluster.nodes.iter_mut().zip(scales).for_each(|(node, scale)| node.scale = scale);
+        for shard in shards {
             cluster.count(&shard);
             cluster.shards.entry(shard.store.kind.role()).or_default().push(shard);
         }
         cluster
     }
 
+    /// The next pool must not react to moves that may never start.
+    pub fn forget_waiting_moves(&mut self) {
+        for node in &mut self.nodes {
+            node.weight -= std::mem::take(&mut node.waiting_weight);
+        }
+    }
+
     /// Accounts for the moves of a shard that are in progress.
     fn count(&mut self, shard: &Shard) {
         let source = shard.leader().and_then(|node| self.index(node));
+        if let Some(node) = shard.next_leader().and_then(|node| self.index(node)) {
+            self.nodes[node].hot_primaries += usize::from(shard.is_hot);
+        }
         for id in shard.set.staying() {
             let Some(node) = self.index(id) else { continue };
-            self.nodes[node].replicas += 1;
+            self.nodes[node].weight += weight(shard.bytes);
             if let Some(source) = source
                 && !(shard.is_settled || shard.is_ready(id) || shard.has_failed(id))
                 && self.view.is_up(id)
@@ -193,6 +214,7 @@ fn observed_shards<'a>(state: &'a State, view: &'a View) -> Vec<Shard<'a>> {
             primary: None,
             bytes: 0.0,
             is_busy: false,
+            is_hot: state.scheduling.is_hot(&store.name, *number),
             is_settled: false,
             is_locked: is_locked || record.preferred.is_some() || record.recovery.is_some(),
             is_planned: false,
@@ -231,6 +253,16 @@ fn observed_shards<'a>(state: &'a State, view: &'a View) -> Vec<Shard<'a>> {
 }
 
 impl Node<'_> {
+    /// The load of its replicas of all roles.
+    pub fn load(&self) -> f64 {
+        self.weight * self.scale
+    }
+
+    /// What a replica adds to [`Self::load`].
+    pub fn cost(&self, bytes: f64) -> f64 {
+        weight(bytes) * self.scale
+    }
+
     /// Whether it has room for a new replica. A node that has not reported its size has.
     pub fn fits(&self, shard: &Shard) -> bool {
         let reserve = reserved_bytes(self.host.disk_total) as f64;
@@ -261,6 +293,11 @@ impl Node<'_> {
 impl Shard<'_> {
     pub fn leader(&self) -> Option<NodeId> {
         self.primary.map(|(node, _)| node)
+    }
+
+    /// The primary after the handover in progress.
+    pub fn next_leader(&self) -> Option<NodeId> {
+        self.set.handover.or(self.leader())
     }
 
     pub fn is_member(&self, node: NodeId) -> bool {
@@ -317,12 +354,23 @@ impl fmt::Display for Shard<'_> {
 impl Share {
     /// The load that a replica puts on this node.
     pub fn cost(&self, bytes: f64) -> f64 {
-        bytes * self.data_scale + REPLICA_BYTES * self.cpu_scale
+        weight(bytes) * self.scale
     }
 }
 
+fn weight(bytes: f64) -> f64 {
+    bytes + REPLICA_BYTES
+}
+
+/// Mixes each node's [`ratios`] of space and CPUs, by the part of the shards' weight that is data.
+fn scales(nodes: &[Node], shards: &[Shard], space: impl Fn(&HostStatus) -> u64) -> Vec<f64> {
+    let bytes = shards.iter().map(|it| it.bytes).sum::<f64>() / shards.len().max(1) as f64;
+    let both = ratios(nodes, space).into_iter().zip(ratios(nodes, |host| host.cores.into()));
+    both.map(|(space, cpu)| (bytes * space + REPLICA_BYTES * cpu) / weight(bytes)).collect()
+}
+
 /// For each node, the average capacity divided by its own. An unknown capacity counts as average.
-fn scales(nodes: &[Node], capacity: impl Fn(&HostStatus) -> u64) -> Vec<f64> {
+fn ratios(nodes: &[Node], capacity: impl Fn(&HostStatus) -> u64) -> Vec<f64> {
     let sizes: Vec<f64> = nodes.iter().map(|node| capacity(&node.host) as f64).collect();
     let mean = sizes.iter().sum::<f64>() / sizes.iter().filter(|size| **size > 0.0).count() as f64;
     sizes.iter().map(|size| if *size > 0.0 { mean / size } else { 1.0 }).collect()
@@ -344,13 +392,12 @@ impl<'a, 'c> Pool<'a, 'c> {
                 });
             }
         }
-        let data = scales(&cluster.nodes, |host| match role {
+        let scales = scales(&cluster.nodes, &shards, |host| match role {
             Role::Redis => host.memory_total,
             _ => host.disk_total,
         });
-        let cpu = scales(&cluster.nodes, |host| host.cores.into());
-        let share = |(data_scale, cpu_scale)| Share { data_scale, cpu_scale, ..Share::default() };
-        let mut shares: Vec<Share> = data.into_iter().zip(cpu).map(share).collect();
+        let share = |scale| Share { scale, ..Share::default() };
+        let mut shares: Vec<Share> = scales.into_iter().map(share).collect();
         for node in cluster.indexes_of(placement::role_owners(role, state, view)) {
             shares[node].is_member = true;
         }
@@ -448,26 +495,29 @@ impl<'a, 'c> Pool<'a, 'c> {
             self.commands.push(Command::Database { database: shard.store.name.clone(), change });
             transfers.iter().for_each(|node| self.cluster.nodes[*node].transfers += 1);
         }
-        self.shift_load(index, &removed, &added);
+        self.shift_load(index, &removed, &added, starts);
         (self.shards[index].set, self.shards[index].is_planned) = (set, true);
         starts
     }
 
-    fn shift_load(&mut self, shard: usize, from: &[usize], to: &[usize]) {
+    fn shift_load(&mut self, shard: usize, from: &[usize], to: &[usize], starts: bool) {
         let bytes = self.shards[shard].bytes;
+        let waiting = if starts { 0.0 } else { weight(bytes) };
         for index in from {
             let (share, node) = (&mut self.shares[*index], &mut self.cluster.nodes[*index]);
             share.load -= share.cost(bytes);
             share.shards.retain(|it| *it != shard);
             node.release(bytes);
-            node.replicas -= 1;
+            node.weight -= weight(bytes);
+            node.waiting_weight -= waiting;
         }
         for index in to {
             let (share, node) = (&mut self.shares[*index], &mut self.cluster.nodes[*index]);
             share.load += share.cost(bytes);
             share.shards.push(shard);
             node.receive(&self.shards[shard]);
-            node.replicas += 1;
+            node.weight += weight(bytes);
+            node.waiting_weight += waiting;
         }
     }
 

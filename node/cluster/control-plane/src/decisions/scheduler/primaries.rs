@@ -10,6 +10,9 @@ use crate::state::ReplicaSet;
 /// How long a handover may take before it is abandoned.
 const TIMEOUT_MS: u64 = 15_000;
 
+/// The shards that a node leads. `None` counts, but does not move.
+type Primaries = Vec<Option<usize>>;
+
 /// The handover of a shard between two nodes.
 #[derive(Clone, Copy)]
 struct Handover {
@@ -55,17 +58,32 @@ impl Pool<'_, '_> {
         Some((*self.optional_successors(shard).first()?, Reason::Handover))
     }
 
-    /// Evens out the number of primaries. A node may share no shard with an underused one, so a
-    /// primary is passed along a chain of nodes.
+    /// Evens out the hot primaries of all pools, and then the number of primaries in this one.
     pub(super) fn balance_primaries(&mut self, max_moves: usize) {
+        if self.shards.iter().any(|shard| shard.is_hot) {
+            let mut led = self.primaries(|shard| shard.is_hot);
+            for (led, node) in led.iter_mut().zip(&self.cluster.nodes) {
+                led.retain(Option::is_some);
+                led.resize(node.hot_primaries, None);
+            }
+            self.even_out(led, max_moves);
+        }
+        self.even_out(self.primaries(|shard| !shard.is_hot), max_moves);
+    }
+
+    fn primaries(&self, may_move: fn(&Shard) -> bool) -> Vec<Primaries> {
         let mut led = vec![Vec::new(); self.shares.len()];
         for (index, shard) in self.shards.iter().enumerate() {
-            let leader = shard.set.handover.or(shard.leader());
-            let node = leader.and_then(|node| self.cluster.index(node));
+            let node = shard.next_leader().and_then(|node| self.cluster.index(node));
             if let Some(node) = node.filter(|_| !shard.store.is_inactive()) {
-                led[node].push(index);
+                led[node].push(may_move(shard).then_some(index));
             }
         }
+        led
+    }
+
+    /// A node may share no shard with an underused one, so a primary is passed along a chain.
+    fn even_out(&mut self, mut led: Vec<Primaries>, max_moves: usize) {
         let limit = self.moves.len() + max_moves;
         while self.moves.len() < limit
             && let Some(chain) = self.find_chain(&led)
@@ -75,14 +93,18 @@ impl Pool<'_, '_> {
                 // Without the handover that follows it, one would only shift the imbalance.
                 self.shards[shard].is_planned |= !is_started;
                 is_started = self.hand_over(shard, to, Reason::Handover);
-                led[from].retain(|it| *it != shard);
-                led[to].push(shard);
+                led[from].retain(|it| *it != Some(shard));
+                led[to].push(Some(shard));
+                if is_started && self.shards[shard].is_hot {
+                    self.cluster.nodes[from].hot_primaries = led[from].len();
+                    self.cluster.nodes[to].hot_primaries = led[to].len();
+                }
             }
         }
     }
 
     /// A shortest chain to a node that has two primaries fewer, with the last handover first.
-    fn find_chain(&self, led: &[Vec<usize>]) -> Option<Vec<Handover>> {
+    fn find_chain(&self, led: &[Primaries]) -> Option<Vec<Handover>> {
         let mut sources: Vec<usize> = self.members().collect();
         sources.sort_by_key(|node| Reverse(led[*node].len()));
         let min = led[*sources.last()?].len();
@@ -95,7 +117,7 @@ impl Pool<'_, '_> {
             }
             let mut queue = VecDeque::from([source]);
             while let Some(from) = queue.pop_front() {
-                let handovers = led[from].iter().flat_map(|&shard| {
+                let handovers = led[from].iter().flatten().flat_map(|&shard| {
                     let successors = self.optional_successors(&self.shards[shard]);
                     successors.into_iter().map(move |to| Handover { shard, from, to })
                 });

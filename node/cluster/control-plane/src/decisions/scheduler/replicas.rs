@@ -243,9 +243,10 @@ impl Pool<'_, '_> {
             let leads = shard.leader().or(shard.record.founder) == Some(id);
             let present = (!stays, !shard.is_ready(id), !leads, !shard.is_member(id));
             // In units of 4 MiB, so that nearly equal machines tie.
-            let load = (share.load + share.cost(shard.bytes)) / f64::from(4 << 20);
-            let space = (node.free_share(shard.bytes) < ROOMY, load.round() as u64);
-            let rank = (present, space, !share.is_member, node.replicas, node.record.joined);
+            let units = |load: f64| (load / f64::from(4 << 20)).round() as u64;
+            let load = units(share.load + share.cost(shard.bytes));
+            let space = (node.free_share(shard.bytes) < ROOMY, load);
+            let rank = (present, space, !share.is_member, units(node.load()), node.record.joined);
             Some((claim, node.dc, rank, id))
         };
         let mut candidates: Vec<_> = (0..self.shares.len()).filter_map(candidate).collect();

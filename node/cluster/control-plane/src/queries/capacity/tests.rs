@@ -1,9 +1,8 @@
-use rung_proto::NodeId;
-use rung_proto::soft::{HostStatus, LimitStatus, ReplicaUse};
+use rung_proto::soft::{HostStatus, LimitStatus, ReplicaUse, RoleCpu};
 
 use super::*;
 use crate::decisions::databases::tests::with_database;
-use crate::samples::kill;
+use crate::samples::{kill, release};
 
 /// A database of 30 bytes on three nodes, each with its cores, CPU use and used bytes of 100.
 fn cluster(hosts: [(u32, f64, u64); 3]) -> (State, View) {
@@ -13,9 +12,14 @@ fn cluster(hosts: [(u32, f64, u64); 3]) -> (State, View) {
         let (soft, disk_available) = (view.soft.get_mut(&node).unwrap(), 100 - used);
         soft.host =
             HostStatus { cores, cpu, disk_total: 100, disk_available, ..Default::default() };
-        soft.replica_use = vec![ReplicaUse { group, bytes: 30, busy: false }];
+        soft.replica_use = vec![ReplicaUse { group, bytes: 30, busy: false, write_rate: 0 }];
+        soft.role_cpu = vec![threads(Some(Role::Db), (f64::from(cores) * cpu * 1000.0) as u32, 0)];
     }
     (machine.state, view)
+}
+
+fn threads(role: Option<Role>, millicpus: u32, busiest_thread: u32) -> RoleCpu {
+    RoleCpu { role, millicpus, busiest_thread }
 }
 
 fn db((state, view): &(State, View)) -> String {
@@ -52,4 +56,41 @@ fn the_first_bottleneck_comes_with_its_relief() {
     let limit = LimitStatus { name, option, max: 10, is_reached: true, finding: None };
     view.soft.get_mut(&NodeId(2)).unwrap().limits.push(limit);
     assert_eq!(tiers(&state, &view)[0].next, "raise --max-connections on n2");
+}
+
+#[test]
+fn the_role_that_uses_a_shared_node_is_named() {
+    let first = |cores, cpu, role_cpu| {
+        let (mut state, mut view) = cluster([(cores, cpu, 30); 3]);
+        state.roles.insert(Role::Redis, state.role(Role::Db));
+        view.soft.values_mut().for_each(|soft| soft.role_cpu.clear());
+        view.soft.get_mut(&NodeId(1)).unwrap().role_cpu = role_cpu;
+        let tier = tiers(&state, &view).remove(0);
+        format!("{} {}", tier.tier, tier.bottleneck)
+    };
+    let (db, redis) = (threads(Some(Role::Db), 100, 50), Some(Role::Redis));
+    assert_eq!(first(4, 0.95, vec![db, threads(redis, 3000, 400)]), "redis cpu");
+    assert_eq!(first(32, 0.05, vec![db, threads(redis, 980, 980)]), "redis thread");
+    let shared = threads(None, 990, 990);
+    assert_eq!(first(32, 0.05, vec![db, threads(redis, 300, 300), shared]), "redis thread");
+}
+
+#[test]
+fn a_busy_postgresql_is_advised_to_read_from_its_replicas() {
+    let (mut state, view) = cluster([(4, 0.5, 30); 3]);
+    state.databases.get_mut("photos").unwrap().kind = StoreKind::Postgres;
+    let mut advice = |replica_reads: bool| {
+        let mut release = release("photos", 1, 1);
+        let db = serde_json::json!({ "replicas": 2, "replica_reads": replica_reads });
+        release.manifest.db = serde_json::from_value(db).unwrap();
+        let app = crate::state::AppRecord {
+            current: Some(1),
+            releases: [(1, release)].into(),
+            ..Default::default()
+        };
+        state.apps.insert("photos".to_owned(), app);
+        tiers(&state, &view).remove(0).next
+    };
+    assert_eq!(advice(false), "deploy photos with `[db] reads = \"replicas\"`");
+    assert_eq!(advice(true), "add a node, then `ctl shard split photos`");
 }

@@ -1,5 +1,7 @@
 //! Changes of the scheduler's settings.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use rung_proto::{NodeId, Role};
 use serde::{Deserialize, Serialize};
 
@@ -29,6 +31,8 @@ pub enum SchedulerCommand {
     },
     /// Releases all pinned replicas and primaries.
     UnpinAll,
+    /// Replaces the hot shards of all stores.
+    SetHot(BTreeMap<String, BTreeSet<u32>>),
 }
 
 impl From<SchedulerCommand> for Command {
