@@ -122,6 +122,16 @@ impl Client {
         self.exchange(Kind::Change, method, path, Payload::whole(body)).await
     }
 
+    /// Like [`Self::get`], for a read that has a body.
+    pub async fn query<B: Serialize, T: DeserializeOwned>(
+        &self,
+        path: &str,
+        body: &B,
+    ) -> Result<T, Failure> {
+        let body = serde_json::to_vec(body).expect("the API's own types encode");
+        self.exchange(Kind::Question, Method::POST, path, Payload::whole(body)).await
+    }
+
     /// Sends a change that may take as long as a whole database takes to copy.
     ///
     /// # Errors

@@ -63,6 +63,7 @@ pub fn request(change: Change) -> ChangeRequest {
         requested_by: requested_by(),
         token_hash: None,
         source: None,
+        adopt: None,
     }
 }
 

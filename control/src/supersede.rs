@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use rung_proto::api::{
-    Change, ChangeAnswer, ChangeRequest, Operation, OperationState, ReleaseSource, Status,
-    StepState,
+    Change, ChangeAnswer, ChangeRequest, Operation, OperationState, Status, StepState,
 };
 use rung_proto::{Code, Failure, OperationId};
 
@@ -31,14 +30,12 @@ pub async fn run(
     screen: &Screen,
     client: &Client,
     app: &str,
-    change: Change,
-    source: Option<ReleaseSource>,
+    request: ChangeRequest,
     options: &ChangeOptions,
 ) -> Result<Exit, Trouble> {
-    crate::unsaved::warn(screen, client, app).await;
-    let undoes_last_deploy = matches!(change, Change::Rollback { release: None, .. });
-    let (dry_run, if_index, source) = (options.dry_run, options.if_index, source.map(Box::new));
-    let request = ChangeRequest { dry_run, if_index, source, ..mutation::request(change) };
+    let undoes_last_deploy = matches!(request.change, Change::Rollback { release: None, .. });
+    let (dry_run, if_index) = (options.dry_run, options.if_index);
+    let request = ChangeRequest { dry_run, if_index, ..request };
     let deadline = Deadline::start(options.patience);
     let mut answer = mutation::send(screen, client, &request, deadline).await;
     if dry_run || if_index.is_some() {

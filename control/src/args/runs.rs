@@ -12,6 +12,7 @@ use super::{ChangeOptions, Patience};
     Examples:\n  \
     ctl run shop -- python manage.py createsuperuser\n  \
     ctl run shop -- bash\n  \
+    ctl run --local shop-staging -- npm run dev\n  \
     ctl run shop -- sh -c 'echo $DATABASE_URL'\n  \
     ctl run shop -- python manage.py dumpdata > dump.json"
 )]
@@ -24,6 +25,9 @@ pub struct RunArguments {
     /// Do not allocate a pseudo-terminal, even if standard input and output are terminals
     #[arg(long)]
     pub no_tty: bool,
+    /// Run the command on this machine, with the variables of the app's stores
+    #[arg(long, conflicts_with = "no_tty")]
+    pub local: bool,
 }
 
 #[derive(Subcommand, Debug)]

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use rung_bundle::build::is_public_variable;
-use rung_proto::api::{App, AppMetric, Change, EnvName, Status};
+use rung_proto::api::{App, AppMetric, Change, EnvName, Login, OperatorRole, Status};
 use rung_proto::{Code, Failure};
 
 use crate::args::{AppCommand, BlockArguments, ChangeOptions, EnvCommand};
@@ -156,7 +156,8 @@ pub async fn app(screen: &Screen, client: &Client, command: AppCommand) -> Resul
             if !with_data {
                 return mutation::run(screen, client, Change::RemoveApp { app }, &options).await;
             }
-            if options.dry_run {
+            // A deployer removes a preview as its expiry does, without a final backup.
+            if options.dry_run || !is_admin(client).await? {
                 let change = Change::RemoveAppAndData { app, backup: None };
                 return mutation::run(screen, client, change, &options).await;
             }
@@ -164,6 +165,11 @@ pub async fn app(screen: &Screen, client: &Client, command: AppCommand) -> Resul
         }
     }
     Ok(Exit::Done)
+}
+
+async fn is_admin(client: &Client) -> Result<bool, Failure> {
+    Ok(!client.is_remote()
+        || client.get::<Login>("/api/v1/login").await?.operator.grant.role == OperatorRole::Admin)
 }
 
 async fn block(

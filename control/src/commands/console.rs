@@ -1,5 +1,6 @@
 //! `ctl run`: creates a console, attaches to it, and exits as its command did.
 
+mod local;
 mod session;
 mod terminal;
 
@@ -35,7 +36,10 @@ pub async fn run(
     client: &Client,
     arguments: RunArguments,
 ) -> Result<Exit, Trouble> {
-    let RunArguments { app, argv, no_tty } = arguments;
+    let RunArguments { app, argv, no_tty, local } = arguments;
+    if local {
+        return Box::pin(local::run(screen, client, &app, &argv)).await;
+    }
     let program = argv.first().cloned().unwrap_or_default();
     let mut session = Session::new(argv, !no_tty && terminal::is_interactive())?;
     let mut signals = Signals::catch()

@@ -65,7 +65,8 @@ fn a_token_deploys_and_operates_its_app_from_another_machine_until_it_is_revoked
         home: cluster.new_folder().display().to_string(),
         url: format!("https://{}:7443", cluster.ip("n1")),
     };
-    let add = "operator add ci --role deployer --app shop --domain shop.test";
+    let add =
+        "operator add ci --role deployer --app shop --app pr-* --domain shop.test --domain pr.test";
     let token = cluster.ctl(&Vec::from_iter(add.split(' '))).expect(0).stdout;
     let ci = |arguments: &[&str]| laptop.ctl(Some(&token), arguments);
 
@@ -84,6 +85,9 @@ fn a_token_deploys_and_operates_its_app_from_another_machine_until_it_is_revoked
     ci(&["rollback", "shop"]).expect(0);
     assert_eq!(ci(&version).expect(7).stdout, "one\n");
     ci(&["app", "rm", "shop"]).expect(1).saying("forbidden");
+    ci(&["app", "rm", "shop", "--with-data"]).expect(1).saying("only previews");
+    ci(&["deploy", "app", "--as", "pr-7", "--domain", "pr.test", "--expires", "1d"]).expect(0);
+    ci(&["app", "rm", "pr-7", "--with-data"]).expect(0);
 
     use_data(&cluster, &laptop, &token);
     let audit = cluster.ctl(&["audit", "-o", "json"]).expect(0).json();
@@ -118,7 +122,8 @@ fn use_data(cluster: &Cluster, laptop: &Laptop, token: &str) {
     fs::write(format!("{}/token", laptop.home), admin).unwrap();
     laptop.ctl(None, &["login", &laptop.url, "--token-file", "token"]).expect(0).saying("ada");
     laptop.ctl(None, &restore).expect(0);
-    assert_eq!(sql("SELECT count(*) FROM orders"), "1\n");
+    let count = "psql $DATABASE_URL -Atc 'SELECT count(*) FROM orders'; exit 7";
+    assert_eq!(ci(&["run", "--local", "shop", "--", "sh", "-c", count]).expect(7).stdout, "1\n");
 
     ci(&["files", "cp", "app/rung.toml", "shop:manifest"]).expect(0);
     ci(&["files", "cp", "shop:manifest", "-"]).expect(0).saying("shop.test");

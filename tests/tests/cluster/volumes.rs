@@ -217,3 +217,33 @@ fn a_volume_in_an_image_starts_with_the_files_of_the_image() {
     let log = cluster.ctl(&["run", "store", "--", "cat", "/var/lib/store/log"]).expect(0);
     assert_eq!(log.stdout, "image\njob\n");
 }
+
+#[test]
+#[ignore = "long"]
+fn files_outside_a_volume_stop_a_checked_deploy_and_are_adopted_before_the_release_command() {
+    let mut cluster = Cluster::builder().nodes(1).start();
+    let folder = cluster.dir().join("diary");
+    write_file(&folder, "app.py", APP);
+    write_file(&folder, "data/shipped", "");
+    let deploy = |cluster: &Cluster, rest: &str, flags: &[&str]| {
+        let head = "name='diary'\ndomain='diary.test'\nweb.command='exec python3 app.py'";
+        write_file(&folder, "rung.toml", &format!("{head}\nrelease.check=true\n{rest}"));
+        cluster.ctl(&[&["deploy", folder.to_str().unwrap()], flags].concat())
+    };
+    deploy(&cluster, "", &[]).expect(0);
+    assert_eq!([get(&cluster, "/add"), get(&cluster, "/add")], [1, 2]);
+    deploy(&cluster, "env.A='b'", &[]).expect(5).saying("data/db").saying("--accept-data-loss");
+    cluster.kill("n1");
+    cluster.restart("n1");
+    assert_eq!(get(&cluster, "/add"), 1);
+    let mut retained = fs::read_dir(cluster.data("n1").join("web/retained")).unwrap();
+    let id = format!("n1/{}", retained.next().unwrap().unwrap().file_name().display());
+    deploy(&cluster, "env.A='b'", &["--accept-data-loss"]).expect(0).saying("7 days");
+    get(&cluster, "/add");
+    cluster.ctl(&["rollback", "diary"]).expect(0).saying("data/db");
+
+    let volume = "volume.dirs=['data']\nrelease.command='test -s data/db'";
+    deploy(&cluster, volume, &[]).expect(5).saying(&id);
+    deploy(&cluster, volume, &["--adopt", &id]).expect(0);
+    assert_eq!(get(&cluster, "/"), 2);
+}

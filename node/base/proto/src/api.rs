@@ -51,6 +51,8 @@
 //! | `GET /api/v1/roles/web/releases/APP/history` | a list of [`ReleaseSummary`], newest first |
 //! | `GET /api/v1/roles/web/runs/APP` | a list of [`AppRun`], newest first |
 //! | `GET /api/v1/roles/web/unsaved/APP` | a list of [`Finding`] about files that a restart discards |
+//! | `POST /api/v1/roles/web/unsaved/APP` with the next `[volume] dirs` | a list of [`crate::soft::UnsavedFiles`] |
+//! | `POST /api/v1/roles/web/variables/APP` with the addresses of tunnels, by role | the variables of the app's stores |
 //! | `GET /api/v1/roles/files` | a list of [`BucketInfo`] |
 //! | `GET /api/v1/roles/files/APP/access` | a [`BucketAccess`] |
 //! | `GET /api/v1/roles/redis` | a list of [`RedisInfo`] |

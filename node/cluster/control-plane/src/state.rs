@@ -90,6 +90,7 @@ pub const MAX_RELEASES: usize = 10;
 pub const MAX_REMOVED: usize = 4096;
 /// Groups of removed stores that are remembered, so that nodes that were away delete them.
 pub const MAX_DROPPED: usize = 4096;
+const MAX_GONE_HOSTS: usize = 2048;
 /// Domains whose owners may give records, and records of one.
 pub const MAX_DOMAINS: usize = 1024;
 pub const MAX_RECORDS: usize = 2000;
@@ -209,6 +210,9 @@ pub struct State {
     /// By app: the generated variables that are kept for its data, and when each was set.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub retained_env: BTreeMap<String, BTreeMap<String, u64>>,
+    /// The hosts of removed previews, the oldest first. Since format 18.
+    #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
+    pub gone_hosts: VecDeque<String>,
     /// The groups of stores that were removed, with the names of these: whoever has a copy
     /// deletes it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -284,6 +288,7 @@ impl Default for State {
             databases: BTreeMap::new(),
             volumes: BTreeMap::new(),
             retained_env: BTreeMap::new(),
+            gone_hosts: VecDeque::new(),
             dropped: BTreeMap::new(),
             shares: BTreeMap::new(),
             near: BTreeMap::new(),
@@ -326,6 +331,7 @@ pub enum Update {
     Database(String, Option<Box<DatabaseRecord>>),
     Volume(String, Option<Box<VolumeRecord>>),
     RetainedEnv(String, Option<Box<BTreeMap<String, u64>>>),
+    GoneHost(String),
     Dropped(GroupId, Option<Box<String>>),
     Shares(BTreeMap<String, u32>),
     Near(String, Option<Box<Vec<Prefix>>>),
@@ -404,6 +410,10 @@ impl State {
             Update::Database(name, record) => put_or_delete(&mut self.databases, name, record),
             Update::Volume(app, record) => put_or_delete(&mut self.volumes, app, record),
             Update::RetainedEnv(app, names) => put_or_delete(&mut self.retained_env, app, names),
+            Update::GoneHost(host) => {
+                self.gone_hosts.retain(|other| *other != host);
+                push_bounded(&mut self.gone_hosts, host, MAX_GONE_HOSTS);
+            }
             Update::Dropped(group, name) => {
                 put_or_delete(&mut self.dropped, group, name);
                 while self.dropped.len() > MAX_DROPPED {

@@ -7,7 +7,10 @@ use crate::{MIB, number};
 /// The memory and tasks (processes and threads) of all apps, runs and databases of a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Budget {
+    /// What their processes may use.
     pub memory_bytes: u64,
+    /// The page cache on top of that, which holds their code.
+    pub cache_bytes: u64,
     pub tasks: u32,
 }
 
@@ -15,7 +18,19 @@ impl Budget {
     /// What remains of a machine after the reserve for `rungd` and the system.
     pub(crate) fn of_machine(memory: u64, tasks: u32) -> Self {
         let reserve = (192 * MIB + memory / 16).min(memory / 3).min(4096 * MIB);
-        Self { memory_bytes: (memory - reserve) / MIB * MIB, tasks: tasks - tasks / 4 }
+        let total = (memory - reserve) / MIB * MIB;
+        let cache_bytes = cache_floor(total) / MIB * MIB;
+        Self { memory_bytes: total - cache_bytes, cache_bytes, tasks: tasks - tasks / 4 }
+    }
+
+    /// Applies `--app-memory`, all of which is usable.
+    pub(crate) fn with_memory(self, memory_bytes: u64) -> Self {
+        Self { memory_bytes, cache_bytes: cache_floor(memory_bytes), ..self }
+    }
+
+    /// The kernel's limit.
+    pub(crate) fn total_bytes(self) -> u64 {
+        self.memory_bytes + self.cache_bytes
     }
 
     /// The tasks of one app or database. Two that leak still leave a fifth to the others.

@@ -94,8 +94,9 @@ impl Guard {
         shared.dir.pop();
         let meminfo = read("/proc/meminfo");
         let bytes = |key| counter(&meminfo, key).map(|kibibytes| kibibytes << 10);
-        let limit = self.budget.memory_bytes.min(bytes("MemTotal:").unwrap_or(u64::MAX));
-        let (floor, swap) = (cache_floor(limit), bytes("SwapFree:").unwrap_or(0));
+        let limit = self.budget.total_bytes().min(bytes("MemTotal:").unwrap_or(u64::MAX));
+        let floor = self.budget.cache_bytes.min(cache_floor(limit));
+        let swap = bytes("SwapFree:").unwrap_or(0);
         let in_budget = (limit - floor + swap).saturating_sub(shared.memory_bytes());
         // The node, other nodes and other services may use more than the reserve.
         let on_machine = (bytes("MemAvailable:").unwrap_or(limit) + swap).saturating_sub(floor / 2);

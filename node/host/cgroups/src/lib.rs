@@ -119,8 +119,8 @@ impl Cgroups {
     pub fn set_budget(&self, machine_memory: u64, app_memory: Option<u64>) -> Budget {
         let pids = self.hierarchies.v1.get("pids").cloned().or_else(rung_sched::unified_cgroup);
         let default = Budget::of_machine(machine_memory, budget::max_tasks(pids.as_deref()));
-        let memory_bytes = app_memory.unwrap_or(default.memory_bytes);
-        let budget = *self.budget.get_or_init(|| Budget { memory_bytes, ..default });
+        let budget = app_memory.map_or(default, |bytes| default.with_memory(bytes));
+        let budget = *self.budget.get_or_init(|| budget);
         let (memory_mib, tasks) = (budget.memory_bytes / MIB, budget.tasks);
         match self.shared("memory").and(self.shared("pids")) {
             Ok(_) => tracing::info!(memory_mib, tasks, "set the budget of apps and databases"),
@@ -201,7 +201,7 @@ impl Cgroups {
                 // Only version 1 before Linux 5.11 needs it.
                 let _ = set("memory.use_hierarchy", "1".to_owned());
                 let file = version.choose("memory.limit_in_bytes", "memory.max");
-                set(file, budget.memory_bytes.to_string())?;
+                set(file, budget.total_bytes().to_string())?;
             }
             ("pids", Some(budget)) => set("pids.max", budget.tasks.to_string())?,
             ("cpu", _) => set_weight(&shared, SHARED_WEIGHT),

@@ -170,8 +170,10 @@ fn a_shortage_of_the_node_is_not_attributed_to_the_limits_of_its_victim() {
 
 #[test]
 fn the_budget_leaves_a_reserve() {
-    let memory = |mib: u64| Budget::of_machine(mib * MIB, 0).memory_bytes / MIB;
+    let memory = |mib: u64| Budget::of_machine(mib * MIB, 0).total_bytes() / MIB;
     assert_eq!([512, 1024, 8192, 131_072].map(memory), [341, 768, 7488, 126_976]);
+    let configured = Budget::of_machine(0, 0).with_memory(400 * MIB);
+    assert_eq!((configured.memory_bytes, configured.total_bytes()), (400 * MIB, 450 * MIB));
     let unit = directory(&[("pids.max", "1000\n")]);
     let budget = Budget::of_machine(0, budget::max_tasks(Some(&unit.path().join("node"))));
     assert_eq!((budget.tasks, budget.task_share()), (750, 300));
@@ -202,7 +204,8 @@ fn a_task_shortage_names_only_its_cause_and_expires() {
         ([10, 400, 10], "the app b uses over 80% of the 400 processes"),
         ([290, 300, 290], "(limit: 1000); the app b has the most"),
     ] {
-        let mut report = report::Report::new("n1", Budget { memory_bytes: 0, tasks: 1000 });
+        let mut report =
+            report::Report::new("n1", Budget { memory_bytes: 0, cache_bytes: 0, tasks: 1000 });
         report.tasks(&["a", "b", "c"].map(app).into_iter().zip(tasks).collect());
         let status = report.status();
         assert!(status.len() == 1 && status[0].describe("n1").contains(expected), "{status:?}");

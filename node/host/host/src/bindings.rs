@@ -89,11 +89,32 @@ pub struct AppEnvironment<'a> {
 }
 
 impl AppEnvironment<'_> {
+    /// The variables of the app's stores, and those that the manifest derives from them, for a
+    /// process outside the cluster. `tunnels` replace the addresses of this node.
+    pub fn for_client(mut self, tunnels: BTreeMap<Role, SocketAddr>) -> Environment {
+        self.addresses.extend(tunnels);
+        // No instance has this ID.
+        let mut variables = self.provided(InstanceId(0), |role| role != Role::Cdn);
+        let references = self.manifest.into_iter().flat_map(|it| &it.env_refs);
+        let derived = references
+            .filter(|(name, it)| it.from == **name || !self.secrets.variables.contains_key(*name))
+            .filter_map(|(name, it)| Some((name.clone(), it.resolve(&variables).ok()?)));
+        let derived = Vec::from_iter(derived);
+        variables.extend(derived);
+        variables
+    }
+
     /// The variables for one process of the app.
     pub fn for_process(&self, instance: InstanceId) -> Environment {
         let mut variables = self.secrets.variables.clone();
+        variables.extend(self.provided(instance, |_| true));
+        variables
+    }
+
+    fn provided(&self, instance: InstanceId, is_wanted: fn(Role) -> bool) -> Environment {
+        let mut variables = Environment::new();
         let providers = self.bindings.providers.read().unwrap_or_else(PoisonError::into_inner);
-        for (role, provider) in providers.iter() {
+        for (role, provider) in providers.iter().filter(|(role, _)| is_wanted(**role)) {
             let password = self.secrets.passwords.get(role).map(String::as_str);
             let provided = provider(Process {
                 app: self.app,

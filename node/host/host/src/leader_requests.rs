@@ -143,6 +143,11 @@ impl LeaderRequests {
                 Ok(LeaderAnswer::AlertEndpoints(endpoints))
             }
             LeaderRequest::RecordAlert(command) => self.record_alert(command).await,
+            LeaderRequest::RecordEvent { kind, message, node, app } => {
+                let note = Command::Note { kind, message, node: Some(node), app: Some(app) };
+                self.control.propose(note, "", None).await?;
+                Ok(LeaderAnswer::Index(self.control.state().index))
+            }
             LeaderRequest::Restore(request) => self.restore(&request).await,
             LeaderRequest::StageRestore { database, command } => {
                 self.stage_restore(database, command).await
@@ -217,7 +222,10 @@ impl LeaderRequests {
             return Err(ProposeFailure::Refused(failure));
         }
         self.authorize(request, &state).await.map_err(refused)?;
-        let prepared = self.prepare(&request.change).await.map_err(refused)?;
+        let mut prepared = self.prepare(&request.change).await.map_err(refused)?;
+        if let Some(volume) = prepared.release.as_mut().and_then(|it| it.manifest.volume.as_mut()) {
+            volume.adopt.clone_from(&request.adopt);
+        }
         let leadership = self.control.leadership();
         let view = observe::view(&state, &self.membership.view(), &self.soft, &leadership);
         let planned = plan_change(&request.change, prepared, &state, &view).map_err(refused)?;
@@ -269,9 +277,17 @@ impl LeaderRequests {
             Change::Certificates { change } => {
                 let secret = match change {
                     CertificateChange::Automatic { external, .. } => {
-                        let account = AcmeAccount { external: external.clone(), credentials: None };
+                        // Some CAs accept a binding only once, so only another binding replaces
+                        // the account. The client ignores an account with another CA.
+                        let kept = self
+                            .account()
+                            .ok()
+                            .filter(|it| external.is_none() || it.external == *external);
+                        let credentials = kept.and_then(|it| it.credentials);
+                        let account = AcmeAccount { external: external.clone(), credentials };
                         Some(self.seal_account(&account)?)
                     }
+                    CertificateChange::Manual => self.secrets().acme_account,
                     CertificateChange::Add { certificate, key } => {
                         let domain = certificate.names.first().cloned().unwrap_or_default();
                         Some(self.seal_certificate_key(&domain, key)?)

@@ -275,6 +275,13 @@ pub enum LeaderRequest {
     AlertEndpoints,
     /// Commits the outcome of a delivery, or an alert that was raised without a quorum. Format 12.
     RecordAlert(AlertCommand),
+    /// Adds an entry to `ctl events`. Format 18.
+    RecordEvent {
+        kind: String,
+        message: String,
+        node: String,
+        app: String,
+    },
     /// Commits a step of a physical restore. Format 14.
     StageRestore {
         database: String,
@@ -341,6 +348,7 @@ impl LeaderRequest {
             | LeaderRequest::TsigSecrets
             | LeaderRequest::AlertEndpoints
             | LeaderRequest::RecordAlert(_)
+            | LeaderRequest::RecordEvent { .. }
             | LeaderRequest::BackupSecrets
             | LeaderRequest::StageRestore { .. }
             | LeaderRequest::RestoreSource { .. }

@@ -124,9 +124,6 @@ impl RemoteBackend for RemoteAccess {
     }
 
     fn client_address(&self, role: Role) -> Option<SocketAddr> {
-        match role {
-            Role::Db | Role::Files => self.host.offers.client_ports.held(role),
-            _ => None,
-        }
+        self.host.offers.client_ports.held(role)
     }
 }

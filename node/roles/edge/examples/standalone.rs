@@ -40,7 +40,7 @@ async fn serve(
         since_ms: 0,
     };
     let app = AppRoute { cached: true, ..AppRoute::new("app", Vec::new(), vec![instance]) };
-    balancer.update(RoutingTable { version: 1, apps: vec![app] }).await;
+    balancer.update(RoutingTable::new(1, vec![app])).await;
     println!("listening on {}", balancer.http_address());
     tokio::select! {
         reason = balancer.failed() => return Err(reason),

@@ -139,6 +139,7 @@ pub(crate) fn reason(status: u16) -> &'static str {
         404 => "Not Found",
         405 => "Method Not Allowed",
         408 => "Request Timeout",
+        410 => "Gone",
         414 => "URI Too Long",
         417 => "Expectation Failed",
         421 => "Misdirected Request",

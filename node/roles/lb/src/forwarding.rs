@@ -65,6 +65,7 @@ pub(crate) enum Refusal {
 
 const NO_APPS: ErrorPage =
     ErrorPage::new(404, "No app is deployed here yet; `ctl deploy` deploys one");
+const GONE: ErrorPage = ErrorPage::new(410, "This preview was removed");
 const UNKNOWN_HOST: ErrorPage = ErrorPage::new(404, "No app has this host name and path");
 const AMBIGUOUS_PATH: ErrorPage = ErrorPage::new(400, "The path is ambiguous");
 const MISDIRECTED: ErrorPage =
@@ -217,6 +218,7 @@ impl Forwarding<'_> {
         let app = match snapshot.route(host, self.request.path()) {
             Routed::App(app) => app,
             Routed::NoApps => return Err(NO_APPS),
+            Routed::Gone => return Err(GONE),
             Routed::Unknown => return Err(UNKNOWN_HOST),
             Routed::Ambiguous => return Err(AMBIGUOUS_PATH),
         };

@@ -29,7 +29,9 @@ pub(crate) struct Snapshot {
     pub apps: Vec<Arc<App>>,
     /// The routes to buckets, by the name of their app.
     buckets: HashMap<String, Arc<App>>,
+    /// A host without routes is gone.
     hosts: HashMap<Box<[u8]>, Vec<PathRoute>>,
+    has_gone_hosts: bool,
 }
 
 struct PathRoute {
@@ -105,6 +107,8 @@ pub(crate) enum Routed<'a> {
     App(&'a Arc<App>),
     /// The table is empty.
     NoApps,
+    /// The host belonged to a preview.
+    Gone,
     /// No app has that host, or none of the host's has that path.
     Unknown,
     /// The path holds `.` or `..` segments, and who resolves them decides which
@@ -141,7 +145,14 @@ impl Snapshot {
             }
         }
         apps.retain(|app| app.bucket_of.is_none());
-        Snapshot { version, apps, buckets, hosts }
+        Snapshot { version, apps, buckets, hosts, has_gone_hosts: false }
+    }
+
+    pub fn with_gone_hosts(mut self, hosts: &[String]) -> Snapshot {
+        for host in hosts {
+            self.hosts.entry(host.as_bytes().into()).or_default();
+        }
+        Snapshot { has_gone_hosts: !hosts.is_empty(), ..self }
     }
 
     /// Any route, for responses that belong to no app.
@@ -164,6 +175,9 @@ impl Snapshot {
 
     /// Finds the app of a request.
     pub fn route(&self, host: &[u8], path: &[u8]) -> Routed<'_> {
+        if self.has_gone_hosts && self.of_host(host).is_some_and(Vec::is_empty) {
+            return Routed::Gone;
+        }
         match &self.apps[..] {
             [] => return self.bucket_at(host).map_or(Routed::NoApps, Routed::App),
             [only] => return Routed::App(self.bucket_at(host).unwrap_or(only)),
@@ -288,8 +302,19 @@ mod tests {
         match table.route(host.as_bytes(), path.as_bytes()) {
             Routed::App(app) => app.name.clone(),
             Routed::NoApps => "no apps".into(),
+            Routed::Gone => "gone".into(),
             Routed::Unknown => "unknown".into(),
             Routed::Ambiguous => "ambiguous".into(),
+        }
+    }
+
+    #[test]
+    fn a_removed_previews_host_is_gone_until_an_app_names_it() {
+        let gone = ["pr.a.test".to_owned()];
+        for (domain, expected) in [("a.test", "gone"), ("*.a.test", "gone"), ("pr.a.test", "a")] {
+            let one = table(&[route("a", domain, &[])]).with_gone_hosts(&gone);
+            assert_eq!(found(&one, "PR.a.test:8080", "/"), expected);
+            assert_eq!(found(&one, "other.test", "/"), "a");
         }
     }
 

@@ -231,7 +231,8 @@ impl Shared {
                 lasting: of_app,
             }));
         }
-        self.snapshot.store(Arc::new(Snapshot::new(table.version, &table.apps, apps)));
+        let snapshot = Snapshot::new(table.version, &table.apps, apps);
+        self.snapshot.store(Arc::new(snapshot.with_gone_hosts(&table.gone_hosts)));
         let named: std::collections::HashSet<InstanceId> = named.into_iter().collect();
         lasting.instances.retain(|id, (_, instance)| {
             let gone = !named.contains(id);

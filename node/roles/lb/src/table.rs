@@ -18,6 +18,14 @@ pub struct RoutingTable {
     /// Of the caller's choice; shown in metrics.
     pub version: u64,
     pub apps: Vec<AppRoute>,
+    /// Hosts that get 410, unless an app has exactly that name.
+    pub gone_hosts: Vec<String>,
+}
+
+impl RoutingTable {
+    pub fn new(version: u64, apps: Vec<AppRoute>) -> Self {
+        Self { version, apps, gone_hosts: Vec::new() }
+    }
 }
 
 /// One app.

@@ -348,6 +348,10 @@ impl Instance {
             Some((before, since_ms)) if before == state => since_ms,
             _ => logs::now_ms(),
         };
+        if state == InstanceState::Healthy && self.reported != Some((state, since_ms)) {
+            let (private, spec) = (self.shared.private_dir(self.spec.id), Arc::clone(&self.spec));
+            tokio::task::spawn_blocking(move || crate::retained::mark(&private, &spec, since_ms));
+        }
         self.reported = Some((state, since_ms));
         let problem = self.lifecycle.problem().map(|why| format!("{why}{}", self.last.text()));
         self.shared.publish(InstanceStatus {

@@ -32,10 +32,9 @@ use crate::relay::{self, RelayCounters};
 use crate::releases::Releases;
 use crate::run::{self, Builder, Runs};
 use crate::sandbox::Support;
-use crate::unsaved::{self, UnsavedScan};
 use crate::users::{UserPolicy, Users};
 use crate::view::Means;
-use crate::{Drained, Fetch, Publish, WebConfig, folders};
+use crate::{Drained, Fetch, Publish, WebConfig, retained};
 
 /// Why the role cannot start.
 #[derive(Debug, thiserror::Error)]
@@ -97,6 +96,8 @@ pub(crate) struct Shared {
     pub sessions: SessionFile,
     pub spawner: Spawner,
     pub sandbox: Support,
+    /// The network helper of containers, if this node can run them.
+    pub pasta: Result<PathBuf, crate::container::Unsupported>,
     pub cgroups: &'static rung_cgroups::Cgroups,
     pub directories: Directories,
     pub volumes: crate::volume::Barriers,
@@ -115,6 +116,10 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
+    pub fn is_container(&self, spec: &crate::InstanceSpec) -> bool {
+        spec.manifest.container().is_some() && self.pasta.is_ok()
+    }
+
     pub fn private_dir(&self, id: InstanceId) -> PathBuf {
         self.config.data_dir.join("run").join(id.to_string())
     }
@@ -147,7 +152,7 @@ impl Shared {
         let shared = Arc::clone(self);
         let work = move || {
             shared.sessions.remove(id);
-            folders::remove(&shared.private_dir(id));
+            retained::retire(&shared.private_dir(id));
         };
         // Fails only when the runtime ends.
         let _ = tokio::task::spawn_blocking(work).await;
@@ -226,6 +231,7 @@ impl WebRole {
         let spawner = Spawner::start().map_err(web_error("cannot start processes for", &dir))?;
         let cgroups = rung_cgroups::Cgroups::get();
         let sandbox = rung_sched::blocking(|| Support::probe(config.user, means, cgroups));
+        let pasta = rung_sched::blocking(|| crate::container::probe(config.user, &sandbox));
         let shared = Shared {
             ports: Arc::new(Mutex::new(Ports::new(config.port_range.clone(), config.node.0))),
             logs: Logs::new(config.data_dir.join("logs")),
@@ -240,6 +246,7 @@ impl WebRole {
             spawner,
             cgroups,
             sandbox,
+            pasta,
             means,
             counters: Counters::default(),
             captures: TaskSet::new(),
@@ -344,15 +351,6 @@ impl WebRole {
         self.shared.logs.get(app)
     }
 
-    /// The files that a healthy instance has written into its own folder since it became healthy.
-    pub async fn scan_unsaved(&self, id: InstanceId, is_image: bool) -> UnsavedScan {
-        let is_it = |it: &&InstanceStatus| it.id == id && it.state == InstanceState::Healthy;
-        let since_ms = self.shared.status.borrow().iter().find(is_it).map(|it| it.since_ms);
-        let Some(since_ms) = since_ms else { return UnsavedScan::default() };
-        let folder = self.shared.private_dir(id).join("app");
-        off_thread(move || unsaved::scan(&folder, is_image, since_ms)).await
-    }
-
     /// Counts for the metrics page.
     pub fn metrics(&self) -> Metrics {
         let counters = &self.shared.counters;
@@ -418,6 +416,7 @@ fn open(config: WebConfig, store: Store, fetch: Fetch) -> Result<Opened, WebErro
     make_dir(dir, 0o700)?;
     make_dir(&dir.join("releases"), 0o700)?;
     make_dir(&dir.join("run"), 0o700)?;
+    make_dir(&dir.join("retained"), 0o700)?;
     make_dir(&dir.join("logs"), 0o700)?;
     make_dir(&dir.join("cache"), 0o700)?;
     make_dir(&dir.join("scratch"), 0o700)?;
@@ -456,7 +455,7 @@ fn empty_dir(path: &Path) -> io::Result<()> {
         entries => entries?,
     };
     for entry in entries {
-        fs::remove_dir_all(entry?.path())?;
+        retained::retire(&entry?.path());
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Finds files that an instance has written into its own folder, which a restart discards.
+//! Finds files that an instance has written into its own folders, which its next start lacks.
 
 use std::ffi::CStr;
 use std::os::fd::{AsFd, BorrowedFd};
@@ -6,11 +6,12 @@ use std::path::Path;
 
 use rustix::fs::{AtFlags, CWD, Dir, FileType, Mode, OFlags};
 
-const MAX_ENTRIES: usize = 5000;
+/// The entries to read before files are discarded.
+pub const FULL_SCAN: usize = 200_000;
 const MAX_DEPTH: usize = 16;
 const MAX_PATH_CHARS: usize = 120;
 /// A name with one of these words, such as `__pycache__` or `app.log.1`, is disposable.
-const DISPOSABLE_WORDS: [&str; 22] = [
+const DISPOSABLE_WORDS: [&str; 20] = [
     "bootsnap",
     "cache",
     "cached",
@@ -30,53 +31,56 @@ const DISPOSABLE_WORDS: [&str; 22] = [
     "sessions",
     "sock",
     "swp",
-    "temp",
-    "tmp",
     "views",
 ];
 const DISPOSABLE_NAMES: [&str; 6] =
     [".git", ".next", ".rung-runtime", ".venv", "node_modules", "nohup.out"];
-/// The node and the image's entry point write to these at every start.
-const IMAGE_SYSTEM_PATHS: [&str; 3] = ["/etc", "/run", "/var/run"];
+const SYSTEM_PATHS: [&str; 4] = ["~/", "/etc/", "/run/", "/var/run/"];
+/// The other folders of a start, with their paths in the app.
+const OTHER_FOLDERS: [(&str, &str); 3] = [("home", "~/"), ("tmp0", "/tmp/"), ("tmp1", "/var/tmp/")];
 
 /// The result of scanning one instance.
 #[derive(Default, Debug)]
 pub struct UnsavedScan {
     /// Printable paths, relative to the app's folder or absolute in an image.
     pub paths: Vec<String>,
-    /// Those of the paths that are SQLite databases.
+    /// Those of the paths that are SQLite databases or their WALs.
     pub databases: Vec<String>,
     /// How many directory entries were read.
     pub visited: usize,
+    max_entries: usize,
+    since_ms: u64,
 }
 
-/// Lists the files below `folder` that were modified after `since_ms`. What an app generates
-/// before it is healthy, it generates at every start. Blocks on the disk.
-pub(crate) fn scan(folder: &Path, is_image: bool, since_ms: u64) -> UnsavedScan {
-    let mut scan = UnsavedScan::default();
-    scan.visit(CWD, folder, if is_image { "/" } else { "" }, since_ms);
+/// Lists the files in the folders of a start that were modified after `since_ms`. What an app
+/// generates before it is healthy, it generates at every start. Blocks on the disk.
+pub(crate) fn scan(
+    private: &Path,
+    is_image: bool,
+    since_ms: u64,
+    max_entries: usize,
+) -> UnsavedScan {
+    let mut scan = UnsavedScan { max_entries, since_ms, ..UnsavedScan::default() };
+    scan.visit(CWD, private.join("app"), if is_image { "/" } else { "" });
+    for (folder, prefix) in OTHER_FOLDERS {
+        scan.visit(CWD, private.join(folder), prefix);
+    }
     scan
 }
 
 impl UnsavedScan {
     /// The app can replace any directory with a link at any time, so each is opened by descriptor.
-    fn visit(
-        &mut self,
-        parent: BorrowedFd<'_>,
-        name: impl rustix::path::Arg,
-        prefix: &str,
-        since_ms: u64,
-    ) {
+    fn visit(&mut self, parent: BorrowedFd<'_>, name: impl rustix::path::Arg, prefix: &str) {
         let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let Ok(directory) = rustix::fs::openat(parent, name, flags, Mode::empty()) else { return };
         for entry in Dir::read_from(&directory).into_iter().flatten().map_while(Result::ok) {
-            if self.visited >= MAX_ENTRIES {
+            if self.visited >= self.max_entries {
                 return;
             }
             self.visited += 1;
             let name = entry.file_name().to_string_lossy();
             let path = format!("{prefix}{}", name.replace(char::is_control, "?"));
-            if is_disposable(&name) || IMAGE_SYSTEM_PATHS.contains(&path.as_str()) {
+            if is_disposable(&name) {
                 continue;
             }
             let stat = rustix::fs::statat(&directory, entry.file_name(), AtFlags::SYMLINK_NOFOLLOW);
@@ -85,15 +89,18 @@ impl UnsavedScan {
                 i128::from(stat.st_mtime) * 1000 + i128::from(stat.st_mtime_nsec) / 1_000_000;
             match FileType::from_raw_mode(stat.st_mode) {
                 FileType::Directory if prefix.matches('/').count() < MAX_DEPTH => {
-                    self.visit(directory.as_fd(), entry.file_name(), &(path + "/"), since_ms);
+                    self.visit(directory.as_fd(), entry.file_name(), &(path + "/"));
                 }
-                FileType::RegularFile if stat.st_size > 0 && modified_ms >= since_ms.into() => {
+                FileType::RegularFile
+                    if stat.st_size > 0 && modified_ms >= self.since_ms.into() =>
+                {
                     let path: String = path.chars().take(MAX_PATH_CHARS).collect();
-                    // A database consists of whole pages.
-                    if stat.st_size % 512 == 0 && is_sqlite(directory.as_fd(), entry.file_name()) {
-                        self.databases.push(path.clone());
-                    }
-                    self.paths.push(path);
+                    // A database consists of whole pages. Its latest writes may be only in its WAL.
+                    let is_database = name.ends_with("-wal")
+                        || stat.st_size % 512 == 0
+                            && is_sqlite(directory.as_fd(), entry.file_name());
+                    self.databases.extend(is_database.then(|| path.clone()));
+                    self.paths.extend((is_database || !is_temporary(&path)).then_some(path));
                 }
                 _ => {}
             }
@@ -107,12 +114,21 @@ fn is_sqlite(directory: BorrowedFd<'_>, name: &CStr) -> bool {
     rustix::io::read(file, &mut header).is_ok() && header == *b"SQLite format 3\0"
 }
 
+/// Whether a path is in a temporary, home or system directory. Only databases are reported there.
+pub fn is_temporary(path: &str) -> bool {
+    has_word(path, &["temp", "tmp"]) || SYSTEM_PATHS.iter().any(|dir| path.starts_with(dir))
+}
+
 fn is_disposable(name: &str) -> bool {
-    let lower = name.to_ascii_lowercase();
-    let mut words = lower.split(|c: char| !c.is_ascii_alphabetic());
     matches!(name, "." | "..")
         || DISPOSABLE_NAMES.contains(&name)
-        || words.any(|word| DISPOSABLE_WORDS.contains(&word))
+        || has_word(name, &DISPOSABLE_WORDS)
+}
+
+/// Whether a path has one of `words` between its non-letters, in any case.
+pub fn has_word(path: &str, words: &[&str]) -> bool {
+    let lower = path.to_ascii_lowercase();
+    lower.split(|c: char| !c.is_ascii_alphabetic()).any(|word| words.contains(&word))
 }
 
 #[cfg(test)]
@@ -128,16 +144,16 @@ mod tests {
         let data = ["blog/catalog.pdf", "db.sqlite3", "etc/site.ini", "media/a\nb.jpg"];
         let disposable = ["a/__pycache__/a.pyc", "tmp/x", "var/cache/x", "app.log.1", "puma.pid"];
         for path in data.iter().chain(&disposable).chain(&["static/old.css"]) {
-            let path = dir.path().join(path);
+            let path = dir.path().join("app").join(path);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, "x").unwrap();
         }
-        let old = fs::File::open(dir.path().join("static/old.css")).unwrap();
+        let old = fs::File::open(dir.path().join("app/static/old.css")).unwrap();
         old.set_modified(std::time::UNIX_EPOCH).unwrap();
         fs::write(outside.path().join("secret"), "x").unwrap();
-        symlink(outside.path(), dir.path().join("link")).unwrap();
+        symlink(outside.path(), dir.path().join("app/link")).unwrap();
         let paths = |is_image| {
-            let mut paths = scan(dir.path(), is_image, 1000).paths;
+            let mut paths = scan(dir.path(), is_image, 1000, FULL_SCAN).paths;
             paths.sort();
             paths
         };
@@ -146,5 +162,10 @@ mod tests {
             ["blog/catalog.pdf", "db.sqlite3", "etc/site.ini", "media/a?b.jpg"]
         );
         assert_eq!(paths(true), ["/blog/catalog.pdf", "/db.sqlite3", "/media/a?b.jpg"]);
+
+        fs::create_dir(dir.path().join("tmp0")).unwrap();
+        fs::write(dir.path().join("tmp0/bills"), b"SQLite format 3\0".repeat(32)).unwrap();
+        fs::write(dir.path().join("tmp0/part.jpg"), "x").unwrap();
+        assert_eq!(paths(false)[..2], ["/tmp/bills", "blog/catalog.pdf"]);
     }
 }

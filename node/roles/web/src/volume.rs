@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 pub(crate) use freeze::Barriers;
 pub use freeze::Frozen;
 pub use index::{CHUNK_BYTES, Chunk, Index, digest};
-pub(crate) use mount::{Mount, attach};
+pub(crate) use mount::{Mount, ShippedOwners, attach, change_owners};
 use rustix::fs::{Mode, OFlags};
 pub use scan::{Discard, Scanner, Sink, read_chunk};
 
@@ -27,7 +27,7 @@ pub fn path(base: &Path, app: &str, generation: u64) -> PathBuf {
 }
 
 /// Opens a path below `root` for reading. It follows no link and does not wait for a FIFO.
-fn open_beneath(root: &Path, path: &[u8]) -> io::Result<File> {
+pub(crate) fn open_beneath(root: &Path, path: &[u8]) -> io::Result<File> {
     let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let mut names = path.split(|byte| *byte == b'/').filter(|name| !name.is_empty());
     names.try_fold(File::open(root)?, |parent, name| match name {

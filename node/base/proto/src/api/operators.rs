@@ -49,7 +49,7 @@ impl fmt::Display for OperatorRole {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Grant {
     pub role: OperatorRole,
-    /// The apps of a deployer.
+    /// The apps of a deployer. `shop-pr-*` covers every name with that prefix.
     #[serde(default)]
     pub apps: BTreeSet<String>,
     /// The domains that a deployer may add to its apps. `*.example.org` covers every name below
@@ -59,6 +59,18 @@ pub struct Grant {
     /// Whether a deployer may run code only in releases with `sandbox = true`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub require_sandbox: bool,
+}
+
+impl Grant {
+    /// Whether `apps` has the name, or a pattern that matches it.
+    pub fn covers_app(&self, app: &str) -> bool {
+        // Other characters occur in the names of internal stores.
+        let is_plain = |rest: &str| rest.bytes().all(|it| it.is_ascii_alphanumeric() || it == b'-');
+        self.apps.iter().any(|granted| match granted.strip_suffix('*') {
+            Some(prefix) => app.strip_prefix(prefix).is_some_and(is_plain),
+            None => granted == app,
+        })
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

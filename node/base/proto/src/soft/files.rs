@@ -39,14 +39,29 @@ pub struct FailedWrite {
     pub message: String,
 }
 
-/// Files that an app's processes wrote into their own folder, which a restart discards.
+/// The files that one start of an instance wrote outside its volume and shared directories.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct UnsavedFiles {
     pub app: String,
+    /// `NODE/NAME`. Empty before format 18.
+    pub id: String,
+    /// Excludes the files that a new volume can adopt, as do `examples` and `has_data`.
     pub count: u64,
-    /// A few paths, relative to the app's folder.
+    /// A few paths, as the app sees them.
     pub examples: Vec<String>,
+    /// Whether they include a database or uploads.
+    pub has_data: bool,
+    /// A few paths in the directories that a deploy is about to add to the volume.
+    pub adoptable: Vec<String>,
+    /// Set once the instance has stopped: when its files are deleted.
+    pub expires_ms: Option<u64>,
+}
+
+impl UnsavedFiles {
+    /// The cluster format from which they are retained and adopted.
+    pub const FORMAT: u32 = 18;
+    pub const RETENTION_DAYS: u64 = 7;
 }
 
 /// The restore of one store on this node, for a step of an operation.

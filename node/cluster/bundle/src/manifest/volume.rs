@@ -15,6 +15,9 @@ pub struct Volume {
     /// Without a final slash: relative to the app's folder, or absolute in an image.
     pub dirs: Vec<String>,
     pub backup_interval_ms: u64,
+    /// The ID of the unsaved files with which new directories start. The leader sets it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub adopt: Option<Box<str>>,
 }
 
 impl Volume {
@@ -27,6 +30,25 @@ impl Manifest {
     /// Its `[volume] dirs`.
     pub fn volume_dirs(&self) -> &[String] {
         self.volume.as_ref().map_or(&[], |volume| &volume.dirs)
+    }
+
+    /// See [`Volume::adopt`].
+    pub fn adopted_files(&self) -> Option<&str> {
+        self.volume.as_ref()?.adopt.as_deref()
+    }
+
+    /// The warning about the files of a bundle that an existing volume hides.
+    pub(crate) fn hidden_files<'a>(&self, files: impl Iterator<Item = &'a str>) -> Option<String> {
+        let is_placeholder = |path: &str| path.ends_with("keep") || path.ends_with(".gitignore");
+        let mut hidden = files.filter(|path| self.is_on_volume(path) && !is_placeholder(path));
+        let examples = Vec::from_iter(hidden.by_ref().take(3)).join(", ");
+        let more = if hidden.next().is_some() { " and others" } else { "" };
+        (!examples.is_empty()).then(|| {
+            format!(
+                "the volume gets {examples}{more} only when its directory is created, and hides \
+                 later changes; keep code and migrations outside `[volume] dirs`"
+            )
+        })
     }
 
     /// Whether a path is a directory of the volume or inside one.
@@ -54,6 +76,7 @@ pub(super) fn volume(
     Ok(Volume {
         dirs: reader.read(&raw.dirs, |list| dirs(list, manifest))?,
         backup_interval_ms: interval.map_or(Volume::DEFAULT_BACKUP_INTERVAL_MS, milliseconds),
+        adopt: None,
     })
 }
 
@@ -88,6 +111,8 @@ mod tests {
         let manifest = parse_manifest(&format!("{HEAD}[volume]\ndirs=['./data/']")).unwrap();
         assert_eq!((manifest.strategy(None), manifest.format()), (Strategy::Replace, 16));
         assert!(manifest.is_on_volume("data/db") && !manifest.is_on_volume("database"));
+        assert_eq!(manifest.hidden_files(["app.py", "data/.keep"].into_iter()), None);
+        assert!(manifest.hidden_files(["data/1.sql"].into_iter()).unwrap().contains("data/1.sql"));
     }
 
     #[test]

@@ -9,7 +9,7 @@ use super::apps::{
     Order, drain_ms, make_current, refuse_covered_domains, refuse_without_hosts, removal_steps,
     roll_out, turnover_ms,
 };
-use super::{Planned, Prepared, STEP_MS, Verifiers, databases, runs};
+use super::{Planned, Prepared, STEP_MS, Verifiers, adoption, databases, runs};
 use crate::decisions::scheduler::processes;
 use crate::queries::view::View;
 use crate::state::command::Command;
@@ -51,12 +51,16 @@ pub(super) fn deploy(prepared: Prepared, state: &State, view: &View) -> Result<P
         steps.insert(0, apply(name, vec![note]));
     }
     steps.extend(super::volumes::deploy_steps(manifest, state, view)?);
-    let is_checked = state.format >= 16 && manifest.wants_release_check();
+    let adopting = existing.filter(|_| manifest.adopted_files().is_some());
+    steps.extend(adopting.into_iter().flat_map(|app| adoption::stop(app, drain)));
+    let is_checked = state.format >= 16 && manifest.wants_release_check() || adopting.is_some();
     if manifest.release_command().is_some() {
         steps.push(runs::step("run the release command", &app, number, RunKind::Release));
     } else if is_checked {
-        steps.push(runs::step("check the release", &app, number, RunKind::Release));
+        let name = if adopting.is_some() { "fill the volume" } else { "check the release" };
+        steps.push(runs::step(name, &app, number, RunKind::Release));
     }
+    steps.extend(adopting.map(|app| adoption::resume(app, number, state)));
     for message in processes::after_deploy(&release, number, state, view) {
         let (name, kind) = (format!("warning: {message}"), "shortage".to_owned());
         let note = Command::Note { kind, message, node: None, app: Some(app.clone()) };
@@ -68,6 +72,9 @@ pub(super) fn deploy(prepared: Prepared, state: &State, view: &View) -> Result<P
         crate::decisions::rollout::add_steps(&mut steps, existing, (number, manifest), state);
     }
     let mut compensation = compensation(existing, manifest, number, drain, state);
+    if let Some(app @ AppRecord { current: Some(current), .. }) = adopting {
+        compensation.insert(0, adoption::resume(app, *current, state));
+    }
     let has_runs = manifest.build.is_some() || manifest.release.is_some() || is_checked;
 
     let (orphaned, mut renewed) =

@@ -102,8 +102,11 @@ fn check_grant(grant: &Grant) -> Result<(), Failure> {
         return Err(usage(format!("a deployer has at most {MAX_APPS} apps and as many domains")));
     }
     for app in &grant.apps {
-        rung_bundle::check_name(app)
-            .map_err(|why| usage("an app's name is invalid").because(why))?;
+        rung_bundle::check_name(app.strip_suffix("-*").unwrap_or(app)).map_err(|why| {
+            usage("an app's name is invalid")
+                .because(why)
+                .next("use a name, or a pattern such as 'shop-pr-*'")
+        })?;
     }
     for domain in &grant.domains {
         let mut labels = domain.strip_prefix("*.").unwrap_or(domain.as_str()).split('.');

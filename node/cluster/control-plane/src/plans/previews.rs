@@ -85,7 +85,9 @@ mod tests {
     fn a_preview_whose_first_deploy_failed_still_expires() {
         let mut machine = cluster(&["east"]);
         put(&mut machine, 1, Some(1000)).unwrap();
+        let hosts = machine.state.apps["a"].site_hosts();
         machine.done(Command::ResetApp { app: "a".to_owned() });
+        assert!(machine.state.gone_hosts.contains(&hosts[0]));
         assert!(is_removed(&machine));
     }
 }

@@ -3,7 +3,7 @@
 use rung_bundle::Manifest;
 use rung_proto::{Code, Failure};
 
-use super::{Planned, STEP_MS};
+use super::{Planned, STEP_MS, adoption};
 use crate::decisions::volumes;
 use crate::queries::view::View;
 use crate::state::command::Command;
@@ -23,7 +23,12 @@ pub(super) fn begin(
     state: &State,
     view: &View,
 ) -> Result<StepRecord, Failure> {
-    let Some(&node) = volumes::candidates(app, manifest, state, view).first() else {
+    let candidates = volumes::candidates(app, manifest, state, view);
+    let source = match (manifest, phase) {
+        (Some(manifest), VolumePhase::Create) => adoption::node(manifest, &candidates, state)?,
+        _ => None,
+    };
+    let Some(node) = source.or(candidates.first().copied()) else {
         return Err(Failure::new(
             Code::NoCandidate,
             format!("no node can hold the volume of {app}"),
@@ -49,8 +54,11 @@ pub(super) fn deploy_steps(
 ) -> Result<Vec<StepRecord>, Failure> {
     let (app, mut steps, mut warnings) = (&manifest.name, Vec::new(), Vec::new());
     if manifest.volume.is_some() {
-        match state.volumes.get(app).and_then(VolumeRecord::node).map(|it| state.node_name(it)) {
-            Some(node) => warnings.push(format!("its volume on {node} is not replicated")),
+        match state.volumes.get(app).and_then(VolumeRecord::node) {
+            Some(node) => {
+                adoption::node(manifest, &[node], state)?;
+                warnings.push(format!("its volume on {} is not replicated", state.node_name(node)));
+            }
             None => steps.push(begin(app, Some(manifest), VolumePhase::Create, state, view)?),
         }
         if state.backup.is_none() {

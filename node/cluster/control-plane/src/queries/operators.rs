@@ -67,7 +67,7 @@ pub fn forbidden_domain<'a>(
     let takes_foreign_host = |domain: &str| {
         others.iter().any(|(app, other)| {
             let contested = if other.starts_with('*') { domain } else { other.as_str() };
-            !grant.apps.contains(*app) && overlaps(domain, other) && !is_named(contested)
+            !grant.covers_app(app) && overlaps(domain, other) && !is_named(contested)
         })
     };
     let sites = manifest.domains().filter(|domain| !is_known_site(domain));

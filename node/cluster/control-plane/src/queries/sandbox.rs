@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use rung_bundle::Manifest;
 use rung_proto::api::{Change, Finding, Operator, Severity};
+use rung_proto::soft::NodeSoftState;
 use rung_proto::{Code, Failure};
 
 use crate::queries::operators::can_run_apps;
@@ -18,21 +19,30 @@ impl State {
     /// Whether a token requires the sandbox for this app. Its sandboxed releases then start only
     /// on nodes that enforce all of it.
     pub fn requires_sandbox(&self, app: &str) -> bool {
-        self.operators.values().any(|it| it.grant.require_sandbox && it.grant.apps.contains(app))
+        self.operators.values().any(|it| it.grant.require_sandbox && it.grant.covers_app(app))
     }
 }
 
 /// Names the nodes that may run apps but cannot enforce the sandbox, with their reasons.
 fn gaps(state: &State, view: &View) -> Option<String> {
+    reasons("the sandbox is not enforced", state, view, |it| it.sandbox_error.as_deref())
+}
+
+fn reasons(
+    what: &str,
+    state: &State,
+    view: &View,
+    error: fn(&NodeSoftState) -> Option<&str>,
+) -> Option<String> {
     let mut nodes = BTreeMap::<&str, Vec<&str>>::new();
     for node in state.nodes.values().filter(|node| can_run_apps(node)) {
-        if let Some(reason) = view.soft.get(&node.id).and_then(|it| it.sandbox_error.as_deref()) {
+        if let Some(reason) = view.soft.get(&node.id).and_then(|soft| error(soft)) {
             nodes.entry(reason).or_default().push(&node.name);
         }
     }
     let gaps: Vec<_> =
         nodes.iter().map(|(reason, names)| format!("on {}: {reason}", names.join(", "))).collect();
-    (!gaps.is_empty()).then(|| format!("the sandbox is not enforced {}", gaps.join("; ")))
+    (!gaps.is_empty()).then(|| format!("{what} {}", gaps.join("; ")))
 }
 
 /// Fails if a node cannot enforce the sandbox that `subject` requires.
@@ -42,7 +52,8 @@ pub(crate) fn require(subject: &str, state: &State, view: &View) -> Result<(), F
     Err(Failure::new(Code::Precondition, what).because(gaps).next(REMEDY))
 }
 
-/// The name and the command of a warning step, if a release may run without its sandbox.
+/// The name and the command of a warning step, if a release may run without its sandbox or
+/// its container.
 pub(crate) fn check(
     manifest: &Manifest,
     state: &State,
@@ -53,13 +64,16 @@ pub(crate) fn check(
         || manifest.release_command().is_some()
         || !manifest.workers.is_empty()
         || !manifest.cron.is_empty();
-    if !manifest.is_sandboxed() || !runs_code {
-        return Ok(None);
-    }
-    if state.requires_sandbox(&manifest.name) {
+    let is_sandboxed = manifest.is_sandboxed() && runs_code;
+    if is_sandboxed && state.requires_sandbox(&manifest.name) {
         require(&format!("a token for {}", manifest.name), state, view)?;
     }
-    Ok(gaps(state, view).map(|message| {
+    let what = "the image runs without its users, host names and health check";
+    let container = manifest
+        .container()
+        .and_then(|_| reasons(what, state, view, |it| it.container_error.as_deref()));
+    let warnings = gaps(state, view).filter(|_| is_sandboxed).into_iter().chain(container);
+    Ok(warnings.reduce(|first, second| format!("{first}; {second}")).map(|message| {
         let (kind, app) = ("sandbox".to_owned(), Some(manifest.name.clone()));
         (format!("warning: {message}"), Command::Note { kind, message, node: None, app })
     }))

@@ -83,7 +83,7 @@ pub(crate) fn check_callers(manifest: &Manifest, state: &State) -> Result<(), Fa
 pub fn authorize(deployer: &Operator, manifest: &Manifest, state: &State) -> Result<(), Failure> {
     let app = &manifest.name;
     let is_allowed = |name: &str| {
-        deployer.grant.apps.contains(name)
+        deployer.grant.covers_app(name)
             || state.service(name).is_some_and(|service| service.callers.contains(app))
     };
     let Some((_, link)) = manifest.links().find(|(_, link)| !is_allowed(&link.app)) else {

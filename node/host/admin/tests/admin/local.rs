@@ -21,6 +21,7 @@ fn drain_request() -> String {
         requested_by: "ada".to_owned(),
         token_hash: None,
         source: None,
+        adopt: None,
     };
     serde_json::to_string(&request).unwrap()
 }

@@ -25,6 +25,12 @@ impl LeaderRequests {
         let right = access::of_change(&request.change);
         right.check(operator)?;
         sandbox::authorize(operator, &request.change, state)?;
+        if let Change::RemoveAppAndData { app, .. } = &request.change
+            && state.apps.get(app).map_or(state.has_data(app), |it| it.expires_ms.is_none())
+        {
+            let why = format!("a deployer can remove only previews, and {app} has no expiry");
+            return Right::Admin.check(operator).map_err(|failure| failure.because(why));
+        }
         if right != Right::AnyApp || operator.grant.role == OperatorRole::Admin {
             return Ok(());
         }
@@ -42,7 +48,8 @@ impl LeaderRequests {
                 all.map_err(|failure| failure.next("name your app with --app"))
             }
             Change::Purge { purge: Purge::Url { host, .. } } => {
-                let mut own = operator.grant.apps.iter().filter_map(|app| state.apps.get(app));
+                let mut own =
+                    state.apps.values().filter(|app| operator.grant.covers_app(&app.name));
                 match own.any(|app| app.site_hosts().contains(host)) {
                     true => Ok(()),
                     false => Right::Admin.check(operator),

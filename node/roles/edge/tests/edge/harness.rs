@@ -84,7 +84,7 @@ impl Site {
             since_ms: 0,
         };
         let app = AppRoute { cached: true, ..AppRoute::new("app", Vec::new(), vec![instance]) };
-        balancer.update(RoutingTable { version: 1, apps: vec![app] }).await;
+        balancer.update(RoutingTable::new(1, vec![app])).await;
         Site { cache, seen, balancer, _directory: directory }
     }
 

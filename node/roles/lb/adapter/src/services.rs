@@ -111,7 +111,7 @@ impl Services {
             };
             routes::avoid_suspects(&host, &members, &proxy.balancer, &mut proxy.avoided);
             let apps = all.iter().filter(|route| route.name == name).cloned().collect();
-            match proxy.balancer.update(RoutingTable { version: state.index, apps }).await {
+            match proxy.balancer.update(RoutingTable::new(state.index, apps)).await {
                 true => proxy.balancer.resume().await,
                 false => is_applied = false,
             }

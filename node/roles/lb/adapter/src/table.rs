@@ -30,7 +30,8 @@ pub fn routing_table(
     local: impl Fn(InstanceId) -> Option<SocketAddr>,
 ) -> RoutingTable {
     let sites = state.apps.values().filter(|app| app.manifest().is_some_and(|it| it.has_site()));
-    RoutingTable { version: state.index, apps: routes(sites, me, state, members, soft, local) }
+    let apps = routes(sites, me, state, members, soft, local);
+    RoutingTable { gone_hosts: state.gone_hosts.clone().into(), version: state.index, apps }
 }
 
 /// The routes to the `selected` apps.

@@ -31,7 +31,7 @@ pub fn table(web: SocketAddr, s3: SocketAddr) -> RoutingTable {
         AppRoute { shared_static: Some("/media".into()), ..app },
         AppRoute { cached: true, ..bucket },
     ];
-    RoutingTable { version: 1, apps }
+    RoutingTable::new(1, apps)
 }
 
 /// Responds with its name and the request's head. Paths with `missing` get 404, and those with

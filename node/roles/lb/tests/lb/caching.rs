@@ -135,7 +135,7 @@ async fn cached_by(cache: impl Cache + 'static, instance: &Instance) -> rung_lb:
     let domains = vec!["shop.test".to_owned()];
     let app = AppRoute::new("shop", domains, vec![local(1, instance.address)]);
     let apps = vec![AppRoute { cached: true, ..app }];
-    balancer.update(RoutingTable { version: 1, apps }).await;
+    balancer.update(RoutingTable::new(1, apps)).await;
     balancer
 }
 

@@ -11,7 +11,7 @@ async fn a_challenge_is_served_even_if_no_app_has_its_path() {
         ..AppRoute::new(name, vec![format!("{name}.test")], Vec::new())
     };
     let balancer = Balancer::start(config(), None).unwrap();
-    balancer.update(RoutingTable { version: 1, apps: vec![app("shop"), app("blog")] }).await;
+    balancer.update(RoutingTable::new(1, vec![app("shop"), app("blog")])).await;
     balancer.set_proofs([("token".to_owned(), "proof".to_owned())].into());
     for (host, token, status) in
         [("blog.test", "token", 200), ("cdn.blog.test", "token", 200), ("blog.test", "other", 404)]

@@ -49,7 +49,7 @@ async fn compressing(instance: &Instance) -> Balancer {
     let balancer = Balancer::start(rung_lb::LbConfig { threads: 1, ..config() }, None).unwrap();
     let app = AppRoute::new("shop", vec!["shop.test".into()], vec![local(1, instance.address)]);
     let apps = vec![AppRoute { compress: true, ..app }];
-    balancer.update(RoutingTable { version: 1, apps }).await;
+    balancer.update(RoutingTable::new(1, apps)).await;
     balancer
 }
 
@@ -213,7 +213,7 @@ async fn a_site_without_processes_refuses_other_methods_at_once() {
     let balancer = Balancer::start(config(), None).unwrap();
     let app = AppRoute::new("shop", vec!["shop.test".into()], Vec::new());
     let apps = vec![AppRoute { is_static_only: true, ..app }];
-    balancer.update(RoutingTable { version: 1, apps }).await;
+    balancer.update(RoutingTable::new(1, apps)).await;
     let response = request(&mut Client::connect(&balancer).await, "POST /", "").await;
     assert_eq!(response.status, 405);
     assert_eq!(response.header("allow"), Some("GET, HEAD"));

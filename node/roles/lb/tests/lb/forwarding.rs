@@ -297,7 +297,7 @@ async fn apps_are_found_by_host_and_path() {
             ..AppRoute::new("blog", vec!["shop.test".into()], vec![local(2, blog.address)])
         },
     ];
-    balancer.update(RoutingTable { version: 2, apps }).await;
+    balancer.update(RoutingTable::new(2, apps)).await;
     assert_eq!(ask("shop.test", "/").await, (200, "shop".into()));
     assert_eq!(ask("Shop.Test:80", "/blog/1").await, (200, "blog".into()));
     assert_eq!(ask("shop.test", "http://shop.test/blog").await, (200, "blog".into()));

@@ -148,10 +148,7 @@ pub fn local(id: u64, address: SocketAddr) -> Target {
 /// A table of one app with these instances, numbered from 1.
 pub fn one_app(addresses: &[SocketAddr]) -> RoutingTable {
     let targets = addresses.iter().zip(1..).map(|(address, id)| local(id, *address)).collect();
-    RoutingTable {
-        version: 1,
-        apps: vec![AppRoute::new("shop", vec!["shop.test".into()], targets)],
-    }
+    RoutingTable::new(1, vec![AppRoute::new("shop", vec!["shop.test".into()], targets)])
 }
 
 pub async fn balancer(config: LbConfig, addresses: &[SocketAddr]) -> Balancer {

@@ -131,7 +131,7 @@ async fn each_name_has_its_certificate_and_a_connection_serves_its_own_app_only(
         ),
         AppRoute::new("blog", vec!["blog.test".into()], vec![local(2, blog.address)]),
     ];
-    let table = RoutingTable { version: 1, apps };
+    let table = RoutingTable::new(1, apps);
     let secure = secure(table, &["shop.test", "blog.test"]).await;
     // The handshakes verify the names.
     let stream = secure.connect("blog.test", b"http/1.1").await;
@@ -153,7 +153,7 @@ async fn a_connection_serves_every_app_that_its_certificate_names() {
         AppRoute::new("shop", vec!["shop.test".into()], vec![local(1, shop.address)]),
         AppRoute::new("blog", vec!["a.blog.test".into()], vec![local(2, blog.address)]),
     ];
-    let secure = secure(RoutingTable { version: 1, apps }, &["shop.test *.blog.test"]).await;
+    let secure = secure(RoutingTable::new(1, apps), &["shop.test *.blog.test"]).await;
     let stream = secure.connect("shop.test", b"http/1.1").await;
     let mut client = Client { stream, buffer: Vec::new() };
     for (host, text) in [("shop.test", "shop"), ("A.Blog.Test:443", "blog")] {

@@ -105,7 +105,7 @@ fn table(instances: Vec<Target>) -> RoutingTable {
         policy: rung_lb::Policy::RoundRobin,
         ..AppRoute::new("shop", vec!["shop.test".into()], instances)
     };
-    RoutingTable { version: 1, apps: vec![app] }
+    RoutingTable::new(1, vec![app])
 }
 
 /// A balancer on node 1 and owners on nodes 2 and 3.

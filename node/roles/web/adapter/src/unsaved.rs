@@ -1,120 +1,166 @@
-//! The warning about files that apps write outside their shared directories.
+//! Reports the files that apps write outside their volumes and shared directories.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use rung_control_plane::restore::utc;
 use rung_control_plane::{State, View};
+use rung_host::Host;
 use rung_host::doctor::finding;
 use rung_host::protocol::service;
 use rung_proto::api::{Finding, Severity};
 use rung_proto::soft::UnsavedFiles;
-use rung_proto::{Failure, NodeId, encoding};
-use rung_runtime::TaskResult;
+use rung_proto::{Code, Failure, NodeId, encoding};
 use rung_transport::{IncomingCall, Lane};
+use rung_web::retained::{self, InstanceFiles};
+use rung_web::unsaved::{FULL_SCAN, UnsavedScan, has_word, is_temporary};
 
-use crate::WebRole;
-
-/// The pause between scans grows with the number of directory entries that the last one read.
-const MIN_INTERVAL: Duration = Duration::from_secs(10);
-const MAX_INTERVAL: Duration = Duration::from_secs(600);
-const INTERVAL_PER_ENTRY: Duration = Duration::from_millis(50);
 const SCAN_TIMEOUT: Duration = Duration::from_secs(3);
 const MAX_EXAMPLES: usize = 3;
-/// Limits the size of the soft state.
-const MAX_APPS: usize = 16;
+/// A path with one of these words is a database or an upload.
+const DATA_WORDS: &str = "aof attachments db docx gif ibd jpeg jpg mdb media pdf png rdb sqlite \
+    storage upload uploads wal webp wt";
 
-/// Scans the instances of this node and publishes the result. Never ends.
-pub async fn publish(role: Arc<WebRole>) -> TaskResult {
-    let mut interval = MIN_INTERVAL;
-    loop {
-        tokio::time::sleep(interval.min(MAX_INTERVAL)).await;
-        let (unsaved, visited) = scan(&role, None).await;
-        interval = MIN_INTERVAL + INTERVAL_PER_ENTRY * visited as u32;
-        role.host.soft.update(|mine| mine.unsaved = unsaved);
+/// Summarizes a scan. `new_dirs` are about to be added to the volume.
+pub fn report(
+    node: &str,
+    files: &InstanceFiles,
+    scan: UnsavedScan,
+    new_dirs: &[String],
+) -> UnsavedFiles {
+    let is_adoptable = |path: &String| new_dirs.iter().any(|dir| Path::new(path).starts_with(dir));
+    let (adoptable, rest): (BTreeSet<_>, _) = scan.paths.into_iter().partition(is_adoptable);
+    UnsavedFiles {
+        app: files.app().to_owned(),
+        id: format!("{node}/{}", files.name()),
+        count: rest.len() as u64,
+        has_data: rest.iter().any(|it| is_data(it)) || !scan.databases.iter().all(is_adoptable),
+        examples: choose_examples(rest),
+        adoptable: choose_examples(adoptable),
+        expires_ms: files.expires_ms,
     }
 }
 
-/// Scans this node's instances of one app, or of all. Also returns the number of entries read.
-async fn scan(role: &WebRole, only: Option<&str>) -> (Vec<UnsavedFiles>, usize) {
-    let (state, mut visited) = (role.host.control.state(), 0);
-    let mut apps: BTreeMap<&String, BTreeSet<String>> = BTreeMap::new();
-    for placed in state.instances.values() {
-        if placed.node != role.host.id || only.is_some_and(|app| app != placed.app) {
-            continue;
+/// Scans this node's instances of an app, whose next release has the `[volume] dirs`.
+async fn scan(host: &Host, app: String, mut dirs: Vec<String>) -> Vec<UnsavedFiles> {
+    let (state, base) = (host.control.state(), host.data.join("web"));
+    let (me, node) = (host.id, host.name().to_owned());
+    let work = move || {
+        if let Some(volume) = state.volumes.get(&app).and_then(|it| it.current) {
+            let root = rung_web::volume::path(&base, &app, volume.id);
+            let is_new =
+                |dir: &str| root.join(dir.trim_start_matches('/')).symlink_metadata().is_err();
+            dirs.retain(|dir| volume.node == me && is_new(dir));
         }
-        let app = state.apps.get(&placed.app);
-        let Some(release) = app.and_then(|app| app.releases.get(&placed.release)) else { continue };
-        let scan = role.web.scan_unsaved(placed.id, release.manifest.image.is_some()).await;
-        visited += scan.visited;
-        apps.entry(&placed.app).or_default().extend(scan.paths);
-    }
-    let apps = apps.into_iter().filter(|(_, paths)| !paths.is_empty()).take(MAX_APPS);
-    let unsaved = apps.map(|(app, paths)| UnsavedFiles {
-        app: app.clone(),
-        count: paths.len() as u64,
-        examples: choose_examples(paths),
-    });
-    (unsaved.collect(), visited)
+        let mut all = retained::running(&base);
+        all.extend(if dirs.is_empty() { Vec::new() } else { retained::stopped(&base) });
+        let reports = all.iter().filter(|it| it.app() == app);
+        let reports = reports.map(|it| report(&node, it, it.scan(FULL_SCAN), &dirs));
+        Vec::from_iter(reports.filter(|it| it.count > 0 || !it.adoptable.is_empty()))
+    };
+    tokio::task::spawn_blocking(work).await.unwrap_or_default()
 }
 
 /// Lets other nodes request a scan of one app.
-pub fn serve(role: &Arc<WebRole>) -> Result<(), Failure> {
-    let scanner = Arc::clone(role);
+pub fn serve(host: &Arc<Host>) -> Result<(), Failure> {
+    let scanner = Arc::clone(host);
     let handler = rung_runtime::service(move |call: IncomingCall| {
-        let (role, app) = (Arc::clone(&scanner), String::from_utf8_lossy(&call.body).into_owned());
-        async move { Ok(Bytes::from(encoding::encode(&scan(&role, Some(&app)).await.0))) }
+        // Without directories, the request is only the name.
+        let name = |_| (String::from_utf8_lossy(&call.body).into_owned(), Vec::new());
+        let (app, dirs): (String, Vec<String>) = encoding::decode(&call.body).unwrap_or_else(name);
+        let host = Arc::clone(&scanner);
+        async move { Ok(Bytes::from(encoding::encode(&scan(&host, app, dirs).await))) }
     });
-    role.host.serve_calls(service::UNSAVED_FILES, "unsaved-files", handler)
+    host.serve_calls(service::UNSAVED_FILES, "unsaved-files", handler)
 }
 
-/// The finding for one app from a new scan, because the published one can be minutes old. The
-/// published one stands in for a node that does not respond.
-pub async fn current_findings(role: &WebRole, app: &str) -> Vec<Finding> {
-    let (state, view) = (role.host.control.state(), role.host.view());
-    let placed = state.instances.values().filter(|it| it.app == app && view.is_up(it.node));
-    let nodes: BTreeSet<NodeId> = placed.map(|it| it.node).collect();
-    let scans = join_all(nodes.iter().map(|node| scan_node(role, *node, app))).await;
-    let published = |node: &NodeId| view.soft.get(node).map(|soft| soft.unsaved.clone());
-    let reports = nodes.iter().zip(scans).filter_map(|(node, it)| it.or_else(|| published(node)));
-    let reports: Vec<_> = reports.flatten().collect();
-    summarize(reports.iter().filter(|report| report.app == app))
-}
-
-async fn scan_node(role: &WebRole, node: NodeId, app: &str) -> Option<Vec<UnsavedFiles>> {
-    if node == role.host.id {
-        return Some(tokio::time::timeout(SCAN_TIMEOUT, scan(role, Some(app))).await.ok()?.0);
+/// Scans an app on all nodes, because the published scans can be minutes old. They stand in for a
+/// node that does not respond, unless a new volume would then start without its files.
+pub async fn current(
+    host: &Host,
+    app: &str,
+    dirs: &[String],
+) -> Result<Vec<UnsavedFiles>, Failure> {
+    let (state, view) = (host.control.state(), host.view());
+    let Some(record) = state.apps.get(app) else { return Ok(Vec::new()) };
+    let is_new = |dir: &String| record.current_manifest().is_some_and(|it| !it.is_on_volume(dir));
+    let adopts = state.format >= UnsavedFiles::FORMAT && dirs.iter().any(is_new);
+    let dirs = if adopts { dirs } else { &[] };
+    let hosts = |node: NodeId| state.instances_of(app).any(|it| it.node == node);
+    let nodes = state.nodes.keys().filter(|it| view.is_up(**it) && (adopts || hosts(**it)));
+    let nodes = Vec::from_iter(nodes.copied());
+    let scans = join_all(nodes.iter().map(|node| scan_node(host, *node, app, dirs))).await;
+    let mut reports = Vec::new();
+    for (node, scan) in nodes.into_iter().zip(scans) {
+        if scan.is_none() && adopts {
+            let what = format!("{} did not list the files of {app}", state.node_name(node));
+            return Err(Failure::new(Code::Unreachable, what)
+                .because("the new volume may need them")
+                .next("try again, or deploy with --adopt none"));
+        }
+        let published = || view.soft.get(&node).map(|soft| soft.unsaved.clone());
+        reports.extend(scan.or_else(published).into_iter().flatten().filter(|it| it.app == app));
     }
-    if role.host.control.state().format < 16 {
+    Ok(reports)
+}
+
+async fn scan_node(
+    host: &Host,
+    node: NodeId,
+    app: &str,
+    dirs: &[String],
+) -> Option<Vec<UnsavedFiles>> {
+    if node == host.id {
+        return tokio::time::timeout(SCAN_TIMEOUT, scan(host, app.into(), dirs.into())).await.ok();
+    }
+    if host.control.state().format < 16 {
         return None;
     }
-    let body = Bytes::from(app.to_owned());
-    let call = role.host.mesh.call(node, Lane::Calls, service::UNSAVED_FILES, body, SCAN_TIMEOUT);
+    let body: Vec<u8> = if dirs.is_empty() { app.into() } else { encoding::encode(&(app, dirs)) };
+    let call =
+        host.mesh.call(node, Lane::Calls, service::UNSAVED_FILES, Bytes::from(body), SCAN_TIMEOUT);
     encoding::decode(&call.await.ok()?).ok()
 }
 
-/// One finding for each app.
+/// A warning for each app with unsaved files, and an entry for each retained instance.
 pub fn findings(state: &State, view: &View) -> Vec<Finding> {
     let nodes = view.soft.iter().filter(|(node, _)| view.is_up(**node));
     let reports = nodes.flat_map(|(_, soft)| &soft.unsaved);
-    summarize(reports.filter(|report| state.apps.contains_key(&report.app)))
+    let reports = reports.filter(|report| state.apps.contains_key(&report.app));
+    let retained = reports.clone().filter_map(|it| {
+        let ((node, name), until) = (it.id.split_once('/')?, utc(it.expires_ms?));
+        let examples = it.examples.join(", ");
+        let message = format!("{node} retains web/retained/{name} until {until}: {examples}");
+        Some(finding(Severity::Ok, "retained-files", message, ""))
+    });
+    warnings(state, reports).into_iter().chain(retained).collect()
 }
 
-fn summarize<'a>(reports: impl Iterator<Item = &'a UnsavedFiles>) -> Vec<Finding> {
+/// One warning for each app whose running instances have written files.
+pub fn warnings<'a>(
+    state: &State,
+    reports: impl Iterator<Item = &'a UnsavedFiles>,
+) -> Vec<Finding> {
     let mut apps: BTreeMap<&str, (u64, BTreeSet<String>)> = BTreeMap::new();
-    for report in reports {
+    for report in reports.filter(|it| it.expires_ms.is_none()) {
         let (count, examples) = apps.entry(&report.app).or_default();
         *count += report.count;
         examples.extend(report.examples.iter().cloned());
     }
+    let retention = match state.format >= UnsavedFiles::FORMAT {
+        true => format!(" (its node retains a copy for {} days)", UnsavedFiles::RETENTION_DAYS),
+        false => String::new(),
+    };
     let describe = |(app, (count, examples)): (&str, (u64, BTreeSet<String>))| {
         let examples = choose_examples(examples);
         let files = if count == 1 { "1 file".to_owned() } else { format!("{count} files") };
         let message = format!(
             "{app} has written {files} into its own folder, which other instances do not see and \
-             every deploy, restart or change of variables discards: {}",
+             every deploy, restart or change of variables discards{retention}: {}",
             examples.join(", ")
         );
         let next = advice(&examples);
@@ -125,10 +171,11 @@ fn summarize<'a>(reports: impl Iterator<Item = &'a UnsavedFiles>) -> Vec<Finding
 
 fn advice(examples: &[String]) -> String {
     if let Some(database) = examples.iter().find(|path| is_database(path)) {
-        let parent = database.rsplit_once('/').map(|(it, _)| it).filter(|it| !it.is_empty());
+        let parent = database.rsplit_once('/').map(|(it, _)| it);
+        let parent = parent.filter(|it| !it.is_empty() && !is_temporary(database));
         let first = if parent.is_some() { "" } else { "move it into a directory, " };
         return format!(
-            "to keep a SQLite database from now on, {first}set `[volume] dirs = [{:?}]` in its \
+            "to keep a SQLite database, {first}set `[volume] dirs = [{:?}]` in its \
              rung.toml and deploy; or use [db]",
             parent.unwrap_or("data")
         );
@@ -136,16 +183,20 @@ fn advice(examples: &[String]) -> String {
     let directory = examples.iter().find_map(|path| top_directory(path)).unwrap_or("media");
     format!(
         "to keep future uploads, set `[files] dirs = [{directory:?}]` in its rung.toml and deploy; \
-         write temporary files to $TMPDIR"
+         `[volume] dirs` also keeps the existing ones; write temporary files to $TMPDIR"
     )
 }
 
-/// Databases come first.
+/// Databases come first, and then uploads.
 fn choose_examples(paths: BTreeSet<String>) -> Vec<String> {
     let mut paths = Vec::from_iter(paths);
-    paths.sort_by_key(|path| !is_database(path));
+    paths.sort_by_cached_key(|path| (!is_database(path), !is_data(path)));
     paths.truncate(MAX_EXAMPLES);
     paths
+}
+
+fn is_data(path: &str) -> bool {
+    has_word(path, &Vec::from_iter(DATA_WORDS.split(' ')))
 }
 
 fn is_database(path: &str) -> bool {

@@ -6,13 +6,19 @@ use super::execution::{Execution, Step, failed};
 use crate::check::{Check, Framework, HAS_FINDINGS};
 use crate::instance::off_thread;
 use crate::launch::{Launch, Process};
+use crate::logs;
 use crate::program::Program;
-use crate::{logs, unsaved};
+use crate::unsaved::{self, FULL_SCAN};
 
 pub(super) async fn run(execution: &Execution) -> Step<()> {
     let Launch { shared, spec, layer_dirs, .. } = &execution.launch;
     let manifest = &spec.manifest;
     let (command, mode) = (manifest.release_command(), spec.task().and_then(|task| task.check));
+    if manifest.adopted_files().is_some() {
+        // Only this run fills the volume, and it may have no command that would mount it.
+        let user = shared.user_of(&spec.app).await.map_err(failed)?;
+        drop(crate::volume::attach(&execution.launch, user).await.map_err(failed)?);
+    }
     let started_ms = logs::now_ms();
     let result = match command.map(str::to_owned) {
         Some(command) => execution.logged(Process { command, ..Process::default() }).await,
@@ -23,13 +29,15 @@ pub(super) async fn run(execution: &Execution) -> Step<()> {
     if mode == Some(false) || result.as_ref().is_err_and(is_interrupted) {
         return result;
     }
-    let (folder, is_image) = (shared.private_dir(spec.id).join("app"), manifest.image.is_some());
+    let (folder, is_image) = (shared.private_dir(spec.id), manifest.image.is_some());
     let commands = format!("{} {}", command.unwrap_or_default(), manifest.web.command);
     // An image's entry point may change any setting.
     let source = layer_dirs.first().filter(|_| !is_image).cloned();
     let (framework, discarded_databases) = off_thread(move || {
         let framework = source.and_then(|source| Framework::detect(&source, &commands));
-        (framework, unsaved::scan(&folder, is_image, started_ms).databases)
+        let mut databases = unsaved::scan(&folder, is_image, started_ms, FULL_SCAN).databases;
+        databases.retain(|path| !path.ends_with("-wal") && !unsaved::is_temporary(path));
+        (framework, databases)
     })
     .await;
     let expects_tables = manifest.db.is_some() && command.is_some() && result.is_ok();

@@ -2,17 +2,19 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::{MetadataExt, lchown};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown};
 use std::path::{Path, PathBuf};
 
 use rung_bundle::Owner;
+use rung_bundle::owners::{inner, outer};
+use rung_proto::run::RunKind;
 use serde::{Deserialize, Serialize};
 
 use super::freeze::Barrier;
 use super::open_beneath;
 use crate::directories::{Cause, create_path, path_of};
 use crate::launch::Launch;
-use crate::{folders, mounts, view};
+use crate::{folders, mounts, retained, view};
 
 /// Why a process does not get its volume, and so does not start.
 #[derive(Debug, thiserror::Error)]
@@ -23,7 +25,12 @@ pub(crate) enum MountError {
     Path(#[from] Cause),
     #[error("cannot mount its volume: {0}")]
     Io(#[from] io::Error),
+    #[error(transparent)]
+    Adopt(#[from] retained::AdoptError),
 }
+
+/// Each directory of a volume, with the owner that it has in the image.
+pub(crate) type ShippedOwners = Vec<(String, (u32, u32))>;
 
 #[derive(Serialize, Deserialize, Debug)]
 pub(crate) struct Mount {
@@ -31,6 +38,11 @@ pub(crate) struct Mount {
     dirs: Vec<String>,
     #[serde(default)]
     pub is_write_blocked: bool,
+    #[serde(skip)]
+    is_container: bool,
+    /// The role's directory, the app, and the ID of the files that new directories adopt.
+    #[serde(skip)]
+    adopt: Option<(PathBuf, String, String)>,
 }
 
 /// Registers a process that is about to start. `None` if it has no volume.
@@ -49,7 +61,12 @@ pub(crate) async fn attach(
     barrier.ids.retain(|id| shared.sessions.get(*id).is_some());
     barrier.ids.insert(spec.id);
     let is_write_blocked = barrier.is_write_blocked;
-    let (mount, layers) = (Mount { root, dirs, is_write_blocked }, launch.layer_dirs.clone());
+    let adopt =
+        spec.manifest.adopted_files().filter(|_| spec.run_kind() == Some(&RunKind::Release));
+    let adopt = adopt.map(|id| (shared.config.data_dir.clone(), spec.app.clone(), id.to_owned()));
+    let is_container = shared.is_container(spec);
+    let (mount, layers) =
+        (Mount { root, dirs, is_write_blocked, is_container, adopt }, launch.layer_dirs.clone());
     let own = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
     let prepare =
         move || mount.prepare(&layers, user.unwrap_or(own)).map(|()| Some((mount, barrier)));
@@ -57,17 +74,29 @@ pub(crate) async fn attach(
 }
 
 impl Mount {
+    /// Gives everything below `root` to the app, whose IDs differ between nodes.
+    fn assign(&self, root: &Path, user: (u32, u32)) -> io::Result<()> {
+        let map = |id| outer(user.0, inner(id).into());
+        change_owners(
+            root,
+            |(uid, gid)| if self.is_container { (map(uid), map(gid)) } else { user },
+        )
+    }
+
     fn prepare(&self, layers: &[PathBuf], user: (u32, u32)) -> Result<(), MountError> {
         if !self.root.try_exists()? {
             return Err(MountError::Missing);
         }
         let root = File::open(&self.root)?;
-        if root.metadata()?.uid() != user.0 {
+        // The root's group records whether the files have a container's owners.
+        let (found, group) =
+            (root.metadata()?, if self.is_container { outer(user.0, 1) } else { user.1 });
+        if found.uid() != user.0 || inner(found.gid()) != inner(group) {
             // No process uses it yet. The root changes last, so that a crash repeats this.
             lchown(&self.root, Some(rustix::process::geteuid().as_raw()), None)?;
-            change_owner(&self.root, user)?;
+            self.assign(&self.root, user)?;
             rustix::fs::syncfs(&root).map_err(io::Error::from)?;
-            lchown(&self.root, Some(user.0), Some(user.1))?;
+            lchown(&self.root, Some(user.0), Some(group))?;
         }
         for dir in &self.dirs {
             let (parent, name) = dir.rsplit_once('/').unwrap_or(("", dir));
@@ -88,40 +117,55 @@ impl Mount {
         dir: &str,
         target: &Path,
         user: (u32, u32),
-    ) -> io::Result<()> {
+    ) -> Result<(), MountError> {
         let (root, scratch) = (File::open(&self.root)?, self.root.with_extension("seed"));
         folders::remove(&scratch);
         folders::make_own(&scratch, None)?;
         let copy = scratch.join("copy");
-        let layer = layers.iter().find(|layer| open_beneath(layer, dir.as_bytes()).is_ok());
-        match layer.map(|it| it.join(dir.trim_start_matches('/'))).filter(|it| it.is_dir()) {
-            Some(shipped) => folders::copy(&shipped, &copy)?,
-            None => folders::make_own(&copy, None)?,
+        folders::make_own(&copy, None)?;
+        if self.is_container {
+            fs::set_permissions(&copy, fs::Permissions::from_mode(0o755))?;
         }
-        change_owner(&scratch, user)?;
-        rustix::fs::syncfs(&root)?;
+        let layers = layers.iter().filter(|layer| open_beneath(layer, dir.as_bytes()).is_ok());
+        for shipped in
+            layers.map(|it| it.join(dir.trim_start_matches('/'))).filter(|it| it.is_dir())
+        {
+            folders::copy(&shipped, &copy)?;
+        }
+        if let Some((base, app, id)) = &self.adopt {
+            retained::adopt(base, app, id, dir, &copy)
+                .inspect_err(|_| folders::remove(&scratch))?;
+            // This makes the user of a container claim the files.
+            lchown(&copy, Some(user.0), None)?;
+        }
+        self.assign(&scratch, user)?;
+        rustix::fs::syncfs(&root).map_err(io::Error::from)?;
         fs::rename(copy, target)?;
         fs::remove_dir(scratch)?;
-        Ok(rustix::fs::syncfs(&root)?)
+        Ok(rustix::fs::syncfs(&root).map_err(io::Error::from)?)
     }
 
     /// Mounts each directory below [`view::APP`].
-    pub fn bind(&self, user: (u32, u32)) -> Result<(), MountError> {
+    pub fn bind(&self, user: (u32, u32)) -> Result<ShippedOwners, MountError> {
+        let mut owners = ShippedOwners::new();
         for dir in &self.dirs {
             let target = create_path(Path::new(view::APP), dir, user)?;
+            let shipped = fs::metadata(path_of(&target))?;
+            owners.push((dir.clone(), (inner(shipped.uid()).into(), inner(shipped.gid()).into())));
             let source = open_beneath(&self.root, dir.as_bytes())?;
             mounts::bind(&path_of(&source), &path_of(&target))?;
         }
-        Ok(())
+        Ok(owners)
     }
 }
 
-/// Changes the owner of everything below `root`. An app's user differs between nodes.
-fn change_owner(root: &Path, (uid, gid): (u32, u32)) -> io::Result<()> {
+/// Changes the owner of everything below `root`.
+pub(crate) fn change_owners(root: &Path, new: impl Fn((u32, u32)) -> (u32, u32)) -> io::Result<()> {
     let mut pending = vec![root.to_owned()];
     while let Some(directory) = pending.pop() {
         for entry in fs::read_dir(directory)? {
             let entry = entry?;
+            let (uid, gid) = entry.metadata().map(|old| new((old.uid(), old.gid())))?;
             lchown(entry.path(), Some(uid), Some(gid))?;
             pending.extend(entry.file_type()?.is_dir().then(|| entry.path()));
         }

@@ -45,6 +45,7 @@ fn a_token_is_valid_until_it_expires_or_its_operator_is_removed() {
         ("root (for ada)", admin()),
         ("", admin()),
         ("ci", grant(OperatorRole::Deployer, &[], &[])),
+        ("ci", grant(OperatorRole::Deployer, &["shop*"], &[])),
         ("ci", grant(OperatorRole::Deployer, &["files/shop"], &[])),
         ("ci", grant(OperatorRole::Deployer, &["shop"], &["*"])),
         ("ci", grant(OperatorRole::Viewer, &["shop"], &[])),
@@ -240,4 +241,13 @@ fn a_node_without_the_sandbox_causes_a_warning_unless_a_token_requires_it() {
     let refusal = crate::queries::sandbox::check(&manifest, &machine.state, &view).unwrap_err();
     assert!(refusal.why.contains("on n2: no BPF"), "{refusal:?}");
     assert!(crate::queries::sandbox::finding(&machine.state, &view).is_some());
+}
+
+#[test]
+fn a_pattern_covers_only_app_names_with_its_prefix() {
+    let grant = grant(OperatorRole::Deployer, &["shop-pr-*", "blog"], &[]);
+    assert!(grant.covers_app("shop-pr-7") && grant.covers_app("blog"));
+    for other in ["shop", "shop-pr", "shop-prod", "shop-pr-7/x", "blog-2"] {
+        assert!(!grant.covers_app(other), "{other}");
+    }
 }

@@ -1,0 +1,65 @@
+//! The steps of a deploy that moves the files of an instance into a new volume.
+//!
+//! The app stops first, so that the files are final. The release run then fills the volume before
+//! it migrates anything.
+
+use rung_bundle::Manifest;
+use rung_proto::soft::UnsavedFiles;
+use rung_proto::{Code, Failure, NodeId};
+
+use super::STEP_MS;
+use crate::state::command::Command;
+use crate::state::operation::{StepRecord, Work};
+use crate::state::{AppRecord, Scale, State};
+
+const MAX_ID_BYTES: usize = 256;
+
+/// The node with the files that a release adopts, which must be one of `allowed`.
+pub(super) fn node(
+    manifest: &Manifest,
+    allowed: &[NodeId],
+    state: &State,
+) -> Result<Option<NodeId>, Failure> {
+    let Some(id) = manifest.adopted_files() else { return Ok(None) };
+    let node = id.split_once('/').and_then(|(name, _)| state.node_named(name)).map(|it| it.id);
+    let node = node.filter(|_| id.len() <= MAX_ID_BYTES);
+    if state.format >= UnsavedFiles::FORMAT && node.is_some_and(|it| allowed.contains(&it)) {
+        return Ok(node);
+    }
+    Err(Failure::new(Code::Precondition, format!("the volume cannot adopt the files {id}"))
+        .because("their node is down or cordoned, or may not run all processes of the app")
+        .next("make that node available, or deploy with --adopt none"))
+}
+
+pub(super) fn stop(app: &AppRecord, drain_ms: u64) -> Vec<StepRecord> {
+    let name = format!("stop {}, so that the volume can adopt its files", app.name);
+    let stop = StepRecord::new(name, Work::Apply(scale(app, |_| fixed(0))), STEP_MS);
+    let waits = app.processes().map(|process| {
+        let name = format!("wait for {} to stop", process.unwrap_or("web"));
+        let (app, process) = (app.name.clone(), process.map(str::to_owned));
+        let work = Work::InstanceCount { app, count: 0, process };
+        StepRecord::new(name, work, STEP_MS.saturating_add(drain_ms))
+    });
+    std::iter::once(stop).chain(waits).collect()
+}
+
+/// Undoes [`stop`]. All data centers switch at once, or one could start the other release.
+pub(super) fn resume(app: &AppRecord, release: u32, state: &State) -> StepRecord {
+    let mut commands = scale(app, |it| app.scale(it).unwrap_or(fixed(app.want(it))));
+    let target = |dc| Command::SetTarget { app: app.name.clone(), dc, release };
+    commands.extend(state.data_centers().into_iter().map(target));
+    StepRecord::new(format!("resume {}", app.name), Work::Apply(commands), STEP_MS)
+}
+
+fn fixed(count: u32) -> Scale {
+    Scale { min: count, max: count, target_wait_ms: 0 }
+}
+
+fn scale(app: &AppRecord, bounds: impl Fn(Option<&str>) -> Scale) -> Vec<Command> {
+    let command = |process: Option<&str>| Command::SetScale {
+        app: app.name.clone(),
+        process: process.map(str::to_owned),
+        scale: bounds(process),
+    };
+    app.processes().filter(|process| !app.is_held(*process)).map(command).collect()
+}

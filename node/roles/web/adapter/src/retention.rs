@@ -1,0 +1,153 @@
+//! The actor that publishes this node's unsaved files, and expires and evicts the retained ones.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use rung_control_plane::State;
+use rung_host::Host;
+use rung_host::clock::now_ms;
+use rung_host::protocol::LeaderRequest;
+use rung_proto::soft::UnsavedFiles;
+use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
+use rung_web::retained::{self, InstanceFiles};
+use rung_web::unsaved::FULL_SCAN;
+
+use crate::unsaved::report;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// The pause between scans of running instances grows with the entries that the last one read.
+const MIN_INTERVAL: Duration = Duration::from_secs(10);
+const MAX_INTERVAL: Duration = Duration::from_secs(600);
+const INTERVAL_PER_ENTRY: Duration = Duration::from_millis(50);
+const MAX_ENTRIES: usize = 5000;
+/// Limits the size of the soft state.
+const MAX_REPORTS: usize = 32;
+const MAX_RETAINED_PER_APP: usize = 20;
+/// Evicting less than this would not relieve a full disk.
+const MIN_EVICTED_BYTES: u64 = 1 << 20;
+
+struct Poll;
+
+struct Retention {
+    host: Arc<Host>,
+    timer: Timer,
+    inventory: Inventory,
+}
+
+#[derive(Default)]
+struct Inventory {
+    running: Vec<UnsavedFiles>,
+    next_scan: Option<Instant>,
+    /// By name, with their sizes. They never change, so each is scanned once.
+    stopped: BTreeMap<String, (UnsavedFiles, u64)>,
+}
+
+pub fn spec(host: Arc<Host>) -> ChildSpec {
+    let create = move |cx: &Context<Poll>| {
+        cx.watch(host.control.watch_state(), || Poll);
+        cx.notify(Poll);
+        Retention {
+            host: Arc::clone(&host),
+            timer: cx.timer(|| Poll),
+            inventory: Inventory::default(),
+        }
+    };
+    ChildSpec::actor("retention", create).never_give_up()
+}
+
+impl Actor for Retention {
+    type Message = Poll;
+    const INTERRUPTIBLE: bool = true;
+
+    async fn handle(&mut self, _: Poll, _: &Context<Poll>) -> TaskResult {
+        let (host, mut inventory) = (Arc::clone(&self.host), std::mem::take(&mut self.inventory));
+        let work = move || (inventory.update(&host), inventory);
+        let (evicted, inventory) = tokio::task::spawn_blocking(work).await?;
+        self.inventory = inventory;
+        for files in evicted {
+            let (node, app) = (self.host.name().to_owned(), files.app().to_owned());
+            let message =
+                format!("{node} deleted web/retained/{} early to free space", files.name());
+            let event =
+                LeaderRequest::RecordEvent { kind: "files-evicted".into(), message, node, app };
+            if self.host.control.state().format < UnsavedFiles::FORMAT
+                || self.host.ask_leader(&event).await.is_err()
+            {
+                break;
+            }
+            tokio::task::spawn_blocking(move || files.remove()).await?;
+        }
+        self.timer.set(POLL_INTERVAL);
+        Ok(())
+    }
+}
+
+impl Inventory {
+    /// Returns the evictions to report. Blocks.
+    fn update(&mut self, host: &Host) -> Vec<InstanceFiles> {
+        let base = host.data.join("web");
+        let (mut stopped, state) = (retained::stopped(&base), host.control.state());
+        // The state that the node cached before its start may lack an app.
+        let is_fresh =
+            state.nodes.get(&host.id).is_some_and(|it| it.incarnation == host.incarnation);
+        let is_over = |it: &mut InstanceFiles| {
+            it.expires_ms <= Some(now_ms()) && !is_being_adopted(it, &state)
+                || !state.apps.contains_key(it.app())
+        };
+        if is_fresh {
+            stopped.extract_if(.., is_over).for_each(|it| it.remove());
+        }
+        let evicted = Vec::from_iter(stopped.extract_if(.., |it| it.is_evicted()));
+        self.stopped.retain(|name, _| stopped.iter().any(|it| it.name() == name));
+        for it in &stopped {
+            self.stopped.entry(it.name().to_owned()).or_insert_with(|| {
+                self.next_scan = None;
+                (report(host.name(), it, it.scan(FULL_SCAN), &[]), it.size())
+            });
+        }
+        stopped.retain(|it| !is_being_adopted(it, &state));
+        let size = |it: &InstanceFiles| self.stopped[it.name()].1;
+        stopped.sort_by_key(|it| Reverse((size(it), it.expires_ms)));
+        let mut counts = BTreeMap::<&str, usize>::new();
+        for it in &stopped {
+            // The smallest are surplus, so that a crash loop cannot displace the real data.
+            let count = *counts.entry(it.app()).and_modify(|count| *count += 1).or_insert(1);
+            let is_full = || retained::space(&base).is_ok_and(|(free, reserve)| free < reserve);
+            if count > MAX_RETAINED_PER_APP || size(it) >= MIN_EVICTED_BYTES && is_full() {
+                it.evict();
+            }
+        }
+        self.publish(host, &state);
+        evicted
+    }
+
+    fn publish(&mut self, host: &Host, state: &State) {
+        if self.next_scan.is_none_or(|due| due <= Instant::now()) {
+            let mut interval = MIN_INTERVAL;
+            let reports = retained::running(&host.data.join("web")).into_iter().map(|it| {
+                let scan = it.scan(MAX_ENTRIES);
+                interval += INTERVAL_PER_ENTRY * scan.visited as u32;
+                report(host.name(), &it, scan, &[])
+            });
+            self.running = reports.filter(|it| it.count > 0).collect();
+            self.next_scan = Some(Instant::now() + interval.min(MAX_INTERVAL));
+        }
+        let stopped = self.stopped.values().filter(|_| state.format >= UnsavedFiles::FORMAT);
+        let mut all = Vec::from_iter(self.running.iter().chain(stopped.map(|it| &it.0)).cloned());
+        all.sort_by_key(|it| (!it.has_data, it.expires_ms.map(Reverse)));
+        all.truncate(MAX_REPORTS);
+        if host.soft.mine().unsaved != all {
+            host.soft.update(|mine| mine.unsaved = all);
+        }
+    }
+}
+
+fn is_being_adopted(files: &InstanceFiles, state: &State) -> bool {
+    let Some(app) = state.apps.get(files.app()) else { return false };
+    let newest = app.releases.last_key_value().filter(|(number, _)| Some(**number) != app.current);
+    let id = newest.and_then(|(_, release)| release.manifest.adopted_files());
+    let mut running = state.operations.values().filter(|it| !it.state.is_finished());
+    id.is_some_and(|id| id.ends_with(files.name())) && running.any(|it| it.kind == "deploy")
+}
