@@ -84,7 +84,11 @@ fn domains_get_certificates_by_themselves_and_every_balancer_shows_them() {
 
     // A renewed one has another number, also after a start and on a new balancer.
     let first = shown(&cluster, "n1", &root);
+    cluster.ctl(&["cert", "auto", "--off"]).expect(0);
+    cluster.ctl(&["cert", "auto", "--authority", &url, "--ca", &authority.own()]).expect(0);
     cluster.ctl(&["cert", "renew", "hello.test"]).expect(0);
+    let log = std::fs::read_to_string(cluster.dir().join("authority/log")).unwrap();
+    assert_eq!(log.matches(" accounts in memory").count(), 1, "the account was replaced");
     eventually("the new one is shown", SOON, || {
         shown(&cluster, "n1", &root).is_some_and(|now| Some(&now) != first.as_ref())
     });

@@ -8,6 +8,7 @@ use instant_acme::{Account, AccountBuilder, Error, ExternalAccountKey, NewAccoun
 
 use crate::http::HttpsClient;
 use crate::order::{self, identifier_of};
+use crate::stored::StoredAccount;
 use crate::{AcmeError, Authority, Certified, Hooks, RenewalWindow, Request};
 
 /// The bounds for the CA's polling interval that RFC 9773, 4.3.2 suggests.
@@ -19,6 +20,7 @@ pub struct Client {
     authority: Authority,
     http: HttpsClient,
     account: Option<Account>,
+    stored: StoredAccount,
 }
 
 impl Client {
@@ -33,17 +35,18 @@ impl Client {
             let fields = serde_json::from_str::<serde_json::Value>(credentials);
             fields.is_ok_and(|fields| fields["directory"] == authority.directory.as_str())
         };
-        let stored =
-            credentials.filter(is_for_this_ca).and_then(|it| serde_json::from_str(it).ok());
-        let mut client = Self { authority, http, account: None };
-        if let Some(credentials) = stored {
+        let text = credentials.filter(is_for_this_ca).unwrap_or_default();
+        let stored = serde_json::from_str(text).unwrap_or_default();
+        let mut client = Self { authority, http, account: None, stored };
+        if let Ok(credentials) = serde_json::from_str(text) {
             client.account = Some(client.builder().from_credentials(credentials).await?);
         }
         Ok(client)
     }
 
     /// Orders a certificate. If the CA no longer accepts the account, it registers a new one,
-    /// and thereby agrees to the CA's terms.
+    /// and thereby agrees to the CA's terms. An order that the CA does not complete in time is
+    /// stored with the account, and the next call for the same names resumes it.
     ///
     /// # Errors
     /// When the CA is unreachable, or refuses a required name.
@@ -52,15 +55,68 @@ impl Client {
         request: Request<'_>,
         hooks: &impl Hooks,
     ) -> Result<Certified, AcmeError> {
-        if let Some(account) = &self.account {
-            match Box::pin(order::place(account, request, hooks)).await {
+        if let Some(account) = self.account.clone() {
+            match Box::pin(self.order(&account, request, hooks)).await {
                 Err(error) if error.is_account_lost() => self.account = None,
                 result => return result,
             }
         }
         let account = self.register(hooks).await?;
         let request = Request { replaces: None, ..request };
-        Box::pin(order::place(self.account.insert(account), request, hooks)).await
+        self.account = Some(account.clone());
+        Box::pin(self.order(&account, request, hooks)).await
+    }
+
+    async fn order(
+        &mut self,
+        account: &Account,
+        request: Request<'_>,
+        hooks: &impl Hooks,
+    ) -> Result<Certified, AcmeError> {
+        self.update_contact(account, hooks).await?;
+        if let Some(index) = self.stored.pending.iter().position(|it| it.satisfies(request)) {
+            let result = order::collect(account, &self.stored.pending[index]).await;
+            if result.as_ref().is_err_and(AcmeError::is_temporary) {
+                return result;
+            }
+            self.stored.pending.remove(index);
+            self.store(hooks).await?;
+            if result.is_ok() {
+                return result;
+            }
+        }
+        let pending = order::place(account, request, hooks).await?;
+        let result = order::collect(account, &pending).await;
+        if result.as_ref().is_err_and(AcmeError::is_temporary) {
+            self.stored.add(pending);
+            self.store(hooks).await?;
+        }
+        result
+    }
+
+    /// Not every CA supports this, so a refusal does not prevent the order.
+    async fn update_contact(
+        &mut self,
+        account: &Account,
+        hooks: &impl Hooks,
+    ) -> Result<(), AcmeError> {
+        let contact = self.contact();
+        if self.stored.email != self.authority.email
+            && account.update_contacts(contact.as_deref().as_slice()).await.is_ok()
+        {
+            self.stored.email.clone_from(&self.authority.email);
+            self.store(hooks).await?;
+        }
+        Ok(())
+    }
+
+    fn contact(&self) -> Option<String> {
+        self.authority.email.as_ref().map(|email| format!("mailto:{email}"))
+    }
+
+    async fn store(&self, hooks: &impl Hooks) -> Result<(), AcmeError> {
+        let text = serde_json::to_string(&self.stored).map_err(Error::Json)?;
+        hooks.store_account(text).await.map_err(AcmeError::AccountNotStored)
     }
 
     /// Queries the renewal window for a PEM chain. Returns `None` if the CA offers none, or if
@@ -84,8 +140,8 @@ impl Client {
         }))
     }
 
-    async fn register(&self, hooks: &impl Hooks) -> Result<Account, AcmeError> {
-        let contact = self.authority.email.as_ref().map(|email| format!("mailto:{email}"));
+    async fn register(&mut self, hooks: &impl Hooks) -> Result<Account, AcmeError> {
+        let contact = self.contact();
         let contact: Vec<&str> = contact.iter().map(String::as_str).collect();
         let new = NewAccount {
             contact: &contact,
@@ -96,8 +152,11 @@ impl Client {
         let directory = self.authority.directory.clone();
         let (account, credentials) =
             self.builder().create(&new, directory, external.as_ref()).await?;
-        let credentials = serde_json::to_string(&credentials).map_err(Error::Json)?;
-        hooks.store_account(credentials).await.map_err(AcmeError::AccountNotStored)?;
+        self.stored = serde_json::to_value(&credentials)
+            .and_then(serde_json::from_value)
+            .map_err(Error::Json)?;
+        self.stored.email.clone_from(&self.authority.email);
+        self.store(hooks).await?;
         Ok(account)
     }
 

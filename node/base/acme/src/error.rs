@@ -34,7 +34,7 @@ pub enum AcmeError {
     Validation { name: String, detail: String },
     #[error("the challenge for {name} cannot be served: {cause}")]
     Challenge { name: String, cause: Cause },
-    #[error("the new account was not stored: {0}")]
+    #[error("the account was not stored: {0}")]
     AccountNotStored(Cause),
     #[error("the CA did not complete the order in time")]
     Timeout { retry_after: Duration },
@@ -51,6 +51,17 @@ impl AcmeError {
             | Self::Timeout { retry_after } => *retry_after,
             _ => Duration::ZERO,
         }
+    }
+
+    /// Whether the same request may succeed later.
+    pub(crate) fn is_temporary(&self) -> bool {
+        matches!(
+            self,
+            Self::Unreachable { .. }
+                | Self::Unavailable { .. }
+                | Self::RateLimited { .. }
+                | Self::Timeout { .. }
+        )
     }
 
     /// Whether the CA has forgotten or deactivated the account, or has another key for it.

@@ -8,6 +8,7 @@ mod client;
 mod error;
 mod http;
 mod order;
+mod stored;
 #[cfg(test)]
 mod tests;
 
@@ -56,7 +57,7 @@ pub trait Hooks: Sync {
     /// Returns once every server that the CA may query serves the response.
     fn prove(&self, proof: Proof) -> impl Future<Output = Result<(), Cause>> + Send;
 
-    /// Stores the credentials of a new account, which contain its private key.
+    /// Stores the account and its unfinished orders, which contain private keys.
     fn store_account(&self, credentials: String) -> impl Future<Output = Result<(), Cause>> + Send;
 }
 

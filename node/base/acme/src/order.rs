@@ -1,6 +1,6 @@
 //! One order, repeated without the optional names that make it fail.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use instant_acme::{
     Account, AuthorizationStatus, CertificateIdentifier, ChallengeStatus, ChallengeType,
@@ -10,21 +10,34 @@ use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 
 use crate::error::detail;
+use crate::stored::PendingOrder;
 use crate::{AcmeError, Certified, Hooks, Proof, Request};
 
 /// How long the CA may take to validate, and again to issue.
-const POLLING: RetryPolicy = RetryPolicy::new().timeout(Duration::from_secs(90));
+const POLLING: RetryPolicy = RetryPolicy::new().backoff(1.3).timeout(Duration::from_secs(90));
 
+/// Waits for the certificate of a finalized order.
+pub(crate) async fn collect(
+    account: &Account,
+    pending: &PendingOrder,
+) -> Result<Certified, AcmeError> {
+    let chain = account.order(pending.url.clone()).await?.poll_certificate(&POLLING).await?;
+    Ok(Certified { chain, key: pending.key.clone(), omitted: pending.omitted.clone() })
+}
+
+/// Creates an order, passes its challenges and finalizes it.
 pub(crate) async fn place(
     account: &Account,
     request: Request<'_>,
     hooks: &impl Hooks,
-) -> Result<Certified, AcmeError> {
+) -> Result<PendingOrder, AcmeError> {
     let (mut optional, mut omitted) = (request.optional.to_vec(), Vec::new());
     loop {
         let names = [request.required, &optional].concat();
         let error = match attempt(account, &names, request.replaces, hooks).await {
-            Ok((chain, key)) => return Ok(Certified { chain, key, omitted }),
+            Ok((url, key)) => {
+                return Ok(PendingOrder { url, key, names, omitted, finalized: SystemTime::now() });
+            }
             Err(error) => error,
         };
         let suspects = suspects(&error, request.required, &optional);
@@ -60,7 +73,7 @@ pub(crate) fn suspects(error: &AcmeError, required: &[String], optional: &[Strin
     }
 }
 
-/// Returns the chain and its key.
+/// Returns the order's URL and the certificate's key.
 async fn attempt(
     account: &Account,
     names: &[String],
@@ -72,7 +85,7 @@ async fn attempt(
     let error = match order.poll_ready(&POLLING).await.map_err(AcmeError::from) {
         Ok(OrderStatus::Ready) => {
             let key = order.finalize().await?;
-            return Ok((order.poll_certificate(&POLLING).await?, key));
+            return Ok((order.url().to_owned(), key));
         }
         Ok(_) => AcmeError::Protocol("the order is invalid".to_owned()),
         Err(error @ (AcmeError::Refused { .. } | AcmeError::Timeout { .. }))

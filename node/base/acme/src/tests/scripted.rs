@@ -1,8 +1,9 @@
 //! `Retry-After` and renewal information.
 
+use std::collections::VecDeque;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use base64::Engine;
@@ -13,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::{authority, names};
 use crate::order::suspects;
-use crate::{AcmeError, Cause, Client, Hooks, Proof, RenewalWindow, Request};
+use crate::{AcmeError, Authority, Cause, Client, Hooks, Proof, RenewalWindow, Request};
 
 /// A CA that registers accounts, and gives one scripted response to all other requests.
 #[derive(Default)]
@@ -22,6 +23,10 @@ struct Script {
     response: Mutex<(String, String)>,
     /// The paths and payloads of those requests.
     requests: Mutex<Vec<(String, Value)>>,
+    /// Responses that precede `response`, each for one request.
+    first: Mutex<VecDeque<(String, String)>>,
+    authority: OnceLock<Authority>,
+    stored: Mutex<String>,
 }
 
 impl Script {
@@ -43,7 +48,16 @@ impl Script {
                 let _ = served.serve(StreamOwned::new(session, stream), port);
             }
         });
-        (script, Client::open(authority(port, &own.cert.pem()), None).await.unwrap())
+        let authority = script.authority.get_or_init(|| authority(port, &own.cert.pem())).clone();
+        (script, Client::open(authority, None).await.unwrap())
+    }
+
+    /// A client as another node would open it.
+    async fn reopen(&self, email: Option<&str>) -> Client {
+        let authority =
+            Authority { email: email.map(str::to_owned), ..self.authority.get().unwrap().clone() };
+        let stored = self.stored.lock().unwrap().clone();
+        Client::open(authority, Some(&stored)).await.unwrap()
     }
 
     fn serve(&self, stream: StreamOwned<ServerConnection, TcpStream>, port: u16) -> io::Result<()> {
@@ -64,7 +78,8 @@ impl Script {
             path => {
                 let payload = payload(&body).unwrap_or_default();
                 self.requests.lock().unwrap().push((path.to_owned(), payload));
-                self.response.lock().unwrap().clone()
+                let first = self.first.lock().unwrap().pop_front();
+                first.unwrap_or_else(|| self.response.lock().unwrap().clone())
             }
         };
         let head =
@@ -84,7 +99,8 @@ impl Hooks for Script {
         Err("the script has no challenges".into())
     }
 
-    async fn store_account(&self, _: String) -> Result<(), Cause> {
+    async fn store_account(&self, text: String) -> Result<(), Cause> {
+        *self.stored.lock().unwrap() = text;
         Ok(())
     }
 }
@@ -163,4 +179,32 @@ fn only_a_rate_limit_of_an_optional_name_drops_that_name() {
     assert_eq!(dropped("too many failed authorizations for \"www.shop.test\"."), ["www.shop.test"]);
     assert!(dropped("too many certificates for shop.test,www.shop.test").is_empty());
     assert!(dropped("too many new orders from this account").is_empty());
+}
+
+#[tokio::test]
+async fn another_client_resumes_a_slow_order_with_its_key_and_updates_the_contact() {
+    let (script, mut client) = Script::start().await;
+    let url = script.authority.get().unwrap().directory.replace("/dir", "/slow");
+    let order = |status: &str| {
+        let body =
+            json!({ "status": status, "authorizations": [], "finalize": url, "certificate": url });
+        (format!("200 OK\r\nLocation: {url}\r\nRetry-After: 600"), body.to_string())
+    };
+    script.first.lock().unwrap().extend([order("ready"), order("ready")]);
+    *script.response.lock().unwrap() = order("processing");
+    let request = Request { required: &names("shop.test"), ..Request::default() };
+    let error = client.certify(request, &*script).await.unwrap_err();
+    assert!(error.retry_after().as_secs() > 500, "{error:?}");
+    let stored = || serde_json::from_str::<Value>(&script.stored.lock().unwrap()).unwrap();
+    let key = stored()["pending"][0]["key"].clone();
+
+    script.respond("200 OK", "the chain");
+    script.first.lock().unwrap().extend(["valid"; 3].map(order));
+    let mut client = script.reopen(Some("ops@shop.test")).await;
+    let certified = client.certify(request, &*script).await.unwrap();
+    assert_eq!((certified.chain.as_str(), json!(certified.key)), ("the chain", key));
+    let requests = script.requests.lock().unwrap().clone();
+    assert_eq!(requests[0], ("/me".to_owned(), json!({ "contact": ["mailto:ops@shop.test"] })));
+    assert!(requests[1..].iter().all(|(path, _)| path == "/slow"), "{requests:?}");
+    assert_eq!(stored()["pending"], json!([]));
 }

@@ -59,7 +59,7 @@ pub(super) fn change(
             "disable automatic certificates".to_owned(),
             "automatic certificates are disabled".to_owned(),
             "certificates".to_owned(),
-            CertificateCommand::SetAuthority { authority: None, account: None },
+            CertificateCommand::SetAuthority { authority: None, account: prepared.secret.clone() },
         ),
         CertificateChange::Add { certificate, .. } => add(certificate, secret()?, state),
         CertificateChange::Remove { domain } => remove(domain, state)?,
