@@ -6,6 +6,10 @@ use serde::Serialize;
 
 use crate::text::{one_line, span, stable_id, time};
 
+/// With these, a group fits Discord's limit of 2,000 characters.
+const MAX_GROUP_LINES: usize = 9;
+const MAX_GROUP_LINE_CHARS: usize = 150;
+
 /// One message to a receiver. Its fields are those of a webhook's JSON, apart from `text`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
 pub struct Notification {
@@ -59,6 +63,25 @@ impl Notification {
             resolved_at: resolution.map(|resolution| time(resolution.at_ms)),
             details,
         }
+    }
+
+    /// One message for notifications with the same status, with the fields of the first.
+    pub fn group(notifications: &[Self]) -> Option<Self> {
+        let (first, others) = notifications.split_first()?;
+        if others.is_empty() {
+            return Some(first.clone());
+        }
+        let line = |it: &Self| {
+            let line = format!("{} {}: {}", it.rule, it.subject, it.summary);
+            line.chars().take(MAX_GROUP_LINE_CHARS).collect::<String>()
+        };
+        let mut details: Vec<_> = others.iter().take(MAX_GROUP_LINES).map(line).collect();
+        details.push(format!("All {} alerts: ctl alert ls --all", notifications.len()));
+        // A receiver must not discard another group as a duplicate of this one.
+        let ids: String = notifications.iter().map(|it| it.id.as_str()).collect();
+        let id = format!("{}-{}", stable_id(&ids), first.status);
+        let subject = format!("{} and {} more", first.subject, others.len());
+        Some(Self { id, subject, summary: line(first), details, ..first.clone() })
     }
 
     /// The notification of `ctl alert test`.

@@ -18,14 +18,16 @@ use self::reply::ReplyError;
 use crate::Notification;
 use crate::text::one_line;
 
-/// The deadline for one attempt.
+/// The deadline for a webhook, and for connecting to a mail server.
 pub const SEND_TIMEOUT: Duration = Duration::from_secs(15);
+/// The deadline for an SMTP session. Servers delay their greeting and scan the message.
+const MAIL_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Why a notification was not accepted. No message contains a URL, a user or a password.
 #[derive(Debug, thiserror::Error)]
 pub enum SendError {
-    #[error("no response within {} s", SEND_TIMEOUT.as_secs())]
-    Timeout,
+    #[error("no response within {} s", .0.as_secs())]
+    Timeout(Duration),
     #[error("the connection failed: {0}")]
     Network(#[from] io::Error),
     #[error(transparent)]
@@ -36,8 +38,10 @@ pub enum SendError {
     Invalid(&'static str),
     #[error("the HTTP request failed: {0}")]
     Http(#[from] hyper::Error),
-    #[error("the webhook responded with {0}")]
-    Status(http::StatusCode),
+    #[error("the webhook responded with {status}")]
+    Status { status: http::StatusCode, retry_after: Duration },
+    #[error("the monitor does not know this check; add the receiver again with a current URL")]
+    UnknownCheck,
     #[error("the SMTP server's reply is invalid: {0}; check the port and --tls")]
     Reply(#[from] ReplyError),
     #[error("the SMTP server does not offer {0}")]
@@ -75,7 +79,18 @@ impl From<ConnectError> for SendError {
     }
 }
 
-/// Makes one attempt, within [`SEND_TIMEOUT`].
+/// Whether people read the endpoint's messages. Programs need one request for each alert.
+pub fn accepts_groups(endpoint: &AlertEndpoint) -> bool {
+    match endpoint {
+        AlertEndpoint::Webhook { url } => url.starts_with("https://hooks.slack.com/services/"),
+        AlertEndpoint::Mail(_) | AlertEndpoint::Discord { .. } | AlertEndpoint::Teams { .. } => {
+            true
+        }
+        AlertEndpoint::PagerDuty { .. } | AlertEndpoint::Heartbeat { .. } => false,
+    }
+}
+
+/// Makes one attempt, with a deadline.
 ///
 /// # Errors
 /// When the receiver has not confirmed the notification. It may still have received it.
@@ -93,7 +108,9 @@ pub async fn send(
             AlertEndpoint::Webhook { url } => {
                 (url, Some(notification.to_json().map_err(io::Error::other)?))
             }
-            AlertEndpoint::Discord { url } => (url, json(services::discord(notification))),
+            AlertEndpoint::Discord { url } => {
+                (&services::discord_url(url), json(services::discord(notification)))
+            }
             AlertEndpoint::Teams { url } => (url, json(services::teams(notification))),
             AlertEndpoint::PagerDuty { url, routing_key } => {
                 (url, json(services::pagerduty(notification, routing_key)))
@@ -102,7 +119,9 @@ pub async fn send(
         };
         webhook::call(url, &notification.id, body, environment).await
     };
-    timeout(SEND_TIMEOUT, Box::pin(attempt)).await.map_err(|_| SendError::Timeout)?
+    let limit =
+        if matches!(endpoint, AlertEndpoint::Mail(_)) { MAIL_TIMEOUT } else { SEND_TIMEOUT };
+    timeout(limit, Box::pin(attempt)).await.map_err(|_| SendError::Timeout(limit))?
 }
 
 /// Loaded for each attempt: alerts are rare, and an idle node then holds no CA certificates.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use rung_alerts::{Notification, Outbox, SEND_TIMEOUT, due, send};
+use rung_alerts::{Notification, Outbox, SEND_TIMEOUT, SendError, accepts_groups, due, send};
 use rung_control_plane::State;
 use rung_control_plane::command::AlertCommand;
 use rung_host::clock::now_ms;
@@ -37,9 +37,12 @@ pub(crate) fn spec(alerting: &Arc<Alerting>) -> ChildSpec {
     })
 }
 
+/// A failure has no error if this node could not send.
+type Outcome = Result<(), Option<SendError>>;
+
 enum Message {
     Dispatch,
-    Attempted { receiver: String, succeeded: bool },
+    Attempted { receiver: String, outcome: Outcome },
 }
 
 struct Delivery {
@@ -61,14 +64,15 @@ impl Actor for Delivery {
     type Message = Message;
 
     async fn handle(&mut self, message: Message, cx: &Context<Message>) -> TaskResult {
-        if let Message::Attempted { receiver, succeeded } = message
+        if let Message::Attempted { receiver, outcome } = message
             && let Some(receiver) = self.receivers.get_mut(&receiver)
         {
             receiver.is_busy = false;
-            if succeeded {
-                receiver.outbox.succeeded();
-            } else {
-                receiver.outbox.failed(Instant::now());
+            match outcome {
+                Ok(()) => receiver.outbox.succeeded(Instant::now()),
+                Err(error) => {
+                    receiver.outbox.failed(error.as_ref(), Instant::now(), now_ms());
+                }
             }
         }
         let leadership = self.alerting.host.control.leadership();
@@ -94,19 +98,25 @@ impl Delivery {
             }
             self.poll.set_at_most(POLL_INTERVAL);
             let receiver = self.receivers.entry(name.clone()).or_default();
-            if receiver.version != record.version {
+            let passed_test = receiver.outbox.is_suspended() && record.failure.is_none();
+            if receiver.version != record.version || passed_test {
                 (receiver.version, receiver.outbox) = (record.version, Outbox::default());
             }
             let due = due(state.alerts.values(), name, settings, now_ms());
-            let next = receiver.outbox.choose(due, Instant::now());
-            let Some(next) = next.filter(|_| may_send && !receiver.is_busy) else { continue };
+            let may_group =
+                self.alerting.endpoints.get(&state, name).is_some_and(|it| accepts_groups(&it));
+            let group = receiver.outbox.choose(due, may_group, Instant::now());
+            let Some(next) = group.first().filter(|_| may_send && !receiver.is_busy) else {
+                continue;
+            };
             receiver.is_busy = true;
-            let (id, stage) = (next.alert.id.clone(), next.stage);
-            let span = tracing::info_span!("alert", receiver = %name, %id);
+            let ids: Vec<_> = group.iter().map(|due| due.alert.id.clone()).collect();
+            let stage = next.stage;
+            let span = tracing::info_span!("alert", receiver = %name, id = %next.alert.id);
             let (alerting, receiver) = (Arc::clone(&self.alerting), name.clone());
             let attempt = async move {
-                let succeeded = attempt(&alerting, &receiver, id, stage).await.is_some();
-                Message::Attempted { receiver, succeeded }
+                let outcome = attempt(&alerting, &receiver, ids, stage).await;
+                Message::Attempted { receiver, outcome }
             };
             cx.pipe(attempt.instrument(span));
         }
@@ -121,37 +131,46 @@ fn has_undelivered(state: &State, receiver: &str) -> bool {
     })
 }
 
-/// Sends one notification and records the outcome. Returns `None` if it is still due.
-async fn attempt(alerting: &Alerting, receiver: &str, id: String, stage: Delivered) -> Option<()> {
+/// Sends one message about these alerts and records the outcome.
+async fn attempt(
+    alerting: &Alerting,
+    receiver: &str,
+    ids: Vec<String>,
+    stage: Delivered,
+) -> Outcome {
     let host = &alerting.host;
     // Confirms that no other node leads, and that the state has every delivery mark.
-    host.control.group()?.read_barrier(BARRIER_TIMEOUT).await.ok()?;
+    host.control.group().ok_or(None)?.read_barrier(BARRIER_TIMEOUT).await.map_err(|_| None)?;
     alerting.endpoints.refresh(host).await;
     let state = host.control.state();
-    let alert = state.alerts.get(&id);
-    let Some(alert) = alert.filter(|it| it.deliveries.get(receiver).is_some_and(|it| *it < stage))
-    else {
-        return Some(());
-    };
-    let endpoint = alerting.endpoints.get(&state, receiver).filter(|_| host.leads())?;
-    let notification = Notification::new(&state.cluster, alert, stage);
-    let error = send(&endpoint, &notification, &alerting.environment).await.err();
-    if let Some(error) = error.as_ref().filter(|error| !error.is_partial()) {
+    let members: Vec<_> = ids
+        .iter()
+        .filter_map(|id| state.alerts.get(id))
+        .filter(|alert| alert.deliveries.get(receiver).is_some_and(|it| *it < stage))
+        .map(|alert| Notification::new(&state.cluster, alert, stage))
+        .collect();
+    let Some(notification) = Notification::group(&members) else { return Ok(()) };
+    let endpoint = alerting.endpoints.get(&state, receiver).filter(|_| host.leads()).ok_or(None)?;
+    let mut error = send(&endpoint, &notification, &alerting.environment).await.err();
+    if let Some(error) = error.take_if(|error| !error.is_partial()) {
         tracing::warn!(%error, "the notification was not delivered and will be retried");
         record_failure(alerting, &state, receiver, Some(error.to_string())).await;
-        return None;
+        return Err(Some(error));
     }
     tracing::info!(status = notification.status, rule = notification.rule, "delivered");
     // The receiver stays busy until the mark is committed, or the message would be sent again.
-    let mark = AlertCommand::MarkDelivered { id, receiver: receiver.to_owned(), delivered: stage };
-    while alerting.submit(mark.clone()).await.is_err() {
-        sleep(POLL_INTERVAL).await;
+    for id in ids {
+        let mark =
+            AlertCommand::MarkDelivered { id, receiver: receiver.to_owned(), delivered: stage };
+        while alerting.submit(mark.clone()).await.is_err() {
+            sleep(POLL_INTERVAL).await;
+        }
     }
     // The mark has cleared the receiver's failure, but a refused recipient still needs attention.
     if let Some(error) = error {
         record_failure(alerting, &host.control.state(), receiver, Some(error.to_string())).await;
     }
-    Some(())
+    Ok(())
 }
 
 /// Sets or clears the failure of the endpoint that a receiver has in `state`, if that changes it.

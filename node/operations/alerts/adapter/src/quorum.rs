@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use rung_alerts::{Notification, Outbox, QuorumWatch, due, has_quorum, send};
+use rung_alerts::{Notification, Outbox, QuorumWatch, SendError, due, has_quorum, send};
 use rung_control_plane::State;
 use rung_control_plane::command::AlertCommand;
 use rung_proto::api::Alert;
@@ -33,7 +33,7 @@ pub(crate) fn spec(alerting: &Arc<Alerting>) -> ChildSpec {
 
 enum Message {
     Observe,
-    Attempted { receiver: String, id: String, succeeded: bool },
+    Attempted { receiver: String, id: String, error: Option<SendError> },
 }
 
 struct Quorum {
@@ -62,12 +62,16 @@ impl Actor for Quorum {
     async fn handle(&mut self, message: Message, cx: &Context<Message>) -> TaskResult {
         match message {
             Message::Observe => self.observe(cx).await,
-            Message::Attempted { receiver, id, succeeded } => {
+            Message::Attempted { receiver, id, error } => {
                 self.busy.remove(&receiver);
-                if succeeded {
+                if error.is_none() {
                     self.watch.mark_delivered(&id, &receiver);
                 } else {
-                    self.outboxes.entry(receiver).or_default().failed(Instant::now());
+                    self.outboxes.entry(receiver).or_default().failed(
+                        error.as_ref(),
+                        Instant::now(),
+                        rung_host::clock::now_ms(),
+                    );
                 }
             }
         }
@@ -109,8 +113,12 @@ impl Quorum {
         };
         for receiver in alert.deliveries.keys() {
             let due = due([alert], receiver, &state.alerting, now_ms);
-            let next =
-                self.outboxes.entry(receiver.clone()).or_default().choose(due, Instant::now());
+            let next = self
+                .outboxes
+                .entry(receiver.clone())
+                .or_default()
+                .choose(due, false, Instant::now())
+                .pop();
             let (Some(next), Some(endpoint)) = (next, self.alerting.endpoints.get(state, receiver))
             else {
                 continue;
@@ -126,9 +134,9 @@ impl Quorum {
                     Ok(()) => tracing::info!(receiver, "delivered the alert quorum-lost"),
                     Err(error) => tracing::warn!(receiver, %error, "quorum-lost was not delivered"),
                 }
-                let succeeded = outcome.err().is_none_or(|error| error.is_partial());
+                let error = outcome.err().filter(|error| !error.is_partial());
                 let id = notification.alert_id;
-                Message::Attempted { receiver, id, succeeded }
+                Message::Attempted { receiver, id, error }
             });
         }
     }

@@ -1,17 +1,23 @@
 //! The requests of `ctl alert`.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use futures_util::future::join_all;
 use rung_admin::{RoleRequest, Verb};
-use rung_alerts::{Notification, has_quorum, send};
+use rung_alerts::{Notification, SendError, has_quorum, send};
 use rung_control_plane::State;
 use rung_host::clock::now_ms;
 use rung_host::role::{json, unknown_request};
 use rung_proto::api::ReceiverTest;
 use rung_proto::{Code, Failure, Role};
+use tokio::time::timeout;
 
 use crate::Alerting;
 use crate::delivery::record_failure;
+
+/// Shorter than the deadline of an admin request.
+const TEST_TIMEOUT: Duration = Duration::from_secs(25);
 
 pub(crate) async fn answer(alerting: &Alerting, request: RoleRequest) -> Result<Bytes, Failure> {
     let (verb, path) = request.parts();
@@ -46,7 +52,8 @@ async fn test_one(alerting: &Alerting, state: &State, receiver: &str) -> Receive
     let notification = Notification::test(&state.cluster, &node, now_ms());
     let error = match alerting.endpoints.get(state, receiver) {
         Some(endpoint) => {
-            let outcome = send(&endpoint, &notification, &alerting.environment).await;
+            let sent = timeout(TEST_TIMEOUT, send(&endpoint, &notification, &alerting.environment));
+            let outcome = sent.await.unwrap_or(Err(SendError::Timeout(TEST_TIMEOUT)));
             outcome.err().map(|error| error.to_string())
         }
         None => Some("this node has not received the receiver's endpoint".to_owned()),

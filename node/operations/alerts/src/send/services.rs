@@ -10,6 +10,13 @@ pub(super) fn discord(notification: &Notification) -> Value {
     json!({ "content": format!("```\n{text}\n```"), "allowed_mentions": { "parse": [] } })
 }
 
+/// Without `wait=true`, Discord confirms a message before it has stored it.
+pub(super) fn discord_url(url: &str) -> String {
+    let (path, query) = url.split_once('?').unwrap_or((url, ""));
+    let others = query.split('&').filter(|it| !it.is_empty() && !it.starts_with("wait="));
+    others.fold(format!("{path}?wait=true"), |url, pair| format!("{url}&{pair}"))
+}
+
 /// An Adaptive Card for a Teams workflow. Unlike a `TextBlock`, a `TextRun` is not Markdown.
 pub(super) fn teams(notification: &Notification) -> Value {
     let paragraph = |text: &str, weight: &str| {

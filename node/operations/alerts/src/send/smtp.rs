@@ -12,9 +12,10 @@ use rung_outbound::Environment;
 use rung_proto::api::{MailEndpoint, MailLogin, MailTls};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::time::timeout;
 
 use super::reply::Reply;
-use super::{SendError, connector};
+use super::{SEND_TIMEOUT, SendError, connector};
 use crate::text::one_line;
 
 pub(super) async fn submit(
@@ -22,7 +23,8 @@ pub(super) async fn submit(
     message: &[u8],
     environment: &Environment,
 ) -> Result<(), SendError> {
-    let stream = TcpStream::connect((mail.host.as_str(), mail.port)).await?;
+    let connecting = timeout(SEND_TIMEOUT, TcpStream::connect((mail.host.as_str(), mail.port)));
+    let stream = connecting.await.map_err(|_| SendError::Timeout(SEND_TIMEOUT))??;
     // An address literal is the valid greeting of a client without a domain name.
     let hello = match stream.local_addr()?.ip() {
         IpAddr::V4(address) => format!("EHLO [{address}]"),

@@ -1,11 +1,14 @@
 //! Calls a webhook: a `POST` with JSON, or a `GET` if there is no body.
 
+use std::time::{Duration, SystemTime};
+
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST, USER_AGENT};
-use http::{Method, Request, StatusCode, Uri};
-use http_body_util::Full;
+use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST, RETRY_AFTER, USER_AGENT};
+use http::{Method, Request, Response, Uri};
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use percent_encoding::percent_decode_str;
 use rung_outbound::Environment;
@@ -13,6 +16,10 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
 use super::{SendError, connector};
+
+/// The body with which Healthchecks reports an unknown check, with status 200.
+const UNKNOWN_CHECK: &[u8] = b"OK (not found)";
+const MAX_BODY_BYTES: usize = 64;
 
 pub(super) async fn call(
     url: &str,
@@ -23,14 +30,12 @@ pub(super) async fn call(
     let url: Uri = url.parse().map_err(|_| SendError::Invalid("URL"))?;
     let request = request(&url, id, body)?;
     let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
-    let status = if url.scheme_str() == Some("http") {
-        exchange(TcpStream::connect((host, url.port_u16().unwrap_or(80))).await?, request).await?
+    if url.scheme_str() == Some("http") {
+        exchange(TcpStream::connect((host, url.port_u16().unwrap_or(80))).await?, request).await
     } else {
         let connector = connector(environment).await?;
-        exchange(connector.connect(host, url.port_u16().unwrap_or(443)).await?, request).await?
-    };
-    // Redirects are not followed, and the body is not read: an error page may quote the URL.
-    if status.is_success() { Ok(()) } else { Err(SendError::Status(status)) }
+        exchange(connector.connect(host, url.port_u16().unwrap_or(443)).await?, request).await
+    }
 }
 
 fn request(url: &Uri, id: &str, body: Option<Vec<u8>>) -> Result<Request<Full<Bytes>>, SendError> {
@@ -55,17 +60,43 @@ fn request(url: &Uri, id: &str, body: Option<Vec<u8>>) -> Result<Request<Full<By
     request.body(Full::new(Bytes::from(body))).map_err(|_| SendError::Invalid("URL"))
 }
 
-async fn exchange<S>(stream: S, request: Request<Full<Bytes>>) -> Result<StatusCode, SendError>
+async fn exchange<S>(stream: S, request: Request<Full<Bytes>>) -> Result<(), SendError>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    let mut response = std::pin::pin!(sender.send_request(request));
+    let is_heartbeat = request.method() == Method::GET;
+    let mut response =
+        std::pin::pin!(async { confirm(sender.send_request(request).await?, is_heartbeat).await });
     // The connection can end in the same poll that delivers the response.
-    let response = tokio::select! {
+    tokio::select! {
         response = &mut response => response,
         _ = connection => response.await,
-    };
-    Ok(response?.status())
+    }
+}
+
+/// Redirects are not followed, and no body is quoted: an error page may contain the URL.
+async fn confirm(response: Response<Incoming>, is_heartbeat: bool) -> Result<(), SendError> {
+    let status = response.status();
+    if !status.is_success() {
+        let header = response.headers().get(RETRY_AFTER).and_then(|it| it.to_str().ok());
+        let retry_after = header.and_then(retry_after).unwrap_or_default();
+        return Err(SendError::Status { status, retry_after });
+    }
+    if is_heartbeat
+        && let Ok(body) = Limited::new(response.into_body(), MAX_BODY_BYTES).collect().await
+        && body.to_bytes().trim_ascii() == UNKNOWN_CHECK
+    {
+        return Err(SendError::UnknownCheck);
+    }
+    Ok(())
+}
+
+/// Parses seconds, possibly with a fraction, or a date.
+fn retry_after(value: &str) -> Option<Duration> {
+    match value.parse() {
+        Ok(seconds) => Duration::try_from_secs_f64(seconds).ok(),
+        Err(_) => httpdate::parse_http_date(value).ok()?.duration_since(SystemTime::now()).ok(),
+    }
 }

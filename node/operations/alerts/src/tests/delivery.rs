@@ -4,7 +4,7 @@ use rung_proto::api::{Delivered, MailEndpoint, MailLogin, MailTls};
 
 use super::servers::Server;
 use super::*;
-use crate::{Reply, ReplyError, send};
+use crate::{Reply, ReplyError, SendError, send};
 
 const HOST: &str = "127.0.0.1";
 
@@ -200,4 +200,25 @@ fn replies_are_parsed_only_when_complete() {
         assert_eq!(Reply::parse(malformed.as_bytes()), Err(ReplyError::Malformed), "{malformed}");
     }
     assert_eq!(Reply::parse(&[b'2'; 20_000]), Err(ReplyError::TooLong));
+}
+
+#[tokio::test]
+async fn rate_limits_and_unknown_checks_are_recognized() {
+    let server = Server::new(HOST).await;
+    let url = format!("http://{HOST}:{}/hook?thread_id=1&wait=false", server.port());
+    let (message, environment) = (notification(Delivered::Firing), server.environment());
+    let discord = AlertEndpoint::Discord { url: url.clone() };
+    let limited = server.respond("429 No\r\nRetry-After: 7.5\r\nContent-Length: 0\r\n\r\n");
+    let (outcome, head) = tokio::join!(send(&discord, &message, &environment), limited);
+    assert!(head.unwrap().starts_with("POST /hook?wait=true&thread_id=1 "));
+    let Err(SendError::Status { retry_after, .. }) = outcome else { panic!("{outcome:?}") };
+    assert_eq!(retry_after.as_millis(), 7500);
+
+    let monitor = AlertEndpoint::Heartbeat { url };
+    for (body, is_ok) in [("OK", true), ("OK (not found)", false), (&"x".repeat(100), true)] {
+        let response = format!("200 OK\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+        let (outcome, _) =
+            tokio::join!(send(&monitor, &message, &environment), server.respond(&response));
+        assert_eq!(outcome.is_ok(), is_ok, "{body}");
+    }
 }

@@ -8,7 +8,7 @@ use rung_control_plane::state::{MAX_FIRING_PER_RULE, MAX_RESOLVED_ALERTS};
 use rung_proto::api::{AlertMatcher, AlertRule, Delivered, Severity};
 
 use super::*;
-use crate::{Outbox, findings, list};
+use crate::{Outbox, SendError, findings, list};
 
 const FIRING: &str = "[FIRING] prod: node-down n3";
 const RESOLVED: &str = "[RESOLVED] prod: node-down n3";
@@ -137,9 +137,9 @@ fn retries_back_off_and_take_turns_between_subjects() {
     let due = due(state.alerts.values(), "chat", &state.alerting, world.view.now_ms);
     let (mut outbox, mut now, mut delays) = (Outbox::default(), Instant::now(), Vec::new());
     for expected in [due[0], due[2]].into_iter().cycle().take(8) {
-        assert_eq!(outbox.choose(due.clone(), now), Some(expected));
-        let delay = outbox.failed(now);
-        assert_eq!(outbox.choose(due.clone(), now + delay - Duration::from_millis(1)), None);
+        assert_eq!(outbox.choose(due.clone(), true, now), [expected]);
+        let delay = outbox.failed(None, now, 0);
+        assert_eq!(outbox.choose(due.clone(), true, now + delay - Duration::from_millis(1)), []);
         now += delay;
         delays.push(delay.as_secs());
     }
@@ -199,4 +199,37 @@ proptest! {
         let alerts = &world.state().alerts;
         prop_assert!(alerts.values().all(|it| it.deliveries["chat"] == Delivered::Resolved));
     }
+}
+
+#[test]
+fn an_outage_is_grouped_and_paced_and_a_missing_url_is_tried_only_for_new_alerts() {
+    let world = with_n3_down();
+    let (state, now_ms) = (world.state(), world.view.now_ms);
+    let mut alerts = vec![state.alerts.values().next().unwrap().clone(); 30];
+    for (number, alert) in alerts.iter_mut().enumerate() {
+        (alert.subject, alert.summary) = (format!("n{number}"), "x".repeat(500));
+    }
+    let due = due(&alerts, "chat", &state.alerting, now_ms);
+    let (mut outbox, now) = (Outbox::default(), Instant::now());
+    let count = |outbox: &Outbox, may_group, ms| {
+        outbox.choose(due.clone(), may_group, now + Duration::from_millis(ms)).len()
+    };
+    outbox.succeeded(now);
+    assert_eq!([count(&outbox, true, 999), count(&outbox, true, 1000)], [0, 30]);
+    assert_eq!(count(&outbox, false, 1000), 1);
+    let members: Vec<_> =
+        due.iter().map(|it| Notification::new(&state.cluster, it.alert, it.stage)).collect();
+    let group = Notification::group(&members).unwrap();
+    assert_eq!(group.title(), "[FIRING] prod: node-down n0 and 29 more");
+    assert!(group.body().contains("\nnode-down n9: x") && group.body().len() < 1590);
+
+    let retry_after = Duration::from_secs(300);
+    let error = SendError::Status { status: http::StatusCode::NOT_FOUND, retry_after };
+    for _ in 0..9 {
+        assert_eq!(count(&outbox, false, 300_000), 1);
+        assert_eq!(outbox.failed(Some(&error), now, now_ms), retry_after);
+    }
+    assert_eq!(count(&outbox, false, 86_400_000), 0);
+    outbox.failed(Some(&error), now, alerts[0].fired_ms - 1);
+    assert_eq!(count(&outbox, false, 300_000), 1);
 }

@@ -68,6 +68,15 @@ impl Server {
         Some((head, serde_json::from_slice(&body).unwrap()))
     }
 
+    /// Sends a response that begins with its status, and returns the request's head.
+    pub async fn respond(&self, response: &str) -> Option<String> {
+        let mut stream = self.accept(false).await?;
+        let head = read_until(&mut stream, "\r\n\r\n").await?;
+        write(&mut stream, &format!("HTTP/1.1 {response}")).await;
+        let _ = stream.read_to_end(&mut Vec::new()).await;
+        Some(head)
+    }
+
     /// Responds to each command with the first of `replies` whose prefix matches, or else as a
     /// server that accepts everything. Returns what the client has sent.
     pub async fn smtp(&self, tls: bool, replies: &[(&str, &str)]) -> String {
