@@ -86,8 +86,12 @@ fn start_released(released: &Path) -> (Cluster, PathBuf) {
 
 /// Stops a node, and starts it with the new programs.
 fn upgrade(cluster: &mut Cluster, node: &str) {
+    restart_with(cluster, node, &binaries());
+}
+
+fn restart_with(cluster: &mut Cluster, node: &str, programs: &Path) {
     assert_eq!(cluster.stop(node), Some(0), "{node} stops in order");
-    cluster.install(&binaries());
+    cluster.install(programs);
     cluster.restart(node);
     cluster.wait_settled();
     // Another app's operation may be running.
@@ -257,6 +261,17 @@ fn jobs_of_a_released_version_are_delivered_in_order_with_newer_ones() {
 #[test]
 #[ignore = "needs released binaries: RUNG_RELEASED=DIR scripts/test.sh"]
 fn the_latest_release_is_upgraded_node_by_node_with_every_store_in_use() {
+    upgrade_with_every_store(1);
+}
+
+#[test]
+#[ignore = "needs released binaries: RUNG_RELEASED=DIR scripts/test.sh long"]
+fn a_held_upgrade_is_undone_and_repeated_with_every_store_in_use() {
+    upgrade_with_every_store(3);
+}
+
+/// The rounds alternate between the new and the released programs.
+fn upgrade_with_every_store(rounds: usize) {
     let Some(released) = released(LATEST) else { return };
     let (mut cluster, old) = start_released(&released);
     let web = "[db]\nengine = \"postgres\"\n[cache]\n[queue]\n[redis]\n[files]";
@@ -275,7 +290,9 @@ fn the_latest_release_is_upgraded_node_by_node_with_every_store_in_use() {
     let mut written = Vec::new();
     let (barrier, deploy) = start_waiting_deploy(&cluster);
 
-    for node in nodes {
+    let hold = cluster.data("n2").join("hold-format");
+    fs::write(&hold, "").unwrap();
+    for (round, node) in (0..rounds).flat_map(|round| nodes.map(|node| (round, node))) {
         eventually("the node can stop", SOON, || cluster.ctl(&["can-lose", node]).code == 0);
         exchange_keys_and_objects(&cluster, &old, &mut written);
         for url in &queue_urls {
@@ -288,12 +305,18 @@ fn the_latest_release_is_upgraded_node_by_node_with_every_store_in_use() {
         let through = if node == "n1" { "n2" } else { "n1" };
         let plan = Plan { connections: 4, every: Some(Duration::from_millis(50)) };
         let load = Load::start(cluster.http(through), "hello.test", plan);
-        upgrade(&mut cluster, node);
+        restart_with(&mut cluster, node, &if round % 2 == 0 { binaries() } else { old.clone() });
         cluster.wait_serving("hello", 2);
         workloads.iter().for_each(|(writers, _)| writers.go_on_for(20));
         load.go_on_for(20);
         load.stop().expect_no_failure(&format!("the upgrade of {node}"));
     }
+    cluster.ctl(&["status"]).saying("n2 holds the format");
+    fs::remove_file(hold).unwrap();
+    eventually("the format is raised", SOON, || {
+        fs::read_to_string(cluster.data("n1").join("format")).unwrap().trim()
+            == rung_proto::format::FORMAT.to_string()
+    });
     cluster.ctl(&["op", "show", &deploy]).saying("running");
     drop(barrier);
     cluster.ctl(&["op", "watch", &deploy]).expect(0);
@@ -302,7 +325,7 @@ fn the_latest_release_is_upgraded_node_by_node_with_every_store_in_use() {
     runtime.block_on(async {
         let mut client = Amqp::open(&queue_urls[0], "backlog").await.unwrap();
         client.consume(100).await.unwrap();
-        for node in nodes.into_iter().flat_map(|node| [node; 3]) {
+        for node in nodes.repeat(rounds).into_iter().flat_map(|node| [node; 3]) {
             client.take().await.unwrap();
             assert_eq!(client.body().await.unwrap(), node.as_bytes());
         }

@@ -8,7 +8,8 @@ use rung_control_plane::upgrade::{self, Instruction};
 use rung_launcher::{Fingerprint, Record, Trial};
 use rung_proto::OperationId;
 use rung_proto::api::{Binary, UpgradePhase};
-use rung_runtime::{Actor, ChildSpec, Context, TaskResult};
+use rung_proto::format::FORMAT;
+use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 
 use crate::Upgrades;
 use crate::staging::{UpgradeError, stage};
@@ -17,6 +18,7 @@ use crate::staging::{UpgradeError, stage};
 const SETTLE_TIME: Duration = Duration::from_secs(3);
 /// The launcher's deadline is a backstop, so it expires after the leader's.
 const LAUNCHER_MARGIN_MS: u64 = 5_000;
+const HOLD_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 enum Message {
     StateChanged,
@@ -25,6 +27,7 @@ enum Message {
 
 struct Upgrader {
     upgrades: Arc<Upgrades>,
+    poll: Timer,
 }
 
 pub(crate) fn spec(upgrades: Arc<Upgrades>) -> ChildSpec {
@@ -35,7 +38,7 @@ pub(crate) fn spec(upgrades: Arc<Upgrades>) -> ChildSpec {
             tokio::time::sleep(SETTLE_TIME).await;
             Message::Settled
         });
-        Upgrader { upgrades: Arc::clone(&upgrades) }
+        Upgrader { upgrades: Arc::clone(&upgrades), poll: cx.timer(|| Message::StateChanged) }
     })
 }
 
@@ -50,6 +53,10 @@ impl Actor for Upgrader {
             return Ok(());
         }
         let state = self.upgrades.host.control.state();
+        if state.format < FORMAT || status.holds_format {
+            self.upgrades.report_format().await;
+            self.poll.set_at_most(HOLD_POLL_INTERVAL);
+        }
         let operation = match &status.attempt {
             Some((id, _)) if status.is_on_trial() => state.operations.get(id),
             _ => state.operations.values().rev().find(|it| it.kind == upgrade::KIND),

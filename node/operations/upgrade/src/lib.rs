@@ -11,8 +11,12 @@ use std::sync::Arc;
 use rung_host::Host;
 use rung_launcher::{BinaryStore, Process, Record};
 use rung_proto::api::{UpgradePhase, UpgradeStatus};
+use rung_proto::format::{FORMAT, first_format};
 use rung_runtime::ChildSpec;
 use tokio::sync::Notify;
+
+/// A file, because the operator must be able to create it while an older release runs.
+const HOLD_FILE: &str = "hold-format";
 
 pub struct Upgrades {
     host: Arc<Host>,
@@ -33,7 +37,20 @@ impl Upgrades {
             // The node can serve without it. The next upgrade reports the error.
             Err(error) => tracing::error!(%error, "cannot update the upgrade record"),
         }
+        upgrades.report_format().await;
         upgrades
+    }
+
+    /// Reports the cluster's format instead of this binary's while [`HOLD_FILE`] may exist.
+    async fn report_format(&self) {
+        let exists = tokio::fs::try_exists(self.host.data.join(HOLD_FILE)).await.unwrap_or(true);
+        let format =
+            if exists { self.host.control.state().format.max(first_format()) } else { FORMAT };
+        if self.host.soft.mine().format != format {
+            self.host.soft.update(|mine| {
+                (mine.format, mine.upgrade.holds_format) = (format, format < FORMAT)
+            });
+        }
     }
 
     pub fn spec(self: &Arc<Self>) -> ChildSpec {
@@ -57,11 +74,14 @@ impl Upgrades {
 fn status_at_start(record: Record) -> UpgradeStatus {
     let Record { active, trial, outcome, .. } = record;
     match trial {
-        Some(trial) => {
-            UpgradeStatus { running: None, attempt: Some((trial.operation, UpgradePhase::Started)) }
-        }
+        Some(trial) => UpgradeStatus {
+            running: None,
+            attempt: Some((trial.operation, UpgradePhase::Started)),
+            holds_format: false,
+        },
         None => UpgradeStatus {
             running: active,
+            holds_format: false,
             attempt: outcome.map(|it| {
                 (it.operation, it.failure.map_or(UpgradePhase::Installed, UpgradePhase::Restored))
             }),

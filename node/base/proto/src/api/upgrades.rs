@@ -51,11 +51,14 @@ pub struct UpgradeStatus {
     /// The node's progress in the most recent upgrade.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attempt: Option<(OperationId, UpgradePhase)>,
+    /// The node reports an older format than it supports, at the operator's request.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub holds_format: bool,
 }
 
 impl UpgradeStatus {
     pub fn is_empty(&self) -> bool {
-        self.running.is_none() && self.attempt.is_none()
+        *self == Self::default()
     }
 
     pub fn phase(&self, operation: OperationId) -> Option<&UpgradePhase> {

@@ -18,6 +18,9 @@ pub fn waited_for(state: &State, view: &View) -> Vec<String> {
         let why = match view.soft.get(&node.id) {
             _ if !view.is_up(node.id) => "is down".to_owned(),
             None => "has not reported its version yet".to_owned(),
+            Some(told) if told.upgrade.holds_format => {
+                "holds the format; delete its file hold-format to finalize the upgrade".to_owned()
+            }
             Some(told) if told.format < FORMAT => format!("runs {}", node.version),
             Some(_) => return None,
         };
