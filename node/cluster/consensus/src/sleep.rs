@@ -144,6 +144,25 @@ impl Group {
         sleep.state().woke_at.take_if(|at| *at == woke_at);
     }
 
+    /// On an overloaded machine, waits for the renewal of a lease that has lapsed or is about to,
+    /// so that the next proposal is delayed instead of refused. Call it after [`Self::wake`].
+    pub async fn wait_for_lease(&self) {
+        let (lease, allowance) = (self.0.config.election_max(), rung_sched::allowance());
+        if allowance.is_zero() {
+            return;
+        }
+        let silence = |metrics: &RaftMetrics<Types>| {
+            let needs_quorum = metrics.state == ServerState::Leader
+                && metrics.membership_config.membership().voter_ids().count() > 1;
+            let silence = metrics.last_quorum_acked?.into_inner().0.elapsed();
+            (needs_quorum && silence > lease * 7 / 8).then_some(silence)
+        };
+        let Some(so_far) = silence(&self.0.raft.metrics().borrow_watched()) else { return };
+        let wait = self.0.raft.wait(Some((lease + allowance).saturating_sub(so_far)));
+        // After a timeout, the proposal reports that there is no quorum.
+        let _ = Box::pin(wait.metrics(|it| silence(it).is_none(), "a lease")).await;
+    }
+
     /// Puts a leader to sleep that has been idle for `idle_time`, and wakes a replica whose state
     /// has changed or that has lost contact. `stall` is how long this process did not run.
     /// Returns the last entry of a sleeping leader.

@@ -63,6 +63,7 @@ pub(crate) async fn propose_all(core: Arc<Core>, group: Group) {
                     make_way(&core, &group, &mut under_way).await;
                 }
                 group.wake().await;
+                group.wait_for_lease().await;
                 let mut proposed = propose(&core, &group, proposal);
                 // The first look at it queues it, so that the order is kept.
                 match (&mut proposed).now_or_never() {
